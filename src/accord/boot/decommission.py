@@ -12,6 +12,7 @@ from contextlib import contextmanager, suppress
 
 from accord.boot import pidfile
 from accord.boot.data_dir import DataLayout
+from accord.boot.startup import read_failure_cause
 from accord.config import Settings
 from accord.core.model.errors import Invalid, NotFound, Unavailable
 from accord.ports.clock import Clock
@@ -125,5 +126,7 @@ def _wait_until_ready(
     deadline = clock.monotonic() + RECOVERY_TIMEOUT_SECONDS
     while not is_ready():
         if clock.monotonic() >= deadline:
-            raise Unavailable(f"{service} does not work yet. See {layout.log_file(service)}.")
+            log_file = layout.log_file(service)
+            cause = read_failure_cause(log_file) or "it has logged no error"
+            raise Unavailable(f"{service} does not work yet: {cause}. Its full log is {log_file}")
         clock.wait_event(threading.Event(), _POLL_SECONDS)

@@ -276,7 +276,7 @@ class ServiceSpec(msgspec.Struct, frozen=True, kw_only=True):
     """Services that must be ready before its first start."""
     failure_action: str = ""
     """The ``action`` of log lines that say why the service runs in vain. The operator is told the reason."""
-    start_timeout: float = 60.0
-    """Seconds to become ready. Infinite if the service may have to wait for other nodes."""
+    stall_timeout: float = 60.0
+    """Seconds without progress after which a start is aborted. Infinite if it may wait for other nodes."""
     stop_timeout: float = 15.0
     """Seconds from SIGTERM to SIGKILL."""

@@ -8,19 +8,21 @@ from __future__ import annotations
 
 import contextlib
 import json
-import math
 import threading
-from collections.abc import Callable
+from collections import deque
+from collections.abc import Callable, Sequence
 
 from accord import logs
 from accord.boot.data_dir import DataLayout
 from accord.boot.process import RotatingLog, ServiceProcess, ServiceSpec
+from accord.boot.startup import RECENT_OUTPUT_LINES, ProgressMonitor, find_failure_cause
 from accord.core.model.failures import exponential_delay
 from accord.ports.clock import Clock
 
 MIN_READY_POLL_SECONDS, MAX_READY_POLL_SECONDS = 0.05, 0.5
 """Limits of the readiness poll interval, which is a tenth of the time since the start."""
-SLOW_START_WARNING_SECONDS = 20.0
+PROGRESS_CHECK_INTERVAL_SECONDS = 20.0
+"""The time between checks that a service that is not ready yet still makes progress."""
 HEALTH_CHECK_INTERVAL_SECONDS = 5.0
 MAX_FAILED_HEALTH_CHECKS = 6
 """Consecutive failures after which a running process is restarted."""
@@ -35,12 +37,22 @@ _log = logs.get_logger("boot")
 
 
 class ServiceMonitor:
-    """Runs one service and restarts it when it fails. ``notify`` receives messages for the operator."""
+    """Runs one service and restarts it when it fails. ``notify`` receives messages for the operator.
+
+    ``predecessors`` monitor the services that were started earlier. This service may be idle because it waits
+    for one of them, so it is not considered stalled until they are ready.
+    """
 
     def __init__(
-        self, service: ServiceSpec, layout: DataLayout, clock: Clock, notify: Callable[[str], None]
+        self,
+        service: ServiceSpec,
+        layout: DataLayout,
+        clock: Clock,
+        notify: Callable[[str], None],
+        predecessors: Sequence[ServiceMonitor] = (),
     ) -> None:
         self.service = service
+        self._predecessors = predecessors
         self._layout = layout
         self._clock = clock
         self._notify = notify
@@ -49,6 +61,10 @@ class ServiceMonitor:
         self._failures = 0
         self.failed_starts = 0
         """Consecutive starts that exited before becoming ready."""
+        self.start_failure = ""
+        """The cause of the last failed start."""
+        self._recent_output: deque[bytes] = deque(maxlen=RECENT_OUTPUT_LINES)
+        self._has_stalled = False
         self._log = RotatingLog(layout.log_file(service.name))
         self._told_failures: set[str] = set()
         self._forget_failures_at = 0.0
@@ -104,16 +120,14 @@ class ServiceMonitor:
             try:
                 if process := self._try_start():
                     self._supervise(process)
-            except Exception:  # noqa: BLE001  # nothing would restart this thread, or its service
+            except Exception as error:  # noqa: BLE001  # nothing would restart this thread
                 _log.exception(
                     "A service's monitor failed", extra=self._log_fields("monitor_failed")
                 )
                 if process:
                     process.kill()
                     process.join()
-                self.failed_starts += not self._ready
-                self._ready, self._failures = False, self._failures + 1
-                self.wake()
+                self._record_failure(f"{type(error).__name__}: {error}")
                 self._sleep(self._backoff_seconds)
         with contextlib.suppress(OSError):  # a stale pid file is recognized as such
             self._layout.pid_file(self.service.name).clear()
@@ -133,9 +147,9 @@ class ServiceMonitor:
         try:
             return self._start()
         except OSError as error:  # out of memory, descriptors or disk space: may be transient
-            self._failures += 1
-            self.failed_starts += 1
-            self._warn(f"{self.service.name} cannot be started: {error.strerror}", "start_failed")
+            cause = f"{error.filename}: {error.strerror}" if error.filename else str(error.strerror)
+            self._warn(f"{self.service.name} cannot be started: {cause}", "start_failed")
+            self._record_failure(cause)
             self._sleep(self._backoff_seconds)
             return None
 
@@ -154,6 +168,8 @@ class ServiceMonitor:
             if self._is_stopping():
                 return None
             self.service.prepare()
+            self._recent_output.clear()
+            self._has_stalled = False
             process = ServiceProcess(self.service, self._record_output, self._clock, self.wake)
             try:
                 self._layout.pid_file(self.service.name).write(process.identity)
@@ -169,6 +185,7 @@ class ServiceMonitor:
     def _record_output(self, line: bytes) -> None:
         """Log a JSON line of the service, and tell the operator if it reports a new failure."""
         self._log.write(line)
+        self._recent_output.append(line)
         action = self.service.failure_action
         if not action or action.encode() not in line or self._is_stopping():
             return
@@ -186,23 +203,29 @@ class ServiceMonitor:
 
     def _await_readiness(self, process: ServiceProcess) -> float | None:
         """Return the monotonic time at which the service became ready, or None if it exited or must stop."""
-        name, started_at = self.service.name, self._clock.monotonic()
-        deadline, warn_at = (
-            started_at + self.service.start_timeout,
-            started_at + SLOW_START_WARNING_SECONDS,
-        )
+        started_at = self._clock.monotonic()
+        unblocked_at = started_at
+        next_check_at = started_at + PROGRESS_CHECK_INTERVAL_SECONDS
+        progress = ProgressMonitor(process.identity.pid, self._clock)
+        last_notice = ""
         # Nothing is ready at once, and a check would compete with the threads that start other services.
         self._sleep(MIN_READY_POLL_SECONDS, process)
         while not (self._is_stopping() or process.has_exited):
             if self.service.ready():
                 return self._mark_ready()
             now = self._clock.monotonic()
-            if now >= deadline:
-                self._warn(f"{name} did not become ready in time", "start_timeout")
-                process.kill()
-            elif now >= warn_at:
-                self._warn(f"{name} is not ready yet; its log says what it waits for", "waiting")
-                warn_at = math.inf
+            if not all(monitor.ready for monitor in self._predecessors):
+                unblocked_at = now
+            if now >= next_check_at:
+                next_check_at = now + PROGRESS_CHECK_INTERVAL_SECONDS
+                stall_seconds = min(progress.measure_stall(), now - unblocked_at)
+                notice = self._append_cause(f"{self.service.name} is still starting")
+                if stall_seconds >= self.service.stall_timeout:
+                    self._has_stalled = True
+                    process.kill()
+                elif notice != last_notice:
+                    self._warn(notice, "waiting")
+                    last_notice = notice
             delay = min(
                 max(MIN_READY_POLL_SECONDS, (now - started_at) / 10), MAX_READY_POLL_SECONDS
             )
@@ -233,15 +256,29 @@ class ServiceMonitor:
         return self._clock.monotonic()
 
     def _record_exit(self, process: ServiceProcess) -> None:
+        cause = process.exit_description
+        if self._has_stalled:
+            cause = f"killed after {self.service.stall_timeout:g} s without progress"
+        if not self._ready:  # the output of a service that has worked may be old and unrelated
+            cause = self._append_cause(cause)
+        self._record_failure(cause)
+        message = f"{self.service.name} ended ({cause}); it is started again"
+        delay = self._backoff_seconds
+        self._warn(message, "exited", exit=process.exit_description, retry_delay=delay)
+
+    def _append_cause(self, message: str) -> str:
+        # A copy, because the output thread may append to it.
+        cause = find_failure_cause(self._recent_output.copy())
+        return f"{message}; it reported: {cause}" if cause else message
+
+    def _record_failure(self, cause: str) -> None:
         with self._condition:
-            self.failed_starts += not self._ready
+            if not self._ready:
+                self.failed_starts += 1
+                self.start_failure = cause
             self._ready = False
             self._failures += 1
             self._condition.notify_all()
-        delay = self._backoff_seconds
-        name = self.service.name
-        message = f"{name} ended ({process.exit_description}); it is started again"
-        self._warn(message, "exited", exit=process.exit_description, retry_delay=delay)
 
     def _terminate(self, process: ServiceProcess) -> None:
         """Send SIGTERM, then SIGKILL after the stop timeout or on a forced stop."""

@@ -244,7 +244,7 @@ def node_services(
     if role == "executor":
         # Such as a certificate that has expired or was revoked, or a server that is down.
         executor = _replace(executor_service(settings, layout), failure_action="report_failed")
-        return [_without_start_timeout(executor)]
+        return [_without_stall_timeout(executor)]
     if role == "gateway":
         return _gateway_services(settings, layout)
     judicator_spec = judicator_service(layout, judicator, depends_on=("mongodb",))
@@ -253,7 +253,7 @@ def node_services(
         _database_service(
             "mongodb", layout, lambda: _is_database_ready("mongodb", settings), "etcd"
         ),
-        _without_start_timeout(
+        _without_stall_timeout(
             _replace(judicator_spec, healthy=lambda: responds_without_store(judicator()))
         ),
     ]
@@ -272,12 +272,12 @@ def _database_service(
         depends_on=depends_on,
         stop_timeout=30.0,
     )
-    return _without_start_timeout(service)
+    return _without_stall_timeout(service)
 
 
-def _without_start_timeout(service: ServiceSpec) -> ServiceSpec:
+def _without_stall_timeout(service: ServiceSpec) -> ServiceSpec:
     """For services that may have to wait for other nodes."""
-    return _replace(service, start_timeout=math.inf)
+    return _replace(service, stall_timeout=math.inf)
 
 
 def _is_database_ready(name: str, settings: Settings) -> bool:

@@ -94,7 +94,7 @@ class Supervisor:
     def start(self) -> None:
         """Start each service once its dependencies are ready, and return when all are ready.
 
-        Raises StartFailed with the path of the log, and then leaves nothing running.
+        Raises StartFailed with the cause, and then leaves nothing running.
         Returns early if another thread calls ``request_stop``.
         """
         try:
@@ -115,7 +115,8 @@ class Supervisor:
                 self._wait_ready(self._monitors[dependency])
             if self._stopping.is_set():
                 return
-            monitor = ServiceMonitor(service, self._layout, self._clock, self._notify)
+            predecessors = list(self._monitors.values())
+            monitor = ServiceMonitor(service, self._layout, self._clock, self._notify, predecessors)
             self._monitors[service.name] = monitor
             monitor.start()
         for monitor in list(self._monitors.values()):
@@ -132,7 +133,10 @@ class Supervisor:
         if ready or self._stopping.is_set():
             return
         name = monitor.service.name
-        raise StartFailed(f"{name} does not start. Its log says why: {self._layout.log_file(name)}")
+        raise StartFailed(
+            f"{name} does not start: {monitor.start_failure}. "
+            f"Its full log is {self._layout.log_file(name)}"
+        )
 
     def request_stop(self) -> None:
         """Interrupt a ``start`` in progress. The caller must still call ``stop``."""

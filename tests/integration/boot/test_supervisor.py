@@ -23,10 +23,11 @@ from accord.boot.service_monitor import (
     HEALTH_CHECK_INTERVAL_SECONDS,
     MAX_FAILED_HEALTH_CHECKS,
     MIN_READY_POLL_SECONDS,
+    PROGRESS_CHECK_INTERVAL_SECONDS,
 )
 from accord.boot.services import node_services
 from accord.boot.supervisor import Supervisor, stop_orphans
-from accord.clock import SystemClock
+from accord.clock import SystemClock, call_in_thread
 from accord.config import NodeSettings, Settings
 from tests.integration.boot.toys import pid, read_events, toy
 from tests.support.clock import FakeClock
@@ -131,10 +132,12 @@ def test_hurry_skips_the_stop_timeout(layout, tmp_path):
     assert not stopping.is_alive()
 
 
-def test_a_service_that_never_starts_fails_the_start_and_names_its_log(layout, tmp_path):
+def test_a_service_that_never_starts_fails_the_start_with_the_cause(layout, tmp_path):
     (tmp_path / "bad.broken").touch()
     boot = Supervisor([toy("fine", tmp_path), toy("bad", tmp_path)], layout, SystemClock())
-    with pytest.raises(StartFailed, match=r"bad does not start.*bad\.log"):
+    with pytest.raises(
+        StartFailed, match=r"bad does not start: exit code 3.*I cannot work.*bad\.log"
+    ):
         boot.start()
     assert has_exited(pid("fine", tmp_path)), "nothing may be left running"
     assert "I cannot work" in layout.log_file("bad").read_text()
@@ -273,6 +276,50 @@ def test_unhealthy_service_is_killed_and_restarted(layout, tmp_path):
     assert elapsed >= HEALTH_CHECK_INTERVAL_SECONDS * (MAX_FAILED_HEALTH_CHECKS - 1)
     advance_until(clock, MIN_READY_POLL_SECONDS, lambda: boot.ready)
     boot.stop()
+
+
+def shell_service(name, directory, script, ready):
+    return msgspec.structs.replace(
+        toy(name, directory), argv=("/bin/sh", "-c", script), ready=ready
+    )
+
+
+def test_a_slow_service_and_one_that_waits_for_it_are_given_time(layout, tmp_path, messages):
+    clock = FakeClock()
+    ready_at = clock.monotonic() + 600
+
+    def is_ready():
+        return clock.monotonic() >= ready_at
+
+    services = [
+        shell_service("slow", tmp_path, "while :; do :; done & wait", is_ready),  # its child works
+        shell_service("idle", tmp_path, "exec sleep 600", is_ready),
+    ]
+    boot = Supervisor(services, layout, clock, messages.append)
+    started = call_in_thread(boot.start)
+    try:
+        advance_until(clock, PROGRESS_CHECK_INTERVAL_SECONDS, started.done)
+        started.result()
+    finally:
+        boot.stop()
+    assert sorted(messages) == ["idle is still starting", "slow is still starting"]
+
+
+def test_a_service_that_makes_no_progress_fails_the_start(layout, tmp_path):
+    clock = FakeClock()
+    service = shell_service(
+        "stuck", tmp_path, "echo Waiting for a lock; exec sleep 600", lambda: False
+    )
+    started = call_in_thread(Supervisor([service], layout, clock).start)
+    advance_until(clock, PROGRESS_CHECK_INTERVAL_SECONDS, started.done)
+    with pytest.raises(StartFailed, match=r"60 s without progress.*Waiting for a lock"):
+        started.result()
+
+
+def test_a_service_whose_program_is_missing_fails_the_start(layout, tmp_path):
+    service = msgspec.structs.replace(toy("lost", tmp_path), argv=("/no/such/program",))
+    with pytest.raises(StartFailed, match="/no/such/program: No such file"):
+        Supervisor([service], layout, SystemClock()).start()
 
 
 def has_more_events_than(directory, count):

@@ -25,6 +25,7 @@ from accord.boot.etcd.discovery import (
 )
 from accord.boot.etcd.paths import EtcdLocation, voter_addresses
 from accord.boot.etcd.readdress import MemberProxy
+from accord.boot.startup import ProgressMonitor
 from accord.config import EtcdSettings
 from accord.core.cluster.etcd_bootstrap import EtcdCluster, EtcdMember
 from accord.core.model.errors import Unavailable
@@ -47,8 +48,8 @@ IDLE_LEARNER_TIMEOUT_SECONDS = 30.0
 """An unresponsive learner is removed after this long, doubled on each repeat. etcd allows one learner at a
 time, so a dead one blocks all joins.
 """
-STARTUP_TIMEOUT_SECONDS = 120.0
-"""Replaces the hang timeout until etcd first responds: loading a large database is slow."""
+STARTUP_STALL_TIMEOUT_SECONDS = 120.0
+"""Until etcd first responds, it is killed only after this long without progress. Loading data is slow."""
 FAILED_START_RETRY_SECONDS = 1.0
 """Delay before discovery is repeated after etcd rejected its result."""
 STOP_TIMEOUT_SECONDS = 8.0
@@ -92,7 +93,8 @@ class MemberService:
         self._has_served_clients = False
         self._is_forcing_new_cluster = False
         self._last_response_at = 0.0
-        self._hang_timeout = 0.0
+        self._startup: ProgressMonitor | None = None
+        """Observes etcd until its first response."""
         self._failed_probes = 0
         self._next_removal_check_at = 0.0
 
@@ -117,12 +119,12 @@ class MemberService:
         self._established = self._has_served_clients = False
         self._is_forcing_new_cluster = self._location.force_new_cluster_marker.exists()
         self._record_response()
-        self._hang_timeout = STARTUP_TIMEOUT_SECONDS
         self._next_removal_check_at = self._clock.monotonic() + RECONCILE_INTERVAL_SECONDS
         proxy = self._start_proxy_if_moved()
         # Ignore proxies set in the environment: nodes connect directly.
         env = proxy.env if proxy else {"NO_PROXY": "*"}
         server = ServerProcess(self._argv(cluster_options), output.log, env)
+        self._startup = ProgressMonitor(server.pid, self._clock)
         _log.info("etcd was started", extra={"action": "started", "pid": server.pid})
         discard_reason = ""
         fast_until = self._clock.monotonic() + FAST_RECONCILE_PERIOD_SECONDS
@@ -287,7 +289,8 @@ class MemberService:
 
     def _record_response(self) -> None:
         self._last_response_at = self._clock.monotonic()
-        self._failed_probes, self._hang_timeout = 0, HANG_TIMEOUT_SECONDS
+        self._failed_probes = 0
+        self._startup = None
 
     def _handle_no_response(self, server: ServerProcess) -> None:
         """Kill etcd if it hangs. Until the cluster has formed it responds only on the peer port, so probe
@@ -306,8 +309,11 @@ class MemberService:
                 )
             return
         self._failed_probes += 1
-        downtime = self._clock.monotonic() - self._last_response_at
-        if downtime > self._hang_timeout and self._failed_probes >= MIN_FAILED_PROBES:
+        if self._startup:
+            is_hung = self._startup.measure_stall() > STARTUP_STALL_TIMEOUT_SECONDS
+        else:
+            is_hung = self._clock.monotonic() - self._last_response_at > HANG_TIMEOUT_SECONDS
+        if is_hung and self._failed_probes >= MIN_FAILED_PROBES:
             _log.error("Killing etcd because it does not respond", extra={"action": "hung"})
             server.kill()
 

@@ -135,7 +135,7 @@ class Launcher:
     def start(self) -> None:
         """Start all services and wait until they are ready. Raises BootError, CliError or Invalid."""
         _check_judicator_exposure(self.settings)
-        if not self.settings.node.role:  # the judicator would refuse it too, but only in its log
+        if not self.settings.node.role:  # the judicator would refuse it too, but only after retries
             check_not_lost(self.layout.root / "store" / "accord.db")
         if self.settings.node.role:
             self._obtain_certificate()

@@ -22,6 +22,7 @@ from accord.boot import pidfile, services
 from accord.boot.data_dir import DataLayout
 from accord.boot.errors import BootError
 from accord.boot.signals import ShutdownSignalHandler
+from accord.boot.startup import read_failure_cause
 from accord.boot.supervisor import Supervisor
 from accord.clock import SystemClock
 from accord.config import (
@@ -81,7 +82,7 @@ class LocalScaler:
         if not _stop_marker(layout).exists():
             self._failures += 1
             self._retry_at = self._clock.monotonic() + exponential_delay(self._failures, 1.0, 60.0)
-            self._last_crash_message = _last_log_line(layout)
+            self._last_crash_message = _describe_failure(layout)
             extra = {
                 "action": "executor_exited",
                 "executor": layout.root.name,
@@ -176,15 +177,12 @@ def _stop_marker(layout: DataLayout) -> Path:
     return layout.run_dir / "told"
 
 
-def _last_log_line(layout: DataLayout) -> str:
-    """Return the last line of the executor's log, or else of its Boot's output."""
+def _describe_failure(layout: DataLayout) -> str:
+    """Return why a machine failed, from the executor's log or else from its Boot's output."""
     for path in (layout.log_file("executor"), layout.log_dir / "boot.out"):
-        with contextlib.suppress(OSError):
-            lines = path.read_text(encoding="utf-8", errors="replace").split("\n")
-            nonblank = [line for line in lines if line.strip()]
-            if nonblank:
-                return nonblank[-1][:500]
-    return "it logged nothing."
+        if cause := read_failure_cause(path):
+            return f"{cause}."
+    return "it logged no error."
 
 
 _WAIT_INTERVAL_SECONDS = 3600.0
