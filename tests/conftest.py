@@ -1,4 +1,4 @@
-"""Options and xdist scheduling for all test tiers. Fixtures live in each tier's conftest."""
+"""Options, requirements, timeouts and scheduling for all tests. Each directory has its own fixtures."""
 
 from __future__ import annotations
 
@@ -28,6 +28,24 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption(
         "--update", action="store_true", help="rewrite tests/unit/judicator/stories/*.txt"
     )
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    config.addinivalue_line("markers", "requires(*names): see tests/support/requirements.py")
+    # The tests that are repeated as another user run without plugins and psutil.
+    if config.pluginmanager.has_plugin("timeout"):
+        from tests.support.watchdog import Watchdog
+
+        config.pluginmanager.register(Watchdog())
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_runtest_setup(item: pytest.Item) -> None:
+    """Check a test's requirements before its fixtures start anything."""
+    from tests.support.requirements import require  # after register_assert_rewrite
+
+    for marker in item.iter_markers("requires"):
+        require(*marker.args)
 
 
 def pytest_pycollect_makeitem(obj: object) -> list[pytest.Item] | None:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shutil
 import subprocess
 import sys
 
@@ -11,7 +10,6 @@ from examples.run import SKIP_EXIT_CODE
 
 from accord.cli.admin.launcher import find_free_ports
 from tests.support.command_line import run_accord
-from tests.support.missing_dependency import skip_missing_dependency
 from tests.support.paths import ROOT
 from tests.support.running_server import clean_env
 
@@ -27,10 +25,8 @@ def test_run_needs_no_server_and_cleans_up(tmp_path, options):
 
 
 @pytest.mark.timeout(900)
+@pytest.mark.requires("make", "gcc", "g++")
 def test_make_run_starts_a_server_and_all_examples_pass(tmp_path):
-    for tool in ("make", "gcc", "g++"):
-        if shutil.which(tool) is None:
-            skip_missing_dependency(f"There is no {tool} here. make deps-system installs it.")
     for name in ("Makefile", "constraints.txt", "examples", "pyproject.toml"):
         (tmp_path / name).symlink_to(ROOT / name)
     (tmp_path / ".venv").symlink_to(sys.prefix)  # and it is new enough

@@ -16,8 +16,7 @@ import pytest
 from accord.cli.user.in_process import can_run
 from accord.client.api import DEFAULT_URL
 from tests.support.command_line import accord, start_accord
-from tests.support.missing_dependency import skip_missing_dependency
-from tests.support.other_user import needs_root
+from tests.support.requirements import require, skip_missing_dependency
 from tests.support.running_server import clean_env
 from tests.support.waiting import poll_until
 
@@ -92,8 +91,8 @@ def take_output_files(directory):
 @pytest.mark.parametrize(("command", "exit_code"), COMMANDS.items())
 def test_output_and_exit_code_are_those_of_a_server(server, directory, command, exit_code):
     arguments = shlex.split(command)
-    if arguments[0] in ("broken.c", "project") and shutil.which("gcc") is None:
-        skip_missing_dependency("There is no gcc here. make deps-system installs it.")
+    if arguments[0] in ("broken.c", "project"):
+        require("gcc", "make")
     remote = accord(server, "run", *arguments, cwd=directory, PASSWORD="hunter2")
     remote_files = take_output_files(directory)
     local = run_here(directory, *arguments, PASSWORD="hunter2")
@@ -210,7 +209,7 @@ def is_alive(process):
         return False
 
 
-@needs_root
+@pytest.mark.requires("root")
 def test_simultaneous_runs_of_root_have_different_uids(directory):
     uids = set()
     with ExitStack() as stack:

@@ -2,14 +2,10 @@
 
 import pytest
 
-from accord.sandbox.launch import landlock
 from tests.support.running_server import RunningServer
 
 
-@pytest.mark.skipif(
-    landlock.landlock_version() < landlock.MIN_LANDLOCK_VERSION,
-    reason="this kernel has no such Landlock",
-)
+@pytest.mark.requires("landlock")
 def test_up_names_the_cause_and_the_fix_if_only_landlock_works(tmp_path):
     bwrap = tmp_path / "bwrap"  # fails as on Ubuntu 24.04
     bwrap.write_text("#!/bin/sh\necho 'bwrap: setting up uid map: Permission denied' >&2; exit 1\n")

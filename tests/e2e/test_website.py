@@ -12,14 +12,10 @@ import httpx
 import pytest
 from playwright.sync_api import Browser, Page, expect
 
-import accord
 from accord.client import Batch, Client, Conflict, NotFound, spec
 from accord.gateway.http.auth import TOKEN_COOKIE
 from tests.support.browser import SHARED_HOST
-from tests.support.missing_dependency import skip_missing_dependency
 from tests.support.running_server import RunningServer
-
-EDITOR = Path(accord.__file__).parent / "gateway/web/static/editor.js"
 
 # It prints, then goes on when the test cancels or its input ends: no sleep decides what is seen.
 LIVE_PROGRAM = """
@@ -55,9 +51,8 @@ def test_a_program_is_submitted_and_its_result_is_seen(page: Page) -> None:
     expect(page.get_by_label("Output (stdout)")).to_have_text("got some input 42")
 
 
+@pytest.mark.requires("editor")
 def test_the_editor_indents_and_takes_the_language_of_a_file(page: Page, tmp_path: Path) -> None:
-    if not EDITOR.exists():
-        skip_missing_dependency("The editor is not built. Install npm, then: make editor")
     open_form(page)
     editor = page.get_by_role("textbox", name="Source code")
     editor.fill("for n in range(2):")

@@ -7,7 +7,7 @@ from pathlib import Path
 
 from playwright.sync_api import Browser, ConsoleMessage, Page, expect, sync_playwright
 
-from tests.support.missing_dependency import skip_missing_dependency
+from tests.support.requirements import require
 from tests.support.running_server import RunningServer
 
 CHROMIUM = Path("/usr/bin/chromium")
@@ -36,8 +36,7 @@ TIMEOUT_MILLISECONDS = 90_000
 
 def launch_browser() -> Iterator[Browser]:
     """Yield Chromium. If it is missing, skip the test, or fail it under CI."""
-    if not CHROMIUM.exists():
-        skip_missing_dependency(f"{CHROMIUM} is not there. make deps-system installs it.")
+    require(CHROMIUM)
     expect.set_options(timeout=TIMEOUT_MILLISECONDS)
     with sync_playwright() as playwright:
         browser = playwright.chromium.launch(executable_path=CHROMIUM, args=CHROMIUM_FLAGS)

@@ -7,7 +7,7 @@ from pathlib import Path
 from accord.core.model.errors import Unavailable
 from accord.programs.conda_forge import install_packages
 from accord.programs.locate import install_directory
-from tests.support.missing_dependency import skip_missing_dependency
+from tests.support.requirements import skip_missing_dependency
 
 
 def install_for_tests(name: str, *specs: str) -> Path:

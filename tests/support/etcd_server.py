@@ -13,16 +13,14 @@ from accord.core.model.errors import Unavailable
 from accord.programs.locate import ETCD, find_program, read_version
 from accord.stores.etcd.client import EtcdClient
 from accord.tls.credentials import Credentials
-from tests.support.missing_dependency import skip_missing_dependency
+from tests.support.requirements import require
 from tests.support.waiting import poll_until
 
 
 def find_etcd() -> Path:
     """Return the path of etcd. If it is missing, skip the test, or fail it under CI."""
-    try:
-        return find_program(ETCD)
-    except Unavailable as error:
-        skip_missing_dependency(error.message)
+    require("etcd")
+    return find_program(ETCD)
 
 
 class EtcdServer:

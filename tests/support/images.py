@@ -18,17 +18,17 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
-from tests.support.missing_dependency import skip_missing_dependency
+from tests.support.requirements import require, skip_missing_dependency
 
 Entry = tuple[tarfile.TarInfo, bytes]
 MARKER_PATH, MARKER = "/etc/image-name", "test image\n"
 """A file that every image of ``build_image`` has, and no host."""
 
 
-def require_program(name: str, package: str = "") -> str:
-    return shutil.which(name) or skip_missing_dependency(
-        f"There is no {name}. Install the package {package or name}."
-    )
+def require_program(name: str) -> str:
+    """Return the path of a program, or skip the test."""
+    require(name)
+    return str(shutil.which(name))
 
 
 def entry(name: str, data: bytes | str = b"", **fields: Any) -> Entry:
@@ -61,7 +61,7 @@ def make_tar(entries: Sequence[Entry]) -> bytes:
 
 def busybox_layer() -> list[Entry]:
     """Return a root with a static busybox and its commands, but no libc, bash or Python."""
-    busybox = require_program("busybox", "busybox-static")
+    busybox = require_program("busybox")
     if b"/ld-linux" in Path(busybox).read_bytes()[:4096]:
         skip_missing_dependency("busybox is not static. Install the package busybox-static.")
     commands = _run(busybox, "--list").split()

@@ -20,11 +20,10 @@ from pymongo.write_concern import WriteConcern
 
 from accord.boot.mongodb.mongod import ELECTION_SETTINGS, OPLOG_TIMEOUT_PARAMETER
 from accord.cli.admin.launcher import find_free_ports
-from accord.core.model.errors import Unavailable
 from accord.programs.locate import MONGOD, find_program
 from accord.stores.mongodb.client import REPLICA_SET_NAME, Client, connect
 from accord.stores.mongodb.schema import COLLECTIONS
-from tests.support.missing_dependency import skip_missing_dependency
+from tests.support.requirements import require
 from tests.support.waiting import poll_until
 
 STARTUP_TIMEOUT_SECONDS = 60
@@ -157,10 +156,8 @@ class ReplicaSet:
 @contextmanager
 def replica_set(parent: Path | None = None, members: int = 3) -> Iterator[ReplicaSet]:
     """Yield a running replica set. Its data goes under ``parent``, by default the temp directory."""
-    try:
-        program = find_program(MONGOD)
-    except Unavailable as error:
-        skip_missing_dependency(error.message)
+    require("mongod")
+    program = find_program(MONGOD)
     with tempfile.TemporaryDirectory(prefix="accord-mongodb-", dir=parent) as directory:
         running = ReplicaSet(program, Path(directory), members)
         try:

@@ -2,18 +2,13 @@
 
 from __future__ import annotations
 
-import os
 import subprocess
 import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-import pytest
-
 from tests.support.unprivileged import UID, find_python
-
-needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="only root can become another account")
 
 _PROGRAM = """
 import os, socket, sys

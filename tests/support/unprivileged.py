@@ -15,7 +15,7 @@ from importlib.util import find_spec
 from pathlib import Path
 
 from accord.sandbox.launch.bwrap import find_bwrap
-from tests.support.missing_dependency import skip_missing_dependency
+from tests.support.requirements import skip_missing_dependency
 
 UID = 65534
 PACKAGES = (

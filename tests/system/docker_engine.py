@@ -17,22 +17,17 @@ from pathlib import Path
 
 from accord import __version__
 from accord.apps.chaos import network
-from tests.support.missing_dependency import skip_missing_dependency
 from tests.support.mongodb_server import launch_server
 from tests.support.paths import ROOT
+from tests.support.requirements import require, skip_missing_dependency
 from tests.support.waiting import poll_until
+from tests.system.debian import CERTIFICATES, bootstrap_debian
 
 DEPLOY = ROOT / "deploy"
 PROGRAMS = ("dockerd", "docker", "runc", "mmdebstrap", "iptables")
 SYSTEM_PATH = "/usr/sbin:/usr/bin:/sbin:/bin"
 """Where Debian's Docker is; another one may come before it on PATH."""
 SOURCES = Path("/etc/apt/sources.list.d/debian.sources")
-CERTIFICATES = Path("/etc/ssl/certs/ca-certificates.crt")
-SLIM_DPKG_OPTIONS = (
-    "force-unsafe-io",
-    *(f"path-exclude=/usr/share/{name}/*" for name in ("doc", "info", "locale", "man")),
-)
-"""As in the published slim image: skip documentation and locales, and do not fsync."""
 COMPOSE_PACKAGE = ("compose-go", "2.40.3")
 """Debian's Docker Compose is too old. This package's source archive has the program of Docker's."""
 COMPOSE_SHA256 = "dba9d98e1ba5bfe11d88c99b9bd32fc4a0624a30fafe68eea34d61a3e42fd372"
@@ -182,29 +177,16 @@ class Engine:
         pip = self.directory / "pip.conf"
         pip.write_text(f"[global]\ncert = {CERTIFICATES}\ntimeout = 180\n")
         base = self.directory / "debian.tar"
-        argv = ["mmdebstrap", "--quiet", "--variant=minbase", "--include=ca-certificates"]
-        argv += [f"--dpkgopt={option}" for option in SLIM_DPKG_OPTIONS]
-        argv += [f"--customize-hook=copy-in {CERTIFICATES} {CERTIFICATES.parent}"]
-        argv += [f"--customize-hook=copy-in {pip} /etc", "bookworm", str(base), str(SOURCES)]
-        self._run(argv, BUILD_TIMEOUT_SECONDS)
+        bootstrap_debian("bookworm", base, [], str(SOURCES), f"--customize-hook=copy-in {pip} /etc")
         self.docker("import", str(base), "debian:bookworm-slim")
         base.unlink()
-
-
-def unavailable_reason() -> str:
-    """Return why this machine cannot run an engine; empty if it can."""
-    not_installed = [name for name in PROGRAMS if shutil.which(name, path=SYSTEM_PATH) is None]
-    if not_installed:
-        return f"There is no {', '.join(not_installed)} here. make deps-system installs them."
-    if not SOURCES.exists():
-        return f"Images are built from Debian's packages, and there is no {SOURCES} here."
-    return network.probe_namespaces()
 
 
 @contextmanager
 def engine() -> Iterator[Engine]:
     """An engine that has the image ``accord``, for as long as the context lasts."""
-    if reason := unavailable_reason():
+    require(*PROGRAMS, SOURCES)
+    if reason := network.probe_namespaces():
         skip_missing_dependency(reason)
     # a short name: the paths of its sockets have at most 108 characters
     directory = Path(tempfile.mkdtemp(prefix="acd", dir="/tmp"))

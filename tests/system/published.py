@@ -18,7 +18,7 @@ from typing import Any, NamedTuple
 import jsonschema
 import yaml
 
-from tests.support.missing_dependency import skip_missing_dependency
+from tests.support.requirements import require
 
 APIS = Path("/usr/local/share/accord-apis/usr/share/gocode/src")
 KUBERNETES = APIS / "k8s.io/kube-openapi/test/integration/testdata/aggregator/openapi.json"
@@ -131,8 +131,7 @@ class ApiSpec:
 @functools.cache
 def load_spec(path: Path) -> ApiSpec:
     """Load a specification. Skips the test if it is not installed."""
-    if not path.exists():
-        skip_missing_dependency("The published APIs are missing. make deps-system installs them.")
+    require(path)
     return ApiSpec(path)
 
 

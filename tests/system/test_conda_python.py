@@ -13,9 +13,9 @@ import pytest
 
 from accord.core.model.errors import Unavailable
 from accord.programs.conda_forge import install_packages
-from tests.support.missing_dependency import skip_missing_dependency
 from tests.support.other_user import public_directory
 from tests.support.paths import ROOT
+from tests.support.requirements import skip_missing_dependency
 from tests.support.running_server import clean_env
 from tests.support.uids import FIRST_UID
 

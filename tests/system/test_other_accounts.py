@@ -12,7 +12,7 @@ import psutil
 import pytest
 
 from accord.client import Client
-from tests.support.other_user import needs_root, public_directory, try_as_other_user
+from tests.support.other_user import public_directory, try_as_other_user
 from tests.support.rpc_helpers import PING_RESPONSE, remote_client, serving
 from tests.support.running_server import RunningServer, clean_env
 
@@ -60,7 +60,7 @@ def test_nothing_but_the_website_listens_for_others(running: RunningServer) -> N
     assert {path for path in paths if not path.startswith("/")} == set()  # abstract names
 
 
-@needs_root
+@pytest.mark.requires("root")
 def test_others_reach_neither_its_files_nor_its_judicator(running: RunningServer) -> None:
     own = [running.data, *running.data.rglob("*")]
     # Mounted in sandboxes: only what compilers make of their own files.
@@ -95,7 +95,7 @@ def test_a_port_for_the_judicator_is_refused_with_what_to_do(tmp_path: Path) -> 
     assert "Add --join" in result.stderr
 
 
-@needs_root
+@pytest.mark.requires("root")
 def test_only_the_owner_can_connect_even_in_a_world_writable_directory():
     with public_directory() as directory, serving(address=str(directory / "socket")) as server:
         path = Path(server.address)

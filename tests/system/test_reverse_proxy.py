@@ -21,8 +21,8 @@ from accord.clock import SystemClock
 from accord.tls.authority import generate_website_certificate
 from tests.support.browser import TIMEOUT_MILLISECONDS, launch_browser
 from tests.support.crawl import crawl
-from tests.support.missing_dependency import skip_missing_dependency
 from tests.support.paths import ROOT
+from tests.support.requirements import require
 from tests.support.running_server import RunningServer, clean_env
 from tests.support.waiting import poll_until
 
@@ -84,8 +84,7 @@ def is_listening(port: int) -> bool:
 def published(
     request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
 ) -> Iterator[Published]:
-    if not NGINX.exists():
-        skip_missing_dependency("nginx is not installed. make deps-system installs it.")
+    require(NGINX)
     directory = tmp_path_factory.mktemp("nginx")
     data, certificate = tmp_path_factory.mktemp("server") / "data", directory / "site.pem"
     certificate.write_bytes(generate_website_certificate(["127.0.0.1"], SystemClock().now()))

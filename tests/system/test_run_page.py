@@ -6,14 +6,13 @@ import pytest
 from axe_playwright_python.sync_playwright import Axe
 from playwright.sync_api import Page, expect
 
-from tests.e2e.test_website import EDITOR, open_form
-from tests.support.missing_dependency import skip_missing_dependency
+from tests.e2e.test_website import open_form
 from tests.system import test_website
 
 browser = test_website.browser
 page = test_website.page
 
-pytestmark = pytest.mark.timeout(300)
+pytestmark = [pytest.mark.timeout(300), pytest.mark.requires("editor")]
 
 RESULT_TIMEOUT_MS = 240_000
 """The first Go program on a machine may have to wait for the standard library to be built."""
@@ -21,12 +20,6 @@ WRITES_IMAGE = """import base64
 open("dot.gif", "wb").write(base64.b64decode("R0lGODlhAQABAAAAACwAAAAAAQABAAACAkQBADs="))
 open("table.csv", "w").write("1,2")
 """
-
-
-@pytest.fixture(autouse=True)
-def _require_editor() -> None:
-    if not EDITOR.exists():
-        skip_missing_dependency("The editor is not built. Install npm, then: make editor")
 
 
 def write_program(page: Page, language: str, source: str) -> None:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shutil
 import socket
 import ssl
 import subprocess
@@ -20,12 +19,11 @@ from accord.boot.services import UIDS_PER_EXECUTOR
 from accord.client import Client
 from accord.clock import SystemClock
 from accord.tls.authority import generate_website_certificate
-from tests.support.other_user import needs_root
 from tests.support.running_server import RunningServer, clean_env
 from tests.support.uids import OWN_SERVER_UID
 from tests.support.waiting import poll_until
 
-pytestmark = needs_root
+pytestmark = pytest.mark.requires("root")
 
 UID = OWN_SERVER_UID - 1
 SERVICES = ("judicator", "gateway", "proxy")
@@ -123,7 +121,7 @@ def test_malformed_anonymous_requests_hold_nothing(running: RunningServer) -> No
     )
 
 
-@pytest.mark.skipif(not shutil.which("setpriv"), reason="needs util-linux")
+@pytest.mark.requires("setpriv")
 def test_without_mount_namespaces_it_warns(tmp_path: Path) -> None:
     argv = ["setpriv", "--bounding-set=-sys_admin", sys.executable, "-m", "accord", "up"]
     argv += ["--port", "0", "--slots", "1", "--data", str(tmp_path / "data")]

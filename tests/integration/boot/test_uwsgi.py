@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from accord.boot.data_dir import DataLayout
-from accord.boot.uwsgi import debug_url, gateway_service, is_port_free
+from accord.boot.uwsgi import debug_url, gateway_service
 from accord.config import GatewaySettings
 
 
@@ -45,7 +45,7 @@ def test_debug_service_is_omitted_if_disabled_or_without_port(tmp_path, changes)
     assert listen_addresses(tmp_path, settings) == [f"127.0.0.1:{settings.port}"]
 
 
-@pytest.mark.skipif(not is_port_free("::1", 0), reason="This machine has no IPv6.")
+@pytest.mark.requires("ipv6")
 def test_localhost_needs_port_free_on_ipv4_and_ipv6(tmp_path):
     with socket.create_server(("::1", 0), family=socket.AF_INET6) as listener:
         port = listener.getsockname()[1]

@@ -16,7 +16,7 @@ def init():
     process.wait()
 
 
-@pytest.mark.skipif(len(os.sched_getaffinity(0)) < 2, reason="this machine has one processor")
+@pytest.mark.requires("two CPUs")
 def test_program_gets_the_least_busy_cpu(init):
     allocator = CpuAllocator()
     first = allocator.acquire(init, 1)

@@ -27,7 +27,6 @@ from accord.executor.cache.disk import DiskCache, SingleFlight
 from accord.executor.cache.environments import EnvironmentCache
 from accord.executor.cache.inputs import InputFetcher
 from accord.ports.sandbox import Command, CommandResult, ImageRoot, Mount, Sandbox
-from accord.sandbox.launch.backends import can_mount
 from accord.sandbox.linux import LinuxSandboxProvider
 from tests.support.images import Entry, busybox_layer, entry, hard_link, make_tar, symlink
 from tests.support.uids import FIRST_UID
@@ -454,7 +453,7 @@ def test_a_layer_that_takes_too_long_to_unpack_is_bad_input_and_is_tried_once(
     assert machine.list_files("staging") == []
 
 
-@pytest.mark.skipif(not can_mount(), reason="only root can mount a small disk")
+@pytest.mark.requires("mounts")
 def test_a_full_disk_evicts_idle_layers_and_otherwise_keeps_its_reserve(tmp_path: Path) -> None:
     subprocess.run(["mount", "-t", "tmpfs", "-o", "size=2m", "small", tmp_path], check=True)
     own = LinuxSandboxProvider(SandboxSettings(), SystemClock(), FIRST_UID)

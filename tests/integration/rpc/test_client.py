@@ -514,11 +514,8 @@ def test_oversized_poll_is_not_split():
         client.report(make_report(poll=True, held_replicas=holds))
 
 
+@pytest.mark.requires("ipv6")
 def test_ipv6_addresses_are_understood():
-    try:
-        socket.create_server(("::1", 0), family=socket.AF_INET6).close()
-    except OSError:
-        pytest.skip("this machine has no IPv6 loopback")
     server = RpcServer(ScriptedHandler().served, "[::1]:0", SystemClock())
     server.start()
     with remote_client(server.address) as client:

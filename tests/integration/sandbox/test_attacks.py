@@ -362,7 +362,7 @@ print(json.dumps(found))
 """
 
 
-@pytest.mark.skipif(os.uname().machine != "x86_64", reason="the numbers are those of x86-64")
+@pytest.mark.requires("x86-64")
 def test_dangerous_syscalls_are_rejected(sandbox):
     new_user, vsock, netlink, tiocsti = 0x10000000, 40, 16, 0x5412
     syscalls = {

@@ -35,11 +35,6 @@ from tests.support.uids import FIRST_UID
 
 pytestmark = pytest.mark.timeout(300)
 
-needs_landlock = pytest.mark.skipif(
-    landlock.landlock_version() < landlock.MIN_LANDLOCK_VERSION,
-    reason="this kernel has no such Landlock",
-)
-
 
 def make_provider(**settings):
     return LinuxSandboxProvider(SandboxSettings(**settings), SystemClock(), FIRST_UID)
@@ -77,7 +72,7 @@ def test_strongest_backend_is_chosen():
     assert isolation.level.startswith("bwrap+")
 
 
-@needs_landlock
+@pytest.mark.requires("landlock")
 def test_landlock_is_chosen_without_namespaces(no_user_namespaces, monkeypatch):
     monkeypatch.setattr(backends, "can_mount", lambda: False)
     isolation, backend, missed = probe_isolation()
@@ -85,7 +80,7 @@ def test_landlock_is_chosen_without_namespaces(no_user_namespaces, monkeypatch):
     assert "SYS_ADMIN" in missed["bwrap-root"]
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="this backend needs root")
+@pytest.mark.requires("root")
 def test_mounts_are_reachable_without_a_user_namespace():
     provider = make_provider(backend="bwrap-root")
     try:
@@ -160,7 +155,7 @@ def scratch():
     directory.rmdir()
 
 
-@needs_landlock
+@pytest.mark.requires("landlock")
 def test_landlock_sandbox_leaves_nothing_behind(scratch):
     provider = make_provider(backend="landlock", scratch=str(scratch))
     deep = """
@@ -198,7 +193,7 @@ box.run(command, lambda data: os.write(1, b"up"), print, threading.Event())
 """
 
 
-@needs_landlock
+@pytest.mark.requires("landlock")
 def test_sandboxes_die_with_a_killed_executor(scratch):
     argv = [sys.executable, "-c", EXECUTOR, str(scratch), str(FIRST_UID)]
     executor = subprocess.Popen(argv, stdout=subprocess.PIPE)
@@ -217,7 +212,7 @@ def test_sandboxes_die_with_a_killed_executor(scratch):
     assert list(scratch.iterdir()) == []
 
 
-@needs_landlock
+@pytest.mark.requires("landlock")
 def test_self_test_detects_a_hole_in_landlock_rules(monkeypatch):
     rules = landlock._access_rules
     monkeypatch.setattr(
@@ -231,7 +226,7 @@ def test_self_test_detects_a_hole_in_landlock_rules(monkeypatch):
         provider.close()
 
 
-@needs_landlock
+@pytest.mark.requires("landlock")
 def test_landlock_mount_cannot_have_a_different_target(tmp_path):
     provider = make_provider(backend="landlock")
     try:
@@ -244,7 +239,7 @@ def test_landlock_mount_cannot_have_a_different_target(tmp_path):
         provider.close()
 
 
-@needs_landlock
+@pytest.mark.requires("landlock")
 def test_modes_and_times_can_be_changed_only_on_own_files():
     provider = make_provider(backend="landlock")
     script = """
@@ -266,7 +261,7 @@ chmod 600 out; chmod 755 $HOME/..; touch -d 2001-02-03 $HOME/.. ; chmod 1 nothin
     assert "No such file" in errors[3]
 
 
-@needs_landlock
+@pytest.mark.requires("landlock")
 def test_invalid_pointer_does_not_crash_the_sandbox_supervisor():
     program = """
 import ctypes, os
@@ -291,7 +286,9 @@ def test_niceness_grows_with_thread_count():
     assert [fair_niceness(count) for count in (0, 1, 2, 16, 10_000)] == [0, 0, 3, 12, 19]
 
 
-@pytest.mark.parametrize("backend", ["bwrap", pytest.param("landlock", marks=needs_landlock)])
+@pytest.mark.parametrize(
+    "backend", ["bwrap", pytest.param("landlock", marks=pytest.mark.requires("landlock"))]
+)
 @pytest.mark.parametrize("place", ["HOME", "TMPDIR"])
 def test_flood_of_empty_files_hits_the_disk_limit(backend, place):
     program = f"""
@@ -400,7 +397,7 @@ def test_a_slurm_job_gets_no_advice_that_it_cannot_follow(monkeypatch):
     assert "Fix:" not in text
 
 
-@needs_landlock
+@pytest.mark.requires("landlock")
 def test_doctor_diagnoses_ubuntu_userns_restriction(no_user_namespaces, monkeypatch):
     monkeypatch.setattr(backends, "can_mount", lambda: False)
     monkeypatch.setattr("accord.sandbox.diagnose.inspect_host", lambda: UBUNTU)

@@ -24,7 +24,7 @@ from accord.sandbox.guest.attacks import ATTACKS, ROOT_ATTACKS
 from accord.sandbox.linux import LinuxSandbox, LinuxSandboxProvider
 from accord.sandbox.selftest import SelfTest
 from tests.integration.sandbox.test_sandbox import SETTINGS
-from tests.support.missing_dependency import skip_missing_dependency
+from tests.support.requirements import require
 from tests.support.suites.sandbox_suite import DISK_BYTES, LIMITS, _readable, execute, open_sandbox
 from tests.support.uids import FIRST_UID
 
@@ -43,13 +43,10 @@ SLOT_UID = FIRST_UID if os.geteuid() == 0 else os.geteuid()
 
 @pytest.fixture(scope="module")
 def provider():
+    require("cc", Path("/usr/bin/python3"))
     provider = LinuxSandboxProvider(SETTINGS, SystemClock(), FIRST_UID)
     provider.isolation()
-    if not getattr(provider._backends.launcher, "use_fork_server", False):
-        provider.close()
-        skip_missing_dependency(
-            "There is no C compiler or no /usr/bin/python3 here. make deps-system installs them."
-        )
+    assert getattr(provider._backends.launcher, "use_fork_server", False)
     yield provider
     provider.close()
 

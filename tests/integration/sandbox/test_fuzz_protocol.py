@@ -5,7 +5,6 @@ with a clear error, in bounded time, and leaks no descriptor.
 from __future__ import annotations
 
 import os
-import shutil
 import socket
 import struct
 import threading
@@ -33,7 +32,6 @@ from tests.integration.sandbox.test_sandbox import SETTINGS
 from tests.integration.sandbox.test_sandbox_parts import FakeInit
 from tests.support.archives import make_zip
 from tests.support.leaks import open_descriptors
-from tests.support.missing_dependency import skip_missing_dependency
 from tests.support.suites.sandbox_suite import DISK_BYTES, PATH, bash, execute, open_sandbox, python
 from tests.support.uids import FIRST_UID
 
@@ -386,9 +384,8 @@ def random_command(rng: Random) -> tuple[list[str], dict[str, str]]:
     return [program, "--", "/proc/self/cmdline", "/proc/self/environ", *words], env
 
 
+@pytest.mark.requires("cc")
 def test_native_and_fork_launchers_start_commands_identically(provider, forking_provider):
-    if shutil.which("cc") is None:
-        skip_missing_dependency("There is no C compiler here. make deps-system installs it.")
     rng = Random(1)
     with open_sandbox(provider) as one, open_sandbox(forking_provider) as other:
         for _ in range(50):

@@ -22,7 +22,6 @@ from accord.sandbox.pool import RunningSandbox, wait_for_exit
 from accord.syscalls import pidfd_open
 from tests.integration.sandbox.test_sandbox import SETTINGS, leakable_resources
 from tests.support.leaks import open_descriptors
-from tests.support.missing_dependency import skip_missing_dependency
 from tests.support.suites.sandbox_suite import (
     DISK_BYTES,
     LIMITS,
@@ -378,9 +377,8 @@ def test_sandbox_is_reused_for_the_same_user(dedicated_provider):
     assert first == second
 
 
+@pytest.mark.requires("cc")
 def test_last_program_without_directories_needs_no_separate_wipe(dedicated_provider, monkeypatch):
-    if shutil.which("cc") is None:
-        skip_missing_dependency("There is no C compiler here. make deps-system installs it.")
     monkeypatch.setattr(RunningSandbox, "_request_wipe", lambda _: False)
     first, second = consecutive_init_pids(
         dedicated_provider, lambda sandbox: execute(sandbox, "echo", last=True)
@@ -647,10 +645,10 @@ def test_no_native_library_without_a_working_compiler(compiler, monkeypatch):
     assert code_bundle.open_native_library() is None
 
 
+@pytest.mark.requires("cc")
 def test_native_library_is_read_only():
     fd = code_bundle.open_native_library()
-    if fd is None:
-        skip_missing_dependency("There is no C compiler here. make deps-system installs it.")
+    assert fd is not None
     with pytest.raises(PermissionError):
         os.write(fd, b"x")
     with pytest.raises(PermissionError):

@@ -34,7 +34,7 @@ from accord.sandbox.linux import LinuxSandboxProvider
 from accord.sandbox.pool import wait_for_exit
 from accord.syscalls import pidfd_open
 from tests.support.leaks import open_descriptors
-from tests.support.missing_dependency import skip_missing_dependency
+from tests.support.requirements import skip_missing_dependency
 from tests.support.suites.sandbox_suite import (
     EXHAUSTS_ITS_UID,
     LIMITS,

@@ -10,7 +10,6 @@ import functools
 import importlib
 import inspect
 import re
-import shutil
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -23,7 +22,7 @@ from thrift.transport.TSocket import TSocket
 from thrift.transport.TTransport import TFramedTransport, TMemoryBuffer
 
 from accord.rpc.codec import THRIFT_PATH
-from tests.support.missing_dependency import skip_missing_dependency
+from tests.support.requirements import require
 from tests.support.rpc_helpers import TIMEOUT_SECONDS
 from tests.support.wire import METHODS, SERVICES
 
@@ -84,14 +83,12 @@ class _Protocol(TBinaryProtocol):
 
 def generate_code(definition: str, name: str, directory: Path) -> Generated:
     """Compile the IDL into a package called ``name`` and import it."""
-    compiler = shutil.which("thrift")
-    if compiler is None:
-        skip_missing_dependency("There is no thrift compiler here. make deps-system installs it.")
+    require("thrift")
     source, package = directory / "accord.thrift", directory / name
     source.write_text(definition)
     package.mkdir()
     argv: list[str | Path] = [
-        compiler,
+        "thrift",
         "-strict",
         "-nowarn",
         "-out",

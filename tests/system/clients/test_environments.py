@@ -11,7 +11,7 @@ from accord.client import AccordClientError, Client
 from accord.client.environments import LOCAL_PYTHON_VERSION, create_environment, detect_target
 from accord.futures import Executor
 from tests.e2e import test_environments
-from tests.support.missing_dependency import skip_missing_dependency
+from tests.support.requirements import skip_missing_dependency
 from tests.support.running_server import RunningServer
 
 wheel = test_environments.wheel

@@ -16,10 +16,10 @@ from accord.client import Client
 from accord.core.model.images import IMAGE_ARCHITECTURES
 from tests.support import unprivileged
 from tests.support.images import MARKER, MARKER_PATH, build_image, entry, push_image, run_registry
-from tests.support.other_user import needs_root, public_directory
+from tests.support.other_user import public_directory
 from tests.support.running_server import RunningServer, clean_env
 
-pytestmark = [needs_root, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.requires("root"), pytest.mark.timeout(300)]
 
 UID = unprivileged.UID
 LOGIN = "ada:lovelace"

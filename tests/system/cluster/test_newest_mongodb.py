@@ -15,7 +15,7 @@ from accord.apps.chaos.nodes import RECOVERY_TIMEOUT_SECONDS, ChaosCluster
 from accord.programs.locate import parse_version
 from tests.support.command_line import accord
 from tests.support.conda_programs import install_for_tests
-from tests.support.missing_dependency import skip_missing_dependency
+from tests.support.requirements import skip_missing_dependency
 from tests.support.waiting import poll_until
 
 pytestmark = pytest.mark.timeout(900)

@@ -9,7 +9,6 @@ import io
 import json
 import re
 import shlex
-import shutil
 import subprocess
 import sys
 from pathlib import Path
@@ -25,8 +24,8 @@ from accord.boot.uwsgi import is_responding
 from accord.cli.settings import iter_settings
 from accord.config import Settings, debug_service_settings, is_loopback, load
 from accord.entrypoints.cli import build_app
-from tests.support.missing_dependency import skip_missing_dependency
 from tests.support.paths import ROOT
+from tests.support.requirements import require
 from tests.system.published import APIS
 
 DEPLOY = ROOT / "deploy"
@@ -185,10 +184,7 @@ def test_containers_have_no_more_rights_than_they_need():
     for file in (COMPOSE, STACK):
         assert all(service["cap_drop"] == ["ALL"] for service in file["services"].values())
     published = APIS / "github.com/docker/docker/profiles/seccomp/default.json"
-    if not published.exists():
-        skip_missing_dependency(
-            "Docker's seccomp profile is not here. make deps-system installs it."
-        )
+    require(published)
     first, *others = _seccomp_rules(DEPLOY / "seccomp.json")
     added = {"clone", "mount", "pivot_root", "sethostname", "umount2", "unshare"}
     assert first == (added, ["SCMP_ACT_ALLOW"])
@@ -300,9 +296,8 @@ def test_the_image_holds_what_the_build_needs_and_one_user_owns_the_data():
         assert {"name": "data", "mountPath": DATA} in pod["containers"][0]["volumeMounts"]
 
 
+@pytest.mark.requires("systemd-analyze")
 def test_systemd_takes_the_units(tmp_path):
-    if not shutil.which("systemd-analyze"):
-        skip_missing_dependency("There is no systemd-analyze here. make deps-system installs it.")
     program = tmp_path / "accord"
     program.symlink_to(sys.executable)
     for path in UNITS:

@@ -15,7 +15,7 @@ import pytest
 
 from accord.apps.chaos.network import Network, probe_namespaces, run_tool
 from accord.boot.data_dir import DataLayout
-from tests.support.missing_dependency import skip_missing_dependency
+from tests.support.requirements import skip_missing_dependency
 from tests.support.running_server import GatewayClient, clean_env
 from tests.support.waiting import poll_until
 from tests.system.containers.test_deploy import pods

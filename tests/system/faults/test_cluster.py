@@ -16,7 +16,7 @@ from accord.apps.chaos import network, nodes
 from accord.apps.chaos.campaign import Campaign
 from accord.apps.chaos.cli import running_cluster
 from accord.apps.chaos.faults import faults_for
-from tests.support.missing_dependency import skip_missing_dependency
+from tests.support.requirements import skip_missing_dependency
 
 report_progress = partial(print, end="")
 FAULTS = faults_for(standalone=False)

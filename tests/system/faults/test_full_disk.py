@@ -14,7 +14,7 @@ import pytest
 import requests
 
 from accord.client import Client, StorageFull
-from tests.support.missing_dependency import skip_missing_dependency
+from tests.support.requirements import require, skip_missing_dependency
 from tests.support.running_server import RunningServer, clean_env
 from tests.support.waiting import poll_until
 
@@ -103,8 +103,7 @@ def small_disk(tmp_path: Path) -> Iterator[Path]:
     """A file system of 200 MiB."""
     mount_point = tmp_path / "small"
     mount_point.mkdir()
-    if os.geteuid() != 0:
-        pytest.skip("only root can mount a small file system")
+    require("mounts")
     mounted = subprocess.run(
         ["mount", "-t", "tmpfs", "-o", "size=200m", "accord-test", mount_point], check=False
     )

@@ -9,24 +9,16 @@ from pymongo import WriteConcern
 from accord.boot.mongodb import decommission as mongodb
 from accord.boot.mongodb.mongod import ELECTION_SETTINGS
 from accord.core.model.errors import Invalid, NotFound, Unavailable
-from accord.programs.locate import MONGOD, find_program
 from accord.stores.mongodb.client import ETCD_MEMBERS_PREFIX
-from tests.support.missing_dependency import skip_missing_dependency
 from tests.support.waiting import poll_until
 from tests.system.faults.dying import STEPS
 from tests.system.faults.mongodb_nodes import TIMEOUT_SECONDS, MongodbNodes
 
 FATAL_EXIT_CODE = 78
-pytestmark = pytest.mark.timeout(600)  # mostly waiting, of which a busy machine makes more
-
-
-@pytest.fixture(scope="module", autouse=True)
-def program() -> None:
-    """Without mongod there is nothing to test."""
-    try:
-        find_program(MONGOD)
-    except Unavailable as error:
-        skip_missing_dependency(error.message)
+pytestmark = [
+    pytest.mark.timeout(600),  # mostly waiting, of which a busy machine makes more
+    pytest.mark.requires("mongod"),
+]
 
 
 @pytest.fixture

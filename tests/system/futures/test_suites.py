@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.missing_dependency import skip_missing_dependency
+from tests.support.requirements import skip_missing_dependency
 from tests.support.running_server import RunningServer, clean_env
 from tests.system.futures.conftest import PACKAGES
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-import shutil
 import threading
 
 import msgspec
@@ -18,7 +17,7 @@ from accord.executor.toolchain_health import read_support_file
 from accord.executor.toolchains import Toolchain, sandbox_env
 from accord.ports.sandbox import Command, OutputFile
 from accord.sandbox.linux import LinuxSandboxProvider
-from tests.support.missing_dependency import skip_missing_dependency
+from tests.support.requirements import require
 from tests.support.uids import FIRST_UID
 
 pytestmark = pytest.mark.timeout(600)
@@ -37,10 +36,7 @@ TRACE_OPTIONS = {"cpp": ("-H",), "java": ("-Xlog:class+load",)}
 @pytest.mark.parametrize("language", PROGRAMS)
 def test_precompiled_library_does_not_change_compiler_output(language, tmp_path):
     preset = PRESETS[language]
-    if shutil.which(preset.probe[0]) is None:
-        skip_missing_dependency(
-            f"There is no {preset.probe[0]} here. make deps-system installs it."
-        )
+    require(preset.probe[0])
     assert preset.library is not None
     waiting = msgspec.structs.replace(preset.library, wait_for_build=True)
     preset = msgspec.structs.replace(preset, library=waiting)

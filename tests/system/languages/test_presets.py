@@ -6,7 +6,7 @@ import pytest
 
 from accord.core.model.languages import PRESETS
 from accord.gateway.web.pages.forms import sample_programs
-from tests.support.missing_dependency import skip_missing_dependency
+from tests.support.requirements import skip_missing_dependency
 from tests.support.waiting import poll_until
 
 

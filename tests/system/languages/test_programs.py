@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from tests.support.archives import make_zip
-from tests.support.missing_dependency import skip_missing_dependency
+from tests.support.requirements import skip_missing_dependency
 from tests.support.waiting import poll_until
 
 pytestmark = pytest.mark.timeout(600)

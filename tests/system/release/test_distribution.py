@@ -14,11 +14,11 @@ from playwright.sync_api import expect
 
 from accord import __version__
 from tests.support.browser import launch_browser, open_page
-from tests.support.missing_dependency import skip_missing_dependency
 from tests.support.other_user import public_directory
 from tests.support.paths import ROOT
+from tests.support.readme import BLOCKS, INLINE_COMMANDS, Block, find_block, run_block
+from tests.support.requirements import require
 from tests.support.running_server import RunningServer, clean_env
-from tests.system.release.readme import BLOCKS, INLINE_COMMANDS, Block, find_block, run_block
 
 pytestmark = pytest.mark.timeout(900)
 
@@ -46,8 +46,7 @@ CLIENT_INSTALLATION = "pip install ."
 @pytest.fixture(scope="module")
 def checkout():
     """A copy of the tracked files after ``make docs`` and ``make dist``, with this environment's tools."""
-    if shutil.which("npm") is None:
-        skip_missing_dependency("There is no npm here. make deps-system installs it.")
+    require("npm")
     with public_directory() as directory:  # root's services run under other uids
         for name in TRACKED:
             (directory / name).parent.mkdir(parents=True, exist_ok=True)

@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 
 from accord.cli.admin.launcher import find_free_ports
+from tests.support.readme import Block, find_block, run_block
 from tests.support.running_server import clean_env
-from tests.system.release.readme import Block, find_block, run_block
 
 
 @pytest.mark.timeout(600)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 from pathlib import Path
 
 import pytest
@@ -48,7 +47,7 @@ def as_a_user():
         yield unprivileged.run_tests(directory, str(file), "-k", "bwrap or landlock")
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="the integration tier has shown it")
+@pytest.mark.requires("root")
 @pytest.mark.parametrize("backend", ["bwrap", "landlock"])
 def test_attacks_also_fail_for_an_unprivileged_user(backend, as_a_user):
     mine = {name: report for name, report in as_a_user.items() if f"[{backend}" in name}

@@ -13,21 +13,17 @@ from accord.clock import SystemClock
 from accord.core.model.errors import SandboxError
 from accord.ports.sandbox import Mount
 from accord.sandbox.accounting import cgroup, hierarchy
-from accord.sandbox.launch import backends
 from tests.integration.sandbox import test_backends
-from tests.integration.sandbox.test_backends import make_provider, needs_landlock, probe_isolation
+from tests.integration.sandbox.test_backends import make_provider, probe_isolation
 from tests.support import unprivileged
 from tests.support.suites.sandbox_suite import DISK_BYTES, python
 from tests.support.uids import FIRST_UID
 
 no_user_namespaces = test_backends.no_user_namespaces
 scratch = test_backends.scratch
-needs_root = pytest.mark.skipif(
-    not backends.can_mount(), reason="needs root with permission to mount"
-)
 
 
-@needs_root
+@pytest.mark.requires("mounts")
 def test_root_needs_no_user_namespaces(no_user_namespaces):
     isolation, backend, missed = probe_isolation()
     assert (backend, list(missed)) == ("bwrap-root", ["bwrap"])
@@ -35,7 +31,7 @@ def test_root_needs_no_user_namespaces(no_user_namespaces):
     assert "share the host's user namespace" in isolation.reason
 
 
-@needs_root
+@pytest.mark.requires("mounts")
 def test_scratch_directory_must_be_world_writable(scratch):
     scratch.chmod(0o755)
     with pytest.raises(SandboxError, match="chmod 1777"):
@@ -59,8 +55,8 @@ print(json.dumps([ended.out.decode(), ended.err.decode()]))
 """
 
 
-@needs_landlock
-@needs_root
+@pytest.mark.requires("landlock")
+@pytest.mark.requires("mounts")
 def test_processes_of_the_same_uid_in_another_container_do_not_count():
     script = (
         "import threading as t; [t.Thread(target=input).start() for _ in range(200)]; print('up')"
@@ -82,8 +78,8 @@ def test_processes_of_the_same_uid_in_another_container_do_not_count():
         neighbor.kill()
 
 
-@needs_landlock
-@needs_root
+@pytest.mark.requires("landlock")
+@pytest.mark.requires("mounts")
 def test_programs_cannot_change_metadata_of_read_only_files_they_own(scratch):
     """This is the case for all toolchains and libraries of an unprivileged user who runs the executor."""
     protected = scratch / "kept"
@@ -115,7 +111,7 @@ for path in ("own", {str(protected)!r}):
     assert (stat.st_mode, stat.st_mtime) == (0o100644, 5)
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="an ordinary user has no cgroups here")
+@pytest.mark.requires("root")
 def test_missing_cpu_controller_is_reported():
     mounts = Path("/proc/self/mounts").read_text()
     without = "\n".join(
@@ -147,7 +143,7 @@ print(landlock_init._count_user_threads(os.getuid()))
 """
 
 
-@needs_root
+@pytest.mark.requires("mounts")
 def test_a_program_may_fork_although_its_uid_has_threads_in_another_container():
     uid = "53987"
     neighbor = subprocess.Popen(

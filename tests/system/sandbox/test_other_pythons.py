@@ -6,7 +6,6 @@ laid over /usr in a private mount namespace, and the fork server's tests run the
 
 from __future__ import annotations
 
-import os
 import subprocess
 import sys
 from pathlib import Path
@@ -15,7 +14,6 @@ import pytest
 
 from tests.integration.sandbox import test_fork_server
 from tests.support.conda_programs import install_for_tests
-from tests.support.missing_dependency import skip_missing_dependency
 
 pytestmark = pytest.mark.timeout(900)
 
@@ -34,9 +32,8 @@ exec "$@"
 
 
 @pytest.mark.parametrize("version", VERSIONS)
+@pytest.mark.requires("mounts")
 def test_the_fork_server_works_with_another_system_python(version, tmp_path):
-    if os.geteuid() != 0:
-        skip_missing_dependency("Only root can replace /usr in a mount namespace.")
     if sys.base_prefix == "/usr":
         pytest.skip("The tests themselves run on the Python that would be replaced.")
     prefix = install_for_tests(f"python-{version}", f"python {version}.*", "numpy").parent

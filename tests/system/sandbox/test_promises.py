@@ -10,11 +10,11 @@ import pytest
 
 from accord.core.model.errors import SandboxError
 from accord.core.model.limits import MIB
-from accord.sandbox.launch import landlock
 from accord.sandbox.launch.backends import can_mount
 from tests.integration.sandbox import test_reused_sandboxes
 from tests.integration.sandbox.test_sandbox import make_provider
 from tests.support import unprivileged
+from tests.support.requirements import require
 from tests.support.suites.sandbox_suite import (
     EXCEPTIONS,
     PROMISES,
@@ -81,8 +81,8 @@ def all_as_a_user():
 
 @pytest.fixture(params=BACKENDS)
 def as_a_user(request, all_as_a_user):
-    if request.param == "landlock" and landlock.landlock_version() < landlock.MIN_LANDLOCK_VERSION:
-        pytest.skip("this kernel has no such Landlock")
+    if request.param == "landlock":
+        require("landlock")
     return all_as_a_user[request.param]
 
 

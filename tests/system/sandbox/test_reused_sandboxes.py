@@ -4,12 +4,11 @@ from __future__ import annotations
 
 import pytest
 
-from accord.sandbox.launch.backends import can_mount
-from accord.sandbox.launch.landlock import MIN_LANDLOCK_VERSION, landlock_version
 from tests.integration.sandbox import test_reused_sandboxes
+from tests.support.requirements import require
 from tests.system.sandbox.matrix import select_tests
 
-pytestmark = pytest.mark.skipif(not can_mount(), reason="needs root with permission to mount")
+pytestmark = pytest.mark.requires("mounts")
 
 globals().update(select_tests(test_reused_sandboxes, "provider", "any_backend_provider"))
 fresh_state = test_reused_sandboxes.fresh_state
@@ -24,8 +23,8 @@ def provider():
 
 @pytest.fixture(scope="module", params=["bwrap-root", "landlock"])
 def any_backend_provider(request):
-    if request.param == "landlock" and landlock_version() < MIN_LANDLOCK_VERSION:
-        pytest.skip("this kernel has no such Landlock")
+    if request.param == "landlock":
+        require("landlock")
     provider = test_reused_sandboxes.make_provider("auto", request.param)
     yield provider
     provider.close()

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import subprocess
 import sys
 from pathlib import Path
@@ -26,7 +25,7 @@ def any_sandbox():
     provider.close()
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="without root the sandbox has the user's uid")
+@pytest.mark.requires("root")
 def test_writable_mount_is_written_with_the_sandbox_uid(tmp_path, any_sandbox):
     tmp_path.chmod(0o777)
     sandbox = any_sandbox.open(
@@ -39,7 +38,7 @@ def test_writable_mount_is_written_with_the_sandbox_uid(tmp_path, any_sandbox):
     assert (tmp_path / "new").stat().st_uid == FIRST_UID
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="only root has a uid for each slot")
+@pytest.mark.requires("root")
 def test_each_slot_has_its_own_uid_and_no_rights(any_sandbox):
     sandboxes = [any_sandbox.open(slot, MIB) for slot in (0, 1)]
     try:
@@ -70,14 +69,14 @@ made.close()
 """
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="only root can leave its groups")
+@pytest.mark.requires("root")
 def test_sandbox_has_none_of_the_executors_groups():
     argv = [sys.executable, "-c", GROUPS]
     result = subprocess.run(argv, extra_groups=[4242], capture_output=True, check=True, timeout=60)
     assert result.stdout == b"['Groups:\\t4242 ', 'Groups:\\t ']\n"
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="an ordinary user has no cgroups here")
+@pytest.mark.requires("root")
 def test_cgroups_of_dead_executors_are_removed_and_live_ones_kept():
     provider = make_provider()
     bases = getattr(provider._accounting, "_bases", ())

@@ -5,15 +5,13 @@ from __future__ import annotations
 import compileall
 import json
 import os
-import platform
-import shutil
 import subprocess
 from pathlib import Path
 
 import pytest
 
-from tests.support.missing_dependency import skip_missing_dependency
 from tests.support.paths import ROOT
+from tests.support.requirements import require, skip_missing_dependency
 from tests.system.vm import guest
 
 pytestmark = pytest.mark.timeout(1500)
@@ -24,10 +22,8 @@ _DOWNLOAD_FAILED = 126
 @pytest.fixture(scope="module")
 def failures(tmp_path_factory):
     """Each case's traceback by name; empty if it passed."""
-    if platform.machine() != "x86_64" or not shutil.which("apt-get"):
-        pytest.skip("the virtual machine is built from Debian's packages for x86-64")
-    if not Path("/usr/lib/systemd/user/dbus.socket").exists():
-        skip_missing_dependency("dbus-user-session is missing. make deps-system installs it.")
+    require("x86-64", "apt-get")
+    require(Path("/usr/lib/systemd/user/dbus.socket"))
     compileall.compile_dir(ROOT / "src", quiet=2)
     out = tmp_path_factory.mktemp("vm")
     argv = [str(Path(__file__).with_name("boot.sh")), str(ROOT), "python", "-m", guest.__name__]

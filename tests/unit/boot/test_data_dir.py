@@ -5,8 +5,9 @@ from __future__ import annotations
 import os
 from pathlib import Path
 
+import pytest
+
 from accord.boot.data_dir import DataLayout
-from tests.support.other_user import needs_root
 
 OTHER_UID = 12_345
 
@@ -15,7 +16,7 @@ def mode(path: Path) -> int:
     return path.stat().st_mode & 0o777
 
 
-@needs_root
+@pytest.mark.requires("root")
 def test_root_does_not_follow_symlinks_when_setting_permissions(tmp_path: Path) -> None:
     system, data = tmp_path / "etc", tmp_path / "data"
     system.mkdir(mode=0o755)

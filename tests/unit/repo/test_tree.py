@@ -8,18 +8,27 @@ import pytest
 import accord.client
 from tests.support.paths import ROOT
 
-SOURCES = sorted((ROOT / "src").rglob("*.py"))
+
+@pytest.fixture(scope="module")
+def sources():
+    """The text of each source file, by its path in the repository."""
+    return {
+        str(path.relative_to(ROOT)): path.read_text("utf-8") for path in ROOT.glob("src/**/*.py")
+    }
 
 
-@pytest.mark.parametrize("module", SOURCES, ids=lambda p: str(p.relative_to(ROOT / "src")))
-def test_no_swallowed_exceptions_or_todo_markers(module):
-    text = module.read_text(encoding="utf-8")
-    assert not re.search(r"except[^\n]*:\n\s+pass\b", text), (
-        "say why nothing is to be done: contextlib.suppress with a reason"
+def find_files(sources, pattern):
+    return [path for path, text in sources.items() if re.search(pattern, text)]
+
+
+def test_no_exception_is_swallowed(sources):
+    assert find_files(sources, r"except[^\n]*:\n\s+pass\b") == [], (
+        "use contextlib.suppress, with a reason"
     )
-    assert not re.search(r"\b(TODO|FIXME|XXX)\b", text)
-    if "testing" not in module.parts:  # there, a suite's subclass says how what it tests is made
-        assert "raise NotImplementedError" not in text
+
+
+def test_no_code_is_unfinished(sources):
+    assert find_files(sources, r"\b(TODO|FIXME|XXX)\b|raise NotImplementedError") == []
 
 
 def test_pins_are_names_and_versions_only():
@@ -39,9 +48,9 @@ def test_every_public_client_name_is_documented():
         assert name in page, f"docs/howto/development/python-client.md does not name {name}"
 
 
-@pytest.mark.parametrize("module", SOURCES, ids=lambda p: str(p.relative_to(ROOT / "src")))
-def test_log_fields_do_not_shadow_record_attributes(module):
+def test_log_fields_do_not_shadow_record_attributes(sources):
     """``logging`` raises KeyError for such a field, usually on an error path that few tests reach."""
     reserved = {*vars(logging.makeLogRecord({})), "message", "asctime"}
-    for fields in re.findall(r'\{\s*"action":[^}]*\}', module.read_text(encoding="utf-8")):
-        assert not reserved & set(re.findall(r'"(\w+)":', fields))
+    for path, text in sources.items():
+        for fields in re.findall(r'\{\s*"action":[^}]*\}', text):
+            assert not reserved & set(re.findall(r'"(\w+)":', fields)), path

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import shutil
 import socket
 import subprocess
 from collections.abc import Iterator
@@ -11,7 +10,7 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 from accord.cli.admin.launcher import find_free_ports
-from tests.support.missing_dependency import skip_missing_dependency
+from tests.support.requirements import require
 from tests.support.waiting import poll_until
 
 _CONFIG = """
@@ -60,9 +59,7 @@ class Slurm:
 @contextmanager
 def run_slurm(directory: Path) -> Iterator[Slurm]:
     """Start the daemons, with their files and logs in a directory that every user can enter."""
-    for name in ("munged", "slurmctld", "slurmd", "sbatch"):
-        if shutil.which(name, path="/usr/sbin:/usr/bin") is None:
-            skip_missing_dependency(f"There is no {name}. make deps-system installs it.")
+    require("munged", "slurmctld", "slurmd", "sbatch")
     for name in ("state", "spool"):
         (directory / name).mkdir()
     host, key = socket.gethostname().partition(".")[0], directory / "munge.key"

@@ -20,13 +20,13 @@ from accord.core.model.errors import Unavailable
 from tests.support import images, unprivileged
 from tests.support.clock import FakeClock
 from tests.support.command_line import accord
-from tests.support.other_user import needs_root, public_directory
+from tests.support.other_user import public_directory
 from tests.support.running_server import RunningServer
 from tests.support.suites.scaler_suite import ScalerSuite
 from tests.support.waiting import poll_until
 from tests.system.apps.autoscale.slurm import run_slurm
 
-pytestmark = [needs_root, pytest.mark.timeout(400)]
+pytestmark = [pytest.mark.requires("root"), pytest.mark.timeout(400)]
 
 POOL = {
     "name": "hpc",

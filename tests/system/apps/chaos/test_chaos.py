@@ -18,27 +18,15 @@ from accord.apps.chaos import nodes
 from accord.apps.chaos.campaign import Campaign
 from accord.apps.chaos.cli import running_cluster
 from accord.apps.chaos.faults import faults_for
-from accord.core.model.errors import Unavailable
-from accord.programs.locate import ETCD, MONGOD, find_program
-from tests.support.missing_dependency import skip_missing_dependency
+from tests.support.requirements import skip_missing_dependency
 from tests.support.running_server import clean_env
 from tests.support.waiting import poll_until
 from tests.system.scenes import scene
 
-pytestmark = pytest.mark.timeout(480)
+pytestmark = [pytest.mark.timeout(480), pytest.mark.requires("etcd", "mongod")]
 SMALL_CLUSTER = ("--judicators", "1", "--executors", "1")
 STARTUP_TIMEOUT_SECONDS = 240.0
 """Enough for a cluster to start on a busy machine."""
-
-
-@pytest.fixture(scope="module", autouse=True)
-def programs() -> None:
-    """Without the servers there is no cluster."""
-    try:
-        find_program(ETCD)
-        find_program(MONGOD)
-    except Unavailable as error:
-        skip_missing_dependency(error.message)
 
 
 @contextmanager

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-from tests.support.missing_dependency import skip_missing_dependency
+from tests.support.requirements import skip_missing_dependency
 
 
 def load_verl_reward() -> Callable[..., tuple[float, list[dict[str, Any]]]]:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import json
 import resource
-import shutil
 import socket
 import subprocess
 import sys
@@ -15,8 +14,7 @@ from typing import Literal
 import httpx
 import pytest
 
-from tests.support.missing_dependency import skip_missing_dependency
-from tests.support.paths import ROOT
+from tests.support.requirements import NODE_MODULES
 from tests.support.waiting import poll_until
 from tests.system.apps.compat.rewards import correct_completion, load_verl_reward
 
@@ -95,13 +93,11 @@ def test_the_client_of_piston_runs_programs(server):
         client.post_execute("python", "2.7", program)
 
 
+@pytest.mark.requires("node", NODE_MODULES / "piston-client")
 def test_the_client_of_piston_for_node_runs_programs(server, tmp_path):
-    modules = ROOT / "tests/support/node/node_modules"
-    if not shutil.which("node") or not (modules / "piston-client").exists():
-        skip_missing_dependency("piston-client is not there. make deps-system installs it.")
     script = tmp_path / "run.mjs"
     script.write_text(
-        f"import piston from '{modules}/piston-client/index.js';\n"
+        f"import piston from '{NODE_MODULES}/piston-client/index.js';\n"
         f"const client = piston({{server: '{server.url}'}});\n"
         "console.log(JSON.stringify(await client.execute('python', 'print(6 * 7)')));\n"
     )

@@ -11,7 +11,7 @@ from pathlib import Path
 import httpx
 import pytest
 
-from tests.support.missing_dependency import skip_missing_dependency
+from tests.support.requirements import require, skip_missing_dependency
 from tests.support.reward_hacks import HACKS, HONEST_PROGRAM, TEST
 
 FRAMEWORK_FILES = {
@@ -57,8 +57,7 @@ def run_code(server, language, code, **fields):
     ],
 )  # fmt: skip
 def test_only_the_program_whose_assertion_holds_succeeds(server, language, code):
-    if not Path(FRAMEWORK_FILES.get(language, "/")).exists():
-        skip_missing_dependency(f"{language} is not there. Run: make deps-system")
+    require(Path(FRAMEWORK_FILES.get(language, "/")))
     right, wrong = (run_code(server, language, code.replace("N", n)) for n in "12")
     assert (right["status"], wrong["status"]) == ("Success", "Failed"), (right, wrong)
 

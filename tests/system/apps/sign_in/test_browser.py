@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import io
 import json
-import shutil
 import stat
 import subprocess
 import zipfile
@@ -23,8 +22,8 @@ from accord.cli.admin.launcher import find_free_ports
 from tests.support.browser import CHROMIUM, CHROMIUM_FLAGS, TIMEOUT_MILLISECONDS
 from tests.support.command_line import run_accord, start_accord
 from tests.support.lms import Lms, open_lms
-from tests.support.missing_dependency import skip_missing_dependency
 from tests.support.paths import ROOT
+from tests.support.requirements import NODE_MODULES, require
 from tests.support.running_server import RunningServer
 from tests.support.waiting import poll_until
 
@@ -42,8 +41,7 @@ class Campus(msgspec.Struct):
 
 @pytest.fixture(scope="module")
 def campus(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Campus]:
-    if not shutil.which("node") or not (NODE_DIR / "node_modules" / "oidc-provider").exists():
-        skip_missing_dependency("oidc-provider is not there. make deps-system installs it.")
+    require("node", NODE_MODULES / "oidc-provider")
     url = f"http://127.0.0.1:{find_free_ports(1)[0]}"
     command = ["node", str(NODE_DIR / "provider.js"), f"{url}/oidc/callback"]
     with ExitStack() as stack:
@@ -70,8 +68,7 @@ def campus(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Campus]:
 
 @pytest.fixture
 def context(tmp_path: Path, campus: Campus) -> Iterator[BrowserContext]:
-    if not CHROMIUM.exists():
-        skip_missing_dependency(f"{CHROMIUM} is not there. make deps-system installs it.")
+    require(CHROMIUM)
     preferences = tmp_path / "profile" / "Default" / "Preferences"
     preferences.parent.mkdir(parents=True)
     preferences.write_text(json.dumps(BLOCK_THIRD_PARTY_COOKIES))

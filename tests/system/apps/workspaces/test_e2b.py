@@ -6,7 +6,6 @@ import gzip
 import json
 import os
 import select
-import shutil
 import socket
 import socketserver
 import subprocess
@@ -23,8 +22,7 @@ from e2b_code_interpreter import Sandbox
 from accord.client import Client
 from tests.support.command_line import accord
 from tests.support.images import MARKER, MARKER_PATH, build_image, entry, push_image, run_registry
-from tests.support.missing_dependency import skip_missing_dependency
-from tests.support.paths import ROOT
+from tests.support.requirements import NODE_MODULES
 from tests.support.running_server import RunningServer
 from tests.support.waiting import poll_until
 
@@ -225,11 +223,9 @@ def test_hidden_test_cases_never_run_beside_a_process_of_their_user(server, toke
         assert box.get_info().metadata == {"accord.restarts": "1"}
 
 
+@pytest.mark.requires("node", NODE_MODULES / "e2b")
 def test_javascript_clients_work():
-    modules = ROOT / "tests/support/node/node_modules"
-    if not shutil.which("node") or not (modules / "e2b").exists():
-        skip_missing_dependency("e2b is not there. make deps-system installs it.")
-    env = {**os.environ, "NODE_PATH": str(modules)}
+    env = {**os.environ, "NODE_PATH": str(NODE_MODULES)}
     result = subprocess.run(["node", "-e", JAVASCRIPT], capture_output=True, env=env, check=False)
     assert result.returncode == 0, result.stderr.decode()
     assert json.loads(result.stdout) == ["n", "42\n", "42", True, False]

@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-import os
-import shutil
+import pytest
 
 from tests.support.command_line import accord
-from tests.support.missing_dependency import skip_missing_dependency
 
 PDF = (
     "%PDF-1.1\n1 0 obj<</Type/Catalog/Pages 2 0 R>>endobj\n"
@@ -15,9 +13,8 @@ PDF = (
 )
 
 
+@pytest.mark.requires("pdftocairo")
 def test_push_converts_pdf_in_a_sandbox_and_escapes_names(server, client, tmp_path):
-    if not shutil.which("pdftocairo", path=os.defpath):
-        skip_missing_dependency("Install poppler-utils: make deps-system")
     files = {
         "problem.yaml": "name: a",
         "data/secret/1.in": "1",

@@ -11,7 +11,7 @@ import pytest
 
 from accord.client import Client
 from tests.support.command_line import accord
-from tests.support.missing_dependency import skip_missing_dependency
+from tests.support.requirements import require
 from tests.support.running_server import RunningServer
 from tests.support.waiting import poll_until
 
@@ -167,8 +167,7 @@ def test_hidden_case_leaves_nothing_in_the_times_of_devices(server, users):
 def test_hidden_case_leaves_nothing_in_the_page_cache(server, users, client):
     if not all("+cgv" in executor.isolation for executor in client.executors()):
         pytest.skip("Only a memory cgroup records which pages a sandbox read.")
-    if not UNUSED_FILE.exists():
-        skip_missing_dependency(f"{UNUSED_FILE} is missing.")
+    require(UNUSED_FILE)
     sam, problem = users["sam"], put_problem(server, "by-page-cache", sample=False)
 
     def output_after(sender: Client) -> str:

@@ -3,22 +3,17 @@
 from __future__ import annotations
 
 import json
-import shutil
 from pathlib import Path
 
 import pytest
 
 from accord.apps.problems.authoring.packages.statements import Statement, read_statement
 from accord.apps.problems.catalog.statement import render_statement
-from tests.support.missing_dependency import skip_missing_dependency
 
 TEX = "problem_statement/problem.en.tex"
 
 
-@pytest.fixture(autouse=True)
-def _converters() -> None:
-    if not shutil.which("pandoc"):
-        skip_missing_dependency("Install pandoc: make deps-system")
+pytestmark = pytest.mark.requires("pandoc")
 
 
 def read(root: Path, files: dict[str, str]) -> tuple[Statement, str]:

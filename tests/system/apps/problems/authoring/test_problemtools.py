@@ -18,9 +18,9 @@ from accord.apps.problems.authoring.services import push_package
 from accord.client import Client
 from accord.core.grading.grader import kattis_code
 from accord.core.model.result import Verdict
-from tests.support.missing_dependency import skip_missing_dependency
 from tests.support.packages import write_files
 from tests.support.paths import ROOT
+from tests.support.requirements import skip_missing_dependency
 from tests.support.running_server import RunningServer, clean_env
 
 EXAMPLES = ROOT / "examples"

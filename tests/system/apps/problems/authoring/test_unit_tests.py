@@ -10,7 +10,7 @@ import pytest
 from accord.client import Client
 from accord.client.environments import detect_target
 from tests.support.command_line import accord
-from tests.support.missing_dependency import skip_missing_dependency
+from tests.support.requirements import require
 
 pytestmark = pytest.mark.timeout(400)
 
@@ -269,8 +269,7 @@ def test_included_tests_with_a_driver_can_be_neither_read_nor_faked(
 def test_junit_tests_grade_a_submission_and_an_early_exit_fails(server, student, tmp_path):
     (tmp_path / "twice" / "unit_tests").mkdir(parents=True)
     for jar in (Path("/usr/share/java", f"{name}.jar") for name in JUNIT_JARS):
-        if not jar.exists():
-            skip_missing_dependency(f"There is no {jar}. make deps-system installs it.")
+        require(jar)
         shutil.copy(jar, tmp_path / "twice" / "unit_tests")
     pushed = push(server, tmp_path / "twice", TWICE_PACKAGE)
     assert pushed.returncode == 0, pushed.stdout + pushed.stderr
@@ -281,9 +280,8 @@ def test_junit_tests_grade_a_submission_and_an_early_exit_fails(server, student,
     assert task.cases[0].feedback.message == "expected: <4> but was: <5>"
 
 
+@pytest.mark.requires("pytest-3")
 def test_any_command_that_writes_junit_xml_grades_a_submission(server, student, tmp_path):
-    if not Path("/usr/bin/pytest-3").exists():
-        skip_missing_dependency("Sandboxes have no pytest. make deps-system installs it.")
     files = {
         "accord.yaml": 'unit_tests: {command: "pytest-3 -k \\"$2\\" --junitxml=report.xml"}',
         "submissions/accepted/stack.py": STACK,

@@ -1,0 +1,91 @@
+"""What a test requires beyond Linux, Python and make.
+
+A test declares it with ``@pytest.mark.requires("gcc", "root")``. A fixture, which cannot have markers, calls
+``require`` with the same names.
+"""
+
+from __future__ import annotations
+
+import os
+import platform
+import shutil
+import socket
+from collections.abc import Callable, Mapping
+from pathlib import Path
+from typing import NoReturn
+
+import pytest
+
+from accord.core.model.errors import Unavailable
+from accord.programs.locate import PROGRAMS, find_program
+from accord.sandbox.launch.backends import can_mount
+from accord.sandbox.launch.landlock import MIN_LANDLOCK_VERSION, landlock_version
+from tests.support.paths import ROOT
+
+NODE_MODULES = ROOT / "tests/support/node/node_modules"
+_EDITOR = ROOT / "src/accord/gateway/web/static/editor.js"
+
+
+def _has_ipv6() -> bool:
+    try:
+        socket.create_server(("::1", 0), family=socket.AF_INET6).close()
+    except OSError:
+        return False
+    return True
+
+
+_MACHINE_FEATURES: Mapping[str, tuple[Callable[[], bool], str]] = {
+    "root": (lambda: os.geteuid() == 0, "root"),
+    "mounts": (can_mount, "root with permission to mount"),
+    "landlock": (lambda: landlock_version() >= MIN_LANDLOCK_VERSION, "Landlock of Linux 6.12"),
+    "ipv6": (_has_ipv6, "an IPv6 loopback address"),
+    "two CPUs": (lambda: len(os.sched_getaffinity(0)) >= 2, "two CPUs"),
+    "x86-64": (lambda: platform.machine() == "x86_64", "an x86-64 processor"),
+}
+"""The check and the description of each requirement that no installation can provide."""
+
+
+def require(*requirements: str | Path) -> None:
+    """Skip the current test, with the reason, unless this machine meets all requirements.
+
+    A requirement is the name of a program, the ``Path`` of a file, ``"editor"``, or a key of
+    ``_MACHINE_FEATURES``. Under ``CI``, missing software fails the test instead.
+    """
+    __tracebackhide__ = True  # the skip is reported at the caller's line
+    for requirement in requirements:
+        if feature := _MACHINE_FEATURES.get(str(requirement)):
+            is_present, description = feature
+            if not is_present():
+                pytest.skip(f"This test needs {description}.")
+        elif reason := _describe_missing_software(requirement):
+            skip_missing_dependency(reason)
+
+
+def _describe_missing_software(requirement: str | Path) -> str:
+    """Return how to get the software, or an empty string if it is installed."""
+    if requirement == "editor":
+        return "" if _EDITOR.exists() else "The editor is not built. Install npm, then: make editor"
+    if isinstance(requirement, Path):
+        is_installed = requirement.exists()
+    elif requirement in PROGRAMS:
+        try:
+            find_program(PROGRAMS[requirement])
+        except Unavailable as error:
+            return error.message
+        is_installed = True
+    else:
+        is_installed = bool(
+            shutil.which(requirement) or shutil.which(requirement, path="/usr/sbin")
+        )
+    return "" if is_installed else f"There is no {requirement} here. make deps-system installs it."
+
+
+def skip_missing_dependency(reason: str) -> NoReturn:
+    """Fail the test under ``CI``, and skip it elsewhere.
+
+    Call this directly only where an attempt, such as a download, is the only way to find out.
+    """
+    __tracebackhide__ = True
+    if os.environ.get("CI"):
+        pytest.fail(reason)
+    pytest.skip(reason)

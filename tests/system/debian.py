@@ -1,0 +1,31 @@
+"""Builds minimal Debian systems from packages, so that tests need no image registry."""
+
+from __future__ import annotations
+
+import subprocess
+from collections.abc import Sequence
+from pathlib import Path
+
+CERTIFICATES = Path("/etc/ssl/certs/ca-certificates.crt")
+_SLIM_DPKG_OPTIONS = (
+    "force-unsafe-io",
+    *(f"path-exclude=/usr/share/{name}/*" for name in ("doc", "info", "locale", "man")),
+)
+"""As in the published slim image: skip documentation and locales, and do not fsync."""
+
+
+def bootstrap_debian(suite: str, target: Path, packages: Sequence[str], *arguments: str) -> None:
+    """Create a directory or a tar file with Debian's required packages and ``packages``.
+
+    The system trusts the same certificate authorities as the host. ``arguments`` are passed to mmdebstrap.
+    """
+    argv = ["mmdebstrap", "--variant=minbase"]
+    argv += [f"--include={package}" for package in ("ca-certificates", *packages)]
+    argv += [f"--dpkgopt={option}" for option in _SLIM_DPKG_OPTIONS]
+    argv += [f"--customize-hook=copy-in {CERTIFICATES} {CERTIFICATES.parent}"]
+    # In a mount namespace, so that a killed mmdebstrap cannot leave the host's /dev mounted in the target.
+    subprocess.run(
+        ["unshare", "--mount", *argv, suite, target, *arguments],
+        stdin=subprocess.DEVNULL,
+        check=True,
+    )
