@@ -8,6 +8,7 @@ from __future__ import annotations
 import os
 import re
 import shutil
+import sys
 import threading
 from collections.abc import Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -36,7 +37,20 @@ from accord.executor.toolchain_health import (
 from accord.ports.clock import Clock
 from accord.ports.sandbox import Command, CommandResult, Mount, Sandbox, SandboxProvider
 
-DEFAULT_PATH = "/usr/local/bin:/usr/bin:/bin"
+
+def _find_default_path() -> str:
+    """Return the PATH of sandboxed programs.
+
+    On a machine whose only Python is the one that runs Accord, such as pyenv's or conda's, the sandbox mounts
+    that installation for its init process (``find_interpreter``). Programs can then use it too.
+    """
+    system_path = "/usr/local/bin:/usr/bin:/bin"
+    if shutil.which("python3", path=system_path):
+        return system_path
+    return f"{system_path}:{os.path.realpath(sys.base_prefix)}/bin"
+
+
+DEFAULT_PATH = _find_default_path()
 _PROBE_LIMITS = Limits(wall=120.0, cpu=20.0, memory=1024 * MIB, output=64 << 10)
 _MAX_VERSION_CHARS = 200
 _MAX_STACK_BYTES = 128 * MIB

@@ -23,6 +23,7 @@ from accord.core.model.errors import AccordError, Invalid, SandboxError
 from accord.core.model.limits import MIB, Limits
 from accord.core.model.result import ExceptionInfo
 from accord.core.scheduling.executor import Isolation
+from accord.executor.toolchains import DEFAULT_PATH
 from accord.ports.sandbox import (
     Command,
     CommandResult,
@@ -46,7 +47,7 @@ EXCEPTIONS = {
 EXHAUSTS_ITS_UID = {"exhausting per user limits does not affect other sandboxes"}
 """Checks that would disturb other tests with the same uid, which all unprivileged tests share."""
 
-PATH = "/usr/local/bin:/usr/bin:/bin"
+PATH = DEFAULT_PATH
 DISK_BYTES = 16 * MIB
 LIMITS = Limits(wall=20.0, cpu=10.0, memory=256 * MIB, disk=DISK_BYTES)
 _TIMEOUT_SECONDS = 10.0
