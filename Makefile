@@ -4,7 +4,12 @@
 PYTHON ?= python3
 VENV := .venv
 PY := $(VENV)/bin/python
-INSTALL := $(PY) -m pip install --quiet --disable-pip-version-check -c constraints.txt
+SHELL := bash
+.SHELLFLAGS := -o pipefail -c
+INSTALL := $(PY) -m pip install --disable-pip-version-check -c constraints.txt
+# Shows pip's progress as one dot per package. Its errors go to stderr, and are not affected.
+PROGRESS := { printf '  downloading '; while read -r line; do case $$line in \
+  Collecting*) printf .;; 'Installing collected'*) printf '\n  installing';; esac; done; echo; }
 # Stamp files: one for the runtime dependencies, and one per dependency group of pyproject.toml.
 RUN := $(VENV)/.run
 GROUP := $(VENV)/.group-
@@ -45,7 +50,8 @@ $(RUN): pyproject.toml constraints.txt
 	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11))' || \
 	  { echo 'Accord needs Python 3.11 or newer. Choose one: make PYTHON=python3.11 ...' >&2; exit 1; }
 	@$(PYTHON) -m venv $(VENV)
-	@$(INSTALL) -e '.[server]'
+	@$(INSTALL) -e '.[server]' | $(PROGRESS)
+	@echo '  compiling'
 	@$(PY) -m compileall -q src
 	@! command -v npm >/dev/null || $(MAKE) --silent editor || echo 'The website will use a plain text area instead of the editor.'
 	@touch $@
@@ -54,13 +60,13 @@ $(RUN): pyproject.toml constraints.txt
 $(GROUP)%: $(RUN)
 	@echo 'Adding the dependency group "$*" to $(VENV) ...'
 	@$(PY) -c 'import tomllib; print(*tomllib.load(open("pyproject.toml", "rb"))["dependency-groups"]["$*"], sep="\n")' > $@.txt
-	@$(INSTALL) -r $@.txt
+	@$(INSTALL) -r $@.txt | $(PROGRESS)
 	@mv $@.txt $@ && touch $@
 
 # Installs that a group cannot express. Only verl's reward function is tested, which needs none of its gigabytes of
 # dependencies.
 $(VENV)/.clients: $(GROUP)system
-	@$(INSTALL) --no-deps verl
+	@$(INSTALL) --quiet --no-deps verl
 	@touch $@
 
 # These do nothing if the programs are there. Without bubblewrap, the server explains what it can still do.

@@ -17,6 +17,7 @@ import tomllib
 import zipfile
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import AbstractContextManager, nullcontext
+from functools import partial
 from pathlib import Path
 from typing import Annotated, Any
 
@@ -36,6 +37,7 @@ from accord.cli.user.run import format_score
 from accord.cli.user.tasks import format_agreement
 from accord.client import Batch, Client, Task, spec
 from accord.clock import SystemClock
+from accord.core.model.languages import PRESETS, install_hint
 from accord.core.model.units import format_seconds
 
 
@@ -294,21 +296,54 @@ def _run_all(
 ) -> int:
     """Run all examples, print the table and return the exit code."""
     with Client(url) as client:
-        waiters = [
-            start_example(client, directory / name, name, loaded[name])
-            for name in _submission_order(loaded)
-        ]
+        installed = client.languages()
+        print_progress(f"Running {len(loaded)} examples. Languages here: {', '.join(installed)}")
+        waiters: list[Callable[[], ExampleResult]] = []
+        for name in _submission_order(loaded):
+            if missing := _list_languages(loaded[name]).difference(installed):
+                waiters.append(partial(_skip_example, name, missing))
+            else:
+                waiters.append(start_example(client, directory / name, name, loaded[name]))
         outcomes: list[ExampleResult] = []
         for wait in waiters:
             if stop_requested.is_set():
                 return 1
-            outcomes.append(wait())
-            print_progress(f"{len(outcomes)}/{len(loaded)} {outcomes[-1].name}")
+            outcome = wait()
+            outcomes.append(outcome)
+            suffix = " (skipped)" if outcome.skip_reason else ""
+            print_progress(f"{len(outcomes)}/{len(loaded)} {outcome.name}{suffix}")
     _print_results(url, outcomes)
     unexpected = [outcome for outcome in outcomes if not outcome.as_expected]
     for outcome in unexpected:
         print_progress(f"{outcome.name} should have ended as {outcome.expectation}")
     return 1 if unexpected else 0
+
+
+def _list_languages(example: AnyExample) -> set[str]:
+    """Return the languages without which an example cannot run."""
+    if isinstance(example, TaskExample):
+        languages = [example.language]
+    elif isinstance(example, BatchExample):
+        languages = [example.batch.template.language, example.batch.reduce.language]
+    else:  # the validators, samples and scripts of the other examples
+        languages = ["python"]
+    return {language for language in languages if language}
+
+
+def _skip_example(name: str, missing_languages: set[str]) -> ExampleResult:
+    reasons = [
+        f"{PRESETS[language].title} is not installed. {install_hint(language)}"
+        for language in sorted(missing_languages)
+    ]
+    return ExampleResult(
+        name=name,
+        as_expected=True,
+        expectation="",
+        status="skipped",
+        verdict="",
+        seconds=None,
+        skip_reason="; ".join(reasons),
+    )
 
 
 def _submission_order(loaded: Mapping[str, AnyExample]) -> list[str]:
@@ -397,6 +432,9 @@ def run_problem_example(client: Client, example: ProblemExample, directory: Path
         client, example.problem, read_package(directory), {"everyone": True}, force=True
     )
     mismatches = [f"{trial.name} is: {trial.actual}" for trial in trials if not trial.passed]
+    untried = [f"{trial.name} was {trial.actual}" for trial in trials if not trial.was_tried]
+    tried_count = len(trials) - len(untried)
+    summary = f"{tried_count - len(mismatches)} of {tried_count} programs judged right"
     expected_count = example.expect.programs
     return ExampleResult(
         name=directory.name,
@@ -406,7 +444,7 @@ def run_problem_example(client: Client, example: ProblemExample, directory: Path
             f"{'; '.join(mismatches)}"
         ),
         status="failed" if mismatches else "success",
-        verdict=f"{len(trials) - len(mismatches)} of {expected_count} programs judged right",
+        verdict="; ".join([summary, *untried]),
         seconds=clock.monotonic() - start,
         page=f"/problems/{example.problem}",
     )
@@ -519,7 +557,7 @@ def _describe(outcome: ExampleResult) -> str:
     if outcome.skip_reason:
         return "skipped"
     if not outcome.as_expected:
-        return f"UNEXPECTED: {outcome.status}, {outcome.verdict} {outcome.first_line}"
+        return f"wrong result: {outcome.status}, {outcome.verdict} {outcome.first_line}"
     if outcome.status not in ("success", "done"):
         return f"{outcome.verdict.replace('_', ' ')}, as intended"
     details = outcome.verdict.removeprefix("ok").removeprefix(", ")
@@ -538,9 +576,9 @@ def _print_results(url: str, outcomes: Sequence[ExampleResult]) -> None:
     ]
     print()
     print_table(_COLUMNS, rows, overflow="fold")
-    for outcome in outcomes:
-        if outcome.skip_reason:
-            print(f"\n{outcome.name} was skipped. {outcome.skip_reason}")
+    for reason in dict.fromkeys(outcome.skip_reason for outcome in outcomes if outcome.skip_reason):
+        names = [outcome.name for outcome in outcomes if outcome.skip_reason == reason]
+        print(f"\nSkipped {', '.join(names)}:\n  {reason}")
     pages = [outcome for outcome in outcomes if outcome.page]
     if pages:
         print()

@@ -43,7 +43,14 @@ def validate_inputs(
             accepted = _run_on_cases(client, program, cases)
         except _NotRun as error:
             has_run_all = False
-            yield _build_trial(validator.name, "valid inputs", "not tried", str(error))
+            yield Trial(
+                validator.name,
+                "valid inputs",
+                "not tried",
+                passed=True,
+                warning=str(error),
+                was_tried=False,
+            )
             continue
         rejected = [n for n, is_accepted in enumerate(accepted) if not is_accepted]
         unrejected -= {cases[n]["name"] for n in rejected if n >= len(valid)}

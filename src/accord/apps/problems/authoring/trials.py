@@ -35,6 +35,8 @@ class Trial(msgspec.Struct, frozen=True):
     score: float | None = None
     warning: str = ""
     """A deviation that does not keep the problem from being stored."""
+    was_tried: bool = True
+    """False if it could not run, for example because no executor has its language."""
 
 
 class TrialRun(msgspec.Struct, frozen=True):

@@ -163,7 +163,11 @@ class Verifier:
             if isinstance(source := _load_source(example, languages, who_lacks), str):
                 reason = f"not tried: {source}"
                 trials[example.name] = Trial(
-                    example.name, describe_expectations(example), reason, passed=True
+                    example.name,
+                    describe_expectations(example),
+                    reason,
+                    passed=True,
+                    was_tried=False,
                 )
             else:
                 self._sources[example.name] = source
