@@ -23,18 +23,26 @@ DOCS_SITE := src/accord/gateway/web/static/docs
 # Draws the site's diagrams. Without npm, they are shown as text.
 MERMAID_VERSION := 11.17.2
 MERMAID := $(if $(shell command -v npm 2>/dev/null),$(VENV)/mermaid-$(MERMAID_VERSION).js)
+RELEASE := $(DEV) $(VENV)/.clients $(GROUP)release $(GROUP)dist $(MERMAID)
+# What make test runs beside the unit tests, and make test-gate leaves out.
+CORE_TESTS := tests/e2e/test_readme.py \
+  tests/integration/sandbox/test_sandbox.py tests/integration/sandbox/test_attacks.py \
+  tests/integration/stores/test_store.py::TestSqliteStore tests/integration/stores/test_blobs.py::TestFileBlobs \
+  tests/integration/repo/test_docs.py tests/integration/repo/test_tree.py
+DIRS := .
 MINUTES ?= 60
 # Number of parallel test workers. Tests often wait, so the default is one more than
 # two cores. 0 runs the tests serially.
 WORKERS ?= 3
 coverage: WORKERS = 2
 # Each file or group of tests stays on one worker; tests/conftest.py sets their order.
-PYTEST = $(PY) -m pytest -n $(WORKERS) --dist loadgroup --no-loadscope-reorder -ra --durations 15
+# A worker that the watchdog ends is not replaced, because its successor would get the same test.
+PYTEST = $(PY) -m pytest -n $(WORKERS) --dist loadgroup --no-loadscope-reorder --max-worker-restart 0 -ra --durations 15
 
 .DEFAULT_GOAL := help
 # Concurrent pip runs must not write to the same .venv.
 .NOTPARALLEL:
-.PHONY: help setup setup-dev bwrap programs run test-unit test test-system coverage soak lint format editor docs dist bench deps-system debian-packages clean
+.PHONY: help setup setup-dev bwrap programs run test-unit test test-gate test-release coverage soak lint format editor docs dist bench deps-system debian-packages clean
 
 help: ## List the targets
 	@echo 'make TARGET, where TARGET is one of'
@@ -43,7 +51,7 @@ help: ## List the targets
 setup: $(RUN) bwrap ## Create .venv with the runtime dependencies only
 	@echo 'Accord is ready. Run a program: $(VENV)/bin/accord run FILE. Start the website: make run'
 
-setup-dev: $(DEV) programs ## Add what make test needs: linters, a browser driver, etcd, MongoDB
+setup-dev: $(DEV) programs ## Add the development tools: linters, a browser driver, etcd, MongoDB
 
 $(RUN): pyproject.toml constraints.txt
 	@echo 'Setting up $(VENV) with the runtime dependencies (160 MB, about a minute) ...'
@@ -82,22 +90,25 @@ run: $(RUN) bwrap $(FRESH_EDITOR) ## Start a server on this machine and run the 
 test-unit: $(GROUP)unit ## Run the tests that start no process, server or sandbox
 	$(PYTEST) tests/unit
 
-test: lint programs $(FRESH_EDITOR) ## Run lint and the unit, integration and e2e tests
-	$(PYTEST) tests/unit tests/integration tests/e2e
+test: lint bwrap ## Run lint, the unit tests, the suites of the default store and sandbox, and the README's jobs
+	$(PYTEST) tests/unit $(CORE_TESTS)
 
-test-system: $(DEV) $(VENV)/.clients $(GROUP)release $(MERMAID) programs $(FRESH_EDITOR) ## Run the cluster, fault, container and third-party client tests
-	$(PYTEST) tests/system
+test-gate: $(DEV) $(VENV)/.clients programs $(FRESH_EDITOR) ## Run the other integration and e2e tests, third-party clients and one cluster
+	$(PYTEST) tests/integration tests/e2e tests/system $(addprefix --deselect ,$(CORE_TESTS))
+
+test-release: $(RELEASE) programs $(FRESH_EDITOR) ## Run the slow tests, or some of their directories: DIRS="faults vm"
+	$(PYTEST) $(addprefix tests/release/,$(DIRS))
 
 coverage: $(GROUP)unit $(GROUP)coverage ## Print the branch coverage of the unit tests
 	$(PYTEST) tests/unit --cov --timeout 600
 
-soak: $(DEV) $(VENV)/.clients programs ## Run the long-running variants of the tests
+soak: $(RELEASE) programs ## Run the long-running variants of the tests
 	ACCORD_SOAK_MINUTES=$(MINUTES) $(PY) -m pytest tests -m soak --timeout 0
 
 lint: $(DEV) ## Check style, types and import layering
 	$(PY) -m ruff check
 	$(PY) -m ruff format --check
-	$(PY) -m mypy
+	$(PY) -m mypy --num-workers 2
 	$(VENV)/bin/lint-imports
 
 format: $(GROUP)lint ## Format the code
@@ -109,7 +120,7 @@ editor: $(EDITOR) ## Build the website's code editor (needs Node and npm)
 $(EDITOR): editor/editor.js editor/package.json editor/package-lock.json
 	cd editor && npm ci --silent --no-audit --no-fund && npm run --silent build -- --log-level=warning
 
-docs: $(GROUP)release $(MERMAID) ## Build the documentation site, which the website shows under Docs
+docs: $(GROUP)dist $(MERMAID) ## Build the documentation site, which the website shows under Docs
 	$(PY) docs/site/build.py $(DOCS_SITE) $(MERMAID)
 	@echo 'Open $(DOCS_SITE)/index.html, or Docs on the website.'
 

@@ -12,7 +12,7 @@ import pytest
 
 pytest.register_assert_rewrite("tests.support")
 
-_SLOW_TIERS = ("system", "e2e", "integration")
+_SLOW_TIERS = ("release", "system", "e2e", "integration")
 """Slowest first, so that the short unit tests fill the end of a run and no worker finishes alone."""
 
 os.environ.pop("PYTHONDONTWRITEBYTECODE", None)

@@ -6,12 +6,15 @@ on:
     branches: [main]
   pull_request:
   workflow_call:
+  workflow_dispatch:
+  schedule:
+    - cron: "17 2 * * *"
 
 permissions:
   contents: read
 
 concurrency:
-  group: ${{ github.workflow }}-${{ github.ref }}
+  group: ${{ github.workflow }}-${{ github.event_name }}-${{ github.ref }}
   cancel-in-progress: ${{ github.event_name == 'pull_request' }}
 
 jobs:
@@ -19,7 +22,7 @@ jobs:
   test:
     name: ${{ matrix.name }}, Python ${{ matrix.python }}
     runs-on: ubuntu-24.04
-    timeout-minutes: 90
+    timeout-minutes: 45
     container:
       image: python:${{ matrix.python }}-bookworm
       options: --privileged --init
@@ -29,8 +32,24 @@ jobs:
         include:
           - { name: Tests, python: "3.11", command: make test }
           - { name: Tests, python: "3.14", command: make test }
-          - { name: System tests, python: "3.11", command: make test-system }
+          - { name: Merge gate, python: "3.11", command: make test-gate }
           - { name: Coverage, python: "3.14", command: make coverage }
+    steps:
+      - uses: actions/checkout@v6
+        with:
+          persist-credentials: false
+      - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - run: make deps-system
+      - run: ${{ matrix.command }}
+
+  test-release:
+    name: Release tests
+    if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch' || github.ref_type == 'tag'
+    runs-on: ubuntu-24.04
+    timeout-minutes: 240
+    container:
+      image: python:3.11-bookworm
+      options: --privileged --init
     steps:
       - uses: actions/checkout@v6
         with:
@@ -38,7 +57,7 @@ jobs:
           fetch-depth: 0 # the upgrade test installs the previous release
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: make deps-system
-      - run: ${{ matrix.command }}
+      - run: make test-release
 
   dist:
     name: Documentation, sdist and wheel

@@ -19,13 +19,18 @@ from tests.support.running_server import SERVICES, RunningServer, clean_env
 from tests.support.waiting import poll_until
 
 
-@pytest.fixture
-def dedicated_server(tmp_path):
-    """A server that the test may stop or kill."""
-    running = RunningServer(tmp_path / "data", ACCORD_EXECUTOR_DRAIN="3")
-    running.restore()
+@pytest.fixture(scope="module")
+def module_server(tmp_path_factory):
+    running = RunningServer(tmp_path_factory.mktemp("restarts") / "data", ACCORD_EXECUTOR_DRAIN="3")
     yield running
     running.stop()
+
+
+@pytest.fixture
+def dedicated_server(module_server):
+    """A server that the test may stop or kill. It is started again only if the last test left it down."""
+    module_server.restore()
+    return module_server
 
 
 @pytest.fixture

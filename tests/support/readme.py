@@ -36,6 +36,8 @@ def _parse_block(language: str, text: str) -> Block:
 
 
 BLOCKS = [_parse_block(*match) for match in _CODE_BLOCK.findall(_TEXT)]
+JOBS = [b for b in BLOCKS if not b.script.startswith(("make ", "accord up", "accord cluster"))]
+"""The blocks that a reader runs beside one server."""
 INLINE_COMMANDS = re.findall(
     r"`((?:accord|make|pip|python3?|curl|git|docker) [^`]+)`", _CODE_BLOCK.sub("", _TEXT)
 )

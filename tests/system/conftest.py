@@ -1,41 +1,12 @@
-"""The system tier: clusters, faults, containers and third-party clients."""
+"""The system tests: third-party clients, one cluster, and the bare machine."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
-from contextlib import ExitStack
-from pathlib import Path
 
 import pytest
 
 from tests.support.running_server import RunningServer
-from tests.system import docker_engine
-from tests.system.scenes import Stage
-
-_TIER = Path(__file__).parent
-_GROUPS = {
-    "containers/test_compose.py": "engine",
-    "apps/autoscale/test_swarm.py": "engine",
-    "cluster/test_cluster.py": "clusters",
-    "cluster/test_joining.py": "clusters",
-    "cluster/test_newest_mongodb.py": "clusters",
-    "containers/test_kubernetes_nodes.py": "clusters",
-    "faults/test_cluster.py": "clusters",
-    "apps/chaos/test_chaos.py": "clusters",
-    "release/test_readme_cluster.py": "clusters",
-    "release/test_upgrade.py": "clusters",
-    "faults/test_etcd_nodes.py": "servers",
-    "faults/test_mongodb.py": "servers",
-    "stores/test_mongodb_failover.py": "servers",
-}
-"""Files of a group run one after the other. So the image is built once, and the clusters that run
-on the host never compete for two cores, where their elections would time out. Other files go to any worker.
-"""
-
-
-def pytest_itemcollected(item: pytest.Item) -> None:
-    if group := _GROUPS.get(item.path.relative_to(_TIER).as_posix()):
-        item.add_marker(pytest.mark.xdist_group(group))
 
 
 @pytest.fixture(scope="module")
@@ -45,31 +16,3 @@ def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningServer]:
     running.start()
     yield running
     running.stop()
-
-
-_session_resources = ExitStack()
-
-
-def pytest_sessionfinish() -> None:
-    _session_resources.close()
-
-
-@pytest.fixture(scope="session")
-def engine() -> docker_engine.Engine:
-    """A Docker engine that has the image of this checkout.
-
-    Deleting its layers can take minutes. As a teardown, that would count against the timeout of whichever
-    test runs last.
-    """
-    return _session_resources.enter_context(docker_engine.engine())
-
-
-@pytest.fixture(scope="module")
-def stage(
-    request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
-) -> Iterator[Stage]:
-    """See ``tests.system.scenes``."""
-    items = [item for item in request.session.items if item.path == request.path]
-    running = Stage(items, lambda: tmp_path_factory.mktemp("scene"))
-    yield running
-    running.end()

@@ -1,4 +1,4 @@
-"""Attacks by untrusted code, against both backends. tests/system/sandbox repeats it
+"""Attacks by untrusted code, against both backends. tests/release/sandbox repeats it
 at every level of isolation.
 
 To add an attack, write a function in ``accord.sandbox.guest.attacks``. The self-test at each executor's

@@ -288,7 +288,7 @@ os.system("lsattr -d main lib/part; lsattr -v main | grep '^7 '")
 
 @pytest.fixture
 def any_backend_provider(provider):
-    """For tests that hold without namespaces too. The system tier gives them the other backends."""
+    """For tests that hold without namespaces too. The release tier gives them the other backends."""
     return provider
 
 

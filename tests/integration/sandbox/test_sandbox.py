@@ -1,6 +1,6 @@
 """The ports.sandbox contract on this machine's strongest backend, wherever things are installed.
 
-tests/system/sandbox checks it at every other level of isolation.
+tests/release/sandbox checks it at every other level of isolation.
 """
 
 from __future__ import annotations

@@ -9,7 +9,7 @@ import pytest
 
 from tests.support.paths import ROOT
 
-TIERS = ("unit", "integration", "e2e", "system")
+TIERS = ("unit", "integration", "e2e", "system", "release")
 GROUPS = tomllib.loads((ROOT / "pyproject.toml").read_text("utf-8"))["dependency-groups"]
 OTHER_MODULES = {
     "accord[kubernetes,swarm]": ("kubernetes", "docker"),
@@ -40,7 +40,11 @@ def test_a_unit_test_cannot_start_a_server():
 @pytest.mark.parametrize("directory", ["support", *TIERS[:-1]])
 def test_no_test_imports_a_higher_tier_or_its_packages(directory):
     if directory == "support":  # it serves all tiers of make test, and depends on none
-        modules = [*(f"tests.{tier}" for tier in TIERS), *list_modules("system")]
+        modules = [
+            *(f"tests.{tier}" for tier in TIERS),
+            *list_modules("system"),
+            *list_modules("release"),
+        ]
     else:
         higher = TIERS[TIERS.index(directory) + 1 :]
         modules = [name for tier in higher for name in (f"tests.{tier}", *list_modules(tier))]

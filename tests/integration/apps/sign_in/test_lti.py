@@ -1,4 +1,4 @@
-"""LTI 1.3 against a platform built on another library. tests/system has the same in a browser."""
+"""LTI 1.3 against a platform built on another library. tests/release has the same in a browser."""
 
 from __future__ import annotations
 

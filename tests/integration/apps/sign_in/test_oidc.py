@@ -1,4 +1,4 @@
-"""OpenID Connect against a provider that says whatever a test wants. tests/system has a real one."""
+"""OpenID Connect against a provider that says whatever a test wants. tests/release has a real one."""
 
 from __future__ import annotations
 

@@ -15,7 +15,7 @@ def load_verl_reward() -> Callable[..., tuple[float, list[dict[str, Any]]]]:
     """Return ``compute_score``. The rest of verl wants gigabytes of other packages, and is not imported."""
     verl = importlib.util.find_spec("verl")
     if verl is None or verl.origin is None:
-        skip_missing_dependency("verl is not there. make test-system installs it.")
+        skip_missing_dependency("verl is not there. make test-gate installs it.")
     directory = Path(verl.origin).parent / "utils" / "reward_score" / "sandbox_fusion"
     name = "verl_reward"
     spec = importlib.util.spec_from_file_location(

@@ -1,0 +1,73 @@
+"""CPython's tests of executors and joblib's tests of backends, unmodified, as they are installed."""
+
+from __future__ import annotations
+
+import re
+import shutil
+import subprocess
+import sys
+import sysconfig
+from pathlib import Path
+
+import pytest
+
+from tests.support.requirements import skip_missing_dependency
+from tests.support.running_server import RunningServer, clean_env
+from tests.system.futures import conftest as fixtures
+from tests.system.futures.conftest import PACKAGES
+
+sci = fixtures.sci
+
+HERE = Path(__file__).parent
+OWN_TESTS = Path(sysconfig.get_path("stdlib"), "test")
+DEBIANS_TESTS = Path("/usr/local/share/accord-python-tests/usr/lib", OWN_TESTS.parent.name, "test")
+"""For an interpreter that does not ship them. See the Makefile."""
+REGISTER_BACKEND = f"""
+import functools, joblib, accord.joblib
+options = dict(environment=None, project=False, env=dict(PYTHONPATH={PACKAGES!r}))
+class Backend(accord.joblib.AccordBackend):
+    __init__ = functools.partialmethod(accord.joblib.AccordBackend.__init__, **options)
+joblib.register_parallel_backend("accord", Backend)
+"""
+"""For every Python that the tests start. The sandboxes have the packages, so no environment is built."""
+
+
+def run_python(directory: Path, *argv: str, **env: str) -> str:
+    result = subprocess.run(
+        [sys.executable, *argv], cwd=directory, env=clean_env(**env), capture_output=True, text=True
+    )
+    assert result.returncode == 0, result.stdout + result.stderr
+    return result.stdout + result.stderr
+
+
+@pytest.mark.timeout(600)
+def test_cpythons_executor_tests_pass(sci: RunningServer, tmp_path: Path) -> None:
+    found = [p for d in (OWN_TESTS, DEBIANS_TESTS) for p in d.glob("test_concurrent_futures*")]
+    if not found:
+        skip_missing_dependency("This Python has no executor tests. Run: make deps-system")
+    # As a project of their own, so that the workers can import them.
+    shutil.copytree(OWN_TESTS / "support", tmp_path / "test" / "support")
+    (shutil.copytree if found[0].is_dir() else shutil.copy)(
+        found[0], tmp_path / "test" / found[0].name
+    )
+    (tmp_path / "test" / "__init__.py").touch()
+    shutil.copy(HERE / "cpython_suite.py", tmp_path)
+    output = run_python(tmp_path, "cpython_suite.py", ACCORD_URL=sci.url)
+    assert int(re.findall(r"Ran (\d+) tests", output)[0]) >= 27
+
+
+@pytest.mark.timeout(900)
+def test_joblibs_backend_tests_pass(sci: RunningServer, tmp_path: Path) -> None:
+    (tmp_path / "sitecustomize.py").write_text(REGISTER_BACKEND)
+    (tmp_path / "pytest.ini").touch()
+    shutil.copy(HERE / "joblib_suite.py", tmp_path)
+    output = run_python(
+        tmp_path,
+        *("-m", "pytest", "-q", "-c", "pytest.ini", "--assert=plain", "--tb=short"),
+        *("-p", "joblib_suite", "-p", "no:cacheprovider", "--pyargs", "joblib.test.test_parallel"),
+        ACCORD_URL=sci.url,
+        PYTHONPATH=str(tmp_path),
+        PYTEST_DISABLE_PLUGIN_AUTOLOAD="1",
+        PYTEST_ADDOPTS="",
+    )
+    assert int(re.findall(r"(\d+) passed", output)[0]) >= 100

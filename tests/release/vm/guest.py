@@ -1,0 +1,314 @@
+"""The cases that run inside the virtual machine. They change the system, so never run them elsewhere.
+
+Each runs in a fork, because imports are slow under emulation. To run some of them:
+``tests/release/vm/boot.sh . python -m tests.release.vm.guest NAME...``
+"""
+
+from __future__ import annotations
+
+import contextlib
+import ctypes
+import json
+import os
+import pwd
+import shutil
+import signal
+import socket
+import subprocess
+import sys
+import threading
+import traceback
+from collections.abc import Callable, Iterator
+from functools import partial
+from pathlib import Path
+
+import msgspec
+
+from accord.clock import SystemClock
+from accord.config import SandboxSettings
+from accord.core.model.errors import SandboxError
+from accord.core.model.limits import MIB
+from accord.executor.host_info import memory_bytes
+from accord.ports.sandbox import Command
+from accord.sandbox.accounting.hierarchy import pid_namespace
+from accord.sandbox.launch.code_bundle import open_native_library
+from accord.sandbox.linux import LinuxSandboxProvider, choose_accounting
+from tests.support.suites.sandbox_suite import (
+    LIMITS,
+    PATH,
+    PROMISES,
+    SingleUserProvider,
+    assert_raises,
+    bash,
+    open_sandbox,
+)
+from tests.support.waiting import poll_until
+
+RESULTS_NAME = "results.json"
+CASES: dict[str, Callable[[], None]] = {}
+
+_MOUNT = Path("/sys/fs/cgroup")
+_USER = "accord-login"
+_CASE_TIMEOUT_SECONDS = 600
+_ALLOCATE = "dd if=/dev/zero of=/dev/null count=1 bs={}M"
+_CGROUP_PROMISES = (
+    "usage is measured",
+    "nothing outlives its command",
+    "the cpu limit ends a program that spins",
+    "the memory limit ends a program that takes too much",
+    "socket buffers count as memory with cgroups",
+    "peak memory is that of each command",
+    "files do not count as memory",
+    "forks are refused beyond the limit",
+)
+_OTHER_TOOLCHAINS = "cc gcc g++ node tsc javac kotlinc mcs go rustc ruby php Rscript"
+
+
+def case(check: Callable[[], None]) -> Callable[[], None]:
+    CASES[check.__name__] = check
+    return check
+
+
+def shell(script: str) -> str:
+    return subprocess.check_output(script, shell=True, text=True).strip()
+
+
+def read_cgroup(pid: int | str = "self") -> Path:
+    return _MOUNT / Path(f"/proc/{pid}/cgroup").read_text().strip().removeprefix("0::/")
+
+
+def enter(cgroup: Path) -> None:
+    (cgroup / "cgroup.procs").write_text("0")
+
+
+def enter_service(name: str, options: str = "") -> Path:
+    shell(f"systemd-run -q --unit={name} {options} sleep 9000")
+    enter(_MOUNT / "system.slice" / f"{name}.service")
+    return read_cgroup()
+
+
+def become(uid: int) -> None:
+    os.setgroups([])
+    os.setresgid(uid, uid, uid)
+    os.setresuid(uid, uid, uid)
+    ctypes.CDLL(None).prctl(4, 1, 0, 0, 0)  # PR_SET_DUMPABLE, as an exec would
+
+
+def log_in() -> Path:
+    """Become an ordinary user in a login session that has other processes. Return its cgroup."""
+    user = pwd.getpwnam(_USER)
+    argv = ["runuser", "-l", _USER, "-s", "/bin/sh", "-c", "echo $$; exec sleep 9000"]
+    login = subprocess.Popen(argv, stdout=subprocess.PIPE)
+    assert login.stdout
+    session = read_cgroup(int(login.stdout.readline()))
+    assert session.name.startswith("session-"), session
+    enter(session)
+    become(user.pw_uid)
+    os.environ["HOME"] = user.pw_dir
+    return session
+
+
+def remove_toolchains() -> None:
+    """Probing them, or compiling the native init, would take minutes."""
+    for name in _OTHER_TOOLCHAINS.split():
+        while path := shutil.which(name):
+            Path(path).unlink()
+
+
+def list_pids(cgroup: Path) -> set[int]:
+    return set(map(int, (cgroup / "cgroup.procs").read_text().split()))
+
+
+@contextlib.contextmanager
+def open_provider() -> Iterator[SingleUserProvider]:
+    provider = SingleUserProvider(LinuxSandboxProvider(SandboxSettings(), SystemClock()))
+    with contextlib.closing(provider):
+        isolation = provider.isolation()
+        assert (isolation.level, isolation.reason) == ("bwrap+cgv2", ""), isolation
+        yield provider
+
+
+def find_fallback_reason() -> str:
+    accounting = choose_accounting("auto", SystemClock())
+    assert accounting.level == ("bwrap+poll" if accounting.fallback_reason else "bwrap+cgv2")
+    return accounting.fallback_reason
+
+
+@case
+def limits_hold_in_a_login_whose_other_processes_are_not_moved() -> None:
+    session = log_in()
+    others = list_pids(session) - {os.getpid()}
+    with open_provider() as provider:
+        assert list_pids(session) == others
+        assert not [path for path in session.iterdir() if path.is_dir()]
+        for name in _CGROUP_PROMISES:
+            PROMISES[name](provider)
+        with open_sandbox(provider) as sandbox:  # no process is moved for a command
+            init, program = bash(sandbox, "cat /proc/1/cgroup /proc/self/cgroup").out.split()
+            assert init == program == bash(sandbox, "cat /proc/self/cgroup").out.strip()
+    scope = read_cgroup().parent
+    assert [path.name for path in scope.iterdir() if path.is_dir()] == ["accord-main"]
+
+
+@case
+def limits_and_services_survive_a_reload_and_an_oom_kill() -> None:
+    service = enter_service("plain")
+    stdin, release = os.pipe()
+
+    def reload_systemd(_: bytes) -> None:
+        shell("systemctl daemon-reload")
+        os.write(release, b"\n")
+
+    with open_provider() as provider, open_sandbox(provider) as sandbox:
+        scope = read_cgroup().parent
+        command = Command(
+            argv=("bash", "-c", f"echo; read; {_ALLOCATE.format(200)}"),
+            env={"PATH": PATH},
+            limits=msgspec.structs.replace(LIMITS, memory=32 * MIB),
+            stdin=stdin,
+        )
+        result = sandbox.run(command, reload_systemd, lambda _: None, threading.Event())
+        assert result.limit == "memory", result
+        # Samples are not taken while the sink blocks, so the kernel's own limit ends this one.
+        command = msgspec.structs.replace(
+            command, argv=("bash", "-c", f"echo; {_ALLOCATE.format(200)}"), stdin=None
+        )
+        kills = f"grep 'oom_kill ' {scope}/memory.events"
+        before = shell(kills)
+
+        def wait_for_oom_kill(_: bytes) -> None:
+            poll_until(lambda: shell(kills) != before, description="the OOM killer has run")
+
+        result = sandbox.run(command, wait_for_oom_kill, lambda _: None, threading.Event())
+        assert result.limit == "memory", result
+        assert bash(sandbox, "echo usable").out == b"usable\n"
+        states = shell(f"systemctl is-active {service.name} {scope.name}")
+        assert states.split() == ["active", "active"]
+
+
+@case
+def an_executor_without_memory_is_not_the_programs_failure() -> None:
+    service = enter_service("small", "-pDelegate=yes -pMemoryMax=150M")
+    with open_provider() as provider:
+        assert read_cgroup().parent == service
+        assert memory_bytes() == 150 * MIB
+        with open_sandbox(provider) as sandbox:
+            allocate = partial(bash, sandbox, _ALLOCATE.format(200), memory=256 * MIB)
+            assert_raises(SandboxError, allocate, "ran out of memory")
+        with open_sandbox(provider) as sandbox:
+            assert bash(sandbox, "echo usable").out == b"usable\n"
+
+
+@case
+def the_limits_of_a_service_are_not_escaped() -> None:
+    service = enter_service("limited", "-pMemoryMax=1G")
+    assert "memory.max of limited.service" in find_fallback_reason()
+    assert read_cgroup() == service
+
+
+@case
+def a_user_without_a_service_manager_is_told_why() -> None:
+    service = enter_service("unprivileged")
+    become(65534)
+    assert "has not delegated the cgroup /system.slice/unprivileged" in find_fallback_reason()
+    assert read_cgroup() == service
+
+
+@case
+def child_processes_share_the_scope_and_remove_stale_cgroups() -> None:
+    assert not find_fallback_reason()
+    own = read_cgroup()
+    stale = own.parent / f"accord-{pid_namespace()}-1-1-0-0"  # pid 1 did not start at tick 1
+    stale.mkdir()
+    leftover = subprocess.Popen(["sleep", "9000"])
+    (stale / "cgroup.procs").write_text(str(leftover.pid))
+
+    def start_in_child() -> None:
+        assert (find_fallback_reason(), read_cgroup()) == ("", own)
+
+    assert not run_in_fork(start_in_child)
+    assert (leftover.wait(), stale.exists()) == (-9, False)
+
+
+@case
+def processes_that_fork_meanwhile_do_not_lower_the_isolation() -> None:
+    for number in range(4):
+        service = enter_service(f"busy-{number}", "-pDelegate=yes")
+        subprocess.Popen(["sh", "-c", "while :; do sleep 0.02 & sleep 0.004; done"])
+        assert (find_fallback_reason(), read_cgroup().parent) == ("", service)
+        enter(_MOUNT)
+        (service / "cgroup.kill").write_text("1")
+
+
+@case
+def a_container_needs_a_writable_cgroup() -> None:
+    enter_service("container", "-pDelegate=yes")
+    assert ctypes.CDLL(None).unshare(0x0200_0000 | 0x0002_0000) == 0  # NEWCGROUP | NEWNS
+    shell(f"mount --make-rprivate / && umount {_MOUNT} && mount -t cgroup2 none {_MOUNT}")
+    shell(f"mount -o remount,bind,ro {_MOUNT}")
+    assert "cannot create cgroups" in find_fallback_reason()
+    shell(f"mount -o remount,bind,rw {_MOUNT}")
+    for _ in range(2):
+        assert (find_fallback_reason(), read_cgroup()) == ("", _MOUNT / "accord-main")
+
+
+@case
+def a_server_in_a_login_runs_a_task() -> None:
+    from accord.client import Client
+
+    remove_toolchains()
+    log_in()
+    argv = ["accord", "up", "--json", "--port", "0", "--no-gateway-debug"]
+    server = subprocess.Popen(argv, cwd=Path.home(), stdout=subprocess.PIPE)
+    assert server.stdout
+    with Client(json.loads(server.stdout.readline())["url"]) as client:
+        assert [executor.isolation for executor in client.executors()] == ["bwrap+cgv2"]
+        task = client.run("print(6 * 7)", language="python")
+        assert (task.status, task.stdout) == ("success", "42\n"), task
+
+
+@case
+def a_run_without_a_server_has_a_cgroup_and_its_limits() -> None:
+    remove_toolchains()
+    session = log_in()
+    program = Path.home() / "grow.sh"
+    program.write_text(f"cat /proc/self/cgroup; {_ALLOCATE.format(200)}")
+    env = {**os.environ, "ACCORD_JUDICATOR_MIN_ISOLATION": "bwrap+cgv2"}
+    argv = ["accord", "run", str(program), "--memory", "32M", "--stdin", os.devnull]
+    result = subprocess.run(argv, env=env, capture_output=True, text=True)
+    assert (result.returncode, result.stdout[:3]) == (137, "0::"), result
+    assert "memory" in result.stderr.lower(), result
+    assert read_cgroup() == session
+
+
+def run_in_fork(check: Callable[[], None]) -> str:
+    """Return the traceback of the check's failure, or an empty string."""
+    reader, writer = socket.socketpair()
+    with reader, writer:
+        if (pid := os.fork()) == 0:
+            signal.alarm(_CASE_TIMEOUT_SECONDS)
+            try:
+                check()
+            except BaseException:  # noqa: BLE001 - a fork must not return
+                writer.sendall(traceback.format_exc()[-10_000:].encode())
+                os._exit(1)
+            os._exit(0)
+        status = os.waitpid(pid, 0)[1]
+        writer.shutdown(socket.SHUT_WR)
+        return (reader.recv(1 << 16).decode() or f"wait status {status}") if status else ""
+
+
+def main() -> None:
+    assert Path("/busybox").exists(), "run this only through boot.sh"
+    shell(f"useradd --create-home {_USER}")
+    Path("/etc/profile").unlink()  # the host's may be slow or print
+    open_native_library()  # compiled once for all forks
+    failures = {}
+    for name in sys.argv[1:] or CASES:
+        failures[name] = run_in_fork(CASES[name])
+        print(name, failures[name] or "passed", flush=True)  # noqa: T201 - progress
+    Path("/out", RESULTS_NAME).write_text(json.dumps(failures))
+
+
+if __name__ == "__main__":
+    main()
