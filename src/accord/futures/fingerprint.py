@@ -103,6 +103,8 @@ class _Walk:
     def _visit_class(self, class_: type) -> None:
         self._code.add((class_.__qualname__, self._hash(class_.__bases__)))
         for name, value in vars(class_).items():
+            if name == "__annotate_func__":
+                continue  # added by Python 3.14; its closure contains the class's line number
             is_method = isinstance(value, FunctionType | classmethod | staticmethod | property)
             if is_method or not (name.startswith("__") or name == "_abc_impl"):
                 target = self._code if is_method else self._data
