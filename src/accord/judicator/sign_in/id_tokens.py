@@ -26,6 +26,8 @@ KEYS_TTL_SECONDS = 300.0
 """A key that its issuer has withdrawn is accepted for at most this long."""
 MIN_REFETCH_SECONDS = 5.0
 """Forged tokens cause at most one request for the keys in this time."""
+_MAX_CLAIM_DEPTH = 32
+"""The nesting that the JSON parser accepts depends on the version of Python."""
 _MAX_CONCURRENT_CALLS = 32
 _REGISTRY = jws.JWSRegistry(
     algorithms=[f"{family}{bits}" for family in ("RS", "PS", "ES") for bits in (256, 384, 512)],
@@ -54,6 +56,16 @@ def refusal(reason: str) -> Forbidden:
     )
 
 
+def _check_nesting(value: object, depth: int = 0) -> None:
+    if depth > _MAX_CLAIM_DEPTH:
+        raise refusal("its claims are nested too deeply")
+    if isinstance(value, dict):
+        value = list(value.values())
+    if isinstance(value, list):
+        for item in value:
+            _check_nesting(item, depth + 1)
+
+
 class IdTokenVerifier:
     """Verifies the tokens of one issuer for one client. Thread-safe."""
 
@@ -71,6 +83,7 @@ class IdTokenVerifier:
         now = self._clock.now()
         try:
             token = self._decode(id_token, keys_url)
+            _check_nesting(token.claims)
             encode(token.claims)  # JSON allows lone surrogates and huge numbers; the store does not
             claims = CodeIDToken(
                 token.claims,

@@ -148,6 +148,7 @@ BAD_TOKENS: dict[str, Callable[[dict[str, Any], RSAKey, str], str]] = {
     "subject is a number": _with(lambda _: {"sub": 7}),
     "subject is no Unicode": _with_json("sub", r'"\ud800"'),
     "number over 64 bits": _with_json("extra", "9" * 30),
-    "nested too deeply": _with_json("extra", "[" * 5000 + "]" * 5000),
+    "nested too deeply": _with_json("extra", "[" * 50 + "]" * 50),
+    "nested beyond the recursion limit": _with_json("extra", "[" * 5000 + "]" * 5000),
 }
 """Each takes good claims, the issuer's key and its id."""
