@@ -38,19 +38,18 @@ from accord.ports.clock import Clock
 from accord.ports.sandbox import Command, CommandResult, Mount, Sandbox, SandboxProvider
 
 
-def _find_default_path() -> str:
-    """Return the PATH of sandboxed programs.
+def add_fallback_python(system_path: str) -> str:
+    """Return this PATH for sandboxed programs, followed by Accord's own Python if it contains none.
 
     On a machine whose only Python is the one that runs Accord, such as pyenv's or conda's, the sandbox mounts
     that installation for its init process (``find_interpreter``). Programs can then use it too.
     """
-    system_path = "/usr/local/bin:/usr/bin:/bin"
     if shutil.which("python3", path=system_path):
         return system_path
     return f"{system_path}:{os.path.realpath(sys.base_prefix)}/bin"
 
 
-DEFAULT_PATH = _find_default_path()
+DEFAULT_PATH = add_fallback_python("/usr/local/bin:/usr/bin:/bin")
 _PROBE_LIMITS = Limits(wall=120.0, cpu=20.0, memory=1024 * MIB, output=64 << 10)
 _MAX_VERSION_CHARS = 200
 _MAX_STACK_BYTES = 128 * MIB

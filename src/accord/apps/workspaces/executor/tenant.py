@@ -31,6 +31,7 @@ from accord.core.scheduling.executor import SETUP_SLOT
 from accord.executor.cache.unpacking import package_variables
 from accord.executor.exposure_gate import GatePass
 from accord.executor.extension import ExecutorKernel
+from accord.executor.toolchains import add_fallback_python
 from accord.ports.clock import Clock
 from accord.ports.sandbox import ImageRoot, Mount
 from accord.sandbox import egress
@@ -255,7 +256,7 @@ class Tenant:
 
 def _list_variables(workspace: Workspace, unpacked: ImageRoot | Mount | None) -> dict[str, str]:
     environment = workspace.setup.environment
-    variables = {"PATH": f"{DEFAULT_PATH}:{HOST_BIN_DIR}", "LANG": "C.UTF-8"}
+    variables = {"PATH": f"{add_fallback_python(DEFAULT_PATH)}:{HOST_BIN_DIR}", "LANG": "C.UTF-8"}
     if environment is not None and environment.image is not None:
         variables |= environment.image.env
     if isinstance(unpacked, Mount):
