@@ -219,7 +219,7 @@ class ServiceMonitor:
             if now >= next_check_at:
                 next_check_at = now + PROGRESS_CHECK_INTERVAL_SECONDS
                 stall_seconds = min(progress.measure_stall(), now - unblocked_at)
-                notice = self._append_cause(f"{self.service.name} is still starting")
+                notice = self._append_cause(f"{self.service.name} is still starting", process)
                 if stall_seconds >= self.service.stall_timeout:
                     self._has_stalled = True
                     process.kill()
@@ -260,15 +260,15 @@ class ServiceMonitor:
         if self._has_stalled:
             cause = f"killed after {self.service.stall_timeout:g} s without progress"
         if not self._ready:  # the output of a service that has worked may be old and unrelated
-            cause = self._append_cause(cause)
+            cause = self._append_cause(cause, process)
         self._record_failure(cause)
         message = f"{self.service.name} ended ({cause}); it is started again"
         delay = self._backoff_seconds
         self._warn(message, "exited", exit=process.exit_description, retry_delay=delay)
 
-    def _append_cause(self, message: str) -> str:
+    def _append_cause(self, message: str, process: ServiceProcess) -> str:
         # A copy, because the output thread may append to it.
-        cause = find_failure_cause(self._recent_output.copy())
+        cause = find_failure_cause(self._recent_output.copy(), has_exited=process.has_exited)
         return f"{message}; it reported: {cause}" if cause else message
 
     def _record_failure(self, cause: str) -> None:

@@ -64,11 +64,12 @@ def _sample_process_tree(pid: int) -> tuple[float, bool]:
     return cpu_seconds, is_busy
 
 
-def find_failure_cause(log_lines: Iterable[bytes]) -> str:
+def find_failure_cause(log_lines: Iterable[bytes], *, has_exited: bool = True) -> str:
     """Return one line that explains why a service fails, or an empty string if its output has no hint.
 
     ``log_lines`` are the last lines of its log, oldest first. The cause is the last error or uncaught
-    exception. If there is none, it is the last warnings and unstructured lines.
+    exception. If there is none, it is the last warnings and, if the service has exited, the last
+    unstructured lines. Those of a running service are usually just a banner.
     """
     error = ""
     hints: list[str] = []
@@ -83,7 +84,8 @@ def find_failure_cause(log_lines: Iterable[bytes]) -> str:
         elif raw == _TRACEBACK_HEADER:
             is_in_traceback = True
         elif raw and not raw.startswith(" "):  # indented lines are stack frames
-            hints.append(raw)
+            if has_exited:
+                hints.append(raw)
             if is_in_traceback:
                 error = raw
             is_in_traceback = False

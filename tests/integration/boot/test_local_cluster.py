@@ -49,6 +49,6 @@ def test_a_service_that_is_restarted_during_the_start_is_reported(tmp_path):
     cluster.start([node])
     cluster.stop([node])
     assert messages[:2] == [
-        "gateway-1: gateway ended (exit code 3); it is started again",
+        "gateway-1: gateway ended (exit code 3; it reported: I cannot work); it is started again",
         "gateway-1 works",
     ]

@@ -293,7 +293,7 @@ def test_a_slow_service_and_one_that_waits_for_it_are_given_time(layout, tmp_pat
 
     services = [
         shell_service("slow", tmp_path, "while :; do :; done & wait", is_ready),  # its child works
-        shell_service("idle", tmp_path, "exec sleep 600", is_ready),
+        shell_service("idle", tmp_path, "echo Banner; exec sleep 600", is_ready),
     ]
     boot = Supervisor(services, layout, clock, messages.append)
     started = call_in_thread(boot.start)
