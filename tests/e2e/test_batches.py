@@ -489,6 +489,7 @@ def test_tasks_and_reduce_task_store_requested_output_files(server, tmp_path, cl
 # -- one program, many tasks -----------------------------------------------------------------
 
 
+@pytest.mark.requires("gcc")
 def test_batch_of_one_program_compiles_once(client):
     source = '#include <stdio.h>\nint main() { int n; scanf("%d", &n); printf("%d\\n", n * n); }'
     source += " // of a batch"  # no other test has put it into the compile cache

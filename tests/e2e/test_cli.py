@@ -116,6 +116,7 @@ def test_map_and_batch_submit_pass_task_options_to_every_task(server, tmp_path):
         assert "exit:75" in task["spec"]["retry"]
 
 
+@pytest.mark.requires("gcc")
 def test_compile_error_exits_65_with_diagnostics_on_stderr(server):
     result = run(server, "int main() { return x; }", language="c")
     assert result.returncode == 65
@@ -253,7 +254,14 @@ PRINT_THEN_SLEEP = {
 }
 
 
-@pytest.mark.parametrize("language", PRINT_THEN_SLEEP)
+@pytest.mark.parametrize(
+    "language",
+    [
+        "python",
+        pytest.param("c", marks=pytest.mark.requires("gcc")),
+        pytest.param("perl", marks=pytest.mark.requires("perl")),
+    ],
+)
 def test_a_line_is_shown_when_it_is_printed(server, tmp_path, language):
     source = tmp_path / "source"
     source.write_text(PRINT_THEN_SLEEP[language])
@@ -293,6 +301,7 @@ def test_run_accepts_a_directory_and_a_zip(server, tmp_path):
     assert accord(server, "run", packed).stdout == b"7\n"
 
 
+@pytest.mark.requires("gcc")
 def test_a_zip_is_submitted_as_a_project(server, tmp_path):
     from examples.run import zip_files
 

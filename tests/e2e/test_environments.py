@@ -28,7 +28,8 @@ def put_environment(client: Client, version: str) -> None:
         entry.size = len(data)
         tar.addfile(entry, io.BytesIO(data))
     archive.seek(0)
-    client.put_environment("sci", archive, "3.11")
+    probe = client.run("import sysconfig; print(sysconfig.get_python_version())", language="python")
+    client.put_environment("sci", archive, probe.stdout.strip())
 
 
 DIST_INFO = "tiny-1.0.dist-info"

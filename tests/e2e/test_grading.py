@@ -64,7 +64,9 @@ def test_custom_checker_decides_the_verdict(server, tmp_path):
     assert "these are not the same 2 words" in grade(server, tmp_path, "", *options, **cases)
 
 
-@pytest.mark.parametrize("protocol", ["testlib", "kattis"])
+@pytest.mark.parametrize(
+    "protocol", [pytest.param("testlib", marks=pytest.mark.requires("g++")), "kattis"]
+)
 def test_testlib_and_kattis_checkers_work(server, tmp_path, protocol):
     directory = tmp_path / "sum"
     directory.mkdir()

@@ -21,6 +21,7 @@ from tests.support.waiting import poll_until
 SQUARE = '#include <stdio.h>\nint main() { int n; scanf("%d", &n); printf("%d\\n", n * n); }'
 
 
+@pytest.mark.requires("gcc")
 def test_task_runs_end_to_end(server):
     task_id = server.submit(language="c", source=SQUARE, stdin="12", limits={"wall": 10})
     task = server.wait_done(task_id)

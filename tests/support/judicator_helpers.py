@@ -146,5 +146,5 @@ def task_names(tasks: Sequence[Task]) -> list[str]:
 
 
 UNKNOWN_TASK_ID = TaskId("01ARZ3NDEKTSV4RRFFQ69G5FAV")
-LONG_POLL_SECONDS = 7.25
+LONG_POLL_SECONDS = 4.25
 """An unusual duration, so that tests can distinguish these waits from all others."""

@@ -248,6 +248,7 @@ def test_checker_may_award_partial_points(cluster):
     assert feedback.message == "of 10"
 
 
+@pytest.mark.requires("gcc")
 def test_checker_is_compiled_and_isolated_from_the_program(cluster):
     code = b"""#include <stdio.h>
     #include <unistd.h>
@@ -309,6 +310,7 @@ def inline_slice(stream: Content, part: tuple[int, int]) -> bytes:
     return (stream.inline or b"")[slice(*part)]
 
 
+@pytest.mark.requires("gcc")
 def test_cases_run_in_isolation_and_are_scored(cluster):
     task, result = run_task(cluster, addition_spec())
     assert status_of(task) is Status.WRONG_ANSWER
@@ -322,6 +324,7 @@ def test_cases_run_in_isolation_and_are_scored(cluster):
     assert inline_slice(result.execute.stdout, result.cases[3].stdout) == b"11\n"
 
 
+@pytest.mark.requires("gcc")
 def test_stop_at_failure_skips_remaining_cases(cluster):
     _, result = run_task(cluster, addition_spec(stop_at_failure=True))
     assert [case.verdict for case in result.cases] == ["ok", "wrong_answer"]

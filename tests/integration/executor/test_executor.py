@@ -66,6 +66,7 @@ def script_spec(text: str, **changes: Any) -> Spec:
     return make_spec(execute=make_step(command=text, **changes))
 
 
+@pytest.mark.requires("gcc")
 def test_a_c_program_is_compiled_and_reads_its_stdin(cluster):
     code = b'#include <stdio.h>\nint main(){int a,b;scanf("%d%d",&a,&b);printf("%d\\n",a+b);}'
     task, result = run_task(
@@ -78,6 +79,7 @@ def test_a_c_program_is_compiled_and_reads_its_stdin(cluster):
     assert result.execute.peak_memory > 0
 
 
+@pytest.mark.requires("gcc")
 def test_a_program_that_does_not_compile(cluster):
     task, result = run_task(cluster, spec_from_preset("c", inline_content(b"int main( {")))
     assert status_of(task) is Status.COMPILE_FAILED
@@ -272,6 +274,7 @@ def test_a_task_gets_the_toolchain_of_the_version_that_it_asks_for(cluster):
     assert output_of(run_task(cluster, versioned_spec)[1]) == b"other print(1)\n"
 
 
+@pytest.mark.requires("gcc")
 def test_compile_cache_preserves_file_modes_and_failures(cluster):
     spec = spec_from_preset("c", inline_content(b"int main(void) { return 7; }"))
     first, second = (run_task(cluster, spec)[1] for _ in range(2))
@@ -288,6 +291,7 @@ def test_compile_cache_preserves_file_modes_and_failures(cluster):
         assert b"error" in (compile_result.stderr.inline or b"")
 
 
+@pytest.mark.requires("gcc")
 def test_compile_cache_preserves_symlinks(cluster):
     for cached in (False, True):
         compile_ = make_compile_step(command="mkdir out; ln -s out link")

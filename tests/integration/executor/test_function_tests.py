@@ -993,7 +993,7 @@ def test_methods_of_a_librarys_object_are_not_what_a_reference_is_tested_on(clus
 def test_failure_names_the_call_and_both_values(cluster):
     result = judge(
         cluster,
-        "def f(x, by=1):\n    return [x // by]",
+        "def f(x, by=1):\n    return [int(x / by)]",
         "assert f(2) == [2]\nassert f(5) == [15]",
         "assert [4] == f(6, by=2), 'halves'",
         "assert len(f(1)) == 2",
@@ -1013,8 +1013,7 @@ def test_failure_names_the_call_and_both_values(cluster):
         "f(6, by=2) returned [3], expected [4]. halves",
         "f(1) returned [1], so the test got 1, expected 2.",
         "f(1) returned [1], which fails: assert abs(f(1)[0] - wanted) < 1e-6, where wanted = 0.5.",
-        "f(1, 0) raised ZeroDivisionError: integer division or modulo by zero, "
-        "in: assert f(1, 0) == [0]",
+        "f(1, 0) raised ZeroDivisionError: division by zero, in: assert f(1, 0) == [0]",
         "f(1) returned [1], and then the test raised TypeError: can only concatenate list "
         '(not "int") to list, in: assert f(1) + 1 == 2',
         "The test raised NameError: the program does not define g, in: assert g(1)",

@@ -27,6 +27,7 @@ from accord.ports.sandbox import Command
 from accord.sandbox import selftest
 from accord.sandbox.guest.attacks import ATTACKS, ROOT_ATTACKS
 from accord.sandbox.launch import code_bundle, mounts, seccomp
+from accord.sandbox.launch.bwrap import find_interpreter
 from accord.sandbox.linux import LinuxSandboxProvider
 from tests.support.paths import ROOT
 from tests.support.suites.sandbox_suite import (
@@ -302,6 +303,8 @@ def test_files_with_extreme_timestamps_are_restored(provider):
 def test_host_files_are_not_visible(sandbox):
     here = ROOT
     paths = ["/etc/shadow", "/root", "/home", "/opt", "/srv", "/media", "/boot", "/sys", str(here)]
+    for mount in find_interpreter()[1]:  # Accord's own Python, if the system has none
+        paths = [path for path in paths if not Path(mount.source).is_relative_to(path)]
     program = f"import os; print([p for p in {paths!r} if os.path.exists(p)])"
     assert python(sandbox, program).out == b"[]\n"
 
@@ -433,10 +436,9 @@ def memory_limited(outcome):
 
 def test_memfd_memory_is_counted_or_rejected(sandbox):
     program = """
-import os, time
-try:
-    fds = [os.memfd_create(str(n)) for n in range(20)]
-except OSError:
+import ctypes, os, time
+fds = [ctypes.CDLL(None).memfd_create(b"file", 0) for _ in range(20)]  # some builds lack os.memfd_create
+if -1 in fds:
     print("refused"); raise SystemExit
 for fd in fds:
     os.write(fd, bytes(8 << 20))

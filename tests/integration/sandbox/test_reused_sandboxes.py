@@ -659,7 +659,7 @@ def test_native_library_is_read_only():
 def test_exception_recorder_is_precompiled(provider):
     env = {"PATH": "/usr/bin:/bin", "PYTHONPATH": provider.recorder_dir}
     with open_sandbox(provider) as sandbox:
-        ran = execute(sandbox, "python3", "-v", "-c", "1 / 0", env=env, recorded=True)
+        ran = execute(sandbox, provider.python, "-v", "-c", "1 / 0", env=env, recorded=True)
     for name in ("usercustomize", "accord_exception"):
         assert f"code object from '{provider.recorder_dir}/__pycache__/{name}".encode() in ran.err
 

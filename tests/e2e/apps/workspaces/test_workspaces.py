@@ -258,6 +258,7 @@ def test_limits_bound_a_workspace(create):
         create(memory=1 << 45)
 
 
+@pytest.mark.requires("curl")
 def test_only_allowed_hosts_are_reached_and_only_on_request(client, create, mirror_port):
     def get(host: str) -> str:
         return f"curl -s --noproxy '' http://{host}:{mirror_port}/ || echo unreachable"

@@ -170,7 +170,7 @@ def test_any_worker_process_reports_the_totals_of_all(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv(METRICS_DIR_VARIABLE, str(tmp_path))
-    for worker in ("11", "12"):  # as if there were two, each with its own files
+    for worker in ("first", "second"):  # in place of pids, one of which could be our own
         monkeypatch.setattr(values, "ValueClass", values.MultiProcessValue(lambda w=worker: w))
         counters = request_metrics.__wrapped__()
         counters.requests.labels("GET", "200").inc()

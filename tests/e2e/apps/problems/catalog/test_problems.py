@@ -315,6 +315,7 @@ int main(void) {
 """
 
 
+@pytest.mark.requires("gcc")
 def test_a_case_passes_just_under_its_limit_and_runs_again_just_over_it(client):
     cases = [{"stdin": ms, "expected": "done"} for ms in ("930", "1020")]
     client.put_problem(

@@ -184,6 +184,7 @@ def test_hidden_case_leaves_nothing_in_the_page_cache(server, users, client):
 
 
 @pytest.mark.parametrize("sample", [False, True])
+@pytest.mark.requires("gcc")
 def test_compiled_program_reaches_the_sandbox_of_its_hidden_case(server, users, sample):
     problem = put_problem(server, f"compiled-{int(sample)}", sample=sample)
     source = '#include <stdio.h>\nint main(void) { puts("x"); }'
