@@ -8,7 +8,7 @@ SHELL := bash
 .SHELLFLAGS := -o pipefail -c
 INSTALL := $(PY) -m pip install --disable-pip-version-check -c constraints.txt
 # Shows pip's progress as one dot per package. Its errors go to stderr, and are not affected.
-PROGRESS := { printf '  downloading '; while read -r line; do case $$line in \
+PROGRESS := { printf '  collecting packages '; while read -r line; do case $$line in \
   Collecting*) printf .;; 'Installing collected'*) printf '\n  installing';; esac; done; echo; }
 # Stamp files: one for the runtime dependencies, and one per dependency group of pyproject.toml.
 RUN := $(VENV)/.run

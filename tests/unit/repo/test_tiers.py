@@ -1,5 +1,6 @@
 """Tier isolation: a lower test tier needs nothing that only a higher tier provides."""
 
+import ast
 import re
 import socket
 import subprocess
@@ -39,7 +40,7 @@ def test_a_unit_test_cannot_start_a_server():
 
 @pytest.mark.parametrize("directory", ["support", *TIERS[:-1]])
 def test_no_test_imports_a_higher_tier_or_its_packages(directory):
-    if directory == "support":  # it serves all tiers of make test, and depends on none
+    if directory == "support":  # it serves all tiers, and depends on none
         modules = [
             *(f"tests.{tier}" for tier in TIERS),
             *list_modules("system"),
@@ -54,6 +55,17 @@ def test_no_test_imports_a_higher_tier_or_its_packages(directory):
         for path in (ROOT / "tests" / directory).rglob("*.py")
         for line in pattern.findall(path.read_text("utf-8"))
     ]
+    assert violations == []
+
+
+def test_requirements_are_declared_only_with_the_requires_marker():
+    violations = []
+    for path in (ROOT / "tests").rglob("*.py"):
+        text = path.read_text("utf-8")
+        if "skipif" in text or "importorskip" in text:  # possibly only in a sample program
+            nodes = ast.walk(ast.parse(text))
+            names = {node.attr for node in nodes if isinstance(node, ast.Attribute)}
+            violations += [(path, name) for name in names & {"skipif", "importorskip"}]
     assert violations == []
 
 
