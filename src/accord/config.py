@@ -244,7 +244,8 @@ class SandboxSettings(msgspec.Struct, frozen=True, kw_only=True):
     allowed_hosts: tuple[str, ...] = ()
     """The hosts that workspaces, and tasks that request the network, may reach through an HTTP proxy:
     ``pypi.example``, ``*.example.org`` or ``mirror:3142``. Without a port, 80 and 443. A name may lead to a
-    private address only if that is listed too, as ``10.0.0.5`` or ``10.0.0.0/24``.
+    private address only if that is listed too, as ``10.0.0.5`` or ``10.0.0.0/24``. ``*`` allows all public
+    hosts, and ``*:*`` all of their ports.
     """
     network_unguarded: bool = False
     """Start without that firewall. A program with network access can then take over the cluster."""

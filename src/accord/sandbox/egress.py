@@ -2,23 +2,28 @@
 
 The sandbox creates a listening socket and hands it out. The proxy accepts on it outside the sandbox, so
 this needs no root, tap device or firewall.
+
+Many sites can share one address. So a connection that is allowed only because of its host's name must be
+TLS with that server name, or a single HTTP request, whose ``Host`` the proxy sets.
 """
 
 from __future__ import annotations
 
 import contextlib
 import errno
-import ipaddress
 import select
 import socket
+import ssl
 import threading
-from collections.abc import Sequence
+from collections.abc import Callable, Iterator
 from urllib.parse import urlsplit
 
 import h11
+import msgspec
 
 from accord import logs
 from accord.clock import SystemClock
+from accord.core.model.network import HostRules, NetworkRules
 
 PROXY_PORT = 3128
 PROXY_VARIABLES = {
@@ -30,75 +35,74 @@ PROXY_VARIABLES = {
     }.items()
     for spelling in (name, name.upper())
 }
-_DEFAULT_PORTS = (80, 443)
-_NAT64_NETWORK = ipaddress.ip_network("64:ff9b::/96")
-"""A router translates these to the IPv4 address in their last four bytes."""
 _MAX_CONNECTIONS = 64
 """Per sandbox. Further ones wait."""
 _SHORTAGE_ERRNOS = (errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM)
 _ACCEPT_RETRY_SECONDS = 0.1
 _SETUP_TIMEOUT_SECONDS, _IDLE_TIMEOUT_SECONDS = 30.0, 600.0
-_CHUNK_BYTES = 256 << 10
+_CHUNK_BYTES = 64 << 10
+_MAX_HTTP_HEAD_BYTES = 8 << 10
+_MAX_CLIENT_HELLO_BYTES = 32 << 10
+_TLS_HANDSHAKE_BYTE = b"\x16"
+_TLS_UNRECOGNIZED_NAME_ALERT = b"\x15\x03\x03\x00\x02\x02\x70"
+_NO_RULES = NetworkRules()
 _REPLACED_HEADERS = (b"host", b"connection", b"proxy-connection", b"proxy-authorization")
 
 _log = logs.get_logger("sandbox.egress")
 
 
 class _Refused(Exception):
-    """The message is for the program."""
+    """The proxy refuses a request. It sends the message to the program, with status 403."""
 
 
-class HostRules:
-    """The setting ``sandbox.allowed_hosts``.
-
-    >>> rules = HostRules(["*.example.org", "mirror:3142", "10.1.0.0/16"])
-    >>> [rules.allows_name(*t) for t in [("a.example.org", 443), ("a.example.org", 22), ("mirror", 3142)]]
-    [True, False, True]
-    >>> [rules.allows_address(a) for a in ("10.1.2.3", "10.2.0.1", "::ffff:127.0.0.1", "93.184.215.14")]
-    [True, False, False, True]
-    >>> [rules.allows_address(f"64:ff9b::{a}") for a in ("10.2.0.1", "93.184.215.14")]
-    [False, True]
-    """
-
-    def __init__(self, entries: Sequence[str]) -> None:
-        self._networks, self._names = [], []
-        for entry in entries:
-            try:
-                self._networks.append(ipaddress.ip_network(entry))
-            except ValueError:
-                name, _, port = entry.lower().partition(":")
-                self._names.append((name, (port,) if port else tuple(map(str, _DEFAULT_PORTS))))
-
-    def allows_name(self, host: str, port: int) -> bool:
-        return any(
-            str(port) in ports and (host.endswith(name[1:]) if name[:2] == "*." else host == name)
-            for name, ports in self._names
-        )
-
-    def allows_address(self, text: str) -> bool:
-        """Return whether an allowed name may lead there: a public address, or one that is listed."""
-        address = ipaddress.ip_address(text)
-        address = getattr(address, "ipv4_mapped", None) or address
-        if address in _NAT64_NETWORK:
-            address = ipaddress.ip_address(address.packed[-4:])
-        is_public = address.is_global and not address.is_multicast
-        return is_public or any(address in network for network in self._networks)
+class _Destination(msgspec.Struct, frozen=True):
+    host: str
+    port: int
+    address: str
 
 
 class EgressProxy:
     """Serves one sandbox until ``close``. It takes over the descriptor of a listening socket."""
 
-    def __init__(self, listener_fd: int, rules: HostRules) -> None:
-        self._listener, self._rules = socket.socket(fileno=listener_fd), rules
+    def __init__(
+        self, listener_fd: int, host_rules: HostRules, own_rules: NetworkRules = _NO_RULES
+    ) -> None:
+        self._listener = socket.socket(fileno=listener_fd)
+        self._host_rules = host_rules
+        self.own_rules = own_rules
+        self._lock = threading.Lock()
+        self._connections: dict[tuple[socket.socket, socket.socket], _Destination] = {}
+        """The destination of each open connection, by its sockets to the program and to the host."""
         self._free_connections = threading.Semaphore(_MAX_CONNECTIONS)
         self._closed = threading.Event()
         threading.Thread(target=self._accept, name="egress", daemon=True).start()
 
+    def restrict(self, own_rules: NetworkRules) -> None:
+        """Replace the sandbox's own rules, and cut the open connections that they do not allow."""
+        with self._lock:
+            if own_rules != self.own_rules:
+                self.own_rules = own_rules
+                self._cut_forbidden_connections()
+
     def close(self) -> None:
-        """Stop accepting. The open connections end with the sandbox's processes."""
+        """Stop accepting, and cut all open connections."""
         self._closed.set()
-        with contextlib.suppress(OSError):  # the sandbox has sent something else
-            self._listener.shutdown(socket.SHUT_RDWR)
+        _shut_down(self._listener)
+        with self._lock:
+            self._cut_forbidden_connections()
+
+    def _cut_forbidden_connections(self) -> None:
+        for (client, upstream), destination in self._connections.items():
+            if not self._allows(destination):
+                _shut_down(client)
+                _shut_down(upstream)
+
+    def _allows(self, destination: _Destination) -> bool:
+        return (
+            not self._closed.is_set()
+            and self._host_rules.allows(destination.host, destination.port, destination.address)
+            and self.own_rules.allows(destination.host, destination.address)
+        )
 
     def _accept(self) -> None:
         with self._listener, contextlib.suppress(OSError):  # it was shut down
@@ -120,50 +124,85 @@ class EgressProxy:
 
     def _serve(self, client: socket.socket) -> None:
         try:
-            with client, contextlib.suppress(OSError):  # either side has disconnected
+            # Either side may disconnect, and the program may send a malformed body.
+            with client, contextlib.suppress(OSError, h11.ProtocolError):
                 client.settimeout(_SETUP_TIMEOUT_SECONDS)
                 try:
-                    upstream = self._open_upstream(client)
+                    self._serve_request(client)
                 except _Refused as error:
                     body = f"{error}\n".encode()
                     head = (
                         b"HTTP/1.1 403 Forbidden\r\nConnection: close\r\nContent-Length: %d\r\n\r\n"
                     )
                     client.sendall(head % len(body) + body)
-                    return
-                with upstream:
-                    _relay(client, upstream)
         finally:
             self._free_connections.release()
 
-    def _open_upstream(self, client: socket.socket) -> socket.socket:
-        request, rest = _read_request(client)
-        is_tunnel, target = request.method == b"CONNECT", request.target.decode("latin-1")
+    def _serve_request(self, client: socket.socket) -> None:
+        request, parser = _read_request(client, b"")
+        is_tunnel = request.method == b"CONNECT"
+        target = request.target.decode("latin-1")
         try:
             url = urlsplit(f"//{target}" if is_tunnel else target)
-            host, port = url.hostname or "", url.port or 80
+            port = url.port or 80
         except ValueError as error:
             raise _Refused("The request names no valid host.") from error
-        upstream = self._connect(host, port)
-        if is_tunnel:
+        upstream, destination = self._connect(url.hostname or "", port)
+        by_address = msgspec.structs.replace(destination, host=destination.address)
+        is_unchecked = is_tunnel and self._allows(by_address)
+        # A tunnel whose name nobody has checked must not survive rules that allow only this name.
+        with upstream, self._track(client, upstream, by_address if is_unchecked else destination):
+            if not is_tunnel:
+                path = (url.path or "/") + (f"?{url.query}" if url.query else "")
+                _forward_request(client, upstream, parser, _rewrite(request, path, destination))
+                return
             client.sendall(b"HTTP/1.1 200 OK\r\n\r\n")
-        else:
-            path = url._replace(scheme="", netloc="").geturl() or "/"
-            lines = [
-                b"%s %s HTTP/1.1" % (request.method, path.encode("latin-1")),
-                b"Connection: close",
-            ]
-            lines += [f"Host: {host}{f':{port}' * (port != 80)}".encode()]
-            lines += [
-                b"%s: %s" % pair for pair in request.headers if pair[0] not in _REPLACED_HEADERS
-            ]
-            rest = b"\r\n".join([*lines, b"", rest])
-        upstream.sendall(rest)
-        return upstream
+            received = parser.trailing_data[0]
+            if is_unchecked:
+                upstream.sendall(received)
+                _relay(client, upstream)
+            else:
+                _forward_named_tunnel(client, upstream, received, destination)
 
-    def _connect(self, host: str, port: int) -> socket.socket:
+    @contextlib.contextmanager
+    def _track(
+        self, client: socket.socket, upstream: socket.socket, destination: _Destination
+    ) -> Iterator[None]:
+        with self._lock:
+            if not self._allows(destination):
+                raise ConnectionError("The rules have changed while the proxy connected.")
+            self._connections[client, upstream] = destination
+        try:
+            yield
+        finally:
+            with self._lock:
+                del self._connections[client, upstream]
+
+    def _connect(self, host: str, port: int) -> tuple[socket.socket, _Destination]:
         """Connect to the very address that was checked, so that the name cannot change in between."""
-        if not self._rules.allows_name(host, port):
+        reason = (
+            "it leads to a private address. An administrator can add that to sandbox.allowed_hosts"
+        )
+        for address in self._resolve(host, port):
+            if self._host_rules.allows(host, port, address):
+                try:
+                    upstream = socket.create_connection((address, port), _SETUP_TIMEOUT_SECONDS)
+                except OSError as error:
+                    reason = error.strerror or "it does not respond"
+                else:
+                    return upstream, _Destination(host, port, address)
+        _log.info("A connection was refused", extra={"action": "egress_refused", "reason": reason})
+        raise _Refused(f"{host[:200]} cannot be reached: {reason}.")
+
+    def _resolve(self, host: str, port: int) -> list[str]:
+        """Return the host's addresses that the sandbox's own rules allow. Raises _Refused.
+
+        If those rules allow none, raise ConnectionError, so that the program gets no response. A test for
+        "the network is off" would take even a 403 for a working network.
+        """
+        if not self.own_rules.allows_name(host):
+            raise ConnectionError("The sandbox's rules deny the host.")
+        if not self._host_rules.allows_name(host, port):
             raise _Refused(
                 f"{host[:200]}:{port} is not allowed. An administrator can add it to sandbox.allowed_hosts."
             )
@@ -171,32 +210,110 @@ class EgressProxy:
             found = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)
         except (OSError, UnicodeError) as error:
             raise _Refused(f"The name {host[:200]} cannot be resolved.") from error
-        reason = (
-            "it leads to a private address. An administrator can add that to sandbox.allowed_hosts"
-        )
-        for address in filter(self._rules.allows_address, (str(entry[4][0]) for entry in found)):
-            try:
-                return socket.create_connection((address, port), _SETUP_TIMEOUT_SECONDS)
-            except OSError as error:
-                reason = error.strerror or "it does not respond"
-        _log.info("A connection was refused", extra={"action": "egress_refused", "reason": reason})
-        raise _Refused(f"{host[:200]} cannot be reached: {reason}.")
+        addresses = (str(entry[4][0]) for entry in found)
+        if allowed := [address for address in addresses if self.own_rules.allows(host, address)]:
+            return allowed
+        raise ConnectionError("The sandbox's rules deny the host's addresses.")
 
 
-def _read_request(client: socket.socket) -> tuple[h11.Request, bytes]:
-    """Return the head of a request, and the bytes after it."""
-    parser = h11.Connection(h11.SERVER, max_incomplete_event_size=8192)
+def _shut_down(connection: socket.socket) -> None:
+    with contextlib.suppress(OSError):  # it is not connected any more
+        connection.shutdown(socket.SHUT_RDWR)
+
+
+def _forward_named_tunnel(
+    client: socket.socket, upstream: socket.socket, received: bytes, destination: _Destination
+) -> None:
+    """Forward a tunnel's content, of which ``received`` is the start, to no other site than the host."""
+    received = received or client.recv(4096)
+    if not received.startswith(_TLS_HANDSHAKE_BYTE):  # Node.js tunnels plain HTTP too
+        request, parser = _read_request(client, received)
+        rewritten = _rewrite(request, request.target.decode("latin-1"), destination)
+        _forward_request(client, upstream, parser, rewritten)
+        return
+    server_name, received = _read_server_name(client, received)
+    if server_name != destination.host:
+        client.sendall(_TLS_UNRECOGNIZED_NAME_ALERT)
+        return
+    upstream.sendall(received)
+    _relay(client, upstream)
+
+
+def _read_server_name(client: socket.socket, received: bytes) -> tuple[str, bytes]:
+    """Read a TLS ClientHello. Return its server name, or "" if it has none, and all bytes read so far."""
+    names = [""]
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.sni_callback = lambda _connection, name, _context: names.append(name or "")
+    incoming = ssl.MemoryBIO()
+    parser = context.wrap_bio(incoming, ssl.MemoryBIO(), server_side=True)
+    chunk = received
+    while chunk and len(received) <= _MAX_CLIENT_HELLO_BYTES:
+        incoming.write(chunk)
+        try:
+            parser.do_handshake()
+        except ssl.SSLWantReadError:
+            if len(names) > 1:
+                break
+        except ssl.SSLError:  # without a certificate, the handshake ends after the ClientHello
+            break
+        chunk = client.recv(4096)
+        received += chunk
+    return names[-1].lower(), received
+
+
+def _read_request(client: socket.socket, received: bytes) -> tuple[h11.Request, h11.Connection]:
+    """Return the head of a request that starts with ``received``, and the parser for the rest."""
+    parser = h11.Connection(h11.SERVER, max_incomplete_event_size=_MAX_HTTP_HEAD_BYTES)
+    if received:
+        parser.receive_data(received)
     try:
         while (event := parser.next_event()) is h11.NEED_DATA:
             parser.receive_data(client.recv(4096))
     except h11.RemoteProtocolError as error:
-        raise _Refused("This is an HTTP proxy, and that was no HTTP request.") from error
+        raise _Refused("This proxy forwards only HTTP and TLS to a named host.") from error
     if not isinstance(event, h11.Request):
         raise ConnectionError("The program has disconnected.")
-    return event, parser.trailing_data[0]
+    return event, parser
 
 
-def _relay(client: socket.socket, upstream: socket.socket) -> None:
+def _rewrite(request: h11.Request, path: str, destination: _Destination) -> h11.Request:
+    """Return the request as the host gets it. Raises _Refused if the host could read another one in it."""
+    names = {name for name, _ in request.headers}
+    if not path.startswith("/") or {b"content-length", b"transfer-encoding"} <= names:
+        raise _Refused("The request needs a path, and only one header for the length of its body.")
+    authority = f"[{destination.host}]" if ":" in destination.host else destination.host
+    if destination.port != 80:
+        authority += f":{destination.port}"
+    headers = [(b"Host", authority.encode()), (b"Connection", b"close")]
+    headers += [pair for pair in request.headers if pair[0] not in _REPLACED_HEADERS]
+    return h11.Request(method=request.method, target=path, headers=headers)
+
+
+def _forward_request(
+    client: socket.socket, upstream: socket.socket, parser: h11.Connection, request: h11.Request
+) -> None:
+    """Forward one request and its response. Whatever the program sends after that request is dropped."""
+    writer = h11.Connection(h11.CLIENT)
+
+    def encode_body(data: bytes) -> bytes:
+        if data and parser.their_state is h11.SEND_BODY:
+            parser.receive_data(data)
+        parts = []
+        while parser.their_state is h11.SEND_BODY:
+            event = parser.next_event()
+            if not isinstance(event, h11.Event):
+                break
+            parts.append(writer.send(event) or b"")
+        return b"".join(parts)
+
+    upstream.sendall(writer.send(request) + encode_body(b""))
+    _relay(client, upstream, encode_body)
+
+
+def _relay(
+    client: socket.socket, upstream: socket.socket, filter_sent: Callable[[bytes], bytes] = bytes
+) -> None:
+    """Copy in both directions until the host closes. The program's bytes pass through ``filter_sent``."""
     peers = {client.fileno(): (client, upstream), upstream.fileno(): (upstream, client)}
     poll = select.poll()
     for fd, (source, _) in peers.items():
@@ -206,7 +323,7 @@ def _relay(client: socket.socket, upstream: socket.socket) -> None:
         for fd, _ in ready:
             source, target = peers[fd]
             if data := source.recv(_CHUNK_BYTES):
-                target.sendall(data)
+                target.sendall(filter_sent(data) if source is client else data)
             else:
                 poll.unregister(fd)
                 del peers[fd]

@@ -81,6 +81,7 @@ class RunningSandbox:
 
     def start_proxy(self, allowed_hosts: Sequence[str]) -> None:
         """Let its programs reach these hosts. On failure, it is closed and this raises SandboxError."""
+        from accord.core.model.network import HostRules
         from accord.sandbox import egress  # slow to import, and rarely needed
 
         try:
@@ -89,7 +90,7 @@ class RunningSandbox:
         except (ConnectionBroken, ValueError) as error:
             self.close()
             raise SandboxError("The sandbox's proxy could not be started.") from error
-        self._close_proxy = egress.EgressProxy(fd, egress.HostRules(allowed_hosts)).close
+        self._close_proxy = egress.EgressProxy(fd, HostRules(allowed_hosts)).close
         self.proxy_variables = egress.PROXY_VARIABLES
 
     def retain_files(self, snapshot_fd: int) -> None:

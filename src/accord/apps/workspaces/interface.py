@@ -8,6 +8,7 @@ from typing import Protocol
 from accord.apps.workspaces.model import Deadline, Snapshot, Snapshots, Workspace, Workspaces
 from accord.apps.workspaces.protocol import Call, Calls, Host, Hosts, Leases, Reply, Updates
 from accord.core.model.ids import UserName
+from accord.core.model.network import NetworkRules
 from accord.ports.calls import (
     GATEWAYS,
     HIDDEN,
@@ -25,7 +26,7 @@ SERVICE = ThriftService(
     path=Path(__file__).with_name("workspaces.thrift"),
     name="Workspaces",
     request_documents=dict.fromkeys(
-        (Workspace, Deadline, Snapshot, Call, Reply, Host, Updates), 50_000
+        (Workspace, Deadline, NetworkRules, Snapshot, Call, Reply, Host, Updates), 50_000
     ),
     response_documents=(Workspaces, Snapshots, Calls, Hosts, Leases),
 )
@@ -59,6 +60,10 @@ class WorkspaceCalls(Protocol):
     @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
     def move_workspace_deadline(self, workspace_id: str, deadline: Deadline) -> Workspace:
         """Extend, shorten, pause or resume. Raises NotFound."""
+
+    @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
+    def set_network_rules(self, workspace_id: str, rules: NetworkRules) -> None:
+        """Replace a workspace's rules. Its executor gets them with the next lease. Raises NotFound."""
 
     @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
     def delete_workspace(self, workspace_id: str) -> None:

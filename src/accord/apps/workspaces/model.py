@@ -11,6 +11,7 @@ from msgspec.structs import replace
 
 from accord.core.model.ids import Digest, UserName
 from accord.core.model.limits import MIB
+from accord.core.model.network import NetworkRules
 from accord.core.model.result import Content
 from accord.core.model.spec import Environment
 
@@ -90,6 +91,7 @@ class Workspace(msgspec.Struct, frozen=True, kw_only=True):
     metadata: Mapping[str, str] = {}
     network: bool = False
     """Whether it may reach the hosts in ``sandbox.allowed_hosts``."""
+    network_rules: NetworkRules = NetworkRules()
     has_private_ports: bool = False
     on_timeout: Expiry = Expiry.KILL
     resumes_on_request: bool = False

@@ -12,6 +12,7 @@ from collections.abc import Mapping
 import msgspec
 
 from accord.apps.workspaces.model import CommandRecord, Expiry
+from accord.core.model.network import NetworkRules
 from accord.core.model.result import Content
 
 MAX_CHUNK_BYTES = 256 << 10
@@ -42,6 +43,8 @@ class Start(_Operation, frozen=True, kw_only=True):
     """If a running process has the same tag, that one is returned instead."""
     is_internal: bool = False
     """True if a gateway has started it for its own purposes."""
+    is_visitor: bool = False
+    """True if the process connects an anonymous client to a public port."""
     text: str = ""
     """How it appears in the workspace's history. If empty, it does not."""
 
@@ -242,6 +245,7 @@ class Lease(msgspec.Struct, frozen=True, kw_only=True):
 
     seconds_left: float
     on_expiry: Expiry
+    network_rules: NetworkRules = NetworkRules()
 
 
 class Leases(msgspec.Struct, frozen=True):

@@ -24,11 +24,12 @@ from accord.apps.workspaces.model import (
     Workspace,
     owner_key,
 )
-from accord.apps.workspaces.protocol import Measure, Usage
+from accord.apps.workspaces.protocol import Measure, Refresh, Usage
 from accord.apps.workspaces.session import Session, WorkspaceGone, check_variables, shell_argv
 from accord.config import MAX_STREAMS_PER_PROCESS
 from accord.core.model.errors import Invalid, NotDone, NotFound, NotSupported
 from accord.core.model.ids import UserName
+from accord.core.model.network import ALL_ADDRESSES, NetworkRules
 from accord.core.model.user import Role
 from accord.gateway.http.auth import Services, current_caller, current_services
 from accord.gateway.http.slow_clients import MARK_STREAM_KEY
@@ -195,6 +196,19 @@ def customize(setup: Setup, env: Mapping[str, str], memory: int | None, cpus: in
     )
 
 
+def set_network_rules(session: Session, rules: NetworkRules) -> None:
+    """Replace a running workspace's network rules, and return once its sandbox is subject to them."""
+    services = current_services()
+    workspace = session.workspace
+    if workspace.is_paused(services.clock.now()):
+        raise NotDone("The workspace is paused. Resume it first.")
+    if not workspace.network and rules != NetworkRules(deny=(ALL_ADDRESSES,)):
+        raise Invalid("The workspace was created without a network. Create one that has it.")
+    services.judicator.channel.call(WorkspaceCalls.set_network_rules, workspace.id, rules)
+    session.call(Measure(), Usage)  # waits for a start that may have read the earlier rules
+    session.call(Refresh(), type(None))
+
+
 # -- pausing, forks and snapshots ------------------------------------------------------------
 
 
@@ -224,7 +238,14 @@ def capture_setup(session: Session, *, needs_processes: bool) -> Setup:
 def fork(session: Session, setup: Setup, timeout: float | None) -> Session:
     """Start a new workspace with a captured setup, and otherwise like this one."""
     original = session.workspace
-    names = ("metadata", "network", "has_private_ports", "on_timeout", "resumes_on_request")
+    names = (
+        "metadata",
+        "network",
+        "network_rules",
+        "has_private_ports",
+        "on_timeout",
+        "resumes_on_request",
+    )
     fields = {name: getattr(original, name) for name in names}
     fields["timeout"] = original.timeout if timeout is None else timeout
     return create_workspace(current_services(), original.user, original.template, setup, **fields)

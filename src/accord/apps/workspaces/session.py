@@ -265,10 +265,10 @@ class Session:
 
     # -- helpers -----------------------------------------------------------------------------
 
-    def start_helper(self, name: str, *arguments: object, has_stdin: bool = False) -> ProcessInfo:
-        """Start one of ``guest.helpers``."""
+    def start_helper(self, name: str, *arguments: object, **options: Any) -> ProcessInfo:
+        """Start one of ``guest.helpers``. ``options`` are fields of ``Start``."""
         argv, commits = (name, json.dumps(arguments)), name in _WRITING_HELPERS
-        start = Start(argv=argv, cwd="/", is_helper=True, commits=commits, has_stdin=has_stdin)
+        start = Start(argv=argv, cwd="/", is_helper=True, commits=commits, **options)
         return self.call(start, ProcessInfo)
 
     def stream_helper(self, helper: ProcessInfo) -> Generator[bytes]:

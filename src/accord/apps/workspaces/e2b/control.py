@@ -37,6 +37,7 @@ from accord.apps.workspaces.model import (
 from accord.apps.workspaces.protocol import Measure, Usage
 from accord.core.model.errors import AccordError, Invalid, NotDone, NotFound, NotSupported
 from accord.core.model.limits import MIB
+from accord.core.model.network import ALL_ADDRESSES, NetworkRules
 from accord.core.model.user import Role
 from accord.gateway.api.responses import plain_json_response
 from accord.gateway.http.auth import current_caller, current_services
@@ -44,7 +45,6 @@ from accord.gateway.http.auth import current_caller, current_services
 blueprint = Blueprint("e2b", __name__)
 RESTARTS_KEY = "accord.restarts"
 """In a sandbox's metadata, once it has been restarted."""
-_ALL_TRAFFIC = "0.0.0.0/0"
 _UPLOAD_TTL_SECONDS = 86400.0
 _Size = Annotated[int, msgspec.Meta(ge=0, le=1 << 30)]
 _memory_field: Any = msgspec.field(default=None, name="memoryMB")
@@ -59,10 +59,24 @@ def _handle_error(error: AccordError | HTTPException) -> Response:
 # -- sandboxes -------------------------------------------------------------------------------
 
 
-class _Network(Body):
-    allow_public_traffic: bool = True
+class _Egress(Body):
     allow_out: tuple[str, ...] = ()
     deny_out: tuple[str, ...] = ()
+
+    def to_rules(self, *, allows_internet: bool) -> NetworkRules:
+        """Return the validated rules. Raises Invalid."""
+        deny = self.deny_out if allows_internet else (ALL_ADDRESSES,)
+        rules = NetworkRules(allow=self.allow_out, deny=deny)
+        rules.check()
+        return rules
+
+
+class _Network(_Egress):
+    allow_public_traffic: bool = True
+
+
+class _NetworkUpdate(_Egress):
+    allow_internet_access: bool = msgspec.field(default=True, name="allow_internet_access")
 
 
 class _AutoResume(Body):
@@ -124,6 +138,11 @@ def _describe(workspace: Workspace) -> dict[str, Any]:
         "memoryMB": workspace.setup.memory // MIB,
         "diskSizeMB": context.settings.workspaces.disk_bytes // MIB,
         "metadata": {**workspace.metadata, **restarts},
+        "network": {
+            "allowPublicTraffic": not workspace.has_private_ports,
+            "allowOut": workspace.network_rules.allow,
+            "denyOut": workspace.network_rules.deny if workspace.network else [ALL_ADDRESSES],
+        },
         "lifecycle": {
             "onTimeout": "kill" if workspace.on_timeout is Expiry.KILL else "pause",
             "autoResume": workspace.resumes_on_request,
@@ -137,10 +156,6 @@ def create() -> Response:
     """Create a sandbox. With internet access, it can reach only the hosts in ``sandbox.allowed_hosts``."""
     body, context, user = parse_body(_NewSandbox), current_services(), current_caller().user
     network = body.network or _Network()
-    if network.allow_out or {*network.deny_out} - {_ALL_TRAFFIC}:
-        raise NotSupported(
-            "A sandbox cannot have its own network rules. An administrator sets sandbox.allowed_hosts."
-        )
     if RESTARTS_KEY in body.metadata:
         raise Invalid(f"Accord sets {RESTARTS_KEY} after a restart. Leave it out of the metadata.")
     setup = services.find_setup(context, user, body.template_id)
@@ -153,7 +168,8 @@ def create() -> Response:
             services.customize(setup, body.env_vars, (body.memory_mb or 0) * MIB, body.cpu_count),
             timeout=body.timeout,
             metadata=body.metadata,
-            network=body.allow_internet_access and not network.deny_out,
+            network=True,  # even if the rules deny everything, because they can change
+            network_rules=network.to_rules(allows_internet=body.allow_internet_access),
             has_private_ports=not network.allow_public_traffic,
             on_timeout=on_pause if body.auto_pause else Expiry.KILL,
             resumes_on_request=(body.auto_resume or _AutoResume()).enabled,
@@ -246,6 +262,18 @@ def set_timeout(sandbox_id: str) -> Response:
     if seconds is None or session.workspace.is_paused(current_services().clock.now()):
         raise Invalid("Only a running sandbox can get a timeout, and the request must have one.")
     session.move_deadline(Deadline(seconds=services.check_timeout(seconds)))
+    return Response(status=204)
+
+
+@blueprint.put("/sandboxes/<sandbox_id>/network")
+def update_network(sandbox_id: str) -> Response:
+    """Replace a sandbox's network rules. Open connections that the new rules deny are cut."""
+    session = services.open_session(sandbox_id)
+    body = parse_body(_NetworkUpdate)
+    with services.hold_stream(session.workspace.user):
+        services.set_network_rules(
+            session, body.to_rules(allows_internet=body.allow_internet_access)
+        )
     return Response(status=204)
 
 

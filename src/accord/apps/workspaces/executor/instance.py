@@ -27,6 +27,8 @@ from accord.sandbox.accounting.procfs import count_oom_kills
 
 _MAX_PROCESSES = 128
 """That were started by a call and whose output is kept. Their children do not count."""
+_MAX_VISITORS = 32
+_MEMORY_BYTES_PER_VISITOR = 16 << 20
 _ENDED_PROCESS_TTL_SECONDS = 120.0
 _MIN_MEASURE_INTERVAL_SECONDS, _MEASURE_BACKOFF_FACTOR = 1.0, 10.0
 _MAX_TEXT_CHARS = 200
@@ -139,6 +141,8 @@ class Instance:
                 if process.start.tag == start.tag:
                     return process.describe()
             self._forget_ended()
+            if start.is_visitor:
+                self._admit_visitor()
             if len(self._processes) >= _MAX_PROCESSES:
                 raise TooLarge(
                     f"The workspace runs {_MAX_PROCESSES} commands already. End some first."
@@ -153,13 +157,20 @@ class Instance:
         ).start()
         return process.describe(offset=0)
 
+    def _admit_visitor(self) -> None:
+        """Raise TooLarge if anonymous clients already use their share of the processes and memory."""
+        limit = min(_MAX_VISITORS, self.workspace.setup.memory // _MEMORY_BYTES_PER_VISITOR)
+        if sum(process.start.is_visitor for process in self._list_running()) >= limit:
+            raise TooLarge(f"The sandbox's public ports serve {limit} requests at a time.")
+
     def refuse_starts(self) -> None:
         """Set ``is_stopping``. This waits for a start in progress, whose process a kill would miss."""
         with self._lock:
             self.is_stopping = True
 
     def _forget_ended(self) -> None:
-        ended = sorted(self._processes.values(), key=lambda process: process.ended_at)
+        # Visitors go first, so that they cannot push out a result that the owner has yet to read.
+        ended = sorted(self._processes.values(), key=lambda p: (not p.start.is_visitor, p.ended_at))
         for process in ended:
             is_old = self._clock.monotonic() > process.ended_at + _ENDED_PROCESS_TTL_SECONDS
             if is_old or (len(self._processes) >= _MAX_PROCESSES and process.ended_at < math.inf):

@@ -26,6 +26,7 @@ from accord.apps.workspaces.protocol import Lease, Update
 from accord.config import Settings
 from accord.core.grading.exposure import Exposure
 from accord.core.model.errors import AccordError, Corrupt, NoSpace, NotFound, Unavailable
+from accord.core.model.network import HostRules
 from accord.core.model.result import Content
 from accord.core.scheduling.executor import SETUP_SLOT
 from accord.executor.cache.unpacking import package_variables
@@ -65,6 +66,7 @@ class Tenant:
         self._start_lock, self._end_lock, self._lease_lock = (threading.Lock() for _ in range(3))
         self._cleanup = contextlib.ExitStack()
         self._cancel = threading.Event()
+        self._proxy: egress.EgressProxy | None = None
         self.gate_pass = GatePass()
         self.instance: Instance | None = None
         self.ended = threading.Event()
@@ -123,8 +125,9 @@ class Tenant:
         variables = _list_variables(workspace, unpacked)
         if workspace.network and parts.settings.sandbox.allowed_hosts:
             (fd,) = sandbox.request("listen", egress.PROXY_PORT)[1]
-            rules = egress.HostRules(parts.settings.sandbox.allowed_hosts)
-            stack.enter_context(contextlib.closing(egress.EgressProxy(fd, rules)))
+            rules = HostRules(parts.settings.sandbox.allowed_hosts)
+            self._proxy = egress.EgressProxy(fd, rules, workspace.network_rules)
+            stack.callback(self._proxy.close)
             variables |= egress.PROXY_VARIABLES
         self.expires_at = parts.clock.monotonic() + workspace.expires_at - parts.clock.now()
         return Instance(
@@ -168,6 +171,8 @@ class Tenant:
             if (instance := self.instance) is None or self.is_ending:
                 return
             lease = self._parts.judicators.update(instance.make_update()).items.get(self.id)
+            if lease is not None and self._proxy is not None:
+                self._proxy.restrict(lease.network_rules)
             if lease is None:
                 self.end("")
             elif lease.seconds_left > 0:
@@ -190,6 +195,8 @@ class Tenant:
     def is_consistent_with(self, lease: Lease) -> bool:
         """Return whether ``refresh`` would change nothing."""
         if self.instance is None:
+            return False
+        if self._proxy is not None and self._proxy.own_rules != lease.network_rules:
             return False
         if lease.seconds_left <= 0:
             return self.instance.is_frozen and lease.on_expiry is Expiry.FREEZE

@@ -31,6 +31,7 @@ from accord.apps.workspaces.model import (
 from accord.apps.workspaces.protocol import Host, Lease, Leases, Update, Updates
 from accord.core.model.errors import Invalid, NotDone, NotFound
 from accord.core.model.ids import Digest, ExecutorName, UserName
+from accord.core.model.network import NetworkRules
 from accord.core.model.serialization import Decoder, encode
 from accord.core.model.units import format_size
 from accord.core.scheduling.executor import ExecutorState, own_executors
@@ -138,6 +139,9 @@ class WorkspaceHandler(WorkspaceCalls):
 
     def move_workspace_deadline(self, workspace_id: str, deadline: Deadline) -> Workspace:
         return self._change(workspace_id, lambda w: move_deadline(w, deadline, self._store.now()))
+
+    def set_network_rules(self, workspace_id: str, rules: NetworkRules) -> None:
+        self._change(workspace_id, lambda workspace: replace(workspace, network_rules=rules))
 
     def delete_workspace(self, workspace_id: str) -> None:
         self._delete(WORKSPACE_PREFIX + workspace_id)
@@ -266,7 +270,9 @@ class WorkspaceHandler(WorkspaceCalls):
             if (workspace.executor, workspace.generation) == (executor, update.generation):
                 seconds_left = workspace.expires_at - self._store.now()
                 leases[workspace.id] = Lease(
-                    seconds_left=seconds_left, on_expiry=workspace.on_expiry
+                    seconds_left=seconds_left,
+                    on_expiry=workspace.on_expiry,
+                    network_rules=workspace.network_rules,
                 )
         return Leases(leases)
 
