@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import json
+import math
 import threading
 from collections import deque
 from collections.abc import Callable, Sequence
@@ -23,6 +24,8 @@ MIN_READY_POLL_SECONDS, MAX_READY_POLL_SECONDS = 0.05, 0.5
 """Limits of the readiness poll interval, which is a tenth of the time since the start."""
 PROGRESS_CHECK_INTERVAL_SECONDS = 20.0
 """The time between checks that a service that is not ready yet still makes progress."""
+MAX_START_SECONDS = 3600.0
+"""A service that is stuck in a loop also uses CPU time, so even a start with progress ends after this."""
 HEALTH_CHECK_INTERVAL_SECONDS = 5.0
 MAX_FAILED_HEALTH_CHECKS = 6
 """Consecutive failures after which a running process is restarted."""
@@ -64,7 +67,7 @@ class ServiceMonitor:
         self.start_failure = ""
         """The cause of the last failed start."""
         self._recent_output: deque[bytes] = deque(maxlen=RECENT_OUTPUT_LINES)
-        self._has_stalled = False
+        self._kill_reason = ""
         self._log = RotatingLog(layout.log_file(service.name))
         self._told_failures: set[str] = set()
         self._forget_failures_at = 0.0
@@ -169,7 +172,7 @@ class ServiceMonitor:
                 return None
             self.service.prepare()
             self._recent_output.clear()
-            self._has_stalled = False
+            self._kill_reason = ""
             process = ServiceProcess(self.service, self._record_output, self._clock, self.wake)
             try:
                 self._layout.pid_file(self.service.name).write(process.identity)
@@ -208,6 +211,7 @@ class ServiceMonitor:
         next_check_at = started_at + PROGRESS_CHECK_INTERVAL_SECONDS
         progress = ProgressMonitor(process.identity.pid, self._clock)
         last_notice = ""
+        repeat_notice_at = started_at
         # Nothing is ready at once, and a check would compete with the threads that start other services.
         self._sleep(MIN_READY_POLL_SECONDS, process)
         while not (self._is_stopping() or process.has_exited):
@@ -220,10 +224,12 @@ class ServiceMonitor:
                 next_check_at = now + PROGRESS_CHECK_INTERVAL_SECONDS
                 stall_seconds = min(progress.measure_stall(), now - unblocked_at)
                 notice = self._append_cause(f"{self.service.name} is still starting", process)
-                if stall_seconds >= self.service.stall_timeout:
-                    self._has_stalled = True
+                self._kill_reason = self._explain_start_timeout(stall_seconds, now - unblocked_at)
+                if self._kill_reason:
                     process.kill()
-                elif notice != last_notice:
+                    process.join()
+                elif notice != last_notice or now >= repeat_notice_at:
+                    repeat_notice_at = now + REPEAT_FAILURE_SECONDS
                     self._warn(notice, "waiting")
                     last_notice = notice
             delay = min(
@@ -231,6 +237,15 @@ class ServiceMonitor:
             )
             self._sleep(delay, process)
         return None
+
+    def _explain_start_timeout(self, stall_seconds: float, start_seconds: float) -> str:
+        """Return why a starting service must be killed, or an empty string if it may go on."""
+        stall_timeout = self.service.stall_timeout
+        if stall_seconds >= stall_timeout:
+            return f"killed after {stall_timeout:g} s without progress"
+        if start_seconds >= MAX_START_SECONDS and math.isfinite(stall_timeout):
+            return f"killed because it was not ready after {MAX_START_SECONDS:g} s"
+        return ""
 
     def _monitor_health(self, process: ServiceProcess, ready_since: float) -> None:
         """Block until the process exits or must stop. Kill it if its health checks keep failing."""
@@ -256,9 +271,7 @@ class ServiceMonitor:
         return self._clock.monotonic()
 
     def _record_exit(self, process: ServiceProcess) -> None:
-        cause = process.exit_description
-        if self._has_stalled:
-            cause = f"killed after {self.service.stall_timeout:g} s without progress"
+        cause = self._kill_reason or process.exit_description
         if not self._ready:  # the output of a service that has worked may be old and unrelated
             cause = self._append_cause(cause, process)
         self._record_failure(cause)

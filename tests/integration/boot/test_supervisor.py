@@ -22,6 +22,7 @@ from accord.boot.process import RotatingLog
 from accord.boot.service_monitor import (
     HEALTH_CHECK_INTERVAL_SECONDS,
     MAX_FAILED_HEALTH_CHECKS,
+    MAX_START_SECONDS,
     MIN_READY_POLL_SECONDS,
     PROGRESS_CHECK_INTERVAL_SECONDS,
 )
@@ -302,7 +303,8 @@ def test_a_slow_service_and_one_that_waits_for_it_are_given_time(layout, tmp_pat
         started.result()
     finally:
         boot.stop()
-    assert sorted(messages) == ["idle is still starting", "slow is still starting"]
+    assert set(messages) == {"idle is still starting", "slow is still starting"}
+    assert messages.count("slow is still starting") > 1
 
 
 def test_a_service_that_makes_no_progress_fails_the_start(layout, tmp_path):
@@ -313,6 +315,15 @@ def test_a_service_that_makes_no_progress_fails_the_start(layout, tmp_path):
     started = call_in_thread(Supervisor([service], layout, clock).start)
     advance_until(clock, PROGRESS_CHECK_INTERVAL_SECONDS, started.done)
     with pytest.raises(StartFailed, match=r"60 s without progress.*Waiting for a lock"):
+        started.result()
+
+
+def test_a_service_that_loops_forever_fails_the_start(layout, tmp_path):
+    clock = FakeClock()
+    service = shell_service("looping", tmp_path, "while :; do :; done", lambda: False)
+    started = call_in_thread(Supervisor([service], layout, clock).start)
+    advance_until(clock, MAX_START_SECONDS, started.done)
+    with pytest.raises(StartFailed, match="not ready after 3600 s"):
         started.result()
 
 

@@ -22,9 +22,7 @@ FRAMEWORK_FILES = {
 
 def post(server, path, body):
     response = httpx.post(f"{server.url}{path}", json=body, timeout=300)
-    is_missing = "No executor has" in response.text
-    is_missing |= base64.b64encode(b"No executor has").decode() in response.text  # from Judge0
-    if is_missing or "runtime is unknown" in response.text:
+    if "No executor has" in response.text or "runtime is unknown" in response.text:
         skip_missing_dependency(f"{response.text} Run: make deps-system")
     return response.json()
 
