@@ -115,10 +115,15 @@ def wait_for_result(task: Task) -> Task:
     """
     view = wait_with_retries(task)
     if view.unschedulable:
-        with suppress(AlreadyDone):
-            current_services().judicator.cancel(view.task.id, current_caller().user)
+        cancel_unless_done(view.task)
         raise Unschedulable(view.unschedulable)
     return view.task
+
+
+def cancel_unless_done(task: Task) -> None:
+    """Cancel a task in the caller's name. A task that has just ended is left as it is."""
+    with suppress(AlreadyDone):
+        current_services().judicator.cancel(task.id, current_caller().user)
 
 
 def wait_with_retries(task: Task) -> TaskView:

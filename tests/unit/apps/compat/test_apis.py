@@ -81,12 +81,11 @@ def test_retry_with_the_same_key_joins_the_task(opened: Site, impatient: dict[st
     assert len((opened.get("/api/v1/tasks", token=token).json or {})["items"]) == 2
 
 
-def test_language_that_no_executor_has_is_a_sandbox_error(opened: Site) -> None:
+def test_language_that_no_executor_has_is_rejected(opened: Site) -> None:
     token = opened.token("ann", Role.SUBMITTER)
     opened.executor.register()
     body = opened.post("/run_code", json={**CODE, "language": "ruby"}, token=token).get_json()
-    assert body["status"] == "SandboxError"
-    assert "apt-get install ruby" in body["message"]
+    assert "apt-get install ruby" in body["detail"][0]["msg"]
 
 
 def test_missing_language_gives_no_reward_even_if_the_request_is_repeated(opened: Site) -> None:
@@ -342,18 +341,19 @@ def test_judge0_reports_errors_for_each_item_of_a_batch(opened: Site) -> None:
     assert opened.get(f"{path}color", token=token).json == {"error": "invalid fields: [color]"}
 
 
-def test_judge0_reports_a_missing_language_as_an_internal_error(opened: Site) -> None:
+def test_judge0_rejects_a_missing_language_and_ends_what_it_has_accepted(opened: Site) -> None:
     token = opened.token("ann", Role.SUBMITTER)
-    opened.submit(token)
-    opened.executor.finish(opened.executor.take(), make_result())
-    response = opened.post(
-        "/submissions", json={"language_id": 73, "source_code": "1"}, token=token
-    )
-    path = f"/submissions/{response.get_json()['token']}"
-    submission = opened.get(path, token=token).get_json()
+    body = {"language_id": 73, "source_code": "1"}
+    accepted = opened.post("/submissions", json=body, token=token).get_json()["token"]
+    opened.executor.register()
+    response = opened.post("/submissions", json=body, token=token)
+    assert response.status_code == 422
+    assert "No executor has language rust" in response.get_json()["language_id"][0]
+    submission = opened.get(f"/submissions/{accepted}", token=token).get_json()
     assert submission["status"]["description"] == "Internal Error"
-    assert "apt-get install rustc" in submission["message"]
-    assert opened.call("DELETE", path, token=token).status_code == 200
+    assert "No executor has language rust" in submission["message"]
+    tasks = opened.get("/api/v1/tasks", token=token).get_json()["items"]
+    assert {task["status"] for task in tasks} == {"cancelled"}
 
 
 def test_judge0_keeps_every_byte_in_base64(opened: Site) -> None:

@@ -12,7 +12,12 @@ from typing import Any
 
 from flask import Blueprint, Response, abort, request
 
-from accord.apps.compat.common import installed_versions, require_authentication, wait_with_retries
+from accord.apps.compat.common import (
+    cancel_unless_done,
+    installed_versions,
+    require_authentication,
+    wait_with_retries,
+)
 from accord.apps.compat.judge0 import submissions
 from accord.apps.compat.judge0.languages import (
     ABSENT_SHARED_LANGUAGES,
@@ -32,6 +37,7 @@ from accord.apps.compat.judge0.results import (
 from accord.apps.compat.judge0.submissions import API_NAME, KIB, SubmissionInvalid
 from accord.core.model.errors import NotFound
 from accord.core.model.limits import DEFAULT_EXECUTE_LIMITS
+from accord.core.model.task import Task
 from accord.gateway.api.responses import plain_json_response
 from accord.gateway.api.tasks import get_task, get_task_for_update
 from accord.gateway.http.auth import current_caller, current_services
@@ -170,7 +176,7 @@ def submit() -> Response:
     """Submit a program. With wait=true, respond when it has finished."""
     fields = _requested_fields()
     try:
-        task = submissions.submit(_read_body())
+        task = _submit_if_schedulable(_read_body())
     except SubmissionInvalid as error:
         return plain_json_response(error.errors, 422)
     if request.args.get("wait") != "true":
@@ -181,6 +187,15 @@ def submit() -> Response:
     except UnicodeDecodeError:
         message = _NOT_UTF8_MESSAGE.format("this submission")
         return plain_json_response({"error": message, "token": view.task.id}, 201)
+
+
+def _submit_if_schedulable(body: object) -> Task:
+    """Submit a program. Raises SubmissionInvalid, also if no executor or pool can run it."""
+    task = submissions.submit(body)
+    if reason := get_task(task.id).unschedulable:
+        cancel_unless_done(task)
+        raise SubmissionInvalid({"language_id": [reason]})
+    return task
 
 
 def _read_body() -> object:
@@ -201,7 +216,7 @@ def submit_batch() -> Response:
     results: list[dict[str, Any]] = []
     for item in items:
         try:
-            results.append({"token": submissions.submit(item).id})
+            results.append({"token": _submit_if_schedulable(item).id})
         except SubmissionInvalid as error:
             results.append(error.errors)
     return plain_json_response(results, 201 if any("token" in item for item in results) else 422)
@@ -254,7 +269,7 @@ def delete(token: str) -> Response:
         )
     body = render_submission(view, _requested_fields(), in_base64=True)
     if view.unschedulable:
-        current_services().judicator.cancel(view.task.id, current_caller().user)
+        cancel_unless_done(view.task)
     current_services().judicator.purge(view.task.id, current_caller().user)
     return plain_json_response(body)
 
@@ -267,7 +282,10 @@ def _requested_fields() -> tuple[str, ...]:
 
 
 def _render(view: TaskView, fields: tuple[str, ...]) -> dict[str, Any]:
-    return render_submission(view, fields, in_base64=request.args.get("base64_encoded") == "true")
+    body = render_submission(view, fields, in_base64=request.args.get("base64_encoded") == "true")
+    if view.unschedulable and view.task.user == current_caller().user:
+        cancel_unless_done(view.task)  # its client now has a final status, which must not change
+    return body
 
 
 blueprint = Blueprint(API_NAME, __name__)

@@ -129,8 +129,8 @@ def run_code() -> Response:
     outputs = [glob.escape(_task_path(path)) for path in body.fetch_files]
     try:
         task = run_compat_task(API_NAME, {**fields, "stdin": body.stdin, "outputs": outputs})
-    except Unschedulable as error:
-        return plain_json_response(error_response(error.message))
+    except Unschedulable as error:  # training jobs turn a SandboxError into a reward of 0
+        raise Invalid(error.message, field="language") from error
     if (result := result_of(task)) is None:
         return plain_json_response(error_response(explain_missing_result(task)))
     fetched = {
