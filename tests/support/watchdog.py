@@ -26,6 +26,8 @@ import pytest
 from accord.boot.pidfile import identify_process
 
 MAX_GRACE_SECONDS = 15.0
+EXIT_TIMEOUT_SECONDS = 300.0
+"""Long enough for pytest to delete the temporary directories of earlier runs."""
 
 
 class Watchdog:
@@ -62,6 +64,11 @@ class Watchdog:
             return (yield)
         finally:
             self._stop_watching()
+
+    @pytest.hookimpl(trylast=True)
+    def pytest_unconfigure(self) -> None:
+        """Limit the interpreter's exit, which waits for every thread that a test has left behind."""
+        faulthandler.dump_traceback_later(EXIT_TIMEOUT_SECONDS, file=self._stderr_fd, exit=True)
 
     def pytest_enter_pdb(self) -> None:
         self._stop_watching()
