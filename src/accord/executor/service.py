@@ -23,7 +23,7 @@ from accord.core.model.failures import Backoff
 from accord.core.model.ids import Digest, RegistrationId
 from accord.core.model.languages import PRESETS, Preset
 from accord.core.model.result import ErrorClass, Failure
-from accord.core.scheduling.executor import SETUP_SLOT, ExecutorInfo, Isolation
+from accord.core.scheduling.executor import SETUP_SLOT, ExecutorInfo, Isolation, update_languages
 from accord.core.scheduling.matching import ExecutorResources
 from accord.executor import host_info
 from accord.executor.cache.disk import CacheIndex, DiskCache, SingleFlight
@@ -459,7 +459,7 @@ class ExecutorService:
                     "The executor's languages have changed",
                     extra={"action": "languages_changed", "languages": self.languages},
                 )
-                state.update_info(replace(state.info, languages=self.languages))
+                state.update_info(update_languages(state.info, self.languages))
 
     def _start_thread(self, name: str, target: Callable[[], None]) -> None:
         thread = threading.Thread(

@@ -311,6 +311,8 @@ struct ExecutorInfo {
   30: optional string image_architecture
   /** Why it can run no images. */
   31: optional string no_images_reason
+  /** Former entries of `languages` whose probe has begun to fail since the executor started. */
+  39: optional map<string, string> lost_languages
 }
 
 /** An executor's reputation for one task class. */

@@ -2,9 +2,17 @@
 
 import pytest
 
+from accord.apps.autoscale.handler import PoolHandler
+from accord.apps.autoscale.planner import PoolRecord
 from accord.config import PoolSettings
-from accord.core.model.spec import Redundancy, Requirements
-from accord.judicator.handlers.schedulability import CONFIRM_SECONDS, RECHECK_SECONDS
+from accord.core.model.spec import Dependency, Redundancy, Requirements
+from accord.core.scheduling.executor import update_languages
+from accord.judicator.handlers.schedulability import (
+    CONFIRM_SECONDS,
+    RECHECK_SECONDS,
+    STARTUP_GRACE_SECONDS,
+)
+from tests.support.builders import make_executor
 from tests.support.judicator_harness import JudicatorHarness
 from tests.support.judicator_helpers import BackgroundCall
 
@@ -85,6 +93,34 @@ def test_a_pool_counts_before_it_has_started_an_executor(world):
     world.new_judicator()
     world.machine()
     assert not read_reason(world, world.add(language="ruby"))
+
+
+def test_pools_at_size_zero_rule_out_what_none_of_them_offers(world):
+    world.pools = [PoolSettings(name="lab", maximum=1)]
+    world.new_judicator()
+    record = PoolRecord(pool=world.pools[0], executor_profile=make_executor().info)
+    assert PoolHandler(world.store, ["lab"]).replace_if_unchanged(record, None)
+    task = world.add(requires=Requirements(tags=("gpu",)))
+    assert not read_reason(world, task)
+    world.clock.advance(STARTUP_GRACE_SECONDS + 1)
+    assert "no pool can start one" in read_reason(world, task)
+    assert not read_reason(world, world.add())
+
+
+def test_a_task_waits_for_a_language_that_an_executor_has_lost(world):
+    info = world.machine(languages=RUBY).info
+    lost = update_languages(update_languages(info, {}), {}).lost_languages
+    world.machine(registration="s2", languages={}, lost_languages=lost)
+    assert not read_reason(world, world.add(language="ruby"))
+    assert read_reason(world, world.add(language="lua"))
+
+
+def test_a_task_has_the_reason_of_its_dependencies(world):
+    world.machine()
+    first = world.add(language="ruby")
+    second = world.add(after=(Dependency(id=first.id),))
+    third = world.add(after=(Dependency(id=second.id),))
+    assert f"waits for task {first.id}. No executor has language ruby" in read_reason(world, third)
 
 
 def test_a_quorum_is_unreachable_once_every_executor_has_given_its_result(world):

@@ -58,6 +58,10 @@ class ExecutorInfo(msgspec.Struct, frozen=True, kw_only=True):
     """Maps each toolchain to the version string that its probe printed. Additional toolchains are named
     LANGUAGE@VARIANT.
     """
+    lost_languages: Mapping[str, str] = {}
+    """Former entries of ``languages`` whose probe has begun to fail since the executor started. They may
+    return, as after a package upgrade, so their tasks wait instead of being unschedulable.
+    """
     os: str = ""
     cpu: str = ""
     cores: int = 1
@@ -151,6 +155,13 @@ VERSION_CONSTRAINT_PATTERN = re.compile(r"\d{1,9}(\.\d{1,9}){0,7}|[A-Za-z0-9][A-
 
 _DOTTED_VERSION_PATTERN = re.compile(r"\d+(?:\.\d+)+")
 _INTEGER_PATTERN = re.compile(r"\d+")
+
+
+def update_languages(info: ExecutorInfo, languages: Mapping[str, str]) -> ExecutorInfo:
+    """Return ``info`` with newly probed languages, and with those that are gone in ``lost_languages``."""
+    earlier = {**info.lost_languages, **info.languages}
+    lost = {name: version for name, version in earlier.items() if name not in languages}
+    return msgspec.structs.replace(info, languages=languages, lost_languages=lost)
 
 
 def toolchain_language(name: str) -> str:

@@ -5,14 +5,25 @@ Nothing is stored. Such a task stays queued until a suitable executor joins or `
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Callable
+
+from msgspec.structs import replace
 
 from accord.core.lifecycle.batch import Batch
 from accord.core.lifecycle.explain import explain_unschedulable
 from accord.core.lifecycle.status import Status
+from accord.core.model.dependencies import is_blocked, unfinished_dependencies
+from accord.core.model.ids import BatchId, TaskId
 from accord.core.model.task import Task
 from accord.core.scheduling.executor import Executor
-from accord.core.scheduling.matching import Forecast, accepts_work, awaited_class, satisfies
+from accord.core.scheduling.matching import (
+    Forecast,
+    RequirementClass,
+    accepts_work,
+    awaited_class,
+    satisfies,
+)
 from accord.judicator.context import JudicatorContext
 from accord.judicator.state.long_poll import Watch
 
@@ -20,6 +31,13 @@ RECHECK_SECONDS = 5.0
 """A long poll checks this often, because changes of executors and pools do not wake it."""
 CONFIRM_SECONDS = 0.5
 """A long poll for something unschedulable lasts this long, so a caller that repeats it does not spin."""
+STARTUP_GRACE_SECONDS = 60.0
+"""For this long after the judicators start, an executor outside the pools may have yet to register."""
+_MAX_CHECKED_DEPENDENCIES = 20
+_NO_POOL_REASON = (
+    "No executor is running, and no pool can start one that meets its requirements."
+    " Start such an executor, add a pool, or require less."
+)
 _QUEUED_STATUSES = (Status.PENDING, Status.RETRYING, Status.VALIDATING)
 
 
@@ -35,15 +53,20 @@ class Schedulability:
         self._forecast = forecast
 
     def explain_task(self, task: Task) -> str:
-        """Return why the task is unschedulable, or an empty string if it is not."""
-        needs = awaited_class(task)
-        if needs is None or any(
-            accepts_work(executor) and satisfies(executor, needs, self._min_isolation)
-            for executor in self._executors.all()
-        ):
-            return ""  # the usual case, which must not read the store
-        reason = explain_unschedulable(needs, self._list_known_executors(), self._min_isolation)
-        return reason if reason and needs not in self._forecast({needs}) else ""
+        """Return why the task or one that it waits for is unschedulable, or an empty string if none is."""
+        queue = deque([task])
+        visited: set[str] = set()
+        while queue:
+            current = queue.popleft()
+            if reason := self._explain_requirements(current):
+                return reason if current is task else f"It waits for task {current.id}. {reason}"
+            if not is_blocked(current):
+                continue
+            for dependency in unfinished_dependencies(current):
+                if dependency.id not in visited and len(visited) < _MAX_CHECKED_DEPENDENCIES:
+                    visited.add(dependency.id)
+                    queue.extend(self._load_dependency(dependency.id))
+        return ""
 
     def explain_batch(self, batch: Batch) -> str:
         """Return why the batch's first queued task or its reduce task is unschedulable, if it is."""
@@ -54,6 +77,30 @@ class Schedulability:
         else:
             tasks = self._store.batch_tasks(batch.id, _QUEUED_STATUSES, limit=1)
         return self.explain_task(tasks[0]) if tasks else ""
+
+    def _load_dependency(self, dependency_id: str) -> list[Task]:
+        """Return the task with this ID, or the first queued task of the batch with this ID."""
+        tasks = list(self._store.get([TaskId(dependency_id)]).values())
+        return tasks or self._store.batch_tasks(BatchId(dependency_id), _QUEUED_STATUSES, limit=1)
+
+    def _explain_requirements(self, task: Task) -> str:
+        needs = awaited_class(task)
+        if needs is None or any(
+            accepts_work(executor) and satisfies(executor, needs, self._min_isolation)
+            for executor in self._executors.all()
+        ):
+            return ""  # the usual case, which must not read the store
+        reason = explain_unschedulable(needs, self._list_known_executors(), self._min_isolation)
+        if not reason and self._has_only_pools():
+            reason = _NO_POOL_REASON
+        return reason if reason and needs not in self._forecast({needs}) else ""
+
+    def _has_only_pools(self) -> bool:
+        """Return whether there are pools, all at size zero, and no executor outside them."""
+        is_starting = self._store.now() < self._sessions.up_since + STARTUP_GRACE_SECONDS
+        if is_starting or not all(executor.departed for executor in self._executors.all()):
+            return False
+        return bool(self._forecast({RequirementClass()}))
 
     def _list_known_executors(self) -> list[Executor]:
         """Return the executors that are here or may come back.
@@ -68,7 +115,16 @@ class Schedulability:
         if not any(accepts_work(e) and last_report(e) >= up_since for e in executors):
             return []
         cutoff = self._store.now() - self._policy.unsendable_after
-        return [e for e in executors if max(last_report(e), up_since) > cutoff]
+        return [
+            _restore_lost_languages(executor)
+            for executor in executors
+            if max(last_report(executor), up_since) > cutoff
+        ]
+
+
+def _restore_lost_languages(executor: Executor) -> Executor:
+    languages = {**executor.info.lost_languages, **executor.info.languages}
+    return replace(executor, info=replace(executor.info, languages=languages))
 
 
 def wait_while_schedulable(watch: Watch, explain: Callable[[], str]) -> bool:
