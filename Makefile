@@ -42,7 +42,7 @@ PYTEST = $(PY) -m pytest -n $(WORKERS) --dist loadgroup --no-loadscope-reorder -
 .DEFAULT_GOAL := help
 # Concurrent pip runs must not write to the same .venv.
 .NOTPARALLEL:
-.PHONY: help setup setup-dev bwrap programs run test-unit test test-gate test-release coverage soak lint format editor docs dist bench deps-system debian-packages clean
+.PHONY: help setup setup-dev bwrap programs run test-unit test test-gate test-release coverage soak chaos lint format editor docs dist bench deps-system debian-packages clean
 
 help: ## List the targets
 	@echo 'make TARGET, where TARGET is one of'
@@ -104,6 +104,9 @@ coverage: $(GROUP)unit $(GROUP)coverage ## Print the branch coverage of the unit
 
 soak: $(RELEASE) programs ## Run the long-running variants of the tests
 	ACCORD_SOAK_MINUTES=$(MINUTES) $(PY) -m pytest tests -m soak --timeout 0
+
+chaos: $(RUN) programs ## Inject random faults into a new cluster, and check its guarantees: OPTIONS=--help
+	@$(PY) -m tests.support.chaos $(OPTIONS)
 
 lint: $(DEV) ## Check style, types and import layering
 	$(PY) -m ruff check

@@ -23,7 +23,7 @@ _GROUPS = {
     "cluster/test_newest_mongodb.py": "clusters",
     "containers/test_kubernetes_nodes.py": "clusters",
     "faults/test_cluster.py": "clusters",
-    "apps/chaos/test_chaos.py": "clusters",
+    "chaos/test_chaos.py": "clusters",
     "cluster/test_readme_cluster.py": "clusters",
     "upgrade/test_upgrade.py": "clusters",
     "platforms/test_bare_machine.py": "clusters",  # as busy as a cluster

@@ -16,7 +16,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from accord import __version__
-from accord.apps.chaos import network
+from tests.support.chaos import network
 from tests.support.mongodb_server import launch_server
 from tests.support.paths import ROOT
 from tests.support.requirements import require, skip_missing_dependency

@@ -10,10 +10,10 @@ from functools import partial
 
 import pytest
 
-from accord.apps.chaos import network, nodes
-from accord.apps.chaos.campaign import Campaign
-from accord.apps.chaos.cli import running_cluster
-from accord.apps.chaos.faults import faults_for
+from tests.support.chaos import network, nodes
+from tests.support.chaos.campaign import Campaign
+from tests.support.chaos.cli import running_cluster
+from tests.support.chaos.faults import faults_for
 from tests.support.requirements import require, skip_missing_dependency
 
 report_progress = partial(print, end="")

@@ -9,8 +9,9 @@ from tests.support.paths import ROOT
 
 SOURCE = ROOT / "src"
 MODULES = [
-    ".".join(path.relative_to(SOURCE).with_suffix("").parts).removesuffix(".__init__")
-    for path in sorted(SOURCE.rglob("*.py"))
+    ".".join(path.relative_to(root).with_suffix("").parts).removesuffix(".__init__")
+    for root, package in ((SOURCE, "accord"), (ROOT, "tests/support/chaos"))
+    for path in sorted((root / package).rglob("*.py"))
     if b">>> " in path.read_bytes()
 ]
 

@@ -36,7 +36,7 @@ class Command(NamedTuple):
     def needs_server_extra(self) -> bool:
         """False for the commands that use only HTTP, which work on every platform."""
         module = self.target.partition(":")[0]
-        is_admin = module.startswith(("accord.cli.admin.", "accord.apps.chaos."))
+        is_admin = module.startswith("accord.cli.admin.")
         return is_admin and module != "accord.cli.admin.executors"
 
 
@@ -101,7 +101,6 @@ APP_COMMANDS: tuple[Command, ...] = (
     Command(_PROGRAMS, "assignment", "accord.apps.problems.assignments.cli:app"),
     Command(_PROGRAMS, "login", "accord.apps.oidc.cli:login"),
     Command(_PROGRAMS, "logout", "accord.apps.oidc.cli:logout"),
-    Command(_CLUSTERS, "chaos", "accord.apps.chaos.cli:chaos"),
     Command(_CLUSTERS, "scaling", "accord.apps.autoscale.cli:app"),
 )
 

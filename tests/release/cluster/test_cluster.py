@@ -16,8 +16,6 @@ import httpx
 import psutil
 import pytest
 
-from accord.apps.chaos.invariants import find_violations
-from accord.apps.chaos.workload import LedgerWorkload
 from accord.boot.mongodb.mongod import is_reachable
 from accord.boot.process_tree import list_processes
 from accord.cli.admin.local_cluster import LocalCluster
@@ -31,6 +29,8 @@ from accord.rpc.pool import tls_dialer
 from accord.stores.etcd.client import EtcdClient
 from accord.tls.authority import CertificateAuthority
 from accord.tls.credentials import Credentials
+from tests.support.chaos.invariants import find_violations
+from tests.support.chaos.workload import LedgerWorkload
 from tests.support.paths import ROOT
 from tests.support.running_cluster import RunningCluster, has_name
 from tests.support.running_server import clean_env

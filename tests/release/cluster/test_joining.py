@@ -14,11 +14,11 @@ from pathlib import Path
 import psutil
 import pytest
 
-from accord.apps.chaos.network import Network, probe_namespaces, run_tool
 from accord.cli.admin.launcher import find_free_ports
 from accord.cli.connection import is_reachable
 from accord.client import Client, spec
 from accord.core.cluster import join_token
+from tests.support.chaos.network import Network, probe_namespaces, run_tool
 from tests.support.command_line import accord
 from tests.support.paths import ROOT
 from tests.support.running_server import RunningServer, clean_env

@@ -9,10 +9,10 @@ from typing import Any
 
 import pytest
 
-from accord.apps.chaos import network
-from accord.apps.chaos.cli import running_cluster
-from accord.apps.chaos.nodes import RECOVERY_TIMEOUT_SECONDS, ChaosCluster
 from accord.programs.locate import parse_version
+from tests.support.chaos import network
+from tests.support.chaos.cli import running_cluster
+from tests.support.chaos.nodes import RECOVERY_TIMEOUT_SECONDS, ChaosCluster
 from tests.support.command_line import accord
 from tests.support.conda_programs import install_for_tests
 from tests.support.requirements import skip_missing_dependency

@@ -13,9 +13,9 @@ from pathlib import Path
 
 import pytest
 
-from accord.apps.chaos.network import Network, probe_namespaces, run_tool
 from accord.boot.data_dir import DataLayout
 from tests.release.containers.test_deploy import pods
+from tests.support.chaos.network import Network, probe_namespaces, run_tool
 from tests.support.requirements import skip_missing_dependency
 from tests.support.running_server import GatewayClient, clean_env
 from tests.support.waiting import poll_until

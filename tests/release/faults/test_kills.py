@@ -13,9 +13,9 @@ from pathlib import Path
 import psutil
 import pytest
 
-from accord.apps.chaos.invariants import find_violations
-from accord.apps.chaos.workload import LedgerWorkload
 from accord.executor.workers.template import WORKER_NAME_PREFIX
+from tests.support.chaos.invariants import find_violations
+from tests.support.chaos.workload import LedgerWorkload
 from tests.support.running_server import RunningServer
 from tests.support.waiting import poll_until
 

@@ -8,16 +8,16 @@ from pathlib import Path
 
 import msgspec
 
-from accord.apps.chaos.faults import Fault, shuffle_forever
-from accord.apps.chaos.invariants import History, Violation, find_violations
-from accord.apps.chaos.judged_workload import JudgedWorkload
-from accord.apps.chaos.nodes import RECOVERY_TIMEOUT_SECONDS, ChaosCluster
-from accord.apps.chaos.workload import LedgerWorkload
-from accord.apps.chaos.workspace_workload import WorkspaceTotals, WorkspaceWorkload
 from accord.client import AccordClientError
 from accord.clock import SystemClock, format_timestamp, poll_until
 from accord.core.model.errors import Unavailable
 from accord.ports.clock import Clock
+from tests.support.chaos.faults import Fault, shuffle_forever
+from tests.support.chaos.invariants import History, Violation, find_violations
+from tests.support.chaos.judged_workload import JudgedWorkload
+from tests.support.chaos.nodes import RECOVERY_TIMEOUT_SECONDS, ChaosCluster
+from tests.support.chaos.workload import LedgerWorkload
+from tests.support.chaos.workspace_workload import WorkspaceTotals, WorkspaceWorkload
 
 LEDGER_MOUNT = Path("/ledger")
 """Where the ledger directory is mounted in every sandbox."""

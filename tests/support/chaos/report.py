@@ -12,10 +12,10 @@ import psutil
 from jinja2 import Environment, PackageLoader, StrictUndefined
 
 from accord import __version__
-from accord.apps.chaos.campaign import FaultResult, format_minutes
-from accord.apps.chaos.faults import FAULT_KINDS
-from accord.apps.chaos.workspace_workload import WorkspaceTotals
 from accord.core.model.units import format_size
+from tests.support.chaos.campaign import FaultResult, format_minutes
+from tests.support.chaos.faults import FAULT_KINDS
+from tests.support.chaos.workspace_workload import WorkspaceTotals
 
 
 class CampaignReport(msgspec.Struct, frozen=True, kw_only=True):
@@ -101,7 +101,7 @@ def render_json(report: CampaignReport) -> str:
 def render_html(report: CampaignReport) -> str:
     """Render the report as a single HTML file."""
     environment = Environment(
-        loader=PackageLoader("accord.apps.chaos", "."),
+        loader=PackageLoader("tests.support.chaos", "."),
         autoescape=True,
         undefined=StrictUndefined,
         trim_blocks=True,

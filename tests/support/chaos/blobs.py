@@ -1,6 +1,6 @@
 """Damages a stored blob, and checks that it is neither served nor judged.
 
-``python -m accord.apps.chaos.blobs CONFIG DIGEST`` does the damage. It must run in the node's network.
+``python -m tests.support.chaos.blobs CONFIG DIGEST`` does the damage. It must run in the node's network.
 """
 
 from __future__ import annotations
@@ -12,12 +12,12 @@ import sys
 from collections.abc import Callable
 from pathlib import Path
 
-from accord.apps.chaos.invariants import Violation
 from accord.client import AccordClientError, Client
 from accord.clock import SystemIds, poll_until
 from accord.config import Settings, load
 from accord.stores.factory import mongo_client, store_path
 from accord.stores.mongodb.database import DATABASE_NAME
+from tests.support.chaos.invariants import Violation
 
 _TIMEOUT_SECONDS = 120.0
 _LINES = 40_000

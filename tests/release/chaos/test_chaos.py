@@ -1,4 +1,4 @@
-"""``accord chaos`` as users run it: its final report, and that it leaves nothing behind."""
+"""``make chaos`` as users run it: its final report, and that it leaves nothing behind."""
 
 from __future__ import annotations
 
@@ -14,11 +14,11 @@ from typing import Any
 import psutil
 import pytest
 
-from accord.apps.chaos import nodes
-from accord.apps.chaos.campaign import Campaign
-from accord.apps.chaos.cli import running_cluster
-from accord.apps.chaos.faults import faults_for
 from tests.release.scenes import scene
+from tests.support.chaos import nodes
+from tests.support.chaos.campaign import Campaign
+from tests.support.chaos.cli import running_cluster
+from tests.support.chaos.faults import faults_for
 from tests.support.requirements import skip_missing_dependency
 from tests.support.running_server import clean_env
 from tests.support.waiting import poll_until
@@ -35,8 +35,7 @@ def run_chaos(directory: Path, first_uid: int, *options: str) -> Iterator[subpro
     argv = [
         sys.executable,
         "-m",
-        "accord",
-        "chaos",
+        "tests.support.chaos",
         *(() if "--standalone" in options else SMALL_CLUSTER),
         *("--seed", "3"),
         "--dir",

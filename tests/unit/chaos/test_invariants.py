@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from accord.apps.chaos.invariants import History, find_violations
+from tests.support.chaos.invariants import History, find_violations
 
 
 def replica(number=0, outcome="success", canonical=True) -> dict[str, Any]:

@@ -21,17 +21,17 @@ class StandaloneServer(LocalCluster):
 
     boot_command = ("up",)
 
-    def nodes(self, role: str = "") -> list[LocalNode]:  # noqa: ARG002 - see the class
+    def nodes(self, role: str = "") -> list[LocalNode]:
         settings = load(self.directory / _NAME / "node.json", {}, {})
         node = replace(settings.node, name=_NAME, role="executor")  # needs neither etcd nor MongoDB
         return [LocalNode(self.directory / _NAME, replace(settings, node=node))]
 
-    def node(self, name: str) -> LocalNode:  # noqa: ARG002 - its judicator has another name
+    def node(self, name: str) -> LocalNode:
         return self.nodes()[0]
 
     def create_nodes(
         self,
-        counts: Mapping[str, int],  # noqa: ARG002 - see the class
+        counts: Mapping[str, int],
         port: int,
         config: Path | None,
     ) -> None:

@@ -5,9 +5,9 @@ import re
 
 import pytest
 
-from accord.apps.chaos.campaign import FaultResult
-from accord.apps.chaos.report import CampaignReport, render_html, render_json, with_totals
-from accord.apps.chaos.workspace_workload import WorkspaceTotals
+from tests.support.chaos.campaign import FaultResult
+from tests.support.chaos.report import CampaignReport, render_html, render_json, with_totals
+from tests.support.chaos.workspace_workload import WorkspaceTotals
 
 
 def make_fault(at=0.0, flowed=1.0, **extra) -> FaultResult:
@@ -19,7 +19,7 @@ def make_fault(at=0.0, flowed=1.0, **extra) -> FaultResult:
 def make_report(*faults: FaultResult, **extra) -> CampaignReport:
     fixed = {
         "seed": 4711,
-        "repeat_command": "accord chaos --seed 4711",
+        "repeat_command": "make chaos OPTIONS=--seed=4711",
         "started_at": "2026-01-31T12:00:00+00:00",
         "duration_seconds": 100.0,
         "machine": {"processors": "2"},
@@ -81,7 +81,7 @@ def test_html_report_is_complete_and_self_contained(interrupted):
         "small disks need root",
         "3 judicators, 1 gateway",
         "etcd 3.5.16",
-        "accord chaos --seed 4711",
+        "make chaos OPTIONS=--seed=4711",
     ):
         assert text in page
     assert ("; interrupted" in page) == interrupted

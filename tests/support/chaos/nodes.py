@@ -19,8 +19,6 @@ from typing import Any, Protocol
 
 import psutil
 
-from accord.apps.chaos.invariants import History
-from accord.apps.chaos.network import Network, run_tool
 from accord.boot.data_dir import LocalNode, NodePlacement
 from accord.boot.process_tree import list_processes
 from accord.client import AccordClientError, Client
@@ -28,6 +26,8 @@ from accord.clock import poll_until
 from accord.core.model.errors import Unavailable
 from accord.executor.toolchains import DEFAULT_PATH
 from accord.executor.workers.template import WORKER_NAME_PREFIX
+from tests.support.chaos.invariants import History
+from tests.support.chaos.network import Network, run_tool
 
 RECOVERY_TIMEOUT_SECONDS = 180.0
 """The cluster must run tasks again within this time after any fault."""
@@ -345,7 +345,7 @@ class ChaosCluster:
     def damage_blob(self, name: str, digest: str) -> None:
         """Change some bytes of a blob in the store of a judicator. Raises Unavailable."""
         node = self.cluster.node(name)
-        argv = [sys.executable, "-m", "accord.apps.chaos.blobs", str(node.data_dir / "node.json")]
+        argv = [sys.executable, "-m", "tests.support.chaos.blobs", str(node.data_dir / "node.json")]
         run_tool(*self.placement.wrap_command(node, [*argv, digest]))
 
     def add_log_events(self, history: History) -> None:

@@ -1,4 +1,4 @@
-"""``accord chaos``: start a cluster, inject random faults under load, and write a report."""
+"""``make chaos``: start a cluster, inject random faults under load, and write a report."""
 
 from __future__ import annotations
 
@@ -12,20 +12,40 @@ from contextlib import ExitStack, contextmanager
 from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Annotated, NoReturn
+from typing import Annotated, NoReturn
 
 import msgspec
 from typer import Exit, Option
 
 from accord.boot.signals import SHUTDOWN_SIGNALS
+from accord.cli.admin.local_cluster import LocalCluster
+from accord.cli.connection import print_progress
 from accord.cli.errors import EXIT_FAILURE, EXIT_INTERRUPTED, EXIT_USAGE, CliError
 from accord.cli.options import Json, parse_minutes
-
-if TYPE_CHECKING:
-    from accord.apps.chaos.campaign import Campaign
-    from accord.apps.chaos.faults import Fault
-    from accord.apps.chaos.nodes import ChaosCluster
-    from accord.apps.chaos.report import CampaignReport
+from accord.client import AccordClientError
+from accord.clock import SystemClock, SystemIds
+from accord.config import load
+from accord.programs.locate import ETCD, MONGOD, ensure_program
+from tests.support.chaos import network, nodes
+from tests.support.chaos.campaign import Campaign, node_settings
+from tests.support.chaos.faults import (
+    FAULT_KINDS,
+    ChaosCapabilities,
+    Fault,
+    faults_for,
+    skipped_faults,
+)
+from tests.support.chaos.network import Network
+from tests.support.chaos.nodes import ChaosCluster, IsolatedPlacement, find_compiler
+from tests.support.chaos.report import (
+    CampaignReport,
+    collect_versions,
+    describe_machine,
+    render_html,
+    render_json,
+    with_totals,
+)
+from tests.support.chaos.standalone import StandaloneServer
 
 _MAX_NODES_PER_ROLE = 20
 _MIN_MINUTES = 0.1
@@ -113,11 +133,11 @@ def chaos(
     without it.
 
     Examples:
-      accord chaos --minutes 5
+      make chaos OPTIONS='--minutes 5'
 
-      accord chaos --minutes 60 --faults kill,freeze --seed 4711 --dir ./proof
+      make chaos OPTIONS='--minutes 60 --faults kill,freeze --seed 4711 --dir ./proof'
 
-      accord chaos --standalone --programs 2000
+      make chaos OPTIONS='--standalone --programs 2000'
     """
     counts = {"judicator": judicators, "executor": executors, "gateway": gateways}
     if minutes < _MIN_MINUTES:
@@ -148,9 +168,6 @@ def chaos(
 
 def _ensure_servers() -> None:
     """Install etcd and mongod if they are missing. Raises Unavailable."""
-    from accord.cli.connection import print_progress
-    from accord.config import load
-    from accord.programs.locate import ETCD, MONGOD, ensure_program
 
     settings = load(None, os.environ, {})
     ensure_program(ETCD, settings.etcd.program, print_progress)
@@ -158,7 +175,6 @@ def _ensure_servers() -> None:
 
 
 def _parse_kinds(option: str | None) -> list[str]:
-    from accord.apps.chaos.faults import FAULT_KINDS
 
     chosen = [*FAULT_KINDS] if option is None else [kind.strip() for kind in option.split(",")]
     unknown = [kind for kind in chosen if kind not in FAULT_KINDS]
@@ -176,9 +192,6 @@ def _build_plan(
     seed: int | None,
 ) -> _CampaignPlan:
     """Select the faults. Raises CliError if none is possible on this machine."""
-    from accord.apps.chaos import network, nodes
-    from accord.apps.chaos.faults import FAULT_KINDS, ChaosCapabilities, faults_for, skipped_faults
-    from accord.clock import SystemIds
 
     candidates = [fault for fault in faults_for(standalone=not counts) if fault.kind in kinds]
     wanted = {fault.kind for fault in candidates}
@@ -202,7 +215,7 @@ def _build_plan(
         reasons = "; ".join({*skipped.values()}) or "they need a cluster"
         raise CliError(f"None of these faults is possible here: {reasons}.")
     seed = int(SystemIds().jitter() * 1_000_000) if seed is None else seed
-    argv = ["accord", "chaos", "--minutes", f"{minutes:g}", "--seed", str(seed)]
+    argv = ["--minutes", f"{minutes:g}", "--seed", str(seed)]
     argv += ["--programs", str(programs)] if programs else []
     argv += ["--workspaces", str(workspaces)] if workspaces else []
     argv += [] if counts else ["--standalone"]
@@ -219,7 +232,7 @@ def _build_plan(
         programs=programs,
         workspaces=workspaces,
         seed=seed,
-        repeat_command=shlex.join(argv),
+        repeat_command=f"make chaos OPTIONS={shlex.quote(shlex.join(argv))}",
     )
 
 
@@ -242,11 +255,6 @@ def running_cluster(
 
     Without ``counts``, it is a standalone server. On exit all nodes are stopped, and their files are kept.
     """
-    from accord.apps.chaos.campaign import node_settings
-    from accord.apps.chaos.network import Network
-    from accord.apps.chaos.nodes import ChaosCluster, IsolatedPlacement, find_compiler
-    from accord.apps.chaos.standalone import StandaloneServer
-    from accord.cli.admin.local_cluster import LocalCluster
 
     ledgers = directory / _LEDGERS_DIR
     ledgers.mkdir()
@@ -273,8 +281,6 @@ def _run_campaign(
     plan: _CampaignPlan, run_dir: Path, echo: Callable[[str], object]
 ) -> CampaignReport:
     """Run the campaign and write its report. Raises KeyboardInterrupt if interrupted during startup."""
-    from accord.apps.chaos.campaign import Campaign
-    from accord.client import AccordClientError
 
     nodes = [f"{n} {role}{'s' * (n != 1)}" for role, n in plan.node_counts.items()]
     subject = f"{', '.join(nodes[:-1])} and {nodes[-1]}" if nodes else "a standalone server"
@@ -313,17 +319,16 @@ def _write_report(
     *,
     interrupted: bool,
 ) -> CampaignReport:
-    from accord.apps.chaos import report
 
-    result = report.with_totals(
-        report.CampaignReport(
+    result = with_totals(
+        CampaignReport(
             seed=plan.seed,
             repeat_command=plan.repeat_command,
             started_at=campaign.started_at,
             duration_seconds=round(campaign.elapsed_seconds, 3),
             interrupted=interrupted,
-            machine=report.describe_machine(),
-            versions=report.collect_versions(versions),
+            machine=describe_machine(),
+            versions=collect_versions(versions),
             nodes=plan.node_counts or {"standalone server": 1},
             faults=campaign.results,
             skipped=plan.skipped,
@@ -333,14 +338,13 @@ def _write_report(
         )
     )
     (run_dir / "history.json").write_bytes(msgspec.json.encode(campaign.history))
-    (run_dir / "report.json").write_text(report.render_json(result), encoding="utf-8")
-    (run_dir / "report.html").write_text(report.render_html(result), encoding="utf-8")
+    (run_dir / "report.json").write_text(render_json(result), encoding="utf-8")
+    (run_dir / "report.html").write_text(render_html(result), encoding="utf-8")
     return result
 
 
 def _create_run_dir(directory: Path | None) -> Path:
     """Create and return an empty directory. Raises CliError if it already has content."""
-    from accord.clock import SystemClock
 
     if directory is None:
         now = datetime.fromtimestamp(SystemClock().now(), UTC).astimezone()

@@ -2,7 +2,7 @@
 
 from itertools import islice
 
-from accord.apps.chaos.faults import (
+from tests.support.chaos.faults import (
     FAULT_KINDS,
     FAULTS,
     ChaosCapabilities,

@@ -7,11 +7,11 @@ import threading
 from pathlib import Path
 from typing import Any
 
-from accord.apps.chaos.invariants import History
 from accord.client import AccordClientError, Client, Task
 from accord.client.model import UNFINISHED_STATUSES
 from accord.clock import SystemClock
 from accord.ports.clock import Clock
+from tests.support.chaos.invariants import History
 
 FINISH_TIMEOUT_SECONDS = 120.0
 """Every submitted task must finish within this time."""

@@ -12,10 +12,10 @@ from functools import partial
 
 import msgspec
 
-from accord.apps.chaos.blobs import check_damaged_input
-from accord.apps.chaos.nodes import RECOVERY_TIMEOUT_SECONDS, ChaosCluster
 from accord.client import AccordClientError
 from accord.clock import SystemClock, poll_until
+from tests.support.chaos.blobs import check_damaged_input
+from tests.support.chaos.nodes import RECOVERY_TIMEOUT_SECONDS, ChaosCluster
 
 HOUR_SECONDS = 3600
 OUTAGE_SECONDS = 6.0
@@ -341,7 +341,7 @@ def shuffle_forever(faults: Sequence[Fault], seed: int) -> Iterator[tuple[Fault,
     """Yield faults in shuffled rounds, each with a number that selects its target. ``seed`` fixes the
     order.
     """
-    rng = random.Random(seed)  # noqa: S311  # not used for security
+    rng = random.Random(seed)  # not used for security
     while True:
         for fault in rng.sample(faults, len(faults)):
             yield fault, rng.randrange(1 << 16)
