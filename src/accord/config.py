@@ -36,6 +36,9 @@ from accord.ports.sandbox import Mount
 
 _ADDRESS_PATTERN = re.compile(r"(\[[0-9a-fA-F:.]+\]|[^\s:/=,\[\]]+):[0-9]{1,5}")
 _ETCD_MEMBER_PATTERN = re.compile(r"[^\s=,]+=" + _ADDRESS_PATTERN.pattern)
+_WEBHOOK_SECRET_PATTERN = re.compile(
+    r"whsec_([A-Za-z0-9+/]{4}){8,}([A-Za-z0-9+/]{2}==|[A-Za-z0-9+/]{3}=)?"
+)
 _EXTERNAL_URL_PATTERN = re.compile(
     r"https?://([\w.-]+|\[[\da-fA-F:]+\])(:\d{1,5})?(/[\w~-][\w.~-]*)*/?", re.ASCII
 )
@@ -157,6 +160,10 @@ class JudicatorSettings(msgspec.Struct, frozen=True, kw_only=True):
     webhooks: tuple[str, ...] = ()
     """The URL prefixes that webhooks of tasks and batches may call, such as
     ``https://example.org/hooks/``. Empty: none.
+    """
+    webhook_secret: str = ""
+    """The secret that signs webhooks: ``whsec_`` and at least 24 random bytes in base64. All judicators need
+    the same one. Required if ``webhooks`` is set.
     """
     min_isolation: str = "bwrap+poll"
     """The minimum isolation level for tasks that do not specify one."""
@@ -658,6 +665,7 @@ def load(path: Path | None, env: Mapping[str, str], overrides: Mapping[str, Any]
         raise config_error(
             "judicator.webhooks cannot have a user or password. Verify the webhook's signature instead."
         )
+    _check_webhook_secret(settings)
     if settings.gateway.key and not settings.gateway.certificate:
         raise config_error("gateway.key needs gateway.certificate (--certificate FILE).")
     if (url := settings.gateway.external_url) and not _EXTERNAL_URL_PATTERN.fullmatch(url):
@@ -956,6 +964,16 @@ def local_judicator_address(settings: Settings) -> str:
     if settings.node.role:
         return format_address(local_connect_host(judicator.host or "127.0.0.1"), judicator.port)
     return judicator.socket or str(Path(settings.data) / "run" / "judicator.d" / "socket")
+
+
+def _check_webhook_secret(settings: Settings) -> None:
+    secret = settings.judicator.webhook_secret
+    is_required = settings.judicator.webhooks and settings.node.role in ("", "judicator")
+    if (secret or is_required) and not _WEBHOOK_SECRET_PATTERN.fullmatch(secret):
+        raise config_error(
+            "Webhooks need a valid judicator.webhook_secret. Create one with: "
+            "echo whsec_$(head -c 32 /dev/urandom | base64)"
+        )
 
 
 def dump(settings: Settings) -> str:

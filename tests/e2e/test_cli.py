@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import base64
 import json
 import os
 import shlex
@@ -387,30 +386,6 @@ def test_closed_stdout_pipe_stops_the_program(server):
     )
     assert result.stdout == b"y\n"
     assert b"Traceback" not in result.stderr
-
-
-def test_attestation_is_verified_offline(server, tmp_path):
-    submitted = accord(
-        server, "submit", "-", "-l", "python", "--wait", "--name", "sum", stdin=b"print(6 * 7)"
-    )
-    task_id = submitted.stdout.split()[0].decode()
-    attestation, key = tmp_path / "sum.json", tmp_path / "cluster.pem"
-    result = accord(server, "attestation", task_id, "-o", str(attestation))
-    assert (result.returncode, result.stdout) == (0, b""), result.stderr
-    printed = json.loads(accord(server, "attestation", task_id).stdout)
-    assert printed["payloadType"] == json.loads(attestation.read_bytes())["payloadType"]
-    key.write_bytes(accord(server, "key").stdout)
-    (tmp_path / "out").write_bytes(b"42\n")
-    argv = ("verify", str(attestation), "--output", str(tmp_path / "out"))
-    checked = accord(None, *argv, ACCORD_CLUSTER_KEY=str(key))
-    assert checked.returncode == 0, checked.stderr
-    assert b"sum" in checked.stdout
-    assert b"no other result confirms it" in checked.stdout
-    forged = base64.b64decode(printed["payload"]).replace(b'"sum"', b'"sun"')
-    attestation.write_text(json.dumps({**printed, "payload": base64.b64encode(forged).decode()}))
-    assert accord(None, *argv, "--key", str(key)).returncode == 1
-    refused = accord(server, "attestation", "01ARZ3NDEKTSV4RRFFQ69G5FAV")
-    assert (refused.returncode, refused.stdout) == (1, b"")
 
 
 def test_secret_env_is_visible_only_to_the_program(server):

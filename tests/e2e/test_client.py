@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import base64
-import json
 import subprocess
 import sys
 
@@ -127,17 +125,6 @@ def test_importing_it_loads_neither_http_nor_the_rest_of_accord():
     assert "http.client" not in loaded
     ours = {name for name in loaded if name.startswith("accord.")}
     assert all(name.startswith("accord.client") for name in ours)
-
-
-def test_result_has_an_attestation_and_cluster_a_public_key(client):
-    task = client.run("print(6 * 7)", language="python")
-    assert task.id.encode() in base64.b64decode(json.loads(client.attestation(task.id))["payload"])
-    assert client.cluster_key().startswith("-----BEGIN PUBLIC KEY-----")
-    assert client.cluster_key() == client.cluster_key()
-    endless = client.submit("while True: pass", language="python")
-    with pytest.raises(Conflict, match=r"pending|running|fetching"):
-        client.attestation(endless.id)
-    client.cancel(endless.id)
 
 
 def test_a_task_waits_for_another_and_finds_its_files(server, client):

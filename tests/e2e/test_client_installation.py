@@ -70,7 +70,7 @@ def test_the_sdk_and_the_user_commands_import(client_python):
     for package in ("client", "futures"):
         for path in (ROOT / "src" / "accord" / package).rglob("[a-z]*.py"):
             modules.add(".".join(path.relative_to(ROOT / "src").with_suffix("").parts))
-    result = client_python(f"import accord.judicator.signing, {', '.join(modules)}")
+    result = client_python(f"import {', '.join(modules)}")
     assert result.stderr == ""
 
 

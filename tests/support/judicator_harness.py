@@ -15,7 +15,6 @@ from accord.core.scheduling.executor import Executor
 from accord.core.scheduling.reputation import AuditPolicy, Reliability, TrustPolicy
 from accord.judicator.extension import ExtensionFactory
 from accord.judicator.service import JudicatorService
-from accord.judicator.signing import StoreSigner
 from accord.ports.assimilator import Assimilator
 from tests.support.apps import judicator_apps
 from tests.support.clock import FakeClock, FakeIds
@@ -55,7 +54,6 @@ class JudicatorHarness:
             registry=self.registry,
             clock=self.clock,
             ids=self.ids,
-            signer=StoreSigner(self.store),
             spool=self._spool,
             settings=JudicatorSettings(**fields | settings),
             policy=self.policy,

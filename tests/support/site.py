@@ -30,7 +30,6 @@ from accord.entrypoints.gateway_apps import APPS
 from accord.gateway.app import GatewayApp, make_app
 from accord.judicator.daemons.assimilator import AppendAssimilator
 from accord.judicator.service import JudicatorService
-from accord.judicator.signing import StoreSigner
 from accord.ports.reports import Assignment, FinishedReplica, HeldReplica, Report
 from accord.ports.store import Chunk
 from tests.support.apps import judicator_apps
@@ -240,7 +239,6 @@ def open_site(
         registry=MemoryRegistry(clock),
         clock=clock,
         ids=SystemIds(),
-        signer=StoreSigner(store),
         spool=directory,
         assimilators={"append": AppendAssimilator(directory / "endings")},
         apps=judicator_apps(pools) if apps else (),

@@ -17,7 +17,6 @@ from accord.core.model.task import Task
 from accord.executor.service import ExecutorService
 from accord.executor.workers.launcher import ProcessLauncher
 from accord.judicator.service import JudicatorService
-from accord.judicator.signing import StoreSigner
 from accord.ports.judicator import Judicator as JudicatorPort
 from accord.ports.reports import Report, ReportResponse
 from accord.ports.sandbox import SandboxProvider
@@ -122,7 +121,6 @@ class VirtualCluster:
             registry=MemoryRegistry(self.clock),
             clock=self.clock,
             ids=self.ids,
-            signer=StoreSigner(self.store),
             apps=judicator_apps(),
             spool=root / "uploads",
             settings=JudicatorSettings(),

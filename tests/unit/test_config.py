@@ -289,3 +289,11 @@ def test_every_setting_that_is_a_size_or_a_time_takes_units():
     }
     declared = {key for key in SIZE_UNITS | DURATION_UNITS if key[0] != "pools"}
     assert described == declared
+
+
+@pytest.mark.parametrize("secret", ["", "password", "whsec_c2hvcnQ="])
+def test_webhooks_need_a_valid_secret(secret):
+    judicator = {"webhooks": ["https://example.org/"], "webhook_secret": secret}
+    with pytest.raises(Invalid, match="webhook_secret"):
+        load(None, {}, {"judicator": judicator})
+    load(None, {}, {"judicator": judicator | {"webhook_secret": "whsec_" + "A" * 43 + "="}})

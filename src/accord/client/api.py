@@ -240,15 +240,6 @@ class Client(CourseMethods):
             self._http.json("GET", _task_path(task_id) + "/explain", idempotent=True)["explanation"]
         )
 
-    def attestation(self, task_id: str) -> bytes:
-        """Return a newly signed attestation of the task's result: a DSSE envelope in JSON.
-
-        Raises Conflict if the task is not done, or ended without an agreed result.
-        """
-        return self._http.request(
-            "GET", _task_path(task_id) + "/attestation", idempotent=True
-        ).content
-
     def cases(self, task_id: str, *, failed: bool = False) -> Iterator[Case]:
         """Yield the results of all test cases, or only the failed ones. ``Task.cases`` holds at most 100."""
         after: int | None = 0
@@ -445,10 +436,6 @@ class Client(CourseMethods):
         method, path = ("DELETE", path) if size is None else ("PUT", f"{path}/{size}")
         pool: Mapping[str, Any] = self._http.json(method, path, idempotent=True)
         return pool
-
-    def cluster_key(self) -> str:
-        """Return the PEM public key that verifies attestations. It never changes."""
-        return self._http.request("GET", "/api/v1/key", idempotent=True).text
 
     def mcp(self, message: str) -> str:
         """Send a Model Context Protocol message and return the response, empty for a notification."""

@@ -40,8 +40,8 @@ class Command(NamedTuple):
         return is_admin and module != "accord.cli.admin.executors"
 
 
-_PANELS = ("Programs", "Server", "Clusters", "Attestations")
-_PROGRAMS, _SERVER, _CLUSTERS, _ATTESTATIONS = _PANELS
+_PANELS = ("Programs", "Server", "Clusters")
+_PROGRAMS, _SERVER, _CLUSTERS = _PANELS
 
 APP_DOCTOR_CHECKS = ("accord.apps.compat.doctor:check_benchmark_libraries",)
 """What the apps add to ``accord doctor``."""
@@ -87,10 +87,6 @@ KERNEL_COMMANDS = (
     Command(_CLUSTERS, "finish-mongodb-upgrade", "accord.cli.admin.node:finish_mongodb_upgrade"),
     Command(_CLUSTERS, "cluster", "accord.cli.admin.cluster:app"),
     Command(_CLUSTERS, "node", "accord.cli.admin.node:app"),
-    Command(_ATTESTATIONS, "attestation", "accord.cli.user.attestations:attestation"),
-    Command(_ATTESTATIONS, "key", "accord.cli.user.attestations:key"),
-    Command(_ATTESTATIONS, "rotate-key", "accord.cli.admin.signing_key:rotate_key"),
-    Command(_ATTESTATIONS, "verify", "accord.cli.user.attestations:verify"),
 )
 APP_COMMANDS: tuple[Command, ...] = (
     Command(_PROGRAMS, "eval", "accord.apps.evaluation.cli:eval_"),

@@ -29,7 +29,6 @@ from accord.judicator.daemons.webhook import WebhookAssimilator
 from accord.judicator.extension import JudicatorExtension, Kernel
 from accord.judicator.handlers.cluster import PeerCaller
 from accord.judicator.service import JudicatorService
-from accord.judicator.signing import StoreSigner
 from accord.judicator.state.gateway_log import GatewayLog
 from accord.judicator.state.peer_log import PeerLog
 from accord.metrics.counters import TimedChannel, time_store_calls
@@ -113,8 +112,9 @@ def run(settings: Settings, stop: threading.Event) -> None:
     if backends is None:
         return
     clock, judicator_settings, tls = SystemClock(), settings.judicator, backends.tls
-    signer = StoreSigner(backends.store)
-    webhook = WebhookAssimilator(signer, clock, judicator_settings.webhooks)
+    webhook = WebhookAssimilator(
+        judicator_settings.webhook_secret, clock, judicator_settings.webhooks
+    )
     call_metrics = CollectorRegistry()
     is_timed = bool(judicator_settings.metrics_port)  # timing has a cost, so only if it is exported
     judicator = JudicatorService(
@@ -123,7 +123,6 @@ def run(settings: Settings, stop: threading.Event) -> None:
         registry=backends.registry,
         clock=clock,
         ids=SystemIds(),
-        signer=signer,
         spool=Path(settings.data) / "store" / "uploads",
         settings=settings.judicator,
         policy=settings.policy,

@@ -25,7 +25,6 @@ from accord.config import Settings, config_error
 from accord.core.model.errors import AccordError, NotFound
 from accord.gateway import web
 from accord.gateway.api import (
-    attestations,
     batches,
     blobs,
     cases,
@@ -195,7 +194,6 @@ def make_api(
         files,
         blobs,
         cases,
-        attestations,
         events,
         batches,
         execute,

@@ -53,7 +53,7 @@ from accord.ports.blobs import BlobStore
 from accord.ports.calls import HandlerChannel
 from accord.ports.clock import Clock, IdGenerator
 from accord.ports.judicator import JudicatorEndpoint, ServerStatus
-from accord.ports.nodes import NodeCalls, Signer
+from accord.ports.nodes import NodeCalls
 from accord.ports.registry import RegisteredJudicator, Registry
 from accord.ports.store import AccountStore, Store
 from accord.ports.stub import JudicatorStub
@@ -143,7 +143,6 @@ class JudicatorService(JudicatorStub):
         registry: Registry,
         clock: Clock,
         ids: IdGenerator,
-        signer: Signer,
         spool: Path,
         settings: JudicatorSettings = JudicatorSettings(),
         policy: Policy = Policy(),
@@ -250,7 +249,7 @@ class JudicatorService(JudicatorStub):
             self.leader.kick,
         )
 
-        task_reader = TaskReader(context, signer, schedulability)
+        task_reader = TaskReader(context, schedulability)
         claimer = ReplicaClaimer(context, evaluator, ids.jitter)
         volunteer_claimer = ReplicaClaimer(context, volunteer_evaluator, ids.jitter)
         intake = ReportIntake(context, drop_output.schedule, max_limits.output)

@@ -228,17 +228,6 @@ class TaskReadCalls(Protocol):
         The result is empty if there are none within ``wait`` seconds (at most 60). Raises NotFound.
         """
 
-    @rpc(callers=GATEWAYS, retry=always, visibility=HIDDEN)
-    def attestation(self, task_id: TaskId) -> bytes:
-        """Issue an attestation of the task's result, and return it as a DSSE envelope in JSON.
-
-        Raises NotFound, NotDone, NoResult if the task has no canonical result, or TooLarge above 1 MiB.
-        """
-
-    @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
-    def public_key(self) -> bytes:
-        """Return the PEM-encoded Ed25519 public key that verifies attestations."""
-
 
 @remote(KERNEL_SERVICE)
 class InputWriteCalls(Protocol):

@@ -1,4 +1,4 @@
-"""The calls by which a node joins a cluster and gets its TLS certificate, and the attestation signer."""
+"""The calls by which a node joins a cluster and gets its TLS certificate."""
 
 from __future__ import annotations
 
@@ -68,17 +68,3 @@ class NodeCalls(Protocol):
         already used by another node, or if the certificate to renew was revoked. Raises NameTaken if
         another node with this role and name has a valid certificate, and Invalid for a malformed request.
         """
-
-
-class Signer(Protocol):
-    """Signs with the cluster's key, which all judicators on one store share.
-
-    Thread-safe. Store errors propagate.
-    """
-
-    @property
-    def public_key(self) -> bytes:
-        """The raw Ed25519 public key, 32 bytes."""
-
-    def sign(self, data: bytes) -> bytes:
-        """Return the 64-byte signature of ``data``."""

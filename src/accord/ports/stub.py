@@ -92,12 +92,6 @@ class JudicatorStub(Judicator):
     def follow(self, task_id: TaskId, cursor: str, wait: float) -> TaskUpdates:
         return self._channel.call(TaskReadCalls.follow, task_id, cursor, wait)
 
-    def attestation(self, task_id: TaskId) -> bytes:
-        return self._channel.call(TaskReadCalls.attestation, task_id)
-
-    def public_key(self) -> bytes:
-        return self._channel.call(TaskReadCalls.public_key)
-
     def write_input(self, task_id: TaskId, offset: int, data: bytes, close: bool) -> int:  # noqa: FBT001  # RPC arguments are positional
         return self._channel.call(InputWriteCalls.write_input, task_id, offset, data, close)
 

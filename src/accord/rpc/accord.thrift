@@ -544,12 +544,6 @@ service Judicator {
   /** Waits up to `wait` seconds for the task to finish. */
   TaskView get(1: string task_id, 2: double wait) throws (1: Fault fault)
 
-  /** An attestation of the task's result: a DSSE envelope in JSON, at most 1 MiB. */
-  binary attestation(1: string task_id) throws (1: Fault fault)
-
-  /** The PEM-encoded Ed25519 public key that verifies attestations. */
-  binary public_key() throws (1: Fault fault)
-
   string explain(1: string task_id) throws (1: Fault fault)
 
   TaskUpdates follow(1: string task_id, 2: string cursor, 3: double wait) throws (1: Fault fault)

@@ -193,10 +193,10 @@ def test_task_diagnostics_show_timings_and_replica_events(debug):
 
 def test_non_api_documents_are_unchanged(debug):
     task_url = f"/api/v1/tasks/{debug.run()['id']}"
-    for path in (f"{task_url}/files/stdout", f"{task_url}/attestation", "/api/openapi.json"):
+    for path in (f"{task_url}/files/stdout", "/api/openapi.json"):
         ours, theirs = debug.get(path), debug.site.get(path)
         assert ours.status_code == 200
-        assert ours.data == theirs.data or path.endswith("attestation")
+        assert ours.data == theirs.data
         assert b'"debug":' not in ours.data
         assert "request;dur=" in ours.headers["Server-Timing"]
 

@@ -8,7 +8,6 @@ from pathlib import Path
 import pytest
 
 from accord.judicator.service import JudicatorService
-from accord.judicator.signing import StoreSigner
 from accord.ports.blobs import BlobStore
 from accord.ports.store import Store
 from accord.stores.sqlite import SqliteStore
@@ -33,7 +32,6 @@ def run_service(
         registry=MemoryRegistry(clock),
         clock=clock,
         ids=FakeIds(),
-        signer=StoreSigner(store),
         apps=judicator_apps(),
         spool=spool,
     )

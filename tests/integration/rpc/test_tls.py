@@ -19,7 +19,6 @@ from accord.core.model.result import Content, inline_content
 from accord.core.model.spec import Source
 from accord.judicator.authorization import Authorizer
 from accord.judicator.service import JudicatorService
-from accord.judicator.signing import StoreSigner
 from accord.ports.nodes import CertificateRequest
 from accord.ports.reports import HeldReplica
 from accord.ports.stub import JudicatorStub
@@ -90,7 +89,6 @@ class TlsJudicator:
             registry=MemoryRegistry(clock),
             clock=clock,
             ids=FakeIds(),
-            signer=StoreSigner(self.store),
             apps=judicator_apps(),
             spool=self.directory / "uploads",
         )

@@ -166,7 +166,6 @@ def test_volunteer_cannot_impersonate_or_make_privileged_calls(lab: Lab, private
         lambda: client.get(private.id),
         lambda: client.search(TaskQuery()),
         lambda: client.cancel(private.id),
-        lambda: client.attestation(private.id),
         lambda: client.executors(),
         lambda: client.tokens(),
         lambda: client.authenticate("0" * 64),

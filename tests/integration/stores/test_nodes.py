@@ -31,7 +31,6 @@ from accord.core.model.errors import (
 )
 from accord.judicator.authorization import Authorizer
 from accord.judicator.service import JudicatorService
-from accord.judicator.signing import StoreSigner
 from accord.ports.nodes import CertificateRequest
 from accord.ports.registry import RegisteredJudicator
 from accord.ports.store import ExpiringMap
@@ -91,7 +90,6 @@ class JudicatorServer:
             registry=MemoryRegistry(self.clock),
             clock=self.clock,
             ids=SystemIds(),
-            signer=StoreSigner(store),
             apps=judicator_apps(),
             spool=directory / "uploads",
             nodes=CertificateIssuer(

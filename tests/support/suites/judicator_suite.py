@@ -26,14 +26,12 @@ from accord.apps.problems.catalog.model import (
 from accord.apps.problems.client import ProblemStub
 from accord.apps.problems.courses.model import CourseChange
 from accord.apps.problems.courses.roster import Roster
-from accord.core.lifecycle.attestation import AttestedFile, build_statement, verify_attestation
 from accord.core.lifecycle.status import Status, TaskQuery
 from accord.core.model.errors import (
     AlreadyDone,
     Invalid,
     KeyReused,
     NameTaken,
-    NoResult,
     NotDone,
     NotFound,
     NotRegistered,
@@ -87,7 +85,6 @@ from accord.core.model.task import NewTask
 from accord.core.model.user import Role, Token, User, hash_token
 from accord.core.scheduling.activity import RunOutcome
 from accord.core.scheduling.executor import MAX_PREFETCH_PER_SLOT, Credit, ExecutorState, Isolation
-from accord.judicator.signing import public_key_from_pem, verify
 from accord.ports.judicator import ClusterStats, Judicator
 from accord.ports.reports import Assignment, FinishedReplica, HeldReplica, LiveInput, ReportResponse
 from accord.ports.store import Chunk, ScoresQuery
@@ -1641,54 +1638,6 @@ def _token_of(user: UserName) -> Token:
     )
 
 
-class _Attestations:
-    def _run_task(self, judicator: Judicator, end: Result | Failure) -> TaskId:
-        machine = FakeExecutor(judicator, owner="lab")
-        machine.hello()
-        judicator.add([make_task_request(name="sum")])
-        (assignment,) = machine.take()
-        machine.finish(assignment, end=end)
-        return assignment.task.id
-
-    def test_attestation_is_signed_with_the_cluster_key(
-        self, judicator: Judicator, clock: FakeClock
-    ) -> None:
-        task_id = self._run_task(judicator, make_result(b"42\n"))
-        clock.advance(5)
-        key = public_key_from_pem(judicator.public_key())
-        statement = verify_attestation(judicator.attestation(task_id), key, verify)
-        task = judicator.get(task_id).task
-        assert statement == build_statement(task, key, clock.now())
-        assert (statement.task_id, statement.name, statement.agreeing_count) == (task_id, "sum", 1)
-        assert [(run.executor, run.owner) for run in statement.replicas] == [("e1", "lab")]
-        assert statement.stdout == AttestedFile(digest=inline_content(b"42\n").digest, size=3)
-
-    def test_the_key_stays_the_same(self, judicator: Judicator) -> None:
-        assert len(public_key_from_pem(judicator.public_key())) == 32
-        assert judicator.public_key() == judicator.public_key()
-
-    def test_failed_program_has_an_attestation(self, judicator: Judicator) -> None:
-        end = make_result(verdict=Verdict.RUNTIME_ERROR, execute=StepResult(exit_code=3))
-        data = judicator.attestation(self._run_task(judicator, end))
-        key = public_key_from_pem(judicator.public_key())
-        assert verify_attestation(data, key, verify).verdict is Verdict.RUNTIME_ERROR
-
-    def test_task_without_a_result_has_no_attestation(self, judicator: Judicator) -> None:
-        with pytest.raises(NotFound):
-            judicator.attestation(UNKNOWN_TASK_ID)
-        with pytest.raises(NotFound):
-            judicator.attestation(TaskId("../etc/passwd"))
-        (task,) = judicator.add([make_task_request()])
-        with pytest.raises(NotDone, match="pending"):
-            judicator.attestation(task.id)
-        judicator.cancel(task.id)
-        with pytest.raises(NoResult, match="cancelled"):
-            judicator.attestation(task.id)
-        bad = Failure(error_class=ErrorClass.BAD_INPUT, message="no zip")
-        with pytest.raises(NoResult, match="failed"):
-            judicator.attestation(self._run_task(judicator, bad))
-
-
 def _assert_next_task_skips(
     first: BackgroundCall[ReportResponse],
     other: FakeExecutor,
@@ -1846,7 +1795,6 @@ class JudicatorSuite(
     _Blobs,
     _Tokens,
     _Courses,
-    _Attestations,
     _Problems,
 ):
     """All conformance tests for a judicator."""

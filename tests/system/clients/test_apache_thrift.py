@@ -4,10 +4,8 @@ IDL are compatible in both directions.
 
 from __future__ import annotations
 
-import base64
 import hashlib
 import itertools
-import json
 import math
 import typing
 from collections.abc import Callable, Iterator
@@ -30,7 +28,6 @@ from accord.config import LtiSettings, OidcSettings, PlatformSettings, PoolSetti
 from accord.core.cluster.join_token import JoinToken
 from accord.core.model.errors import NameTaken
 from accord.judicator.service import JudicatorService
-from accord.judicator.signing import StoreSigner
 from accord.ports.calls import Channel, RemoteCall
 from accord.rpc.methods import RemoteError
 from accord.stores.nodes import CertificateIssuer, NodeRecords, StoreExpiringMap
@@ -122,7 +119,6 @@ def service(
         registry=MemoryRegistry(clock),
         clock=clock,
         ids=SystemIds(),
-        signer=StoreSigner(store),
         spool=tmp_path_factory.mktemp("uploads"),
         nodes=CertificateIssuer(
             authority, NodeRecords(StoreExpiringMap(store, clock), authority, clock), clock, 1.0
@@ -491,14 +487,6 @@ class Examples:
         view = self.client.get(self.make_done_task(), 20.0)
         assert view.status == self.types.Status.SUCCESS
         assert msgpack.decode(view.task)["spec"]["execute"]["command"] == ["/bin/echo", "hello"]
-
-    def attestation(self) -> None:
-        id_ = self.make_done_task()
-        envelope = json.loads(self.client.attestation(id_))
-        assert id_.encode() in base64.b64decode(envelope["payload"])
-
-    def public_key(self) -> None:
-        assert self.client.public_key().startswith(b"-----BEGIN PUBLIC KEY-----")
 
     def explain(self) -> None:
         assert self.client.explain(self.make_task()).endswith(".")

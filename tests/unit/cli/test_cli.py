@@ -57,7 +57,7 @@ def accord(monkeypatch, capsys, tmp_path):
 
 COMMANDS = [
     "up", "run", "submit", "list", "show", "logs", "cancel", "retry", "map", "batch", "dead-letters",
-    "attestation", "key", "verify", "executors", "judicators", "maintain", "doctor", "token",
+    "executors", "judicators", "maintain", "doctor", "token",
     "node", "cluster", "leave",
 ]  # fmt: skip
 

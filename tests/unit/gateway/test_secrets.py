@@ -48,7 +48,7 @@ def get_without_secret(site: Site, path: str, **options: Any) -> str:
 
 def task_paths(task_id: str) -> list[str]:
     task = f"/api/v1/tasks/{task_id}"
-    suffixes = ("", "/explain", "/files", "/files/source", "/attestation")
+    suffixes = ("", "/explain", "/files", "/files/source")
     return [*(task + path for path in suffixes), f"/tasks/{task_id}", "/api/v1/tasks", "/tasks"]
 
 

@@ -139,7 +139,7 @@ def backup(
 ) -> None:
     """Back up all data of a server to one file.
 
-    It includes tasks and their files, batches, users, tokens, executors, and the attestation key.
+    It includes tasks and their files, batches, users, tokens and executors.
     The server keeps running.
 
     If data is damaged or missing, the rest is saved, the backup lists what it lacks, and the exit code

@@ -12,7 +12,7 @@ A checker that misbehaves never causes a wrong answer. It raises Invalid, which 
 ``bad_input``, or SandboxError if the executor is at fault.
 
 Test cases are several runs of a program that is compiled once. They combine into one result, with the
-verdict of the first failure and an execute step that sums all runs. Code that compares, attests or
+verdict of the first failure and an execute step that sums all runs. Code that compares or
 displays results therefore needs no special handling for them.
 """
 

@@ -1,12 +1,13 @@
 """The ``webhook`` assimilator: notifies an HTTP endpoint when a task or batch is done.
 
-Each delivery is a POST that follows Standard Webhooks (standardwebhooks.com), signed with the cluster's
-key (``v1a``, Ed25519). Only URLs that the administrator has allowed are called.
+Each delivery is a POST that follows Standard Webhooks (standardwebhooks.com), signed with a shared
+secret (``v1``, HMAC-SHA256). Only URLs that the administrator has allowed are called.
 """
 
 from __future__ import annotations
 
 import base64
+import hmac
 from collections.abc import Mapping, Sequence
 from functools import partial
 from typing import Any
@@ -22,7 +23,6 @@ from accord.core.model.errors import Invalid, Unavailable
 from accord.judicator.daemons.periodic import FailureBackoff
 from accord.ports.assimilator import TaskCompletion
 from accord.ports.clock import Clock
-from accord.ports.nodes import Signer
 
 WEBHOOK_ASSIMILATOR = "webhook"
 HTTP_TIMEOUT_SECONDS = 5.0
@@ -37,8 +37,8 @@ _log = logs.get_logger("judicator")
 class WebhookAssimilator:
     """Delivers signed webhooks to URLs under one of ``allowed_prefixes``."""
 
-    def __init__(self, signer: Signer, clock: Clock, allowed_prefixes: Sequence[str]) -> None:
-        self._signer = signer
+    def __init__(self, secret: str, clock: Clock, allowed_prefixes: Sequence[str]) -> None:
+        self._key = base64.b64decode(secret.removeprefix("whsec_"))
         self._clock = clock
         self._allowed_prefixes = [urlsplit(prefix) for prefix in allowed_prefixes]
         self._backoff: FailureBackoff[str] = FailureBackoff()
@@ -91,13 +91,13 @@ class WebhookAssimilator:
             raise Unavailable(f"{host} did not accept the webhook: {status or 'no response'}.")
 
     def _signed_headers(self, token: str, now: int, body: bytes) -> dict[str, str]:
-        signature = self._signer.sign(f"{token}.{now}.".encode() + body)
+        signature = hmac.digest(self._key, f"{token}.{now}.".encode() + body, "sha256")
         return {
             "Content-Type": "application/json",
             "User-Agent": f"accord/{__version__}",
             "webhook-id": token,
             "webhook-timestamp": str(now),
-            "webhook-signature": f"v1a,{base64.b64encode(signature).decode()}",
+            "webhook-signature": f"v1,{base64.b64encode(signature).decode()}",
         }
 
     def _post(self, url: str, body: bytes, headers: Mapping[str, str]) -> int:

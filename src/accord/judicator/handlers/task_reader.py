@@ -1,4 +1,4 @@
-"""The remote calls that read one task: ``get`` with a long poll, ``follow``, and its attestation."""
+"""The remote calls that read one task: ``get`` with a long poll, and ``follow``."""
 
 from __future__ import annotations
 
@@ -9,9 +9,8 @@ from functools import partial
 import msgspec
 
 from accord.core.grading.redaction import has_hidden_cases, redact_hidden_cases
-from accord.core.lifecycle.attestation import MAX_ATTESTATION_BYTES, build_statement, sign_statement
 from accord.core.lifecycle.status import displayed_replica, status_of
-from accord.core.model.errors import Invalid, NotFound, TooLarge, Unavailable
+from accord.core.model.errors import Invalid, NotFound
 from accord.core.model.ids import TaskId
 from accord.core.model.replica import Phase, Replica, ReplicaState
 from accord.core.model.result import Content
@@ -20,10 +19,8 @@ from accord.core.model.task import Task
 from accord.core.model.volunteers import withhold_unconfirmed
 from accord.judicator.context import JudicatorContext
 from accord.judicator.handlers.schedulability import Schedulability, wait_while_schedulable
-from accord.judicator.signing import public_key_to_pem
 from accord.judicator.state.task_updater import output_streams
 from accord.ports.judicator import TaskReadCalls, TaskUpdates, TaskView
-from accord.ports.nodes import Signer
 from accord.ports.reports import LIVE_OUTPUT_STREAMS
 from accord.ports.store import Chunk
 
@@ -75,16 +72,13 @@ _cursor_decoder = msgspec.json.Decoder(FollowCursor)
 class TaskReader(TaskReadCalls):
     """Handles the remote calls that read one task."""
 
-    def __init__(
-        self, context: JudicatorContext, signer: Signer, schedulability: Schedulability
-    ) -> None:
+    def __init__(self, context: JudicatorContext, schedulability: Schedulability) -> None:
         self._schedulability = schedulability
         self._reports_here = context.sessions.reports_here
         """Returns whether an executor reports to this judicator, which then receives its live output."""
         self._store = context.store
         self._blobs = context.blobs
         self._watchers = context.watchers
-        self._signer = signer
 
     def load_task(self, task_id: TaskId) -> Task:
         """Return the stored task. Raises NotFound."""
@@ -219,21 +213,3 @@ class TaskReader(TaskReadCalls):
             return b"".join(self._blobs.read(content.digest, offset, STREAM_CHUNK_BYTES))
         except NotFound:  # the blob has expired: the client gets the status without it
             return b""
-
-    def public_key(self) -> bytes:
-        return public_key_to_pem(self._signer.public_key)
-
-    def attestation(self, task_id: TaskId) -> bytes:
-        """Return the task's attestation. Raises NotFound, NotDone, NoResult or TooLarge."""
-        task = self.load_task(task_id)
-        statement = build_statement(task, key := self._signer.public_key, self._store.now())
-        data = sign_statement(statement, self._signer.sign)
-        if self._signer.public_key != key:
-            raise Unavailable("The signing key was just rotated. Try again.")
-        if len(data) > MAX_ATTESTATION_BYTES:
-            raise TooLarge(
-                f"The attestation would be {len(data)} bytes, over the limit of "
-                f"{MAX_ATTESTATION_BYTES}. Use fewer output files.",
-                limit=MAX_ATTESTATION_BYTES,
-            )
-        return data

@@ -20,7 +20,6 @@ from accord.clock import SystemIds
 from accord.config import GatewaySettings, Settings
 from accord.entrypoints.judicator import APPS
 from accord.judicator.service import JudicatorService
-from accord.judicator.signing import StoreSigner
 from tests.support.lms import rsa_key
 from tests.support.memory.blobs import MemoryBlobs
 from tests.support.memory.registry import MemoryRegistry
@@ -61,7 +60,6 @@ class Cluster:
                     registry=MemoryRegistry(self.clock),
                     clock=self.clock,
                     ids=SystemIds(),
-                    signer=StoreSigner(self.store),
                     spool=directory,
                     apps=[partial(extend, settings) for extend in APPS],
                 ),

@@ -6,20 +6,23 @@ import base64
 import json
 import threading
 from collections.abc import Iterator
+from datetime import UTC, datetime
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
 from typing import Any
 
 import pytest
+from standardwebhooks import Webhook
 
 from accord.core.lifecycle.status import Status
 from accord.core.model.errors import Invalid
 from accord.core.model.replica import Stage
 from accord.core.model.spec import Assimilation
 from accord.judicator.daemons.webhook import WEBHOOK_ASSIMILATOR, WebhookAssimilator
-from accord.judicator.signing import StoreSigner, public_key_from_pem, verify
 from tests.support.judicator_harness import JudicatorHarness
 from tests.support.suites.batch_suite import make_sweep
+
+SECRET = "whsec_" + base64.b64encode(bytes(range(32))).decode()
 
 
 class Receiver:
@@ -59,9 +62,7 @@ def receiver() -> Iterator[Receiver]:
 @pytest.fixture
 def world(tmp_path: Path, receiver: Receiver) -> JudicatorHarness:
     world = JudicatorHarness(tmp_path)
-    world.handlers[WEBHOOK_ASSIMILATOR] = WebhookAssimilator(
-        StoreSigner(world.store), world.clock, [receiver.url]
-    )
+    world.handlers[WEBHOOK_ASSIMILATOR] = WebhookAssimilator(SECRET, world.clock, [receiver.url])
     world.new_judicator()
     return world
 
@@ -84,9 +85,9 @@ def test_task_completion_is_delivered_once_and_signed(
         task.id,
         "success",
     )
-    signed = f"{headers['webhook-id']}.{headers['webhook-timestamp']}.".encode() + body
-    signature = base64.b64decode(headers["webhook-signature"].removeprefix("v1a,"))
-    assert verify(public_key_from_pem(world.judicator.public_key()), signature, signed)
+    sent_at = datetime.fromtimestamp(int(headers["webhook-timestamp"]), UTC)
+    expected = Webhook(SECRET).sign(headers["webhook-id"], sent_at, body.decode())
+    assert headers["webhook-signature"] == expected
 
 
 @pytest.mark.parametrize("status", [500, 404, 302])
@@ -135,7 +136,7 @@ def test_only_allowed_urls_are_accepted(world: JudicatorHarness, receiver: Recei
             world.add(assimilate=hook(url))
     world.add(assimilate=hook(f"{receiver.url}/a?b=c"))
     with pytest.raises(Invalid, match="not allowed"):
-        WebhookAssimilator(StoreSigner(world.store), world.clock, ()).check({"url": receiver.url})
+        WebhookAssimilator(SECRET, world.clock, ()).check({"url": receiver.url})
 
 
 def test_batch_completion_is_delivered_again_after_a_retry(

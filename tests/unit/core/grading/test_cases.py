@@ -8,7 +8,6 @@ import msgspec
 import pytest
 
 from accord.core.grading.cases import combine_case_results, points_per_case, score_of
-from accord.core.lifecycle.attestation import result_digest
 from accord.core.lifecycle.transitioner import delay_bound
 from accord.core.lifecycle.validator import replicas_agree
 from accord.core.model.limits import Limits
@@ -99,7 +98,6 @@ def test_case_results_for_a_compile_error_never_agree():
     assert not replicas_agree(
         LinesComparator(), merged_result(OK, SLOW, OK), merged_result(OK, SLOW, SLOW)
     )
-    assert result_digest(merged_result(WRONG, OK)) != result_digest(merged_result(WRONG, WRONG))
 
 
 def test_delay_bound_covers_all_cases_and_their_checkers():

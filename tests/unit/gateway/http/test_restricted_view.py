@@ -25,7 +25,6 @@ def test_the_calls_about_machines_are_hidden():
         *(
             "activity",
             "backlog",
-            "attestation",
             "credit",
             "cluster_stats",
             "judicators",

@@ -10,7 +10,6 @@ import msgspec
 from markupsafe import Markup
 
 from accord.core.grading.checks import Check
-from accord.core.lifecycle.attestation import agreeing_replicas
 from accord.core.lifecycle.status import (
     Reason,
     displayed_replica,
@@ -19,12 +18,11 @@ from accord.core.lifecycle.status import (
     result_of,
 )
 from accord.core.model.errors import Corrupt, NotFound
-from accord.core.model.replica import Replica, Validity
+from accord.core.model.replica import Outcome, Replica, Validity
 from accord.core.model.result import CaseResult, Content, Result, StepResult, Verdict
 from accord.core.model.spec import Case, type_tag
 from accord.core.model.task import Task, quorum_of
 from accord.gateway.api.responses import (
-    API_PREFIX,
     TaskOut,
     load_case_pack,
     load_cases,
@@ -35,7 +33,6 @@ from accord.gateway.api.responses import (
 from accord.gateway.api.tasks import explain_task
 from accord.gateway.http.auth import current_services
 from accord.gateway.http.fairness import run_in_thread
-from accord.gateway.http.urls import site_path
 from accord.gateway.web.widgets import diff
 from accord.gateway.web.widgets.calls import read_calls
 from accord.gateway.web.widgets.dependency_graph import build_graph
@@ -71,7 +68,7 @@ def template_context(view: TaskView) -> dict[str, Any]:
         "live_output": _live_output(view) if task.spec.live_input else "",
         "calls": read_calls(task),
         "images": list_images(task),
-        "attestation": _attestation_summary(task),
+        "agreement": _summarize_agreement(task),
         "sources": _source_files(task, errors),
         "dependencies": build_graph(task.spec.after),
         "usages": _resource_usages(task),
@@ -295,30 +292,30 @@ def _stdout_of(replica: Replica) -> Content:
     return replica.result.execute.stdout  # type: ignore[union-attr]  # only replicas that ran
 
 
-# -- the attestation -------------------------------------------------------------------------
+# -- the agreement -------------------------------------------------------------------------
 
 
-class AttestationSummary(msgspec.Struct, frozen=True):
-    """The summary of an attestation on the task page."""
+class AgreementSummary(msgspec.Struct, frozen=True):
+    """How many of a task's replicas agree on its result, and where they ran."""
 
     agreed: int
     runs: int
     majority: int
     executors: tuple[str, ...]
     compared_on: str | None
-    href: str
 
 
-def _attestation_summary(task: Task) -> AttestationSummary | None:
-    """Return None if the task has no result to attest."""
-    agreeing = agreeing_replicas(task)
-    if not agreeing:
+def _summarize_agreement(task: Task) -> AgreementSummary | None:
+    """Summarize the valid replicas, or return None if the task has no accepted result."""
+    agreeing = [
+        r for r in task.replicas if r.outcome is Outcome.SUCCESS and r.validity is Validity.VALID
+    ]
+    if task.canonical is None or not agreeing:
         return None
-    return AttestationSummary(
+    return AgreementSummary(
         agreed=len(agreeing),
         runs=sum(r.sent_time is not None for r in task.replicas),
         majority=quorum_of(task) // 2 + 1,
         executors=tuple(dict.fromkeys(r.executor for r in agreeing if r.executor)),
         compared_on=task.compared_by,
-        href=site_path(f"{API_PREFIX}/tasks/{task.id}/attestation"),
     )

@@ -139,7 +139,7 @@ CREATE TABLE tokens (
 CREATE INDEX tokens_hash ON tokens (hash);
 CREATE INDEX tokens_created ON tokens (created, id);
 
--- Cluster-wide values, such as the seed of the signing key.
+-- Cluster-wide values.
 CREATE TABLE key_values (name TEXT PRIMARY KEY, value BLOB NOT NULL) WITHOUT ROWID;
 
 -- Executor reliability per task class, and the credit granted for completed work.

@@ -178,7 +178,7 @@ def _read(scenario: LeakScenario, path: str) -> str:
 
 def test_no_route_leaks_hidden_cases_to_a_submitter(scenario: LeakScenario) -> None:
     paths = _paths(scenario)
-    assert f"/api/v1/tasks/{scenario.ids['task_id'][0]}/attestation" in paths
+    assert f"/api/v1/tasks/{scenario.ids['task_id'][0]}/explain" in paths
     assert len(paths) > 50
     for path in paths:
         body = _read(scenario, path)
