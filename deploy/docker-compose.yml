@@ -9,7 +9,7 @@
 name: accord
 
 x-node: &node
-  image: accord:0.2.0
+  image: accord:0.3.0
   build:
     context: ..
     dockerfile: deploy/Dockerfile

@@ -77,22 +77,6 @@ INTERNAL_FIELDS = {
 """Struct fields that are not settings, by group. A server uses their defaults, or what ``_derive``
 computes. Only code that builds the structs itself, such as a test, can vary them.
 """
-_DELETED_SETTINGS: Mapping[tuple[str, str], object] = {
-    ("node", "certificate_days"): 90.0,
-    ("node", "leave_on_stop"): False,
-    ("mongodb", "bootstrap_timeout"): 20.0,
-    ("mongodb", "replace_after"): 60.0,
-    ("mongodb", "hang_timeout"): 30.0,
-}
-"""The settings of version 0.1 that have no field any more, with their defaults."""
-_REPLACEMENTS = {
-    "caps.file": "Set caps.disk, which also caps the size of a file.",
-    "executor.lease": "Set judicator.lease.",
-    "executor.name": "Set node.name.",
-    "judicator.name": "Set node.name.",
-    "node.leave_on_stop": "Stop the node with accord leave.",
-    "sandbox.scratch": "Set the variable TMPDIR.",
-}
 
 _SETTINGS_IN_BYTES = {
     "workspaces": ("disk_bytes",),
@@ -995,31 +979,7 @@ def _read_file(path: Path) -> dict[str, Any]:
         raise config_error(f"{path} cannot be parsed: {error}.") from error
     if not isinstance(parsed, dict):
         raise config_error(f"{path} must hold a table.")
-    if path.suffix == ".json":
-        _drop_removed_defaults(parsed)
     return parsed
-
-
-def _drop_removed_defaults(values: dict[str, Any]) -> None:
-    """Version 0.1 wrote all its settings into a node's files. A removed one that was changed stays, and is
-    rejected.
-    """
-    node, judicator = values.get("node"), values.get("judicator")
-    if not (isinstance(node, dict) and isinstance(judicator, dict) and "certificate_days" in node):
-        return
-    defaults = msgspec.to_builtins(Settings())
-    removed = {(g, n): defaults[g][n] for g, names in INTERNAL_FIELDS.items() for n in names}
-    removed |= _DELETED_SETTINGS
-    removed["caps", "file"] = 1 << 30
-    executor = values.get("executor", {})
-    if node.get("role") in ("", "executor"):
-        node["name"] = executor.get("name") or node.get("name", "")
-    removed["executor", "name"] = executor.get("name")  # these three are derived now
-    removed["executor", "lease"] = executor.get("lease")
-    removed["judicator", "name"] = judicator.get("name")
-    for (group, name), default in removed.items():
-        if name in values.get(group, ()) and values[group][name] == default:
-            del values[group][name]
 
 
 def _parse_quantities(source: str, value: Any, path: tuple[str, ...] = ()) -> Any:
@@ -1041,26 +1001,11 @@ def _parse_quantities(source: str, value: Any, path: tuple[str, ...] = ()) -> An
     return value
 
 
-def removal_advice(option: str) -> str | None:
-    """Return what to do about the option of a former setting, or None if there was no such setting.
-
-    >>> removal_advice("--executor-name"), removal_advice("--executor-nam")
-    ('Set node.name.', None)
-    """
-    internal = [(group, name) for group, names in INTERNAL_FIELDS.items() for name in names]
-    for group, name in (*internal, *_DELETED_SETTINGS):
-        if option.replace("--no-", "--") == f"--{group}-{name}".replace("_", "-"):
-            return _REPLACEMENTS.get(f"{group}.{name}", "Its value is fixed now, so leave it out.")
-    return None
-
-
 def _check_layer(source: str, layer: Mapping[str, Any]) -> None:
     """Raise Invalid if a setting is unknown or has an invalid value. All settings are optional."""
     unknown = _find_unknown_setting(layer, Settings)
     if unknown:
-        advice = _REPLACEMENTS.get(
-            unknown, "Remove it, or find the right name in docs/reference/configuration.md."
-        )
+        advice = "Remove it, or find the right name in docs/reference/configuration.md."
         raise config_error(f"There is no setting {unknown}, which is in {source}. {advice}")
     try:
         msgspec.convert(layer, Settings, strict=False)

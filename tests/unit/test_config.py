@@ -151,21 +151,6 @@ def test_settings_that_must_match_are_derived():
     assert (settings.executor.name, settings.caps.file) == ("lab-3", 50 << 30)
 
 
-def test_a_file_of_version_0_1_keeps_the_name_of_its_executor(tmp_path):
-    old = {
-        "node": {"role": "executor", "name": "host", "certificate_days": 90.0},
-        "judicator": {"name": "host"},
-        "executor": {"name": "lab-3"},
-        "mongodb": {"hang_timeout": 30.0},
-        "caps": {"file": 1 << 30},
-    }
-    (path := tmp_path / "node.json").write_bytes(msgspec.json.encode(old))
-    assert load(path, {}, {}).executor.name == "lab-3"
-    path.write_bytes(msgspec.json.encode(old | {"mongodb": {"hang_timeout": 5.0}}))
-    with pytest.raises(Invalid, match=r"mongodb\.hang_timeout.*Remove it"):
-        load(path, {}, {})
-
-
 def test_extra_toolchains_load_from_an_array_of_tables(file):
     text = "[[executor.languages]]\nname = 'python@3.12'\nmounts = ['/opt/python3.12']\n"
     (toolchain,) = load(file(text), {}, {}).executor.languages

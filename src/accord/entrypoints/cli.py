@@ -15,7 +15,6 @@ import typer
 from accord import __version__, logs
 from accord.cli.errors import EXIT_UNAVAILABLE, EXIT_USAGE, CliError, print_error
 from accord.cli.flags import PlainFlagsCommand, PlainFlagsGroup
-from accord.cli.removed import explain_removal
 from accord.cli.server_extra import has_server_extra, server_extra_hint
 from accord.cli.settings import ALLOW_EXTRA_OPTIONS, ALLOW_EXTRA_OPTIONS_NO_HELP
 from accord.cli.short_help import with_short_help
@@ -211,8 +210,6 @@ def run() -> int:
 def _report_usage_error(error: typer.TyperException) -> int:
     context = getattr(error, "ctx", None)  # usage errors carry their command
     message = error.format_message().replace("Value error, ", "")  # pydantic's prefix
-    if context:
-        message = explain_removal(context.command_path, message) or message
     if message and message[-1] not in ".!?":
         message += "."
     help_hint = f" See: {context.command_path} --help" if context else ""

@@ -216,9 +216,7 @@ class _ExecutorGuard(ExecutorCalls):
         self._check_readable(digest)
         return self._inner.read_blob(digest, offset, size)
 
-    def blob_size(self, digest: Digest, user: str = "") -> int | None:
-        if user:
-            raise Forbidden("An executor cannot ask what a user may read.")
+    def blob_size(self, digest: Digest) -> int | None:
         self._check_readable(digest)
         return self._inner.blob_size(digest)
 

@@ -15,7 +15,7 @@ class RegisteredJudicator(msgspec.Struct, frozen=True, kw_only=True):
     address: str
     """``host:port`` of its Thrift service. Empty means the address at which it was queried."""
     version: str = ""
-    """Of Accord. Empty in 0.1."""
+    """The version of Accord that the judicator runs."""
 
 
 class JudicatorAddresses(Protocol):

@@ -183,11 +183,8 @@ class BlobCalls(Protocol):
         """Return at most ``size`` bytes (capped at 1 MiB) of a blob; empty at its end. Raises NotFound."""
 
     @rpc(callers=ALL_NODES, retry=always, visibility=VISIBLE)
-    def blob_size(self, digest: Digest, user: str = "") -> int | None:
-        """Return the size in bytes, or None if the blob does not exist.
-
-        Only gateways of version 0.1 pass ``user``, and get the result of ``blob_size_for``.
-        """
+    def blob_size(self, digest: Digest) -> int | None:
+        """Return the size in bytes, or None if the blob does not exist."""
 
 
 class LiveInput(msgspec.Struct, frozen=True, kw_only=True):

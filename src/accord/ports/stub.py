@@ -233,8 +233,8 @@ class JudicatorStub(Judicator):
     def read_blob(self, digest: Digest, offset: int, size: int) -> bytes:
         return self._channel.call(BlobCalls.read_blob, digest, offset, size)
 
-    def blob_size(self, digest: Digest, user: str = "") -> int | None:
-        return self._channel.call(BlobCalls.blob_size, digest, user)
+    def blob_size(self, digest: Digest) -> int | None:
+        return self._channel.call(BlobCalls.blob_size, digest)
 
     def read_input(self, task_id: TaskId, offset: int, wait: float) -> LiveInput:
         return self._channel.call(InputReadCalls.read_input, task_id, offset, wait)

@@ -129,7 +129,7 @@ struct RegisteredJudicator {
   1: required string name
   /** host:port of its Thrift service. */
   2: required string address
-  /** Of Accord. Absent in 0.1. */
+  /** The version of Accord that the judicator runs. */
   3: optional string version
 }
 
@@ -625,8 +625,8 @@ service Judicator {
   /** Read up to `size` bytes (at most 1 MiB). Empty at the end of the blob. */
   binary read_blob(1: string digest, 2: i64 offset, 3: i64 size) throws (1: Fault fault)
 
-  /** `user`: "". Gateways of version 0.1 send a name to get blob_size_for. */
-  MaybeSize blob_size(1: string digest, 2: string user) throws (1: Fault fault)
+  /** The size of a blob in bytes, if it exists. */
+  MaybeSize blob_size(1: string digest) throws (1: Fault fault)
 
   /** The size of a blob that `user` may reference. */
   MaybeSize blob_size_for(1: string digest, 2: string user) throws (1: Fault fault)

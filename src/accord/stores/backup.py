@@ -52,8 +52,8 @@ RECORDS_MEMBER_BYTES = 4 << 20
 """Approximate size of one ``records/`` member."""
 TASKS_PER_INSERT = 100
 """Small enough for a slow MongoDB to commit them before the transaction expires."""
-_OLDEST_FORMAT_VERSION = 2
-"""That of version 0.1."""
+_OLDEST_FORMAT_VERSION = 3
+"""The format that the previous minor version writes."""
 _GZIP_LEVEL = 1
 """Higher levels take several times as long and save little."""
 _MAX_IN_MEMORY_BLOB_BYTES = 8 << 20
@@ -240,8 +240,8 @@ def _parse_header(path: Path, data: bytes) -> BackupHeader:
         raise Corrupt(f"{path} was made by Accord {header.version}. Upgrade this one first.")
     if header.format < _OLDEST_FORMAT_VERSION:
         raise Corrupt(
-            f"{path} is in a pre-release format that this Accord cannot read. Nothing was restored. "
-            "To read its data, restore it with the Accord that wrote it."
+            f"{path} was made by Accord {header.version}, which is too old. Nothing was restored. "
+            "Restore it with that version, and upgrade one minor version at a time."
         )
     return _header_decoder.decode(data)
 

@@ -321,13 +321,13 @@ def test_a_database_that_needs_a_newer_accord_is_refused(stores, replica_set):
         collection.replace_one({"_id": "schema"}, original)
 
 
-def test_pre_release_database_is_refused_and_left_untouched(replica_set):
+def test_too_old_database_is_refused_and_left_untouched(replica_set):
     database = replica_set.client["old"]
     document = {"_id": "schema", "version": 2, "needs": 1}
     database["schema"].insert_one(document)
-    with pytest.raises(Corrupt, match=r"pre-release format.*new cluster"):
+    with pytest.raises(Corrupt, match="one minor version at a time"):
         MongoStore(replica_set.client, SystemClock(), database="old")
-    with pytest.raises(Corrupt, match="pre-release format"):
+    with pytest.raises(Corrupt, match="too old"):
         RestoreMarker(replica_set.client, "old").acquire()
     assert database.list_collection_names() == ["schema"]
     assert list(database["schema"].find()) == [document]

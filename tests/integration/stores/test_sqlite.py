@@ -554,6 +554,13 @@ def test_unopenable_file_raises_unavailable(path):
         SqliteStore(path, FakeClock())
 
 
+def test_a_schema_older_than_the_previous_version_is_refused(tmp_path):
+    with closing(connect(tmp_path / "old.db", writable=True)) as db:
+        migrate(db, FakeClock(), {1: load_migrations()[1]})
+        with pytest.raises(Corrupt, match="one minor version at a time"):
+            migrate(db, FakeClock(), load_migrations())
+
+
 def test_migrations_are_numbered_without_gaps():
     assert list(load_migrations()) == list(range(1, len(load_migrations()) + 1))
 

@@ -16,11 +16,11 @@ from tests.support.other_user import public_directory
 from tests.support.paths import ROOT
 from tests.support.running_server import clean_env
 
-VERSION = "0.1.0"
+VERSION = "0.2.0"
 REVISIONS = (
     f"v{VERSION}",
-    "3ef4e8d6",
-    "HEAD^{/^docs: record the isolation results, and follow two changes in the system tests}",
+    "ba9bea58",
+    "HEAD^{/^function tests: look up the attributes of a mock that cannot be called}",
 )
 """The first that exists is used. A clone may lack the tag, and a rebase changes the hash."""
 PENDING_TAG = "after-upgrade"
@@ -42,11 +42,11 @@ added = admin.add_students("algorithms", ["ada", "grace", "linus"])
 tokens = {student["user"]: student["token"] for student in added}
 cases = [{"stdin": f"{n}\\n", "expected": f"{2 * n}\\n"} for n in (2, 3)]
 for name in ("double", "exam"):
-    admin.put_problem(name, {"groups": [{"cases": cases}], "audience": {"courses": ["algorithms"]}})
+    admin.put_problem(name, {"groups": [{"cases": cases}]})
 admin.update_course("algorithms", problems=["double", "exam"])
-admin.change_schedule("double", closes=time.time() - 3600, late_days=2, late_penalty=25)
-admin.adjust("double", "grace", extension=time.time() + 3600)
-admin.adjust("exam", "linus", points=1.5, comment="By hand")
+admin.put_assignment("algorithms/double", closes=time.time() - 3600, late_days=2, late_penalty=25)
+admin.adjust("algorithms/double", "grace", extension=time.time() + 3600)
+admin.adjust("algorithms/exam", "linus", points=1.5, comment="By hand")
 right = "read n; echo $((2 * n))"
 for user, problem, source in [
     ("ada", "double", right),
@@ -56,7 +56,7 @@ for user, problem, source in [
 ]:
     with Client(admin_url, token=tokens[user]) as student:
         student.wait(student.submit_to(problem, source, language="bash").id)
-admin.change_schedule("exam", closes=time.time())
+admin.put_assignment("algorithms/exam", closes=time.time())
 result = {
     "tokens": tokens,
     "batch": batch.id,
@@ -80,7 +80,6 @@ result = {
     "environments": [[e["name"], e["sha256"]] for e in admin.environments()],
     "submissions": submissions,
     "scores": list(csv.DictReader(admin.course_scores_csv("algorithms").splitlines())),
-    "key": admin.cluster_key(),
 }
 """
 _CLIENT_SCRIPT = """

@@ -142,11 +142,6 @@ def test_a_cluster_is_upgraded_node_by_node_under_load(previous, tmp_path):
             for name in JUDICATORS:
                 restart(cluster, name)
                 wait_for_progress()
-                if name == JUDICATORS[0]:
-                    refusal = run_accord(None, "move-blobs", "s3://b", "--data", first_data)
-                    assert b"Finish the upgrade" in refusal.stderr
-            status, error = cluster.get("/api/v1/courses")
-            assert (status, "Upgrade the gateways" in json.dumps(error)) == (503, True), error
             restart(cluster, "gateway-1")
             wait_for_progress()
             restart(cluster, "executor-1", "executor", tags=[PENDING_TAG])

@@ -698,7 +698,7 @@ class Examples:
         assert self.client.read_blob(blob.digest, 250, 100) == bytes(range(250, 256))
 
     def blob_size(self) -> None:
-        assert self.client.blob_size(self.make_blob(b"twelve bytes").digest, "").size == 12
+        assert self.client.blob_size(self.make_blob(b"twelve bytes").digest).size == 12
 
     def blob_size_for(self) -> None:
         assert self.client.blob_size_for("0" * 64, "ann").size is None

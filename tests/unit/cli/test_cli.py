@@ -24,7 +24,6 @@ from accord.cli.options import (
     parse_whole_minutes,
 )
 from accord.cli.output import print_table
-from accord.cli.removed import REPLACEMENTS
 from accord.cli.task_options import (
     TASK_OPTIONS,
     TaskOptions,
@@ -598,14 +597,6 @@ def test_set_keeps_the_version_of_the_language(tmp_path):
         build_template(str(program), options),
     ):
         assert task["requires"] == {"language_version": "3.11", "tags": ["gpu"]}
-
-
-@pytest.mark.parametrize(
-    "removed", {text: removed for removed, text in REPLACEMENTS.items()}.values()
-)
-def test_a_removed_command_or_option_names_its_replacement(accord, removed):
-    code, _, err = accord(*removed.split()[1:])
-    assert (code, f"Use {REPLACEMENTS[removed]}." in err) == (2, True), err
 
 
 @pytest.mark.parametrize(

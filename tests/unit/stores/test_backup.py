@@ -129,13 +129,13 @@ def test_a_backup_does_not_name_the_bucket(parts):
     assert backup.write_backup(store, blobs, io.BytesIO(), "1").records == before
 
 
-def test_pre_release_backup_is_refused(tmp_path):
-    header = b'{"format":1,"version":"0.1.0","made":1.0}'
+def test_backup_older_than_the_previous_version_is_refused(tmp_path):
+    header = b'{"format":2,"version":"0.1.0","made":1.0}'
     member = tarfile.TarInfo("accord.json")
     member.size = len(header)
     with tarfile.open(tmp_path / "old", "w:gz") as tar:
         tar.addfile(member, io.BytesIO(header))
-    with pytest.raises(Corrupt, match="pre-release format"):
+    with pytest.raises(Corrupt, match="one minor version at a time"):
         backup.verify_backup(tmp_path / "old")
 
 

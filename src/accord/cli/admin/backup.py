@@ -101,13 +101,11 @@ def move_blobs(
     Examples:
       accord move-blobs s3://accord/production --endpoint https://s3.example.org
     """
-    from accord.judicator.state.upgrade import require_upgraded_judicators
-    from accord.stores.factory import open_registry, open_storage
+    from accord.stores.factory import open_storage
     from accord.stores.s3 import BucketLocation
 
     location = BucketLocation.parse(bucket, endpoint)
     settings = load_server_settings(config, data, create=True)
-    require_upgraded_judicators(open_registry(settings))
     count = total_bytes = damaged_count = 0
     with open_storage(settings) as (_, blobs):
         try:

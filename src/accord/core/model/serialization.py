@@ -25,8 +25,8 @@ import msgspec
 
 from accord.core.model.errors import Corrupt, Invalid
 
-FORMAT_VERSION = 3
-"""Version 1 was the pre-release format, which nothing reads."""
+FORMAT_VERSION = 4
+"""The format of the documents in a backup. An Accord with a lower number refuses the backup."""
 
 T = TypeVar("T")
 _Map = dict[str, Any]

@@ -37,7 +37,6 @@ from accord.judicator.handlers.task_reader import TaskReader
 from accord.judicator.scheduler.evaluator import Evaluator
 from accord.judicator.state.dependencies import DependencyTracker
 from accord.judicator.state.submissions import Change, SubmissionGate
-from accord.judicator.state.upgrade import require_user
 from accord.ports.assimilator import DEFAULT_ASSIMILATOR, Assimilator
 from accord.ports.blobs import BlobStore
 from accord.ports.clock import IdGenerator
@@ -326,7 +325,6 @@ class TaskHandler(TaskCalls):
         return self._store.counts()
 
     def dead_letters(self, user: str) -> DeadLetterGroups:
-        require_user(user)
         groups = self._store.dead_letters(UserName(user), MAX_GROUPS_PER_RESPONSE)
         return DeadLetterGroups(groups=tuple(groups))
 

@@ -33,7 +33,6 @@ from accord.core.model.user import (
     disk_hold_reason,
 )
 from accord.core.scheduling.matching import Queue
-from accord.judicator.state.upgrade import require_user
 from accord.ports.blobs import BlobStore
 from accord.ports.clock import Clock
 from accord.ports.judicator import StorageCalls, UploadCalls
@@ -183,7 +182,6 @@ class StorageQuota(StorageCalls):
             return True
 
     def storage(self, user: str) -> Storage:
-        require_user(user)
         self._measure_if_stale()
         return self._storage_of({UserName(user)})
 
@@ -470,9 +468,7 @@ class UploadSpool(UploadCalls, BlobCalls):
             self._blobs.read(ids.parse_digest(digest), offset, min(size, MAX_CHUNK_BYTES))
         )
 
-    def blob_size(self, digest: Digest, user: str = "") -> int | None:
-        if user:
-            return self.blob_size_for(digest, user)
+    def blob_size(self, digest: Digest) -> int | None:
         return self._blobs.size(ids.parse_digest(digest))
 
     def usage_by_user(self) -> Counter[UserName]:

@@ -98,7 +98,7 @@ class RestoreMarker:
 
     def acquire(self) -> None:
         """Set the marker. Running judicators notice it within seconds and exit."""
-        read_schema(self._database)  # refuses a database in the pre-release format
+        read_schema(self._database)  # refuses a database that is too old
         update = {"$set": self._own_marker}
         self._database.write(
             lambda: self._schema.update_one({"_id": RESTORE_MARKER_ID}, update, upsert=True)

@@ -16,7 +16,9 @@ from pymongo.errors import OperationFailure
 from accord.core.model.errors import Corrupt, Unavailable
 from accord.stores.mongodb.database import Database
 
-MIN_COMPATIBLE_VERSION = 2
+OLDEST_SCHEMA_VERSION = 2
+"""The schema of the previous minor version. The documents of older versions cannot be read."""
+MIN_COMPATIBLE_VERSION = 3
 """The oldest schema version whose code can work with what this version writes."""
 
 MIGRATION_TIMEOUT_SECONDS = 3600.0
@@ -103,10 +105,10 @@ def _create_collections(database: Database) -> None:
 Migrations = Mapping[int, Callable[[Database], None]]
 
 
-MIGRATIONS: Migrations = {1: _create_collections, 2: lambda _: None}
+MIGRATIONS: Migrations = {1: _create_collections, 2: lambda _: None, 3: lambda _: None}
 """For each schema version, the function that migrates to it from the previous one.
 
-Version 2 only keeps Accord 0.1 from starting, which knows neither assignments nor buckets.
+Versions 2 and 3 only keep an older Accord from starting, because it would misread the new documents.
 """
 
 
@@ -115,7 +117,7 @@ def migrate_schema(
 ) -> None:
     """Apply pending migrations.
 
-    Raises Corrupt if the schema is in the pre-release format or an incompatible newer Accord wrote it, and
+    Raises Corrupt if the schema is too old or an incompatible newer Accord wrote it, and
     Unavailable during a restore unless the caller is ``restoring``.
     """
     if not restoring and is_restore_in_progress(database):
@@ -141,12 +143,12 @@ def migrate_schema(
 
 
 def read_schema(database: Database) -> Mapping[str, Any]:
-    """Return the schema document, empty for a new database. Raises Corrupt for the pre-release format."""
+    """Return the schema document, empty for a new database. Raises Corrupt if it is too old."""
     schema = database.read(lambda: database[SCHEMA].find_one({"_id": SCHEMA})) or {}
-    if schema and "min_version" not in schema:
+    if schema and schema.get("min_version", 0) < OLDEST_SCHEMA_VERSION:
         raise Corrupt(
-            "The MongoDB database is in a pre-release format that this Accord cannot read. It was not "
-            "changed. Create a new cluster, with an empty data directory for each node."
+            "The MongoDB database is too old for this Accord, and was not "
+            "changed. Upgrade one minor version at a time."
         )
     return schema
 
