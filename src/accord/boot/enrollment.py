@@ -235,7 +235,7 @@ class NodeCertificateManager:
         context = (
             (lambda: client_context_trusting(trusted)) if token else credentials.client_context
         )
-        judicators = RemoteJudicator(lambda: addresses, dial=tls_dialer(context))
+        judicators = RemoteJudicator.for_addresses(lambda: addresses, dial=tls_dialer(context))
         try:
             response = judicators.issue_certificate(
                 CertificateRequest(
@@ -331,7 +331,9 @@ def _fetch_ca_certificates(addresses: Sequence[str], expected_fingerprint: bytes
     """Fetch the cluster's CA certificates and verify them against the token: the server is
     unauthenticated.
     """
-    judicators = RemoteJudicator(lambda: addresses, dial=tls_dialer(unverified_client_context))
+    judicators = RemoteJudicator.for_addresses(
+        lambda: addresses, dial=tls_dialer(unverified_client_context)
+    )
     try:
         certificates = judicators.authority()
     finally:

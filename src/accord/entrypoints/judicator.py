@@ -117,7 +117,7 @@ def run(settings: Settings, stop: threading.Event) -> None:
     )
     call_metrics = CollectorRegistry()
     is_timed = bool(judicator_settings.metrics_port)  # timing has a cost, so only if it is exported
-    judicator = JudicatorService(
+    judicator = JudicatorService(  # type: ignore[abstract]  # Stub generates the methods
         store=time_store_calls(backends.store, call_metrics, clock) if is_timed else backends.store,
         blobs=backends.blobs,
         registry=backends.registry,

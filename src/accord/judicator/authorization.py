@@ -90,7 +90,7 @@ class Authorizer:
     ) -> None:
         self._on_call = on_call
         self._inner = inner
-        self._judicator = JudicatorStub(inner)
+        self._judicator = JudicatorStub.for_channel(inner)
         self._get_revoked_serials = get_revoked_serials
         self._access = _ExecutorAccess(store, may_read_blob)
 

@@ -4,11 +4,11 @@ A remote call is a method of a Protocol. ``@rpc`` on the method says who may cal
 retried, and whether students may see its result. ``@remote`` on the Protocol names its Thrift service.
 
 * A *handler* in the judicator inherits the Protocol and does the work.
-* A *stub* inherits it too, and passes each call to a ``Channel``.
+* A *stub* inherits it too. Its generated methods pass each call to a ``Channel``.
 * A channel ends at the handlers (``HandlerChannel``) or at a socket (``rpc.client.ThriftChannel``), or
   wraps another channel to authorize, time or redact its calls.
 
-A new call needs a declaration, a handler method, a stub method and a line in the Thrift service.
+A new call needs a declaration, a handler method and a line in the Thrift service.
 """
 
 from __future__ import annotations
@@ -126,7 +126,7 @@ class _Declaration(msgspec.Struct, frozen=True):
 def rpc(*, callers: Callers, retry: RetryPolicy, visibility: Visibility) -> Callable[[F], F]:
     """Declare a Protocol method as a remote call. There are no defaults, so none can fail open.
 
-    The method becomes abstract: a handler or stub that lacks it cannot be instantiated.
+    The method becomes abstract: a handler that lacks it cannot be instantiated.
     """
 
     def declare(method: F) -> F:

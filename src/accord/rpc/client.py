@@ -11,7 +11,7 @@ import concurrent.futures
 import threading
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Any, cast
+from typing import Any, Self, cast
 
 import msgspec
 from cachetools import LRUCache
@@ -236,6 +236,11 @@ class RemoteJudicator(JudicatorStub):
     def __init__(self, addresses: Callable[[], Sequence[str]], **options: Any) -> None:
         self._thrift = ThriftChannel(addresses, **options)
         super().__init__(self._thrift)
+
+    @classmethod
+    def for_addresses(cls, addresses: Callable[[], Sequence[str]], **options: Any) -> Self:
+        """Return a client for the judicators at ``addresses()``. It connects at its first call."""
+        return cls(addresses, **options)
 
     def close(self) -> None:
         """Close idle connections."""

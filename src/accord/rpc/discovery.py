@@ -118,7 +118,9 @@ def connect_many(settings: Settings, count: int, **options: Any) -> list[RemoteJ
     """Return ``count`` clients that use the same judicator but share no connection."""
     if not settings.node.role:
         socket_address = local_judicator_address(settings)
-        return [RemoteJudicator(lambda: [socket_address], **options) for _ in range(count)]
+        return [
+            RemoteJudicator.for_addresses(lambda: [socket_address], **options) for _ in range(count)
+        ]
     refresh = (
         _EXECUTOR_REFRESH_SECONDS if settings.node.role == EXECUTOR else REFRESH_INTERVAL_SECONDS
     )
@@ -128,7 +130,9 @@ def connect_many(settings: Settings, count: int, **options: Any) -> list[RemoteJ
     )
     options = {"dial": _dialer_for(settings), **options}
     clients = [
-        RemoteJudicator(selector.addresses, on_failure=selector.record_failure, **options)
+        RemoteJudicator.for_addresses(
+            selector.addresses, on_failure=selector.record_failure, **options
+        )
         for _ in range(count)
     ]
 
@@ -145,7 +149,7 @@ def connect_local(settings: Settings, **options: Any) -> RemoteJudicator:
 
 
 def connect_to(settings: Settings, *addresses: str, **options: Any) -> RemoteJudicator:
-    return RemoteJudicator(lambda: addresses, dial=_dialer_for(settings), **options)
+    return RemoteJudicator.for_addresses(lambda: addresses, dial=_dialer_for(settings), **options)
 
 
 def _dialer_for(settings: Settings) -> Dialer:

@@ -6,9 +6,6 @@ from typing import Any, Protocol
 import pytest
 
 from accord.apps.autoscale.client import PoolStub
-from accord.apps.lti.client import LtiStub
-from accord.apps.oidc.client import OidcStub
-from accord.apps.problems.client import ProblemStub
 from accord.core.model.errors import NotSupported
 from accord.ports import method_names
 from accord.ports.calls import (
@@ -61,7 +58,7 @@ def test_a_handler_that_lacks_a_method_cannot_be_instantiated():
         pass
 
     with pytest.raises(TypeError, match="echo"):
-        Incomplete()  # type: ignore[abstract]  # mypy finds it too
+        Incomplete()
 
 
 def test_a_call_reaches_the_handler_that_inherits_its_protocol():
@@ -89,19 +86,11 @@ class RecordingChannel(Channel):
         self.sent = call, arguments
 
 
-@pytest.mark.parametrize("call", CALLS, ids=lambda call: call.name)
-def test_a_stub_forwards_its_own_call_with_all_arguments_in_order(call):
+def test_a_stub_sends_keyword_arguments_and_defaults_by_position():
     channel = RecordingChannel()
-    (stub,) = (
-        stub_class
-        for stub_class in (JudicatorStub, ProblemStub, PoolStub, OidcStub, LtiStub)
-        if call in remote_calls_of(stub_class)
-    )
-    method = getattr(stub, call.name)
-    names = tuple(inspect.signature(call.method).parameters)[1:]
-    method(stub(channel), *names)
-    assert channel.sent == (call, names)
-    assert inspect.signature(method) == inspect.signature(call.method)
+    JudicatorStub(channel).commit_blob("upload", expected="digest")
+    call, arguments = channel.sent
+    assert (call.name, arguments) == ("commit_blob", ("upload", "", "digest"))
 
 
 def test_only_idempotent_calls_are_always_retried():

@@ -30,7 +30,7 @@ _replace = msgspec.structs.replace
 
 def restrict_judicator(judicator: Judicator) -> Judicator:
     """Wrap a judicator so that neither it nor its channel reveals machines."""
-    return JudicatorStub(RestrictedChannel(judicator.channel))
+    return JudicatorStub.for_channel(RestrictedChannel(judicator.channel))
 
 
 class RestrictedChannel(Channel):
@@ -43,7 +43,7 @@ class RestrictedChannel(Channel):
         if call.visibility is VISIBLE:
             return self._inner.send(call, arguments)
         if call.visibility is REDACTED and call in REDACTORS:
-            return REDACTORS[call](JudicatorStub(self._inner), *arguments)
+            return REDACTORS[call](JudicatorStub.for_channel(self._inner), *arguments)
         raise Forbidden("This is for administrators only.")
 
 
