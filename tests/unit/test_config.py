@@ -87,7 +87,7 @@ def test_settings_that_must_agree_are_derived():
 @pytest.mark.parametrize(
     ("text", "name"),
     [
-        ("[executor]\nname = 'a'", "Set node.name"),
+        ("[executor]\nname = 'a'", "no setting executor.name"),
     ],
 )
 def test_invalid_trust_settings_are_rejected(file, text, name):
