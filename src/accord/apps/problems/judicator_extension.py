@@ -5,7 +5,6 @@ from __future__ import annotations
 from functools import partial
 
 from accord.apps.problems.assignments.handler import AssignmentHandler
-from accord.apps.problems.assignments.migration import migrate
 from accord.apps.problems.catalog.handler import ProblemHandler, problem_blobs, problem_bytes
 from accord.apps.problems.courses.directory import Directory
 from accord.apps.problems.courses.handler import CourseHandler
@@ -14,23 +13,17 @@ from accord.apps.problems.submissions.handler import SubmissionHandler
 from accord.apps.problems.submissions.rules import ProblemRules
 from accord.config import Settings
 from accord.judicator.extension import JudicatorExtension, Kernel
-from accord.judicator.state.upgrade import require_upgraded_judicators
 
 
 def extend(settings: Settings, kernel: Kernel) -> JudicatorExtension:
     """Build the extension."""
     store = kernel.context.store
 
-    def migrate_when_upgraded() -> None:
-        require_upgraded_judicators(kernel.registry)
-        migrate(store)
-
     courses = CourseHandler(
         store,
         kernel.ids,
         settings.judicator.max_users_per_teacher,
         kernel.context.storage.charge,
-        migrate_when_upgraded,
         verifies_addresses=bool(settings.oidc.issuer)
         or any(platform.trust_email for platform in settings.lti.platforms),
     )

@@ -14,7 +14,7 @@ from accord.core.model.serialization import check_constraints, constraint
 
 MAX_ASSIGNMENTS = 1_000
 RULE_NAMES = ("opens", "closes", "late_days", "late_penalty", "max_attempts", "scoring_submission")
-"""Fields of an assignment that people may look for in a problem, which once had them."""
+"""Fields of an assignment that people may look for in a problem."""
 
 
 class Assignment(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -33,8 +33,6 @@ class Assignment(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     max_attempts: Annotated[int | None, constraint(minimum=1, maximum=1_000_000)] = None
     count_compile_errors: bool = False
     scoring_submission: Annotated[str, constraint(enum=("best", "last"))] = "best"
-    migrated: bool = False
-    """Made by ``migration``: its students' submissions to the problem itself count, and never by subtask."""
 
     def is_published(self, now: float) -> bool:
         """Return whether students may see it, provided that their contest has started."""
@@ -85,8 +83,6 @@ def copy_assignment(assignment: Assignment, shift_days: int, zone: str) -> Assig
         None if time is None else add_days(time, shift_days, zone)
         for time in (assignment.opens, assignment.closes)
     )
-    copy = msgspec.structs.replace(
-        assignment, opens=opens, closes=closes, version=None, migrated=False
-    )
+    copy = msgspec.structs.replace(assignment, opens=opens, closes=closes, version=None)
     check_constraints(copy)
     return copy

@@ -57,15 +57,10 @@ class Target(msgspec.Struct, frozen=True, kw_only=True):
         return self.entry.version > 0
 
     @property
-    def keys(self) -> tuple[ProblemName, ...]:
-        """The keys under which its submissions are stored."""
-        return (self.key, self.rules.problem) if self.rules.migrated else (self.key,)
-
-    @property
     def combines_subtasks(self) -> bool:
         """Whether the best result of each subtask counts, as at the IOI."""
         by_points = self.contest is not None and self.contest.ranking == "points"
-        return by_points and self.rules.scoring_submission == "best" and not self.rules.migrated
+        return by_points and self.rules.scoring_submission == "best"
 
     @property
     def own_deadline(self) -> Deadline:

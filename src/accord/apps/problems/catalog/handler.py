@@ -72,7 +72,6 @@ class ProblemHandler(ProblemCalls):
         self._min_isolation = context.settings.min_isolation
 
     def put_problem(self, new: ProblemVersion) -> ProblemVersion:
-        self._courses.migrate()
         assignment_name, courses = (
             ids.validate_name(short_name(new.name, new.owner)),
             new.audience.courses,
@@ -217,7 +216,6 @@ class ProblemHandler(ProblemCalls):
         )
 
     def activate_version(self, name: str, version: int) -> ProblemEntry:
-        self._courses.migrate()
 
         def switch(stored: bytes | None) -> tuple[bytes, ProblemEntry]:
             entry = _require_entry(name, stored)

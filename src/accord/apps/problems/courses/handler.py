@@ -25,7 +25,6 @@ from accord.apps.problems.courses.model import (
     accept_invitation,
     add_members,
     apply_course_change,
-    keep_migrated,
 )
 from accord.apps.problems.courses.roster import (
     MAX_ROSTER_BYTES,
@@ -91,17 +90,13 @@ class CourseHandler(CourseCalls):
         ids: IdGenerator,
         max_users_per_teacher: int,
         charge: Callable[[UserName, int], None],
-        migrate: Callable[[], None],
         *,
         verifies_addresses: bool = False,
     ) -> None:
         """``charge`` counts bytes towards a user's storage quota, and raises StorageFull above it.
 
-        ``migrate`` converts old documents. It runs when a course is first needed, and again if it fails:
-        a judicator must start also while its store cannot be read or written.
         ``verifies_addresses`` says whether single sign-on names accounts after email addresses.
         """
-        self.migrate = functools.cache(migrate)
         self._verifies_addresses = verifies_addresses
         self._charge = charge
         self._max_users_per_teacher = max_users_per_teacher
@@ -121,12 +116,10 @@ class CourseHandler(CourseCalls):
         )
 
     def list_all_courses(self) -> Courses:
-        self.migrate()
         records = scan_all(self._store, COURSE_PREFIX)
         return Courses(items=tuple(_read_course(record.value) for record in records))
 
     def find_course(self, name: str) -> Course | None:
-        self.migrate()
         stored = self._store.get_value(COURSE_PREFIX + name)
         return _read_course(stored) if stored else None
 
@@ -236,11 +229,10 @@ class CourseHandler(CourseCalls):
 
     def _write(self, name: str, change: Callable[[Course | None], Course]) -> Course:
         key = COURSE_PREFIX + ids.validate_name(name)
-        self.migrate()
 
         def apply(stored: bytes | None) -> tuple[bytes, Course]:
             current = _read_course(stored) if stored else None
-            course = keep_migrated(current, change(current)) if current else change(None)
+            course = change(current)
             document = encode(course)
             if len(document) > len(stored or b""):
                 self._check_quota(key, course.owner, len(document))
@@ -332,9 +324,7 @@ class CourseHandler(CourseCalls):
     def count_bytes(self) -> Counter[UserName]:
         """Return the total size of class lists and adjustments in bytes, by the owner of the course."""
         usage: Counter[UserName] = Counter()
-        # Without a migration, which may have to wait. Every new task needs this count.
-        courses = (_read_course(record.value) for record in scan_all(self._store, COURSE_PREFIX))
-        owners = {course.name: course.owner for course in courses}
+        owners = {course.name: course.owner for course in self.list_all_courses().items}
         for prefix in (ROSTER_PREFIX, ADJUSTMENTS_PREFIX):
             for record in scan_all(self._store, prefix, page_size=20):
                 if owner := owners.get(record.name.split("/")[1]):

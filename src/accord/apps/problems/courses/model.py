@@ -11,7 +11,7 @@ import msgspec
 from accord.apps.problems.assignments.model import MAX_ASSIGNMENTS, Assignment
 from accord.apps.problems.scoring.deadlines import MAX_TIME_SECONDS, check_timezone
 from accord.core.model.errors import Invalid, NotFound
-from accord.core.model.ids import ProblemName, UserName, validate_name
+from accord.core.model.ids import UserName, validate_name
 from accord.core.model.serialization import check_constraints, constraint
 
 MAX_MEMBERS = 10_000
@@ -80,8 +80,6 @@ class Course(msgspec.Struct, frozen=True, kw_only=True):
     assignments: tuple[Assignment, ...] = ()
     """In display order. One is active only while its problem's owner teaches the course."""
     contest: Contest | None = None
-    migrated_problems: tuple[ProblemName, ...] = ()
-    """Those that have had a migrated assignment, which is named after its problem."""
 
     @property
     def members(self) -> tuple[UserName, ...]:
@@ -182,20 +180,6 @@ def apply_course_change(course: Course, change: CourseChange) -> Course:
     updated = msgspec.structs.replace(course, **updates)
     check_table_size(len(updated.members), len(updated.assignments))
     return updated
-
-
-def keep_migrated(old: Course, new: Course) -> Course:
-    """Return the new course, in which a migrated assignment that was added again is still migrated."""
-    problems = {*old.migrated_problems, *(a.problem for a in old.assignments if a.migrated)}
-    assignments = tuple(
-        msgspec.structs.replace(a, migrated=True)
-        if a.name == a.problem and a.name in problems
-        else a
-        for a in new.assignments
-    )
-    return msgspec.structs.replace(
-        new, assignments=assignments, migrated_problems=tuple(sorted(problems))
-    )
 
 
 def add_members(course: Course, members: Iterable[Member]) -> Course:

@@ -103,7 +103,7 @@ class ScoreHandler(ScoreCalls):
 
     def read_attempts(self, target: Target, user: UserName | None) -> list[ProblemAttempt]:
         """Return the tasks of one user, or else those of the course's students or of a problem's users."""
-        attempts = self._store.attempts(ScoresQuery(problems=target.keys, user=user))
+        attempts = self._store.attempts(ScoresQuery(problems=(target.key,), user=user))
         if user is not None or not target.course:
             return attempts
         students = {*self._students_of(target)}
@@ -112,7 +112,7 @@ class ScoreHandler(ScoreCalls):
     def _cached(self, key: Hashable, target: Target, compute: Callable[[Adjustments], T]) -> T:
         """Call ``compute`` unless the target, its attempts, students and adjustments are unchanged."""
         adjustments = find_adjustments(self._store, target.key)
-        marks = self._store.attempt_fingerprints(target.keys)
+        marks = self._store.attempt_fingerprints((target.key,))
         inputs = (marks, target, adjustments, self._students_of(target))
         with self._lock:
             cached = self._cache.get(key)

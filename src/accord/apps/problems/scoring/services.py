@@ -48,18 +48,17 @@ def scores_out(target: Target) -> ScoresOut:
     user = None if caller_grades(target) else current_caller().user
     targets = {related.key: related for related in list_related_targets(target)}
     query = ScoresQuery(problems=tuple(targets), user=user, versions=True)
-    scores = problem_client().scores(query).items
-    migrated = {score.user for score in scores if targets[score.problem].rules.migrated}
-    items = [
-        ScoreOut.from_sources(
-            score,
-            assignment=scored.reference if scored.course else None,
-            max_score=scored.points,
-            versions={str(number): points for number, points in score.versions.items()},
+    items = []
+    for score in problem_client().scores(query).items:
+        scored = targets[score.problem]
+        items.append(
+            ScoreOut.from_sources(
+                score,
+                assignment=scored.reference if scored.course else None,
+                max_score=scored.points,
+                versions={str(number): points for number, points in score.versions.items()},
+            )
         )
-        for score in scores
-        if (scored := targets[score.problem]).course or score.user not in migrated
-    ]
     return ScoresOut(
         problem=target.entry.name,
         version=target.entry.version,

@@ -18,7 +18,6 @@ class SubmissionPolicy(TaskPolicy):
         may_teach = caller.role.includes(Role.TEACHER)
         return any(
             pack.submitted_to == assignment_key(course, assignment)
-            or (assignment.migrated and not pack.assignment and task.user in course.members)
             for course in problem_client().list_courses(caller.user).items
             if caller.user in course.assistants or (may_teach and course.is_taught_by(caller.user))
             if course.is_taught_by(pack.owner)

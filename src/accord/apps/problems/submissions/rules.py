@@ -75,52 +75,36 @@ class ProblemRules(SubmissionRules):
                 groups[pack.submitted_to, user, by_staff].append(task)
         with ExitStack() as reservations:
             for (key, user, by_staff), group in groups.items():
-                targets = self._find_targets(key, user)
-                if not targets and ("/" in key or find_entry(self._store, key)):  # it was deleted
-                    raise problem_not_found(key.rpartition("/")[0] or key)
-                for target in targets:
-                    adjustment = find_adjustments(self._store, target.key).of(user)
-                    try:
-                        self._check_open(target, user, adjustment, by_staff=by_staff)
-                        _check_version(target.entry, group)
-                        if limit := target.max_attempts(adjustment):
-                            reservations.enter_context(self._reserve(target, user, group, limit))
-                    except (Forbidden, NotFound):
-                        if not (
-                            self._is_exempt(target, user) or self._are_stored(target, user, group)
-                        ):
-                            raise
+                target = self._assignments.find_by_key(key)
+                if target is None:
+                    if "/" in key or find_entry(self._store, key):  # it was deleted
+                        raise problem_not_found(key.rpartition("/")[0] or key)
+                    continue
+                adjustment = find_adjustments(self._store, target.key).of(user)
+                try:
+                    self._check_open(target, user, adjustment, by_staff=by_staff)
+                    _check_version(target.entry, group)
+                    if limit := target.max_attempts(adjustment):
+                        reservations.enter_context(self._reserve(target, user, group, limit))
+                except (Forbidden, NotFound):
+                    if not (self._is_exempt(target, user) or self._are_stored(target, user, group)):
+                        raise
             yield
-
-    def _find_targets(self, key: str, user: UserName) -> list[Target]:
-        """Return the assignments in which a user's submission counts, or else the problem."""
-        courses = () if "/" in key else self._courses.list_courses(user).items
-        migrated = (
-            self._assignments.build_target(course, assignment)
-            for course in courses
-            for assignment in course.assignments
-            if assignment.migrated and assignment.problem == key
-        )
-        targets = [target for target in migrated if target.is_active]
-        return targets or [*filter(None, [self._assignments.find_by_key(key)])]
 
     def check_change(
         self, change: Change, problem: str, actor: UserName, task: Task | None
     ) -> None:
-        # Without a target there is no score to change, and ``admit`` refuses retries.
-        for target in self._find_targets(problem, actor):
+        target = self._assignments.find_by_key(problem)
+        if target is None:  # there is no score to change, and ``admit`` refuses retries
+            return
+        if change is Change.PURGE and task and task.user != actor:
+            reason = "it is not yours"
+            is_allowed = self._is_exempt(target, actor, assistants=False)
+        else:
             reason = self._refusal_reason(change, target, actor, task)
-            if change is Change.PURGE and task and task.user != actor:
-                reason, is_exempt = (
-                    "it is not yours",
-                    self._is_exempt(target, actor, assistants=False),
-                )
-            else:
-                is_exempt = not reason or self._is_exempt(target, actor)
-            if not is_exempt:
-                raise Forbidden(
-                    f"Only the teachers of {target.reference} can {change} this: {reason}."
-                )
+            is_allowed = not reason or self._is_exempt(target, actor)
+        if not is_allowed:
+            raise Forbidden(f"Only the teachers of {target.reference} can {change} this: {reason}.")
 
     def _refusal_reason(
         self, change: Change, target: Target, user: UserName, task: Task | None
@@ -180,7 +164,7 @@ class ProblemRules(SubmissionRules):
         """Return whether the request repeats one that was admitted, so that nothing new will be stored."""
         if not all(task.key for task in tasks):
             return False
-        attempts = sorted(self._store.attempts(ScoresQuery(problems=target.keys, user=user)))
+        attempts = sorted(self._store.attempts(ScoresQuery(problems=(target.key,), user=user)))
         latest = self._store.get(
             [attempt.task for attempt in attempts[-_MAX_REPEATED_SUBMISSIONS:]]
         )
@@ -196,7 +180,7 @@ class ProblemRules(SubmissionRules):
         def reserve(stored: bytes | None) -> tuple[bytes, list[TaskId]]:
             current, now = _read_reservations(stored), self._store.now()
             held = {task: expiry for task, expiry in current.expiry_by_task.items() if expiry > now}
-            query = ScoresQuery(problems=target.keys, user=user)
+            query = ScoresQuery(problems=(target.key,), user=user)
             used, roots = used_attempts(self._store.attempts(query), target)
             used |= held.keys()
             wanted = [roots.get(t.retry_of, t.retry_of) if t.retry_of else t.id for t in tasks]

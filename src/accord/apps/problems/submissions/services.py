@@ -110,27 +110,16 @@ def list_visible_submissions(
         query = msgspec.structs.replace(query, user=user or None)
     elif user not in {None, query.user}:
         raise Forbidden("You can list only your own. Remove 'user'.")
-    keys = {key for related in list_related_targets(target) for key in related.keys}
+    keys = [related.key for related in list_related_targets(target)]
     search = current_services().judicator.search
     pages = [search(msgspec.structs.replace(query, problem=key)) for key in keys]
     items = sorted((t for page in pages for t in page.items), key=lambda t: t.id, reverse=True)
     has_next = len(items) > limit or any(page.next for page in pages)
-    merged = TaskPage(
+    return TaskPage(
         items=tuple(items[:limit]),
         total=sum(page.total for page in pages),
         total_is_lower_bound=any(page.total_is_lower_bound for page in pages),
         next=items[:limit][-1].id if has_next else None,
-    )
-    is_shared = target.rules.migrated and query.user != current_caller().user
-    return _without_other_courses(merged, target) if is_shared else merged
-
-
-def _without_other_courses(page: TaskPage, target: Target) -> TaskPage:
-    """Filter the submissions to a migrated assignment, which include all to its problem itself."""
-    users = {current_caller().user, *get_graded_course(target.course).members}
-    items = tuple(t for t in page.items if t.submitted_to == target.key or t.user in users)
-    return msgspec.structs.replace(
-        page, items=items, total=len(items), total_is_lower_bound=page.total > len(page.items)
     )
 
 
