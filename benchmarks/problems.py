@@ -20,13 +20,13 @@ from pathlib import Path
 import msgspec
 from tests.support.samples import START_TIME, succeeded
 
-from accord.apps.problems.assignments.model import Assignment
-from accord.apps.problems.assignments.target import assignment_key
 from accord.apps.problems.catalog.handler import ENTRY_PREFIX, version_key
-from accord.apps.problems.catalog.model import GroupSummary, ProblemVersion, build_entry
 from accord.apps.problems.courses.handler import COURSE_PREFIX, ROSTER_PREFIX
-from accord.apps.problems.courses.model import Course
-from accord.apps.problems.courses.roster import Profile, Roster
+from accord.apps.problems.model.assignment import Assignment
+from accord.apps.problems.model.course import Course
+from accord.apps.problems.model.problem import GroupSummary, ProblemVersion, build_entry
+from accord.apps.problems.model.roster import Profile, Roster
+from accord.apps.problems.model.target import assignment_key
 from accord.boot.data_dir import DataLayout
 from accord.client import Client
 from accord.config import Settings

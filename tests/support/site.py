@@ -18,7 +18,7 @@ from werkzeug.test import TestResponse
 from werkzeug.wsgi import ClosingIterator
 
 from accord.apps.problems.client import ProblemStub
-from accord.apps.problems.courses.model import CourseChange
+from accord.apps.problems.model.course import CourseChange
 from accord.clock import SystemClock, SystemIds
 from accord.config import GatewaySettings, PoolSettings, SandboxSettings, Settings
 from accord.core.model.ids import ExecutorName, RegistrationId, TaskId, TokenId, UserName

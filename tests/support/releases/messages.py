@@ -17,10 +17,10 @@ from typing import Any
 import msgspec
 
 from accord.apps.autoscale.planner import Pools
-from accord.apps.problems.catalog.model import ProblemEntry, ProblemVersion
-from accord.apps.problems.courses.model import Course
-from accord.apps.problems.courses.roster import Roster
-from accord.apps.problems.scoring.deadlines import Adjustments
+from accord.apps.problems.model.course import Course
+from accord.apps.problems.model.deadlines import Adjustments
+from accord.apps.problems.model.problem import ProblemEntry, ProblemVersion
+from accord.apps.problems.model.roster import Roster
 from accord.core.grading.case_pack import TestSet
 from accord.core.lifecycle.batch import Batch, BatchCounters
 from accord.core.lifecycle.status import TaskSummary

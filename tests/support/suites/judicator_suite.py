@@ -16,16 +16,16 @@ import msgspec
 import pytest
 
 from accord.apps.autoscale.client import PoolStub
-from accord.apps.problems.catalog.model import (
+from accord.apps.problems.client import ProblemStub
+from accord.apps.problems.model.course import CourseChange
+from accord.apps.problems.model.problem import (
     Audience,
     ProblemQuery,
     ProblemVersion,
     RejudgeProgress,
     apply_problem,
 )
-from accord.apps.problems.client import ProblemStub
-from accord.apps.problems.courses.model import CourseChange
-from accord.apps.problems.courses.roster import Roster
+from accord.apps.problems.model.roster import Roster
 from accord.core.lifecycle.status import Status, TaskQuery
 from accord.core.model.errors import (
     AlreadyDone,

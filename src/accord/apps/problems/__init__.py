@@ -1,12 +1,21 @@
 """Problems and courses: stored test cases, submissions to them, and scores.
 
-There is one directory per subject, and each uses the same file names for the parts that it has:
+Each part imports only from the rows below its own:
 
-=======================  ====================================================================
-``model``                values and pure rules
-``handler``              runs in the judicator: implements ``interface`` on the store
-``schemas``              the requests and responses of the HTTP API
-``services``             the operations, which the endpoints share. They check the caller
-``api, pages, cli``      the endpoints. Only ``gateway_extension`` and ``commands`` import them
-=======================  ====================================================================
+=============================  ==============================================================
+``*_extension``, ``commands``  what the app adds to the judicator, the gateway and the CLI
+``pages``, ``public``          the website; the only module that other apps may import
+``authoring``                  reads and verifies problem packages
+``submissions``                submits and rejudges
+``scoring``                    computes scores, and stores manual points and extensions
+``assignments``                puts problems into courses
+``catalog``                    stores problems and their versions
+``courses``                    stores courses and their members
+``interface``                  the calls from the gateway to the judicator
+``model``                      values and pure rules
+=============================  ==============================================================
+
+The subjects from ``submissions`` to ``courses`` use the same file names. ``handler`` implements
+``interface`` in the judicator, ``schemas`` has the requests and responses of the HTTP API, ``services`` has
+the operations with their access checks, and ``api`` and ``cli`` are the endpoints.
 """

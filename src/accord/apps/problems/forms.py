@@ -11,7 +11,7 @@ from typing import Any
 
 from flask import request
 
-from accord.apps.problems.scoring.deadlines import MAX_TIME_SECONDS, to_local
+from accord.apps.problems.model.deadlines import MAX_TIME_SECONDS, to_local
 from accord.core.model.errors import Invalid
 from accord.gateway.http.parsing import parse_timestamp
 

@@ -3,14 +3,14 @@
 from __future__ import annotations
 
 from accord.apps.problems.assignments import api as assignments_api
-from accord.apps.problems.authoring import pages as authoring_pages
 from accord.apps.problems.catalog import api as catalog_api
-from accord.apps.problems.catalog import pages as catalog_pages
-from accord.apps.problems.catalog.model import Problem, ProblemSubmission
 from accord.apps.problems.courses import api as courses_api
-from accord.apps.problems.courses import pages as courses_pages
+from accord.apps.problems.model.problem import Problem, ProblemSubmission
+from accord.apps.problems.pages import courses as courses_pages
+from accord.apps.problems.pages import problems as catalog_pages
+from accord.apps.problems.pages import scores as scoring_pages
+from accord.apps.problems.pages import upload as authoring_pages
 from accord.apps.problems.scoring import api as scoring_api
-from accord.apps.problems.scoring import pages as scoring_pages
 from accord.apps.problems.submissions import api as submissions_api
 from accord.apps.problems.submissions.policy import SubmissionPolicy
 from accord.core.model.user import Role

@@ -10,16 +10,9 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Protocol
 
-from accord.apps.problems.assignments.model import MAX_ASSIGNMENTS, AssignmentChange, CourseCopy
-from accord.apps.problems.assignments.target import Target, Targets
-from accord.apps.problems.catalog.model import (
-    ProblemEntry,
-    ProblemPage,
-    ProblemQuery,
-    ProblemVersion,
-    RejudgeProgress,
-)
-from accord.apps.problems.courses.model import (
+from accord.apps.problems.model.assignment import MAX_ASSIGNMENTS, AssignmentChange, CourseCopy
+from accord.apps.problems.model.contest import ContestBoard
+from accord.apps.problems.model.course import (
     MAX_MEMBERS,
     MAX_TABLE_CELLS,
     Course,
@@ -28,15 +21,22 @@ from accord.apps.problems.courses.model import (
     Enrollment,
     Members,
 )
-from accord.apps.problems.courses.roster import Roster
-from accord.apps.problems.scoring.contest import ContestBoard
-from accord.apps.problems.scoring.deadlines import (
+from accord.apps.problems.model.deadlines import (
     Adjustment,
     AdjustmentChange,
     Adjustments,
 )
-from accord.apps.problems.scoring.model import ScoreList, SubmissionList
-from accord.apps.problems.scoring.scoreboard import Verdicts
+from accord.apps.problems.model.problem import (
+    ProblemEntry,
+    ProblemPage,
+    ProblemQuery,
+    ProblemVersion,
+    RejudgeProgress,
+)
+from accord.apps.problems.model.roster import Roster
+from accord.apps.problems.model.scoreboard import Verdicts
+from accord.apps.problems.model.scores import ScoreList, SubmissionList
+from accord.apps.problems.model.target import Target, Targets
 from accord.core.model.ids import TaskId, UserName
 from accord.ports.calls import GATEWAYS, VISIBLE, ThriftService, always, never, remote, rpc
 from accord.ports.store import ScoresQuery
@@ -113,7 +113,7 @@ class ProblemCalls(Protocol):
 
 @remote(SERVICE)
 class AssignmentCalls(Protocol):
-    """RPCs for assignments. The gateway authorizes changes. ``assignments.target`` has the terms."""
+    """RPCs for assignments. The gateway authorizes changes. ``model.target`` has the terms."""
 
     @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
     def find_targets(self, reference: str, user: str) -> Targets:

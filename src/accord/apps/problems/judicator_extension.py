@@ -6,8 +6,8 @@ from functools import partial
 
 from accord.apps.problems.assignments.handler import AssignmentHandler
 from accord.apps.problems.catalog.handler import ProblemHandler, problem_blobs, problem_bytes
-from accord.apps.problems.courses.directory import Directory
 from accord.apps.problems.courses.handler import CourseHandler
+from accord.apps.problems.public import Directory
 from accord.apps.problems.scoring.handler import ScoreHandler
 from accord.apps.problems.submissions.handler import SubmissionHandler
 from accord.apps.problems.submissions.rules import ProblemRules

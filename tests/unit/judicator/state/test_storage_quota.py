@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from accord.apps.problems.catalog.model import ProblemVersion
 from accord.apps.problems.client import ProblemStub
+from accord.apps.problems.model.problem import ProblemVersion
 from accord.core.lifecycle.batch import BatchSource, NewBatch
 from accord.core.lifecycle.status import Status, TaskQuery
 from accord.core.model.errors import Invalid, StorageFull

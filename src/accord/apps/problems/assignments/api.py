@@ -4,11 +4,9 @@ from __future__ import annotations
 
 from flask import Response
 
-from accord.apps.problems.assignments.model import CourseCopy
 from accord.apps.problems.assignments.schemas import (
     AssignmentIn,
     AssignmentOut,
-    AssignmentPath,
     AssignmentsOut,
     CopyIn,
 )
@@ -19,8 +17,9 @@ from accord.apps.problems.assignments.services import (
     save_assignment,
     visible_assignments,
 )
-from accord.apps.problems.courses.schemas import CourseOut, CoursePath
+from accord.apps.problems.courses.schemas import AssignmentPath, CourseOut, CoursePath
 from accord.apps.problems.courses.services import course_out, get_visible_course
+from accord.apps.problems.model.assignment import CourseCopy
 from accord.core.model.errors import NotFound
 from accord.gateway.api.responses import API_PREFIX, json_response
 from accord.gateway.http.errors import api_blueprint

@@ -6,7 +6,14 @@ from collections.abc import Iterator
 
 import msgspec
 
-from accord.apps.problems.assignments.model import (
+from accord.apps.problems.catalog.handler import (
+    find_entry,
+    find_version,
+    problem_not_found,
+)
+from accord.apps.problems.courses.handler import CourseHandler, find_adjustments
+from accord.apps.problems.interface import AssignmentCalls
+from accord.apps.problems.model.assignment import (
     Assignment,
     AssignmentChange,
     CourseCopy,
@@ -14,27 +21,20 @@ from accord.apps.problems.assignments.model import (
     check_assignment,
     copy_assignment,
 )
-from accord.apps.problems.assignments.target import (
-    Target,
-    Targets,
-    assignment_key,
-    problem_target,
-)
-from accord.apps.problems.catalog.handler import (
-    find_entry,
-    find_version,
-    problem_not_found,
-)
-from accord.apps.problems.catalog.model import (
+from accord.apps.problems.model.course import Course, CourseChange, apply_course_change
+from accord.apps.problems.model.deadlines import NO_ADJUSTMENT, add_days
+from accord.apps.problems.model.problem import (
     ProblemEntry,
     is_shared_with,
     scoped_name,
     summarize_entry,
 )
-from accord.apps.problems.courses.handler import CourseHandler, find_adjustments
-from accord.apps.problems.courses.model import Course, CourseChange, apply_course_change
-from accord.apps.problems.interface import AssignmentCalls
-from accord.apps.problems.scoring.deadlines import NO_ADJUSTMENT, add_days
+from accord.apps.problems.model.target import (
+    Target,
+    Targets,
+    assignment_key,
+    problem_target,
+)
 from accord.core.model.errors import Invalid, NotFound
 from accord.core.model.ids import UserName
 from accord.core.model.serialization import check_constraints

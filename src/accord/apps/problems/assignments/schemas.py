@@ -6,29 +6,10 @@ from typing import Literal
 
 from pydantic import BaseModel, ConfigDict, Field
 
-from accord.apps.problems.assignments.model import Assignment
-from accord.apps.problems.assignments.target import Target
-from accord.apps.problems.courses.schemas import CoursePath
 from accord.apps.problems.forms import TIME_FORMAT
+from accord.apps.problems.model.assignment import Assignment
+from accord.apps.problems.model.target import Target
 from accord.gateway.api.responses import ApiDocument, OptionalTime
-
-ASSIGNMENT_RULE = "/courses/<course>/assignments/<assignment>"
-
-
-class AssignmentPath(CoursePath):
-    """The path parameters that identify an assignment."""
-
-    assignment: str = Field(description="Its name in the course.")
-
-    @property
-    def reference(self) -> str:
-        return f"{self.course}/{self.assignment}"
-
-
-class AssignmentFilePath(AssignmentPath):
-    """A picture or an attachment of an assignment's problem."""
-
-    name: str = Field(description="pictures/NAME or attachments/NAME")
 
 
 class AssignmentIn(BaseModel):

@@ -6,17 +6,17 @@ import math
 from collections.abc import Mapping
 from typing import Any
 
-from accord.apps.problems.assignments.model import Assignment, AssignmentChange, CourseCopy
 from accord.apps.problems.assignments.schemas import AssignmentOut
-from accord.apps.problems.assignments.target import Target
 from accord.apps.problems.client import problem_client
-from accord.apps.problems.courses.model import Course
 from accord.apps.problems.courses.services import (
     caller_grades_course,
     get_assignable_problem,
     get_editable_course,
 )
 from accord.apps.problems.forms import parse_times
+from accord.apps.problems.model.assignment import Assignment, AssignmentChange, CourseCopy
+from accord.apps.problems.model.course import Course
+from accord.apps.problems.model.target import Target
 from accord.core.model.serialization import check_constraints
 from accord.gateway.http.auth import current_caller, current_services
 

@@ -10,13 +10,7 @@ from flask_openapi3.blueprint import APIBlueprint
 from flask_openapi3.models.tag import Tag
 from flask_openapi3.types import ResponseDict
 
-from accord.apps.problems.assignments.schemas import (
-    ASSIGNMENT_RULE,
-    AssignmentFilePath,
-    AssignmentPath,
-)
 from accord.apps.problems.catalog.intake import ProblemIntake
-from accord.apps.problems.catalog.model import ProblemQuery, short_name
 from accord.apps.problems.catalog.schemas import (
     ActivateVersionIn,
     ProblemFilePath,
@@ -37,6 +31,8 @@ from accord.apps.problems.catalog.services import (
     stored_problem_out,
 )
 from accord.apps.problems.client import problem_client
+from accord.apps.problems.courses.schemas import ASSIGNMENT_RULE, AssignmentFilePath, AssignmentPath
+from accord.apps.problems.model.problem import ProblemQuery, short_name
 from accord.core.model.errors import NotFound
 from accord.core.model.ids import ProblemName
 from accord.core.model.ids import validate_name as checked_name

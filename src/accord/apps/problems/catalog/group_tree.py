@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import Counter, defaultdict
 from collections.abc import Iterator, Sequence
 
-from accord.apps.problems.catalog.model import Group
+from accord.apps.problems.model.problem import Group
 from accord.core.model.errors import Invalid
 
 MAX_GROUP_DEPTH = 20

@@ -13,8 +13,10 @@ from collections.abc import Iterator
 
 import msgspec
 
-from accord.apps.problems.assignments.model import Assignment
-from accord.apps.problems.catalog.model import (
+from accord.apps.problems.courses.handler import CourseHandler
+from accord.apps.problems.interface import ProblemCalls
+from accord.apps.problems.model.assignment import Assignment
+from accord.apps.problems.model.problem import (
     MIN_CONFIDENTIAL_ISOLATION,
     ProblemEntry,
     ProblemPage,
@@ -26,8 +28,6 @@ from accord.apps.problems.catalog.model import (
     short_name,
     summarize_entry,
 )
-from accord.apps.problems.courses.handler import CourseHandler
-from accord.apps.problems.interface import ProblemCalls
 from accord.core.model import ids
 from accord.core.model.errors import Invalid, NameTaken, NotFound
 from accord.core.model.ids import ProblemName, UserName

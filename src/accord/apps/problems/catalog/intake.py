@@ -13,9 +13,9 @@ from typing import IO, Any, cast
 
 import msgspec
 
-from accord.apps.problems.assignments.model import RULE_NAMES
 from accord.apps.problems.catalog.group_tree import order_groups
-from accord.apps.problems.catalog.model import (
+from accord.apps.problems.model.assignment import RULE_NAMES
+from accord.apps.problems.model.problem import (
     Group,
     GroupSummary,
     Problem,

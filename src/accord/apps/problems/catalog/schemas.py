@@ -6,7 +6,7 @@ from typing import Any
 
 from pydantic import BaseModel, Field
 
-from accord.apps.problems.catalog.model import GroupSummary, ProblemEntry, ProblemVersion
+from accord.apps.problems.model.problem import GroupSummary, ProblemEntry, ProblemVersion
 from accord.gateway.api.responses import ApiDocument, Time
 from accord.gateway.http.parsing import QueryModel
 

@@ -6,8 +6,10 @@ from urllib.parse import quote
 
 import msgspec
 
-from accord.apps.problems.assignments.target import Target, problem_target
-from accord.apps.problems.catalog.model import (
+from accord.apps.problems.catalog.schemas import EntryOut, ProblemOut, SampleOut
+from accord.apps.problems.catalog.statement import RenderedStatement, render_statement
+from accord.apps.problems.client import problem_client
+from accord.apps.problems.model.problem import (
     MIN_CONFIDENTIAL_ISOLATION,
     ProblemEntry,
     ProblemPage,
@@ -15,9 +17,7 @@ from accord.apps.problems.catalog.model import (
     ProblemVersion,
     build_entry,
 )
-from accord.apps.problems.catalog.schemas import EntryOut, ProblemOut, SampleOut
-from accord.apps.problems.catalog.statement import RenderedStatement, render_statement
-from accord.apps.problems.client import problem_client
+from accord.apps.problems.model.target import Target, problem_target
 from accord.core.model.errors import Forbidden, Invalid, NotFound
 from accord.core.model.ids import UserName
 from accord.core.model.result import Content

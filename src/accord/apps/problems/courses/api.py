@@ -9,7 +9,6 @@ from flask_openapi3.blueprint import APIBlueprint
 from flask_openapi3.models.tag import Tag
 
 from accord.apps.problems.client import problem_client
-from accord.apps.problems.courses.model import CourseChange, Member
 from accord.apps.problems.courses.schemas import (
     CourseIn,
     CourseOut,
@@ -36,6 +35,7 @@ from accord.apps.problems.courses.services import (
     save_member,
     visible_courses,
 )
+from accord.apps.problems.model.course import CourseChange, Member
 from accord.core.model.ids import UserName
 from accord.gateway.api.responses import API_PREFIX, json_response
 from accord.gateway.http.errors import ERROR_RESPONSES

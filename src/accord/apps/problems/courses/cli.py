@@ -13,7 +13,7 @@ from typing import Annotated, Any
 from typer import Argument, Option, Typer
 
 from accord.apps.problems.cli_options import format_time
-from accord.apps.problems.courses.roster import (
+from accord.apps.problems.model.roster import (
     decode_roster,
     escape_formulas,
     extract_user_names,

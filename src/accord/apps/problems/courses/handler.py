@@ -14,8 +14,9 @@ from collections.abc import Callable, Collection, Iterable, Sequence
 
 import msgspec
 
-from accord.apps.problems.assignments.model import Assignment
-from accord.apps.problems.courses.model import (
+from accord.apps.problems.interface import CourseCalls
+from accord.apps.problems.model.assignment import Assignment
+from accord.apps.problems.model.course import (
     Course,
     CourseChange,
     Courses,
@@ -26,15 +27,14 @@ from accord.apps.problems.courses.model import (
     add_members,
     apply_course_change,
 )
-from accord.apps.problems.courses.roster import (
+from accord.apps.problems.model.deadlines import Adjustments
+from accord.apps.problems.model.roster import (
     MAX_ROSTER_BYTES,
     Roster,
     check_address_unchanged,
     merge_rosters,
     update_profile,
 )
-from accord.apps.problems.interface import CourseCalls
-from accord.apps.problems.scoring.deadlines import Adjustments
 from accord.core.model import ids
 from accord.core.model.errors import AccordError, Invalid, NameTaken, NotFound
 from accord.core.model.ids import UserName

@@ -6,9 +6,9 @@ from typing import Literal
 
 from pydantic import BaseModel, ConfigDict, Field
 
-from accord.apps.problems.courses.model import Contest, Course
-from accord.apps.problems.courses.roster import Profile
 from accord.apps.problems.forms import TIME_FORMAT
+from accord.apps.problems.model.course import Contest, Course
+from accord.apps.problems.model.roster import Profile
 from accord.gateway.api.responses import ApiDocument, OptionalTime, Time
 
 
@@ -166,3 +166,22 @@ class MembersOut(BaseModel):
     """The students of a course, followed by its assistants."""
 
     items: list[MemberOut]
+
+
+ASSIGNMENT_RULE = "/courses/<course>/assignments/<assignment>"
+
+
+class AssignmentPath(CoursePath):
+    """The path parameters that identify an assignment."""
+
+    assignment: str = Field(description="Its name in the course.")
+
+    @property
+    def reference(self) -> str:
+        return f"{self.course}/{self.assignment}"
+
+
+class AssignmentFilePath(AssignmentPath):
+    """A picture or an attachment of an assignment's problem."""
+
+    name: str = Field(description="pictures/NAME or attachments/NAME")

@@ -9,14 +9,14 @@ from urllib.parse import urlsplit
 import msgspec
 from flask import request
 
-from accord.apps.problems.assignments.model import Assignment
-from accord.apps.problems.catalog.model import ProblemEntry, short_name
 from accord.apps.problems.client import problem_client
-from accord.apps.problems.courses.model import Contest, Course, CourseChange, Member, Members
-from accord.apps.problems.courses.roster import build_roster
 from accord.apps.problems.courses.schemas import ContestOut, CourseOut, MemberOut, StudentsOut
 from accord.apps.problems.forms import parse_times
-from accord.apps.problems.scoring.deadlines import check_timezone
+from accord.apps.problems.model.assignment import Assignment
+from accord.apps.problems.model.course import Contest, Course, CourseChange, Member, Members
+from accord.apps.problems.model.deadlines import check_timezone
+from accord.apps.problems.model.problem import ProblemEntry, short_name
+from accord.apps.problems.model.roster import build_roster
 from accord.config import is_loopback, network_url
 from accord.core.model.errors import Forbidden, Invalid, NotFound
 from accord.core.model.ids import UserName

@@ -11,21 +11,27 @@ from flask import Response, stream_with_context
 from flask_openapi3.blueprint import APIBlueprint
 from flask_openapi3.models.tag import Tag
 
-from accord.apps.problems.assignments.schemas import ASSIGNMENT_RULE, AssignmentPath
-from accord.apps.problems.assignments.target import Target
 from accord.apps.problems.catalog.schemas import ProblemPath
 from accord.apps.problems.catalog.services import (
     caller_grades,
     get_target,
 )
-from accord.apps.problems.courses.roster import Roster
-from accord.apps.problems.courses.schemas import ContestOut, CoursePath
+from accord.apps.problems.courses.schemas import (
+    ASSIGNMENT_RULE,
+    AssignmentPath,
+    ContestOut,
+    CoursePath,
+)
 from accord.apps.problems.courses.services import (
     get_graded_course,
     get_visible_course,
 )
+from accord.apps.problems.model.contest import ContestBoard, contest_minute
+from accord.apps.problems.model.problem import restore_source_name
+from accord.apps.problems.model.roster import Roster
+from accord.apps.problems.model.scoreboard import Scoreboard, Verdicts
+from accord.apps.problems.model.target import Target
 from accord.apps.problems.scoring import exports
-from accord.apps.problems.scoring.contest import ContestBoard, contest_minute
 from accord.apps.problems.scoring.schemas import (
     AdjustmentIn,
     AdjustmentOut,
@@ -35,7 +41,6 @@ from accord.apps.problems.scoring.schemas import (
     ScoresParameters,
     StudentPath,
 )
-from accord.apps.problems.scoring.scoreboard import Scoreboard, Verdicts
 from accord.apps.problems.scoring.services import (
     build_csv,
     build_scoreboard,
@@ -48,7 +53,6 @@ from accord.apps.problems.scoring.services import (
     visible_adjustments,
     visible_roster,
 )
-from accord.apps.problems.submissions.source import restore_source_name
 from accord.gateway.api.files import iter_chunks
 from accord.gateway.api.responses import API_PREFIX, json_response, read_content
 from accord.gateway.http.auth import current_caller, current_services

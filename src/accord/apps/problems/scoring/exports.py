@@ -11,11 +11,11 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 
 import msgspec
 
-from accord.apps.problems.courses.roster import Profile, Roster, escape_formulas
-from accord.apps.problems.scoring.contest import ContestBoard
-from accord.apps.problems.scoring.deadlines import Adjustment, Adjustments
-from accord.apps.problems.scoring.model import ExportedSubmission, Score
-from accord.apps.problems.scoring.scoreboard import Scoreboard, Verdicts
+from accord.apps.problems.model.contest import ContestBoard
+from accord.apps.problems.model.deadlines import Adjustment, Adjustments
+from accord.apps.problems.model.roster import Profile, Roster, escape_formulas
+from accord.apps.problems.model.scoreboard import Scoreboard, Verdicts
+from accord.apps.problems.model.scores import ExportedSubmission, Score
 from accord.core.grading.cases import format_points
 from accord.core.model.errors import Corrupt, NotFound
 from accord.core.model.ids import TaskId, UserName

@@ -19,14 +19,9 @@ import msgspec
 from cachetools import LRUCache
 
 from accord.apps.problems.assignments.handler import AssignmentHandler
-from accord.apps.problems.assignments.model import changed_fields
-from accord.apps.problems.assignments.target import Target
 from accord.apps.problems.catalog.handler import (
     find_version,
     problem_not_found,
-)
-from accord.apps.problems.catalog.model import (
-    GroupSummary,
 )
 from accord.apps.problems.courses.handler import (
     ADJUSTMENTS_PREFIX,
@@ -34,21 +29,25 @@ from accord.apps.problems.courses.handler import (
     decode_adjustments,
     find_adjustments,
 )
-from accord.apps.problems.courses.model import Contest, Courses
 from accord.apps.problems.interface import ScoreCalls
-from accord.apps.problems.scoring.contest import (
+from accord.apps.problems.model.assignment import changed_fields
+from accord.apps.problems.model.contest import (
     ContestBoard,
     ContestCell,
     compute_cells,
     rank_participants,
 )
-from accord.apps.problems.scoring.deadlines import (
+from accord.apps.problems.model.course import Contest, Courses
+from accord.apps.problems.model.deadlines import (
     NO_ADJUSTMENT,
     Adjustment,
     AdjustmentChange,
     Adjustments,
 )
-from accord.apps.problems.scoring.model import (
+from accord.apps.problems.model.problem import (
+    GroupSummary,
+)
+from accord.apps.problems.model.scores import (
     Combine,
     Score,
     ScoreList,
@@ -57,7 +56,8 @@ from accord.apps.problems.scoring.model import (
     group_submissions,
     list_submissions,
 )
-from accord.apps.problems.scoring.subtasks import GroupPoints, combine_subtasks
+from accord.apps.problems.model.subtasks import GroupPoints, combine_subtasks
+from accord.apps.problems.model.target import Target
 from accord.core.lifecycle.status import result_of
 from accord.core.model.errors import Invalid, NotFound
 from accord.core.model.ids import TaskId, UserName, validate_name

@@ -6,10 +6,10 @@ from typing import Literal
 
 from pydantic import BaseModel, ConfigDict, Field
 
-from accord.apps.problems.assignments.schemas import AssignmentPath
+from accord.apps.problems.courses.schemas import AssignmentPath
 from accord.apps.problems.forms import TIME_FORMAT
-from accord.apps.problems.scoring.deadlines import MAX_COMMENT_CHARS, Adjustment
-from accord.apps.problems.scoring.model import Score
+from accord.apps.problems.model.deadlines import MAX_COMMENT_CHARS, Adjustment
+from accord.apps.problems.model.scores import Score
 from accord.gateway.api.responses import ApiDocument, OptionalTime
 from accord.gateway.http.parsing import QueryModel
 

@@ -9,28 +9,28 @@ from typing import Any
 import msgspec
 
 from accord.apps.problems.assignments.services import visible_assignments
-from accord.apps.problems.assignments.target import Target
 from accord.apps.problems.catalog.services import (
     caller_grades,
     get_graded_assignment,
     list_related_targets,
 )
 from accord.apps.problems.client import problem_client
-from accord.apps.problems.courses.model import Course
-from accord.apps.problems.courses.roster import Roster
 from accord.apps.problems.courses.services import caller_grades_course
 from accord.apps.problems.forms import parse_times
-from accord.apps.problems.scoring import exports
-from accord.apps.problems.scoring.contest import ContestBoard
-from accord.apps.problems.scoring.deadlines import (
+from accord.apps.problems.model.contest import ContestBoard
+from accord.apps.problems.model.course import Course
+from accord.apps.problems.model.deadlines import (
     NO_ADJUSTMENT,
     Adjustment,
     AdjustmentChange,
     Adjustments,
 )
-from accord.apps.problems.scoring.model import ExportedSubmission
+from accord.apps.problems.model.roster import Roster
+from accord.apps.problems.model.scoreboard import Scoreboard, Verdicts, standings
+from accord.apps.problems.model.scores import ExportedSubmission
+from accord.apps.problems.model.target import Target
+from accord.apps.problems.scoring import exports
 from accord.apps.problems.scoring.schemas import ScoreOut, ScoresOut
-from accord.apps.problems.scoring.scoreboard import Scoreboard, Verdicts, standings
 from accord.core.model.errors import Forbidden, NotFound
 from accord.core.model.ids import TaskId, UserName
 from accord.core.model.result import Verdict

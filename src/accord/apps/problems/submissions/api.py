@@ -11,9 +11,9 @@ from flask import Response, request
 from flask_openapi3.blueprint import APIBlueprint
 from flask_openapi3.models.tag import Tag
 
-from accord.apps.problems.assignments.schemas import ASSIGNMENT_RULE, AssignmentPath
 from accord.apps.problems.catalog.schemas import ProblemPath
 from accord.apps.problems.catalog.services import get_target
+from accord.apps.problems.courses.schemas import ASSIGNMENT_RULE, AssignmentPath
 from accord.apps.problems.submissions.schemas import RejudgeIn, SubmissionsQuery, SubmitQuery
 from accord.apps.problems.submissions.services import (
     add_submission,

@@ -7,11 +7,11 @@ from collections.abc import Sequence
 import msgspec
 
 from accord.apps.problems.catalog.handler import PAGE_SIZE, find_version, problem_not_found
-from accord.apps.problems.catalog.model import ProblemVersion, RejudgeProgress, apply_problem
 from accord.apps.problems.interface import SubmissionCalls
+from accord.apps.problems.model.problem import ProblemVersion, RejudgeProgress, apply_problem
+from accord.apps.problems.model.scoreboard import Verdicts
+from accord.apps.problems.model.scores import select_for_rejudge
 from accord.apps.problems.scoring.handler import ScoreHandler
-from accord.apps.problems.scoring.model import select_for_rejudge
-from accord.apps.problems.scoring.scoreboard import Verdicts
 from accord.core.grading.cases import spec_index_of
 from accord.core.lifecycle.batch import BatchSource, NewBatch
 from accord.core.lifecycle.status import result_of

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from accord.apps.problems.assignments.target import assignment_key
 from accord.apps.problems.client import problem_client
+from accord.apps.problems.model.target import assignment_key
 from accord.core.model.task import Task
 from accord.core.model.user import Role
 from accord.gateway.http.auth import Caller, TaskPolicy

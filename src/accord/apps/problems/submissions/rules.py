@@ -13,19 +13,19 @@ from contextlib import ExitStack, contextmanager
 import msgspec
 
 from accord.apps.problems.assignments.handler import AssignmentHandler
-from accord.apps.problems.assignments.target import Target
 from accord.apps.problems.catalog.handler import (
     RESERVATION_PREFIX,
     find_entry,
     problem_not_found,
 )
-from accord.apps.problems.catalog.model import (
+from accord.apps.problems.courses.handler import CourseHandler, find_adjustments
+from accord.apps.problems.model.deadlines import Adjustment
+from accord.apps.problems.model.problem import (
     ProblemEntry,
     is_shared_with,
 )
-from accord.apps.problems.courses.handler import CourseHandler, find_adjustments
-from accord.apps.problems.scoring.deadlines import Adjustment
-from accord.apps.problems.scoring.model import used_attempts
+from accord.apps.problems.model.scores import used_attempts
+from accord.apps.problems.model.target import Target
 from accord.core.lifecycle.status import Status, status_of
 from accord.core.model.errors import Forbidden, NotFound
 from accord.core.model.ids import TaskId, UserName

@@ -7,8 +7,6 @@ from functools import partial
 
 import msgspec
 
-from accord.apps.problems.assignments.target import Target
-from accord.apps.problems.catalog.model import ProblemSubmission, ProblemVersion, apply_problem
 from accord.apps.problems.catalog.services import (
     caller_grades,
     get_graded_assignment,
@@ -19,6 +17,8 @@ from accord.apps.problems.catalog.services import (
 )
 from accord.apps.problems.client import problem_client
 from accord.apps.problems.courses.services import get_graded_course
+from accord.apps.problems.model.problem import ProblemSubmission, ProblemVersion, apply_problem
+from accord.apps.problems.model.target import Target
 from accord.apps.problems.submissions.source import adapt_source, check_source_size
 from accord.core.lifecycle.status import TaskPage, TaskQuery
 from accord.core.model.errors import AlreadyDone, Forbidden, Invalid

@@ -5,11 +5,11 @@ from __future__ import annotations
 import re
 from typing import Any
 
-from accord.apps.problems.catalog.model import ProblemVersion
+from accord.apps.problems.model.problem import ProblemVersion
 from accord.core.grading.included_code import FILE_NAME_PATTERN
 from accord.core.model.errors import Invalid
 from accord.core.model.languages import get_preset
-from accord.core.model.spec import Source, Spec, contents_in
+from accord.core.model.spec import Spec, contents_in
 from accord.gateway.api.intake.contents import FilePart, is_content
 
 
@@ -36,15 +36,6 @@ def adapt_source(document: dict[str, Any], version: ProblemVersion) -> tuple[dic
             )
     is_usable = name.endswith(preset.suffixes) and re.fullmatch(FILE_NAME_PATTERN, name)
     return {**document, "source": source}, name if is_usable else ""
-
-
-def restore_source_name(spec: Spec) -> Source | None:
-    """Return a submission's source, with a single file under the name that it was submitted with."""
-    name = spec.case_pack.source_name if spec.case_pack else ""
-    if not (name and spec.source and len(spec.source.files) == 1):
-        return spec.source
-    (content,) = spec.source.files.values()
-    return Source(files={name: content})
 
 
 def check_source_size(spec: Spec, version: ProblemVersion) -> None:

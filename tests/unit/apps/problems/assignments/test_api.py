@@ -9,9 +9,9 @@ from typing import Any
 import msgspec
 import pytest
 
-from accord.apps.problems.catalog.model import GroupSummary
-from accord.apps.problems.scoring.deadlines import Adjustment, count_days_late
-from accord.apps.problems.scoring.subtasks import combine_subtasks
+from accord.apps.problems.model.deadlines import Adjustment, count_days_late
+from accord.apps.problems.model.problem import GroupSummary
+from accord.apps.problems.model.subtasks import combine_subtasks
 from accord.core.grading.cases import combine_case_results
 from accord.core.model.result import EMPTY_CONTENT, CaseResult, Result, StepResult, Verdict
 from accord.core.model.user import Role

@@ -9,8 +9,8 @@ from typing import Any
 import msgspec
 import pytest
 
-from accord.apps.problems.catalog.model import ProblemQuery
 from accord.apps.problems.client import ProblemStub
+from accord.apps.problems.model.problem import ProblemQuery
 from accord.clock import SystemClock
 from accord.core.grading.cases import combine_case_results
 from accord.core.model.ids import UserName

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from accord.apps.problems.catalog.group_tree import order_groups
-from accord.apps.problems.catalog.model import Group
+from accord.apps.problems.model.problem import Group
 from accord.core.model.errors import Invalid
 from accord.core.model.spec import Case
 

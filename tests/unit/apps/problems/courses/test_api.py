@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from accord.apps.problems.courses import handler as course_handler
-from accord.apps.problems.courses.roster import Roster, parse_roster
+from accord.apps.problems.model.roster import Roster, parse_roster
 from accord.core.model.errors import Invalid
 from accord.core.model.ids import UserName
 from accord.core.model.result import Verdict

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from accord.apps.problems.courses.handler import CourseHandler
-from accord.apps.problems.courses.roster import Roster
+from accord.apps.problems.model.roster import Roster
 from accord.cli.admin.users import create_token
 from accord.core.model.ids import UserName
 from accord.core.model.user import Role

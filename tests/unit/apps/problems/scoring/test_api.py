@@ -12,9 +12,9 @@ import pytest
 
 from accord.apps.problems.cli_options import format_time
 from accord.apps.problems.forms import parse_time
-from accord.apps.problems.scoring.deadlines import DAY_SECONDS, Adjustment, Adjustments
+from accord.apps.problems.model.deadlines import DAY_SECONDS, Adjustment, Adjustments
+from accord.apps.problems.model.scores import ExportedSubmission, compute_scores
 from accord.apps.problems.scoring.exports import zip_submissions
-from accord.apps.problems.scoring.model import ExportedSubmission, compute_scores
 from accord.core.model.errors import Corrupt, NotFound
 from accord.core.model.ids import TaskId
 from accord.core.model.result import Content, inline_content

@@ -8,9 +8,9 @@ from typing import Any
 import msgspec
 import pytest
 
-from accord.apps.problems.courses.model import Contest
-from accord.apps.problems.scoring.contest import ContestRow, compute_cells, rank_participants
-from accord.apps.problems.scoring.deadlines import Adjustments
+from accord.apps.problems.model.contest import ContestRow, compute_cells, rank_participants
+from accord.apps.problems.model.course import Contest
+from accord.apps.problems.model.deadlines import Adjustments
 from accord.core.model.ids import UserName
 from accord.core.model.result import Verdict
 from accord.core.model.user import Role

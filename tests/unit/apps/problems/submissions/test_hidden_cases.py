@@ -16,8 +16,8 @@ from typing import Any
 import msgspec
 import pytest
 
-from accord.apps.problems.catalog.model import ProblemVersion
 from accord.apps.problems.client import ProblemStub
+from accord.apps.problems.model.problem import ProblemVersion
 from accord.core.model.ids import Digest
 from accord.core.model.result import (
     CaseResult,

@@ -12,7 +12,7 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 
 import msgspec
 
-from accord.apps.problems.courses.model import MAX_MEMBERS, Member, check_table_size
+from accord.apps.problems.model.course import MAX_MEMBERS, Member, check_table_size
 from accord.core.model.errors import Invalid
 from accord.core.model.ids import UserName, validate_name
 

@@ -304,6 +304,15 @@ def apply_problem(spec: Spec, version: ProblemVersion) -> Spec:
     )
 
 
+def restore_source_name(spec: Spec) -> Source | None:
+    """Return a submission's source, with a single file under the name that it was submitted with."""
+    name = spec.case_pack.source_name if spec.case_pack else ""
+    if not (name and spec.source and len(spec.source.files) == 1):
+        return spec.source
+    (content,) = spec.source.files.values()
+    return Source(files={name: content})
+
+
 class RejudgeProgress(msgspec.Struct, frozen=True, kw_only=True):
     """The result of one page of a rejudge."""
 

@@ -13,17 +13,17 @@ from collections.abc import Iterable, Mapping, Sequence
 
 import msgspec
 
-from accord.apps.problems.assignments.target import Target
-from accord.apps.problems.catalog.model import ProblemEntry
-from accord.apps.problems.courses.model import Contest
-from accord.apps.problems.scoring.deadlines import Adjustments
-from accord.apps.problems.scoring.model import (
+from accord.apps.problems.model.course import Contest
+from accord.apps.problems.model.deadlines import Adjustments
+from accord.apps.problems.model.problem import ProblemEntry
+from accord.apps.problems.model.scores import (
     UNCOUNTED_STATUSES,
     Combine,
     find_free_tasks,
     group_submissions,
     score_submissions,
 )
+from accord.apps.problems.model.target import Target
 from accord.core.lifecycle.status import OPEN_STATUSES, Status
 from accord.core.model.ids import TaskId, UserName
 from accord.ports.store import ProblemAttempt

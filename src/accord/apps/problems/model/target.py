@@ -11,10 +11,10 @@ import math
 
 import msgspec
 
-from accord.apps.problems.assignments.model import Assignment
-from accord.apps.problems.catalog.model import ProblemEntry, summarize_entry
-from accord.apps.problems.courses.model import Contest, Course
-from accord.apps.problems.scoring.deadlines import NO_ADJUSTMENT, Adjustment, Deadline, add_days
+from accord.apps.problems.model.assignment import Assignment
+from accord.apps.problems.model.course import Contest, Course
+from accord.apps.problems.model.deadlines import NO_ADJUSTMENT, Adjustment, Deadline, add_days
+from accord.apps.problems.model.problem import ProblemEntry, summarize_entry
 from accord.core.model.ids import ProblemName
 
 

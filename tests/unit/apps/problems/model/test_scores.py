@@ -6,10 +6,10 @@ from typing import Any
 
 import pytest
 
-from accord.apps.problems.assignments.model import Assignment
-from accord.apps.problems.assignments.target import Target
-from accord.apps.problems.catalog.model import ProblemEntry
-from accord.apps.problems.scoring.model import compute_scores, select_for_rejudge
+from accord.apps.problems.model.assignment import Assignment
+from accord.apps.problems.model.problem import ProblemEntry
+from accord.apps.problems.model.scores import compute_scores, select_for_rejudge
+from accord.apps.problems.model.target import Target
 from accord.core.model.ids import ProblemName, TaskId, UserName
 from accord.ports.store import ProblemAttempt
 

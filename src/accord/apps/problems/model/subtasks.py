@@ -6,7 +6,7 @@ import math
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
 
-from accord.apps.problems.catalog.model import GroupSummary
+from accord.apps.problems.model.problem import GroupSummary
 
 _SCORE_DECIMALS = 9
 _TOLERANCE_POINTS = 1e-6

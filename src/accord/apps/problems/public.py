@@ -6,7 +6,7 @@ from collections.abc import Collection, Mapping
 
 from accord.apps.problems.assignments.handler import AssignmentHandler
 from accord.apps.problems.courses.handler import CourseHandler
-from accord.apps.problems.courses.model import Course, Member, Members
+from accord.apps.problems.model.course import Course, Member, Members
 from accord.apps.problems.scoring.handler import ScoreHandler
 from accord.core.model.ids import UserName
 from accord.judicator.courses import AssignmentSummary, CourseDirectory, CourseSummary, Grade

@@ -7,7 +7,7 @@ from typing import Annotated
 
 import msgspec
 
-from accord.apps.problems.scoring.deadlines import AdjustmentChange, Moment, add_days
+from accord.apps.problems.model.deadlines import AdjustmentChange, Moment, add_days
 from accord.core.model.errors import Invalid
 from accord.core.model.ids import ProblemName, validate_name
 from accord.core.model.serialization import check_constraints, constraint

@@ -13,7 +13,6 @@ from markupsafe import Markup
 from werkzeug.wrappers import Response
 
 from accord.apps.problems.client import problem_client
-from accord.apps.problems.courses.model import Contest, Course
 from accord.apps.problems.courses.services import (
     caller_grades_course,
     caller_teaches_course,
@@ -21,14 +20,15 @@ from accord.apps.problems.courses.services import (
     get_visible_course,
     visible_courses,
 )
-from accord.apps.problems.scoring.contest import (
+from accord.apps.problems.model.contest import (
     ContestBoard,
     ContestCell,
     contest_minute,
     problem_label,
 )
-from accord.apps.problems.scoring.model import Score
-from accord.apps.problems.scoring.scoreboard import Standing, Verdicts
+from accord.apps.problems.model.course import Contest, Course
+from accord.apps.problems.model.scoreboard import Standing, Verdicts
+from accord.apps.problems.model.scores import Score
 from accord.apps.problems.scoring.services import (
     build_scoreboard,
     fetch_contest_board,

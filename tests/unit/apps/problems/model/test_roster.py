@@ -8,7 +8,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from accord.apps.problems.courses.roster import (
+from accord.apps.problems.model.roster import (
     decode_roster,
     escape_formulas,
     extract_user_names,

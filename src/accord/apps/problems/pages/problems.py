@@ -16,11 +16,6 @@ from accord.apps.problems.assignments.services import (
     save_assignment,
     visible_assignments,
 )
-from accord.apps.problems.assignments.target import Target, problem_target
-from accord.apps.problems.catalog.model import (
-    ProblemQuery,
-    ProblemVersion,
-)
 from accord.apps.problems.catalog.services import (
     caller_grades,
     caller_owns,
@@ -35,7 +30,6 @@ from accord.apps.problems.catalog.services import (
     render_problem_statement,
 )
 from accord.apps.problems.client import problem_client
-from accord.apps.problems.courses.model import Course
 from accord.apps.problems.courses.services import (
     caller_grades_course,
     get_editable_course,
@@ -44,8 +38,14 @@ from accord.apps.problems.courses.services import (
     visible_courses,
 )
 from accord.apps.problems.forms import format_local, read_integer, read_number
-from accord.apps.problems.scoring.contest import problem_label
-from accord.apps.problems.scoring.model import Score
+from accord.apps.problems.model.contest import problem_label
+from accord.apps.problems.model.course import Course
+from accord.apps.problems.model.problem import (
+    ProblemQuery,
+    ProblemVersion,
+)
+from accord.apps.problems.model.scores import Score
+from accord.apps.problems.model.target import Target, problem_target
 from accord.apps.problems.scoring.services import (
     save_adjustment,
     visible_adjustments,

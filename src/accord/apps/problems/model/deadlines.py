@@ -1,6 +1,7 @@
 """Deadlines, extensions, late penalties and manual points: the arithmetic of an assignment.
 
-These are values and pure functions. ``rules`` enforces them, and ``model`` applies the penalty.
+These are values and pure functions. ``submissions.rules`` enforces the deadlines, and ``model.scores``
+applies the penalty.
 """
 
 from __future__ import annotations

@@ -12,13 +12,13 @@ from operator import attrgetter
 
 import msgspec
 
-from accord.apps.problems.assignments.target import Target
-from accord.apps.problems.scoring.deadlines import (
+from accord.apps.problems.model.deadlines import (
     Adjustment,
     Adjustments,
     apply_late_penalty,
     count_days_late,
 )
+from accord.apps.problems.model.target import Target
 from accord.core.lifecycle.status import Status
 from accord.core.model.ids import ProblemName, TaskId, UserName
 from accord.ports.store import ProblemAttempt

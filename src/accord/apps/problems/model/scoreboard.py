@@ -7,8 +7,8 @@ from collections.abc import Iterable, Mapping, Sequence
 
 import msgspec
 
-from accord.apps.problems.assignments.target import Target
-from accord.apps.problems.scoring.model import Score
+from accord.apps.problems.model.scores import Score
+from accord.apps.problems.model.target import Target
 from accord.core.model.ids import ProblemName, TaskId, UserName
 from accord.core.model.result import Verdict
 

@@ -9,21 +9,12 @@ import msgspec
 from flask import Blueprint, redirect, render_template, request, url_for
 from werkzeug.wrappers import Response
 
-from accord.apps.problems.assignments.model import CourseCopy
 from accord.apps.problems.assignments.services import (
     copy_course,
     save_assignment,
     visible_assignments,
 )
-from accord.apps.problems.catalog.model import ProblemQuery, short_name
 from accord.apps.problems.catalog.services import list_visible_problems
-from accord.apps.problems.courses.model import CourseChange, Member
-from accord.apps.problems.courses.roster import (
-    MAX_ROSTER_BYTES,
-    decode_roster,
-    extract_user_names,
-    parse_roster,
-)
 from accord.apps.problems.courses.schemas import PersonOut
 from accord.apps.problems.courses.services import (
     accept_invitation,
@@ -37,7 +28,16 @@ from accord.apps.problems.courses.services import (
     visible_courses,
 )
 from accord.apps.problems.forms import format_local, read_integer
-from accord.apps.problems.scoring.deadlines import list_timezones
+from accord.apps.problems.model.assignment import CourseCopy
+from accord.apps.problems.model.course import CourseChange, Member
+from accord.apps.problems.model.deadlines import list_timezones
+from accord.apps.problems.model.problem import ProblemQuery, short_name
+from accord.apps.problems.model.roster import (
+    MAX_ROSTER_BYTES,
+    decode_roster,
+    extract_user_names,
+    parse_roster,
+)
 from accord.core.model.errors import AccordError, Invalid
 from accord.core.model.ids import UserName
 from accord.core.model.ids import validate_name as checked_name

@@ -8,8 +8,8 @@ from typing import Annotated
 
 import msgspec
 
-from accord.apps.problems.assignments.model import MAX_ASSIGNMENTS, Assignment
-from accord.apps.problems.scoring.deadlines import MAX_TIME_SECONDS, check_timezone
+from accord.apps.problems.model.assignment import MAX_ASSIGNMENTS, Assignment
+from accord.apps.problems.model.deadlines import MAX_TIME_SECONDS, check_timezone
 from accord.core.model.errors import Invalid, NotFound
 from accord.core.model.ids import UserName, validate_name
 from accord.core.model.serialization import check_constraints, constraint
