@@ -11,12 +11,10 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, S
 
 import msgspec
 
-from accord.core.model.errors import NotSupported
 from accord.core.model.ids import Digest, ExecutorName, UserName
 from accord.core.model.user import Token
 from accord.core.scheduling.matching import Forecast, RequirementClass
 from accord.judicator.context import JudicatorContext
-from accord.judicator.courses import CourseDirectory
 from accord.judicator.daemons.periodic import PeriodicJob
 from accord.judicator.handlers.accounts import AccountHandler
 from accord.judicator.handlers.batches import BatchHandler
@@ -38,8 +36,6 @@ class Kernel(msgspec.Struct, frozen=True, kw_only=True):
     charge_usage: Callable[[UserName, float], None]
     """Adds slot-seconds to a user's fair share."""
     accounts: AccountHandler
-    get_courses: Callable[[], CourseDirectory]
-    """Raises NotSupported if no app has courses. Call it only after all factories have returned."""
 
 
 class JudicatorExtension(msgspec.Struct, frozen=True, kw_only=True):
@@ -59,8 +55,6 @@ class JudicatorExtension(msgspec.Struct, frozen=True, kw_only=True):
     """Takes a valid token. Returns it with its current restrictions, or None to reject it."""
     submission_rules: SubmissionRules | None = None
     """Decides who may add or change submissions to problems. Only one app may have them."""
-    courses: CourseDirectory | None = None
-    """Lets other apps read courses and enroll students. Only one app may have it."""
     forecast: Forecast | None = None
     """Reports the requirement classes for which the app will start an executor."""
     close: Callable[[], None] = lambda: None
@@ -84,13 +78,6 @@ class CompositeExtension:
         rules = (extension.submission_rules for extension in self._extensions)
         self.submission_rules = next(filter(None, rules), None)
         self.leader_jobs = [job for extension in self._extensions for job in extension.leader_jobs]
-
-    def get_courses(self) -> CourseDirectory:
-        """Return the courses of the app that has them. Raises NotSupported."""
-        for extension in self._extensions:
-            if extension.courses:
-                return extension.courses
-        raise NotSupported("This server was built without courses.")
 
     def blob_roots(self) -> Iterator[Digest]:
         """Yield the blobs that any app needs."""

@@ -196,7 +196,6 @@ class JudicatorService(JudicatorStub):
             ],
             charge_usage=lambda user, usage: evaluator.shares.charge(user, usage, store.now()),
             accounts=accounts,
-            get_courses=lambda: self.extensions.get_courses(),
         )
         self.extensions: CompositeExtension
         self.extensions = extensions = CompositeExtension(

@@ -12,11 +12,11 @@ from urllib.parse import urlsplit
 import msgspec
 
 from accord.apps.lti.messages import GradeEndpoint, Launch
+from accord.apps.problems.public import CourseDirectory, CourseSummary, Grade
 from accord.config import PlatformSettings
 from accord.core.model.ids import UserName
 from accord.core.model.serialization import Decoder, encode
 from accord.core.model.user import hash_token
-from accord.judicator.courses import CourseSummary, Grade
 from accord.judicator.extension import Kernel
 from accord.judicator.state.versioned import scan_all, update_value
 
@@ -110,9 +110,9 @@ def apply_launch(connection: Connection, launch: Launch) -> Connection:
 class ConnectionStore:
     """Reads and updates connections and deliveries. Every update is a compare-and-swap."""
 
-    def __init__(self, kernel: Kernel) -> None:
+    def __init__(self, kernel: Kernel, courses: CourseDirectory) -> None:
         self._store = kernel.context.store
-        self._get_courses = kernel.get_courses
+        self._courses = courses
 
     def find(self, connection_id: str) -> Connection | None:
         """Return a connection, unless its course has been deleted."""
@@ -121,7 +121,7 @@ class ConnectionStore:
         return connection if connection and self.find_course(connection) else None
 
     def find_course(self, connection: Connection) -> CourseSummary | None:
-        course = self._get_courses().find_course(connection.course)
+        course = self._courses.find_course(connection.course)
         return course if course and course.created == connection.course_created else None
 
     def scan(self) -> Iterator[Connection]:

@@ -33,15 +33,15 @@ from accord.apps.lti.interface import (
 )
 from accord.apps.lti.messages import Launch, read_access
 from accord.apps.lti.platforms import Platforms
+from accord.apps.problems.public import AssignmentSummary, CourseDirectory
+from accord.apps.sign_in.id_tokens import IdTokenVerifier, limit_concurrency, refusal
+from accord.apps.sign_in.identities import STUDENT, TEACHER, Identities
+from accord.apps.sign_in.single_use import SingleUseValues
 from accord.config import PlatformSettings, is_secure_url
 from accord.core.model.errors import Forbidden, NotFound
 from accord.core.model.ids import UserName
 from accord.core.model.serialization import Decoder, encode
-from accord.judicator.courses import AssignmentSummary
 from accord.judicator.extension import Kernel
-from accord.judicator.sign_in.id_tokens import IdTokenVerifier, limit_concurrency, refusal
-from accord.judicator.sign_in.identities import STUDENT, TEACHER, Identities
-from accord.judicator.sign_in.single_use import SingleUseValues
 
 _DEEP_LINKING = "LtiDeepLinkingRequest"
 _VALIDATORS = {
@@ -71,6 +71,7 @@ class LtiHandler(LtiCalls):
         self,
         settings: Sequence[PlatformSettings],
         kernel: Kernel,
+        courses: CourseDirectory,
         connections: ConnectionStore,
         platforms: Platforms,
     ) -> None:
@@ -78,7 +79,7 @@ class LtiHandler(LtiCalls):
         self.nonces = SingleUseValues(self._store, "lti_nonces")
         self.tickets = SingleUseValues(self._store, "lti_tickets")
         self._ids = kernel.ids
-        self._get_courses = kernel.get_courses
+        self._courses = courses
         self._identities = Identities(kernel)
         self._connections = connections
         self._platforms = platforms
@@ -134,7 +135,7 @@ class LtiHandler(LtiCalls):
             raise NotFound("The assignment of this link does not exist. Tell your teacher.")
         person = launch.person(platform)
         user = self._identities.ensure_user(person)
-        self._get_courses().add_students(connection.course, {user: person.name})
+        self._courses.add_students(connection.course, {user: person.name})
         self._connections.update(
             connection.id,
             lambda old: replace(
@@ -165,7 +166,7 @@ class LtiHandler(LtiCalls):
         return LaunchResult(path=assignment.path if assignment else "/")
 
     def _find_assignment(self, course: str, name: str) -> AssignmentSummary | None:
-        assignments = self._get_courses().list_assignments(course)
+        assignments = self._courses.list_assignments(course)
         return next((assignment for assignment in assignments if assignment.name == name), None)
 
     # -- deep linking ------------------------------------------------------------------------
@@ -175,7 +176,7 @@ class LtiHandler(LtiCalls):
             raise refusal("its return URL does not use HTTPS")
         user, directory = (
             self._identities.ensure_user(request.person(platform)),
-            self._get_courses(),
+            self._courses,
         )
         courses = directory.list_taught_courses(user)
         if connection := self._connections.find(connection_id_of(platform, request)):
@@ -201,7 +202,7 @@ class LtiHandler(LtiCalls):
         if stored is None:
             raise Forbidden("This selection has expired. Start it again in your LMS.")
         pending = _read_pending_choice(stored)
-        request, summary = pending.request, self._get_courses().find_course(course)
+        request, summary = pending.request, self._courses.find_course(course)
         is_teacher = summary is not None and pending.user in summary.teachers
         chosen = self._find_assignment(course, assignment) if is_teacher else None
         if summary is None or chosen is None:
@@ -231,7 +232,7 @@ class LtiHandler(LtiCalls):
     # -- connections -------------------------------------------------------------------------
 
     def list_connections(self, user: str) -> Connections:
-        courses = self._get_courses().list_taught_courses(UserName(user))
+        courses = self._courses.list_taught_courses(UserName(user))
         taught = {(course.name, course.created) for course in courses}
         connections = self._connections.scan() if taught else ()
         return Connections(
@@ -241,7 +242,7 @@ class LtiHandler(LtiCalls):
         )
 
     def _describe(self, connection: Connection) -> ConnectionStatus:
-        active = {a.name for a in self._get_courses().list_assignments(connection.course)}
+        active = {a.name for a in self._courses.list_assignments(connection.course)}
         missing = {column.assignment[:100] for column in connection.columns.values()} - active
         errors = {
             "These linked assignments are missing or inactive, so they get no grades. Restore them, "

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from accord.apps.problems.public import CourseDirectory
 from accord.config import Settings
 from accord.judicator.extension import JudicatorExtension, Kernel
 
@@ -17,14 +18,15 @@ def extend(settings: Settings, kernel: Kernel) -> JudicatorExtension:
     from accord.apps.lti.platforms import Platforms
     from accord.apps.lti.rosters import SyncRosters
 
-    connections = ConnectionStore(kernel)
+    courses = CourseDirectory(settings, kernel)
+    connections = ConnectionStore(kernel, courses)
     platforms = Platforms(settings.lti.platforms, kernel.context.store)
-    handler = LtiHandler(settings.lti.platforms, kernel, connections, platforms)
+    handler = LtiHandler(settings.lti.platforms, kernel, courses, connections, platforms)
     return JudicatorExtension(
         handlers=[handler],
         leader_jobs=[
-            SyncRosters(kernel, connections, platforms),
-            SendGrades(kernel, connections, platforms),
+            SyncRosters(kernel, courses, connections, platforms),
+            SendGrades(kernel, courses, connections, platforms),
             handler.nonces,
             handler.tickets,
         ],

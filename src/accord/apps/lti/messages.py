@@ -8,8 +8,8 @@ from urllib.parse import urlsplit
 
 import msgspec
 
+from accord.apps.sign_in.identities import STUDENT, TEACHER, Access, Person
 from accord.config import PlatformSettings
-from accord.judicator.sign_in.identities import STUDENT, TEACHER, Access, Person
 
 ASSIGNMENT_PARAMETER = "accord_assignment"
 """The custom parameter of a link that names its assignment."""

@@ -15,9 +15,9 @@ import msgspec
 from accord import logs
 from accord.apps.lti.connections import Connection, ConnectionStore, Delivery
 from accord.apps.lti.platforms import AccessTokens, CourseServices, Platforms
+from accord.apps.problems.public import CourseDirectory, Grade
 from accord.core.model.errors import Invalid, Unavailable
 from accord.core.model.failures import exponential_delay
-from accord.judicator.courses import Grade
 from accord.judicator.daemons.periodic import FailureBackoff
 from accord.judicator.extension import Kernel
 
@@ -72,9 +72,15 @@ class SendGrades:
     name = "lti_grades"
     interval_seconds = 10.0
 
-    def __init__(self, kernel: Kernel, connections: ConnectionStore, platforms: Platforms) -> None:
+    def __init__(
+        self,
+        kernel: Kernel,
+        courses: CourseDirectory,
+        connections: ConnectionStore,
+        platforms: Platforms,
+    ) -> None:
         self._store = kernel.context.store
-        self._get_courses = kernel.get_courses
+        self._courses = courses
         self._connections = connections
         self._platforms = platforms
         self._tokens = AccessTokens()
@@ -105,7 +111,7 @@ class SendGrades:
         """Store the grades that have changed in a column, and return the deliveries that are due."""
         now = self._store.now()  # first, so that no grade is newer by its timestamp than it is
         assignment = connection.columns[key].assignment
-        by_user = self._get_courses().read_grades(connection.course, assignment)
+        by_user = self._courses.read_grades(connection.course, assignment)
         grades = {s: by_user[user] for s, user in connection.students.items() if user in by_user}
         self._connections.update_deliveries(connection, key, partial(plan_deliveries, grades, now))
         return {

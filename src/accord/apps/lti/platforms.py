@@ -31,11 +31,11 @@ from accord.apps.lti.messages import (
     LineItem,
     Member,
 )
+from accord.apps.problems.public import AssignmentSummary
+from accord.apps.sign_in.http import open_session
 from accord.config import PlatformSettings
 from accord.core.model.errors import Invalid, Unavailable
 from accord.core.model.serialization import Decoder, encode
-from accord.judicator.courses import AssignmentSummary
-from accord.judicator.sign_in.http import open_session
 from accord.judicator.state.versioned import update_value
 from accord.ports.store import Store
 

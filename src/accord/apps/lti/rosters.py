@@ -17,10 +17,11 @@ from accord.apps.lti.messages import (
     read_access,
 )
 from accord.apps.lti.platforms import AccessTokens, Platforms
+from accord.apps.problems.public import CourseDirectory
+from accord.apps.sign_in.identities import STUDENT, Identities
 from accord.core.model.errors import AccordError, Invalid
 from accord.core.model.ids import UserName
 from accord.judicator.extension import Kernel
-from accord.judicator.sign_in.identities import STUDENT, Identities
 
 SYNC_INTERVAL_SECONDS = 900.0
 RETRY_SECONDS = 120.0
@@ -35,8 +36,14 @@ class SyncRosters:
     name = "lti_rosters"
     interval_seconds = 10.0
 
-    def __init__(self, kernel: Kernel, connections: ConnectionStore, platforms: Platforms) -> None:
-        self._get_courses = kernel.get_courses
+    def __init__(
+        self,
+        kernel: Kernel,
+        courses: CourseDirectory,
+        connections: ConnectionStore,
+        platforms: Platforms,
+    ) -> None:
+        self._courses = courses
         self._identities = Identities(kernel)
         self._connections = connections
         self._platforms = platforms
@@ -90,13 +97,12 @@ class SyncRosters:
             or self._identities.ensure_user(person)
             for person in people
         }
-        courses = self._get_courses()
-        courses.add_students(connection.course, {students[p.subject]: p.name for p in people})
+        self._courses.add_students(connection.course, {students[p.subject]: p.name for p in people})
         if departed := {*connection.students.values()} - {*students.values()}:
             for other in self._connections.scan():  # they may have moved to another section
                 if other.course == connection.course and other.id != connection.id:
                     departed -= {*other.students.values()}
-            courses.remove_students(connection.course, departed)
+            self._courses.remove_students(connection.course, departed)
         self._connections.update(connection.id, partial(merge_students, connection, students))
 
 

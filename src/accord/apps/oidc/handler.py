@@ -13,14 +13,14 @@ from cachetools import TTLCache, cached
 
 from accord.apps.oidc.interface import SignInCalls, derive
 from accord.apps.oidc.own_tokens import OwnTokenHandler
+from accord.apps.sign_in import identities
+from accord.apps.sign_in.http import SIGN_IN_TIMEOUT_SECONDS, fetch_json, open_session
+from accord.apps.sign_in.id_tokens import IdTokenVerifier, limit_concurrency, refusal
+from accord.apps.sign_in.identities import Access, Identities, Person
+from accord.apps.sign_in.single_use import SingleUseValues
 from accord.config import OidcSettings, is_secure_url
 from accord.core.model.errors import Forbidden, Unavailable
 from accord.judicator.extension import Kernel
-from accord.judicator.sign_in import identities
-from accord.judicator.sign_in.http import SIGN_IN_TIMEOUT_SECONDS, fetch_json, open_session
-from accord.judicator.sign_in.id_tokens import IdTokenVerifier, limit_concurrency, refusal
-from accord.judicator.sign_in.identities import Access, Identities, Person
-from accord.judicator.sign_in.single_use import SingleUseValues
 
 _METADATA_TTL_SECONDS = 300.0
 

@@ -6,8 +6,7 @@ from functools import partial
 
 from accord.apps.problems.assignments.handler import AssignmentHandler
 from accord.apps.problems.catalog.handler import ProblemHandler, problem_blobs, problem_bytes
-from accord.apps.problems.courses.handler import CourseHandler
-from accord.apps.problems.public import Directory
+from accord.apps.problems.courses.handler import make_course_handler
 from accord.apps.problems.scoring.handler import ScoreHandler
 from accord.apps.problems.submissions.handler import SubmissionHandler
 from accord.apps.problems.submissions.rules import ProblemRules
@@ -19,14 +18,7 @@ def extend(settings: Settings, kernel: Kernel) -> JudicatorExtension:
     """Build the extension."""
     store = kernel.context.store
 
-    courses = CourseHandler(
-        store,
-        kernel.ids,
-        settings.judicator.max_users_per_teacher,
-        kernel.context.storage.charge,
-        verifies_addresses=bool(settings.oidc.issuer)
-        or any(platform.trust_email for platform in settings.lti.platforms),
-    )
+    courses = make_course_handler(settings, kernel)
     assignments = AssignmentHandler(store, courses)
     scores = ScoreHandler(kernel.context, courses, assignments)
     return JudicatorExtension(
@@ -40,6 +32,5 @@ def extend(settings: Settings, kernel: Kernel) -> JudicatorExtension:
         blob_roots=partial(problem_blobs, store),
         storage_usage=lambda: problem_bytes(store) + courses.count_bytes(),
         submission_rules=ProblemRules(store, courses, assignments),
-        courses=Directory(courses, assignments, scores),
         check_token=courses.check_token,
     )

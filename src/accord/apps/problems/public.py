@@ -1,40 +1,75 @@
-"""Courses as other apps see them, through the kernel's ``CourseDirectory``."""
+"""What other apps may use of courses. An import contract keeps them out of all other modules."""
 
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping
 
+import msgspec
+
 from accord.apps.problems.assignments.handler import AssignmentHandler
-from accord.apps.problems.courses.handler import CourseHandler
+from accord.apps.problems.courses.handler import make_course_handler
 from accord.apps.problems.model.course import Course, Member, Members
 from accord.apps.problems.scoring.handler import ScoreHandler
+from accord.config import Settings
 from accord.core.model.ids import UserName
-from accord.judicator.courses import AssignmentSummary, CourseDirectory, CourseSummary, Grade
+from accord.judicator.extension import Kernel
 from accord.ports.store import ScoresQuery
 
 _MAX_NAME_CHARS = 200
 
 
-class Directory(CourseDirectory):
-    """Implements ``CourseDirectory``."""
+class CourseSummary(msgspec.Struct, frozen=True, kw_only=True):
+    """A course and its staff."""
 
-    def __init__(
-        self, courses: CourseHandler, assignments: AssignmentHandler, scores: ScoreHandler
-    ) -> None:
-        self._courses = courses
-        self._assignments = assignments
-        self._scores = scores
+    name: str
+    created: float
+    """Seconds since the epoch. It tells this course from a deleted one of the same name."""
+    title: str
+    teachers: Collection[UserName]
+    assistants: Collection[UserName]
+
+
+class AssignmentSummary(msgspec.Struct, frozen=True, kw_only=True):
+    """An assignment of a course."""
+
+    name: str
+    """Unique in its course."""
+    title: str
+    max_points: float
+    path: str
+    """Its page on the website."""
+
+
+class Grade(msgspec.Struct, frozen=True, kw_only=True):
+    """A student's score for an assignment, after penalties and adjustments."""
+
+    points: float
+    max_points: float
+    submitted: float | None = None
+    """When the submission that counts was made, in seconds since the epoch."""
+
+
+class CourseDirectory:
+    """Reads courses and changes their members, in the judicator. It checks no permissions."""
+
+    def __init__(self, settings: Settings, kernel: Kernel) -> None:
+        self._courses = make_course_handler(settings, kernel)
+        self._assignments = AssignmentHandler(kernel.context.store, self._courses)
+        self._scores = ScoreHandler(kernel.context, self._courses, self._assignments)
 
     def list_taught_courses(self, user: UserName) -> list[CourseSummary]:
+        """Return the courses that a user teaches."""
         return [
             _summarize(c) for c in self._courses.list_all_courses().items if c.is_taught_by(user)
         ]
 
     def find_course(self, name: str) -> CourseSummary | None:
+        """Return the course of this name."""
         course = self._courses.find_course(name)
         return _summarize(course) if course else None
 
     def list_assignments(self, course: str) -> list[AssignmentSummary]:
+        """Return a course's assignments in order, including those that students cannot see yet."""
         return [
             AssignmentSummary(
                 name=target.name,
@@ -47,6 +82,7 @@ class Directory(CourseDirectory):
         ]
 
     def add_students(self, course: str, names: Mapping[UserName, str]) -> None:
+        """Enroll users, each with a full name or "". Members of the staff are skipped. Idempotent."""
         current, roster = self._courses.get_course(course), self._courses.roster(course)
         students, changes = {*current.students}, []
         for user, name in names.items():
@@ -57,10 +93,15 @@ class Directory(CourseDirectory):
             self._courses.set_members(course, Members(items=tuple(changes)))
 
     def remove_students(self, course: str, users: Collection[UserName]) -> None:
+        """Remove students from a course. Their submissions are kept. Idempotent."""
         if students := {*self._courses.get_course(course).students} & {*users}:
             self._courses.remove_members(course, sorted(students))
 
     def read_grades(self, course: str, assignment: str) -> dict[UserName, Grade | None]:
+        """Return each student's grade, or None if they have none. Cheap while nothing changes.
+
+        Empty if the course has no such assignment. Raises NotFound if there is no such course.
+        """
         current = self._courses.get_course(course)
         rules = current.find(assignment)
         if (

@@ -15,9 +15,9 @@ from werkzeug.test import TestResponse
 from accord.apps.lti.connections import Delivery
 from accord.apps.lti.passback import plan_deliveries, record_attempts
 from accord.apps.lti.rosters import SYNC_INTERVAL_SECONDS
+from accord.apps.problems.public import Grade
 from accord.config import LtiSettings
 from accord.core.model.user import Role
-from accord.judicator.courses import Grade
 from tests.integration.apps.sign_in.cluster import BAD_TOKENS, URL, Browser, Cluster, login_of, sign
 from tests.support.lms import ROLE, Lms, open_lms, rsa_key
 

@@ -14,9 +14,9 @@ from werkzeug.test import TestResponse
 
 from accord.apps.oidc.interface import confirmation_code
 from accord.apps.oidc.own_tokens import MAX_TOKENS_PER_USER
+from accord.apps.sign_in.identities import LOGIN_TTL_SECONDS
 from accord.config import OidcSettings
 from accord.core.model.user import Role, hash_token
-from accord.judicator.sign_in.identities import LOGIN_TTL_SECONDS
 from tests.integration.apps.sign_in.cluster import BAD_TOKENS, Browser, Cluster, login_of, sign
 from tests.support.lms import rsa_key, serve
 

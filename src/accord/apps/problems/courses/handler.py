@@ -35,6 +35,7 @@ from accord.apps.problems.model.roster import (
     merge_rosters,
     update_profile,
 )
+from accord.config import Settings
 from accord.core.model import ids
 from accord.core.model.errors import AccordError, Invalid, NameTaken, NotFound
 from accord.core.model.ids import UserName
@@ -49,6 +50,7 @@ from accord.core.model.user import (
     User,
     hash_token,
 )
+from accord.judicator.extension import Kernel
 from accord.judicator.state.versioned import scan_all, update_value
 from accord.ports.clock import IdGenerator
 from accord.ports.store import KeyValueStore, Store
@@ -482,6 +484,18 @@ class CourseHandler(CourseCalls):
         )
         self._store.put_token(token, User(name=user, created=now))
         return secret
+
+
+def make_course_handler(settings: Settings, kernel: Kernel) -> CourseHandler:
+    """Build a handler. A judicator may have several, because all state is in the store."""
+    return CourseHandler(
+        kernel.context.store,
+        kernel.ids,
+        settings.judicator.max_users_per_teacher,
+        kernel.context.storage.charge,
+        verifies_addresses=bool(settings.oidc.issuer)
+        or any(platform.trust_email for platform in settings.lti.platforms),
+    )
 
 
 def _course_not_found(name: str) -> NotFound:

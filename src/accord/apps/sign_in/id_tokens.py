@@ -13,10 +13,10 @@ from joserfc import jws, jwt
 from joserfc.errors import BadSignatureError, InvalidKeyIdError, JoseError
 from joserfc.jwk import KeySet
 
+from accord.apps.sign_in.http import fetch_json
+from accord.apps.sign_in.single_use import SingleUseValues
 from accord.core.model.errors import Forbidden, Unavailable
 from accord.core.model.serialization import encode
-from accord.judicator.sign_in.http import fetch_json
-from accord.judicator.sign_in.single_use import SingleUseValues
 from accord.ports.clock import Clock
 
 CLOCK_SKEW_SECONDS = 60
