@@ -216,7 +216,7 @@ class Site:
                 role=role,
                 hash=hashlib.sha256(secret.encode()).hexdigest(),
                 created=0.0,
-                course=course,
+                group=course,
             )
         )
         return secret

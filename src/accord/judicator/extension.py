@@ -98,10 +98,10 @@ class CompositeExtension:
     def check_token(self, token: Token) -> Token | None:
         """Return the token as restricted by the apps, or None if one rejects it.
 
-        A course token is valid only while its user is enrolled, so it is rejected if no app can confirm
+        A group's token is valid only while its user is a member, so it is rejected if no app can confirm
         that.
         """
-        if token.course and not self._token_checks:
+        if token.group and not self._token_checks:
             return None
         for check in self._token_checks:
             restricted = check(token)

@@ -96,8 +96,8 @@ class Record(NamedTuple):
     document: bytes
 
 
-class ProblemAttempt(NamedTuple):
-    """A submission to a problem, with the fields that scoring needs."""
+class TaskScore(NamedTuple):
+    """The indexed score of a task that runs the stored test cases of a problem."""
 
     task: TaskId
     problem: ProblemName
@@ -106,21 +106,10 @@ class ProblemAttempt(NamedTuple):
     """The version of the problem that it is graded against."""
     status: str
     points: float | None
-    """None if there is no verdict; but 0 if it failed or was cancelled and yet uses an attempt."""
+    """None if there is no verdict; but 0 if it failed or was cancelled after it had started."""
     retry_of: TaskId | None
     add_time: float
     """Seconds since the epoch. The id does not tell: the tasks of a batch have the time of the batch."""
-
-
-class ScoresQuery(msgspec.Struct, frozen=True, kw_only=True):
-    """Selects scores by problem and user."""
-
-    problems: tuple[ProblemName, ...]
-    """Problems or assignments: see ``TaskSummary.submitted_to``."""
-    user: UserName | None = None
-    """None for all users."""
-    versions: bool = False
-    """If True, also return the scores for each problem version."""
 
 
 ChangeListener = Callable[[Sequence[ChangeNotice]], None]
@@ -166,11 +155,16 @@ class SearchStore(Protocol):
     def search(self, query: TaskQuery) -> TaskPage:
         """Return a page of summaries, newest first by default. Uses keyset pagination by id."""
 
-    def attempts(self, query: ScoresQuery) -> list[ProblemAttempt]:
-        """Return the submissions to these problems, in any order, without reading whole tasks."""
+    def task_scores(
+        self, problems: Sequence[ProblemName], user: UserName | None = None
+    ) -> list[TaskScore]:
+        """Return the scores of the tasks whose ``submitted_to`` is among ``problems``, in any order.
 
-    def attempt_fingerprints(self, problems: Sequence[ProblemName]) -> dict[ProblemName, object]:
-        """Return, for each problem with attempts, a value that changes whenever its attempts do.
+        ``user`` selects the tasks of one user. No whole task is read.
+        """
+
+    def task_score_fingerprints(self, problems: Sequence[ProblemName]) -> dict[ProblemName, object]:
+        """Return, for each problem with tasks, a value that changes whenever its ``task_scores`` do.
 
         This is much cheaper than reading them.
         """

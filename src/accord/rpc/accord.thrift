@@ -450,7 +450,7 @@ struct Token {
   6: optional double expires
   7: optional double revoked
   8: optional string note
-  9: optional string course
+  9: optional string group
   10: optional bool student
   11: optional string issuer
 }

@@ -82,7 +82,7 @@ def test_public_endpoint_requires_a_token() -> None:
 
 
 def test_token_of_a_course_reads_no_metrics() -> None:
-    student = msgspec.structs.replace(TOKEN, course="algo")
+    student = msgspec.structs.replace(TOKEN, group="algo")
     assert not TokenChecker(lambda _: student, FakeClock()).is_valid("good")
 
 

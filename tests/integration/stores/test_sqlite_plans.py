@@ -11,7 +11,6 @@ import pytest
 from accord.core.lifecycle.batch import BatchQuery
 from accord.core.lifecycle.status import Status, TaskPage, TaskQuery, index_of
 from accord.core.model.ids import UserName, batch_task_id
-from accord.ports.store import ScoresQuery
 from accord.stores import records
 from accord.stores.common import CounterDeltas, next_version
 from accord.stores.sqlite import batches, output, queues, rows, search
@@ -260,7 +259,7 @@ def test_an_update_finds_its_rows_by_id(db):
 
 @pytest.mark.parametrize("owner", [None, UserName("alice")])
 def test_scores_are_read_from_their_index_alone(db, owner):
-    query = search.attempts_sql(ScoresQuery(problems=(), user=owner))
+    query = search.task_scores_sql(owner)
     values = ["[]"] if owner is None else ["[]", owner]
     assert_indexed(db, query, values)
     assert any("COVERING INDEX tasks_problem" in step for step in plan(db, query, values))

@@ -47,11 +47,10 @@ from accord.ports.store import (
     ChangeListener,
     ChangeNotice,
     KeyValue,
-    ProblemAttempt,
     Record,
     RecordKind,
-    ScoresQuery,
     Store,
+    TaskScore,
 )
 from accord.stores.common import FeedPublisher, StoreClock, task_notices
 from tests.support.memory.batches import Batches, CounterChanges
@@ -275,13 +274,15 @@ class MemoryStore(MemoryExecutors, MemoryAccounts, MemoryValues, MemoryOutput, S
         summary = summary_of(task, phases)
         return index.summary if summary.status is index.status else summary
 
-    def attempts(self, query: ScoresQuery) -> list[ProblemAttempt]:
+    def task_scores(
+        self, problems: Sequence[ProblemName], user: UserName | None = None
+    ) -> list[TaskScore]:
         with self._lock:
             rows = [
                 (task, index.summary, index.points) for task, index in self._tasks.by_id.values()
             ]
         return [
-            ProblemAttempt(
+            TaskScore(
                 s.id,
                 s.submitted_to,
                 s.user,
@@ -292,14 +293,14 @@ class MemoryStore(MemoryExecutors, MemoryAccounts, MemoryValues, MemoryOutput, S
                 t.add_time,
             )
             for t, s, points in rows
-            if s.submitted_to in query.problems and query.user in (None, s.user)
+            if s.submitted_to in problems and user in (None, s.user)
         ]
 
-    def attempt_fingerprints(self, problems: Sequence[ProblemName]) -> dict[ProblemName, object]:
+    def task_score_fingerprints(self, problems: Sequence[ProblemName]) -> dict[ProblemName, object]:
         """Return a change marker per problem: here, the attempts themselves."""
         marks: dict[ProblemName, object] = {}
         for name in problems:
-            if attempts := self.attempts(ScoresQuery(problems=(name,))):
+            if attempts := self.task_scores([name]):
                 marks[name] = tuple(attempts)
         return marks
 

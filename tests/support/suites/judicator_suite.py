@@ -26,6 +26,7 @@ from accord.apps.problems.model.problem import (
     apply_problem,
 )
 from accord.apps.problems.model.roster import Roster
+from accord.apps.problems.model.scores import ScoresQuery
 from accord.core.lifecycle.status import Status, TaskQuery
 from accord.core.model.errors import (
     AlreadyDone,
@@ -87,7 +88,7 @@ from accord.core.scheduling.activity import RunOutcome
 from accord.core.scheduling.executor import MAX_PREFETCH_PER_SLOT, Credit, ExecutorState, Isolation
 from accord.ports.judicator import ClusterStats, Judicator
 from accord.ports.reports import Assignment, FinishedReplica, HeldReplica, LiveInput, ReportResponse
-from accord.ports.store import Chunk, ScoresQuery
+from accord.ports.store import Chunk
 from tests.support.builders import spec_from_preset
 from tests.support.clock import FakeClock
 from tests.support.judicator_helpers import (

@@ -38,12 +38,11 @@ from accord.ports.store import (
     ChangeNotice,
     Chunk,
     KeyValue,
-    ProblemAttempt,
     Record,
     RecordKind,
     ReplicaProgress,
-    ScoresQuery,
     Store,
+    TaskScore,
 )
 from tests.support.clock import FakeClock
 from tests.support.concurrency import run_concurrently
@@ -464,19 +463,19 @@ class StoreSuite(BatchStoreSuite):
         second = _make_submission(2, "b", user="bob", retry_of=task_id(1))
         self.store.add([first, second, task(3)])
         a, b, alice = ProblemName("a"), ProblemName("b"), UserName("alice")
-        new = ProblemAttempt(task_id(1), a, alice, 2, "pending", None, None, first.add_time)
-        assert self.store.attempts(ScoresQuery(problems=(a,))) == [new]
+        new = TaskScore(task_id(1), a, alice, 2, "pending", None, None, first.add_time)
+        assert self.store.task_scores([a]) == [new]
         result = Result(verdict=Verdict.WRONG_ANSWER, points=1.5, execute=StepResult(exit_code=0))
         changes = {"replicas": (ended(0, result),), "canonical": 0}
         assert self.store.apply([msgspec.structs.replace(first, **changes)]) == [True]
         judged = new._replace(status="wrong_answer", points=1.5)
-        other = ProblemAttempt(
+        other = TaskScore(
             task_id(2), b, UserName("bob"), 2, "pending", None, task_id(1), second.add_time
         )
-        assert sorted(self.store.attempts(ScoresQuery(problems=(a, b)))) == [judged, other]
-        assert self.store.attempts(ScoresQuery(problems=(a, b), user=alice)) == [judged]
+        assert sorted(self.store.task_scores([a, b])) == [judged, other]
+        assert self.store.task_scores([a, b], user=alice) == [judged]
         self.store.purge([task_id(1)])
-        assert self.store.attempts(ScoresQuery(problems=(a,))) == []
+        assert self.store.task_scores([a]) == []
 
     def test_attempt_marker_changes_with_the_attempts(self) -> None:
         names = [ProblemName(name) for name in "abc"]
@@ -484,10 +483,10 @@ class StoreSuite(BatchStoreSuite):
         marks = []
 
         def changed() -> bool:
-            marks.append(self.store.attempt_fingerprints(names).get(names[0]))
+            marks.append(self.store.task_score_fingerprints(names).get(names[0]))
             return (
                 marks[-1] not in marks[:-1]
-                and marks[-1] == self.store.attempt_fingerprints(names)[names[0]]
+                and marks[-1] == self.store.task_score_fingerprints(names)[names[0]]
             )
 
         self.store.add([new, _make_submission(2, "b")])
@@ -503,7 +502,7 @@ class StoreSuite(BatchStoreSuite):
         )
         assert changed()
         self.store.purge([task_id(3), task_id(1)])
-        assert set(self.store.attempt_fingerprints(names)) == {names[1]}
+        assert set(self.store.task_score_fingerprints(names)) == {names[1]}
 
     def test_search_reflects_updates(self) -> None:
         self.store.add([task(1)])

@@ -28,14 +28,14 @@ def app_of(extension: JudicatorExtension) -> ExtensionFactory:
     return lambda _kernel: extension
 
 
-def authenticate(world: JudicatorHarness, course: str = "") -> Token | None:
+def authenticate(world: JudicatorHarness, group: str = "") -> Token | None:
     token = Token(
         id=TokenId("t1"),
         user=SAM,
         role=Role.SUBMITTER,
         hash=hash_token("secret"),
         created=0.0,
-        course=course,
+        group=group,
     )
     world.judicator.put_token(token)
     return world.judicator.authenticate(token.hash)
@@ -56,7 +56,7 @@ def test_any_extension_can_restrict_or_refuse_a_token(tmp_path: Path) -> None:
     accepting = JudicatorExtension(check_token=lambda token: token)
     refusing = JudicatorExtension(check_token=lambda _token: None)
     restricting = JudicatorExtension(
-        check_token=lambda token: msgspec.structs.replace(token, course="algo")
+        check_token=lambda token: msgspec.structs.replace(token, group="algo")
     )
     assert authenticate(world_with(tmp_path, accepting, refusing)) is None
     assert authenticate(world_with(tmp_path, refusing, accepting)) is None

@@ -35,11 +35,10 @@ from accord.apps.problems.model.problem import (
 )
 from accord.apps.problems.model.roster import Roster
 from accord.apps.problems.model.scoreboard import Verdicts
-from accord.apps.problems.model.scores import ScoreList, SubmissionList
+from accord.apps.problems.model.scores import ScoreList, ScoresQuery, SubmissionList
 from accord.apps.problems.model.target import Target, Targets
 from accord.core.model.ids import TaskId, UserName
 from accord.ports.calls import GATEWAYS, VISIBLE, ThriftService, always, never, remote, rpc
-from accord.ports.store import ScoresQuery
 
 SERVICE = ThriftService(
     path=Path(__file__).with_name("problems.thrift"),

@@ -9,11 +9,11 @@ import msgspec
 from accord.apps.problems.assignments.handler import AssignmentHandler
 from accord.apps.problems.courses.handler import make_course_handler
 from accord.apps.problems.model.course import Course, Member, Members
+from accord.apps.problems.model.scores import ScoresQuery
 from accord.apps.problems.scoring.handler import ScoreHandler
 from accord.config import Settings
 from accord.core.model.ids import UserName
 from accord.judicator.extension import Kernel
-from accord.ports.store import ScoresQuery
 
 _MAX_NAME_CHARS = 200
 

@@ -131,7 +131,7 @@ class Identities:
     def _revoke_course_tokens(self, user: UserName) -> None:
         """The teacher who issued such a token knows it, and may have chosen the name to get the account."""
         for token in self._store.tokens():
-            if token.user == user and token.course:
+            if token.user == user and token.group:
                 self._accounts.revoke_token(token.id)
 
 

@@ -98,13 +98,13 @@ def create_token(
 ) -> tuple[ids.TokenId, str]:
     """Store a new token and return its id and secret.
 
-    Revokes the tokens that a course issued under this user name: a teacher knows them, and may have picked
+    Revokes the tokens that a group issued under this user name: its manager knows them, and may have picked
     the name in order to take over the account.
     """
     token_id, secret = SystemIds().new_token()
     now = store.now()
     for existing in store.tokens():
-        if existing.user == user and existing.course and existing.revoked is None:
+        if existing.user == user and existing.group and existing.revoked is None:
             store.put_token(msgspec.structs.replace(existing, revoked=now), User(name=user))
     token = Token(
         id=token_id,

@@ -64,17 +64,21 @@ class Token(msgspec.Struct, frozen=True, kw_only=True):
     expires: float | None = None
     revoked: float | None = None
     note: str = ""
-    course: str = ""
-    """The course that issued it. Such a token cannot see the machines."""
+    group: str = msgspec.field(default="", name="course")  # stored documents have the old name
+    """The group of users whose manager issued the token, and so knows its secret. Empty if there is none.
+
+    An app defines the groups, and confirms on each use that the user is still a member. Such a token cannot
+    see the machines.
+    """
     student: bool = False
-    """True if it cannot see the machines although no course issued it."""
+    """True if it cannot see the machines although no group issued it."""
     issuer: str = ""
     """For the logins of single sign-on, the provider or LMS that vouched for the user."""
 
     @property
     def can_see_machines(self) -> bool:
         """True if its user may see which machines run the programs, and how."""
-        return self.role is not Role.TEACHER and not self.course and not self.student
+        return self.role is not Role.TEACHER and not self.group and not self.student
 
     def is_valid(self, now: float) -> bool:
         """Return whether it is neither revoked nor expired at ``now``."""

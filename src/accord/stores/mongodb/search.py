@@ -19,7 +19,7 @@ from accord.core.lifecycle.status import (
     TaskQuery,
 )
 from accord.core.model.ids import ProblemName, UserName
-from accord.ports.store import ProblemAttempt, ScoresQuery, SearchStore
+from accord.ports.store import SearchStore, TaskScore
 from accord.stores.mongodb import commits
 from accord.stores.mongodb.database import QUERY_TIMEOUT_MILLISECONDS, Database, Document
 from accord.stores.mongodb.output import ProgressBuffer
@@ -53,10 +53,12 @@ class MongoSearchStore(SearchStore):
         overrides = status_overrides(get_tasks(self._database, phases), phases)
         return self._database.read(lambda: read_page(self._database, query, overrides))
 
-    def attempts(self, query: ScoresQuery) -> list[ProblemAttempt]:
-        condition: Document = {"is_submission": True, "problem": {"$in": list(query.problems)}}
-        if query.user is not None:
-            condition["user"] = query.user
+    def task_scores(
+        self, problems: Sequence[ProblemName], user: UserName | None = None
+    ) -> list[TaskScore]:
+        condition: Document = {"is_submission": True, "problem": {"$in": list(problems)}}
+        if user is not None:
+            condition["user"] = user
         fields = (
             "_id",
             "problem",
@@ -69,9 +71,9 @@ class MongoSearchStore(SearchStore):
         )
         find = IndexQuery(where=condition, index="problem", fields=fields)
         documents = self._database.read(lambda: find.run(self._database))
-        return [ProblemAttempt._make(map(document.get, fields)) for document in documents]
+        return [TaskScore._make(map(document.get, fields)) for document in documents]
 
-    def attempt_fingerprints(self, problems: Sequence[ProblemName]) -> dict[ProblemName, object]:
+    def task_score_fingerprints(self, problems: Sequence[ProblemName]) -> dict[ProblemName, object]:
         fingerprint = {
             "_id": "$problem",
             "number": {"$sum": 1},

@@ -21,7 +21,7 @@ from accord.core.lifecycle.status import (
     TaskQuery,
 )
 from accord.core.model.ids import BatchId, ProblemName, UserName
-from accord.ports.store import ProblemAttempt, ScoresQuery, SearchStore
+from accord.ports.store import SearchStore, TaskScore
 from accord.stores.paging import StatusOverrides, build_page, read_summary, status_overrides
 from accord.stores.sqlite import batches
 from accord.stores.sqlite.database import ReaderPool, json_array
@@ -66,12 +66,14 @@ class SqliteSearchStore(SearchStore):
             tasks = read_tasks(db.execute(GET_TASKS_SQL, (json_array(list(phases)),)))
             return read_page(db, query, status_overrides(tasks, phases))
 
-    def attempts(self, query: ScoresQuery) -> list[ProblemAttempt]:
-        values = [json_array(query.problems)] + ([] if query.user is None else [query.user])
-        return [*map(ProblemAttempt._make, self._readers.fetch_all(attempts_sql(query), *values))]
+    def task_scores(
+        self, problems: Sequence[ProblemName], user: UserName | None = None
+    ) -> list[TaskScore]:
+        values = [json_array(problems)] + ([] if user is None else [user])
+        return [*map(TaskScore._make, self._readers.fetch_all(task_scores_sql(user), *values))]
 
-    def attempt_fingerprints(self, problems: Sequence[ProblemName]) -> dict[ProblemName, object]:
-        rows = self._readers.fetch_all(ATTEMPT_FINGERPRINTS_SQL, json_array(problems))
+    def task_score_fingerprints(self, problems: Sequence[ProblemName]) -> dict[ProblemName, object]:
+        rows = self._readers.fetch_all(TASK_SCORE_FINGERPRINTS_SQL, json_array(problems))
         return {ProblemName(name): tuple(fingerprint) for name, *fingerprint in rows}
 
     def dead_letters(self, user: UserName | None, limit: int) -> list[DeadLetterGroup]:
@@ -270,7 +272,7 @@ def _filter_text(scan: SqlScan, text: str) -> SqlScan:
     )
 
 
-ATTEMPT_FINGERPRINTS_SQL = (
+TASK_SCORE_FINGERPRINTS_SQL = (
     "SELECT t.problem, count(*), max(t.id), count(t.points), total(t.points), "
     "sum(t.status IN ('failed', 'cancelled')) "
     "FROM json_each(?) AS wanted CROSS JOIN tasks AS t INDEXED BY tasks_problem "
@@ -278,9 +280,9 @@ ATTEMPT_FINGERPRINTS_SQL = (
 )
 
 
-def attempts_sql(query: ScoresQuery) -> str:
+def task_scores_sql(user: UserName | None) -> str:
     """Return the query for submissions to problems."""
-    user_filter = "" if query.user is None else " AND t.user = ?"
+    user_filter = "" if user is None else " AND t.user = ?"
     return (
         "SELECT t.id, t.problem, t.user, t.problem_version, t.status, t.points, t.retry_of, t.add_time "
         "FROM json_each(?) AS wanted CROSS JOIN tasks AS t INDEXED BY tasks_problem "

@@ -138,7 +138,7 @@ class CourseHandler(CourseCalls):
     def _is_independent(self, user: UserName) -> bool:
         """Return whether an administrator gave the user a token, which revoked those of courses."""
         if user not in self._independent_users:
-            self._independent_users.update(t.user for t in self._store.tokens() if not t.course)
+            self._independent_users.update(t.user for t in self._store.tokens() if not t.group)
         return user in self._independent_users
 
     def _signs_in_elsewhere(self, user: UserName) -> bool:
@@ -162,7 +162,7 @@ class CourseHandler(CourseCalls):
         users = self._lower_addresses(names)
         foreign = [name for name in users if self._creator_of(name) not in (None, owner)]
         foreign = [name for name in foreign if not self._signs_in_elsewhere(name)]
-        independent = {t.user for t in self._store.tokens() if not t.course} if foreign else set()
+        independent = {t.user for t in self._store.tokens() if not t.group} if foreign else set()
         for name in foreign:
             qualified = UserName(f"{name}@{owner}")
             creator = self._creator_of(qualified)
@@ -180,9 +180,9 @@ class CourseHandler(CourseCalls):
 
     def check_token(self, token: Token) -> Token | None:
         """Return None for a course's token whose user is not in that course. Other tokens are unchanged."""
-        if not token.course:
+        if not token.group:
             return token
-        stored = self._store.get_value(COURSE_PREFIX + token.course)
+        stored = self._store.get_value(COURSE_PREFIX + token.group)
         return token if stored and token.user in _read_course(stored).members else None
 
     def change_course(self, name: str, user: str, change: CourseChange) -> Course:
@@ -381,7 +381,7 @@ class CourseHandler(CourseCalls):
             if creators[users[listed]] != owner:
                 check_address_unchanged(roster, listed)
         managed = {member for member in members if creators[member] == owner} - {
-            token.user for token in self._store.tokens() if not token.course
+            token.user for token in self._store.tokens() if not token.group
         }
         if stored and user in _read_course(stored).teachers:
             managed -= self._students_of_others(UserName(user))
@@ -423,7 +423,7 @@ class CourseHandler(CourseCalls):
         courses = self.list_all_courses().items
         taught = {course.name for course in courses if course.is_taught_by(teacher)}
         return {
-            *(token.user for token in self._store.tokens() if token.course not in taught),
+            *(token.user for token in self._store.tokens() if token.group not in taught),
             *(user for course in courses if course.name not in taught for user in course.members),
         }
 
@@ -464,7 +464,7 @@ class CourseHandler(CourseCalls):
     def _revoke_tokens(self, course: str | None, users: Collection[UserName]) -> None:
         """Revoke the tokens that a course (None: any course) issued to these users."""
         for token in self._store.tokens() if users else ():
-            is_match = token.user in users and token.course and course in (None, token.course)
+            is_match = token.user in users and token.group and course in (None, token.group)
             if is_match and token.revoked is None:
                 revoked = msgspec.structs.replace(token, revoked=self._store.now())
                 self._store.put_token(revoked, User(name=token.user))
@@ -480,7 +480,7 @@ class CourseHandler(CourseCalls):
             created=now,
             expires=now + TOKEN_TTL_SECONDS,
             note=f"course {course}",
-            course=course,
+            group=course,
         )
         self._store.put_token(token, User(name=user, created=now))
         return secret

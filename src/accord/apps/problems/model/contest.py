@@ -26,7 +26,7 @@ from accord.apps.problems.model.scores import (
 from accord.apps.problems.model.target import Target
 from accord.core.lifecycle.status import OPEN_STATUSES, Status
 from accord.core.model.ids import TaskId, UserName
-from accord.ports.store import ProblemAttempt
+from accord.ports.store import TaskScore
 
 _POINTS_DIGITS = 6
 """Totals are rounded, so that the order of addition cannot break a tie."""
@@ -79,7 +79,7 @@ def contest_minute(contest: Contest, time: float) -> int:
 def compute_cells(
     contest: Contest,
     target: Target,
-    attempts: Sequence[ProblemAttempt],
+    attempts: Sequence[TaskScore],
     adjustments: Adjustments,
     *,
     jury: bool,
@@ -119,7 +119,7 @@ def compute_cells(
 
 
 def _icpc_cell(
-    entry: ProblemEntry, submissions: Sequence[ProblemAttempt], judged: Sequence[ProblemAttempt]
+    entry: ProblemEntry, submissions: Sequence[TaskScore], judged: Sequence[TaskScore]
 ) -> ContestCell:
     tries = [submission for submission in judged if submission.status != Status.COMPILE_FAILED]
     for number, submission in enumerate(tries, 1):
@@ -129,7 +129,7 @@ def _icpc_cell(
     return ContestCell(len(tries), len(submissions) - len(judged), task=latest)
 
 
-def _is_solution(submission: ProblemAttempt, entry: ProblemEntry) -> bool:
+def _is_solution(submission: TaskScore, entry: ProblemEntry) -> bool:
     """Return whether it was accepted with all points. Only the active version's maximum is known."""
     is_partial = round((submission.points or 0) - entry.points, _POINTS_DIGITS) < 0
     is_current = submission.version == entry.version

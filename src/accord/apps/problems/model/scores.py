@@ -21,7 +21,18 @@ from accord.apps.problems.model.deadlines import (
 from accord.apps.problems.model.target import Target
 from accord.core.lifecycle.status import Status
 from accord.core.model.ids import ProblemName, TaskId, UserName
-from accord.ports.store import ProblemAttempt
+from accord.ports.store import TaskScore
+
+
+class ScoresQuery(msgspec.Struct, frozen=True, kw_only=True):
+    """Selects scores by problem and user."""
+
+    problems: tuple[ProblemName, ...]
+    """Problems or assignments: see ``TaskSummary.submitted_to``."""
+    user: UserName | None = None
+    """None for all users."""
+    versions: bool = False
+    """If True, also return the scores for each problem version."""
 
 
 class Score(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -77,11 +88,11 @@ _ABANDONED = "abandoned"
 """Replaces the status of a submission that uses an attempt without having a verdict."""
 
 
-Combine = Callable[[Sequence[tuple[ProblemAttempt, float]]], float]
+Combine = Callable[[Sequence[tuple[TaskScore, float]]], float]
 """Returns the score by subtask of a user's submissions, each with the fraction that its penalty leaves."""
 
 
-def _ordered_attempts(attempts: Iterable[ProblemAttempt]) -> list[ProblemAttempt]:
+def _ordered_attempts(attempts: Iterable[TaskScore]) -> list[TaskScore]:
     return sorted(
         attempt._replace(status=_ABANDONED, points=None)
         if attempt.status in UNCOUNTED_STATUSES and attempt.points is not None
@@ -90,13 +101,13 @@ def _ordered_attempts(attempts: Iterable[ProblemAttempt]) -> list[ProblemAttempt
     )
 
 
-def _uses_attempt(submission: ProblemAttempt, target: Target) -> bool:
+def _uses_attempt(submission: TaskScore, target: Target) -> bool:
     if submission.status == Status.COMPILE_FAILED:
         return target.rules.count_compile_errors
     return submission.status not in UNCOUNTED_STATUSES
 
 
-def find_free_tasks(attempts: Sequence[ProblemAttempt], target: Target) -> set[TaskId]:
+def find_free_tasks(attempts: Sequence[TaskScore], target: Target) -> set[TaskId]:
     """Return the tasks of submissions that began as a free compile error. Rejudging keeps them free."""
     if target.rules.count_compile_errors:
         return set()
@@ -108,11 +119,11 @@ def find_free_tasks(attempts: Sequence[ProblemAttempt], target: Target) -> set[T
 
 
 def _select_eligible(
-    submissions: Sequence[ProblemAttempt],
+    submissions: Sequence[TaskScore],
     target: Target,
     adjustment: Adjustment,
     free: Collection[TaskId],
-) -> tuple[Sequence[ProblemAttempt], int]:
+) -> tuple[Sequence[TaskScore], int]:
     """Return the submissions that may count, and the number of attempts used."""
     valid = [attempt for attempt in submissions if _uses_attempt(attempt, target)]
     used = [attempt.task for attempt in valid if attempt.task not in free]
@@ -123,13 +134,13 @@ def _select_eligible(
 
 
 def used_attempts(
-    attempts: Sequence[ProblemAttempt], target: Target
+    attempts: Sequence[TaskScore], target: Target
 ) -> tuple[set[TaskId], dict[TaskId, TaskId]]:
     """Return one user's submissions that use an attempt, by their first task, and the first task of each
     retry.
     """
     roots: dict[TaskId, TaskId] = {}
-    counted: dict[TaskId, ProblemAttempt] = {}
+    counted: dict[TaskId, TaskScore] = {}
     version = target.entry.version
     for attempt in _ordered_attempts(attempts):
         root = _original_task(attempt, roots)
@@ -140,7 +151,7 @@ def used_attempts(
 
 
 def compute_scores(
-    attempts: Sequence[ProblemAttempt],
+    attempts: Sequence[TaskScore],
     target: Target,
     adjustments: Adjustments = Adjustments(),
     *,
@@ -168,7 +179,7 @@ def compute_scores(
 
 def score_submissions(
     user: UserName,
-    submissions: Sequence[ProblemAttempt],
+    submissions: Sequence[TaskScore],
     target: Target,
     adjustment: Adjustment,
     combine: Combine | None,
@@ -217,7 +228,7 @@ def score_submissions(
 
 
 def list_submissions(
-    by_user: Mapping[UserName, Sequence[ProblemAttempt]], target: Target, adjustments: Adjustments
+    by_user: Mapping[UserName, Sequence[TaskScore]], target: Target, adjustments: Adjustments
 ) -> SubmissionList:
     """Return the result of ``group_submissions`` for an export."""
     due_by_user = {user: target.due_time(adjustments.of(user)) for user in by_user}
@@ -238,15 +249,15 @@ def list_submissions(
 
 
 def group_submissions(
-    attempts: Iterable[ProblemAttempt], active_version: int
-) -> dict[UserName, list[ProblemAttempt]]:
+    attempts: Iterable[TaskScore], active_version: int
+) -> dict[UserName, list[TaskScore]]:
     """Return each user's submissions, oldest first.
 
     If the active version has not judged a submission, the nearest earlier version counts, or failing that
     the nearest later one.
     """
     roots: dict[TaskId, TaskId] = {}
-    by_user: defaultdict[UserName, dict[TaskId, ProblemAttempt]] = defaultdict(dict)
+    by_user: defaultdict[UserName, dict[TaskId, TaskScore]] = defaultdict(dict)
     for attempt in _ordered_attempts(attempts):
         root, by_root = _original_task(attempt, roots), by_user[attempt.user]
         previous = by_root.get(root)
@@ -257,7 +268,7 @@ def group_submissions(
     return {user: sorted(by_root.values(), key=_by_time) for user, by_root in by_user.items()}
 
 
-def _original_task(attempt: ProblemAttempt, roots: dict[TaskId, TaskId]) -> TaskId:
+def _original_task(attempt: TaskScore, roots: dict[TaskId, TaskId]) -> TaskId:
     """Return the first task of the attempt's retry chain. Call in task order: ``roots`` records the
     chains.
     """
@@ -267,7 +278,7 @@ def _original_task(attempt: ProblemAttempt, roots: dict[TaskId, TaskId]) -> Task
     return root
 
 
-def _rank(attempt: ProblemAttempt, active_version: int) -> tuple[bool, bool, bool, int, TaskId]:
+def _rank(attempt: TaskScore, active_version: int) -> tuple[bool, bool, bool, int, TaskId]:
     """Return a sort key among the tasks of one submission. The task with the highest key counts."""
     not_newer = attempt.version <= active_version
     closeness = attempt.version if not_newer else -attempt.version
@@ -283,7 +294,7 @@ def _rank(attempt: ProblemAttempt, active_version: int) -> tuple[bool, bool, boo
 _by_points, _by_time = attrgetter("points"), attrgetter("add_time")
 
 
-def _counted_submission(submissions: Sequence[ProblemAttempt], target: Target) -> ProblemAttempt:
+def _counted_submission(submissions: Sequence[TaskScore], target: Target) -> TaskScore:
     judged = [attempt for attempt in submissions if attempt.points is not None]
     if target.rules.scoring_submission == "last" or not judged:
         return (judged or submissions)[-1]
@@ -291,9 +302,9 @@ def _counted_submission(submissions: Sequence[ProblemAttempt], target: Target) -
 
 
 def _scores_by_version(
-    attempts: Sequence[ProblemAttempt], target: Target, adjustments: Adjustments
+    attempts: Sequence[TaskScore], target: Target, adjustments: Adjustments
 ) -> dict[UserName, dict[int, float]]:
-    attempts_by_version: defaultdict[int, list[ProblemAttempt]] = defaultdict(list)
+    attempts_by_version: defaultdict[int, list[TaskScore]] = defaultdict(list)
     for attempt in _ordered_attempts(attempts):
         if attempt.points is not None:
             attempts_by_version[attempt.version].append(attempt)
@@ -306,7 +317,7 @@ def _scores_by_version(
     return scores
 
 
-def select_for_rejudge(attempts: Iterable[ProblemAttempt], version: int) -> list[TaskId]:
+def select_for_rejudge(attempts: Iterable[TaskScore], version: int) -> list[TaskId]:
     """Return the oldest surviving task of each submission that ``version`` has not judged or queued, in
     order. Cancelled submissions are left out.
     """

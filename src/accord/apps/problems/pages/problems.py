@@ -44,7 +44,7 @@ from accord.apps.problems.model.problem import (
     ProblemQuery,
     ProblemVersion,
 )
-from accord.apps.problems.model.scores import Score
+from accord.apps.problems.model.scores import Score, ScoresQuery
 from accord.apps.problems.model.target import Target, problem_target
 from accord.apps.problems.scoring.services import (
     save_adjustment,
@@ -66,7 +66,6 @@ from accord.gateway.api.responses import batch_out
 from accord.gateway.http.auth import current_caller, current_services
 from accord.gateway.http.errors import STATUS_BY_CODE
 from accord.gateway.web.pages import forms
-from accord.ports.store import ScoresQuery
 
 MAX_LISTED_SUBMISSIONS = 25
 _PROBLEM_RULE, _ASSIGNMENT_RULE = "/problems/<name>", "/courses/<course>/assignments/<name>"

@@ -51,6 +51,7 @@ from accord.apps.problems.model.scores import (
     Combine,
     Score,
     ScoreList,
+    ScoresQuery,
     SubmissionList,
     compute_scores,
     group_submissions,
@@ -65,7 +66,7 @@ from accord.core.model.serialization import check_constraints, encode
 from accord.core.model.units import format_size
 from accord.judicator.context import JudicatorContext
 from accord.judicator.state.versioned import update_value
-from accord.ports.store import ProblemAttempt, ScoresQuery
+from accord.ports.store import TaskScore
 
 MAX_ADJUSTMENTS_BYTES = 3 << 20
 """The adjustments of an assignment must fit in one RPC response."""
@@ -101,9 +102,9 @@ class ScoreHandler(ScoreCalls):
     def _students_of(self, target: Target) -> tuple[UserName, ...]:
         return self._courses.get_course(target.course).students if target.course else ()
 
-    def read_attempts(self, target: Target, user: UserName | None) -> list[ProblemAttempt]:
+    def read_attempts(self, target: Target, user: UserName | None) -> list[TaskScore]:
         """Return the tasks of one user, or else those of the course's students or of a problem's users."""
-        attempts = self._store.attempts(ScoresQuery(problems=(target.key,), user=user))
+        attempts = self._store.task_scores([target.key], user=user)
         if user is not None or not target.course:
             return attempts
         students = {*self._students_of(target)}
@@ -112,7 +113,7 @@ class ScoreHandler(ScoreCalls):
     def _cached(self, key: Hashable, target: Target, compute: Callable[[Adjustments], T]) -> T:
         """Call ``compute`` unless the target, its attempts, students and adjustments are unchanged."""
         adjustments = find_adjustments(self._store, target.key)
-        marks = self._store.attempt_fingerprints((target.key,))
+        marks = self._store.task_score_fingerprints((target.key,))
         inputs = (marks, target, adjustments, self._students_of(target))
         with self._lock:
             cached = self._cache.get(key)
@@ -155,7 +156,7 @@ class ScoreHandler(ScoreCalls):
             version = find_version(self._store, target.entry.name, number)
             return version.groups if version else ()
 
-        def combine(submissions: Sequence[tuple[ProblemAttempt, float]]) -> float:
+        def combine(submissions: Sequence[tuple[TaskScore, float]]) -> float:
             # The groups of different versions need not correspond.
             by_version: defaultdict[int, list[tuple[TaskId, float]]] = defaultdict(list)
             for attempt, fraction in submissions:

@@ -27,7 +27,7 @@ from accord.apps.problems.model.deadlines import (
 )
 from accord.apps.problems.model.roster import Roster
 from accord.apps.problems.model.scoreboard import Scoreboard, Verdicts, standings
-from accord.apps.problems.model.scores import ExportedSubmission
+from accord.apps.problems.model.scores import ExportedSubmission, ScoresQuery
 from accord.apps.problems.model.target import Target
 from accord.apps.problems.scoring import exports
 from accord.apps.problems.scoring.schemas import ScoreOut, ScoresOut
@@ -37,7 +37,6 @@ from accord.core.model.result import Verdict
 from accord.core.model.serialization import check_constraints
 from accord.gateway.http.auth import current_caller
 from accord.gateway.http.fairness import run_in_thread
-from accord.ports.store import ScoresQuery
 
 VERDICTS_PAGE_SIZE = 100
 """The most submissions that one ``verdicts`` call accepts."""

@@ -34,7 +34,7 @@ from accord.core.model.task import Task
 from accord.core.model.user import LOCAL_USER, Role
 from accord.judicator.state.submissions import Change, SubmissionRules
 from accord.judicator.state.versioned import update_value
-from accord.ports.store import ScoresQuery, Store
+from accord.ports.store import Store
 
 RESERVATION_TTL_SECONDS = 300.0
 """Far longer than a write takes. Only a judicator that crashes leaves a reservation behind."""
@@ -164,7 +164,7 @@ class ProblemRules(SubmissionRules):
         """Return whether the request repeats one that was admitted, so that nothing new will be stored."""
         if not all(task.key for task in tasks):
             return False
-        attempts = sorted(self._store.attempts(ScoresQuery(problems=(target.key,), user=user)))
+        attempts = sorted(self._store.task_scores([target.key], user=user))
         latest = self._store.get(
             [attempt.task for attempt in attempts[-_MAX_REPEATED_SUBMISSIONS:]]
         )
@@ -180,8 +180,7 @@ class ProblemRules(SubmissionRules):
         def reserve(stored: bytes | None) -> tuple[bytes, list[TaskId]]:
             current, now = _read_reservations(stored), self._store.now()
             held = {task: expiry for task, expiry in current.expiry_by_task.items() if expiry > now}
-            query = ScoresQuery(problems=(target.key,), user=user)
-            used, roots = used_attempts(self._store.attempts(query), target)
+            used, roots = used_attempts(self._store.task_scores([target.key], user=user), target)
             used |= held.keys()
             wanted = [roots.get(t.retry_of, t.retry_of) if t.retry_of else t.id for t in tasks]
             if not used.isdisjoint(wanted):

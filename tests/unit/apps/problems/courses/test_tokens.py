@@ -17,5 +17,5 @@ def test_no_teacher_keeps_a_token_for_a_name_that_an_administrator_gives_away():
         "algo", "tom", [dean, UserName("sam")], False, Roster()
     )
     create_token(store, dean, Role.TEACHER)
-    alive = {(token.user, token.course) for token in store.tokens() if token.is_valid(store.now())}
+    alive = {(token.user, token.group) for token in store.tokens() if token.is_valid(store.now())}
     assert alive == {("dean", ""), ("sam", "algo")}

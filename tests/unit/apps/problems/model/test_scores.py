@@ -11,7 +11,7 @@ from accord.apps.problems.model.problem import ProblemEntry
 from accord.apps.problems.model.scores import compute_scores, select_for_rejudge
 from accord.apps.problems.model.target import Target
 from accord.core.model.ids import ProblemName, TaskId, UserName
-from accord.ports.store import ProblemAttempt
+from accord.ports.store import TaskScore
 
 SUM, SAM, TOM = ProblemName("sum"), UserName("sam"), UserName("tom")
 
@@ -23,12 +23,12 @@ def make_target(version: int = 1, points: float = 0.0, **rules: Any) -> Target:
 
 def make_attempt(
     id_: str, points: float | None, version: int = 1, of: str | None = None, **extra: Any
-) -> ProblemAttempt:
+) -> TaskScore:
     """A task that judges a submission: its own, or that of another task."""
     status = "pending" if points is None else "wrong_answer"
     fields: dict[str, Any] = {"user": SAM, "status": status, "retry_of": of and TaskId(of)} | extra
     fields.setdefault("add_time", ord(id_))
-    return ProblemAttempt(task=TaskId(id_), problem=SUM, version=version, points=points, **fields)
+    return TaskScore(task=TaskId(id_), problem=SUM, version=version, points=points, **fields)
 
 
 @pytest.mark.parametrize(
