@@ -14,7 +14,13 @@ from accord.core.model.spec import Spec, Step
 from accord.core.model.task import NewTask, Task
 from accord.core.scheduling.executor import ExecutorInfo, Isolation
 from accord.ports.judicator import Judicator
-from accord.ports.reports import Assignment, FinishedReplica, HeldReplica, Report, ReportResponse
+from accord.ports.reports import (
+    AssignedReplica,
+    FinishedReplica,
+    HeldReplica,
+    Report,
+    ReportResponse,
+)
 
 CALL_TIMEOUT_SECONDS = 30.0
 """Real time after which a call is considered hung."""
@@ -96,14 +102,14 @@ class FakeExecutor:
             self.held[assignment.task.id, assignment.number] = held
         return response
 
-    def take(self, count: int = 1) -> list[Assignment]:
+    def take(self, count: int = 1) -> list[AssignedReplica]:
         """Poll for ``count`` replicas, which must be available."""
         assignments = list(self.poll(vacant=count).assign)
         assert len(assignments) == count
         return assignments
 
     def finish(
-        self, *assignments: Assignment, end: Result | Failure | None = None, **fields: Any
+        self, *assignments: AssignedReplica, end: Result | Failure | None = None, **fields: Any
     ) -> ReportResponse:
         """Push the outcomes of these replicas, and forget those that are acknowledged."""
         default = make_result() if not fields else None

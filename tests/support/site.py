@@ -30,7 +30,7 @@ from accord.entrypoints.gateway_apps import APPS
 from accord.gateway.app import GatewayApp, make_app
 from accord.judicator.daemons.assimilator import AppendAssimilator
 from accord.judicator.service import JudicatorService
-from accord.ports.reports import Assignment, FinishedReplica, HeldReplica, Report
+from accord.ports.reports import AssignedReplica, FinishedReplica, HeldReplica, Report
 from accord.ports.store import Chunk
 from tests.support.apps import judicator_apps
 from tests.support.memory.blobs import MemoryBlobs
@@ -83,12 +83,12 @@ class Executor:
     def register(self) -> None:
         self.report(poll=True)
 
-    def take(self, wait: float = 20.0) -> Assignment:
+    def take(self, wait: float = 20.0) -> AssignedReplica:
         """The next replica to run."""
         response = self.report(
             poll=True, vacant=1, wait=wait, held_replicas=tuple(self._held.values())
         )
-        assignment: Assignment = response.assign[0]
+        assignment: AssignedReplica = response.assign[0]
         key = (assignment.task.id, assignment.number)
         self._held[key] = HeldReplica(
             task=key[0], number=key[1], registration=assignment.registration
@@ -100,20 +100,20 @@ class Executor:
         response = self.report(poll=True, wait=20.0, held_replicas=tuple(self._held.values()))
         return list(response.cancel)
 
-    def report_phase(self, job: Assignment, phase: Phase) -> None:
+    def report_phase(self, job: AssignedReplica, phase: Phase) -> None:
         held = HeldReplica(
             task=job.task.id, number=job.number, registration=job.registration, phase=phase
         )
         self._held[(job.task.id, job.number)] = held
         self.report(poll=False, progress=(held,))
 
-    def print(self, job: Assignment, offset: int, data: bytes, stream: str = "stdout") -> None:
+    def print(self, job: AssignedReplica, offset: int, data: bytes, stream: str = "stdout") -> None:
         """Report live output."""
         chunk = Chunk(task=job.task.id, number=job.number, stream=stream, offset=offset, data=data)
         self.report(poll=False, output=(chunk,))
 
     def finish(
-        self, job: Assignment, end: Result | Failure | None, *, killed: bool = False
+        self, job: AssignedReplica, end: Result | Failure | None, *, killed: bool = False
     ) -> None:
         """Report a replica's outcome."""
         finished = FinishedReplica(

@@ -12,7 +12,7 @@ from accord.executor.run.context import NO_CASE_CUTOFF, StopReason
 from accord.executor.spool import ReplicaKey, SpoolEntry, StreamMirror
 from accord.executor.workers.handle import WorkerHandle
 from accord.executor.workers.messages import Interrupt
-from accord.ports.reports import Assignment, FinishedReplica
+from accord.ports.reports import AssignedReplica, FinishedReplica
 
 
 class Activity:
@@ -56,7 +56,10 @@ class Job:
     """A replica on this executor. The job table's lock guards all fields."""
 
     def __init__(
-        self, key: ReplicaKey, registration: RegistrationId, assignment: Assignment | None = None
+        self,
+        key: ReplicaKey,
+        registration: RegistrationId,
+        assignment: AssignedReplica | None = None,
     ) -> None:
         self.key = key
         self.registration = registration
@@ -91,7 +94,7 @@ class Job:
         self.retry_at = 0.0
 
     @property
-    def required_assignment(self) -> Assignment:
+    def required_assignment(self) -> AssignedReplica:
         if self.assignment is None:
             raise ValueError("This replica was never assigned here.")
         return self.assignment

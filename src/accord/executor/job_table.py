@@ -20,7 +20,7 @@ from accord.executor.run.context import StopReason
 from accord.executor.run_queue import Demand, RunQueue
 from accord.executor.spool import ReplicaKey, SpoolEntry
 from accord.ports.clock import Clock
-from accord.ports.reports import Assignment, FinishedReplica, HeldReplica
+from accord.ports.reports import AssignedReplica, FinishedReplica, HeldReplica
 
 MAX_SETTLED_KEYS = 10_000
 """Settled replicas are remembered so that a late response does not run them again."""
@@ -153,7 +153,7 @@ class JobTable:
                 job = self._jobs[entry.key] = Job(entry.key, entry.finished.registration)
                 self.record_outcome(job, entry.finished, entry)
 
-    def assign(self, assignments: Sequence[Assignment]) -> int:
+    def assign(self, assignments: Sequence[AssignedReplica]) -> int:
         """Queue the assignments and return how many were new. While draining, they are handed back at
         once.
         """
@@ -170,7 +170,7 @@ class JobTable:
                 )
         return new_count
 
-    def _assign(self, assignment: Assignment) -> bool:
+    def _assign(self, assignment: AssignedReplica) -> bool:
         key = (assignment.task.id, assignment.number)
         if key in self._jobs or (*key, assignment.registration) in self._settled:
             return False

@@ -13,7 +13,7 @@ import msgspec
 
 from accord.core.lifecycle.batch import Batch, BatchPage, BatchQuery, BatchView, NewBatch
 from accord.core.lifecycle.status import DeadLetterGroups, Status, TaskPage, TaskQuery
-from accord.core.model.health import Problem
+from accord.core.model.health import HealthProblem
 from accord.core.model.ids import BatchId, Digest, ExecutorName, TaskId, TokenId, UserName
 from accord.core.model.replica import Phase
 from accord.core.model.spec import Environment, Environments
@@ -478,7 +478,7 @@ class ClusterCalls(Protocol):
         """Query every judicator for its status. Those that are down are listed with an ``error``."""
 
     @rpc(callers=GATEWAYS, retry=always, visibility=HIDDEN)
-    def problems(self) -> list[Problem]:
+    def problems(self) -> list[HealthProblem]:
         """Return why users are not served, or nothing if they are.
 
         Like ``judicators`` and ``servers``, it responds within about two seconds, even during an outage.

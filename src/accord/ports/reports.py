@@ -86,7 +86,7 @@ class Report(msgspec.Struct, frozen=True, kw_only=True):
     """On a poll: its disk is too full to start tasks."""
 
 
-class Assignment(msgspec.Struct, frozen=True, kw_only=True):
+class AssignedReplica(msgspec.Struct, frozen=True, kw_only=True):
     """A replica to run. The spec carries blobs by digest; fetch them with read_blob."""
 
     task: Task
@@ -105,7 +105,7 @@ class ReportResponse(msgspec.Struct, frozen=True, kw_only=True):
     acknowledged: tuple[tuple[TaskId, int], ...] = ()
     """Acknowledges replicas in ``finished``: they are stored or no longer needed, so do not resend them."""
     output_stored: bool = True
-    assign: tuple[Assignment, ...] = ()
+    assign: tuple[AssignedReplica, ...] = ()
     cancel: tuple[tuple[TaskId, int], ...] = ()
     """Replicas to kill (or forget) and to report as killed."""
     held_seconds: float = 0.0

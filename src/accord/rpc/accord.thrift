@@ -101,7 +101,7 @@ struct ClusterStats {
 }
 
 /** Something that affects users now. */
-struct Problem {
+struct HealthProblem {
   /** Such as no_majority, disk_full or no_executor. */
   1: required string code
   2: optional string detail
@@ -383,7 +383,7 @@ struct Report {
 }
 
 /** A replica to run. The task document refers to blobs by digest; fetch them with read_blob. */
-struct Assignment {
+struct AssignedReplica {
   1: required binary task
   2: required i32 number
   3: required string registration
@@ -398,7 +398,7 @@ struct ReportResponse {
   /** The replicas in Report.finished that need not be resent. */
   2: optional list<ReplicaRef> acknowledged
   3: required bool output_stored
-  4: optional list<Assignment> assign
+  4: optional list<AssignedReplica> assign
   /** Replicas to kill (or forget) and to report as killed. */
   5: optional list<ReplicaRef> cancel
   /** Seconds for which the long poll was held open. */
@@ -596,7 +596,7 @@ service Judicator {
   list<ServerStatus> servers() throws (1: Fault fault)
 
   /** Why users are not served; empty if they are. Responds within about two seconds. */
-  list<Problem> problems() throws (1: Fault fault)
+  list<HealthProblem> problems() throws (1: Fault fault)
 
   /** The token with this hash, unless it has expired or been revoked. */
   MaybeToken authenticate(1: string token_hash) throws (1: Fault fault)

@@ -18,7 +18,7 @@ from accord.core.model.parameters import ListAxis, RangeAxis, TableAxis
 from accord.core.model.result import Result, StepResult, Verdict, inline_content
 from accord.core.model.spec import Assimilation, Redundancy, Spec
 from accord.ports.judicator import Judicator
-from accord.ports.reports import Assignment
+from accord.ports.reports import AssignedReplica
 from tests.support.clock import FakeClock
 from tests.support.judicator_helpers import (
     UNKNOWN_TASK_ID,
@@ -53,8 +53,8 @@ def make_sweep(count: int = 3, **changes: Any) -> NewBatch:
     return make_batch(BatchSource.TEMPLATE, **fields | changes)
 
 
-def wait_for_assignments(machine: FakeExecutor, count: int) -> list[Assignment]:
-    assignments: list[Assignment] = []
+def wait_for_assignments(machine: FakeExecutor, count: int) -> list[AssignedReplica]:
+    assignments: list[AssignedReplica] = []
     while missing := count - len(assignments):
         assignments += BackgroundCall(partial(machine.poll, missing, WAIT_SECONDS)).result().assign
     return assignments

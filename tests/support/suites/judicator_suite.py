@@ -87,7 +87,13 @@ from accord.core.model.user import Role, Token, User, hash_token
 from accord.core.scheduling.activity import RunOutcome
 from accord.core.scheduling.executor import MAX_PREFETCH_PER_SLOT, Credit, ExecutorState, Isolation
 from accord.ports.judicator import ClusterStats, Judicator
-from accord.ports.reports import Assignment, FinishedReplica, HeldReplica, LiveInput, ReportResponse
+from accord.ports.reports import (
+    AssignedReplica,
+    FinishedReplica,
+    HeldReplica,
+    LiveInput,
+    ReportResponse,
+)
 from accord.ports.store import Chunk
 from tests.support.builders import spec_from_preset
 from tests.support.clock import FakeClock
@@ -1408,7 +1414,7 @@ class _Following:
         assert reader.streams == {(0, "stdout"): b"so far"}
         assert reader.statuses == [Status.CANCELLED]
 
-    def _chunk(self, assignment: Assignment, offset: int, data: bytes) -> Chunk:
+    def _chunk(self, assignment: AssignedReplica, offset: int, data: bytes) -> Chunk:
         return Chunk(
             task=assignment.task.id,
             number=assignment.number,

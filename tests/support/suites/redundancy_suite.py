@@ -25,7 +25,7 @@ from accord.core.model.spec import (
 )
 from accord.core.model.task import Task
 from accord.ports.judicator import Judicator
-from accord.ports.reports import Assignment
+from accord.ports.reports import AssignedReplica
 from tests.support.clock import FakeClock
 from tests.support.judicator_helpers import (
     LONG_POLL_SECONDS,
@@ -77,7 +77,7 @@ def make_comparison_result(
     return make_result(stdout)
 
 
-def run_replica(machine: FakeExecutor, output: bytes | Result) -> Assignment:
+def run_replica(machine: FakeExecutor, output: bytes | Result) -> AssignedReplica:
     """Take the only available replica and finish it with this output."""
     (assignment,) = machine.take()
     machine.finish(assignment, end=output if isinstance(output, Result) else make_result(output))

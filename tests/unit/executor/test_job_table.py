@@ -12,7 +12,7 @@ from accord.core.scheduling.matching import ExecutorResources
 from accord.executor.job import Activity
 from accord.executor.job_table import JobTable
 from accord.executor.slots.dispatcher import Dispatcher
-from accord.ports.reports import Assignment, FinishedReplica
+from accord.ports.reports import AssignedReplica, FinishedReplica
 from tests.support.builders import make_result, make_task, make_task_id
 from tests.support.clock import FakeClock
 
@@ -39,8 +39,8 @@ def dispatcher(jobs):
     return Dispatcher(jobs, FakeClock())
 
 
-def make_assignment(number: int = 1) -> Assignment:
-    return Assignment(task=make_task(id=make_task_id(number)), number=0, registration=S1)
+def make_assignment(number: int = 1) -> AssignedReplica:
+    return AssignedReplica(task=make_task(id=make_task_id(number)), number=0, registration=S1)
 
 
 def finished(number: int = 1) -> FinishedReplica:

@@ -25,7 +25,7 @@ from accord.core.model.result import (
 )
 from accord.core.model.spec import Comparator, DefaultComparator, NumbersComparator, Redundancy
 from accord.core.model.task import Task, quorum_of
-from accord.ports.reports import Assignment
+from accord.ports.reports import AssignedReplica
 from tests.support.judicator_harness import JudicatorHarness
 from tests.support.judicator_helpers import FakeExecutor, make_task_request
 from tests.support.memory.store import MemoryStore
@@ -61,7 +61,7 @@ class Chaos:
         self.world = JudicatorHarness(spool, CrashingStore)
         self.registrations = 0
         self.machines = [self._machine(n) for n in range(EXECUTORS)]
-        self.assigned: dict[str, list[Assignment]] = {m.info.name: [] for m in self.machines}
+        self.assigned: dict[str, list[AssignedReplica]] = {m.info.name: [] for m in self.machines}
         self.world.judicator.leader.elector.step()
 
     def _machine(self, number: int) -> FakeExecutor:
@@ -129,11 +129,11 @@ class Chaos:
         else:
             self._deliver(machine, assignment, end=self.result(machine, assignment))
 
-    def _deliver(self, machine: FakeExecutor, assignment: Assignment, **end: Any) -> None:
+    def _deliver(self, machine: FakeExecutor, assignment: AssignedReplica, **end: Any) -> None:
         machine.finish(assignment, **end)
         self.assigned[machine.info.name].remove(assignment)
 
-    def result(self, machine: FakeExecutor, assignment: Assignment) -> Result:
+    def result(self, machine: FakeExecutor, assignment: AssignedReplica) -> Result:
         """An honest result, except that e0 sometimes lies."""
         if assignment.number < 0:
             return self._comparison_result(assignment)
@@ -150,7 +150,7 @@ class Chaos:
             verdict=Verdict.OK, execute=StepResult(exit_code=0, stdout=inline_content(output))
         )
 
-    def _comparison_result(self, assignment: Assignment) -> Result:
+    def _comparison_result(self, assignment: AssignedReplica) -> Result:
         source = assignment.task.spec.source
         assert source is not None
         groups: dict[bytes, list[int]] = {}

@@ -57,7 +57,13 @@ from accord.ports.judicator import (
     TaskUpdates,
     TaskView,
 )
-from accord.ports.reports import Assignment, FinishedReplica, HeldReplica, Report, ReportResponse
+from accord.ports.reports import (
+    AssignedReplica,
+    FinishedReplica,
+    HeldReplica,
+    Report,
+    ReportResponse,
+)
 from accord.ports.store import Chunk
 from accord.rpc import codec
 from accord.rpc.binary import (
@@ -78,7 +84,7 @@ from tests.support.wire import CALLS, METHODS, SERVICES, parse
 ID = TaskId("01ARZ3NDEKTSV4RRFFQ69G5FAV")
 ENUMS: list[type[enum.Enum]] = [Phase, Verdict, Outcome, ErrorClass, Status, ExecutorState, Role]
 STRUCTS = [
-    Assignment, Chunk, Content, Executor, ExecutorInfo, Failure, FinishedReplica, HeldReplica,
+    AssignedReplica, Chunk, Content, Executor, ExecutorInfo, Failure, FinishedReplica, HeldReplica,
     Isolation, TaskUpdates,
     ClusterStats, ReportResponse, JudicatorStatus, Report, Result, ResultsPage, ServerStatus,
     StepResult, TaskView, Token,
@@ -467,7 +473,7 @@ def test_a_value_that_cannot_be_sent_is_refused(name, arguments):
 def test_assignments_beyond_a_frame_are_left_for_the_next_poll():
     task = make_task(name="x" * 900_000)
     assigned = tuple(
-        Assignment(task=task, number=n, registration=RegistrationId("s")) for n in range(20)
+        AssignedReplica(task=task, number=n, registration=RegistrationId("s")) for n in range(20)
     )
     orders = ReportResponse(sequence=1, assign=assigned, cancel=((ID, 3),))
     method = METHODS["report"]

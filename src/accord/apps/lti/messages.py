@@ -76,7 +76,7 @@ class Launch(msgspec.Struct, frozen=True, kw_only=True):
         return describe_person(platform, self.sub, self.name, email)
 
 
-class Member(msgspec.Struct, frozen=True, kw_only=True):
+class LmsMember(msgspec.Struct, frozen=True, kw_only=True):
     """An entry of the LMS's class list."""
 
     user_id: str | int

@@ -29,7 +29,7 @@ from accord.apps.lti.messages import (
     RESOURCE_ID_PREFIX,
     Launch,
     LineItem,
-    Member,
+    LmsMember,
 )
 from accord.apps.problems.public import AssignmentSummary
 from accord.apps.sign_in.http import open_session
@@ -174,16 +174,16 @@ class CourseServices:
         self._connection = connection
         self._connector = connector
 
-    def list_members(self) -> list[Member]:
+    def list_members(self) -> list[LmsMember]:
         """Return the whole class list."""
         service = NamesRolesProvisioningService(self._connector, {})
-        members: list[Member] = []
+        members: list[LmsMember] = []
         url: str | None = self._connection.members_url
         with self._translate_errors():
             for _ in range(_MAX_PAGES):
                 page = service.get_nrps_data(url)
                 # Not get_members, which takes a response without the list for an empty class.
-                members += msgspec.convert(page["body"]["members"], list[Member])
+                members += msgspec.convert(page["body"]["members"], list[LmsMember])
                 if not (url := page["next_page_url"]):
                     return members
         raise Invalid(f"The class list has over {_MAX_PAGES} pages.")

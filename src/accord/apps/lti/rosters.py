@@ -12,7 +12,7 @@ from accord.apps.lti.connections import Column, Connection, ConnectionStore, col
 from accord.apps.lti.messages import (
     RESOURCE_ID_PREFIX,
     LineItem,
-    Member,
+    LmsMember,
     describe_person,
     read_access,
 )
@@ -83,7 +83,7 @@ class SyncRosters:
                     merge = partial(merge_columns, connection, items)
                     self._connections.update(connection.id, merge)
 
-    def _sync_students(self, connection: Connection, members: Sequence[Member]) -> None:
+    def _sync_students(self, connection: Connection, members: Sequence[LmsMember]) -> None:
         platform = self._platforms.get(connection.issuer, connection.client_id)
         people = [
             describe_person(platform, str(member.user_id), member.name, member.email)

@@ -25,7 +25,7 @@ from accord.cli.errors import CliError
 from accord.cli.options import Config, Data, Json
 from accord.cli.output import print_json, print_json_or_table
 from accord.clock import SystemClock, poll_until
-from accord.core.model.health import describe_problem
+from accord.core.model.health import describe_health_problem
 
 if TYPE_CHECKING:
     from accord.boot.data_dir import LocalNode
@@ -237,11 +237,11 @@ def status(directory: ClusterDirectory = None, json: Json = False) -> None:
         )
         for summary in summaries
     ]
-    described = [{"code": p.code, "message": describe_problem(p)} for p in problems]
+    described = [{"code": p.code, "message": describe_health_problem(p)} for p in problems]
     document = {"url": cluster.url, "nodes": summaries, "problems": described}
     print_json_or_table(document, columns, rows, json=json)
     if problems:
-        raise CliError(" ".join(map(describe_problem, problems)))
+        raise CliError(" ".join(map(describe_health_problem, problems)))
 
 
 def _node_summary(node: LocalNode, state: str, leaders: Mapping[str, str]) -> dict[str, Any]:

@@ -14,7 +14,7 @@ from accord.cli.errors import CliError
 from accord.cli.options import Data
 from accord.clock import call_in_thread, map_with_timeout
 from accord.config import Settings, load, local_judicator_address
-from accord.core.model.health import Problem, describe_problem
+from accord.core.model.health import HealthProblem, describe_health_problem
 
 if TYPE_CHECKING:
     from accord.boot.data_dir import LocalNode
@@ -50,7 +50,9 @@ def health(
     if not node and settings.node.role != "executor":
         addresses = known_judicators(settings) if settings.node.role == "gateway" else ()
         (problems,) = _ask(settings, addresses, methodcaller("problems"))
-        causes = list(map(describe_problem, [_NO_JUDICATOR] if problems is None else problems))
+        causes = list(
+            map(describe_health_problem, [_NO_JUDICATOR] if problems is None else problems)
+        )
     causes += [
         f"The {name} {fault}; see {layout.log_file(name)}."
         for name, fault in faults.result().items()
@@ -60,7 +62,7 @@ def health(
     print("It works.")
 
 
-_NO_JUDICATOR = Problem(code="no_judicator")
+_NO_JUDICATOR = HealthProblem(code="no_judicator")
 
 
 def _ask(
@@ -81,7 +83,7 @@ class ClusterStatus(NamedTuple):
     """By node name: ``ready``, ``starting``, ``stopped``, or what is wrong with it."""
     leaders: dict[str, str]
     """As ``LocalCluster.leaders`` returns them."""
-    problems: list[Problem]
+    problems: list[HealthProblem]
 
 
 def check_cluster(cluster: LocalCluster) -> ClusterStatus:
@@ -95,7 +97,7 @@ def check_cluster(cluster: LocalCluster) -> ClusterStatus:
     problems = [_NO_JUDICATOR] if problems is None else problems
     gateways = [states[node.name].result() for node in nodes if node.role == "gateway"]
     if gateways and "ready" not in gateways:
-        problems.append(Problem(code="no_gateway"))
+        problems.append(HealthProblem(code="no_gateway"))
     leaders = cluster.name_leaders(judicators or (), servers or ())
     return ClusterStatus(
         {name: state.result() for name, state in states.items()}, leaders, problems

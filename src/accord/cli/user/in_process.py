@@ -47,7 +47,7 @@ from accord.executor.spool import OutputCapture
 from accord.executor.toolchains import Toolchains, merge_presets
 from accord.gateway.api.intake.contents import PendingBlobs, ThreadSharing
 from accord.gateway.api.intake.task import TaskParser
-from accord.ports.reports import Assignment
+from accord.ports.reports import AssignedReplica
 from accord.ports.sandbox import SandboxProvider
 from accord.sandbox.uids import reserve_uids
 
@@ -136,7 +136,7 @@ def run_task(fields: Mapping[str, Any], write_output: WriteOutput) -> Iterator[F
             streams = _LiveStreams()
             run = Run(
                 context=_create_context(settings, directory, provider, toolchains, blobs),
-                assignment=Assignment(task=task, number=0, registration=_REGISTRATION),
+                assignment=AssignedReplica(task=task, number=0, registration=_REGISTRATION),
                 directory=directory / "replica",
                 cpu_count=machine.cpus_for(machine.required_by(task.spec)),
                 observer=streams,

@@ -6,7 +6,7 @@ from collections.abc import Iterable
 
 import msgspec
 
-PROBLEM_SUMMARIES = {
+HEALTH_PROBLEM_SUMMARIES = {
     "no_judicator": "No judicator responds.",
     "no_majority": "The cluster has lost its majority of judicators.",
     "store_down": "The database does not respond.",
@@ -22,25 +22,25 @@ PROBLEM_SUMMARIES = {
 _OUTAGE_CODES = frozenset({"no_judicator", "no_majority", "store_down"})
 
 
-class Problem(msgspec.Struct, frozen=True, kw_only=True):
+class HealthProblem(msgspec.Struct, frozen=True, kw_only=True):
     """Something that affects users now. A fault that the cluster tolerates is none."""
 
     code: str
-    """A key of ``PROBLEM_SUMMARIES``."""
+    """A key of ``HEALTH_PROBLEM_SUMMARIES``."""
     detail: str = ""
     """The cause, and what to do. It may name machines."""
 
 
-def describe_problem(problem: Problem, *, with_detail: bool = True) -> str:
+def describe_health_problem(problem: HealthProblem, *, with_detail: bool = True) -> str:
     """Return the summary, and optionally the detail.
 
-    >>> describe_problem(Problem(code="no_executor", detail="lab-1 is lost."))
+    >>> describe_health_problem(HealthProblem(code="no_executor", detail="lab-1 is lost."))
     'No executor takes tasks. lab-1 is lost.'
     """
-    summary = PROBLEM_SUMMARIES.get(problem.code, problem.code)
+    summary = HEALTH_PROBLEM_SUMMARIES.get(problem.code, problem.code)
     return f"{summary} {problem.detail}".strip() if with_detail else summary
 
 
-def is_outage(problems: Iterable[Problem]) -> bool:
+def is_outage(problems: Iterable[HealthProblem]) -> bool:
     """Return whether not even reading works, so that requests would wait for their timeouts."""
     return any(problem.code in _OUTAGE_CODES for problem in problems)

@@ -26,7 +26,7 @@ from accord.executor.cache.precompiled import LibraryCache
 from accord.executor.spool import OutputCapture
 from accord.executor.toolchains import Toolchains
 from accord.ports.clock import Clock
-from accord.ports.reports import Assignment
+from accord.ports.reports import AssignedReplica
 from accord.ports.sandbox import Sandbox, SandboxProvider
 
 NO_CASE_CUTOFF = sys.maxsize
@@ -163,7 +163,7 @@ class Run(msgspec.Struct, kw_only=True):
     """The part of one replica that runs on one slot."""
 
     context: RunContext
-    assignment: Assignment
+    assignment: AssignedReplica
     directory: Path
     """For the replica's files. Its parent must exist; it is created when needed, and never removed."""
     slot: int = 0

@@ -39,10 +39,10 @@ from accord.executor.workers.messages import (
 from accord.executor.workers.progress import ProgressSender
 from accord.executor.workers.shared import ExecutorLink
 from accord.ports.clock import Clock, IdGenerator
-from accord.ports.reports import Assignment
+from accord.ports.reports import AssignedReplica
 from accord.ports.sandbox import SandboxProvider
 
-_decode_assignment = serialization.Decoder(Assignment)
+_decode_assignment = serialization.Decoder(AssignedReplica)
 
 _log = logs.get_logger("executor.worker")
 

@@ -14,7 +14,7 @@ from pydantic import BaseModel, Field
 
 from accord import __version__
 from accord.core.model.errors import Unauthenticated
-from accord.core.model.health import PROBLEM_SUMMARIES, describe_problem
+from accord.core.model.health import HEALTH_PROBLEM_SUMMARIES, describe_health_problem
 from accord.core.model.ids import ExecutorName
 from accord.core.model.images import IMAGE_ARCHITECTURES
 from accord.core.model.languages import PRESETS
@@ -58,22 +58,24 @@ class ProxyLoad(BaseModel):
     capacity: int
 
 
-class ProblemOut(BaseModel):
+class HealthProblemOut(BaseModel):
     """Something that affects users now."""
 
-    code: str = Field(description=f"One of: {', '.join(PROBLEM_SUMMARIES)}.")
+    code: str = Field(description=f"One of: {', '.join(HEALTH_PROBLEM_SUMMARIES)}.")
     message: str = Field(description="It names machines only to those who may see them.")
 
 
 class ProbeOut(BaseModel):
     """The answer to a liveness or readiness probe."""
 
-    problems: list[ProblemOut]
+    problems: list[HealthProblemOut]
 
 
-def problems_out(*, with_detail: bool) -> list[ProblemOut]:
+def problems_out(*, with_detail: bool) -> list[HealthProblemOut]:
     return [
-        ProblemOut(code=problem.code, message=describe_problem(problem, with_detail=with_detail))
+        HealthProblemOut(
+            code=problem.code, message=describe_health_problem(problem, with_detail=with_detail)
+        )
         for problem in current_problems()
     ]
 
@@ -84,7 +86,7 @@ class Health(BaseModel):
     status: Literal["ok", "busy", "degraded"] = Field(
         description="'degraded' if there are problems; 'busy' if requests are pending in the proxy."
     )
-    problems: list[ProblemOut] = []
+    problems: list[HealthProblemOut] = []
     version: str | None = None
     caps: dict[str, int | float] | None = Field(
         default=None, description="The highest limits that a task may request."
@@ -102,7 +104,7 @@ class ExecutorsOut(BaseModel):
 class JudicatorsOut(BaseModel):
     """All judicators, including those that are down."""
 
-    problems: list[ProblemOut]
+    problems: list[HealthProblemOut]
     items: list[JudicatorOut]
     servers: list[StoreMemberOut] = Field(
         description="The etcd and MongoDB members. Empty on a single-machine server."

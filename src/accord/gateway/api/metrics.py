@@ -14,7 +14,7 @@ from prometheus_client.exposition import choose_encoder
 
 from accord.core.lifecycle.status import OPEN_STATUSES, Status
 from accord.core.model.errors import AccordError
-from accord.core.model.health import PROBLEM_SUMMARIES, is_outage
+from accord.core.model.health import HEALTH_PROBLEM_SUMMARIES, is_outage
 from accord.core.scheduling.executor import ExecutorState
 from accord.gateway.api.cluster import redact_requirements
 from accord.gateway.extension import current_extensions
@@ -34,7 +34,7 @@ def show() -> Response:
     """Serve the metrics to Prometheus. ``?only=problems`` is cheap enough to scrape often."""
     problems, registry = current_problems(), CollectorRegistry()
     codes = {problem.code for problem in problems}
-    samples = [Sample(catalog.PROBLEM, code in codes, (code,)) for code in PROBLEM_SUMMARIES]
+    samples = [Sample(catalog.PROBLEM, code in codes, (code,)) for code in HEALTH_PROBLEM_SUMMARIES]
     if request.args.get("only") != "problems":  # which /api/v1/ready tells anyone
         if is_outage(problems):  # no token can be checked now
             samples.append(Sample(catalog.JUDICATOR_REACHABLE, 0))

@@ -24,7 +24,7 @@ from accord.core.grading.redaction import has_hidden_cases, is_problem_author, r
 from accord.core.lifecycle.batch import Batch, BatchView
 from accord.core.lifecycle.explain import redact_executors
 from accord.core.model.errors import AccordError, Forbidden, NotFound, Unauthenticated, Unavailable
-from accord.core.model.health import Problem
+from accord.core.model.health import HealthProblem
 from accord.core.model.ids import UserName
 from accord.core.model.task import Task
 from accord.core.model.user import LOCAL_USER, Role, Token, hash_token
@@ -81,7 +81,7 @@ class Services(msgspec.Struct, frozen=True, kw_only=True):
     """Takes one of the user's slots for long-lived requests. Raises TooManyRequests."""
     overview: Callable[[str], ClusterOverview]
     """Returns the cluster overview, cached for a second. Call it with "" as the cache key."""
-    problems: TtlCache[list[Problem]]
+    problems: TtlCache[list[HealthProblem]]
     """Returns why users are not served, cached for a second. Call it with "" as the cache key."""
     backlog: Callable[[str], Backlog]
     """Returns what is pending and why, cached for a second. Call it with "" as the cache key."""

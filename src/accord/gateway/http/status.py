@@ -8,7 +8,7 @@ from flask import g
 
 from accord.clock import call_in_thread, map_with_timeout
 from accord.core.model.errors import Unavailable
-from accord.core.model.health import Problem, describe_problem, is_outage
+from accord.core.model.health import HealthProblem, describe_health_problem, is_outage
 from accord.gateway.http.auth import Services, current_caller, current_services, is_token_required
 from accord.ports.judicator import Judicator, JudicatorStatus, ServerStatus
 
@@ -17,15 +17,17 @@ STATUS_TIMEOUT_SECONDS = 3.0
 _NEED_STORE = frozenset({"cluster.health", "cluster.executors", "web.home", "web.executors"})
 _NEED_JUDICATOR = frozenset({"cluster.judicators", "web.judicators"})
 _ALWAYS_ANSWER = frozenset({"cluster.ready", "metrics.show"})
-_NO_JUDICATOR = Problem(code="no_judicator")
+_NO_JUDICATOR = HealthProblem(code="no_judicator")
 
 
-def fetch_problems(judicator: Judicator) -> list[Problem]:
+def fetch_problems(judicator: Judicator) -> list[HealthProblem]:
     """Return why users are not served, within ``STATUS_TIMEOUT_SECONDS``."""
     try:
         (problems,) = map_with_timeout(lambda j: j.problems(), [judicator], STATUS_TIMEOUT_SECONDS)
     except Unavailable as error:
-        return [Problem(code="no_judicator", detail=f"Tried: {error.fields.get('tried', error)}")]
+        return [
+            HealthProblem(code="no_judicator", detail=f"Tried: {error.fields.get('tried', error)}")
+        ]
     return [_NO_JUDICATOR] if problems is None else problems
 
 
@@ -49,13 +51,13 @@ def check_before_status_request(endpoint: str | None, services: Services) -> Non
         current_caller()  # the debug service adds its diagnostics only for a known caller
     can_list = is_local and endpoint in _NEED_JUDICATOR and problems[0].code != "no_judicator"
     if not (can_list or endpoint in _ALWAYS_ANSWER):
-        causes = (describe_problem(problem, with_detail=is_local) for problem in problems)
+        causes = (describe_health_problem(problem, with_detail=is_local) for problem in problems)
         raise Unavailable(" ".join(causes), problem=problems[0].code)
 
 
-def current_problems() -> list[Problem]:
+def current_problems() -> list[HealthProblem]:
     """Return the problems that were found for this status request."""
-    problems: list[Problem] = g.get("problems", [])
+    problems: list[HealthProblem] = g.get("problems", [])
     return problems
 
 

@@ -26,7 +26,7 @@ from flask import (
 from werkzeug.wrappers import Response as BaseResponse
 
 from accord.core.model.errors import AccordError, AlreadyDone, Unauthenticated
-from accord.core.model.health import describe_problem
+from accord.core.model.health import describe_health_problem
 from accord.core.model.user import Role, hash_token
 from accord.core.scheduling.executor import Executor, ExecutorState
 from accord.core.scheduling.matching import accepts_work
@@ -98,7 +98,7 @@ class Viewer(msgspec.Struct, frozen=True):
 def _base_context() -> dict[str, Any]:
     viewer = _current_viewer()
     is_shown = viewer and viewer.can_see_machines
-    problems = [describe_problem(problem) for problem in current_problems() if is_shown]
+    problems = [describe_health_problem(problem) for problem in current_problems() if is_shown]
     return {"viewer": viewer, "problems": problems}
 
 

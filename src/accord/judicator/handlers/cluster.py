@@ -13,10 +13,10 @@ import msgspec
 from accord import __version__
 from accord.clock import map_with_timeout
 from accord.core.model.errors import AccordError, NotFound
-from accord.core.model.health import Problem
+from accord.core.model.health import HealthProblem
 from accord.core.scheduling.activity import Activity
 from accord.judicator.context import JudicatorContext
-from accord.judicator.handlers.problems import PROBE_TIMEOUT_SECONDS, FailingJobs, ProblemFinder
+from accord.judicator.handlers.health import PROBE_TIMEOUT_SECONDS, FailingJobs, HealthChecker
 from accord.judicator.state.election import LeaderElector
 from accord.judicator.state.probe import Probe
 from accord.ports.judicator import ClusterCalls, Judicator, JudicatorStatus, ServerStatus
@@ -63,7 +63,7 @@ class ClusterHandler(ClusterCalls):
             lambda: (self._registry.judicators(), self._registry.leader()), context.clock
         )
         self._nodes = Probe(list_nodes, context.clock)
-        self._problem_finder = ProblemFinder(context, elector, self._servers, failing_jobs)
+        self._health_checker = HealthChecker(context, elector, self._servers, failing_jobs)
         self._member_cache: tuple[float, list[RegisteredJudicator]] = (-math.inf, [])
 
     def ping(self) -> JudicatorStatus:
@@ -176,8 +176,8 @@ class ClusterHandler(ClusterCalls):
     def servers(self) -> list[ServerStatus]:
         return self._servers.ask(PROBE_TIMEOUT_SECONDS, MAX_SERVERS_AGE_SECONDS) or []
 
-    def problems(self) -> list[Problem]:
-        return self._problem_finder.find()
+    def problems(self) -> list[HealthProblem]:
+        return self._health_checker.find()
 
 
 class NullCertificateAuthority(NodeCalls):

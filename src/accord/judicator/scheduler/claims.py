@@ -52,7 +52,7 @@ from accord.judicator.state.executor_sessions import ReplicaKey
 from accord.judicator.state.long_poll import UNKNOWN_QUEUE
 from accord.judicator.state.reputation import ReputationTracker
 from accord.judicator.state.task_updater import task_bytes
-from accord.ports.reports import Assignment
+from accord.ports.reports import AssignedReplica
 from accord.ports.store import QueueStore
 
 MAX_REPLICAS_PER_POLL = 256
@@ -75,7 +75,7 @@ _MAX_TRACKED_EXECUTORS = 5_000
 class ClaimResult(msgspec.Struct, frozen=True, kw_only=True):
     """What an executor was assigned, and what it left to others."""
 
-    assignments: tuple[Assignment, ...] = ()
+    assignments: tuple[AssignedReplica, ...] = ()
     declined_classes: tuple[str, ...] = ()
     """The requirement classes of pending work that another executor should be offered first."""
     has_lost_race: bool = False
@@ -129,7 +129,7 @@ class ReplicaClaimer:
             ClaimQuotas(self._store, self._reputation, executor, capacity.slots, now),
             capacity,
         )
-        assignments: list[Assignment] = []
+        assignments: list[AssignedReplica] = []
         for rounds_done in range(MAX_CLAIM_ROUNDS):
             if rounds_done == MAX_CLAIM_ROUNDS - 1:
                 attempt.skipped_users = attempt.restricted_users
@@ -163,7 +163,7 @@ class ReplicaClaimer:
             else min(limit, MAX_REPLICAS_PER_POLL)
         )
 
-    def _claim_round(self, attempt: ClaimAttempt, turns: Sequence[Turn]) -> list[Assignment]:
+    def _claim_round(self, attempt: ClaimAttempt, turns: Sequence[Turn]) -> list[AssignedReplica]:
         """Reserve candidates, and claim those that the executor may run."""
         candidates: list[Task] = []
         chosen: list[Task] = []
@@ -261,7 +261,9 @@ class ReplicaClaimer:
             return should_avoid_for_comparison(task, executor.name, names, now)
         return should_avoid(task, executor.name, names, now, executor.info.owner)
 
-    def _commit_claims(self, attempt: ClaimAttempt, chosen: Sequence[Task]) -> list[Assignment]:
+    def _commit_claims(
+        self, attempt: ClaimAttempt, chosen: Sequence[Task]
+    ) -> list[AssignedReplica]:
         now = self._store.now()
         updates: list[tuple[Task, Task]] = []
         numbers: list[int] = []
@@ -385,7 +387,7 @@ def _claimed_run_number(event: Claimed | ComparisonClaimed, task: Task) -> int:
     return comparison_replica_number(task.comparison) if task.comparison else 0
 
 
-def make_assignment(task: Task, number: int, registration: RegistrationId) -> Assignment:
+def make_assignment(task: Task, number: int, registration: RegistrationId) -> AssignedReplica:
     """Build what the executor is sent: the task without other replicas' results, or its comparison run.
 
     Replicas on which the checker failed are included.
@@ -407,7 +409,7 @@ def make_assignment(task: Task, number: int, registration: RegistrationId) -> As
         spec = full_spec(task, task.comparison, builtin_comparator_source())
         outgoing = msgspec.structs.replace(outgoing, spec=spec, comparison=None)
     may_repeat = not is_comparison_number(number) and failures.may_repeat_interrupted_run(task)
-    return Assignment(
+    return AssignedReplica(
         task=outgoing, number=number, registration=registration, may_repeat=may_repeat
     )
 

@@ -54,7 +54,7 @@ from accord.judicator.state.task_updater import (
     task_bytes,
 )
 from accord.ports.reports import (
-    Assignment,
+    AssignedReplica,
     ParkablePoll,
     ParkedPoll,
     Report,
@@ -280,7 +280,7 @@ class ReportHandler(ReportCalls):
         return self._claimer.task_size(executor, queue_key)
 
 
-def _unsent_event(unsent: Assignment, session: ExecutorSession) -> Event:
+def _unsent_event(unsent: AssignedReplica, session: ExecutorSession) -> Event:
     number = unsent.number
     if is_comparison_number(number):
         return ComparisonReturned(
@@ -296,9 +296,9 @@ def _unsent_event(unsent: Assignment, session: ExecutorSession) -> Event:
 
 def _assignments_within_limit(
     runs: Sequence[tuple[Task, int]], registration: RegistrationId
-) -> tuple[Assignment, ...]:
+) -> tuple[AssignedReplica, ...]:
     """Return as many assignments as fit into one response. The next poll picks up the rest."""
-    assignments: list[Assignment] = []
+    assignments: list[AssignedReplica] = []
     remaining_bytes = MAX_ASSIGNMENT_BYTES
     for task, number in runs:
         assignments.append(make_assignment(task, number, registration))

@@ -18,7 +18,7 @@ from accord.core.model.errors import Invalid, NotFound, Unavailable
 from accord.core.model.ids import ExecutorName
 from accord.core.model.spec import Redundancy, Requirements
 from accord.core.scheduling.executor import ExecutorState
-from accord.ports.reports import Assignment
+from accord.ports.reports import AssignedReplica
 from tests.support.judicator_harness import JudicatorHarness
 from tests.support.judicator_helpers import FakeExecutor
 from tests.support.memory.scaler import MemoryScaler
@@ -511,7 +511,7 @@ def test_random_scaling_never_kills_a_running_task(
             held = next(iter(machine.held.values()))
             task = lab.world.judicator.get(held.task).task
             machine.finish(
-                Assignment(task=task, number=held.number, registration=held.registration)
+                AssignedReplica(task=task, number=held.number, registration=held.registration)
             )
 
     killed = 0

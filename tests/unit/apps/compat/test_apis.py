@@ -18,7 +18,7 @@ from accord.config import COMPAT_APIS
 from accord.core.model.result import ErrorClass, Failure, Verdict
 from accord.core.model.user import Role
 from accord.gateway.http.slow_clients import IS_DISCONNECTED_KEY
-from accord.ports.reports import Assignment
+from accord.ports.reports import AssignedReplica
 from tests.support.builders import make_result, make_step_result
 from tests.support.site import Site, open_site
 from tests.unit.apps.problems.catalog.test_api import (
@@ -148,7 +148,7 @@ def test_internal_failure_is_retried(opened: Site) -> None:
             opened.pass_time(4)  # the longest of the three retry delays
         opened.executor.finish(opened.executor.take(), make_result(b"42\n"))
 
-    failed: list[Assignment] = []
+    failed: list[AssignedReplica] = []
     runner = threading.Thread(target=run)
     runner.start()
     response = opened.post("/run_code", json=CODE, token=token)

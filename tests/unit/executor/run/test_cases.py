@@ -26,7 +26,7 @@ from accord.executor.slots.dispatcher import HELP_DELAY_SECONDS, Dispatcher
 from accord.executor.slots.slot import Slot, SlotParts
 from accord.executor.workers.messages import WorkerSetup
 from accord.executor.workers.shared import SharedParts
-from accord.ports.reports import Assignment, FinishedReplica
+from accord.ports.reports import AssignedReplica, FinishedReplica
 from accord.ports.sandbox import Command
 from accord.sandbox.guest.unzip import MAX_TEXT_BYTES
 from tests.support.builders import make_spec, make_step, make_task, make_task_id
@@ -67,7 +67,7 @@ class Slots:
 
     def assign(self, number: int, **spec: Any) -> None:
         task = make_task(id=make_task_id(number), spec=make_spec(**spec))
-        self.jobs.assign([Assignment(task=task, number=0, registration=S1)])
+        self.jobs.assign([AssignedReplica(task=task, number=0, registration=S1)])
 
     def cases(self, acts: Mapping[bytes, ScriptedProgram], **spec: Any) -> None:
         """Run a task with one test case per act. The case's stdin selects the act."""

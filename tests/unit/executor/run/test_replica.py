@@ -31,7 +31,7 @@ from accord.executor.run.replica import RunOutcome, run_replica
 from accord.executor.run.step import verdict_of
 from accord.executor.spool import OutputCapture, Spool
 from accord.executor.toolchains import Toolchains
-from accord.ports.reports import Assignment, FinishedReplica
+from accord.ports.reports import AssignedReplica, FinishedReplica
 from accord.ports.sandbox import Command, CommandResult
 from tests.support.builders import make_compile_step, make_spec, make_step, make_task, make_task_id
 from tests.support.clock import FakeClock, FakeIds
@@ -126,7 +126,7 @@ class Bench:
         self.recorder = Recorder()
         self.current = Run(
             context=self.tools,
-            assignment=Assignment(task=task, number=0, registration=RegistrationId("s1")),
+            assignment=AssignedReplica(task=task, number=0, registration=RegistrationId("s1")),
             directory=self.spool.replica_directory((task.id, 0)),
             observer=self.recorder,
         )

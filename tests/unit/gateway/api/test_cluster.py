@@ -14,7 +14,7 @@ import pytest
 from accord.apps.autoscale.interface import PoolCalls
 from accord.apps.autoscale.planner import Pools
 from accord.core.model.errors import Corrupt, Unavailable
-from accord.core.model.health import Problem
+from accord.core.model.health import HealthProblem
 from accord.core.model.ids import ExecutorName, RegistrationId
 from accord.core.model.languages import PRESETS
 from accord.core.model.result import ErrorClass, Failure, Result, StepResult, Verdict
@@ -245,7 +245,7 @@ class DegradedCluster(BrokenJudicator):
             else super().send(call, arguments)
         )
 
-    def problems(self) -> list[Problem]:
+    def problems(self) -> list[HealthProblem]:
         return []
 
     def pools(self) -> Pools:
@@ -375,7 +375,7 @@ def test_openapi_examples_are_accepted_unchanged(site: Site) -> None:
     for name, method, path in (
         ("Submission", "POST", "tasks"),
         ("BatchIn", "POST", "batches"),
-        ("Problem", "PUT", "problems/product"),
+        ("HealthProblem", "PUT", "problems/product"),
         ("ProblemSubmission", "POST", "problems/product/submissions"),
     ):
         response = site.call(method, f"/api/v1/{path}", json=schemas[name]["examples"][0])

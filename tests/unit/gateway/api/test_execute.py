@@ -14,7 +14,7 @@ from werkzeug.test import TestResponse
 
 from accord.core.model.errors import Unavailable
 from accord.core.model.result import Feedback, Result, StepResult, Verdict, inline_content
-from accord.ports.reports import Assignment
+from accord.ports.reports import AssignedReplica
 from tests.support.builders import make_result, make_step_result
 from tests.support.site import BASE_URL, Site
 
@@ -23,9 +23,9 @@ CODE = 'print("a+b & c = d%20", 1 + 1)\n# é \N{SNOWMAN} \U0001f600;\tx=1\r\n\n'
 
 def call_with_executor(
     site: Site, call: Callable[[], TestResponse], outcome: Any
-) -> tuple[TestResponse, Assignment]:
+) -> tuple[TestResponse, AssignedReplica]:
     """Make a request while an executor finishes its task with ``outcome``."""
-    jobs: list[Assignment] = []
+    jobs: list[AssignedReplica] = []
 
     def run() -> None:
         jobs.append(site.executor.take())
@@ -38,7 +38,7 @@ def call_with_executor(
     return response, jobs[0]
 
 
-def source_of(job: Assignment) -> str:
+def source_of(job: AssignedReplica) -> str:
     source = job.task.spec.source
     assert source is not None
     (file,) = source.files.values()

@@ -13,7 +13,7 @@ from accord.apps.autoscale.planner import PoolRecord, Pools
 from accord.apps.workspaces.model import Workspaces
 from accord.config import PoolSettings
 from accord.core.model.errors import Unavailable
-from accord.core.model.health import Problem
+from accord.core.model.health import HealthProblem
 from accord.core.model.user import Role
 from accord.entrypoints.gateway_apps import APPS
 from accord.gateway.app import make_app
@@ -56,8 +56,8 @@ class Cluster(JudicatorStub):
     def __init__(self) -> None:
         super().__init__(PoolChannel())
 
-    def problems(self) -> list[Problem]:
-        return [Problem(code="disk_full")]
+    def problems(self) -> list[HealthProblem]:
+        return [HealthProblem(code="disk_full")]
 
     def cluster_stats(self) -> ClusterStats:
         return ClusterStats(

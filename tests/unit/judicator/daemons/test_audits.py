@@ -23,7 +23,7 @@ from accord.core.model.task import Task
 from accord.core.model.user import AUDIT_USER
 from accord.core.scheduling.executor import Executor
 from accord.core.scheduling.reputation import AuditPolicy, TrustPolicy
-from accord.ports.reports import Assignment
+from accord.ports.reports import AssignedReplica
 from tests.support.judicator_harness import JudicatorHarness
 from tests.support.judicator_helpers import FakeExecutor, make_result, make_step, make_task_request
 
@@ -102,7 +102,7 @@ def run_audit_round(
 ) -> None:
     """Every executor polls for the audit and reports its output."""
     world.work()
-    assigned: list[tuple[str, Assignment]] = [
+    assigned: list[tuple[str, AssignedReplica]] = [
         (name, assignment)
         for name, machine in fleet.items()
         for assignment in machine.poll(vacant=1).assign
@@ -259,7 +259,7 @@ def test_task_that_needs_a_comparison_run_is_not_audited(world: JudicatorHarness
 
 def assign_adaptive(
     world: JudicatorHarness, fleet: dict[str, FakeExecutor], comparator: Comparator
-) -> tuple[list[Assignment], list[Assignment]]:
+) -> tuple[list[AssignedReplica], list[AssignedReplica]]:
     """The assignments of e0 and e1 for a spot-checked task. e1 has the first replica."""
     add_adaptive(world, comparator)
     other = fleet["e1"].take()

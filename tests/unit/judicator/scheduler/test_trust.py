@@ -18,7 +18,7 @@ from accord.core.model.spec import JsonComparator, Redundancy
 from accord.core.model.task import Task
 from accord.core.scheduling.executor import Credit
 from accord.core.scheduling.reputation import AuditPolicy, Reliability, TrustPolicy
-from accord.ports.reports import Assignment
+from accord.ports.reports import AssignedReplica
 from tests.support.builders import spec_from_preset
 from tests.support.judicator_harness import JudicatorHarness
 from tests.support.judicator_helpers import FakeExecutor, make_result, make_task_request, task_names
@@ -405,7 +405,7 @@ def test_duplicate_report_counts_once(world: JudicatorHarness) -> None:
     assert world.executor().reputations[0].failures == 1
 
 
-def _deliver_twice(machine: FakeExecutor, sent: Assignment) -> None:
+def _deliver_twice(machine: FakeExecutor, sent: AssignedReplica) -> None:
     machine.finish(sent, end=BROKEN)
     machine.finish(sent, end=BROKEN)
 

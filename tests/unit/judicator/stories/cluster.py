@@ -32,7 +32,7 @@ from accord.core.model.spec import (
     Redundancy,
     Requirements,
 )
-from accord.ports.reports import Assignment, FinishedReplica, HeldReplica, ReportResponse
+from accord.ports.reports import AssignedReplica, FinishedReplica, HeldReplica, ReportResponse
 from accord.ports.store import Chunk
 from tests.support.builders import spec_from_preset
 from tests.support.judicator_harness import JudicatorHarness
@@ -52,7 +52,7 @@ class Host:
         self.name = name
         self.about = info
         self.life = 0
-        self.assigned: dict[tuple[TaskId, int], Assignment] = {}
+        self.assigned: dict[tuple[TaskId, int], AssignedReplica] = {}
         self.spool: dict[tuple[TaskId, int], FinishedReplica] = {}
         self.machine: FakeExecutor | None = None
 
@@ -314,7 +314,7 @@ class Cluster:
         names = {task_id: name for name, task_id in self.tasks.items()}
         return [f"{names[task_id]}/{number}" for task_id, number in keys]
 
-    def latest_assignment(self, name: str, task: str) -> Assignment:
+    def latest_assignment(self, name: str, task: str) -> AssignedReplica:
         """The latest assignment of a task to an executor."""
         assignments = [a for k, a in self.hosts[name].assigned.items() if k[0] == self.tasks[task]]
         return assignments[-1]

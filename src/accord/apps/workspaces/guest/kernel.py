@@ -35,7 +35,7 @@ _FORMATS = ("html", "markdown", "svg", "png", "jpeg", "pdf", "latex", "json", "j
 _SHELL_LINE_PATTERN = re.compile(r"^([ \t]*)(?:!|%(?=pip ))(.*)$", re.MULTILINE)
 
 
-class Kernel:
+class CellRunner:
     """Takes over the standard streams, so that it also sees what child processes print."""
 
     def __init__(self) -> None:
@@ -159,7 +159,7 @@ if __name__ == "__main__":
     _script = sys.modules["__main__"]  # keeps this module's globals alive
     os.environ.setdefault("MPLBACKEND", "agg")
     signal.signal(signal.SIGINT, lambda *_: None)
-    kernel = Kernel()
+    kernel = CellRunner()
     sys.path.insert(0, "")
     for line in kernel.requests:
         kernel.run(json.loads(line))

@@ -7,7 +7,7 @@ from concurrent.futures import Future, wait
 from typing import Any
 
 from accord.core.model.errors import AccordError, Corrupt, DiskFull, Unavailable
-from accord.core.model.health import Problem
+from accord.core.model.health import HealthProblem
 from accord.core.model.ids import ExecutorName
 from accord.core.scheduling.executor import Executor, ExecutorState, own_executors
 from accord.judicator.context import JudicatorContext
@@ -28,7 +28,7 @@ FailingJobs = Callable[[], Mapping[str, tuple[type[Exception], str]]]
 """Returns the type and message of the last error of each periodic job that keeps failing, by name."""
 
 
-class ProblemFinder:
+class HealthChecker:
     """Probes the store, the bucket, the registry and the executors' records. Thread-safe."""
 
     def __init__(
@@ -47,7 +47,7 @@ class ProblemFinder:
         self._leader = Probe(elector.registry.leader, context.clock)
         self._bucket = Probe(context.blobs.check_service, context.clock)
 
-    def find(self) -> list[Problem]:
+    def find(self) -> list[HealthProblem]:
         """Return the problems within ``PROBE_TIMEOUT_SECONDS``."""
         read, write, leader = self._read.start(), self._write.start(), self._leader.start()
         bucket = self._bucket.start()
@@ -62,38 +62,44 @@ class ProblemFinder:
             wait([servers], max(0.0, deadline - self._context.clock.monotonic()))
             members = () if _describe_failure(servers) else servers.result()
         if (read_failure or write_failure) and (lost := _describe_lost_majority(members)):
-            return [Problem(code="no_majority", detail=lost)]
+            return [HealthProblem(code="no_majority", detail=lost)]
         if read_failure:
             is_damaged = read.done() and isinstance(read.exception(), Corrupt)
             code = "store_damaged" if is_damaged else "store_down"
             return [
-                Problem(code=code, detail=f"{read_failure} {_describe_members(members)}".strip())
+                HealthProblem(
+                    code=code, detail=f"{read_failure} {_describe_members(members)}".strip()
+                )
             ]
         problems = list(self._find_store_problems(write_failure))
         if bucket_failure := _describe_failure(bucket):
-            problems.append(Problem(code="bucket_failing", detail=bucket_failure))
+            problems.append(HealthProblem(code="bucket_failing", detail=bucket_failure))
         if leader_failure:
             fallback = f"etcd has no majority, or cannot be reached: {leader_failure}"
             detail = _describe_lost_majority(members) or fallback
-            problems.append(Problem(code="no_leader", detail=detail))
+            problems.append(HealthProblem(code="no_leader", detail=detail))
         elif leader.result() is None:
-            problems.append(Problem(code="no_leader", detail="An election takes a few seconds."))
+            problems.append(
+                HealthProblem(code="no_leader", detail="An election takes a few seconds.")
+            )
         return problems + read.result()
 
-    def _find_store_problems(self, write_failure: str) -> Iterator[Problem]:
+    def _find_store_problems(self, write_failure: str) -> Iterator[HealthProblem]:
         failing = self._failing_jobs()
         if detail := self._context.storage.disk_problem:
-            yield Problem(code="disk_full", detail=detail)
+            yield HealthProblem(code="disk_full", detail=detail)
         elif write_failure:
-            yield Problem(code="store_failing", detail=write_failure)
+            yield HealthProblem(code="store_failing", detail=write_failure)
         elif _STORE_JOB in failing and issubclass(failing[_STORE_JOB][0], Unavailable):
             kind, message = failing[_STORE_JOB]
-            yield Problem(code="disk_full" if kind is DiskFull else "store_failing", detail=message)
+            yield HealthProblem(
+                code="disk_full" if kind is DiskFull else "store_failing", detail=message
+            )
         job_errors = (text for kind, text in failing.values() if kind is Corrupt)
         if damage := self._context.store.known_damage() or next(job_errors, ""):
-            yield Problem(code="store_damaged", detail=f"{damage} Run: accord verify-store.")
+            yield HealthProblem(code="store_damaged", detail=f"{damage} Run: accord verify-store.")
 
-    def _check_executors(self) -> list[Problem]:
+    def _check_executors(self) -> list[HealthProblem]:
         """Having no executor at all is a problem only once a task waits: a pool may have scaled to zero."""
         store = self._context.store
         store.next_due_time()  # fails if the store does, even while the executors are cached
@@ -112,7 +118,7 @@ class ProblemFinder:
         if not (known or store.queues()):
             return []
         detail = " ".join(reasons[:_MAX_NAMED_EXECUTORS]) or "Tasks are pending, and there is none."
-        return [Problem(code="no_executor", detail=detail)]
+        return [HealthProblem(code="no_executor", detail=detail)]
 
     def _explain_idleness(self, executor: Executor, now: float) -> str:
         """Return why the executor takes no task at all, or an empty string if it does."""

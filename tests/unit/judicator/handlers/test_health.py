@@ -10,7 +10,7 @@ import pytest
 from accord.core.model.errors import Unavailable
 from accord.core.model.result import ErrorClass, Failure
 from accord.core.model.user import DiskSpace
-from accord.judicator.handlers.problems import ProblemFinder
+from accord.judicator.handlers.health import HealthChecker
 from accord.judicator.state.probe import Probe
 from accord.ports.judicator import ServerStatus
 from tests.support.judicator_harness import JudicatorHarness
@@ -105,7 +105,7 @@ def test_an_outage_names_the_members_that_are_down(world, monkeypatch, down, cod
         for name in "abc"
     ]
     servers = Probe(lambda: members, world.clock)
-    finder = ProblemFinder(world.judicator.context, world.judicator.leader.elector, servers, dict)
+    finder = HealthChecker(world.judicator.context, world.judicator.leader.elector, servers, dict)
     (problem,) = finder.find()
     assert problem.code == code
     assert [name for name in "abc" if f"node-{name}" in problem.detail] == list(down)
