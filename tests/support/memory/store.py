@@ -284,7 +284,7 @@ class MemoryStore(MemoryExecutors, MemoryAccounts, MemoryValues, MemoryOutput, S
         return [
             TaskScore(
                 s.id,
-                s.submitted_to,
+                ProblemName(s.submitted_to or ""),
                 s.user,
                 s.problem_version or 0,
                 s.status,

@@ -23,8 +23,8 @@ from tests.unit.apps.problems.catalog.test_api import (
     put_problem,
     submit,
 )
+from tests.unit.apps.problems.model.test_scores import make_target
 from tests.unit.apps.problems.scoring.test_api import Course
-from tests.unit.apps.problems.scoring.test_model import make_target
 from tests.unit.gateway.http.test_auth import ACCEPT_HTML
 
 OLD, NEW = "courses/algo/assignments/sum", "courses/next/assignments/sum"

@@ -288,7 +288,7 @@ def test_co_teacher_gets_no_token_for_a_student_of_another_course(
 
 def test_teacher_has_a_quota_of_users() -> None:
     courses = course_handler.CourseHandler(
-        MemoryStore(FakeClock()), FakeIds(), 2, lambda _user, _size: None, lambda: None
+        MemoryStore(FakeClock()), FakeIds(), 2, lambda _user, _size: None
     )
     ann, bob, eve = map(UserName, ("ann", "bob", "eve"))
     courses.enroll("algo", "tom", [ann, bob], False, Roster())

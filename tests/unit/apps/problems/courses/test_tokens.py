@@ -13,7 +13,7 @@ from tests.support.memory import MemoryStore
 
 def test_no_teacher_keeps_a_token_for_a_name_that_an_administrator_gives_away():
     store, dean = MemoryStore(FakeClock()), UserName("dean")
-    CourseHandler(store, FakeIds(), 10, lambda _user, _size: None, lambda: None).enroll(
+    CourseHandler(store, FakeIds(), 10, lambda _user, _size: None).enroll(
         "algo", "tom", [dean, UserName("sam")], False, Roster()
     )
     create_token(store, dean, Role.TEACHER)

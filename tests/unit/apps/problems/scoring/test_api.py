@@ -29,7 +29,7 @@ from tests.unit.apps.problems.catalog.test_api import (
     submit,
 )
 from tests.unit.apps.problems.courses.test_api import COURSES, enroll
-from tests.unit.apps.problems.scoring.test_model import SAM, SUM, make_attempt, make_target
+from tests.unit.apps.problems.model.test_scores import SAM, SUM, make_attempt, make_target
 from tests.unit.gateway.http.test_auth import ACCEPT_HTML
 
 ASSIGNMENT = f"{COURSES}/algo/assignments/sum"

@@ -17,8 +17,8 @@ from accord.core.model.user import Role
 from tests.support.site import Site
 from tests.unit.apps.problems.catalog.test_api import PROBLEMS, finish_with_points, submit
 from tests.unit.apps.problems.courses.test_api import COURSES, update_course
+from tests.unit.apps.problems.model.test_scores import make_attempt, make_target
 from tests.unit.apps.problems.scoring.test_api import Course
-from tests.unit.apps.problems.scoring.test_model import make_attempt, make_target
 from tests.unit.gateway.http.test_auth import ACCEPT_HTML
 
 CONTEST = Contest(starts=6000, ends=6000 + 300 * 60, freeze_minutes=60)
