@@ -7,6 +7,8 @@ from tests.support.releases import RELEASES, find_changes, messages
 
 CHANGED_CALLS = {"attestation", "public_key", "blob_size"}
 """Calls that were removed on purpose, or lost an argument that the previous version leaves empty."""
+REMOVED_FIELDS = (".migrated", ".migrated_problems")
+"""Fields of documents that were removed on purpose. Only data from 0.1 had values in them."""
 
 each_release = pytest.mark.parametrize("release", RELEASES, ids=lambda path: path.name)
 
@@ -25,7 +27,8 @@ def test_recorded_messages_and_documents_keep_their_meaning(release):
         if message.name in CHANGED_CALLS:
             continue
         value = messages.decode(message.kind, message.name, message.data)
-        assert find_changes(message.value, value, f"{message.kind} {message.name}") == []
+        changes = find_changes(message.value, value, f"{message.kind} {message.name}")
+        assert [c for c in changes if not c.partition(":")[0].endswith(REMOVED_FIELDS)] == []
 
 
 def test_only_added_keys_are_compatible():
