@@ -89,7 +89,7 @@ PAGES = "http://c.example/1/page{}.png\n"
                 },
             ),
             "$.at[1]",
-            "'x' is not of type 'number'",
+            '"x" is not of type "number"',
         ),
         ("[1]", "[1,\n 2", make_check("json"), "line 2, column 3", "The output is not JSON"),
         (

@@ -33,15 +33,7 @@ FIRST_CHECKER_SLOT = MAX_SLOTS
 
 _CHECKER_MOUNT_POINT = "/accord"
 _BUILTIN_CHECKER_PATH = f"{_CHECKER_MOUNT_POINT}/accord/checker/main.py"
-_CHECKER_PACKAGES = (
-    "accord",
-    "jsonschema",
-    "jsonschema_specifications",
-    "referencing",
-    "attr",
-    "attrs",
-    "typing_extensions",
-)
+_CHECKER_PACKAGES = ("accord", "jsonschema_rs")
 
 ChunkSource = Callable[[], Iterable[bytes]]
 """Returns the same bytes, in chunks, on every call."""
@@ -351,5 +343,3 @@ def _installed_paths(name: str) -> Iterator[Path]:
     module_spec = importlib.util.find_spec(name)
     if module_spec is not None and module_spec.submodule_search_locations:
         yield Path(module_spec.submodule_search_locations[0])
-    elif module_spec is not None and module_spec.origin:
-        yield Path(module_spec.origin)
