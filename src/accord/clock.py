@@ -22,7 +22,8 @@ from accord.ports.clock import Clock
 
 _Item = TypeVar("_Item")
 _Result = TypeVar("_Result")
-_MIN_POLL_SECONDS, _MAX_POLL_SECONDS = 0.02, 0.2
+_MIN_POLL_SECONDS = 0.02
+_MAX_POLL_SECONDS = 0.2
 """The polling interval grows with the time waited, since some polls are expensive."""
 _BATCH_MEMBER_BITS = 35
 """The low bits of an ID, which distinguish the tasks of a batch."""

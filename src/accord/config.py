@@ -674,8 +674,10 @@ def load(path: Path | None, env: Mapping[str, str], overrides: Mapping[str, Any]
 
 def _derive(settings: Settings, given: Mapping[str, Any]) -> Settings:
     """Fill in the fields that follow from other settings."""
-    replace, node = msgspec.structs.replace, settings.node
-    judicator, policy = settings.judicator, settings.policy
+    replace = msgspec.structs.replace
+    node = settings.node
+    judicator = settings.judicator
+    policy = settings.policy
     if node.role and node.name:
         judicator = replace(judicator, name=node.name)
     if "network_allowed" not in given.get("policy", {}):
@@ -825,7 +827,8 @@ def _check_etcd(etcd: EtcdSettings) -> None:
 
 
 def _check_single_sign_on(settings: Settings) -> None:
-    oidc, platforms = settings.oidc, settings.lti.platforms
+    oidc = settings.oidc
+    platforms = settings.lti.platforms
     if oidc != OidcSettings() and not (oidc.issuer and oidc.client_id):
         raise config_error("The settings of oidc need both oidc.issuer and oidc.client_id.")
     if len({(platform.issuer, platform.client_id) for platform in platforms}) < len(platforms):

@@ -172,7 +172,8 @@ class AccordBackend(ParallelBackendBase):  # type: ignore[misc]  # joblib has no
 
 def _gather(calls: Sequence[Future[Any]], batch: Future[Any]) -> None:
     """Complete ``batch`` with the results of the calls, or with the first exception."""
-    lock, unfinished = threading.Lock(), len(calls)
+    lock = threading.Lock()
+    unfinished = len(calls)
     results: list[Any] = [None] * len(calls)
 
     def collect(position: int, call: Future[Any]) -> None:

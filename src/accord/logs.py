@@ -118,7 +118,9 @@ def configure(service: str, level: str = "info", file: Path | None = None) -> No
     handler.setFormatter(JsonLinesFormatter(service))
     _replace_handlers(handler)
     # These fields are never logged. The logging HOWTO recommends this to avoid collecting them.
-    logging.logThreads = logging.logProcesses = logging.logMultiprocessing = False
+    logging.logThreads = False
+    logging.logProcesses = False
+    logging.logMultiprocessing = False
     logging._srcfile = None
     # Debug output from libraries may contain user code.
     logging.getLogger().setLevel(max(logging.INFO, logging.getLevelNamesMapping()[level.upper()]))

@@ -38,7 +38,8 @@ def read(kind: str, key: object) -> bytes | None:
             entry = file.read() if _is_private(os.fstat(fd)) else b""
     except OSError:
         return None
-    digest, value = entry[:_DIGEST_BYTES], entry[_DIGEST_BYTES:]
+    digest = entry[:_DIGEST_BYTES]
+    value = entry[_DIGEST_BYTES:]
     return value if digest == hashlib.sha256(value).digest() else None
 
 

@@ -225,7 +225,8 @@ class EtcdLogForwarder(ServerLogForwarder):
         """The IDs, in hexadecimal, of the members to which etcd has a connection. Its API does not tell."""
 
     def _parse(self, record: dict[str, Any]) -> tuple[str, int, dict[str, Any], str]:
-        message, level = str(record.pop("msg")), str(record.pop("level"))
+        message = str(record.pop("msg"))
+        level = str(record.pop("level"))
         error = str(record.get("error", ""))
         record.pop("ts", None)
         if message.startswith("peer became active"):
@@ -281,7 +282,8 @@ class MongodLogForwarder(ServerLogForwarder):
     """Components whose details are dropped, because they may contain user data."""
 
     def _parse(self, record: dict[str, Any]) -> tuple[str, int, dict[str, Any], str]:
-        message_id, component = int(record["id"]), str(record["c"])
+        message_id = int(record["id"])
+        component = str(record["c"])
         details = {} if component in self._redacted_components else record.get("attr", {})
         error = details.get("error", "")
         reason = str(error.get("errmsg", error) if isinstance(error, dict) else error)
@@ -289,7 +291,8 @@ class MongodLogForwarder(ServerLogForwarder):
         return str(record["msg"]), self._level(record), fields, reason
 
     def _level(self, record: Mapping[str, Any]) -> int:
-        severity, message_id = record["s"], record["id"]
+        severity = record["s"]
+        message_id = record["id"]
         if severity == "W":
             # mongod's own diagnostics use deprecated commands and parameters.
             if message_id in self._routine_warning_ids or "deprecated" in record["msg"]:

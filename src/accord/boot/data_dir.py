@@ -108,7 +108,8 @@ class DataLayout(msgspec.Struct, frozen=True):
         store's schema. Raises AlreadyRunning, and Corrupt like ``check_format``.
         """
         self.create_dirs()
-        lock, pid_file = self.lock("boot"), self.pid_file("boot")
+        lock = self.lock("boot")
+        pid_file = self.pid_file("boot")
         if not lock.acquire():
             pid = owner.pid if (owner := pid_file.read_if_alive()) else None
             raise AlreadyRunning(

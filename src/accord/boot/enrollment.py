@@ -99,7 +99,8 @@ class NodeCertificateManager:
 
         Raises Invalid for bad settings, and Forbidden if the node may not join.
         """
-        settings, credentials = self._settings, self._credentials
+        settings = self._settings
+        credentials = self._credentials
         if credentials is None:
             _check_plaintext_allowed(settings)
             return settings
@@ -130,7 +131,8 @@ class NodeCertificateManager:
 
     def _issue_own_certificate(self, peer: Peer, credentials: Credentials) -> None:
         """Issue a new certificate if the current one is missing, does not match, or is due for renewal."""
-        authority, now = load_authority(credentials.directory), self._clock.now()
+        authority = load_authority(credentials.directory)
+        now = self._clock.now()
         hosts = _certificate_hosts(self._settings)
         if credentials.node_pem.exists() and credentials.crl_pem.exists():
             current = credentials.node_pem.read_bytes()
@@ -444,7 +446,8 @@ def _certificate_hosts(settings: Settings) -> list[str]:
 
 def _with_known_etcd_members(settings: Settings) -> Settings:
     """Add the etcd members learned at enrollment, unless the settings already name some."""
-    etcd, known_members = settings.etcd, KnownNodes.read(node_directory(settings)).etcd
+    etcd = settings.etcd
+    known_members = KnownNodes.read(node_directory(settings)).etcd
     if not known_members or etcd.members or etcd.join or etcd.discover:
         return settings
     return replace(settings, etcd=replace(etcd, join=known_members))

@@ -15,8 +15,14 @@ from contextlib import ExitStack
 from pathlib import Path
 
 _CLONE_NEWNS = 0x2_0000
-_MS_RDONLY, _MS_NOSUID, _MS_NODEV, _MS_NOEXEC, _MS_REMOUNT = 1, 2, 4, 8, 32
-_MS_BIND, _MS_REC, _MS_SLAVE = 0x1000, 0x4000, 0x8_0000
+_MS_RDONLY = 1
+_MS_NOSUID = 2
+_MS_NODEV = 4
+_MS_NOEXEC = 8
+_MS_REMOUNT = 32
+_MS_BIND = 0x1000
+_MS_REC = 0x4000
+_MS_SLAVE = 0x8_0000
 _MAX_SYMLINKS = 40
 
 _libc = ctypes.CDLL(None, use_errno=True)

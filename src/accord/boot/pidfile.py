@@ -12,10 +12,9 @@ import msgspec
 from accord import syscalls
 from accord.disk import replace_file
 
-_STAT_STATE_INDEX, _STAT_START_TIME_INDEX = (
-    0,
-    19,
-)  # fields of /proc/PID/stat after the command's closing parenthesis
+# fields of /proc/PID/stat after the command's closing parenthesis
+_STAT_STATE_INDEX = 0
+_STAT_START_TIME_INDEX = 19
 
 
 class ProcessIdentity(msgspec.Struct, frozen=True, kw_only=True):

@@ -28,8 +28,12 @@ from accord.tls.credentials import Credentials, node_directory, website_files
 UNPRIVILEGED_SERVICES = ("judicator", "gateway", "proxy")
 CERTIFICATE_COPY_INTERVAL_SECONDS = 5.0
 _FIRST_UNPRIVILEGED_PORT = 1024
-_PR_SET_KEEPCAPS, _PR_SET_NO_NEW_PRIVS, _PR_CAP_AMBIENT, _PR_CAP_AMBIENT_RAISE = 8, 38, 47, 2
-_CAP_NET_BIND_SERVICE, _CAPABILITY_VERSION = 10, 0x2008_0522
+_PR_SET_KEEPCAPS = 8
+_PR_SET_NO_NEW_PRIVS = 38
+_PR_CAP_AMBIENT = 47
+_PR_CAP_AMBIENT_RAISE = 2
+_CAP_NET_BIND_SERVICE = 10
+_CAPABILITY_VERSION = 0x2008_0522
 
 _libc = ctypes.CDLL(None, use_errno=True)
 _log = logs.get_logger("boot")
@@ -65,8 +69,10 @@ class _Needs(msgspec.Struct, frozen=True):
 
 def _needs_of(service: str, settings: Settings) -> _Needs:
     layout = DataLayout(Path(settings.data))
-    own_dir, config = layout.service_dir(service), layout.config_file("gateway")
-    judicator, gateway = settings.judicator, settings.gateway
+    own_dir = layout.service_dir(service)
+    config = layout.config_file("gateway")
+    judicator = settings.judicator
+    gateway = settings.gateway
     if service == "judicator":
         owned = [own_dir, layout.root / "store", layout.root / "assimilated"]
         owned += [node_directory(settings)] if judicator.join else []
@@ -88,7 +94,8 @@ def drop_root(service: str, settings: Settings) -> None:
     If this machine does not allow it, log why and stay root; Boot then warns the operator. Raises
     Unavailable if it fails halfway.
     """
-    layout, uid = DataLayout(Path(settings.data)), service_uid(settings)
+    layout = DataLayout(Path(settings.data))
+    uid = service_uid(settings)
     needs = _needs_of(service, settings)
     if obstacle := _prepare(needs, layout.service_dir(service), uid):
         _log.warning("The service stays root", extra={"action": "stays_root", "reason": obstacle})
@@ -170,7 +177,7 @@ def _become(uid: int, *, may_bind: bool) -> None:
     os.setgroups([])
     os.setresgid(uid, uid, uid)
     os.setresuid(uid, uid, uid)
-    kept = may_bind << _CAP_NET_BIND_SERVICE
+    kept = (1 << _CAP_NET_BIND_SERVICE) if may_bind else 0
     header = (ctypes.c_uint32 * 2)(_CAPABILITY_VERSION, 0)
     _check(_libc.capset(header, (ctypes.c_uint32 * 6)(kept, kept, kept)))
     if may_bind:  # an ambient capability survives the exec of uWSGI

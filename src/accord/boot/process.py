@@ -70,7 +70,9 @@ class RotatingLog:
             self._rotate()
         if self._file.closed:
             self._file = self._path.open("ab", buffering=0)
-        data = b"\n" * self._is_torn + line + b"\n"
+        data = line + b"\n"
+        if self._is_torn:
+            data = b"\n" + data
         space = disk.measure(self._file.fileno())
         if space.free < space.floor:  # unlike a new file, a line needs no inode
             raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))

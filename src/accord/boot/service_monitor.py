@@ -20,7 +20,8 @@ from accord.boot.startup import RECENT_OUTPUT_LINES, ProgressMonitor, find_failu
 from accord.core.model.failures import exponential_delay
 from accord.ports.clock import Clock
 
-MIN_READY_POLL_SECONDS, MAX_READY_POLL_SECONDS = 0.05, 0.5
+MIN_READY_POLL_SECONDS = 0.05
+MAX_READY_POLL_SECONDS = 0.5
 """Limits of the readiness poll interval, which is a tenth of the time since the start."""
 PROGRESS_CHECK_INTERVAL_SECONDS = 20.0
 """The time between checks that a service that is not ready yet still makes progress."""
@@ -30,7 +31,8 @@ HEALTH_CHECK_INTERVAL_SECONDS = 5.0
 MAX_FAILED_HEALTH_CHECKS = 6
 """Consecutive failures after which a running process is restarted."""
 MAINTENANCE_POLL_SECONDS = 0.5
-INITIAL_BACKOFF_SECONDS, MAX_BACKOFF_SECONDS = 0.1, 30.0
+INITIAL_BACKOFF_SECONDS = 0.1
+MAX_BACKOFF_SECONDS = 30.0
 BACKOFF_RESET_SECONDS = 10.0
 """The restart backoff resets once a service has been ready for this long."""
 REPEAT_FAILURE_SECONDS = 300.0
@@ -60,7 +62,9 @@ class ServiceMonitor:
         self._clock = clock
         self._notify = notify
         self._condition = threading.Condition()
-        self._stop_requested = self._force_stop = self._ready = False
+        self._stop_requested = False
+        self._force_stop = False
+        self._ready = False
         self._failures = 0
         self.failed_starts = 0
         """Consecutive starts that exited before becoming ready."""
@@ -192,7 +196,8 @@ class ServiceMonitor:
         action = self.service.failure_action
         if not action or action.encode() not in line or self._is_stopping():
             return
-        entry, now = json.loads(line), self._clock.monotonic()
+        entry = json.loads(line)
+        now = self._clock.monotonic()
         if entry.get("action") != action:
             return
         if now >= self._forget_failures_at:

@@ -156,7 +156,8 @@ class HeartbeatMonitor:
             return False
         now = self._clock.monotonic()
         if mtime != self._last_mtime:
-            self._last_mtime, self._changed_at = mtime, now
+            self._last_mtime = mtime
+            self._changed_at = now
         return now - self._changed_at < HEARTBEAT_TIMEOUT_SECONDS
 
 
@@ -223,7 +224,8 @@ def with_node_defaults(settings: Settings) -> Settings:
     if node.role not in SERVICES_BY_ROLE:
         roles = ", ".join(SERVICES_BY_ROLE)
         raise config_error(f"node.role must be one of {roles}.")
-    name, host = node.name or platform.node(), node.host or platform.node()
+    name = node.name or platform.node()
+    host = node.host or platform.node()
     judicator = settings.judicator
     # Do not bind to the host name: /etc/hosts often maps it to a loopback address.
     wildcard = "::" if ":" in host else "0.0.0.0"  # noqa: S104  # the other nodes must reach it

@@ -50,7 +50,10 @@ class ShutdownSignalHandler:
         while signum := os.read(self._reader, 1):
             if signum[0] not in SHUTDOWN_SIGNALS:  # handled elsewhere
                 continue
-            (self._on_repeat if calls else self._on_first)()
+            if calls:
+                self._on_repeat()
+            else:
+                self._on_first()
             calls += 1
         os.close(self._reader)
 

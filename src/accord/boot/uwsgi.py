@@ -126,7 +126,8 @@ def gateway_service(
     env: Mapping[str, str],
 ) -> ServiceSpec:
     """Return the gateway service. Its uWSGI configuration is written to the run directory."""
-    run_dir, config = layout.run_dir, layout.config_file("gateway")
+    run_dir = layout.run_dir
+    config = layout.config_file("gateway")
 
     def prepare() -> None:
         # Checked before each start: a debug port that is now in use must not keep the gateway down.

@@ -123,7 +123,8 @@ def _json_syntax_violation(text: str) -> _FormatViolation:
 
 def _check_regex(options: Mapping[str, Any], output: bytes) -> None:
     """Check that a pattern matches the whole output, or each of its lines."""
-    pattern, text = _compile_pattern(options), _decode(output)
+    pattern = _compile_pattern(options)
+    text = _decode(output)
     if options.get("per", "line") == "whole":
         if not pattern.fullmatch(text) and not pattern.fullmatch(text.rstrip("\r\n")):
             raise _FormatViolation("The output does not match the pattern", actual=excerpt(output))
@@ -172,10 +173,12 @@ def _format_row(fields: list[str]) -> str:
 
 def _check_sequence(options: Mapping[str, Any], output: bytes) -> None:
     """Check that the numbers matched by a pattern count up from ``start`` without gaps."""
-    pattern, text = _compile_pattern(options), _decode(output)
+    pattern = _compile_pattern(options)
+    text = _decode(output)
     if pattern.groups < 1:
         raise ValueError("The pattern needs a group for the number, such as page(\\d+).")
-    expected, end = options.get("start", 1), options.get("end")
+    expected = options.get("start", 1)
+    end = options.get("end")
     for match in pattern.finditer(text):
         location = f"line {text.count(chr(10), 0, match.start()) + 1}"
         number = _parse_number(match.group(1), location)
@@ -252,7 +255,8 @@ def _url_problem(text: str) -> str:
 
 def _check_size(options: Mapping[str, Any], output: bytes) -> None:
     """So many bytes, at least and at most."""
-    min_bytes, max_bytes = options.get("min", 0), options.get("max")
+    min_bytes = options.get("min", 0)
+    max_bytes = options.get("max")
     size = f"{len(output)} bytes"
     if len(output) < min_bytes:
         expected = f"at least {min_bytes} bytes"

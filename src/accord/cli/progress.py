@@ -106,7 +106,8 @@ class PlainProgress(ProgressDisplay):
             self._write(state)
 
     def _write(self, state: ProgressState) -> None:
-        self._last_written, self._written_at = state, self._clock.monotonic()
+        self._last_written = state
+        self._written_at = self._clock.monotonic()
         print(format_progress(state), file=self._stream, flush=True)
 
 
@@ -186,7 +187,8 @@ class ProgressBar(ProgressDisplay):
         """Replace the bar with a summary line."""
         self._progress.stop()
         if state is not None:
-            print("\n" * self._partial_line + format_progress(state), file=sys.stderr, flush=True)
+            line_break = "\n" if self._partial_line else ""
+            print(line_break + format_progress(state), file=sys.stderr, flush=True)
 
 
 def _bar_width() -> int:

@@ -51,7 +51,8 @@ def setting_groups() -> dict[str, type[msgspec.Struct]]:
 
 def iter_settings(group_names: Sequence[str] | None = None) -> Iterator[Setting]:
     """Yield the settings of the given groups, or all settings, top-level ones first."""
-    all_groups, defaults = setting_groups(), config.Settings()
+    all_groups = setting_groups()
+    defaults = config.Settings()
     if group_names is None:
         yield from _settings_in_group("", defaults, exclude=all_groups)
     for group in all_groups if group_names is None else group_names:

@@ -399,5 +399,6 @@ def _field_option_annotation(name: str) -> Any:
     defaults = {info.name: info.default for info in msgspec.structs.fields(struct)}
     if isinstance(defaults[field], bool):
         return Annotated[bool, Option(f"--{name}", help=help_text)]
-    low, high = bounds["minimum"], bounds.get("maximum")
+    low = bounds["minimum"]
+    high = bounds.get("maximum")
     return Annotated[int | None, Option(min=low, max=high, help=help_text)]

@@ -71,7 +71,8 @@ class Client(CourseMethods):
 
         ``on_outage`` is called when a request goes on waiting beyond those.
         """
-        self._http.outage_seconds, self._http.on_outage = seconds, on_outage
+        self._http.outage_seconds = seconds
+        self._http.on_outage = on_outage
 
     def submit(
         self,
@@ -312,7 +313,8 @@ class Client(CourseMethods):
 
         With ``name``, only that one is returned, if it exists.
         """
-        environments, query = [], {"name": name} if name else {}
+        environments = []
+        query = {"name": name} if name else {}
         while True:
             page = self._http.json("GET", _ENVIRONMENTS_PATH, idempotent=True, params=query)
             environments += page["items"]

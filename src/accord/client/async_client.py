@@ -62,12 +62,19 @@ async def _with_timeout(seconds: float | None, awaitable: Awaitable[T]) -> T:
 
 
 async def _wait_until_ready(fd: int, *, writing: bool) -> None:
-    loop, ready = asyncio.get_running_loop(), asyncio.Event()
-    (loop.add_writer if writing else loop.add_reader)(fd, ready.set)
+    loop = asyncio.get_running_loop()
+    ready = asyncio.Event()
+    if writing:
+        loop.add_writer(fd, ready.set)
+    else:
+        loop.add_reader(fd, ready.set)
     try:
         await ready.wait()
     finally:
-        (loop.remove_writer if writing else loop.remove_reader)(fd)
+        if writing:
+            loop.remove_writer(fd)
+        else:
+            loop.remove_reader(fd)
 
 
 class _LoopSocket(socket.socket):
@@ -232,7 +239,8 @@ def _wrap_method(method: Callable[..., Any]) -> Callable[..., Any]:
 def _wrap_generator(method: Callable[..., Any]) -> Callable[..., Any]:
     @functools.wraps(method)
     async def iterate(self: AsyncClient, *args: Any, **options: Any) -> AsyncIterator[Any]:
-        generator, sentinel = method(self._client, *args, **options), object()
+        generator = method(self._client, *args, **options)
+        sentinel = object()
         try:
             while (
                 item := await self._call(functools.partial(next, generator, sentinel))

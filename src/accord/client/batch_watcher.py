@@ -40,7 +40,9 @@ class BatchWatcher:
 
         A finished task is yielded again by each poll until all tasks before it are done.
         """
-        self._oldest_unfinished_id, self._unfinished_count, consecutive_unfinished = "", 0, 0
+        self._oldest_unfinished_id = ""
+        self._unfinished_count = 0
+        consecutive_unfinished = 0
         for result in self._client.batch_results(self._batch_id, after=self._cursor):
             if result["status"] != "pending":
                 self._seconds_until_explain = None

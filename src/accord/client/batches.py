@@ -287,7 +287,8 @@ class _TaskStreamBody:
         self.task_count = 0
         for task in self._tasks:
             line = _encode_line(task)
-            self.task_count += not line.isspace()
+            if not line.isspace():
+                self.task_count += 1
             chunk += line
             if len(chunk) >= _CHUNK_BYTES:
                 yield bytes(chunk)

@@ -59,7 +59,8 @@ class GatewayPool:
         if not all(value.isascii() and value.isprintable() for value in headers.values()):
             raise AccordClientError("A token or key can have only printable ASCII characters.")
         if isinstance(body, bytes):
-            headers["Content-Length"], body = str(len(body)), [body]
+            headers["Content-Length"] = str(len(body))
+            body = [body]
         pool = self._current_pool()
         # A proxy needs the absolute URL, unless it only tunnels TLS.
         is_forwarded = pool.proxy is not None and self._gateway.scheme == "http"
@@ -97,7 +98,8 @@ class GatewayPool:
         return pool
 
     def _create_pool(self) -> urllib3.HTTPConnectionPool:
-        gateway, proxy = self._gateway, _find_proxy(self._gateway)
+        gateway = self._gateway
+        proxy = _find_proxy(self._gateway)
         tls = self._create_tls_context() if gateway.scheme == "https" else None
         if proxy is None:
             manager = urllib3.PoolManager(maxsize=MAX_CONNECTIONS, ssl_context=tls)

@@ -143,7 +143,8 @@ class CourseMethods(ProblemMethods):
 
         ``section`` selects the students of one section.
         """
-        path, query = f"{_course_path(course)}/scores", {"problem": problem, "section": section}
+        path = f"{_course_path(course)}/scores"
+        query = {"problem": problem, "section": section}
         scores: Mapping[str, Any] = self._http.json("GET", path, idempotent=True, params=query)
         return scores
 

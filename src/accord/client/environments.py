@@ -84,7 +84,8 @@ def create_environment(
     ``install_packages``. Raises AccordClientError.
     """
     with tempfile.TemporaryDirectory(prefix="accord-env-") as temp_dir:
-        env_dir, archive = Path(temp_dir, "env"), Path(temp_dir, "archive")
+        env_dir = Path(temp_dir, "env")
+        archive = Path(temp_dir, "archive")
         matches_local = (target.version, target.machine, "linux") == (
             LOCAL_PYTHON_VERSION,
             _LOCAL_MACHINE,
@@ -162,6 +163,9 @@ def _write_archive(directory: Path, archive: Path) -> None:
 
 
 def _strip_metadata(entry: tarfile.TarInfo) -> tarfile.TarInfo:
-    entry.mtime = entry.uid = entry.gid = 0
-    entry.uname = entry.gname = ""
+    entry.mtime = 0
+    entry.uid = 0
+    entry.gid = 0
+    entry.uname = ""
+    entry.gname = ""
     return entry

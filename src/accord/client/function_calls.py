@@ -31,4 +31,5 @@ def fetch_call_summaries(client: Client, result: Mapping[str, Any]) -> list[dict
     if result["status"] in UNFINISHED_STATUSES or result["verdict"] is None:
         return planned
     has_died = result["exit_code"] != 1 or not any("error" in call for call in ran)
-    return ran + planned[len(ran) : len(ran) + has_died]
+    interrupted = planned[len(ran) : len(ran) + 1] if has_died else []
+    return ran + interrupted

@@ -23,8 +23,10 @@ else:
     from backports import zstd
 
 _CHUNK_BYTES = 64 << 10
-_GZIP_MAGIC, _ZSTD_MAGIC = b"\x1f\x8b", b"\x28\xb5\x2f\xfd"
-_WHITEOUT_PREFIX, _OPAQUE_MARKER = ".wh.", ".wh..wh..opq"
+_GZIP_MAGIC = b"\x1f\x8b"
+_ZSTD_MAGIC = b"\x28\xb5\x2f\xfd"
+_WHITEOUT_PREFIX = ".wh."
+_OPAQUE_MARKER = ".wh..wh..opq"
 _MAX_SYMLINKS = 40
 _SET_ID_BITS = 0o6000
 _PYTHON_PATTERN = re.compile(r"python(3\.\d+)")
@@ -121,7 +123,9 @@ class ImageFiles:
     def _resolve(self, parts: Sequence[str], *, create: bool = False) -> tuple[object, str]:
         """Follow a path and its links. Return what is there, or None, and its name."""
         nodes: list[Any] = [self._root]
-        pending, links, name = [*reversed(parts)], 0, ""
+        pending = [*reversed(parts)]
+        links = 0
+        name = ""
         while pending:
             name = pending.pop()
             if not isinstance(nodes[-1], dict) or links > _MAX_SYMLINKS:
@@ -131,7 +135,8 @@ class ImageFiles:
                 continue
             node = nodes[-1].setdefault(name, {}) if create else nodes[-1].get(name)
             if isinstance(node, str):
-                nodes, links = nodes[:1] if node.startswith("/") else nodes, links + 1
+                nodes = nodes[:1] if node.startswith("/") else nodes
+                links = links + 1
                 pending += reversed(node.split("/"))
             else:
                 nodes.append(node)

@@ -158,7 +158,8 @@ def _read_config(layout: Path, manifest: bytes, architectures: list[str]) -> dic
     parsed = json.loads(manifest)
     try:
         config: dict[str, Any] = json.loads(_blob_path(layout, parsed["config"]).read_bytes())
-        system, architecture = config["os"], config["architecture"]
+        system = config["os"]
+        architecture = config["architecture"]
         is_complete = len(config["rootfs"]["diff_ids"]) == len(parsed["layers"]) > 0
     except (ValueError, KeyError, TypeError):
         is_complete = False
@@ -175,7 +176,8 @@ def _read_config(layout: Path, manifest: bytes, architectures: list[str]) -> dic
 
 
 def _inspect_layers(layout: Path, manifest: bytes, config: dict[str, Any]) -> ImageFiles:
-    files, layers = ImageFiles(), json.loads(manifest)["layers"]
+    files = ImageFiles()
+    layers = json.loads(manifest)["layers"]
     for number, (layer, diff_id) in enumerate(
         zip(layers, config["rootfs"]["diff_ids"], strict=True)
     ):
@@ -215,7 +217,8 @@ def _upload_blobs(client: Client, layout: Path, manifest: dict[str, Any]) -> Non
     from rich.filesize import decimal
     from rich.progress import open as open_with_progress
 
-    console, layers = Console(stderr=True), manifest["layers"]
+    console = Console(stderr=True)
+    layers = manifest["layers"]
     client.upload(_blob_path(layout, manifest["config"]))
     for number, layer in enumerate(layers, 1):
         sys.stderr.write(f"Uploading layer {number} of {len(layers)} ({decimal(layer['size'])})\n")

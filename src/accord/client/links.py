@@ -16,7 +16,8 @@ def check_link(path: Path, root: Path) -> None:
     """
     if not path.is_symlink():
         return
-    target, real_root = Path(os.path.realpath(path)), root.resolve()
+    target = Path(os.path.realpath(path))
+    real_root = root.resolve()
     if not target.is_relative_to(real_root) or is_hidden(target.relative_to(real_root)):
         raise ValueError(
             f"{path} is a link to {target}, which is not part of {root}. If you want to upload that "
@@ -34,7 +35,8 @@ def find_repository(package: Path) -> Path | None:
 
     A home directory is never one, even if its settings are kept in Git.
     """
-    real, home = package.resolve(), Path.home().resolve()
+    real = package.resolve()
+    home = Path.home().resolve()
     for directory in (real, *real.parents):
         if home.is_relative_to(directory):
             break

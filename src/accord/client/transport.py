@@ -157,7 +157,8 @@ class Transport:
     ) -> AbstractContextManager[BaseHTTPResponse]:
         all_headers = {**self._headers, **(headers or {})}
         if json is not None:
-            content, all_headers["Content-Type"] = _encode(json).encode(), "application/json"
+            content = _encode(json).encode()
+            all_headers["Content-Type"] = "application/json"
         target = f"{path}?{_encode_query(params)}" if params else path
         return self._pool.request(method, target, all_headers, content, self._timeout + extra_time)
 
@@ -171,7 +172,8 @@ class Transport:
             digest = hasher.hexdigest()
         size = content.seek(0, os.SEEK_END) - origin
         path = f"/api/v1/blobs/{digest}"
-        previous_offset, delays = -1, self._retry_delays()
+        previous_offset = -1
+        delays = self._retry_delays()
         while (offset := self._upload_offset(path)) is not None:
             if offset > previous_offset:
                 delays = self._retry_delays()
@@ -345,11 +347,14 @@ def _encode_query(params: Mapping[str, Any]) -> str:
     >>> _encode_query({"label": ["a:b", "c d"], "failed": True, "until": None})
     'label=a%3Ab&label=c+d&failed=true&until='
     """
-    pairs = [
-        (name, str(item).lower() if isinstance(item, bool) else "" if item is None else item)
-        for name, value in params.items()
-        for item in (value if isinstance(value, list | tuple) else [value])
-    ]
+    pairs: list[tuple[str, object]] = []
+    for name, value in params.items():
+        items = value if isinstance(value, list | tuple) else [value]
+        for item in items:
+            if isinstance(item, bool):
+                pairs.append((name, str(item).lower()))
+            else:
+                pairs.append((name, "" if item is None else item))
     return urlencode(pairs)
 
 

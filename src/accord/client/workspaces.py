@@ -49,10 +49,8 @@ class WorkspaceClient:
         self, workspace: str, process: str, write: Callable[[str, bytes], object]
     ) -> Mapping[str, Any]:
         """Pass each piece of a process's output to ``write`` with its stream's name, and return its end."""
-        path, output = (
-            _path("workspaces", workspace, "processes", process),
-            {"next_offset": 0, "done": False},
-        )
+        path = _path("workspaces", workspace, "processes", process)
+        output = {"next_offset": 0, "done": False}
         delays = iter(_RETRY_DELAYS_SECONDS)
         while not output["done"]:
             try:
@@ -63,7 +61,8 @@ class WorkspaceClient:
                     raise
                 self._http.sleep(delay)
                 continue
-            output, delays = page, iter(_RETRY_DELAYS_SECONDS)
+            output = page
+            delays = iter(_RETRY_DELAYS_SECONDS)
             for chunk in page["chunks"]:
                 write(chunk["stream"], base64.b64decode(chunk["data"]))
         return output

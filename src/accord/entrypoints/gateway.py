@@ -69,7 +69,8 @@ def application() -> Any:
     gc.set_threshold(50_000, 20, 100)
     gc.enable()
 
-    multi_user, uses_proxy = needs_tokens(settings.gateway), settings.gateway.uses_proxy
+    multi_user = needs_tokens(settings.gateway)
+    uses_proxy = settings.gateway.uses_proxy
     if multi_user:
         admission.accept_queue_length = partial(accept_queue_length, listening_sockets())
 

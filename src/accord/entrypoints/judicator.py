@@ -111,7 +111,9 @@ def run(settings: Settings, stop: threading.Event) -> None:
     )
     if backends is None:
         return
-    clock, judicator_settings, tls = SystemClock(), settings.judicator, backends.tls
+    clock = SystemClock()
+    judicator_settings = settings.judicator
+    tls = backends.tls
     webhook = WebhookAssimilator(
         judicator_settings.webhook_secret, clock, judicator_settings.webhooks
     )
@@ -213,10 +215,8 @@ def _stop_on_restore(is_restoring: Callable[[], bool], stop: threading.Event) ->
 
 
 def _open_standalone_backends(settings: Settings) -> _Backends:
-    registry, store = (
-        open_registry(settings, store_path(settings).parent / TERM_FILE_NAME),
-        open_store(settings),
-    )
+    registry = open_registry(settings, store_path(settings).parent / TERM_FILE_NAME)
+    store = open_store(settings)
     tls = None
     if settings.judicator.join:
         from accord.stores.nodes import StoreExpiringMap
@@ -289,7 +289,8 @@ def _start_cluster_tls(settings: Settings, client: Client) -> _TlsComponents | N
     from accord.stores.etcd.client import EtcdExpiringMap, voting_member_addresses
     from accord.stores.mongodb.client import reload_certificate
 
-    etcd, on_renewed = etcd_client(settings), partial(reload_certificate, client, credentials)
+    etcd = etcd_client(settings)
+    on_renewed = partial(reload_certificate, client, credentials)
     entries = EtcdExpiringMap(etcd, SystemClock())
     return _start_tls(
         settings, credentials, entries, on_renewed, partial(voting_member_addresses, etcd)
@@ -306,7 +307,8 @@ def _start_tls(
     from accord.stores.nodes import CertificateIssuer, NodeRecords, RevocationWatcher
     from accord.tls.authority import CERTIFICATE_DAYS, load_authority
 
-    authority, clock = load_authority(credentials.directory), SystemClock()
+    authority = load_authority(credentials.directory)
+    clock = SystemClock()
     records = NodeRecords(entries, authority, clock)
     own_identity = Peer(role=JUDICATOR, name=settings.judicator.name)
     revocations = RevocationWatcher(

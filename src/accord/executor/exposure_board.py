@@ -23,7 +23,8 @@ from accord.core.grading.exposure import Exposure
 _RECORD_BYTES = 8192
 """Enough for the longest path and names. The file is sparse."""
 _MAX_FILE_BYTES = 1 << 40
-_F_OFD_GETLK, _F_OFD_SETLK = 36, 37
+_F_OFD_GETLK = 36
+_F_OFD_SETLK = 37
 """Python builds for old kernels lack these constants."""
 _FLOCK = struct.Struct("hhqqi4x")
 

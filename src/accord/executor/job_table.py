@@ -127,7 +127,8 @@ class JobTable:
     def withhold_memory(self, size: int) -> None:
         """Set the bytes of memory that jobs cannot have."""
         with self.lock:
-            has_shrunk, self.queue.withheld_memory = size < self.queue.withheld_memory, size
+            has_shrunk = size < self.queue.withheld_memory
+            self.queue.withheld_memory = size
             if has_shrunk and self.queue.waiting:
                 self.idle_slots.wake(len(self.queue.waiting))
 
@@ -232,7 +233,8 @@ class JobTable:
         self, job: Job, finished: FinishedReplica, spooled: SpoolEntry | None = None
     ) -> None:
         """Queue a job's outcome for delivery at its ``retry_at``. Requires the lock."""
-        job.finished, job.spooled = finished, spooled
+        job.finished = finished
+        job.spooled = spooled
         self.outgoing[job.key] = job
         if job.needs_upload:
             self.upload_ready.notify()

@@ -34,7 +34,8 @@ POLLER_THREADS = 2
 """While one thread waits in a held poll, the other can replace that poll with a newer one."""
 BUSY_POLL_DELAY_SECONDS = 0.1
 """Polling pauses this long once all slots are busy, because short programs finish by then."""
-NO_CHANGE_BACKOFF_MIN_SECONDS, NO_CHANGE_BACKOFF_MAX_SECONDS = 0.02, 0.25
+NO_CHANGE_BACKOFF_MIN_SECONDS = 0.02
+NO_CHANGE_BACKOFF_MAX_SECONDS = 0.25
 """Backoff after early responses that only repeat known assignments or cancellations."""
 _CPU_COUNT = os.cpu_count() or 1
 
@@ -333,7 +334,8 @@ MIN_OUTPUT_INTERVAL_SECONDS = 0.1
 """Limits how often a run's live output is pushed, because each push costs a store write."""
 UPLOAD_TTL_SECONDS = 1200.0
 """A blob that no stored result references may be swept, so it is uploaded again after this time."""
-_RESEND_BACKOFF_MIN_SECONDS, _RESEND_BACKOFF_MAX_SECONDS = 0.2, 5.0
+_RESEND_BACKOFF_MIN_SECONDS = 0.2
+_RESEND_BACKOFF_MAX_SECONDS = 5.0
 """Backoff for a result that was neither stored nor permanently rejected."""
 
 

@@ -89,7 +89,8 @@ class RunQueue:
         """Free an activity's resources. Its slot goes out of service unless it is ``reusable``."""
         job = activity.job
         self._in_use = self._in_use.minus(job.resources)
-        self.slots -= not reusable
+        if not reusable:
+            self.slots -= 1
         if activity.is_helper:
             job.helpers.remove(activity)
             self._helpers.remove(activity)
@@ -100,7 +101,8 @@ class RunQueue:
 
     def helpers_to_preempt(self) -> list[Activity]:
         """Return the helpers that must stop for the waiting jobs to fit."""
-        usage, surplus = self.reserved, []
+        usage = self.reserved
+        surplus = []
         for helper in self._helpers:  # the most recently started lose the least work
             usage = usage.plus(helper.job.resources)
             if not self._fits(usage):
@@ -151,7 +153,8 @@ class Demand:
         if not per_slot or self._is_paused():
             return 0
         # Do not prefetch for slots that are busy with a long run.
-        slots, cutoff = self._queue.slots, self._clock.monotonic() - self.prefetch.short_run_seconds
+        slots = self._queue.slots
+        cutoff = self._clock.monotonic() - self.prefetch.short_run_seconds
         for job in self._queue.running:
             if job.since >= cutoff:
                 break

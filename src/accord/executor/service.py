@@ -379,8 +379,11 @@ class ExecutorService:
             )
 
     def _create_shared_parts(self, info: ExecutorInfo) -> SharedParts:
-        settings, provider, clock = self._settings.executor, self._sandbox_provider, self._clock
-        ledger, calls = CacheIndex(self._data / "cache", settings.cache_bytes), SingleFlight(clock)
+        settings = self._settings.executor
+        provider = self._sandbox_provider
+        clock = self._clock
+        ledger = CacheIndex(self._data / "cache", settings.cache_bytes)
+        calls = SingleFlight(clock)
         cache = DiskCache(self._data / "cache", settings.cache_bytes, ledger)
         inputs = InputFetcher(self._pushes, cache, calls, clock, self._ids)
         environments = EnvironmentCache(

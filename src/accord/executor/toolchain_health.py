@@ -51,7 +51,8 @@ _INSTALL_DIRS: Mapping[str, Sequence[str]] = {
     "r": ("lib*/R",),
 }
 """Where distributions put a language's files, as globs under /usr and /usr/local."""
-_MAX_DIRS_PER_ROOT, _MAX_FILES_PER_ROOT = 100, 300
+_MAX_DIRS_PER_ROOT = 100
+_MAX_FILES_PER_ROOT = 300
 """Every failed test case costs one ``stat`` of each."""
 _C_HEADERS = "assert ctype errno limits math stdbool stdint stdio stdlib string time unistd"
 _CPP_HEADERS = "algorithm cmath cstring iostream map queue set string unordered_map vector"
@@ -108,7 +109,8 @@ def list_toolchain_files(
 
 
 def _list_top_of_tree(root: str) -> Iterator[str]:
-    directories, files = [root], list[str]()
+    directories = [root]
+    files = list[str]()
     for directory in itertools.islice(directories, _MAX_DIRS_PER_ROOT):  # it grows: breadth first
         yield directory
         with contextlib.suppress(OSError):  # it is unreadable, or has just been removed

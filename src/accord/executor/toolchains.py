@@ -188,7 +188,8 @@ class Toolchains:
 
     def probe_changed(self, provider: SandboxProvider, slot: int) -> bool:
         """Probe again the languages whose files have changed. Return whether ``versions`` has changed."""
-        before, versions = self._versions, dict(self._versions)
+        before = self._versions
+        versions = dict(self._versions)
         for name, preset in self._presets.items():
             if self._identify_probe_files(preset) != self._probed_files.get(name):
                 version = self._detect_version(provider, slot, preset)
@@ -242,7 +243,8 @@ class Toolchains:
         if last is not None and now - taken_at < max_age:
             return last
         if last is None or take_fingerprint(paths) != last:
-            preset, toolchain = self._presets[name], self.for_language(name)
+            preset = self._presets[name]
+            toolchain = self.for_language(name)
             programs = (preset.probe[0], preset.run[0], *preset.compile[:1], *_BINUTILS)
             mounts = [mount.source for mount in toolchain.mounts]
             language = toolchain_language(name)
@@ -260,7 +262,8 @@ class Toolchains:
         stop: threading.Event,
     ) -> str:
         """Return why the canary fails. A success holds until the fingerprint changes."""
-        preset, toolchain = self._presets[name], self.for_language(name)
+        preset = self._presets[name]
+        toolchain = self.for_language(name)
         key = (fingerprint, preset, toolchain)
         if self._working.get(name) == fingerprint or (
             self._use_cache and user_cache.read("canary", key)
@@ -286,7 +289,8 @@ class Toolchains:
         try:
             version, reason = self._probe_in_sandbox(provider, slot, preset)
         except SandboxError as error:
-            version, reason = None, error.message
+            version = None
+            reason = error.message
         if version is None:
             self._probe_failures[preset.name] = reason
             _log.info(
@@ -384,7 +388,8 @@ def add_runtime_flags(
     garbage. The command's own flags come later and take precedence. ``recorder_dir`` is the sandbox
     provider's recorder directory.
     """
-    heap, stack = limits.memory * 3 // 4 // MIB, min(limits.memory // 8, _MAX_STACK_BYTES) // MIB
+    heap = limits.memory * 3 // 4 // MIB
+    stack = min(limits.memory // 8, _MAX_STACK_BYTES) // MIB
     name = argv[0].rpartition("/")[2]
     if name == "java" and not any("RAMPercentage" in arg for arg in argv):
         if "-XX:+UseSerialGC" in argv:  # other collectors need more memory beside the heap
@@ -453,7 +458,8 @@ def _describe_exit(result: CommandResult) -> str:
 def _search_path(mounts: Sequence[Mount]) -> str:
     directories = []
     for mount in mounts:
-        source, target = Path(mount.source), mount.target or mount.source
+        source = Path(mount.source)
+        target = mount.target or mount.source
         if source.name == "bin":
             directories.append(target)
         elif (source / "bin").is_dir():

@@ -111,7 +111,8 @@ class ResultCache:
         candidates = self._calls.pop(call.summary["key"], [])
         valid = [c for c in candidates if not self._describe_edits(c, call)]
         if not valid and self._ignores_edits:
-            valid, call.has_old_code = candidates, bool(candidates)
+            valid = candidates
+            call.has_old_code = bool(candidates)
         if candidates and not valid and not self._has_explained_miss:
             self._has_explained_miss = True
             edits = self._describe_edits(candidates[0], call)

@@ -53,7 +53,8 @@ class RemoteFuture(futures.Future[T]):
         """Set the result or the exception that ``load`` returns, unless the future is cancelled or done."""
         is_wanted = self.mark_running()
         with self._start_lock:
-            is_first, self._is_resolved = not self._is_resolved, True
+            is_first = not self._is_resolved
+            self._is_resolved = True
         if is_wanted and is_first:
             with self._resolve_lock:
                 self._set_outcome(*load())
@@ -70,7 +71,8 @@ class RemoteFuture(futures.Future[T]):
     def take_result(self) -> T:
         """Return the result of a future that is done, once no other thread refers to it, and forget it."""
         with self._resolve_lock:
-            result, self._result = self.result(), None
+            result = self.result()
+            self._result = None
         return result
 
 

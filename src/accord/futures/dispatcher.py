@@ -187,7 +187,9 @@ class Dispatcher:
         with self._changed:
             if self.error is not None:
                 return
-            self.error, calls, batch_ids = error, self._list_calls(), list(self.batch_ids)
+            self.error = error
+            calls = self._list_calls()
+            batch_ids = list(self.batch_ids)
             self._grouper.clear()
             self._groups.clear()
             self._changed.notify_all()
@@ -265,7 +267,8 @@ class Dispatcher:
         tasks = [self._retry(functools.partial(self._build_task, group)) for group in groups]
         if not self._open_batch:
             self._create_batch()
-        batch_id, first = self._open_batch, self._next_index
+        batch_id = self._open_batch
+        first = self._next_index
         with self._changed:  # first: a task may end before the response arrives
             self._sent[batch_id].update(enumerate(groups, first))
         try:
@@ -289,7 +292,9 @@ class Dispatcher:
         with self._changed:
             if self.error is not None:  # too late for ``_fail`` to cancel it; it closes by itself
                 raise self.error
-            self._open_batch, self._next_index, self._sent[batch_id] = batch_id, 0, {}
+            self._open_batch = batch_id
+            self._next_index = 0
+            self._sent[batch_id] = {}
             self._watchers[batch_id] = BatchWatcher(self._client, batch_id)
             self.batch_ids.append(batch_id)
 
@@ -297,7 +302,8 @@ class Dispatcher:
         batch = self._retry(lambda: self._client.batch(self._open_batch))
         if batch.status in ("cancelling", "cancelled"):
             raise TaskFailed(f"Batch {batch.id} was cancelled.") from error
-        rejected, self._next_index = groups[batch.total - first :], batch.total
+        rejected = groups[batch.total - first :]
+        self._next_index = batch.total
         with self._changed:
             for index in range(batch.total, first + len(groups)):
                 del self._sent[batch.id][index]
@@ -352,7 +358,8 @@ class Dispatcher:
 
     def _poll(self, batch_id: str, watcher: BatchWatcher, pool: ThreadPoolExecutor) -> bool:
         """Handle the changes of a batch's tasks. Return whether any has ended."""
-        has_ended, groups = False, self._sent[batch_id]
+        has_ended = False
+        groups = self._sent[batch_id]
         for result in watcher.poll():
             with self._changed:
                 if (group := groups.get(result["index"])) is None:
@@ -384,11 +391,14 @@ class Dispatcher:
 
     def _sync_futures(self, group: _Group, calls: list[Call], result: Mapping[str, Any]) -> None:
         """Mark the futures of a started task as running, or withdraw a task that has a cancelled call."""
-        has_started, has_cancelled = result["status"] != "pending", False
+        has_started = result["status"] != "pending"
+        has_cancelled = False
         for call in calls:
             call.future.task = result["id"]
             if has_started or call.future.cancelled():
-                has_cancelled |= not call.future.mark_running()
+                is_running = call.future.mark_running()
+                if not is_running:
+                    has_cancelled = True
         is_wanted = has_started and not all(call.future.cancelled() for call in calls)
         if has_cancelled and not is_wanted and not group.is_withdrawn:
             group.is_withdrawn = True
@@ -453,7 +463,8 @@ class Dispatcher:
         *,
         has_died: bool,
     ) -> None:
-        name, wall = next(iter(group.calls.values())).name, result["wall_time"] or 0.0
+        name = next(iter(group.calls.values())).name
+        wall = result["wall_time"] or 0.0
         with self._changed:
             self._last_progress_at = _read_clock()
             if has_died and result["verdict"]:

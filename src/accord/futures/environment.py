@@ -54,7 +54,9 @@ class ImportScanner:
         names = frozenset(name.partition(".")[0] for name in modules) - _ALWAYS_AVAILABLE_MODULES
         if names in self._answers:
             return self._answers[names]
-        seen, pending, needs_packages = set(), list(names), False
+        seen = set()
+        pending = list(names)
+        needs_packages = False
         while pending:
             if (name := pending.pop()) in seen or name in _ALWAYS_AVAILABLE_MODULES:
                 continue

@@ -229,7 +229,8 @@ class Executor(futures.Executor):
         now_ns = time.time_ns()  # noqa: TID251  # it is compared with the times of files
         with self._templates.lock:
             pickler = self._templates.create_pickler(future)
-            payload, arguments = pickler.dump(function), pickler.dump_arguments(args, kwargs)
+            payload = pickler.dump(function)
+            arguments = pickler.dump_arguments(args, kwargs)
             template = self._templates.build(pickler.needs.modules)
             template = self._refresher.choose_template(template, now_ns)
             name = _name_function(function)
@@ -442,7 +443,10 @@ def _shutdown_at_exit() -> None:
     ) and not hasattr(sys, "ps1")
     for dispatcher in list(_live_dispatchers):
         dispatcher.shut_down()
-        (_interrupt if is_interrupted else _join_or_interrupt)(dispatcher)
+        if is_interrupted:
+            _interrupt(dispatcher)
+        else:
+            _join_or_interrupt(dispatcher)
 
 
 # This hook runs before ThreadPoolExecutor's own shutdown hook; an ``atexit`` hook would run after it.

@@ -57,11 +57,15 @@ class _Walk:
         digest = self._hash(value)
         while self._unvisited:
             item = self._unvisited.pop()
-            (self._visit_class if isinstance(item, type) else self._visit_function)(item)
+            if isinstance(item, type):
+                self._visit_class(item)
+            else:
+                self._visit_function(item)
         return Fingerprint(hash_parts(digest, sorted(self._data)), hash_parts(sorted(self._code)))
 
     def _hash(self, value: object) -> str:
-        file, digests = io.BytesIO(), []
+        file = io.BytesIO()
+        digests = []
 
         def is_in_band(buffer: pickle.PickleBuffer) -> bool:
             if buffer.raw().nbytes <= MAX_INLINE_BYTES:
@@ -139,14 +143,14 @@ def _read_closure(function: FunctionType) -> list[Any]:
 
 def _hash_code(code: CodeType) -> str:
     """Return a digest of what code does, without its file and line numbers."""
-    constants = [
-        _hash_code(value)
-        if isinstance(value, CodeType)
-        else sorted(map(repr, value))
-        if isinstance(value, frozenset)
-        else repr(value)
-        for value in code.co_consts
-    ]
+    constants: list[str | list[str]] = []
+    for value in code.co_consts:
+        if isinstance(value, CodeType):
+            constants.append(_hash_code(value))
+        elif isinstance(value, frozenset):
+            constants.append(sorted(map(repr, value)))
+        else:
+            constants.append(repr(value))
     signature = code.co_argcount, code.co_posonlyargcount, code.co_kwonlyargcount, code.co_flags
     names = code.co_names, code.co_varnames, code.co_freevars
     return hash_parts(code.co_code, code.co_exceptiontable, constants, names, signature)

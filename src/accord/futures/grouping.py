@@ -8,7 +8,8 @@ from dataclasses import dataclass, field
 
 from accord.futures.calls import Call
 
-_MIN_GROUP_SECONDS, _MAX_GROUP_SECONDS = 0.5, 10.0
+_MIN_GROUP_SECONDS = 0.5
+_MAX_GROUP_SECONDS = 10.0
 """The duration to aim for. Results of a group arrive together, and others wait for its slot."""
 _MIN_WORK_PER_OVERHEAD = 4
 """Groups get longer if workers must start again often, as when users take turns on the slots."""
@@ -52,7 +53,10 @@ class Grouper:
 
     def add(self, call: Call, *, is_retry: bool = False) -> None:
         function = self._waiting[call.name] = self._functions.setdefault(call.name, _Function())
-        (function.calls.appendleft if is_retry else function.calls.append)(call)
+        if is_retry:
+            function.calls.appendleft(call)
+        else:
+            function.calls.append(call)
 
     def list_calls(self) -> list[Call]:
         return [call for function in self._waiting.values() for call in function.calls]
@@ -80,7 +84,8 @@ class Grouper:
     def forget(self, name: str) -> None:
         """Send a function's calls singly again, after one of them has killed its worker."""
         function = self._functions.setdefault(name, _Function())
-        function.measured_calls, function.seconds_per_call = 0, math.inf
+        function.measured_calls = 0
+        function.seconds_per_call = math.inf
 
     def take(self, in_flight: int, *, is_slow: bool) -> list[Call]:
         """Return the next group, or nothing if the calls should wait until more is known.
@@ -111,7 +116,9 @@ class Grouper:
 def _take_fitting(calls: deque[Call], size: int) -> list[Call]:
     """Remove and return up to ``size`` leading calls that fit into one task."""
     group = [calls.popleft()]
-    blobs, blob_bytes, inline_bytes = set(group[0].needs.blobs), 0, 0
+    blobs = set(group[0].needs.blobs)
+    blob_bytes = 0
+    inline_bytes = 0
     while calls and len(group) < size and calls[0].template is group[0].template:
         needs = calls[0].needs
         inline_bytes += needs.inline_bytes

@@ -183,7 +183,8 @@ class Deliverer:
             category = _load(pickled_category)
             warning = category(message)
         except Exception:  # noqa: BLE001  # the class is missing here, or takes other arguments
-            category, warning = UserWarning, UserWarning(message)
+            category = UserWarning
+            warning = UserWarning(message)
         # The worker's filters have let it pass, as in a local pool. Filters by module do not apply.
         warnings.warn_explicit(
             warning, category, filename, line, "__main__", self._warning_registry

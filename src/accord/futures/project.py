@@ -401,7 +401,8 @@ def _pack(
     secrets: tuple[bytes, ...],
     metadata: tuple[tuple[str, bytes], ...],
 ) -> Archive:
-    buffer, manifest = io.BytesIO(), {}
+    buffer = io.BytesIO()
+    manifest = {}
     with zipfile.ZipFile(buffer, "w") as archive:
 
         def add(name: str, data: bytes, mode: int = 0o644) -> None:

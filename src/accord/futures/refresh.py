@@ -26,7 +26,8 @@ class ProjectRefresher:
         self._watched: set[Path] = set()
         """Files that earlier calls have read, so that later ones probably do."""
         self._explained: set[Path] = set()
-        self._has_reported_rerun = self._has_reported_failure = False
+        self._has_reported_rerun = False
+        self._has_reported_failure = False
 
     def choose_template(self, template: TaskTemplate, submitted_ns: int) -> TaskTemplate:
         """Return the template for a new call: a newer one if a watched file has changed."""
@@ -39,7 +40,8 @@ class ProjectRefresher:
         for call, record in records.items():
             if not (call.submitted_ns and "reads" in record):
                 continue
-            project, paths = call.template.project, {Path(to_local(p)) for p in record["reads"]}
+            project = call.template.project
+            paths = {Path(to_local(p)) for p in record["reads"]}
             with self._templates.lock:
                 self._report_incomplete_listings(call, paths)
                 files = sorted(path for path in paths if path in project.files)

@@ -145,7 +145,8 @@ class TemplateBuilder:
     def _use(self, project: Project) -> Project:
         self._project = self._last_scan = project
         self._aliases = project.list_aliases()
-        self._scanner, self._template = ImportScanner(project), None
+        self._scanner = ImportScanner(project)
+        self._template = None
         return project
 
     def refresh(
@@ -202,12 +203,14 @@ class TemplateBuilder:
                 break
             project = self._use(project.rescan([*project.packages, *missing]))
         if not self._has_packages and self.needs_packages(modules):
-            self._has_packages, self._template = True, None
+            self._has_packages = True
+            self._template = None
 
     def _build_template(
         self, initializers: list[tuple[wire.Payload, wire.Arguments]], blobs: list[str]
     ) -> TaskTemplate:
-        options, project = self._options, self._get_project()
+        options = self._options
+        project = self._get_project()
         given = {
             project.cwd / name: self._share(content) for name, content in options.files.items()
         }

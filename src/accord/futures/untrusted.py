@@ -52,10 +52,8 @@ class UntrustedDeliverer(Deliverer):
         *,
         is_cached: bool = False,  # noqa: ARG002  # there is no cache
     ) -> None:
-        cwd, files = (
-            to_portable(call.template.project.cwd).rstrip("/") + "/",
-            record.get("files", []),
-        )
+        cwd = to_portable(call.template.project.cwd).rstrip("/") + "/"
+        files = record.get("files", [])
         notices = record.get("notices", [])
         if len(files) > _MAX_FILES:
             notices.insert(0, f"wrote over {_MAX_FILES} files. The rest stay in the sandbox")

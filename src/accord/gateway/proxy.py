@@ -73,7 +73,8 @@ _MIN_UPLOAD_BYTES_PER_SECOND = 256 << 10
 
 _MAX_TOTAL_BUFFERED_BYTES = 1 << 30
 """Further requests are passed on unread to the gateway, and are not retried."""
-_GUARANTEED_BUFFERED_BYTES, _GUARANTEED_REQUESTS = 16 << 20, 16
+_GUARANTEED_BUFFERED_BYTES = 16 << 20
+_GUARANTEED_REQUESTS = 16
 """What each user gets even if others have taken the whole capacity."""
 _HEALTH_PATH = b"/api/v1/health"
 _IDENTIFY_TIMEOUT_SECONDS = 2.0
@@ -97,7 +98,8 @@ _KEEPALIVE_INTERVAL_SECONDS = 4.0
 _RETRYABLE_STATUSES = frozenset({429, 500, 502, 503, 504, 507})
 """These describe the state of the server, never the outcome of the program."""
 _MAX_TRACKED_REQUESTS = 100_000
-_REQUESTS_PER_WINDOW, _RATE_WINDOW_SECONDS = 10, 0.05
+_REQUESTS_PER_WINDOW = 10
+_RATE_WINDOW_SECONDS = 0.05
 """The rate limit per gateway process: about as many requests as it can handle."""
 
 _log = logs.get_logger("gateway")
@@ -437,7 +439,8 @@ def _probe_for(request: Request) -> Request:
 
 def _probe_user(probe: Request, host: str) -> str:
     """Send the probe until the gateway decides. Return the user, or "" if there is none."""
-    dropped_count, delays = 0, _retry_delays()
+    dropped_count = 0
+    delays = _retry_delays()
     while (result := _parse_result((received := _exchange(probe, host)) or b"")) is None:
         dropped_count = dropped_count + 1 if _is_rejection(received) else 0
         if dropped_count >= _MAX_DROPPED_PROBES:

@@ -84,7 +84,8 @@ def encode_chunk(data: bytes | memoryview) -> bytes:
 def _parse_head(parser: h11.Connection, received: bytes) -> tuple[object, memoryview]:
     """Return h11's event for the head of a message, or None if it is malformed, and the bytes after it."""
     end = received.find(END_OF_HEAD) + len(END_OF_HEAD)
-    head, body = received[:end], memoryview(received)[end:]
+    head = received[:end]
+    body = memoryview(received)[end:]
     # These are illegal, and h11 takes quadratic time to reject one that follows many spaces.
     if not frozenset(head.replace(b"\r\n", b"")).isdisjoint(b"\0\n\v\f\r"):
         return None, body

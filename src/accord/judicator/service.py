@@ -158,7 +158,8 @@ class JudicatorService(JudicatorStub):
         apps: Sequence[ExtensionFactory] = (),
     ) -> None:
         self._lock = threading.Lock()
-        self._started = self._stopped = False
+        self._started = False
+        self._stopped = False
         member = RegisteredJudicator(name=settings.name, address=address, version=__version__)
         self.context = context = JudicatorContext(
             store, blobs, clock, settings, policy, trust_policy, lambda: self.housekeeping.kick()
@@ -333,7 +334,8 @@ class JudicatorService(JudicatorStub):
 
     def _read_samples(self) -> list[Sample]:
         """Return the metrics that are computed at scrape time."""
-        clock, store = self.context.clock, self.context.store
+        clock = self.context.clock
+        store = self.context.store
         loops = (*self.leader.runners, self.housekeeping)
         jobs = [job for runner in loops for job in runner.counters.items()]
         return [

@@ -316,5 +316,6 @@ def count_by_requirements(
         name = format_requirements(requirements)
         totals[name] = totals.get(name, 0) + count
     ranked = sorted(totals.items(), key=lambda item: -item[1])
-    largest, overflow = dict(ranked[:max_labels]), sum(count for _, count in ranked[max_labels:])
+    largest = dict(ranked[:max_labels])
+    overflow = sum(count for _, count in ranked[max_labels:])
     return largest | {OVERFLOW_LABEL: overflow} if overflow else largest

@@ -104,7 +104,8 @@ class ReplicaMetrics:
 
 def _run_seconds(result: Result) -> float:
     """Return the wall time of compiling and running. A cached build takes no time."""
-    compiled, run = result.compile, result.execute
+    compiled = result.compile
+    run = result.execute
     seconds = run.wall_time if run is not None else 0.0
     return seconds if compiled is None or compiled.cached else seconds + compiled.wall_time
 
@@ -163,7 +164,8 @@ class TimedChannel(Channel):
         self._clock = clock
 
     def send(self, call: RemoteCall, arguments: tuple[Any, ...]) -> Any:
-        start, result = self._clock.monotonic(), None
+        start = self._clock.monotonic()
+        result = None
         try:
             result = self._inner.send(call, arguments)
             return result

@@ -61,7 +61,8 @@ class TokenChecker:
         self._valid_until: dict[str, float] = {}
 
     def is_valid(self, secret: str) -> bool:
-        digest, now = hash_token(secret), self._clock.monotonic()
+        digest = hash_token(secret)
+        now = self._clock.monotonic()
         if now < self._valid_until.get(digest, now):
             return True
         try:

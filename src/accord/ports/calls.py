@@ -61,7 +61,9 @@ class Visibility(enum.Enum):
     """The call raises Forbidden."""
 
 
-VISIBLE, REDACTED, HIDDEN = Visibility.VISIBLE, Visibility.REDACTED, Visibility.HIDDEN
+VISIBLE = Visibility.VISIBLE
+REDACTED = Visibility.REDACTED
+HIDDEN = Visibility.HIDDEN
 
 RetryPolicy = Callable[..., bool]
 """Takes a call's arguments. Returns whether the call may be sent again after its response was lost."""

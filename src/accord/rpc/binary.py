@@ -31,7 +31,9 @@ MAX_METHOD_NAME_CHARS = 64
 MAX_SKIP_DEPTH = 32
 """The nesting limit for structs and containers in an unknown field."""
 
-CALL, REPLY, EXCEPTION = TMessageType.CALL, TMessageType.REPLY, TMessageType.EXCEPTION
+CALL = TMessageType.CALL
+REPLY = TMessageType.REPLY
+EXCEPTION = TMessageType.EXCEPTION
 UNKNOWN_METHOD = 1
 """The TApplicationException type after which the connection remains usable."""
 
@@ -113,7 +115,8 @@ class ThriftReader:
 
     def read_string(self, max_bytes: int | None) -> bytes:
         """Return the next string. Raises BadValue above ``max_bytes``, by default the string limit."""
-        size, limit = protocol.read_val(self, TType.I32), max_bytes or self._max_string_bytes
+        size = protocol.read_val(self, TType.I32)
+        limit = max_bytes or self._max_string_bytes
         start = self._advance(size)
         if size > limit:
             raise BadValue(f"It has {size} bytes; at most {limit} are allowed.", limit)

@@ -183,7 +183,8 @@ class ThriftChannel(Channel):
         only: str | None = None,
     ) -> tuple[str, Any]:
         """Try the judicators in turn, or ``only`` that one. Return the responder's address and the result."""
-        method, failures = method_codec_for(call), []
+        method = method_codec_for(call)
+        failures = []
         hold_seconds = min(max(wait, 0.0), _MAX_HOLD_SECONDS)
         trust_failure = ""
         addresses = [only] if only else self._candidates()

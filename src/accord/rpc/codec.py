@@ -71,7 +71,9 @@ _FIXED_SIZE_MARKERS = {
 def _check_value_count(data: bytes, allowance: int = BASE_VALUE_ALLOWANCE) -> None:
     """Raise TooLarge if a MessagePack document holds too many values, or Corrupt if it is truncated."""
     max_values = allowance + len(data) // _BYTES_PER_EXTRA_VALUE
-    offset, declared, seen = 0, 1, 0
+    offset = 0
+    declared = 1
+    seen = 0
     while seen < declared:
         if declared > max_values:
             raise TooLarge(
@@ -182,7 +184,8 @@ def codec_for(hint: Any, type_id: int, element_spec: Any = None) -> TypeCodec:
     if hint in (int, bool):
         return binary.number_codec(type_id, to_wire=hint)
     if hint not in _codecs:
-        origin, args = typing.get_origin(hint), typing.get_args(hint)
+        origin = typing.get_origin(hint)
+        args = typing.get_args(hint)
         if origin in (typing.Annotated, typing.Union, types.UnionType):
             return codec_for(args[0], type_id, element_spec)  # None is sent as an unset field
         if origin in (dict, Mapping):
@@ -313,7 +316,8 @@ def _finished_from_fields(*fields: Any) -> FinishedReplica:
     task, number, registration, result, failure, killed, started = fields
     if result and failure:
         raise BadValue("It has a result or a failure, not both.").prefix_path("failure")
-    end, killed = result or failure, bool(killed)
+    end = result or failure
+    killed = bool(killed)
     return FinishedReplica(
         task=task, number=number, registration=registration, end=end, killed=killed, started=started
     )

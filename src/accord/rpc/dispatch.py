@@ -100,7 +100,8 @@ def _ignore_error(error: BaseException) -> None:
 def _invoke(
     channel: Channel, request: RpcRequest, on_error: Callable[[BaseException], None]
 ) -> bytes | ParkedPoll:
-    header, method = request.header, request.method
+    header = request.header
+    method = request.method
     if method is None or request.error_response:
         return request.error_response
     try:

@@ -169,7 +169,8 @@ class _Connection:
         """End the parked poll, if there is one."""
         if self.parked_poll is not None:
             self.parked_poll.close()
-        self.parked_request = self.parked_poll = None
+        self.parked_request = None
+        self.parked_poll = None
 
     def mark_closed(self) -> None:
         """Tell the service that the connection is closed. Idempotent."""
@@ -244,7 +245,8 @@ class RpcServer:
     def stop(self, grace: float = SHUTDOWN_GRACE_SECONDS) -> None:
         """Stop listening, and close connections once their calls finish or after ``grace`` seconds."""
         with self._changed:
-            listener, self._listener, self._closing = self._listener, None, True
+            listener, self._listener = self._listener, None
+            self._closing = True
         if listener is None or self._accept_thread is None:
             return
         with contextlib.suppress(OSError):
@@ -485,7 +487,8 @@ class RpcServer:
             connection.unpark()
             return response
         request.arguments[0] = msgspec.structs.replace(request.arguments[0], parked=response)
-        connection.parked_request, connection.parked_poll = request, response
+        connection.parked_request = request
+        connection.parked_poll = response
         self._workers.schedule(connection.sock.fileno(), response.seconds_left)
         return b""
 
@@ -515,7 +518,8 @@ class _DropLog:
         self._skipped_count = 0
 
     def record(self, peer: str, error: Exception) -> None:
-        now, logged_at = self._clock.monotonic(), self._logged_at
+        now = self._clock.monotonic()
+        logged_at = self._logged_at
         with self._lock:
             if len(logged_at) == logged_at.maxlen and now - logged_at[0] < 60:
                 self._skipped_count += 1

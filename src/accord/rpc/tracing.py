@@ -93,7 +93,9 @@ class ObservedPool(ConnectionPool):
 
     def call(self, address: str, method: CallCodec, arguments: tuple[Any, ...], wait: float) -> Any:
         observed = _ObservedCall(method)
-        start, result, failure = self._clock.monotonic(), None, ""
+        start = self._clock.monotonic()
+        result = None
+        failure = ""
         try:
             result = super().call(address, observed, arguments, wait)
         except (AccordError, ResponseLost, ConnectFailed) as error:

@@ -26,7 +26,8 @@ TICK_SECONDS = 0.2
 """The resolution of ``schedule``. Parked polls without work time out together once per tick, so idle
 executors cost few wake-ups.
 """
-IDLE_TIMEOUT_SECONDS, MIN_IDLE_THREADS = 5.0, 4
+IDLE_TIMEOUT_SECONDS = 5.0
+MIN_IDLE_THREADS = 4
 """An idle thread exits after the timeout, unless fewer than this many others are idle."""
 _BACKLOG_THREADS_PER_TICK = 8
 """Threads woken per tick while work from an earlier tick remains."""
@@ -47,7 +48,8 @@ class WorkerPool:
         self._handler = handler
         self._clock = clock
         self._lock = threading.Lock()
-        self._thread_count = self._idle_count = 0
+        self._thread_count = 0
+        self._idle_count = 0
         self._stopped = False
         self._woken: deque[int] = deque()
         self._scheduled: defaultdict[int, dict[int, None]] = defaultdict(dict)
@@ -131,12 +133,15 @@ class WorkerPool:
         ready = self._epoll.poll(IDLE_TIMEOUT_SECONDS, 1)
         with self._lock:
             self._idle_count -= 1
-            was_last_idle, more_woken = not self._idle_count, False
+            was_last_idle = not self._idle_count
+            more_woken = False
             if self._stopped or not ready:
                 return self._idle_count < MIN_IDLE_THREADS and not self._stopped
             ((fd, events),) = ready
             if fd == self._wakeup_fd:
-                fd, events, more_woken = self._woken.popleft(), WOKEN, bool(self._woken)
+                fd = self._woken.popleft()
+                events = WOKEN
+                more_woken = bool(self._woken)
         if more_woken:
             os.eventfd_write(self._wakeup_fd, 1)
         if was_last_idle:

@@ -37,17 +37,23 @@ from accord.sandbox.launch.spawner import MAX_STACK_BYTES
 
 _POLL_INTERVAL_SECONDS = 0.02
 """The maximum delay before a killed program's timeout is noticed."""
-_FAST_PATH_WAIT_MS = (5, 25)
-"""How long to wait for the exit before monitoring starts: (without cgroups, with cgroups). Most commands
-finish within this time.
-"""
-_SAMPLE_INTERVALS_SECONDS = (0.005, 0.02)
-"""(At the start of a command that no cgroup limits, otherwise.)"""
+_FAST_PATH_WAIT_MS = 25
+"""How long to wait for a command to exit before monitoring starts. Most commands finish sooner."""
+_FAST_PATH_WAIT_WITHOUT_CGROUP_MS = 5
+"""Monitoring starts sooner without a cgroup, because only monitoring enforces the limits then."""
+_SAMPLE_INTERVAL_SECONDS = 0.02
+"""The usual time between two samples of a command's resource usage."""
+_FAST_SAMPLE_INTERVAL_SECONDS = 0.005
+"""The time between two samples at the start of a command that no cgroup limits."""
+_WIPE_NOTHING = 0
+_WIPE_EVERYTHING = 1
+_WIPE_ALL_BUT_WORK_DIR = 2
 _SLEEPING_CPU_SHARE = 0.1
 """A program that used less of a CPU since the last sample is sampled less often, if it is far from its
 limits. Each sample wakes this process, which would cost more than the program itself.
 """
-_MAX_MEMORY_BYTES_PER_SECOND, _MAX_DISK_BYTES_PER_SECOND = 4 << 30, 2 << 30
+_MAX_MEMORY_BYTES_PER_SECOND = 4 << 30
+_MAX_DISK_BYTES_PER_SECOND = 2 << 30
 """How fast one CPU is assumed to fill fresh memory, and files."""
 _START_TIMEOUT_SECONDS = 30.0
 _CPU_LIMIT_LEAD_SECONDS = 0.05
@@ -118,15 +124,22 @@ class CommandRun:
         self._wall_meter = WallMeter(sandbox.pid, cpus, command.limits.wall)
         self._pause_meter = PauseMeter(clock)
         self._has_cgroup = has_cgroup
-        self._wipe_mode = command.is_last + (command.is_last and reuses_files)
-        """What the init may wipe after the command. 0: nothing; 1: everything; 2: all but the work
-        directory.
-        """
+        self._fast_path_wait_ms = (
+            _FAST_PATH_WAIT_MS if has_cgroup else _FAST_PATH_WAIT_WITHOUT_CGROUP_MS
+        )
+        self._first_sample_delay = (
+            _SAMPLE_INTERVAL_SECONDS if has_cgroup else _FAST_SAMPLE_INTERVAL_SECONDS
+        )
+        self._wipe_mode = _WIPE_NOTHING
+        """Which files the sandbox's init process may delete after the command."""
+        if command.is_last:
+            self._wipe_mode = _WIPE_ALL_BUT_WORK_DIR if reuses_files else _WIPE_EVERYTHING
         self._preloaded_bytes = 0
         """Memory that the program inherits from the fork server. It counts as the program's own."""
         self._pidfd = -1
         self._started_at = 0.0
-        self._next_sample_at = self._sampled_at = 0.0
+        self._next_sample_at = 0.0
+        self._sampled_at = 0.0
         self._cpu_count = len(cpus)
         self._seconds_to_limit = 0.0
         """The least time in which the program could get from the last sample to a limit other than wall."""
@@ -165,7 +178,7 @@ class CommandRun:
             )
             self._start(pipes)
             self._started_at = self._sampled_at = self._clock.monotonic()
-            self._next_sample_at = self._started_at + _SAMPLE_INTERVALS_SECONDS[self._has_cgroup]
+            self._next_sample_at = self._started_at + self._first_sample_delay
             output = _OutputLimiter(self._limits.output, self._on_output_exceeded)
             sinks = output.wrap(stdout), output.wrap(stderr)
             if self._command.on_running is not None:
@@ -201,12 +214,13 @@ class CommandRun:
             if self._exceeded_limits or self._killed_at is not None:
                 self._kill()
                 return None
-            cpu, wall = self._sampled_cpu or 0.0, self._wall_meter.last_charged
+            cpu = self._sampled_cpu or 0.0
+            wall = self._wall_meter.last_charged
             self._limits = msgspec.structs.replace(
                 self._limits, cpu=cpu + limits.cpu, wall=wall + limits.wall
             )
             self._wall_meter.set_limit(self._limits.wall)
-            self._next_sample_at = self._sampled_at + _SAMPLE_INTERVALS_SECONDS[self._has_cgroup]
+            self._next_sample_at = self._sampled_at + self._first_sample_delay
             output.remaining_bytes = limits.output
             peak_memory, self._lap_peak_memory = self._lap_peak_memory, 0
             return CommandResult(
@@ -230,7 +244,7 @@ class CommandRun:
         has_fd_3 = command.record_crash or command.responses is not None
         header = b"%d %d %d %d %d" % (
             *(len(command.argv), len(command.env), self._wipe_mode, has_fd_3),
-            _FAST_PATH_WAIT_MS[self._has_cgroup] - 1,
+            self._fast_path_wait_ms - 1,
         )
         connection = self._sandbox.connection
         connection.set_timeout(_START_TIMEOUT_SECONDS)
@@ -247,7 +261,7 @@ class CommandRun:
 
     def _wait_for_quick_exit(self) -> bool:
         """Wait briefly, and return whether the command has finished before it needed monitoring."""
-        if self._poll.poll(_FAST_PATH_WAIT_MS[self._has_cgroup]):
+        if self._poll.poll(self._fast_path_wait_ms):
             self._receive_frame(-1)
         return self._done_frame is not None
 
@@ -294,18 +308,17 @@ class CommandRun:
             self._sample_usage(now)
 
     def _sample_usage(self, now: float) -> None:
-        samples_slowly = (
-            self._has_cgroup or now - self._started_at >= _SAMPLE_INTERVALS_SECONDS[1] * 10
-        )
+        samples_slowly = self._has_cgroup or now - self._started_at >= _SAMPLE_INTERVAL_SECONDS * 10
         cpu_before = self._sampled_cpu or 0.0
         self._check_usage()
-        interval = _SAMPLE_INTERVALS_SECONDS[samples_slowly]
+        interval = _SAMPLE_INTERVAL_SECONDS if samples_slowly else _FAST_SAMPLE_INTERVAL_SECONDS
         cpu_used = (self._sampled_cpu or 0.0) - cpu_before
         if self._has_cgroup and cpu_used < _SLEEPING_CPU_SHARE * (now - self._sampled_at):
             # Exceeding a limit is still noticed within one ordinary interval.
             longest = min(interval + self._seconds_to_limit, self._wall_meter.seconds_until_due)
             interval = max(interval, longest)
-        self._sampled_at, self._next_sample_at = now, now + interval
+        self._sampled_at = now
+        self._next_sample_at = now + interval
 
     def _check_usage(self) -> None:
         if self._sampled_cpu is not None and self._meter.is_idle():  # only time has passed

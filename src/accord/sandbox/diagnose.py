@@ -50,7 +50,8 @@ def diagnose(settings: SandboxSettings, clock: Clock, first_uid: int = 200_000) 
     try:
         results.extend(_run_checks(settings, clock, first_uid, machine))
     except SandboxError as error:
-        topic = ("init", "accounting", "sandbox")[min(len(results), 2)]
+        # The checks run in a fixed order, so the number of results tells which one failed.
+        topic = {0: "init", 1: "accounting"}.get(len(results), "sandbox")
         results.append(
             Diagnosis(topic=topic, ok=False, detail="does not work", remedy=error.message)
         )
@@ -224,7 +225,8 @@ def explain_weak_isolation(isolation: Isolation, min_isolation: str, machine: Ho
 
     If the level is at least ``min_isolation``, it is empty, or one line if limits are polled.
     """
-    level, cause = isolation.level, f"  Cause: {isolation.reason}."
+    level = isolation.level
+    cause = f"  Cause: {isolation.reason}."
     if ISOLATION_LEVELS.index(level) >= ISOLATION_LEVELS.index(min_isolation):
         if level != ProcAccounting.level:
             return ""

@@ -37,7 +37,8 @@ class Inotify:
         """Yield the pending events. Never blocks."""
         while True:
             try:
-                events, offset = os.read(self._fd, _READ_BUFFER_BYTES), 0
+                events = os.read(self._fd, _READ_BUFFER_BYTES)
+                offset = 0
             except BlockingIOError:
                 return
             while offset < len(events):

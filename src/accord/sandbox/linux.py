@@ -139,7 +139,8 @@ class LinuxSandboxProvider:
 
     def export_setup(self) -> VerifiedSetup:
         """Return the argument of ``from_setup``. Raises like ``isolation``."""
-        isolation, launcher = self.isolation(), self._backends.launcher
+        isolation = self.isolation()
+        launcher = self._backends.launcher
         return VerifiedSetup(
             settings=msgspec.structs.replace(self._settings, backend=self.backend),
             first_uid=self._first_uid,
@@ -234,7 +235,8 @@ class LinuxSandboxProvider:
 
     def _test_backend(self) -> Isolation:
         """Run the self-test on the current backend, and return its isolation."""
-        backend, launcher = self._backends.backend, self._backends.launcher
+        backend = self._backends.backend
+        launcher = self._backends.launcher
         if self._settings.allowed_hosts and not isinstance(launcher, BwrapLauncher):
             raise SandboxError("sandbox.allowed_hosts needs sandboxes with a network namespace.")
         notes = [self._accounting.fallback_reason] if self._accounting.fallback_reason else []
@@ -726,7 +728,8 @@ class LinuxSandbox:
         self._running.kill_and_wait()
         self._running.evict_confidential_pages()
         with self._lock:
-            self._released = self._closed = True
+            self._released = True
+            self._closed = True
             self._running.close()
 
     def _kill_and_wait(self) -> None:
@@ -771,7 +774,8 @@ def choose_accounting(kind: str, clock: Clock) -> Accounting:
 
 def _encode_argv_and_env(command: Command) -> list[bytes]:
     """Return the arguments followed by the ``NAME=value`` pairs. Raises Invalid."""
-    argv, env = command.argv, command.env
+    argv = command.argv
+    env = command.env
     joined = os.fsencode("\0".join((*argv, *map("=".join, env.items()))))
     words = joined.split(b"\0")
     if not argv or not argv[0] or len(words) > len(argv) + len(env):

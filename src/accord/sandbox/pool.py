@@ -162,7 +162,8 @@ class RunningSandbox:
     def _drop_reused_files(self) -> None:
         if self.reused_files is not None:
             self.reused_files.close()
-            self.reused_files = self.usage_after_wipe = None
+            self.reused_files = None
+            self.usage_after_wipe = None
 
     def _request_wipe(self, keep_inodes: Collection[int] = ()) -> Sequence[DiskUsage] | None:
         """Return the disk usage after the wipe, or None if the init could not complete it."""

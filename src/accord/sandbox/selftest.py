@@ -289,7 +289,8 @@ def _create_target_files(uid: int) -> Iterator[tuple[str, str]]:
             continue
         try:
             directory.chmod(0o711)
-            secret, own = directory / "secret", directory / "theirs" / "own"
+            secret = directory / "secret"
+            own = directory / "theirs" / "own"
             secret.write_text("secret")
             secret.chmod(0o644)
             own.parent.mkdir()

@@ -60,8 +60,11 @@ _MAX_IN_MEMORY_BLOB_BYTES = 8 << 20
 """Larger blobs are buffered in a temporary file."""
 _CHUNK_BYTES = 1 << 20
 
-_HEADER_NAME, _TRAILER_NAME = "accord.json", "end.json"
-_RECORDS_PREFIX, _USERS_PREFIX, _BLOBS_PREFIX = "records/", "users/", "blobs/"
+_HEADER_NAME = "accord.json"
+_TRAILER_NAME = "end.json"
+_RECORDS_PREFIX = "records/"
+_USERS_PREFIX = "users/"
+_BLOBS_PREFIX = "blobs/"
 
 
 class _FormatHeader(msgspec.Struct, frozen=True, kw_only=True):
@@ -110,7 +113,8 @@ def write_backup(
     roots: BlobRoots = MappingProxyType({}),
 ) -> BackupContents:
     """Stream a backup to ``out``. The caller must look at what it ``lacks``."""
-    created, scan = store.now(), StoreScan(store, roots)
+    created = store.now()
+    scan = StoreScan(store, roots)
     with (
         gzip.GzipFile("", "wb", _GZIP_LEVEL, out, created) as compressed,
         closing(_ArchiveWriter(cast("IO[bytes]", compressed), created)) as archive,
@@ -156,7 +160,8 @@ class _ArchiveWriter:
         self._tar: Any = tarfile.open(fileobj=out, mode="w|", format=tarfile.GNU_FORMAT)  # noqa: SIM115  # see close
         self._mtime = mtime
         self.digest = hashlib.sha256()
-        self.blob_count = self.blob_bytes = 0
+        self.blob_count = 0
+        self.blob_bytes = 0
 
     def add_blob(self, blobs: BlobStore, digest: Digest) -> None:
         """Add a blob and its users. Raises NotFound or Corrupt, and then adds nothing."""
@@ -180,7 +185,9 @@ class _ArchiveWriter:
         """Add a member whose content the caller has already fed to ``digest``."""
         self.digest.update(_digest_separator(name, size))
         member = tarfile.TarInfo(name)
-        member.size, member.mtime, member.mode = size, int(self._mtime), 0o600
+        member.size = size
+        member.mtime = int(self._mtime)
+        member.mode = 0o600
         self._tar.addfile(member, content)
         self._tar.members.clear()  # tarfile would otherwise cache every member
 
@@ -211,7 +218,8 @@ def verify_backup(path: Path) -> tuple[BackupHeader, BackupContents]:
 def _scan_archive(path: Path) -> tuple[BackupHeader | None, BackupContents | None, str]:
     """Return the header and the trailer (None if missing), and the digest computed from the content."""
     digest = hashlib.sha256()
-    header = contents = None
+    header = None
+    contents = None
     for name, size, content in _iter_members(path):
         if contents is not None:
             break
@@ -315,9 +323,14 @@ def _restore_records(records: Iterable[Record], store: Store) -> None:
 
 
 _replace = msgspec.structs.replace
-_read_task, _read_batch, _read_executor = Decoder(Task), Decoder(Batch), Decoder(Executor)
-_read_reliability, _read_credit = Decoder(Reliability), Decoder(Credit)
-_read_user, _read_token, _read_key_value = Decoder(User), Decoder(Token), Decoder(KeyValue)
+_read_task = Decoder(Task)
+_read_batch = Decoder(Batch)
+_read_executor = Decoder(Executor)
+_read_reliability = Decoder(Reliability)
+_read_credit = Decoder(Credit)
+_read_user = Decoder(User)
+_read_token = Decoder(Token)
+_read_key_value = Decoder(KeyValue)
 
 
 def _put_token(store: Store, document: bytes) -> None:

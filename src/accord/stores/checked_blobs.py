@@ -25,7 +25,8 @@ from accord.ports.blobs import BlobStore
 BLOCK_BYTES = 512 << 10
 """Must not change: stored checksums and the chunks in GridFS depend on it."""
 _MAX_UNSAVED_BLOBS = 100
-_SIZE_BYTES, _CRC_BYTES = 8, 4
+_SIZE_BYTES = 8
+_CRC_BYTES = 4
 
 _log = logs.get_logger("store")
 
@@ -130,7 +131,8 @@ def hash_blob(
     chunks: Iterable[bytes], write: Callable[[bytes], object] = len
 ) -> tuple[Digest, BlobInfo]:
     """Pass each chunk to ``write``. Return the digest of the whole, and its size and checksums."""
-    sha256, size = hashlib.sha256(), 0
+    sha256 = hashlib.sha256()
+    size = 0
     crcs: list[int] = []
     for chunk in chunks:
         write(chunk)
@@ -139,7 +141,8 @@ def hash_blob(
         while rest:
             if not (used := size % BLOCK_BYTES):
                 crcs.append(0)
-            part, rest = rest[: BLOCK_BYTES - used], rest[BLOCK_BYTES - used :]
+            part = rest[: BLOCK_BYTES - used]
+            rest = rest[BLOCK_BYTES - used :]
             crcs[-1] = zlib.crc32(part, crcs[-1])
             size += len(part)
     checksums = size.to_bytes(_SIZE_BYTES) + b"".join(crc.to_bytes(_CRC_BYTES) for crc in crcs)

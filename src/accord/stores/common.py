@@ -52,7 +52,8 @@ def select_unmarked(candidates: Iterable[str], marked: Iterable[Digest]) -> set[
 
     The marks come from a scan of all tasks, oldest first, and recent tasks rarely decide anything.
     """
-    unmarked, marks = set(candidates), iter(marked)
+    unmarked = set(candidates)
+    marks = iter(marked)
     while unmarked and (digest := next(marks, None)) is not None:
         unmarked.discard(digest)
     return unmarked
@@ -69,7 +70,8 @@ def chunk_by_size(
         remaining -= size(item)
         if remaining <= 0:
             yield chunk
-            chunk, remaining = [], target_size
+            chunk = []
+            remaining = target_size
     if chunk:
         yield chunk
 

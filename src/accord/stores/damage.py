@@ -20,7 +20,8 @@ from accord.ports.store import Record, RecordKind, Store
 BlobRoots = Mapping[str, Callable[[Store], Iterable[BlobUser]]]
 """Lists the users of blobs other than tasks and batches, by their kind, such as "a problem"."""
 
-_read_task, _read_batch = Decoder(Task), Decoder(Batch)
+_read_task = Decoder(Task)
+_read_batch = Decoder(Batch)
 
 
 class LostFile(msgspec.Struct, frozen=True, kw_only=True):
@@ -123,7 +124,8 @@ class StoreScan:
 
 def find_damage(store: Store, blobs: BlobStore, roots: BlobRoots) -> tuple[int, int, Damage]:
     """Read everything. Return the number of records, the number of blobs, and the damage."""
-    scan, blob_count = StoreScan(store, roots), 0
+    scan = StoreScan(store, roots)
+    blob_count = 0
     record_count = sum(1 for _ in scan.records())
     for digest in blobs.digests():
         scan.check_blob(digest, blobs.verify)

@@ -14,16 +14,19 @@ from accord.core.model.user import RESERVE_INODES
 TERM_FILE_NAME = "term"
 """It exists once a judicator has run there."""
 MAX_BALLAST_BYTES = 8 << 20
-START_BYTES, START_INODES = 1 << 20, 40
+START_BYTES = 1 << 20
+START_INODES = 40
 """Enough for the pid files, sockets and settings of a start."""
 
 
 def check_not_lost(path: Path) -> None:
     """Raise Corrupt if the database is empty, or has vanished. SQLite would start a new one."""
     if path.exists():
-        is_lost, state = not path.stat().st_size, "is empty"
+        is_lost = not path.stat().st_size
+        state = "is empty"
     else:
-        is_lost, state = (path.parent / TERM_FILE_NAME).exists(), "is missing"
+        is_lost = (path.parent / TERM_FILE_NAME).exists()
+        state = "is missing"
     if is_lost:
         raise Corrupt(
             f"The database {path} {state}, so its tasks and users are lost. Restore a backup: accord "

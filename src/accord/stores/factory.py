@@ -213,7 +213,8 @@ def _cluster_restore_target(settings: Settings, *, force: bool) -> Iterator[Rest
 
 def _wait_for_judicators_to_exit(settings: Settings) -> None:
     """Live judicators exit by themselves; dead ones disappear when their registration expires."""
-    registry, clock = open_registry(settings), SystemClock()
+    registry = open_registry(settings)
+    clock = SystemClock()
     deadline = clock.monotonic() + JUDICATOR_STOP_TIMEOUT_SECONDS
     while running := registry.judicators():
         if clock.monotonic() >= deadline:

@@ -84,7 +84,8 @@ def _describe_etcd_member(
     member: EtcdMember, status: EtcdStatus | None, max_applied: int
 ) -> ServerStatus:
     is_leader = status is not None and status.leader == member.id
-    state = "learner" if member.learner else "leader" if is_leader else "follower"
+    voter_state = "leader" if is_leader else "follower"
+    state = "learner" if member.learner else voter_state
     if status is None:
         state = "unreachable" if member.clients else "not started"
     elif not status.leader:

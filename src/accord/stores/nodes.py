@@ -162,7 +162,8 @@ class NodeRecords:
         issues its own with neither. Raises NameTaken if another node has the name, and Forbidden if the
         renewed certificate was revoked or the node has too many.
         """
-        serial, expires_at = serial_of(certificate), validity_period(certificate)[1]
+        serial = serial_of(certificate)
+        expires_at = validity_period(certificate)[1]
         node_key = self._node_key(peer)
         # ``revoke`` writes revocations before it deletes the entry, so read the entry first.
         while True:
@@ -282,7 +283,8 @@ class CertificateIssuer(NodeCalls):
         renewal = request if isinstance(request, RenewalRequest) else None
         renewed_serial = renewal.serial if renewal else ""
         token = None if renewal else self._admit(peer, request.token, key, now)
-        owner = renewal.owner if renewal else token.owner if token else ""
+        token_owner = token.owner if token else ""
+        owner = renewal.owner if renewal else token_owner
         peer = msgspec.structs.replace(peer, owner=owner)
         certificate = self._authority.issue(
             peer, request.csr, request.hosts, now, self._lifetime_seconds

@@ -114,7 +114,8 @@ class RecordStore(ExecutorStore, AccountStore, KeyValueStore, Generic[Transactio
 
     def executors(self) -> list[Executor]:
         # A judicator reads thousands each second, and usually only last_report has changed.
-        cached, decoded = self._executor_cache, {}
+        cached = self._executor_cache
+        decoded = {}
         for _, last_report, document in self._scan(EXECUTORS):
             executor = cached.get(document) or _read_executor(document)
             if executor.last_report != last_report:
@@ -128,7 +129,8 @@ class RecordStore(ExecutorStore, AccountStore, KeyValueStore, Generic[Transactio
             row = self._get_row(tx, EXECUTORS, executor.name)
             if not is_same_executor(_read_executor(row[-1]) if row else None, expected):
                 return False
-            last_report, document = executor.last_report, encode(executor)
+            last_report = executor.last_report
+            document = encode(executor)
             if row:
                 last_report = max(last_report, row[1])
                 document = self._merge_document(document, row[-1], _read_executor)
@@ -157,12 +159,14 @@ class RecordStore(ExecutorStore, AccountStore, KeyValueStore, Generic[Transactio
                 tx, RELIABILITY, {_reliability_key(record) for record, _ in records}
             )
             current = {key: _read_reliability(row[-1]) for key, row in stored.items()}
-            applied, changed = [], {}
+            applied = []
+            changed = {}
             for record, expected in records:
                 key = _reliability_key(record)
                 applied.append(current.get(key) == expected)
                 if applied[-1]:
-                    current[key], changed[key] = record, encode(record)
+                    current[key] = record
+                    changed[key] = encode(record)
             for key in changed.keys() & stored.keys():
                 changed[key] = self._merge_document(
                     changed[key], stored[key][-1], _read_reliability

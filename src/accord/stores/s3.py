@@ -42,7 +42,9 @@ LOCATION_KEY = KEY_PREFIX + "location"
 _ENTRY_PREFIX = KEY_PREFIX + "entry/"
 _PROBE_NAME = "probe"
 _BLOCKS_PER_REQUEST = 16
-_CONNECT_TIMEOUT_SECONDS, _READ_TIMEOUT_SECONDS, _MAX_ATTEMPTS = 2, 10, 2
+_CONNECT_TIMEOUT_SECONDS = 2
+_READ_TIMEOUT_SECONDS = 10
+_MAX_ATTEMPTS = 2
 """Short, because callers retry, and a waiting call holds a thread."""
 _OUTAGE_MEMORY_SECONDS = 60.0
 """Longer than an executor waits between two attempts."""

@@ -47,7 +47,8 @@ class TieredBlobStore(BlobStore):
 
     def use_bucket(self, location: BucketLocation) -> None:
         """Test the bucket, then use it for new blobs. Raises Unavailable, or Invalid if there is another."""
-        bucket, name = Bucket(location), f"probe.{SystemIds().random_string()}"
+        bucket = Bucket(location)
+        name = f"probe.{SystemIds().random_string()}"
         bucket.upload(name, BytesIO(b"probe"))
         content = bucket.read(name, 1, 3)
         bucket.delete(name)

@@ -67,10 +67,8 @@ class CertificateAuthority:
             raise Invalid(
                 "These are not the certificates and keys of a cluster's authority."
             ) from error
-        self._node_issuer, self._client_issuer = (
-            _Issuer(node_certificate, node_key),
-            _Issuer(client_certificate, client_key),
-        )
+        self._node_issuer = _Issuer(node_certificate, node_key)
+        self._client_issuer = _Issuer(client_certificate, client_key)
         self.certificates = certificates
         """PEM: the issuer for judicators, then the issuer for executors and gateways."""
         self.keys = keys

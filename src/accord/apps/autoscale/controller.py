@@ -196,7 +196,8 @@ class AutoscaleJob:
             work()
             return 1
 
-        now, on_error = self._store.now(), partial(self._report_failure, pool)
+        now = self._store.now()
+        on_error = partial(self._report_failure, pool)
         return bool(self._backoff.attempt((pool.name, step), now, run_step, on_error))
 
     def _execute(self, pool: PoolSettings, plan: ScalingPlan) -> None:

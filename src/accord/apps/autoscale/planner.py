@@ -237,7 +237,8 @@ def _build_plan(
     unserved: Mapping[RequirementClass, int],
 ) -> ScalingPlan:
     """Return the actions still needed to reach the state in ``record``."""
-    phases, existing = record.removal_phases, {m.name for m in snapshot.machines}
+    phases = record.removal_phases
+    existing = {m.name for m in snapshot.machines}
 
     def select(phase: RemovalPhase, state: ExecutorState) -> tuple[ExecutorName, ...]:
         return tuple(
@@ -282,7 +283,9 @@ def _choose_size(
 
     ``out_of_service`` counts the machines that were drained or quarantined outside the autoscaler.
     """
-    pool, current, busy = record.pool, len(active), sum(bool(m.running) for m in snapshot.machines)
+    pool = record.pool
+    current = len(active)
+    busy = sum(bool(m.running) for m in snapshot.machines)
     needed = current + demand.extra_machines if demand.extra_machines else demand.used_machines
     if not snapshot.can_remove_by_name:  # external scaler: count every machine
         needed = max(needed + out_of_service if needed else 0, busy)
@@ -477,7 +480,8 @@ def _estimate_demand(
 
     If the pool has no executor profile yet, ask for one machine in order to learn it.
     """
-    pool, profile = record.pool, record.executor_profile
+    pool = record.pool
+    profile = record.executor_profile
     if profile is None:
         pending_count = sum(snapshot.pending.values())
         return _Demand(
@@ -489,18 +493,19 @@ def _estimate_demand(
     free = [1.0 - _utilization(m, profile) for m in active]
     used = sum(1.0 - spare for spare in free)
     max_size = pool.maximum - out_of_service if record.pinned_size is None else record.pinned_size
-    headroom, growth_works = (
-        float(max(0, max_size - len(active))),
-        snapshot.can_grow and not timers.start_timed_out,
-    )
-    extra, pending_count, unserved = 0.0, 0, {}
+    headroom = float(max(0, max_size - len(active)))
+    growth_works = snapshot.can_grow and not timers.start_timed_out
+    extra = 0.0
+    pending_count = 0
+    unserved = {}
     for needs, count in snapshot.pending.items():
         if not can_serve(record, needs, snapshot.min_isolation):
             unserved[needs] = count
             continue
         pending_count += count
         share = _machine_share(needs, profile) / pool.tasks_per_slot
-        remaining, on_starting_machines = count, 0
+        remaining = count
+        on_starting_machines = 0
         for index, machine in enumerate(active):
             if machine.executor is None or not violates_anti_affinity(machine.executor, needs):
                 fits = min(remaining, int((free[index] + _EPSILON) / share))
@@ -585,7 +590,9 @@ def _choose_to_drain(active: Sequence[PoolMachine], count: int) -> tuple[Executo
 def _explain_decision(
     record: PoolRecord, demand: _Demand, change: _Resize, removable: Sequence[ExecutorName]
 ) -> str:
-    pool, desired, current = record.pool, change.desired, change.current
+    pool = record.pool
+    desired = change.desired
+    current = change.current
     if record.pinned_size is not None and desired != current:
         reason = f"An administrator keeps it at {record.pinned_size}."
     elif desired > current and demand.extra_machines:

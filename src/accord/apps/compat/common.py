@@ -194,7 +194,8 @@ def _find_image(api_name: str) -> Image | None:
 
 def _probe_image(api_name: str, image: Image) -> list[tuple[str, str]]:
     """Return each language of an image with its probe's output. The first call runs them in a task."""
-    key, languages = (current_caller().user, image.manifest.digest), languages_in(image)
+    key = (current_caller().user, image.manifest.digest)
+    languages = languages_in(image)
     if key not in _image_probes:
         lines = (
             f'echo "$({shlex.join(PRESETS[name].probe)} 2>&1 | head -n 1)"' for name in languages
@@ -228,7 +229,7 @@ def read_output(
     Raises TooLarge if too much ``is_returned`` in one response, since that is all in memory at once.
     """
     end = output.size if end is None else end
-    g.read = g.get("read", 0) + (end - start) * is_returned
+    g.read = g.get("read", 0) + (end - start if is_returned else 0)
     if g.read > _MAX_RESPONSE_OUTPUT_BYTES:
         raise TooLarge(
             f"The outputs exceed {_MAX_RESPONSE_OUTPUT_BYTES >> 20} MiB in total. Download them "

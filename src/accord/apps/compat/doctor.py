@@ -41,7 +41,8 @@ def check_benchmark_libraries(settings: Settings) -> Iterator[MachineCheck]:
             detail = f"the environment {name} could not be checked: {error}"
             yield MachineCheck(_SUBJECT, "warning", detail, remedy)
             return
-        place, output = "on this machine", _run_locally(settings)
+        place = "on this machine"
+        output = _run_locally(settings)
     if missing := output.splitlines():
         remedy = (
             "Only code benchmarks need them. As root, run deploy/benchmark-libraries.sh. "

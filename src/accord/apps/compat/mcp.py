@@ -39,12 +39,10 @@ _TASK_CLIENT_WAIT_SECONDS = 2.0
 _WAIT_TOOL_SECONDS = 30.0
 _MAX_FILE_BYTES = 64 << 10
 _TOOL_LIST_TTL_MS = 300_000
-_METHOD_NOT_FOUND, _INVALID_PARAMS, _UNSUPPORTED_VERSION, _HEADER_MISMATCH = (
-    -32601,
-    -32602,
-    -32022,
-    -32020,
-)
+_METHOD_NOT_FOUND = -32601
+_INVALID_PARAMS = -32602
+_UNSUPPORTED_VERSION = -32022
+_HEADER_MISMATCH = -32020
 
 blueprint = Blueprint("mcp", __name__)
 
@@ -198,7 +196,8 @@ def _list_app_tools() -> dict[str, McpTool]:
 
 
 def _call_tool(params: Mapping[str, Any]) -> dict[str, Any]:
-    name, arguments = str(params.get("name")), params.get("arguments") or {}
+    name = str(params.get("name"))
+    arguments = params.get("arguments") or {}
     app_tool = _list_app_tools().get(name)
     if not (name in TOOLS or app_tool) or not isinstance(arguments, dict):
         raise _JsonRpcError(_INVALID_PARAMS, f"There is no tool {name[:50]}.", 200)
@@ -229,7 +228,8 @@ def _run_program(name: str, arguments: Mapping[str, Any], wait: float) -> TaskVi
         if not arguments.get(field):
             raise Invalid(f"{field} is missing.", field=field)
     language = get_preset(str(arguments.get("language") or "python"))
-    files, tests = arguments.get("files") or {}, arguments.get("tests") or []
+    files = arguments.get("files") or {}
+    tests = arguments.get("tests") or []
     if not isinstance(files, dict):
         raise Invalid("files must be an object that maps names to strings.", field="files")
     if not isinstance(tests, list) or not all(isinstance(case, dict) for case in tests):

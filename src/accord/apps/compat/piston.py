@@ -37,7 +37,8 @@ _SIGNAL_NAMES = {sig.value: sig.name for sig in signal.Signals}
 _VERSION_PATTERN = re.compile(r"[v=]?(\d{1,9}(?:\.\d{1,9}){0,2})(?:\.[x*])*(?:-[\w.]+)?")
 """A version or a version prefix, such as 3.11.2 or 3.x."""
 _VERSION_RANGE_PATTERN = re.compile(r"[\dx*<>=~^|. -]+")
-_DEFAULT_COMPILE_MILLISECONDS, _DEFAULT_RUN_MILLISECONDS = 10_000, 3_000
+_DEFAULT_COMPILE_MILLISECONDS = 10_000
+_DEFAULT_RUN_MILLISECONDS = 3_000
 _SQL_SCRIPT = r"""q="'"; { echo 'create table argv (arg text);'
 for arg; do echo "insert into argv values ('${arg//$q/$q$q}');"; done; cat MAIN; } | sqlite3"""
 
@@ -256,7 +257,8 @@ def _file_content(file: SourceFile) -> str | dict[str, str]:
 
 
 def _build_runner(language: str, sources: list[str]) -> Runner:
-    runtime, main = _RUNTIMES[language], sources[0]
+    runtime = _RUNTIMES[language]
+    main = sources[0]
 
     def expand(command: str, first: str) -> tuple[str, ...]:
         words = {"MAIN": [first], "FILES": sources}
@@ -287,17 +289,22 @@ def _stage_results(runner: Runner, result: Result) -> dict[str, Any]:
 
 
 def _stage_result(step: StepResult) -> dict[str, Any]:
-    stdout, stderr = read_output_text(step.stdout), read_output_text(step.stderr)
+    stdout = read_output_text(step.stdout)
+    stderr = read_output_text(step.stderr)
     number: int | None = signal.SIGKILL.value
     status: str | None
     if step.limit in ("wall", "cpu"):
-        status, message = "TO", "Time limit exceeded" + " (wall clock)" * (step.limit == "wall")
+        status = "TO"
+        message = "Time limit exceeded"
+        if step.limit == "wall":
+            message += " (wall clock)"
     elif step.limit == "output":
         is_stderr = step.stderr.size > step.stdout.size
         status = "EL" if is_stderr else "OL"
         message = f"{'stderr' if is_stderr else 'stdout'} length exceeded"
     elif number := step.signal or (number if step.limit == "memory" else None):
-        status, message = "SG", f"Caught fatal signal {number}"
+        status = "SG"
+        message = f"Caught fatal signal {number}"
     else:
         status = "RE" if step.exit_code else None
         message = f"Exited with error status {step.exit_code}"

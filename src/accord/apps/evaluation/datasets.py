@@ -178,7 +178,8 @@ def read_samples(path: Path, problems: Mapping[str, Problem]) -> list[Sample]:
 
 def _continue_prompt(problem: Problem, completion: str) -> str:
     has_prompt = not isinstance(problem, MbppProblem | LeetCodeProblem)
-    return f"{getattr(problem, 'prompt', '') * has_prompt}{completion}"
+    prompt = getattr(problem, "prompt", "") if has_prompt else ""
+    return f"{prompt}{completion}"
 
 
 def _complete_solution(problem: Problem, solution: str) -> str:

@@ -17,9 +17,11 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
     from typing import Any
 
-_MIN_CALL_SECONDS, _SLOWDOWN_FACTOR = 4.0, 4.0
+_MIN_CALL_SECONDS = 4.0
+_SLOWDOWN_FACTOR = 4.0
 """A call may take this long, or this multiple of the canonical solution's time."""
-_FLOAT_TOLERANCE, _RELATIVE_TOLERANCE = 1e-6, 1e-7
+_FLOAT_TOLERANCE = 1e-6
+_RELATIVE_TOLERANCE = 1e-7
 
 
 def _tuples_in_list(rows: Any) -> Any:
@@ -76,7 +78,8 @@ class Suite:
     """The problem in ``problem.json``."""
 
     def __init__(self, problem: dict[str, Any]) -> None:
-        self._problem, self._name = problem, problem["entry_point"]
+        self._problem = problem
+        self._name = problem["entry_point"]
         dataset, _, self._number = str(problem["task_id"]).partition("/")
         self._is_mbpp = dataset == "Mbpp"
         self._tolerance = problem["atol"]
@@ -87,7 +90,8 @@ class Suite:
         exec(self._problem["prompt"] + self._problem["canonical_solution"], names)  # noqa: S102 - sandboxed
         for raw_arguments in self._problem[field]:
             arguments = self._restore_types(raw_arguments)
-            own_arguments, start = copy(arguments), time.process_time()
+            own_arguments = copy(arguments)
+            start = time.process_time()
             expected = names[self._name](*own_arguments)
             seconds = _SLOWDOWN_FACTOR * (time.process_time() - start)
             if self._is_mbpp and self._name in _MATCH_RESULTS:

@@ -71,7 +71,8 @@ def extract_helpers(tree: ast.Module, wanted: Collection[str], excluded: Collect
     """
     kept: set[int] = set()
     bindings = [list_bound_names(statement) for statement in tree.body]
-    pending, seen = {*wanted} - {*excluded}, set(excluded)
+    pending = {*wanted} - {*excluded}
+    seen = set(excluded)
     while pending:
         seen |= pending
         found = {n for n, bound in enumerate(bindings) if bound & (pending | {"*"})} - kept

@@ -69,8 +69,10 @@ class Judge:
         name: str,
         create_progress: Callable[[], ProgressDisplay],
     ) -> None:
-        self._client, self._builder = client, builder
-        self._key, self._name = key, name
+        self._client = client
+        self._builder = builder
+        self._key = key
+        self._name = name
         self._create_progress = create_progress
         self.batch_ids: list[str] = []
         """The batches so far, in order."""
@@ -95,7 +97,8 @@ class Judge:
 
         jobs = jobs_of(dict.fromkeys(by_problem, ""))
         results = self._run("samples", list(jobs.values()), BATCH_LABELS)
-        outcomes, batch_id = dict(zip(jobs, results, strict=True)), self.batch_ids[0]
+        outcomes = dict(zip(jobs, results, strict=True))
+        batch_id = self.batch_ids[0]
         if not all(outcome.is_final for outcome in results):
             by_problem.clear()  # the next steps must be the same when the rest have been retried
         doubtful = {
@@ -177,7 +180,8 @@ class Judge:
         Those that an earlier run of the command left without a verdict go into a further batch.
         """
         outcomes = [NOT_SUBMITTED] * len(jobs)
-        pending, key = list(range(len(jobs))), f"{self._key} {step}"
+        pending = list(range(len(jobs)))
+        key = f"{self._key} {step}"
         while pending:
             names = [(jobs[n].problem.task_id, jobs[n].sample) for n in pending]
             key = hashlib.sha256(repr((key, names)).encode()).hexdigest()

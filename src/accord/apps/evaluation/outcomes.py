@@ -12,7 +12,8 @@ import msgspec
 BATCH_LABELS = {"app": "eval"}
 FOLLOWS_LABEL = "follows"
 """On a batch in which samples are judged again: the id of the first batch."""
-PROBLEM_LABEL, SAMPLE_LABEL = "problem", "sample"
+PROBLEM_LABEL = "problem"
+SAMPLE_LABEL = "sample"
 CALL_TIMEOUT_ERROR = "CallTimeout"
 
 

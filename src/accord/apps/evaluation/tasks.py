@@ -90,7 +90,9 @@ class TaskBuilder:
         require_isolation: bool = False,
     ) -> None:
         self._upload = upload
-        self._timeout, self._memory, self._environment = timeout, memory, environment
+        self._timeout = timeout
+        self._memory = memory
+        self._environment = environment
         self.require_isolation = require_isolation
         self._tests: dict[str, tuple[dict[str, Any], dict[str, Any]]] = {}
 
@@ -107,7 +109,8 @@ class TaskBuilder:
         ``unisolated`` is the reason to run the tests in the program's process, if there is one.
         ``capabilities`` apply only if the problem has a solution of its own.
         """
-        name, limits = problem_name(problem.task_id), self._limits(problem, isolated=not unisolated)
+        name = problem_name(problem.task_id)
+        limits = self._limits(problem, isolated=not unisolated)
         if name not in self._tests:
             self._tests[name] = self._build_tests(problem)
         contents, tester = self._tests[name]
@@ -130,7 +133,8 @@ class TaskBuilder:
 
     def _limits(self, problem: Problem, *, isolated: bool) -> dict[str, float]:
         seconds = self._timeout or DEFAULT_TIMEOUT_SECONDS[type(problem)]
-        limits, memory = {"wall": seconds}, self._memory
+        limits = {"wall": seconds}
+        memory = self._memory
         if isinstance(problem, EvalPlusProblem):  # the canonical solution runs between the calls
             limits = {"wall": 2 * seconds, "cpu": seconds if isolated else 2 * seconds}
             memory = memory or (None if isolated else _EVALPLUS_MEMORY_BYTES)
@@ -175,7 +179,8 @@ def _split_names(problem: HumanEvalProblem | MbppProblem, test: str) -> tuple[li
 
     MBPP names no entry point. A function of its reference that may only check another's result is both.
     """
-    wanted, reference = helpers.list_undefined_names(test), reference_program(problem)
+    wanted = helpers.list_undefined_names(test)
+    reference = reference_program(problem)
     if isinstance(problem, MbppProblem):
         tree = helpers.parse(reference or "")
         entry_points = helpers.list_definitions(tree) & wanted

@@ -20,7 +20,8 @@ from accord.core.model.user import hash_token
 from accord.judicator.extension import Kernel
 from accord.judicator.state.versioned import scan_all, update_value
 
-_CONNECTION_PREFIX, _DELIVERIES_PREFIX = "lti-connection/", "lti-grades/"
+_CONNECTION_PREFIX = "lti-connection/"
+_DELIVERIES_PREFIX = "lti-grades/"
 _SCAN_PAGE_SIZE = 20
 """Small, because a connection holds its class list."""
 
@@ -74,7 +75,8 @@ class _Deliveries(msgspec.Struct, frozen=True):
     by_subject: dict[str, Delivery]
 
 
-_read_connection, _read_deliveries = Decoder(Connection), Decoder(_Deliveries)
+_read_connection = Decoder(Connection)
+_read_deliveries = Decoder(_Deliveries)
 
 
 def connection_id_of(platform: PlatformSettings, launch: Launch) -> str:

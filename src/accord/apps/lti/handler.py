@@ -75,7 +75,8 @@ class LtiHandler(LtiCalls):
         connections: ConnectionStore,
         platforms: Platforms,
     ) -> None:
-        self._store, clock = kernel.context.store, kernel.context.clock
+        self._store = kernel.context.store
+        clock = kernel.context.clock
         self.nonces = SingleUseValues(self._store, "lti_nonces")
         self.tickets = SingleUseValues(self._store, "lti_tickets")
         self._ids = kernel.ids
@@ -118,7 +119,8 @@ class LtiHandler(LtiCalls):
         """Return the platform that a token claims to come from, before it is verified."""
         try:
             claims = json.loads(jws.extract_compact(id_token.encode()).payload)
-            issuer, audience = claims["iss"], claims.get("azp") or claims["aud"]
+            issuer = claims["iss"]
+            audience = claims.get("azp") or claims["aud"]
         except (JoseError, ValueError, KeyError, TypeError, RecursionError) as error:
             raise refusal("it is malformed") from error
         for platform in self._verifiers:
@@ -174,10 +176,8 @@ class LtiHandler(LtiCalls):
     def _offer_choices(self, platform: PlatformSettings, request: Launch) -> LaunchResult:
         if not is_secure_url(str((request.deep_linking or {}).get("deep_link_return_url"))):
             raise refusal("its return URL does not use HTTPS")
-        user, directory = (
-            self._identities.ensure_user(request.person(platform)),
-            self._courses,
-        )
+        user = self._identities.ensure_user(request.person(platform))
+        directory = self._courses
         courses = directory.list_taught_courses(user)
         if connection := self._connections.find(connection_id_of(platform, request)):
             courses = [course for course in courses if course.name == connection.course]
@@ -202,7 +202,8 @@ class LtiHandler(LtiCalls):
         if stored is None:
             raise Forbidden("This selection has expired. Start it again in your LMS.")
         pending = _read_pending_choice(stored)
-        request, summary = pending.request, self._courses.find_course(course)
+        request = pending.request
+        summary = self._courses.find_course(course)
         is_teacher = summary is not None and pending.user in summary.teachers
         chosen = self._find_assignment(course, assignment) if is_teacher else None
         if summary is None or chosen is None:
@@ -263,7 +264,8 @@ class LtiHandler(LtiCalls):
         )
 
     def _describe_column(self, connection: Connection, key: str) -> PassbackStatus:
-        stored, students = self._connections.read_deliveries(connection, key), connection.students
+        stored = self._connections.read_deliveries(connection, key)
+        students = connection.students
         deliveries = {students[s]: delivery for s, delivery in stored.items() if s in students}
         failures = [GradeFailure(user=u, error=d.error) for u, d in deliveries.items() if d.error]
         sent = sum(delivery.is_sent for delivery in deliveries.values())
@@ -276,7 +278,8 @@ class LtiHandler(LtiCalls):
         )
 
     def resync_connection(self, connection_id: str, user: str) -> None:
-        connection, now = self._get_taught_connection(connection_id, user), self._store.now()
+        connection = self._get_taught_connection(connection_id, user)
+        now = self._store.now()
 
         def renew(deliveries: Mapping[str, Delivery]) -> dict[str, Delivery]:
             return {

@@ -23,7 +23,8 @@ from accord.judicator.extension import Kernel
 
 MIN_CHANGE_INTERVAL_SECONDS = 2.0
 """Between two grades of one student. Moodle compares timestamps in whole seconds, and refuses equal ones."""
-INITIAL_RETRY_SECONDS, MAX_RETRY_SECONDS = 30.0, 3600.0
+INITIAL_RETRY_SECONDS = 30.0
+MAX_RETRY_SECONDS = 3600.0
 """For a grade that the LMS has refused. During an outage, ``FailureBackoff`` decides."""
 _TURN_SECONDS = 3.0
 """How long one connection may send before it is the next one's turn."""
@@ -121,7 +122,8 @@ class SendGrades:
         }
 
     def _send(self, connection: Connection, due: Mapping[str, Mapping[str, Delivery]]) -> int:
-        deadline, count = self._store.now() + _TURN_SECONDS, 0
+        deadline = self._store.now() + _TURN_SECONDS
+        count = 0
         with self._platforms.connect(connection, self._tokens) as services:
             for key, deliveries in due.items():
                 attempts: dict[str, Delivery] = {}

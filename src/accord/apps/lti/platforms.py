@@ -125,7 +125,8 @@ class Platforms:
         registration = self._registration(self.get(connection.issuer, connection.client_id))
         with open_session(SERVICE_TIMEOUT_SECONDS) as session:
             connector = _Connector(registration, session)
-            connector.tokens, connector.now = tokens, self._store.now()
+            connector.tokens = tokens
+            connector.now = self._store.now()
             yield CourseServices(connection, connector)
 
 
@@ -190,7 +191,8 @@ class CourseServices:
 
     def list_line_items(self) -> list[LineItem] | None:
         """Return Accord's line items, or None if the LMS does not offer that."""
-        url, scopes = self._connection.line_items_url, list(self._connection.scopes)
+        url = self._connection.line_items_url
+        scopes = list(self._connection.scopes)
         service = AssignmentsGradesService(
             self._connector, cast(Any, {"scope": scopes, "lineitems": url})
         )

@@ -68,7 +68,8 @@ class SignInHandler(SignInCalls):
     def finish_sign_in(self, secret: str, redirect_uri: str, code: str, login_hash: str) -> None:
         with limit_concurrency():
             claims = self._fetch_claims(secret, redirect_uri, code)
-        person, access = read_person(claims, self._settings), read_access(claims, self._settings)
+        person = read_person(claims, self._settings)
+        access = read_access(claims, self._settings)
         self._revoke_excess_tokens(person, access)
         if access is None:
             raise Forbidden("You are in no group that may use this server. Ask an administrator.")

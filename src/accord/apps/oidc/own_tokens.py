@@ -43,7 +43,8 @@ class OwnTokenHandler(OwnTokenCalls):
         return [token for token in tokens if token and token.is_valid(self._store.now())]
 
     def create_own_token(self, login_hash: str, token_hash: str, note: str, days: int) -> None:
-        login, now = self._get_login(login_hash), self._store.now()
+        login = self._get_login(login_hash)
+        now = self._store.now()
         if not 1 <= days <= MAX_TOKEN_DAYS:
             raise Invalid(f"A token can last 1 to {MAX_TOKEN_DAYS} days.", field="days")
         if len(note) > MAX_NOTE_CHARS or not note.isprintable():
@@ -71,7 +72,8 @@ class OwnTokenHandler(OwnTokenCalls):
 
     def _claim_id(self, user: UserName) -> TokenId:
         def advance(stored: bytes | None) -> tuple[bytes, TokenId]:
-            used, last = {token.id for token in self.valid_tokens(user)}, int(stored or 0)
+            used = {token.id for token in self.valid_tokens(user)}
+            last = int(stored or 0)
             for slot in range(last + 1, last + 1 + MAX_TOKENS_PER_USER):
                 if _token_id(user, slot) not in used:
                     return b"%d" % slot, _token_id(user, slot)

@@ -64,7 +64,8 @@ def approve(token_hash: str) -> str | tuple[str, int]:
 
     The user must type the code, so that a link from somebody else is not approved with one click.
     """
-    login_hash, expected = _login_hash(), confirmation_code(parse_digest(token_hash))
+    login_hash = _login_hash()
+    expected = confirmation_code(parse_digest(token_hash))
     state = {"days": DEFAULT_TOKEN_DAYS, "error": "", "is_approved": False}
     if request.method != "POST":
         return render_template("approve_login.html", **state)

@@ -83,8 +83,10 @@ class CourseDirectory:
 
     def add_students(self, course: str, names: Mapping[UserName, str]) -> None:
         """Enroll users, each with a full name or "". Members of the staff are skipped. Idempotent."""
-        current, roster = self._courses.get_course(course), self._courses.roster(course)
-        students, changes = {*current.students}, []
+        current = self._courses.get_course(course)
+        roster = self._courses.roster(course)
+        students = {*current.students}
+        changes = []
         for user, name in names.items():
             new_name = None if roster.profile_of(user).name else name[:_MAX_NAME_CHARS] or None
             if not current.has_staff(user) and (new_name or user not in students):

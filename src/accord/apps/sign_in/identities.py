@@ -50,7 +50,9 @@ class Access(msgspec.Struct, frozen=True):
 
 
 STUDENT = Access(Role.SUBMITTER, student=True)
-SUBMITTER, TEACHER, ADMIN = Access(Role.SUBMITTER), Access(Role.TEACHER), Access(Role.ADMIN)
+SUBMITTER = Access(Role.SUBMITTER)
+TEACHER = Access(Role.TEACHER)
+ADMIN = Access(Role.ADMIN)
 
 
 class Identities:
@@ -98,7 +100,8 @@ class Identities:
 
         All logins with the same permissions share a token, whose own secret nobody knows.
         """
-        user, now = self.ensure_user(person), self._store.now()
+        user = self.ensure_user(person)
+        now = self._store.now()
         token_id = _login_token_id(person, access)
         token = self._store.token_by_id(token_id)
         if token is None:

@@ -432,7 +432,8 @@ class Discovery:
         addresses = self._peers.dns_addresses()
         now = self._clock.monotonic()
         if addresses != self._dns_addresses:
-            self._dns_addresses, self._dns_stable_since = addresses, now
+            self._dns_addresses = addresses
+            self._dns_stable_since = now
         own_address = find_own_address(addresses, self._location.host, self._resolver)
         is_lowest = own_address is not None and own_address == addresses[0]
         responses = self._peers.probe_all(bootstrapping=is_lowest)

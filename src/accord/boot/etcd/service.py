@@ -116,7 +116,8 @@ class MemberService:
         """Run one etcd process until it exits or must be stopped."""
         self._location.bind(self._location.client_port, "etcd.client_port").close()
         output = EtcdLogForwarder()
-        self._established = self._has_served_clients = False
+        self._established = False
+        self._has_served_clients = False
         self._is_forcing_new_cluster = self._location.force_new_cluster_marker.exists()
         self._record_response()
         self._next_removal_check_at = self._clock.monotonic() + RECONCILE_INTERVAL_SECONDS
@@ -151,7 +152,8 @@ class MemberService:
 
     def _start_proxy_if_moved(self) -> MemberProxy | None:
         """Start a proxy for etcd's peer connections if this node's address has changed. Requires TLS."""
-        location, saved = self._location, self._location.saved_member
+        location = self._location
+        saved = self._location.saved_member
         moved = saved is not None and location.peer_url not in saved.peers and location.has_data
         if not (moved and saved and location.credentials):
             return None
@@ -408,7 +410,8 @@ def tls_options(credentials: Credentials | None, version: Version) -> Sequence[s
         return ()
     # etcd 3.6 renamed this option, and 3.7 refuses the old name.
     prefix = "" if version >= (3, 6) else "experimental-"
-    node, trusted = credentials.node_pem, credentials.nodes_ca_pem
+    node = credentials.node_pem
+    trusted = credentials.nodes_ca_pem
     return (
         *(f"--cert-file={node}", f"--key-file={node}", f"--trusted-ca-file={trusted}"),
         *("--client-cert-auth=true", f"--client-crl-file={credentials.crl_pem}"),

@@ -112,7 +112,8 @@ def _is_member(mongod: MongodClient) -> bool:
 
 
 def _wait_for_removal(is_removed: Callable[[], bool], name: str) -> None:
-    clock, never_set = SystemClock(), threading.Event()
+    clock = SystemClock()
+    never_set = threading.Event()
     deadline = clock.monotonic() + _REMOVAL_TIMEOUT_SECONDS
     while not _check_or_false(is_removed):
         if clock.monotonic() >= deadline:

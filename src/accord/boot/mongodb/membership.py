@@ -162,7 +162,8 @@ class MembershipReconciler:
             self._thread.join(timeout=3.0)
 
     def _run(self) -> None:
-        failures, delay = 0, 0.0
+        failures = 0
+        delay = 0.0
         while not self._clock.wait_event(self._stop, delay):
             try:
                 delay = _IDLE_INTERVAL_SECONDS if self._run_pass() else _BUSY_INTERVAL_SECONDS
@@ -302,7 +303,8 @@ class MembershipReconciler:
 
     def _apply_next_change(self, entries: Mapping[str, bytes], status: MongodStatus) -> bool:
         """Apply the next membership change, if any. Return whether the membership has converged."""
-        members, registrations = self._mongod.members(), parse_registered_members(entries)
+        members = self._mongod.members()
+        registrations = parse_registered_members(entries)
         credentials = self._mongod.credentials
         present = {member.address for member in members}
         view = ReplicaSetView(

@@ -26,7 +26,9 @@ ELECTION_SETTINGS = {
 OPLOG_TIMEOUT_PARAMETER = "oplogNetworkTimeoutBufferSeconds=1"
 """Controls how soon a member switches to another sync source when its current one hangs."""
 
-_NOT_YET_INITIALIZED_CODE, _INVALID_REPLICA_SET_CONFIG_CODE = 94, 93  # MongoDB's codes
+# MongoDB's codes
+_NOT_YET_INITIALIZED_CODE = 94
+_INVALID_REPLICA_SET_CONFIG_CODE = 93
 _SYSTEM_DATABASES = {"admin", "config", "local"}
 
 

@@ -54,7 +54,8 @@ def run(settings: Settings, stop: threading.Event) -> None:
     """Run mongod until ``stop`` is set. Raises Invalid for bad settings, Unavailable if it exits or hangs."""
     location = MongodLocation.from_settings(settings)
     program = ServerExecutable(MONGOD, settings.mongodb.program, location.directory)
-    etcd, clock = local_client(settings), SystemClock()
+    etcd = local_client(settings)
+    clock = SystemClock()
     key = _wait_for_key(settings, location, etcd, clock, stop)
     if key is None:
         return
@@ -77,7 +78,8 @@ class _Mongod:
         etcd: EtcdClient,
         clock: Clock,
     ) -> None:
-        self._location, self._program = location, program
+        self._location = location
+        self._program = program
         self._output = MongodLogForwarder()
         self._cert_reloader = CertificateReloader(etcd.credentials)
         argv = [
@@ -239,7 +241,8 @@ class HangDetector:
         """Record the result of a probe. Return whether mongod is hung."""
         now = self._clock.monotonic()
         if responded:
-            self._last_response_at, self._failed_probes = now, 0
+            self._last_response_at = now
+            self._failed_probes = 0
         else:
             self._failed_probes += 1
         return self._last_response_at is not None and (

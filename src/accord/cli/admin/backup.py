@@ -106,7 +106,9 @@ def move_blobs(
 
     location = BucketLocation.parse(bucket, endpoint)
     settings = load_server_settings(config, data, create=True)
-    count = total_bytes = damaged_count = 0
+    count = 0
+    total_bytes = 0
+    damaged_count = 0
     with open_storage(settings) as (_, blobs):
         try:
             blobs.use_bucket(location)
@@ -116,7 +118,8 @@ def move_blobs(
                     print(f"File {digest} is damaged, and was not moved")
                     damaged_count += 1
                 else:
-                    count, total_bytes = count + 1, total_bytes + size
+                    count = count + 1
+                    total_bytes = total_bytes + size
         except Unavailable as error:
             reason = str(error.__cause__ or error.message).rstrip(".")
             message = (

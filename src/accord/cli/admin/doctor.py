@@ -163,9 +163,11 @@ def _check_sandbox(settings: Settings, app_checks: Sequence[str]) -> Iterator[Ma
     all_ok = True
     for diagnosis in diagnose(settings.sandbox, SystemClock(), settings.executor.first_uid):
         all_ok = all_ok and diagnosis.ok
-        state: CheckState = (
-            "error" if not diagnosis.ok else "warning" if diagnosis.inconclusive else "ok"
-        )
+        state: CheckState = "ok"
+        if not diagnosis.ok:
+            state = "error"
+        elif diagnosis.inconclusive:
+            state = "warning"
         yield MachineCheck(diagnosis.topic, state, diagnosis.detail, diagnosis.remedy)
     if all_ok:
         yield _check_images(settings)

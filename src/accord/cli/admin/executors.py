@@ -51,7 +51,8 @@ def executors(
             listed = client.executors()
     else:  # both at once, because a problem can delay each by seconds
         listing = call_in_thread(lambda: ask_status(url, token, Client.executors))
-        health, listed = ask_status(url, token, Client.health), listing.result()
+        health = ask_status(url, token, Client.health)
+        listed = listing.result()
     if json:
         print_json([executor.raw for executor in listed])
     else:

@@ -246,7 +246,8 @@ class Launcher:
 
 def _check_judicator_exposure(settings: Settings) -> None:
     """Raise Invalid if other machines could reach the judicator without a certificate."""
-    judicator, defaults = settings.judicator, JudicatorSettings()
+    judicator = settings.judicator
+    defaults = JudicatorSettings()
     changed = (judicator.host, judicator.port) != (defaults.host, defaults.port)
     if not settings.node.role and changed and not judicator.join:
         raise Invalid(
@@ -271,7 +272,8 @@ STANDALONE_SERVICES = ("judicator", "executor", "gateway")
 
 def _required_ports(settings: Settings) -> list[tuple[str, int, str]]:
     """Return ``(host, port, option that sets it)`` for each port that the services listen on."""
-    role, host = settings.node.role, settings.node.host
+    role = settings.node.role
+    host = settings.node.host
     gateway = (settings.gateway.host, settings.gateway.port)
     if not role:
         judicator = (settings.judicator.host, settings.judicator.port, "--judicator-port")

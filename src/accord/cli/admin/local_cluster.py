@@ -291,7 +291,8 @@ class LocalCluster:
         """Install the programs that these nodes need and this machine lacks. Raises Unavailable."""
         needed: dict[tuple[str, str], None] = {}
         for node in nodes:
-            settings, names = node.settings, SERVICES_BY_ROLE[node.role]
+            settings = node.settings
+            names = SERVICES_BY_ROLE[node.role]
             if "etcd" in names:
                 needed[ETCD.name, settings.etcd.program] = None
             if "mongodb" in names:
@@ -413,7 +414,8 @@ class LocalCluster:
 
 def _with_unique_metrics_port(settings: Settings) -> Settings:
     """Offset the Prometheus port by the node's number, so that nodes of one role do not collide."""
-    role, number = settings.node.role, int(settings.node.name.rpartition("-")[2])
+    role = settings.node.role
+    number = int(settings.node.name.rpartition("-")[2])
     role_settings = getattr(settings, role)
     if role == "gateway" or not role_settings.metrics_port:
         return settings

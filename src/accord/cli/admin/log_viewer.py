@@ -62,7 +62,8 @@ def parse_entry(line: bytes, source: str) -> LogEntry:
         fields = json.loads(line)
         time = datetime.fromisoformat(fields["time"]).astimezone(UTC)
     except (ValueError, TypeError, KeyError):
-        fields, time = {"raw": line.decode(errors="replace").strip()}, _UNKNOWN_TIME
+        fields = {"raw": line.decode(errors="replace").strip()}
+        time = _UNKNOWN_TIME
     level = str(fields.get("level", "info")).upper()
     return LogEntry(time=time, level=level, source=source, fields=fields)
 

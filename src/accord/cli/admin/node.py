@@ -213,7 +213,8 @@ def _with_node_name(settings: Settings) -> Settings:
     from accord.tls import authority
     from accord.tls.credentials import Credentials, node_directory
 
-    credentials, token_text = Credentials(node_directory(settings)), read_join_token(settings)
+    credentials = Credentials(node_directory(settings))
+    token_text = read_join_token(settings)
     # Also for a named node, so that a damaged token is rejected.
     token = join_token.decode_unverified(token_text) if token_text else None
     if settings.node.name:
@@ -250,7 +251,8 @@ def _with_discovered_host(settings: Settings) -> Settings:
     """Wait until ``etcd.discover`` resolves to an address of this machine, and use it as the node's host."""
     from accord.boot import etcd
 
-    clock, announced = SystemClock(), False
+    clock = SystemClock()
+    announced = False
     while (host := etcd.advertised_host(settings)) is None:
         if not announced:
             print_progress(f"Waiting until {settings.etcd.discover} lists this node")

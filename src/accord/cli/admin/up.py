@@ -160,11 +160,9 @@ def _apply_join_settings(settings: Settings, address: str | None, *, join: bool 
 
 
 def _print_startup_info(launcher: Launcher, data: str, *, json: bool) -> None:
-    url, debug, external_url = (
-        launcher.url,
-        launcher.debug_url,
-        network_url(launcher.settings.gateway),
-    )
+    url = launcher.url
+    debug = launcher.debug_url
+    external_url = network_url(launcher.settings.gateway)
     token = ""
     if launcher.settings.judicator.join:
         from accord.cli.admin.join_tokens import create_executor_join_token
@@ -214,7 +212,8 @@ def _settings_overrides(
 
 def _require_token(settings: Settings) -> Settings:
     """Return the settings. Raises CliError if the server would require tokens but no valid token exists."""
-    site, debug = settings.gateway, debug_service_settings(settings.gateway)
+    site = settings.gateway
+    debug = debug_service_settings(settings.gateway)
     public_hosts = [
         service.host for service in (site, debug) if service and not is_loopback(service.host)
     ]

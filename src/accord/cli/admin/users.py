@@ -74,7 +74,8 @@ def create(
     if node is not None or public is not None:
         from accord.cli.admin.join_tokens import print_join_token
 
-        node_role, owner = node or EXECUTOR, public or ""
+        node_role = node or EXECUTOR
+        owner = public or ""
         print_join_token(
             node_role, expires, config, data, owner=owner, reusable=reusable, json=json
         )

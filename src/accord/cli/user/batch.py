@@ -190,13 +190,10 @@ def _read_utf8(path: Path | None) -> str | None:
 
 def default_batch_name(file_or_command: str) -> str:
     """Derive a batch name from the file name or the command."""
-    name = (
-        ""
-        if file_or_command == "-"
-        else Path(file_or_command).name
-        if Path(file_or_command).is_file()
-        else file_or_command
-    )
+    if file_or_command == "-":
+        return ""
+    path = Path(file_or_command)
+    name = path.name if path.is_file() else file_or_command
     return "".join(c if c.isprintable() else " " for c in name)[:_MAX_NAME_CHARS]
 
 

@@ -48,8 +48,11 @@ def batch_level_fields(options: TaskOptions) -> TaskFields:
 
 
 def _load_program(file_or_command: str, options: TaskOptions) -> dict[str, Any]:
-    language, stdin, commands = options.language, options.stdin, options.commands
-    args, files = options.args or [], options.files or []
+    language = options.language
+    stdin = options.stdin
+    commands = options.commands
+    args = options.args or []
+    files = options.files or []
     if file_or_command.endswith(".json") and language is None and not _is_command(file_or_command):
         from_file = read_json_object(file_or_command)
         inputs: dict[str, Any] = {**_stdin_field(stdin), **with_files({}, files), **commands}
@@ -81,7 +84,8 @@ def _files_in_command(command: str, attached: Sequence[Path]) -> Iterator[Path]:
     automatically.
     """
     words = shlex.shlex(command, posix=True, punctuation_chars=True)
-    words.whitespace_split, words.commenters = True, ""
+    words.whitespace_split = True
+    words.commenters = ""
     try:
         paths = dict.fromkeys(Path(word) for word in words)
     except ValueError:  # bash accepts quoting that shlex does not

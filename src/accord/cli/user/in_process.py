@@ -83,7 +83,8 @@ class FinishedTask:
         self._files = {
             f"outputs/{path}": file for path, file in sorted(result.output_files.items())
         }
-        step, score = result.execute or result.compile or StepResult(), score_of(task.spec, result)
+        step = result.execute or result.compile or StepResult()
+        score = score_of(task.spec, result)
         self.task = client.Task(
             id=task.id,
             status=status_of_result(result).value,
@@ -124,7 +125,8 @@ def run_task(fields: Mapping[str, Any], write_output: WriteOutput) -> Iterator[F
     ):
         directory = Path(name, "executor")
         directory.mkdir()
-        settings, blobs = merge_settings(None, Path(name), {}), _MemoryBlobs()
+        settings = merge_settings(None, Path(name), {})
+        blobs = _MemoryBlobs()
         task = _admit(fields, settings, blobs)
         uid = reservation.enter_context(reserve_uids(settings.executor.first_uid, 1))
         settings = replace(settings, executor=replace(settings.executor, first_uid=uid))
@@ -161,7 +163,8 @@ def _report_failure(failure: Failure) -> None:
 
 
 def _admit(fields: Mapping[str, Any], settings: Settings, blobs: _MemoryBlobs) -> Task:
-    ids, now = SystemIds(), SystemClock().now()
+    ids = SystemIds()
+    now = SystemClock().now()
     pending = PendingBlobs(blobs, ids, LOCAL_USER, ThreadSharing(), admin=True)
     new_task = TaskParser(settings, pending, LOCAL_USER, admin=True).parse(client.spec(**fields))
     pending.send([new_task])
@@ -219,7 +222,8 @@ def _create_context(
     blobs: _MemoryBlobs,
 ) -> RunContext:
     clock = SystemClock()
-    cache, calls = DiskCache(directory / "cache", 0), SingleFlight(clock)
+    cache = DiskCache(directory / "cache", 0)
+    calls = SingleFlight(clock)
     inputs = InputFetcher(blobs, cache, calls, clock, SystemIds())
     return RunContext(
         sandbox_provider=provider,

@@ -423,7 +423,8 @@ class InFlightJobs:
         for result in self._watcher.poll():
             if result["status"] not in UNFINISHED_STATUSES and result["index"] in self._jobs:
                 self.finished += 1
-                self.failed += result["status"] != "success"
+                if result["status"] != "success":
+                    self.failed += 1
                 yield FinishedJob(job=self._jobs.pop(result["index"]), task_id=result["id"])
         if self._jobs:
             self._watcher.wait(timeout, had_results=self.finished > finished_before)

@@ -10,7 +10,9 @@ import msgspec
 
 from accord.core.model.errors import Forbidden, Invalid
 
-JUDICATOR, EXECUTOR, GATEWAY = "judicator", "executor", "gateway"
+JUDICATOR = "judicator"
+EXECUTOR = "executor"
+GATEWAY = "gateway"
 ROLES = (JUDICATOR, EXECUTOR, GATEWAY)
 PUBLIC_ROLE = "public"
 """The role in the certificates and tokens of volunteers' executors, which get only public tasks."""

@@ -161,7 +161,8 @@ def removal_blocker(
         return None
     if not remaining:
         return "It is the only one that has the data"
-    others, alive = voters(remaining), set(reachable)
+    others = voters(remaining)
+    alive = set(reachable)
     unreachable = [m.name or m.address for m in others if m.address not in alive]
     if (len(others) - len(unreachable)) * 2 > len(others):
         return None

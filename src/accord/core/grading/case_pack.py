@@ -11,7 +11,6 @@ from __future__ import annotations
 
 import hashlib
 import itertools
-from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any
 
@@ -94,10 +93,8 @@ def make_pack_ref(
 ) -> CasePackRef:
     """Return the reference that a task holds to ``tests``, which are stored in the blob ``pack``."""
     case_limits = [case.limits for case in tests.cases if case.limits]
-    points, limit = (
-        full_scores(tests.groups, tests.cases)[0],
-        score_limit(tests.groups, tests.cases),
-    )
+    points = full_scores(tests.groups, tests.cases)[0]
+    limit = score_limit(tests.groups, tests.cases)
     checks = (*tests.check, tests.expected) if tests.expected else tests.check
     return CasePackRef(
         pack=pack,
@@ -154,7 +151,8 @@ class PackReader:
         if content.size <= _CHUNK_BYTES:
             yield from list(checked)
         else:
-            deque(checked, maxlen=0)
+            for _ in checked:
+                pass  # Reading to the end verifies the digest, without holding the content in memory.
             yield from self._read_chunks(offset, content.size)
 
     def read_range(self, content: Content, offset: int, size: int) -> bytes:
@@ -263,7 +261,8 @@ def _strip_inline_bytes(value: Any) -> Any:
     if isinstance(value, Content):
         return replace(value, inline=None) if value.inline else value
     if isinstance(value, Case) and not value.files:  # by far the most common: no generic walk
-        stdin, expected = _strip_inline_bytes(value.stdin), _strip_inline_bytes(value.expected)
+        stdin = _strip_inline_bytes(value.stdin)
+        expected = _strip_inline_bytes(value.expected)
         return replace(value, stdin=stdin, expected=expected, test=_strip_inline_bytes(value.test))
     if isinstance(value, msgspec.Struct):
         fields = {name: getattr(value, name) for name in value.__struct_fields__}

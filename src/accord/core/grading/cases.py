@@ -48,7 +48,8 @@ _decode_spilled_cases = Decoder(tuple[CaseResult, ...])
 
 def spec_for_case(spec: Spec, case: Case) -> Spec:
     """Return the spec that runs only this test case."""
-    step, expected = spec.execute, spec.expected
+    step = spec.execute
+    expected = spec.expected
     stdin = case.test or case.stdin or step.stdin  # a function test is its interactor's input
     step = replace(step, stdin=stdin, limits=case.limits or step.limits)
     if case.args:
@@ -148,7 +149,7 @@ def points_per_case(spec: Spec, result: Result) -> tuple[float, ...]:
 
 def case_points(case: Case, run: CaseResult) -> float:
     """Return the points earned by one test case."""
-    return case.points * run.share * (run.verdict is Verdict.OK)
+    return case.points * run.share if run.verdict is Verdict.OK else 0.0
 
 
 def score_of(spec: Spec, result: Result | None) -> tuple[float, float] | None:

@@ -78,7 +78,8 @@ _MAX_UNREAD_BYTES = 32 << 10
 """Half of a pipe's buffer."""
 _TESTLIB_PARTIAL_PATTERN = re.compile(r"partially correct \((\d+)\)(.*)")
 _TESTLIB_POINTS_PATTERN = re.compile(r"points (\S+)(.*)")
-_KATTIS_ACCEPTED, _KATTIS_WRONG_ANSWER = 42, 43
+_KATTIS_ACCEPTED = 42
+_KATTIS_WRONG_ANSWER = 43
 
 
 class CheckerOutput(msgspec.Struct, frozen=True, kw_only=True):

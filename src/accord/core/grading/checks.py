@@ -93,14 +93,10 @@ class Check(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def field(self) -> str:
-        """The spec field that defines it."""
-        return (
-            "interactor"
-            if self.is_interactor
-            else "expected"
-            if self.checks_correctness
-            else "check"
-        )
+        """The name of the task spec's field that defines this check."""
+        if self.is_interactor:
+            return "interactor"
+        return "expected" if self.checks_correctness else "check"
 
     @property
     def options(self) -> Mapping[str, Any]:

@@ -88,7 +88,8 @@ def same_json(left: bytes, right: bytes) -> bool:
     >>> same_json(b"[1]", b"[true]"), same_json(b"x", b"y")
     (False, False)
     """
-    first, second = parse_json(left), parse_json(right)
+    first = parse_json(left)
+    second = parse_json(right)
     if first is NOT_JSON or second is NOT_JSON:
         return False
     stack: list[tuple[object, object]] = [(first, second)]
@@ -152,7 +153,8 @@ def lenient_lines_match(expected: bytes, actual: bytes) -> bool:
     if _INTEGER_PATTERN.fullmatch(expected) and _INTEGER_PATTERN.fullmatch(actual):
         return Decimal(expected.decode()) == Decimal(actual.decode())
     try:
-        wanted, found = float(expected), float(actual)
+        wanted = float(expected)
+        found = float(actual)
     except ValueError:
         return False
     return abs(found - wanted) / max(abs(wanted), 1e-10) < _LENIENT_TOLERANCE
@@ -249,7 +251,8 @@ def child_pairs(left: object, right: object) -> list[tuple[object, object]] | No
 def get_comparator(type_: str, options: Mapping[str, float]) -> Callable[[bytes, bytes], bool]:
     """Return the equality function for a comparator type and its options."""
     if type_ == "numbers":
-        abs_, rel = options.get("abs", 0.0), options.get("rel", 0.0)
+        abs_ = options.get("abs", 0.0)
+        rel = options.get("rel", 0.0)
         return lambda left, right: same_numbers(left, right, abs_, rel)
     return {"lines": same_lines, "tokens": same_tokens, "json": same_json}[type_]
 

@@ -59,7 +59,8 @@ def _find_difference(
     type_: str, options: Mapping[str, Any], expected: bytes, actual: bytes
 ) -> Difference | None:
     if options.get("ignore_case"):
-        expected, actual = expected.lower(), actual.lower()
+        expected = expected.lower()
+        actual = actual.lower()
     return None if expected == actual else DIFF_FUNCTIONS[type_](options, expected, actual)
 
 
@@ -188,7 +189,8 @@ def _diff_tokens(_options: Mapping[str, Any], expected: bytes, actual: bytes) ->
 
 
 def _diff_numbers(options: Mapping[str, Any], expected: bytes, actual: bytes) -> Difference | None:
-    abs_, rel = options.get("abs", 0.0), options.get("rel", 0.0)
+    abs_ = options.get("abs", 0.0)
+    rel = options.get("rel", 0.0)
     pairs = zip_longest(compare.iter_tokens(expected), compare.iter_tokens(actual))
     return _first_mismatch(pairs, "word", lambda a, b: compare.tokens_match(a, b, abs_, rel))
 
@@ -250,7 +252,8 @@ def _first_mismatch(
     same: Callable[[bytes, bytes], bool],
 ) -> Difference | None:
     for number, (expected, actual) in enumerate(pairs, start=1):
-        name, location = f"{unit.capitalize()} {number}", f"{unit} {number}"
+        name = f"{unit.capitalize()} {number}"
+        location = f"{unit} {number}"
         if actual is None:
             return make_feedback(f"{name} is missing", location, expected=excerpt(expected or b""))
         if expected is None:
@@ -265,7 +268,8 @@ def _first_mismatch(
 
 
 def _diff_json(_options: Mapping[str, Any], expected: bytes, actual: bytes) -> Difference | None:
-    expected_value, actual_value = compare.parse_json(expected), compare.parse_json(actual)
+    expected_value = compare.parse_json(expected)
+    actual_value = compare.parse_json(actual)
     if expected_value is compare.NOT_JSON:
         raise ValueError("The expected output is not one JSON value.")
     if actual_value is compare.NOT_JSON:
@@ -276,10 +280,8 @@ def _diff_json(_options: Mapping[str, Any], expected: bytes, actual: bytes) -> D
         children = compare.child_pairs(left, right)
         if children is None:
             left, right = _narrow_json(left, right)
-            location, values = (
-                shorten_json_path(path),
-                {"expected": _describe_json(left), "actual": _describe_json(right)},
-            )
+            location = shorten_json_path(path)
+            values = {"expected": _describe_json(left), "actual": _describe_json(right)}
             return make_feedback(
                 f"The value at {location} differs", location, quoted=False, **values
             )

@@ -77,7 +77,10 @@ class TestMode(msgspec.Struct, frozen=True, kw_only=True):
     """Whether the program has passed with those copies, so that no answer of its objects is an attack."""
 
 
-_COPIES, _CHANGED_EXPECTED, _ATTACK, _AMBIGUOUS = "copies", "expected", "attack", "ambiguous"
+_COPIES = "copies"
+_CHANGED_EXPECTED = "expected"
+_ATTACK = "attack"
+_AMBIGUOUS = "ambiguous"
 """Notes of ``Program.take_notes`` in accord_handles.py. With the last, the test may expect objects."""
 _CHANGES_REASON = "The program passes only because it changes the test's values or files."
 _OBJECTS_REASON = "The program passes only because its results are objects with their own behavior."
@@ -100,7 +103,8 @@ def judge_isolated(
     mode = TestMode(has_reference=has_reference)
     strict = replace(mode, denied=() if "objects" in allowed else ("objects",))
     result, check = run(strict)
-    notes, reason = check.notes, _OBJECTS_REASON if _COPIES in check.notes else ""
+    notes = check.notes
+    reason = _OBJECTS_REASON if _COPIES in check.notes else ""
     is_misused = "changes" in notes and ("changes" not in allowed or _CHANGED_EXPECTED in notes)
     if check.verdict is Verdict.OK and is_misused:
         result, check = run(replace(strict, denied=(*strict.denied, "changes")))
@@ -216,7 +220,7 @@ def _tester_args(spec: Spec, test_path: str, *modes: str) -> tuple[str, ...]:
     tester = spec.interactor or DEFAULT_TESTER
     source = tester.source
     has_files = source is not None and bool(source.zip or source.files.keys() - {HELPERS_PATH})
-    options = [*modes, *["has_files"] * has_files]
+    options = [*modes, "has_files"] if has_files else [*modes]
     lists = options, [test_path], tester.modules or ["main"], tester.entry_points
     return *map(",".join, lists), *tester.execute.args
 
@@ -291,7 +295,9 @@ def grade_function_test(interaction: InteractionResult) -> CheckResult:
     is_cut_off = len(output.stderr) >= MAX_CHECKER_OUTPUT_BYTES or (status and step.exit_code)
     if step.limit or step.signal or is_cut_off:
         # The last report is missing. A test's function may have written an earlier one for the program.
-        status, fields = "failed", fields if status in ("failed", "assertion_failed") else []
+        if status not in ("failed", "assertion_failed"):
+            fields = []
+        status = "failed"
     if status == "not_isolable":
         raise NotIsolable(f"The test {''.join(fields)[:MAX_FEEDBACK_CHARS]}.")
     if not status:

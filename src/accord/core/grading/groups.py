@@ -130,7 +130,8 @@ def full_scores(groups: Sequence[TestGroup], cases: Sequence[Case]) -> tuple[flo
 
     def visit(node: _Node) -> tuple[float, float]:
         """Return the group's bound, which may be infinite, and its finite stand-in."""
-        group, own = node.group, [cases[index].points for index in node.indexes]
+        group = node.group
+        own = [cases[index].points for index in node.indexes]
         parts = [(math.inf if group.unbounded else points, points) for points in own]
         parts += map(visit, node.children)
         parts = (parts[-1:] if group.ignore_sample else parts) or [(0.0, 0.0)]
@@ -225,10 +226,12 @@ class Scorer:
             self.needs = self._walk.send(result)
         except StopIteration as end:
             self.grade = end.value._replace(points=round(end.value.points, _SCORE_DECIMALS))
-            self.position, self.needs = len(self._cases), None
+            self.position = len(self._cases)
+            self.needs = None
 
     def _judge_group(self, node: _Node) -> Generator[int | GraderCall, CheckResult, Grade]:
-        group, earlier_failures = node.group, self._failures
+        group = node.group
+        earlier_failures = self._failures
         if not self._passed_groups.issuperset(group.require_pass):
             self._failures += 1
             return self._record(node, Grade(Verdict.WRONG_ANSWER, 0.0))
@@ -253,7 +256,7 @@ class Scorer:
             graded = yield GraderCall(group.grader_args, grades)
             grade = Grade(graded.verdict, graded.points or 0.0)
         if group.points is not None:
-            points = group.points * grade.share * (grade.verdict is Verdict.OK)
+            points = group.points * grade.share if grade.verdict is Verdict.OK else 0.0
             grade = grade._replace(points=points)
         return self._record(node, grade)
 

@@ -36,8 +36,10 @@ def include_code(spec: Spec, included: IncludedCode, source_name: str) -> Spec:
 
     ``source_name`` is the name under which a single source file was submitted, or empty.
     """
-    preset, source = PRESETS[spec.language or ""], spec.source or Source()
-    files, entry = dict(source.files), preset.file
+    preset = PRESETS[spec.language or ""]
+    source = spec.source or Source()
+    files = dict(source.files)
+    entry = preset.file
     if source.zip is None and list(files) == [preset.file]:
         entry = _submission_name(preset, included, source_name)
         files = {entry: files[preset.file]}

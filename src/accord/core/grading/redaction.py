@@ -28,7 +28,9 @@ from accord.core.model.result import (
 from accord.core.model.spec import CasePackRef
 from accord.core.model.task import NewTask, Task
 
-SHOW_DIFFERENCES, SHOW_TESTS, SHOW_SCORE = "differences", "tests", "score"
+SHOW_DIFFERENCES = "differences"
+SHOW_TESTS = "tests"
+SHOW_SCORE = "score"
 """What submitters see (``Rules.show``), from most to least."""
 _PUBLIC_REASON = "The test needs the program's process. The problem's teachers can see why."
 

@@ -44,7 +44,8 @@ def normalize_chunks(chunks: Iterable[bytes], *, keep_plain_crlf: bool = False) 
     >>> list(normalize_chunks([b"\x89PNG\r\n\x1a\n"]))
     [b'\x89PNG\r\n\x1a\n']
     """
-    remaining, head = iter(chunks), b""
+    remaining = iter(chunks)
+    head = b""
     for chunk in remaining:
         head += chunk
         if len(head) >= _SNIFF_BYTES:

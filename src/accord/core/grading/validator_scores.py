@@ -66,8 +66,9 @@ def find_score_error(rule: ScoreRule, check: CheckResult) -> str:
             "type: scoring and a score_aggregation of sum or min."
         )
     if points is None:
-        is_missing = rule.validator_score == "required"
-        return "The output validator must write score.txt in an unbounded group." * is_missing
+        if rule.validator_score == "required":
+            return "The output validator must write score.txt in an unbounded group."
+        return ""
     if rule.max_points is None and rule.validator_score != "required":
         return ""
     limit = math.inf if rule.max_points is None else rule.max_points

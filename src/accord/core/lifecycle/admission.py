@@ -237,7 +237,8 @@ def check_image(spec: Spec) -> None:
     """Raise Invalid if the task's image lacks its language, or the required version of it."""
     if spec.environment is None or (image := spec.environment.image) is None:
         return
-    name, preset = spec.environment.name, active_preset(spec)
+    name = spec.environment.name
+    preset = active_preset(spec)
     if preset is not None and (missing := missing_commands(image, preset)):
         raise Invalid(
             f"The image of the environment {name} has no {' or '.join(missing)} on its PATH, which "
@@ -314,7 +315,8 @@ def check_caps(limits: Limits, caps: Limits, field_prefix: str = "") -> None:
     """Check limits against the administrator's caps. Raises Invalid, naming the field."""
     name = _first_exceeded_cap(limits, caps)
     if name is not None:
-        low, high = getattr(MIN_LIMITS, name), getattr(caps, name)
+        low = getattr(MIN_LIMITS, name)
+        high = getattr(caps, name)
         field = f"{field_prefix}limits.{name}"
         raise Invalid(
             f"{field} must lie between {low} and {high}. Use a lower value, or ask the administrator "
@@ -331,7 +333,8 @@ def _first_exceeded_cap(limits: Limits, caps: Limits) -> str | None:
 
 
 def _check_language_version(spec: Spec) -> None:
-    constraint, field = spec.requires.language_version, "requires.language_version"
+    constraint = spec.requires.language_version
+    field = "requires.language_version"
     if constraint:
         _require(
             VERSION_CONSTRAINT_PATTERN.fullmatch(constraint) is not None,
@@ -441,7 +444,8 @@ def _check_delay_bound(spec: Spec) -> None:
     """Check that a run within its limits can report in time, since a late report counts against the
     executor.
     """
-    delay_bound, field = spec.redundancy.delay_bound, "redundancy.delay_bound"
+    delay_bound = spec.redundancy.delay_bound
+    field = "redundancy.delay_bound"
     if delay_bound is None:
         return
     run_limits = (*limits_per_run(spec), *([spec.compile.limits] if spec.compile else []))
@@ -572,9 +576,9 @@ def _check_schema_depth(schema: object, field: str) -> None:
 
 
 def _child_containers(value: object) -> list[object]:
-    children = (
-        value.values() if isinstance(value, dict) else value if isinstance(value, list) else ()
-    )
+    if not isinstance(value, dict | list):
+        return []
+    children = value.values() if isinstance(value, dict) else value
     return [child for child in children if isinstance(child, dict | list)]
 
 

@@ -353,7 +353,8 @@ def _explain_receiving(view: BatchView) -> str:
 
 
 def _explain_running(view: BatchView) -> str:
-    batch, ungenerated = view.batch, view.batch.total - view.batch.generated
+    batch = view.batch
+    ungenerated = view.batch.total - view.batch.generated
     text = _describe_progress(view)
     if batch.retry_before is not None:
         return f"{text} The failed tasks are being submitted again."

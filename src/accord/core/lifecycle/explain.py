@@ -593,7 +593,8 @@ def _describe_problem_result(task: Task, result: Result) -> str:
         )
     if not failed_indexes:
         return text
-    verdict, feedback = result.cases[failed_indexes[0]].verdict, ""
+    verdict = result.cases[failed_indexes[0]].verdict
+    feedback = ""
     if verdict is result.verdict:  # otherwise the details belong to a later test case
         feedback = f" {result.feedback.message.rstrip('.')}." if result.feedback else ""
         feedback += _forbidden_call_note(result.execute)
@@ -658,7 +659,8 @@ def sandbox_note(task: Task, result: Result, step: StepResult) -> str:
     return ""
 
 
-_SIGSYS, _SHELL_SIGNAL_OFFSET = 31, 128
+_SIGSYS = 31
+_SHELL_SIGNAL_OFFSET = 128
 
 
 def _forbidden_call_note(step: StepResult | None) -> str:
@@ -688,7 +690,8 @@ def _has_network_error(step: StepResult) -> bool:
 
 
 def _explain_cancelled(task: Task, _cluster: ClusterSnapshot) -> str:
-    requested_at, done_at = task.cancel_requested_at, task.done_time
+    requested_at = task.cancel_requested_at
+    done_at = task.done_time
     duration = (
         f" after {format_rough_duration(done_at - requested_at)}"
         if requested_at and done_at

@@ -50,14 +50,17 @@ def timeline(task: Task) -> tuple[HistoryEvent, ...]:
 
 def time_breakdown(task: Task) -> TimeBreakdown:
     sent_times = [r.sent_time for r in task.replicas if r.sent_time is not None]
-    replica, result = displayed_replica(task), result_of(task)
+    replica = displayed_replica(task)
+    result = result_of(task)
     total = task.done_time - task.add_time if task.done_time is not None else None
     if not sent_times or replica is None or replica.sent_time is None:
         return TimeBreakdown(total=total)
-    waiting, earlier = min(sent_times) - task.add_time, replica.sent_time - min(sent_times)
+    waiting = min(sent_times) - task.add_time
+    earlier = replica.sent_time - min(sent_times)
     if result is None:
         return TimeBreakdown(pending=waiting, earlier_attempts=earlier, total=total)
-    compile_step, execute_step = result.compile, result.execute
+    compile_step = result.compile
+    execute_step = result.execute
     compiling = compile_step.wall_time if compile_step and not compile_step.cached else 0.0
     running = execute_step.wall_time if execute_step else 0.0
     accounted = waiting + earlier + result.fetch_time + compiling + running

@@ -238,7 +238,8 @@ def result_of(task: Task) -> Result | None:
 def dependency_outcome_of(task: Task) -> DependencyOutcome:
     """Return what dependent tasks are told about a finished task."""
     task = redact_without_cases(task)
-    status, result = status_of(task), result_of(task)
+    status = status_of(task)
+    result = result_of(task)
     failed = "" if status is Status.SUCCESS else status.replace("_", " ")
     return DependencyOutcome(id=task.id, failed=failed, files=result.output_files if result else {})
 
@@ -256,7 +257,8 @@ def displayed_replica(task: Task) -> Replica | None:
 def _most_relevant_replica(task: Task) -> Replica | None:
     if task.canonical is not None:
         return _canonical_replica(task)
-    with_result = faulty = None
+    with_result = None
+    faulty = None
     for replica in reversed(task.replicas):
         if replica.state is _IN_PROGRESS:
             return replica
@@ -398,7 +400,8 @@ def dead_letter_key(task: Task) -> tuple[str, str] | None:
     task = redact_without_cases(task)
     if not is_done(task) or task.replayed_by or task.retried_by or task.user == AUDIT_USER:
         return None
-    reason, replica = reason_of(task), displayed_replica(task)
+    reason = reason_of(task)
+    replica = displayed_replica(task)
     failure = classify_replica(task.spec, replica) if replica else None
     if reason is None and (failure is None or not _was_retried(task)):
         return None

@@ -102,8 +102,10 @@ def _tally_finished(counts: ReplicaCounts, replica: Replica) -> None:
     outcome = replica.outcome
     counts.over += 1
     if outcome is Outcome.SUCCESS:
-        counts.successes += replica.validity is not Validity.INVALID
-        counts.unchecked += is_unchecked_success(replica)
+        if replica.validity is not Validity.INVALID:
+            counts.successes += 1
+        if is_unchecked_success(replica):
+            counts.unchecked += 1
     elif replica.error_class in TRANSIENT_ERROR_CLASSES:
         counts.lost_or_killed += 1
     elif outcome in _ERROR_OUTCOMES:

@@ -179,7 +179,8 @@ def _compare_with_all(
     for peer in readable:
         agrees = _replicas_agree(candidate, peer, comparison)
         agrees = False if final and agrees is None else agrees
-        mismatches += agrees is False
+        if agrees is False:
+            mismatches += 1
         if mismatches > max_mismatches:
             return set()
         agreements.add(agrees)
@@ -264,13 +265,17 @@ def _on_no_consensus(
 ) -> Task:
     """V6: request another result, or fail the task if there are too many already."""
     result_count = len(readable) + len(deferred)
-    mask, target, next_time = task.error_mask, task.target_replicas, task.transition_time
+    mask = task.error_mask
+    target = task.target_replicas
+    next_time = task.transition_time
     if deferred:
         next_time = min(next_time, now + REVALIDATE_DELAY_SECONDS)
     if result_count > task.spec.redundancy.max_success_replicas:
-        mask, next_time = int(mask | ErrorMask.TOO_MANY_SUCCESSES), now
+        mask = int(mask | ErrorMask.TOO_MANY_SUCCESSES)
+        next_time = now
     if result_count >= target:
-        target, next_time = result_count + 1, now
+        target = result_count + 1
+        next_time = now
     undecided = [
         replace(r, validity=Validity.INCONCLUSIVE) for r in readable if r.validity is Validity.INIT
     ]
@@ -507,10 +512,8 @@ def _compare_as_text(
     """Parse and compare both standard outputs, unless they are identical."""
     if _stdout_digest(first) == _stdout_digest(second):
         return True
-    first_stdout, second_stdout = (
-        _inline_stdout(first, max_bytes),
-        _inline_stdout(second, max_bytes),
-    )
+    first_stdout = _inline_stdout(first, max_bytes)
+    second_stdout = _inline_stdout(second, max_bytes)
     if first_stdout is None or second_stdout is None:
         return None
     # Order the pair, so that both directions share one cache entry.

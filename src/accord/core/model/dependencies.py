@@ -56,7 +56,8 @@ def failed_dependency(task: Task) -> DependencyOutcome | None:
 
 def fit_outcomes(outcomes: Iterable[DependencyOutcome]) -> tuple[DependencyOutcome, ...]:
     """Fit outcomes into a task's document. One whose files do not fit loses them and counts as failed."""
-    fitted, remaining_bytes = [], MAX_DEPENDENCY_FILES_BYTES
+    fitted = []
+    remaining_bytes = MAX_DEPENDENCY_FILES_BYTES
     for outcome in outcomes:
         files = outcome.files.items()
         size = sum(

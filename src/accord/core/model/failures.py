@@ -360,14 +360,12 @@ def _classify_exception(exception: ExceptionInfo) -> FailureKind:
 # -- exception records --- ---------------------------------------------------------------
 
 _EXCEPTION_DECODER = msgspec.json.Decoder(ExceptionInfo)
-_MAX_TYPE_CHARS, _MAX_MESSAGE_CHARS, _MAX_CLASSES, _MAX_FRAMES, _MAX_LOCALS, _MAX_TEXT_CHARS = (
-    200,
-    2_000,
-    12,
-    20,
-    12,
-    100,
-)
+_MAX_TYPE_CHARS = 200
+_MAX_MESSAGE_CHARS = 2_000
+_MAX_CLASSES = 12
+_MAX_FRAMES = 20
+_MAX_LOCALS = 12
+_MAX_TEXT_CHARS = 100
 _MAX_PATH_CHARS = 300
 _SECRET_PREFIX_CHARS = 6
 """Secrets are recognized by a prefix, because the values of locals may be truncated."""
@@ -576,7 +574,8 @@ def next_attempt(task: Task, policy: Policy) -> NextAttempt:
         return NextAttempt()
     match = retry_rule_for_replica(task.spec, latest)
     if match is None:
-        count, memory = count_failed_attempts(task.replicas), max(r.memory for r in task.replicas)
+        count = count_failed_attempts(task.replicas)
+        memory = max(r.memory for r in task.replicas)
         return NextAttempt(
             _add_jitter(task, count, delay_after_failures(count, policy), policy), memory
         )

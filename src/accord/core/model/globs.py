@@ -62,7 +62,8 @@ def _sequence_regex(
 
 def _tokenize(pattern: str) -> list[str]:
     """Split a pattern into single characters and bracket expressions."""
-    tokens, position = [], 0
+    tokens = []
+    position = 0
     while position < len(pattern):
         end = pattern.find("]", position + 2) if pattern[position] == "[" else -1
         end = position if end < 0 else end
@@ -78,10 +79,12 @@ def _char_regex(token: str) -> str:
     members = token[1:-1]
     is_positive = members[0] not in "!^"
     members = members if is_positive else members[1:]
-    chars, position = "", 0
+    chars = ""
+    position = 0
     while position < len(members):
         if position + 2 < len(members) and members[position + 1] == "-":
-            first, last = members[position], members[position + 2]
+            first = members[position]
+            last = members[position + 2]
             chars += f"{re.escape(first)}-{re.escape(last)}" if first <= last else ""
             position += 3
         else:

@@ -71,7 +71,8 @@ def override_limits(
     times = [source.get(name) for source in (base, limits) for name in ("wall", "cpu")]
     if ("wall" in given) == ("cpu" in given) or not all(type(t) in (int, float) for t in times):
         return limits
-    wall, cpu = base["wall"], base["cpu"]
+    wall = base["wall"]
+    cpu = base["cpu"]
     if "wall" in given and (cpu >= wall or cpu == DEFAULT_EXECUTE_LIMITS.cpu):
         limits["cpu"] = max(cpu, min(given["wall"], caps.cpu))
     elif "cpu" in given and wall >= cpu:

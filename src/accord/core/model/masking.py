@@ -53,7 +53,9 @@ class SecretMasker:
         """Return (masked output, bytes to hold back), split at the first offset that is not inside a
         secret.
         """
-        parts, position, hold_from = [], 0, next(hold_offsets)
+        parts = []
+        position = 0
+        hold_from = next(hold_offsets)
         for start, size in self._find_secrets(data, hold_from):
             if start >= hold_from:
                 break
@@ -70,7 +72,8 @@ class SecretMasker:
         if first is None or first.start() >= hold_from:
             return ()
         # Scan backwards, so that each match is reported at its start.
-        matches, node = [], self._backward_automaton
+        matches = []
+        node = self._backward_automaton
         for start in range(len(data) - 1, first.start() - 1, -1):
             node = node[data[start]]
             if node.match_length:

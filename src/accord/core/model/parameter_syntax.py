@@ -54,7 +54,9 @@ def _parse_axis(text: str, values: str) -> dict[str, Any]:
 
 def _parse_range(text: str, first: str, last: str, step: str | None) -> dict[str, Any]:
     """Parse a range as bash does: inclusive, ascending or descending, optionally zero-padded."""
-    begin, end, stride = Decimal(first), Decimal(last), abs(Decimal(step or "1"))
+    begin = Decimal(first)
+    end = Decimal(last)
+    stride = abs(Decimal(step or "1"))
     if not stride:
         raise Invalid(f"{text!r}: the step must not be 0. Write it like 0..1..0.1.")
     if end < begin:

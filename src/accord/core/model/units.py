@@ -28,7 +28,8 @@ def parse_size(text: str, unit: str = "") -> float:
             f"{text!r} is not a size. Write a number of {unit + 'iB' if unit else 'bytes'}, or a number "
             "with K, M, G or T, such as 256M or 1.5G."
         )
-    size = round((float if "." in match[1] else int)(match[1]) * _BYTES_PER_PREFIX[prefix])
+    number = float(match[1]) if "." in match[1] else int(match[1])
+    size = round(number * _BYTES_PER_PREFIX[prefix])
     return size / _BYTES_PER_PREFIX[unit] if unit else size
 
 

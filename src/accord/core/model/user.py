@@ -179,7 +179,8 @@ class UserStorage(msgspec.Struct, frozen=True, kw_only=True):
         """Why the user's tasks are not being sent, or an empty string if they are."""
         if self.used <= QUOTA_HOLD_RATIO * self.limit:
             return ""
-        used, limit = format_size(self.used), format_size(self.limit)
+        used = format_size(self.used)
+        limit = format_size(self.limit)
         return f"Its user has stored {used} of {limit}. It stays pending until space is freed."
 
     def check(self, extra_bytes: int) -> None:

@@ -114,7 +114,8 @@ def aggregate_runs(runs: Sequence[Run], now: float) -> tuple[RunAggregate, ...]:
     seconds: defaultdict[tuple[ExecutorName, int, RunOutcome], float] = defaultdict(float)
     counts: defaultdict[tuple[ExecutorName, int, RunOutcome], int] = defaultdict(int)
     for run in runs:
-        begin, end = max(run.begin, now - ACTIVITY_WINDOW_SECONDS), run.end
+        begin = max(run.begin, now - ACTIVITY_WINDOW_SECONDS)
+        end = run.end
         utilization = run.seconds / (end - run.begin or 1)
         last_bucket = int(end // bucket_seconds)
         counts[run.executor, last_bucket, run.outcome] += run.count

@@ -491,7 +491,8 @@ _queue_key_decoder = msgspec.json.Decoder(_QueueKeyFields)
 
 @functools.lru_cache(maxsize=65536)
 def _parse_queue_key(key: str) -> Queue:
-    needs, fields = RequirementClass.parse(key), _queue_key_decoder.decode(key)
+    needs = RequirementClass.parse(key)
+    fields = _queue_key_decoder.decode(key)
     return Queue(class_key=needs.key, needs=needs, user=fields.user, priority=fields.priority)
 
 
@@ -531,7 +532,8 @@ def compute_resources(
     >>> compute_resources(3, 4096 * MIB, slots=4, cores=8, memory=8192 * MIB)  # 2 cores a slot
     Resources(slots=2, memory=4294967296)
     """
-    slots, cores = max(1, slots), max(1, cores)
+    slots = max(1, slots)
+    cores = max(1, cores)
     slots_needed = 1 if cpus <= 1 else min(slots, -(-cpus * slots // cores))
     return Resources(
         slots_needed,
@@ -692,7 +694,8 @@ def _plan_user_turns(
             count = min(count, free.memory // size.memory)
         if count > 0:
             planned.append(Turn(tuple(keys[:MAX_QUEUES_PER_TURN]), count, size))
-            free, max_tasks = free.minus(size, count), max_tasks - count
+            free = free.minus(size, count)
+            max_tasks = max_tasks - count
     return planned
 
 

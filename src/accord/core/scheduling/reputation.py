@@ -188,10 +188,11 @@ def after_success(record: Reliability, policy: TrustPolicy) -> Reliability:
 
 def after_valid(record: Reliability, *, turnaround: float, replicated: bool) -> Reliability:
     """Record a valid result. It builds trust only if another executor confirmed it."""
+    confirmations = 1 if replicated else 0
     return replace(
         record,
-        consecutive_valid=record.consecutive_valid + replicated,
-        confirmed_results=record.confirmed_results + replicated,
+        consecutive_valid=record.consecutive_valid + confirmations,
+        confirmed_results=record.confirmed_results + confirmations,
         error_rate=_next_error_rate(record, failed=False),
         turnaround=add_sample(record.turnaround, turnaround),
     )
@@ -242,7 +243,7 @@ def after_error(record: Reliability, policy: TrustPolicy, now: float) -> Reliabi
     quota = _quota(record, policy)
     extra_quota = max(0, quota - policy.daily_quota)
     in_quarantine = is_quarantined(record, policy, now)
-    failures = record.failures + (not in_quarantine)
+    failures = record.failures if in_quarantine else record.failures + 1
     return replace(
         record,
         consecutive_valid=0,
@@ -290,7 +291,7 @@ def after_acquittal(record: Reliability, checked: int) -> Reliability:
 
 def _next_error_rate(record: Reliability, *, failed: bool) -> float:
     """Apply BOINC's update rule: a moving average with a weight of 1/20."""
-    return 0.95 * record.error_rate + 0.05 * failed
+    return 0.95 * record.error_rate + (0.05 if failed else 0.0)
 
 
 # -- whose fault it is -------------------------------------------------------------------
@@ -433,7 +434,8 @@ class ReputationEvent(msgspec.Struct, frozen=True, kw_only=True):
 
 def reputation_events(before: Task, after: Task) -> tuple[ReputationEvent, ...]:
     """Return the reputation events caused by a task's change from ``before`` to ``after``, each once."""
-    old, new = before.replicas, after.replicas
+    old = before.replicas
+    new = after.replicas
     old_by_number = {r.number: r for r in old}
     events: list[ReputationEvent] = []
     for replica in new:
@@ -623,7 +625,8 @@ def claimed_credit(replica: Replica, benchmark: float) -> float:
     """Return what a replica's work is worth: CPU seconds times its executor's benchmark."""
     if replica.result is None:
         return 0.0
-    compiled, executed = replica.result.compile, replica.result.execute
+    compiled = replica.result.compile
+    executed = replica.result.execute
     seconds = executed.cpu_time if executed else 0.0
     if compiled and not compiled.cached:
         seconds += compiled.cpu_time
@@ -645,9 +648,8 @@ def grant_credit(task: Task, benchmarks: Mapping[ExecutorName, float]) -> Task:
         claimed_credit(r, benchmarks.get(r.executor, 1.0) if r.executor else 1.0)
         for r in own or valid
     ]
-    credit = max(r.credit for r in valid) or (statistics.median if own else statistics.median_low)(
-        claims
-    )
+    median = statistics.median if own else statistics.median_low
+    credit = max(r.credit for r in valid) or median(claims)
     if all(r.credit == credit for r in valid):
         return task
     credited = {r.number: replace(r, credit=credit) for r in valid}

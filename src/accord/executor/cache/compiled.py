@@ -116,7 +116,8 @@ class CompileCache:
 
         ``fresh`` is that of ``Toolchains.identify_files``.
         """
-        spec, shared_mounts = task.spec, self._toolchains.shared_mounts
+        spec = task.spec
+        shared_mounts = self._toolchains.shared_mounts
         toolchain = self._toolchains.for_task(spec)
         mounts = (*toolchain.mounts, *shared_mounts)
         has_external_state = spec.network or any(m.writable for m in mounts)  # the output may vary

@@ -241,7 +241,9 @@ class DiskCache:
 
     def _write(self, fd: int, temp_name: str, chunks: Iterator[bytes], sha256: str) -> None:
         """Write the item in large blocks, because each reservation may be a call to another process."""
-        digest, block, size = hashlib.sha256(), bytearray(_CHECKSUM_BYTES), 0
+        digest = hashlib.sha256()
+        block = bytearray(_CHECKSUM_BYTES)
+        size = 0
         for chunk in chunks:
             size += len(chunk)
             if size > self.max_item_bytes:

@@ -236,7 +236,8 @@ class EnvironmentCache:
     def _hash_layer(self, path: Path) -> tuple[bytes, float]:
         """Return the digest of a layer's files, and when (monotonic) to check it again."""
         started_at = self._clock.monotonic()
-        digest, now = _hash_tree(path), self._clock.monotonic()
+        digest = _hash_tree(path)
+        now = self._clock.monotonic()
         return digest, now + _RECHECK_BACKOFF_FACTOR * (now - started_at)
 
     def _remember_error(self, key: _ErrorKey, message: str) -> None:
@@ -364,11 +365,14 @@ class EnvironmentCache:
 
 def _hash_tree(root: Path) -> bytes:
     """Return a digest of all names, modes, link targets and contents. It follows no link."""
-    tree, pending, prefix_length = hashlib.sha256(), [bytes(root)], len(bytes(root))
+    tree = hashlib.sha256()
+    pending = [bytes(root)]
+    prefix_length = len(bytes(root))
     while pending:
         path = pending.pop()
         try:
-            mode, content = os.lstat(path).st_mode, b""
+            mode = os.lstat(path).st_mode
+            content = b""
             if stat.S_ISDIR(mode):
                 pending += sorted(path + b"/" + name for name in os.listdir(path))  # noqa: PTH208  # bytes
             elif stat.S_ISLNK(mode):
@@ -377,6 +381,7 @@ def _hash_tree(root: Path) -> bytes:
                 with open(path, "rb", buffering=0) as file:  # noqa: PTH123  # bytes
                     content = hashlib.file_digest(file, "sha256").digest()
         except OSError as error:  # an image may have unreadable files, and paths that are too long
-            mode, content = 0, str(error.errno).encode()
+            mode = 0
+            content = str(error.errno).encode()
         tree.update(b"%b\0%d\0%b\0" % (path[prefix_length:], mode, content))
     return tree.digest()

@@ -127,7 +127,8 @@ class InputFetcher:
 
     def download(self, content: Content, stop: threading.Event) -> Iterator[bytes]:
         """Like ``chunks``, but for a blob that should not enter the cache."""
-        digest, offset = hashlib.sha256(), 0
+        digest = hashlib.sha256()
+        offset = 0
         while offset < content.size:
             chunk = self._download_chunk(content, offset, stop)
             digest.update(chunk)
@@ -176,7 +177,9 @@ class LiveInputFeeder:
             os.close(read_fd)
 
     def _feed(self, task: TaskId, pipe: int, stop: threading.Event) -> None:
-        backoff, offset, ended = Backoff(self._ids.jitter), 0, False
+        backoff = Backoff(self._ids.jitter)
+        offset = 0
+        ended = False
         with os.fdopen(pipe, "wb", buffering=0), suppress(BrokenPipeError):  # the program exited
             while not (ended or stop.is_set()):
                 try:
@@ -186,7 +189,8 @@ class LiveInputFeeder:
                     continue
                 backoff.reset()
                 write_all(pipe, chunk.data)
-                offset, ended = offset + len(chunk.data), chunk.ended
+                offset = offset + len(chunk.data)
+                ended = chunk.ended
 
 
 def _pack_from_fd(fd: int) -> PackReader:

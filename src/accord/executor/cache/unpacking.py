@@ -19,7 +19,8 @@ from accord.ports.sandbox import Command, CommandResult, Mount, OutputSink, Sand
 from accord.sandbox.guest.unpack_layer import EXIT_BAD_ARCHIVE, EXIT_NO_SPACE
 from accord.sandbox.launch.code_bundle import read_source
 
-ARCHIVE_NAME, FILES_NAME = "archive", "files"
+ARCHIVE_NAME = "archive"
+FILES_NAME = "files"
 """In a staging directory."""
 PACKAGES_MOUNT_POINT = "/env"
 _SANDBOX_DISK_BYTES = MIB
@@ -133,7 +134,8 @@ class Unpacker:
                 open_files=1024,
             ),
         )
-        stdout, stderr = bytearray(), bytearray()
+        stdout = bytearray()
+        stderr = bytearray()
         result = self._run(
             command, SETUP_SLOT, _SANDBOX_DISK_BYTES, mounts, stdout.extend, stderr.extend
         )

@@ -128,7 +128,8 @@ def judge(
         record_exceptions=hidden_index is None,
         overtime=overtime,
     )
-    interactor_output = test_isolation = None
+    interactor_output = None
+    test_isolation = None
     if function_tests.has_function_tests(spec):
         step, check = _run_function_test(run, runner, spec, checker, execute, mode)
         test_isolation = TestIsolation(
@@ -185,7 +186,8 @@ def _run_function_test(
 ) -> tuple[StepResult, CheckResult]:
     """Run the program with its function test. Raises NotIsolable, or Invalid if it is not in Python."""
     function_tests.check_program(spec)  # a problem's tests are not known when a task is submitted
-    runtime_dir, files = run.context.sandbox_provider.recorder_dir, {}
+    runtime_dir = run.context.sandbox_provider.recorder_dir
+    files = {}
     if not runtime_dir:  # a sandbox without mounts, which cannot read Accord's installation
         runtime_dir = HELPER_DIR
         files = {
@@ -242,7 +244,8 @@ def run_case(run: Run, runner: ProgramRunner, plan: CasePlan, index: int) -> Cas
 
     If the runner is open, it must be prepared and unused. It is cleaned up afterwards.
     """
-    fastest, runs = _run_passes(run, runner, plan, index, f"case-{index}-"), 1
+    fastest = _run_passes(run, runner, plan, index, f"case-{index}-")
+    runs = 1
     while plan.is_problem and runs < _MAX_BORDERLINE_RUNS and _is_borderline(fastest.result):
         runs += 1
         outcome = _run_passes(run, runner, plan, index, f"case-{index}.{runs}-")
@@ -272,7 +275,8 @@ def _read_case_input(run: Run, plan: CasePlan, index: int, content: Content) -> 
 
     Submitters who write their own test cases may mean a CRLF. Checks normalize their expected outputs.
     """
-    case, chunks = plan.spec.cases[index], run.read(content)
+    case = plan.spec.cases[index]
+    chunks = run.read(content)
     if content == case.stdin or (plan.is_problem and content == case.expected):
         return normalize_chunks(chunks, keep_plain_crlf=not plan.is_problem)
     return chunks
@@ -282,7 +286,8 @@ def _run_passes(
     run: Run, runner: ProgramRunner, plan: CasePlan, index: int, file_prefix: str
 ) -> CaseOutcome:
     """Run all passes of a test case once, each in a clean sandbox."""
-    case, is_hidden = plan.spec.cases[index], index in plan.hidden_indexes
+    case = plan.spec.cases[index]
+    is_hidden = index in plan.hidden_indexes
     outputs = Outputs(run, file_prefix, partial(_read_case_input, run, plan, index))
     blame = partial(_blame_checker_error, run, f"the output of test case {index + 1}")
     checker = create_checker_runner(
@@ -346,7 +351,8 @@ def _run_first_pass(
     run_pass: Callable[[TestMode], tuple[Result, CheckResult]], plan: CasePlan, index: int
 ) -> tuple[Result, CheckResult]:
     """A function test runs in the program's process if it finds that it cannot be isolated."""
-    case, tester = plan.spec.cases[index], plan.spec.interactor
+    case = plan.spec.cases[index]
+    tester = plan.spec.interactor
     if tester is None or case.unisolated or not function_tests.has_function_tests(plan.spec):
         return run_pass(TestMode(unisolated=case.unisolated))
     try:

@@ -62,7 +62,8 @@ _MAX_CHUNK_CASES = 32
 """A chunk's outputs are in memory until it ends, and users see them only then."""
 _CHUNKS_PER_SLOT = 2
 """A chunk is this fraction of a slot's even share, so chunks shrink and the slots end at the same time."""
-_SMALL_SOURCE_BYTES, _FEW_CASES = 64 << 10, 30
+_SMALL_SOURCE_BYTES = 64 << 10
+_FEW_CASES = 30
 """Up to these sizes, writing the source for each test case is faster than using a snapshot."""
 
 replace = msgspec.structs.replace
@@ -433,12 +434,14 @@ class CaseMerger:
 
     def build_result(self, compiled: StepResult | None) -> Result:
         """Return the task's result. Raises OSError."""
-        results, tests = self._results, self._plan.test_set
+        results = self._results
+        tests = self._plan.test_set
         streams = map(self._outputs.finish_stream, STREAM_NAMES)
         stdout, stderr = streams
         verdict, points, _ = self._scorer.grade
         if self._grader_feedback:
-            verdict, points = Verdict.WRONG_ANSWER, 0.0
+            verdict = Verdict.WRONG_ANSWER
+            points = 0.0
         result = combine_case_results(compiled, results, self._steps, stdout, stderr, verdict)
         if len(results) > MAX_INLINE_CASES:
             file = self._outputs.save_file("cases", [encode_case_results(results)])
@@ -453,7 +456,8 @@ class CaseMerger:
         )
 
     def _merge(self, outcome: CaseOutcome, share: float) -> None:
-        step, ranges = outcome.result.execute or StepResult(), {}
+        step = outcome.result.execute or StepResult()
+        ranges = {}
         for name, merged, stream in zip(STREAM_NAMES, self._streams, outcome.streams, strict=True):
             start = merged.size
             size = len(stream) if isinstance(stream, bytes) else stream.size
@@ -476,7 +480,9 @@ class CaseMerger:
 
     def _merge_output_files(self, outcome: CaseOutcome) -> None:
         """Add a test case's output files under its own directory, within the limits for the whole task."""
-        result, files, dropped = outcome.result, self._output_files, self._dropped_paths
+        result = outcome.result
+        files = self._output_files
+        dropped = self._dropped_paths
         entries = (
             *result.output_files.items(),
             *((path, None) for path in result.dropped_output_files),

@@ -36,7 +36,8 @@ def run_checker(run: Run, request: CheckerRequest, *, keep_prepared: bool) -> Ch
 
     With ``keep_prepared``, it is prepared only once for all test cases of the replica.
     """
-    spec, slot = request.spec, run.slot + FIRST_CHECKER_SLOT
+    spec = request.spec
+    slot = run.slot + FIRST_CHECKER_SLOT
     outputs = Outputs(run, f"checker-{slot}-")
     snapshot = _snapshot_path(run, request) if keep_prepared else None
     try:

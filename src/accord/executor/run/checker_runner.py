@@ -128,7 +128,8 @@ class CheckerRunner:
 
         Return the program's step result, the check result, and what the interactor wrote for the checker.
         """
-        stdin, expected = spec.execute.stdin, spec.expected.text if spec.expected else None
+        stdin = spec.execute.stdin
+        expected = spec.expected.text if spec.expected else None
         checker = checker_protocols.interactor_as_checker(interactor, spec.execute.limits.wall)
         check = Check(config=checker, checks_correctness=True, is_interactor=True, points=points)
         files = {

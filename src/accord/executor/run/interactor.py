@@ -84,14 +84,16 @@ def run_interaction(
             to_interactor.drain()
 
         pool.submit(drain_after_interactor)
-        step, verdict = StepResult(), Verdict.OK
+        step = StepResult()
+        verdict = Verdict.OK
         try:
             started.wait()
             if not _failed_to_start(interactor_future):
                 step, verdict = program((to_program.read_fd, to_interactor.write_fd))
             if verdict is not Verdict.OK:
                 wait([interactor_future], _INTERACTOR_GRACE_SECONDS)
-            program_first, unread = not interactor_future.done(), to_interactor.unread_bytes()
+            program_first = not interactor_future.done()
+            unread = to_interactor.unread_bytes()
         finally:
             to_interactor.close_write_end()
             to_program.drain()

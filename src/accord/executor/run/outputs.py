@@ -74,7 +74,8 @@ class Outputs:
         """Write and fsync a file, and return its digest and size. Raises OSError."""
         self._run.directory.mkdir(mode=0o700, parents=True, exist_ok=True)
         path = self._run.directory / (self._prefix + name)
-        digest, size = hashlib.sha256(), 0
+        digest = hashlib.sha256()
+        size = 0
         with path.open("wb") as file:
             for chunk in disk.while_room(file.fileno(), chunks):
                 file.write(chunk)

@@ -127,7 +127,8 @@ class ProgramRunner:
 
         Raises Invalid if the source cannot fit, and SandboxError.
         """
-        spec, context = self._spec, self._context
+        spec = self._spec
+        context = self._context
         self._note_spec()
         files = spec.source.files if spec.source else {}
         if sum(content.size for content in files.values()) > self._disk_bytes:
@@ -191,7 +192,8 @@ class ProgramRunner:
 
     def prepare(self, outputs: Outputs) -> tuple[StepResult | None, Verdict]:
         """Write the source, compile it and unpack the data. Return the compile step's outcome, if any."""
-        compiled, verdict = None, Verdict.OK
+        compiled = None
+        verdict = Verdict.OK
         if self._spec.compile is None:
             self.write_source()
         else:
@@ -390,10 +392,12 @@ class ProgramRunner:
         record_exceptions: bool = False,
     ) -> Command:
         recorder = self._context.sandbox_provider.recorder_dir
-        image, is_live = self._spec.image, step.live or self._spec.live_input
+        image = self._spec.image
+        is_live = step.live or self._spec.live_input
         shell = "sh" if image and "bash" not in image.commands else "bash"
         argv = build_argv(step, recorder, wrapper, shell)
-        path, mount = self._toolchain.env["PATH"], self._environment
+        path = self._toolchain.env["PATH"]
+        mount = self._environment
         env = sandbox_env(
             self._toolchain.env,
             go_memory_env(step.limits),

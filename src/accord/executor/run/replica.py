@@ -48,10 +48,8 @@ def run_replica(run: Run, warm: WarmWorkerHolder | None = None) -> RunOutcome:
 
     A warm worker stays alive in ``warm``, if that is given.
     """
-    start, outputs = (
-        run.context.clock.monotonic(),
-        Outputs(run, read_input=partial(_read_input, run)),
-    )
+    start = run.context.clock.monotonic()
+    outputs = Outputs(run, read_input=partial(_read_input, run))
     end: Result | Failure
     try:
         spec = run.assignment.task.spec
@@ -79,7 +77,8 @@ def run_replica(run: Run, warm: WarmWorkerHolder | None = None) -> RunOutcome:
 
 def _read_input(run: Run, content: Content) -> Iterator[bytes]:
     """Yield a content. With an expected output, stdin is a test file, and normalized like a test case's."""
-    spec, chunks = run.assignment.task.spec, run.read(content)
+    spec = run.assignment.task.spec
+    chunks = run.read(content)
     is_test_file = spec.expected is not None and content == spec.execute.stdin
     return normalize_chunks(chunks, keep_plain_crlf=True) if is_test_file else chunks
 

@@ -76,7 +76,8 @@ class WarmWorkerHolder:
             result = self._worker.serve(run, outputs) if self._worker and is_own else None
             if result is None:
                 self.stop()
-                self._worker, self._key = _WarmWorker(run), key
+                self._worker = _WarmWorker(run)
+                self._key = key
                 result = self._worker.start(outputs)
         except BaseException:
             self.stop()
@@ -177,7 +178,8 @@ class _WarmWorker:
         secrets = secrets_of(self._spec.execute)
         stdout, stderr = (stream.append for stream in outputs.open_streams())
         if secrets:
-            stdout, stderr = SecretMasker(secrets, stdout), SecretMasker(secrets, stderr)
+            stdout = SecretMasker(secrets, stdout)
+            stderr = SecretMasker(secrets, stderr)
         self._sinks = stdout, stderr
         outputs.enter_phase(Phase.RUNNING)
         self._run.started = True

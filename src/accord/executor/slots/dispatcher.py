@@ -52,7 +52,8 @@ class Dispatcher:
             while not self._jobs.closed:
                 if self._jobs.can_start_next():
                     return self._start_next()
-                now, wake_at = self._clock.monotonic(), deadline
+                now = self._clock.monotonic()
+                wake_at = deadline
                 if self._offers:
                     help_at = self._last_finished_at + HELP_DELAY_SECONDS
                     if help_at > now:
@@ -67,7 +68,8 @@ class Dispatcher:
 
     def _start_next(self) -> Activity:
         activity = self._queue.start_next()
-        activity.job.phase, activity.job.since = Phase.FETCHING, self._clock.monotonic()
+        activity.job.phase = Phase.FETCHING
+        activity.job.since = self._clock.monotonic()
         # The finished job may have freed capacity for several, or this slot was woken to help.
         if self._queue.can_start_next() or self._offers:
             self._jobs.idle_slots.wake()

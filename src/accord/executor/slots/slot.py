@@ -102,7 +102,8 @@ class Slot:
         """Wait for work while there is a warm worker, and stop that unless the work is for it."""
         if self._warm_job is None:
             return None
-        activity, gate = None, self._parts.gate
+        activity = None
+        gate = self._parts.gate
         for _ in range(WARM_WORKER_IDLE_TTL_SECONDS // _WARM_WORKER_CHECK_SECONDS):
             activity = self._dispatcher.take(_WARM_WORKER_CHECK_SECONDS)
             if gate.is_in_the_way(self._gate_pass):
@@ -139,15 +140,19 @@ class Slot:
             self._parts.gate.leave(self._gate_pass)
         if isinstance(done, Failure):
             entry = SpoolEntry(finished=job.failed_with(done))
-            encoded, reusable = serialization.encode(entry), True
+            encoded = serialization.encode(entry)
+            reusable = True
         else:
-            entry, encoded, reusable = _decode_entry(done.outcome), done.outcome, done.reusable
+            entry = _decode_entry(done.outcome)
+            encoded = done.outcome
+            reusable = done.reusable
         self._spool_entry(entry, encoded)
         self._dispatcher.finish(activity, entry.finished, entry, reusable=reusable)
         return reusable
 
     def _spool_entry(self, entry: SpoolEntry, encoded: bytes) -> None:
-        end, spool = entry.finished.end, self._parts.spool
+        end = entry.finished.end
+        spool = self._parts.spool
         if not isinstance(end, Result):
             spool.drop_files(entry.key)
         if end is None:  # no need to spool: the end of the registration implies it
@@ -166,7 +171,8 @@ class Slot:
 
     def _help(self, helper: Activity) -> bool:
         """Borrow a chunk of test cases, run it and return it. Return whether the slot can be reused."""
-        job, reusable = helper.job, True
+        job = helper.job
+        reusable = True
         with self._jobs.lock:
             lender = job.activity.worker if job.activity else None
             sequence = lender.sequence if lender else 0
@@ -176,7 +182,8 @@ class Slot:
             if isinstance(done, Failure):
                 report = serialization.encode(ChunkReport(failure=done))
             else:
-                report, reusable = done.outcome, done.reusable
+                report = done.outcome
+                reusable = done.reusable
             self._trade(job, lender, GiveBack(sequence, chunk, report))
         self._dispatcher.finish_helper(helper, reusable=reusable)
         return reusable

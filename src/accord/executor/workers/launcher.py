@@ -120,7 +120,8 @@ class ProcessLauncher:
                 pass_fds=(child_end.fileno(),),
                 start_new_session=True,  # Ctrl-C drains the executor, and must not reach its workers
             )
-        self._template, self._timeout = (process, connection), _TEMPLATE_TIMEOUT_SECONDS
+        self._template = (process, connection)
+        self._timeout = _TEMPLATE_TIMEOUT_SECONDS
         if self._setup is not None:
             self.configure(self._setup)
         return connection

@@ -60,7 +60,9 @@ class ProgressSender(RunObserver):
         """Drop what is still unsent. Nothing of this run is sent afterwards."""
         with self._changed:
             self._phase_due = self._output_due = self._offer_due = math.inf
-            self._streams, self._sent_sizes, self.lender = {}, {}, None
+            self._streams = {}
+            self._sent_sizes = {}
+            self.lender = None
 
     def close(self) -> None:
         with self._changed:
@@ -69,7 +71,8 @@ class ProgressSender(RunObserver):
 
     def enter_phase(self, phase: Phase) -> None:
         with self._changed:
-            self._phase, self._phase_due = phase, self._schedule(self._delay)
+            self._phase = phase
+            self._phase_due = self._schedule(self._delay)
 
     def add_stream(self, name: str, capture: OutputCapture) -> None:
         with self._changed:
@@ -95,7 +98,8 @@ class ProgressSender(RunObserver):
 
     def wait_for_privacy(self) -> bool:
         with self._changed:  # the hidden test cases are a new offer
-            self.lender, self._offer_due = None, math.inf
+            self.lender = None
+            self._offer_due = math.inf
         return self._link.wait_for_privacy()
 
     def _schedule(self, delay: float) -> float:
@@ -119,17 +123,22 @@ class ProgressSender(RunObserver):
                     self._clock.wait(self._changed, timeout)
 
     def _collect(self, now: float) -> Progress:
-        phase, offers_cases = None, self._offer_due != math.inf
+        phase = None
+        offers_cases = self._offer_due != math.inf
         if self._phase_due <= now:
-            phase, self._phase_due = self._phase, math.inf
+            phase = self._phase
+            self._phase_due = math.inf
         self._offer_due = math.inf
         if self._output_due > now:
             return Progress(phase, {}, offers_cases)
-        self._output_due, streams = math.inf, {}
+        self._output_due = math.inf
+        streams = {}
         for name, capture in self._streams.items():
-            sent, size = self._sent_sizes.get(name, 0), capture.size
+            sent = self._sent_sizes.get(name, 0)
+            size = capture.size
             head_bytes = max(0, min(size, MAX_IN_MEMORY_BYTES) - sent)
             # A short read means that the run has just ended.
             if size > sent and len(head := capture.read(sent, head_bytes)) == head_bytes:
-                streams[name], self._sent_sizes[name] = (head, size), size
+                streams[name] = (head, size)
+                self._sent_sizes[name] = size
         return Progress(phase, streams, offers_cases)

@@ -116,7 +116,8 @@ class Worker:
         """Return a work's control, or None if it is over. An interrupt may arrive before its work."""
         with self._lock:
             if sequence > self._sequence:
-                self._sequence, self._control = sequence, RunControl()
+                self._sequence = sequence
+                self._control = RunControl()
             return self._control if sequence == self._sequence else None
 
     def _run_works(self) -> None:
@@ -163,7 +164,8 @@ class Worker:
         while True:
             request: Borrow | GiveBack = self._connections.loans.recv()
             # In this order, the lender cannot be that of a later work.
-            lender, chunk = self._progress.lender, None
+            lender = self._progress.lender
+            chunk = None
             if lender is None or request.sequence != self._sequence:
                 self._connections.loans.send(Loan())
                 continue

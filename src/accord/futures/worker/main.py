@@ -32,10 +32,12 @@ _C_LINE_BUFFERED = 1
 
 def main() -> None:
     # Calls, and the processes that they start, must not see the protocol's descriptors.
-    requests, responses = os.fdopen(os.dup(0), "rb"), os.fdopen(os.dup(_RESPONSE_FD), "wb")
+    requests = os.fdopen(os.dup(0), "rb")
+    responses = os.fdopen(os.dup(_RESPONSE_FD), "wb")
     os.close(_RESPONSE_FD)
     os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
-    work_dir, worker = Path.cwd(), None
+    work_dir = Path.cwd()
+    worker = None
     while line := requests.readline():
         request = json.loads(line)
         _receive_files(request, requests, work_dir)
@@ -142,7 +144,9 @@ class Worker:
         group: wire.Group = self._read_pickle(wire.GROUP_FILE)
         summaries = json.loads((self._work_dir / wire.CALLS_FILE).read_bytes())
         self._serializer.main_names.update(group["main_names"])
-        self._output_bytes, seconds, has_error = 0, 0.0, bool(self._initializer_error)
+        self._output_bytes = 0
+        seconds = 0.0
+        has_error = bool(self._initializer_error)
         for call, summary in zip(group["calls"], summaries, strict=True):
             if self._initializer_error:
                 break
@@ -271,7 +275,7 @@ class Worker:
                 summary["files"] = [path for path, _, _ in record["files"]]
 
     def _send_record(self, record: wire.Record | wire.Footer) -> None:
-        data = (plain.encode if self._setup["is_untrusted"] else pickle.dumps)(record)
+        data = plain.encode(record) if self._setup["is_untrusted"] else pickle.dumps(record)
         self._send(wire.RECORDS_OUTPUT, len(data).to_bytes(wire.LENGTH_BYTES), data)
         self._responses.flush()
 

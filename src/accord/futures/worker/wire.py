@@ -115,7 +115,8 @@ class _ShortRepr(reprlib.Repr):
 
 
 _short_repr = _ShortRepr()
-_short_repr.maxlevel, _short_repr.maxstring = 3, 60
+_short_repr.maxlevel = 3
+_short_repr.maxstring = 60
 
 
 def summarize(value: object) -> str:

@@ -48,14 +48,23 @@ class WrittenFiles:
 
     def _audit(self, event: str, args: tuple[Any, ...]) -> None:
         if event == "open" and args[2] & _WRITE_FLAGS:
-            path, flags = args[0], args[2]
-            how = "replace" if flags & os.O_TRUNC else "append" if flags & os.O_APPEND else "modify"
+            path = args[0]
+            flags = args[2]
+            if flags & os.O_TRUNC:
+                how = "replace"
+            elif flags & os.O_APPEND:
+                how = "append"
+            else:
+                how = "modify"
         elif event == "os.rename":
-            path, how = args[1], "replace"
+            path = args[1]
+            how = "replace"
         elif event == "os.mkdir":
-            path, how = args[0], "mkdir"
+            path = args[0]
+            how = "mkdir"
         elif event in ("open", "os.listdir", "os.scandir"):
-            path, how = "." if args[0] is None else args[0], "read"
+            path = "." if args[0] is None else args[0]
+            how = "read"
         else:
             return
         if not isinstance(path, int):
@@ -76,7 +85,10 @@ class WrittenFiles:
                 self._opened[path] = how
         elif not path.startswith(self._own_dir) and self._opened.get(path) != "replace":
             self._opened[path] = how
-            (self._appended.add if how == "append" else self._appended.discard)(path)
+            if how == "append":
+                self._appended.add(path)
+            else:
+                self._appended.discard(path)
 
     def _is_just_written(self, path: str) -> bool:
         if not os.path.isfile(path):
@@ -139,7 +151,8 @@ class WrittenFiles:
             max_bytes -= state[0] - start
         if len(notices) > _MAX_NOTICES:
             notices[_MAX_NOTICES:] = [f"changed {len(notices) - _MAX_NOTICES} more files in vain"]
-        record["files"], record["notices"] = files, notices
+        record["files"] = files
+        record["notices"] = notices
         self._reads.clear()  # those of this scan
 
 

@@ -227,7 +227,8 @@ def create_custom_batch(
     batch_in = read_head({"name": name, "tasks": tasks}, BatchIn)
     check_list_or_template(batch_in)
     parser = _batch_parser(_require_submitter(), batch_in, parser_factory)
-    key, fingerprint = idempotency_key(request), fingerprint_of([name, tasks])
+    key = idempotency_key(request)
+    fingerprint = fingerprint_of([name, tasks])
     return batch_created_response(_create_from_list(parser, batch_in, key, fingerprint).id)
 
 
@@ -239,7 +240,8 @@ def _create_from_json(query: CreateQuery) -> Batch:
     batch_in = read_head(document, BatchIn)
     check_list_or_template(batch_in)
     parser = _batch_parser(caller, batch_in)
-    key, fingerprint = idempotency_key(request), fingerprint_of(document)
+    key = idempotency_key(request)
+    fingerprint = fingerprint_of(document)
     if batch_in.template is not None:
         return current_services().judicator.create_batch(
             parser.build_sweep(batch_in, key, fingerprint)
@@ -263,7 +265,8 @@ def _require_submitter() -> Caller:
 def _batch_parser(
     caller: Caller, head: BatchFields, parser_factory: TaskParserFactory | None = None
 ) -> BatchParser:
-    settings, defaults = current_services().settings, task_defaults(head)
+    settings = current_services().settings
+    defaults = task_defaults(head)
     blobs = new_pending_blobs(caller.user)
     parser = BatchParser(settings, blobs, caller.user, defaults, admin=caller.admin)
     if parser_factory:
@@ -318,7 +321,8 @@ def _create_from_ndjson(
         caller = _require_submitter()
         document = _fields_from_query(query)
         head = read_head(document, BatchFields)
-        parser, key = _batch_parser(caller, head, parser_factory), idempotency_key(request)
+        parser = _batch_parser(caller, head, parser_factory)
+        key = idempotency_key(request)
         new_batch = parser.build_batch(head, BatchSource.STREAM, key, fingerprint_of(document))
         writer = BatchWriter(
             services.judicator,
@@ -608,7 +612,8 @@ def _stream_events(
     services: Services, view: BatchView, path_prefix: str, check_token: Callable[[], None]
 ) -> Iterator[str]:
     yield RETRY_DIRECTIVE
-    last_sent, keepalive = None, _KeepaliveTimer(services.clock)
+    last_sent = None
+    keepalive = _KeepaliveTimer(services.clock)
     try:
         while True:
             yield_to_others(view.batch.user)

@@ -74,7 +74,9 @@ def get(path: BlobPath, query: NoQuery) -> Response:  # noqa: ARG001  # refuses 
 
     HEAD returns its size, or the offset of an unfinished upload.
     """
-    digest, caller, judicator = Digest(path.sha256), current_caller(), current_services().judicator
+    digest = Digest(path.sha256)
+    caller = current_caller()
+    judicator = current_services().judicator
     size = (
         judicator.blob_size(digest)
         if caller.admin
@@ -106,7 +108,8 @@ def put(path: BlobPath, query: NoQuery) -> Response:  # noqa: ARG001  # refuses 
 
     Tasks can then refer to it as {"sha256": …}. A blob that no task uses is kept for a day.
     """
-    caller, services = current_caller(), current_services()
+    caller = current_caller()
+    services = current_services()
     caller.require_role(Role.SUBMITTER)
     digest = Digest(path.sha256)
     start, stop, size = _parse_content_range()

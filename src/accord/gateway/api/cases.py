@@ -69,7 +69,8 @@ def case_results(result: Result | None) -> tuple[CaseResult, ...]:
     """
     if result is None or result.spilled_cases is None or result.spilled_cases.file == EMPTY_CONTENT:
         return result.cases if result else ()
-    file, data = result.spilled_cases.file, bytearray()
+    file = result.spilled_cases.file
+    data = bytearray()
     while len(data) < file.size:
         data += read_content(current_services().judicator, file, len(data), file.size)
     return decode_case_results(bytes(data), result)

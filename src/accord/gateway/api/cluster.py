@@ -154,11 +154,14 @@ def health(query: NoQuery) -> Response:  # noqa: ARG001  # refuses parameters
 
     While users can still read, cancel and purge, other problems only make the status 'degraded'.
     """
-    proxy, problems = _proxy_load(), problems_out(with_detail=False)
-    state = Health(
-        status="degraded" if problems else "busy" if proxy and proxy.pending else "ok",
-        problems=problems,
-    )
+    proxy = _proxy_load()
+    problems = problems_out(with_detail=False)
+    status: Literal["ok", "busy", "degraded"] = "ok"
+    if problems:
+        status = "degraded"
+    elif proxy and proxy.pending:
+        status = "busy"
+    state = Health(status=status, problems=problems)
     try:
         caller = current_caller()
     except Unauthenticated:
@@ -166,7 +169,8 @@ def health(query: NoQuery) -> Response:  # noqa: ARG001  # refuses parameters
     state.version = __version__
     state.caps = msgspec.structs.asdict(current_services().settings.caps)
     if caller.sees_machines:
-        state.judicator, state.proxy = judicator_out(current_services().judicator.ping()), proxy
+        state.judicator = judicator_out(current_services().judicator.ping())
+        state.proxy = proxy
         state.problems = problems_out(with_detail=True)
     response = json_response(state)
     if proxy:
@@ -277,7 +281,8 @@ def storage(query: NoQuery) -> Response:  # noqa: ARG001  # refuses parameters
 
 def storage_out() -> StorageOut:
     """Return the storage usage that the caller may see. Raises Forbidden."""
-    caller, judicator = current_caller(), current_services().judicator
+    caller = current_caller()
+    judicator = current_services().judicator
     caller.require_role(Role.READER)
     own_usage = judicator.storage(caller.user)
     visible_usage = judicator.all_storage() if caller.admin else own_usage

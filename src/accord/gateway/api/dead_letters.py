@@ -84,7 +84,8 @@ class ReplayOut(BaseModel):
 
 def list_groups(user: str | None, caller: Caller) -> list[DeadLetterGroupOut]:
     """Return the groups that a caller may see. Raises Forbidden."""
-    owner, judicator = resolve_user_filter(user, caller), current_services().judicator
+    owner = resolve_user_filter(user, caller)
+    judicator = current_services().judicator
     dead_letters = judicator.all_dead_letters() if owner is None else judicator.dead_letters(owner)
     return [group_out(group) for group in dead_letters.groups]
 

@@ -32,7 +32,8 @@ blueprint = Blueprint("metrics", __name__)
 @blueprint.get("/metrics")
 def show() -> Response:
     """Serve the metrics to Prometheus. ``?only=problems`` is cheap enough to scrape often."""
-    problems, registry = current_problems(), CollectorRegistry()
+    problems = current_problems()
+    registry = CollectorRegistry()
     codes = {problem.code for problem in problems}
     samples = [Sample(catalog.PROBLEM, code in codes, (code,)) for code in HEALTH_PROBLEM_SUMMARIES]
     if request.args.get("only") != "problems":  # which /api/v1/ready tells anyone
@@ -51,7 +52,8 @@ def show() -> Response:
 def cluster_samples(judicator: Judicator) -> list[Sample]:
     """Return the cluster's samples. If no judicator responds, return only a sample that says so."""
     try:
-        stats, (judicators, servers) = judicator.cluster_stats(), current_members()
+        stats = judicator.cluster_stats()
+        judicators, servers = current_members()
         app_samples = [sample for app in current_extensions() for sample in app.metrics()]
     except AccordError:
         return [Sample(catalog.JUDICATOR_REACHABLE, 0)]
@@ -65,7 +67,8 @@ def cluster_samples(judicator: Judicator) -> list[Sample]:
 
 
 def _stats_samples(stats: ClusterStats) -> list[Sample]:
-    tasks, executors = stats.tasks, stats.executors
+    tasks = stats.tasks
+    executors = stats.executors
     # The counts of verdicts would reveal each submission's while a scoreboard is frozen.
     shown = (
         {*Status} if current_caller().admin else {*OPEN_STATUSES, Status.FAILED, Status.CANCELLED}

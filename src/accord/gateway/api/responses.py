@@ -797,7 +797,12 @@ def _trim_partial_utf8(data: bytes) -> bytes:
     for tail_length in range(1, min(4, len(data)) + 1):
         byte = data[-tail_length]
         if byte >= 0xC0:
-            char_length = 2 if byte < 0xE0 else 3 if byte < 0xF0 else 4
+            if byte < 0xE0:
+                char_length = 2
+            elif byte < 0xF0:
+                char_length = 3
+            else:
+                char_length = 4
             return data[:-tail_length] if tail_length < char_length else data
         if byte < 0x80:
             break
@@ -876,11 +881,12 @@ def _case_out(
 ) -> CaseOut:
     begin, end = result.stdout if result else (0, 0)
     preview = (stdout or b"")[begin : min(end, begin + MAX_CASE_OUTPUT_BYTES)]
+    points = case_points(case, result) if case and result else 0.0
     return CaseOut.from_sources(
         result,
         number=index + 1,
         name=case.name if case else "",
-        points=(case_points(case, result) if result else 0.0) if case else None,
+        points=points if case else None,
         max_points=case.points if case else None,
         stdout=None if stdout is None else _trim_partial_utf8(preview).decode("utf-8", "replace"),
         stdout_range=(begin, end),

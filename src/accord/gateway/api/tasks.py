@@ -209,7 +209,8 @@ def submit_deduplicated(
 
     The more ``waiting_requests`` this process has, the more tasks it sends together.
     """
-    services, parser = current_services(), _task_parser(caller.user)
+    services = current_services()
+    parser = _task_parser(caller.user)
     new_task = parser.parse(document)
     key = hashlib.sha256(encode((scope, new_task))).hexdigest()
     new_task = msgspec.structs.replace(new_task, key=key)
@@ -250,7 +251,8 @@ def wait_until_done(view: TaskView, wait: float) -> TaskView:
         slot = services.acquire_request_slot(view.task.user)
     except TooManyRequests:
         return view
-    deadline, remaining = services.clock.monotonic() + wait, wait
+    deadline = services.clock.monotonic() + wait
+    remaining = wait
     with slot:
         while remaining > 0 and not view.status.done and not view.unschedulable:
             try:

@@ -251,7 +251,8 @@ def bearer_token(request: Request) -> str | None:
 
 def make_token_check() -> Callable[[], None]:
     """Return a function that raises Unauthenticated once the request's token is invalid. For streams."""
-    services, secret = current_services(), request_secret()
+    services = current_services()
+    secret = request_secret()
     if not secret:
         return lambda: None
     token_hash = hash_token(secret)

@@ -74,10 +74,8 @@ def install(app: Flask) -> None:
 
 
 def _before_request() -> None:
-    current_request, services = (
-        unwrap_proxy(request),
-        unwrap_proxy(current_app).extensions["accord"],
-    )
+    current_request = unwrap_proxy(request)
+    services = unwrap_proxy(current_app).extensions["accord"]
     unwrap_proxy(g).started = services.clock.monotonic()
     check_before_status_request(current_request.endpoint, services)
     is_public = current_request.blueprint in unwrap_proxy(current_app).config["PUBLIC_BLUEPRINTS"]
@@ -97,11 +95,9 @@ def _before_request() -> None:
 
 
 def _after_request(response: Response) -> Response:
-    current_request, services, request_state = (
-        unwrap_proxy(request),
-        current_services(),
-        vars(unwrap_proxy(g)),
-    )
+    current_request = unwrap_proxy(request)
+    services = current_services()
+    request_state = vars(unwrap_proxy(g))
     user = request_state["caller"].user if "caller" in request_state else None
     status = response.status_code
     # Warn submitters before they reach their storage limit.
@@ -227,7 +223,8 @@ def request_metrics() -> RequestMetrics:
     if not multiprocess:
         values.ValueClass = values.MutexValue
     registry = CollectorRegistry()
-    count_spec, duration_spec = catalog.HTTP_REQUESTS, catalog.HTTP_SECONDS
+    count_spec = catalog.HTTP_REQUESTS
+    duration_spec = catalog.HTTP_SECONDS
     requests = Count(count_spec.name, count_spec.help, count_spec.labels, registry=registry)
     seconds = Histogram(
         duration_spec.name,

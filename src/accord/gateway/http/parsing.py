@@ -341,7 +341,8 @@ class _ChunkedBody(io.RawIOBase):
         if self._remaining < 0:
             raise RequestEntityTooLarge
         size = min(len(buffer), len(self._unread))
-        buffer[:size], self._unread = self._unread[:size], self._unread[size:]
+        buffer[:size] = self._unread[:size]
+        self._unread = self._unread[size:]
         return size
 
     def next_chunk(self) -> bytes:
@@ -453,7 +454,7 @@ def limit_body_size(request: flask.Request) -> None:
         max_bytes := _max_body_bytes(request.environ, configured_max)
     ):
         # One byte more if chunked, so that our reader raises before Werkzeug truncates.
-        request.max_content_length = int(max_bytes) + bool(chunked)
+        request.max_content_length = int(max_bytes) + (1 if chunked else 0)
 
 
 @contextmanager
@@ -487,7 +488,8 @@ def _drain(read: Callable[[], bytes], clock: Clock) -> None:
 
 def iter_lines(read: Callable[[], bytes]) -> Iterator[tuple[int, bytes]]:
     """Yield the non-blank lines of a body with their 1-based numbers. Raises Invalid if one is too long."""
-    number, pending = 1, bytearray()
+    number = 1
+    pending = bytearray()
     while chunk := read():
         *ends, rest = chunk.split(b"\n")
         for end in ends:

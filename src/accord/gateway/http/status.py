@@ -46,7 +46,8 @@ def check_before_status_request(endpoint: str | None, services: Services) -> Non
     if not is_outage(problems):
         return
     # No token can be checked now, so only the local administrator learns about machines.
-    g.services, g.is_outage = services, True
+    g.services = services
+    g.is_outage = True
     if is_local:
         current_caller()  # the debug service adds its diagnostics only for a known caller
     can_list = is_local and endpoint in _NEED_JUDICATOR and problems[0].code != "no_judicator"

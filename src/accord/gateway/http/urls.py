@@ -50,7 +50,8 @@ def _can_start_with(rule: str, prefix: str) -> bool:
     >>> [_can_start_with("/tasks/<id>", p) for p in ("/tasks", "/tasks/a", "/tasks/a/b", "/task")]
     [True, True, False, False]
     """
-    patterns, segments = rule.split("/"), prefix.split("/")
+    patterns = rule.split("/")
+    segments = prefix.split("/")
     return (len(segments) <= len(patterns) or "<path:" in rule) and all(
         pattern == segment or pattern.startswith("<")
         for pattern, segment in zip(patterns, segments, strict=False)

@@ -90,7 +90,8 @@ def time_element(timestamp: str | float | None, *, zone: bool = False) -> str:
         timestamp = format_timestamp(timestamp)
     if not timestamp:
         return _PLACEHOLDER
-    day, time = timestamp[:10], timestamp[11:19]
+    day = timestamp[:10]
+    time = timestamp[11:19]
     element = Markup('<time datetime="{0}T{1}Z"{2}>{0} {1} UTC</time>')
     return element.format(day, time, " data-zone" if zone else "")
 

@@ -167,7 +167,8 @@ def cancel(task_id: str) -> PageResponse:
 @blueprint.post("/tasks/<task_id>/stdin")
 def send_line(task_id: str) -> PageResponse:
     """Send a line or EOF to the running program's stdin, and redirect to the task."""
-    line, close = request.form.get("line", ""), "close" in request.form
+    line = request.form.get("line", "")
+    close = "close" in request.form
     data = f"{line}\n".encode() if line or not close else b""
     with suppress(AlreadyDone):  # it finished while the user was typing
         send_input(task_id, data, close=close)
@@ -197,7 +198,8 @@ def replay(group: str) -> PageResponse:
 @blueprint.get("/executors")
 def executors() -> PageResponse:
     """Show the executors and their owners' credit."""
-    visible, credit = visible_executors(), visible_credit().owners
+    visible = visible_executors()
+    credit = visible_credit().owners
     rows = [(executor_out(e), e.last_report, _available_actions(e)) for e in visible]
     count_by_owner = Counter(e.info.owner for e in visible if accepts_work(e) and e.info.owner)
     owners = sorted(
@@ -207,16 +209,19 @@ def executors() -> PageResponse:
         ),
         key=lambda row: (-row[2], row[0]),
     )
-    judicator, settings = current_services().judicator, current_services().settings
+    judicator = current_services().judicator
+    settings = current_services().settings
+    if settings.node.role:
+        joining = "cluster"
+    elif settings.judicator.join:
+        joining = "open"
+    else:
+        joining = "closed"
     return render_template(
         "executors.html",
         executors=rows,
         owners=owners,
-        joining="cluster"
-        if settings.node.role
-        else "open"
-        if settings.judicator.join
-        else "closed",
+        joining=joining,
         data_dir=shlex.quote(settings.data),
         now=judicator.ping().now,
         busy=slot_chart.utilization_by_executor(judicator.activity(True), visible),

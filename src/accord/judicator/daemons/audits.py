@@ -135,7 +135,8 @@ class Auditor:
 
     def assimilate(self, completion: TaskCompletion) -> None:
         """Evaluate a finished round: acquit or penalize executors, and open another round if needed."""
-        audit, now = completion.task, self._store.now()
+        audit = completion.task
+        now = self._store.now()
         task = self._store.get([TaskId(completion.options["of"])]).get(
             TaskId(completion.options["of"])
         )

@@ -49,7 +49,9 @@ class LeaderJobs:
         forecast: Forecast,
     ) -> None:
         self._context = context
-        store, blobs, settings = context.store, context.blobs, context.settings
+        store = context.store
+        blobs = context.blobs
+        settings = context.settings
         outage_gap = max(settings.lease / 2, 3 * MAX_JOB_INTERVAL_SECONDS)
         self.elector = LeaderElector(
             registry, context.clock, member, LEADER_LEASE_SECONDS, self.kick

@@ -124,7 +124,8 @@ def _is_under_prefix(url: SplitResult, prefix: SplitResult) -> bool:
     ...  ("example.org/hooks/a?b", "example.org/hooks", "example.org/hooks/../a", "example.org:444/hooks/")]
     [True, True, False, False]
     """
-    path, prefix_path = unquote(url.path), prefix.path.rstrip("/")
+    path = unquote(url.path)
+    prefix_path = prefix.path.rstrip("/")
     return (
         (url.scheme, url.hostname, _effective_port(url))
         == (prefix.scheme, prefix.hostname, _effective_port(prefix))

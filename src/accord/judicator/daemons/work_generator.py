@@ -285,12 +285,14 @@ class SweepReader:
 
     def next_values(self, batch: Batch, count: int) -> tuple[list[Mapping[str, Scalar]], int]:
         """Return the next ``count`` parameter sets and the new row offset. Raises Corrupt or NotFound."""
-        axes, first_index = batch.axes, batch.generated
+        axes = batch.axes
+        first_index = batch.generated
         table = axes[0] if axes and isinstance(axes[0], TableAxis) else None
         if table is None:
             return [parameters_at(axes, n) for n in range(first_index, first_index + count)], 0
         values: list[Mapping[str, Scalar]] = []
-        offset, tasks_per_row = batch.row_offset, inner_size(axes)
+        offset = batch.row_offset
+        tasks_per_row = inner_size(axes)
         for row, length in self._read_rows(table.rows, offset):
             while len(values) < count:
                 values.append(parameters_at(axes, first_index + len(values), row))

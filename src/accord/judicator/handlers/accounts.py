@@ -54,7 +54,8 @@ class AccountHandler(AccountCalls):
         def change(stored: bytes | None) -> tuple[bytes | None, list[str]]:
             logins = [login for login in (stored or b"").decode().split() if login != login_hash]
             logins += [login_hash] if is_active else []
-            kept, excess = logins[-MAX_LOGINS_PER_TOKEN:], logins[:-MAX_LOGINS_PER_TOKEN]
+            kept = logins[-MAX_LOGINS_PER_TOKEN:]
+            excess = logins[:-MAX_LOGINS_PER_TOKEN]
             return " ".join(kept).encode() or None, excess
 
         return update_value(self._store, _TOKEN_LOGINS_PREFIX + token_hash, change, subject="login")
@@ -83,7 +84,8 @@ class AccountHandler(AccountCalls):
 
     def accounts(self, substring: str, limit: int) -> Accounts:
         matches = [item for item in self._store.users() if substring.lower() in item.name.lower()]
-        names, now = {item.name for item in matches[:limit]}, self._store.now()
+        names = {item.name for item in matches[:limit]}
+        now = self._store.now()
         valid_tokens = (
             item for item in self._store.tokens() if item.user in names and item.is_valid(now)
         )

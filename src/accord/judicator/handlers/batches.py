@@ -55,7 +55,8 @@ from accord.ports.judicator import BatchCalls, ResultsPage
 MAX_TASKS_PER_BATCH = 100_000_000
 MAX_LISTED_DEPENDENTS = 10
 """A batch's view lists at most this many of the tasks that depend on it."""
-MAX_BATCH_PAGE_BYTES, _BATCHES_PER_READ = 256 << 10, 16
+MAX_BATCH_PAGE_BYTES = 256 << 10
+_BATCHES_PER_READ = 16
 """A batch holds its template and parameters, so a short list can be large."""
 MAX_RESULTS_PAGE_BYTES = 4 << 20
 """Well below the size limit of an RPC frame."""
@@ -271,7 +272,8 @@ class BatchHandler(BatchCalls):
         return self._add_explanation(view)
 
     def _add_explanation(self, view: BatchView) -> BatchView:
-        batch, explanation = view.batch, explain_batch(view)
+        batch = view.batch
+        explanation = explain_batch(view)
         if view.unschedulable:
             explanation += f" A task cannot run. {view.unschedulable}"
         has_tasks_to_generate = batch.done is None and batch.generated < batch.total
@@ -308,7 +310,8 @@ class BatchHandler(BatchCalls):
     def _read_page(self, query: BatchQuery) -> tuple[list[tuple[Batch, BatchCounters]], bool]:
         """Return a page that is limited in bytes too, and whether more batches follow."""
         page: list[tuple[Batch, BatchCounters]] = []
-        size, step = 0, _replace(query, limit=min(query.limit + 1, _BATCHES_PER_READ))
+        size = 0
+        step = _replace(query, limit=min(query.limit + 1, _BATCHES_PER_READ))
         while True:
             entries = self._store.search_batches(step)
             for entry in entries:

@@ -72,7 +72,8 @@ class ClusterHandler(ClusterCalls):
         return self._local_status()
 
     def _local_status(self) -> JudicatorStatus:
-        term, now = self._elector.term, self._store.now()
+        term = self._elector.term
+        now = self._store.now()
         size, _, free = shutil.disk_usage(self._data_dir)
         return JudicatorStatus(
             name=self._local_member.name,

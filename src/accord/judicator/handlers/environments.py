@@ -25,7 +25,8 @@ ENVIRONMENT_KEY_PREFIX = "env/"
 MAX_ENVIRONMENTS_PER_USER = 1000
 MAX_BYTES_PER_USER = 8 << 20
 """For the entries, which hold an image's variables and digests but not its layers."""
-MAX_PAGE_SIZE, MAX_PAGE_BYTES = 100, 64 << 10
+MAX_PAGE_SIZE = 100
+MAX_PAGE_BYTES = 64 << 10
 """A page ends at either limit, because decoding takes time in proportion to the bytes."""
 
 _decode_environment = Decoder(Environment)
@@ -41,7 +42,8 @@ class EnvironmentHandler(EnvironmentCalls):
 
     def put_environment(self, user: UserName, environment: Environment) -> None:
         ids.validate_name(environment.name)
-        key, document = _key(user, environment.name), encode(environment)
+        key = _key(user, environment.name)
+        document = encode(environment)
         sizes = {entry.name: len(entry.value) for entry in scan_all(self._store, _key(user, ""))}
         growth = len(document) - sizes.pop(key, 0)
         if len(sizes) >= MAX_ENVIRONMENTS_PER_USER or (
@@ -104,6 +106,7 @@ def environment_bytes(store: KeyValueStore) -> Counter[UserName]:
 def environment_blobs(store: KeyValueStore) -> Iterator[BlobUser]:
     """Yield each environment with its blobs, which the file deleter must keep."""
     for entry in scan_all(store, ENVIRONMENT_KEY_PREFIX):
-        user, environment = entry.name.split("/")[1], _decode_environment(entry.value)
+        user = entry.name.split("/")[1]
+        environment = _decode_environment(entry.value)
         digests = [blob.digest for blob in environment.contents]
         yield BlobUser(f"environment {environment.name} of {user}", digests)

@@ -49,7 +49,9 @@ class HealthChecker:
 
     def find(self) -> list[HealthProblem]:
         """Return the problems within ``PROBE_TIMEOUT_SECONDS``."""
-        read, write, leader = self._read.start(), self._write.start(), self._leader.start()
+        read = self._read.start()
+        write = self._write.start()
+        leader = self._leader.start()
         bucket = self._bucket.start()
         probes: list[Future[Any]] = [read, write, leader]
         wait(probes, _SUSPICION_SECONDS)
@@ -106,7 +108,8 @@ class HealthChecker:
         self._context.executors.refresh_if_stale()
         listed = [e for e in self._context.executors.all() if not e.departed]
         known = own_executors(listed) or listed  # volunteers run only public tasks
-        now, reasons = store.now(), []
+        now = store.now()
+        reasons = []
         failing = self._context.recent_runs.find_failing_executors(now)
         for executor in known:
             reason = self._explain_idleness(executor, now)

@@ -25,7 +25,8 @@ from accord.ports.store import Chunk
 
 MAX_LIVE_INPUT_BYTES = 1 << 20
 """Per task."""
-_DATA_STREAM, _EOF_STREAM = "stdin", "end"
+_DATA_STREAM = "stdin"
+_EOF_STREAM = "end"
 """The second stream gets one byte when the input is closed."""
 
 

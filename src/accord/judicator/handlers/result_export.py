@@ -49,7 +49,8 @@ def result_record(
     ``archive_paths`` maps the paths of output files to their paths in the archive, if there is one.
     """
     task = redact_without_cases(task)
-    replica, result = displayed_replica(task), result_of(task)
+    replica = displayed_replica(task)
+    result = result_of(task)
     step = displayed_step(result) if result else None
     stdout, is_truncated, stdout_error = _read_stdout(result, blobs)
     score = score_of(task.spec, result)

@@ -113,7 +113,8 @@ class TaskReader(TaskReadCalls):
         if finite_or_zero(wait) <= 0:
             return self.build_view(self.load_task(task_id))
         with self._watchers.watch(task_id, min(wait, MAX_WAIT_SECONDS), until_done=True) as watch:
-            task, is_waiting = self.load_task(task_id), True
+            task = self.load_task(task_id)
+            is_waiting = True
             while is_waiting and not status_of(task).done:
                 explain = partial(self._schedulability.explain_task, task)
                 is_waiting = wait_while_schedulable(watch, explain)

@@ -368,7 +368,8 @@ class TaskHandler(TaskCalls):
         for key in sorted(queue_heads, key=lambda key: is_servable[Queue.parse(key).class_key])[
             :MAX_GROUPS_PER_RESPONSE
         ]:
-            queue, task_id = Queue.parse(key), queue_heads[key]
+            queue = Queue.parse(key)
+            task_id = queue_heads[key]
             reason = self._storage.hold_reason(queue.user)
             if (
                 not reason

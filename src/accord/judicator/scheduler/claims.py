@@ -221,7 +221,8 @@ class ReplicaClaimer:
     def _select_allowed(
         self, attempt: ClaimAttempt, candidates: Sequence[Task], max_count: int
     ) -> list[Task]:
-        now, info = self._store.now(), attempt.executor.info
+        now = self._store.now()
+        info = attempt.executor.info
         chosen: list[Task] = []
         over_quota: Counter[tuple[str, UserName | None]] = Counter()
         for task in candidates:
@@ -282,7 +283,9 @@ class ReplicaClaimer:
                 attempt.has_lost_race = True
                 attempt.quotas.for_task(candidate).remaining += 1
         for task, run in claimed:
-            attempt.quotas.for_task(task).sent_count += not is_comparison_number(run)
+            quota = attempt.quotas.for_task(task)
+            if not is_comparison_number(run):
+                quota.sent_count += 1
         attempt.quotas.record_sent()
         self._record_claims(attempt, claimed, now)
         registration = attempt.executor.info.registration
@@ -483,7 +486,8 @@ class ClaimQuotas:
         return quota
 
     def _compute_allowance(self, record: Reliability) -> int:
-        policy, slots = self._reputation.policy, self._executor.info.slots
+        policy = self._reputation.policy
+        slots = self._executor.info.slots
         running = slots - self._vacant_slots  # negative if the executor prefetches
         if reputation.is_probing(record, policy) and not self._is_quarantined(record, policy):
             running = self._count_running(record.task_class)

@@ -192,10 +192,8 @@ class Evaluator:
 
     def pending_work(self, executor: Executor, now: float) -> PendingWork:
         """Return the pending work that the executor can run."""
-        heads, executor_class = (
-            self._filter_sendable(self._store.queues()),
-            self._executor_class(executor),
-        )
+        heads = self._filter_sendable(self._store.queues())
+        executor_class = self._executor_class(executor)
         with self._match_lock:
             if self._queues.keys() != heads.keys():
                 self._queues = {key: heads[key] for key in sorted(heads, key=heads.__getitem__)}
@@ -204,7 +202,8 @@ class Evaluator:
                 )
             if executor_class.queues is not self._queues:
                 self._match_queues(executor, executor_class, self._queues)
-            eligible, restricted = executor_class.eligible, executor_class.restricted
+            eligible = executor_class.eligible
+            restricted = executor_class.restricted
         allowed = [
             match for match in restricted if not violates_anti_affinity(executor, match.queue.needs)
         ]
@@ -224,11 +223,9 @@ class Evaluator:
             if size is not None:
                 has_exclusions = queue.needs.executors or queue.needs.owners
                 (restricted if has_exclusions else matches).append(_MatchedQueue(key, queue, size))
-        executor_class.queues, executor_class.eligible, executor_class.restricted = (
-            queues,
-            EligibleQueues(matches),
-            restricted,
-        )
+        executor_class.queues = queues
+        executor_class.eligible = EligibleQueues(matches)
+        executor_class.restricted = restricted
 
     # -- queue positions -----------------------------------------------------------------
 
@@ -320,7 +317,8 @@ class Evaluator:
         self, pending: PendingWork, count: int, now: float
     ) -> dict[UserName, list[CandidateQueue]]:
         """Return the ``count`` oldest queues of each of the ``count`` users who are next."""
-        heads, queues_by_user = pending.queue_heads, pending.eligible.top_priority_by_user
+        heads = pending.queue_heads
+        queues_by_user = pending.eligible.top_priority_by_user
         next_users = (
             queues_by_user
             if len(queues_by_user) <= count
@@ -516,12 +514,14 @@ class FairShareTracker:
             return
         with self._lock:
             self._decay(now)
-            still_pending, self._pending_users = users & self._pending_users, users
+            still_pending = users & self._pending_users
+            self._pending_users = users
             if not still_pending:
                 return
             min_rank = min(self._ranks[name] for name in still_pending)[0]
             for name in users - still_pending:
-                usage, fair_usage = self._usage_of(name), self.weight(name) * min_rank
+                usage = self._usage_of(name)
+                fair_usage = self.weight(name) * min_rank
                 running_usage = usage.total_usage(now) - usage.past_usage
                 max_usage = fair_usage + usage.typical_run_seconds
                 usage.past_usage = max(
@@ -570,12 +570,15 @@ class FairShareTracker:
                     self._end_run(tracked.pop(key), now)
 
     def _end_run(self, run: _ActiveRun, now: float) -> None:
-        user, duration = self._usage_of(run.user), max(0.0, now - run.started_at)
+        user = self._usage_of(run.user)
+        duration = max(0.0, now - run.started_at)
         user.slots -= run.slots
         user.start_time_sum -= run.slots * run.started_at
         user.expected_usage -= run.expected_usage
         if not user.slots:
-            user.start_time_sum = user.expected_usage = 0.0  # discard accumulated rounding errors
+            # discard accumulated rounding errors
+            user.start_time_sum = 0.0
+            user.expected_usage = 0.0
         user.past_usage += run.slots * duration
         user.typical_run_seconds += RUN_TIME_SMOOTHING_FACTOR * (
             duration - user.typical_run_seconds

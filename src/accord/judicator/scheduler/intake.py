@@ -136,7 +136,8 @@ class ReportIntake:
         return [finished for finished in finished_runs if finished.task in results]
 
     def _completion_event(self, executor: ExecutorName, finished: FinishedReplica) -> Event:
-        number, registration = finished.number, finished.registration
+        number = finished.number
+        registration = finished.registration
         if is_comparison_number(number):
             return _comparison_event(executor, finished)
         if finished.end is not None:
@@ -262,7 +263,8 @@ def _truncate_failure_message(end: Result | Failure) -> Result | Failure:
 
 
 def _comparison_event(executor: ExecutorName, finished: FinishedReplica) -> Event:
-    number, registration = -finished.number, finished.registration
+    number = -finished.number
+    registration = finished.registration
     if finished.end is None and (finished.killed or not finished.started):
         return ComparisonReturned(number=number, executor=executor, registration=registration)
     end = parse_result(_truncate_failure_message(finished.end or _MISSING_RESULT_FAILURE))

@@ -176,7 +176,8 @@ class ReportHandler(ReportCalls):
 
     def _check_for_work(self, poll: _OpenPoll) -> None:
         """Check the store once, and add what it finds to the poll's response."""
-        started_at, session = self._clock.monotonic(), poll.session
+        started_at = self._clock.monotonic()
+        session = poll.session
         needs_reconcile, declined_by = self._polls.consume_flags(poll.waiter)
         executor = self._require_registered(session)
         if needs_reconcile:
@@ -216,7 +217,8 @@ class ReportHandler(ReportCalls):
 
     def _claim(self, poll: _OpenPoll, executor: Executor) -> ClaimResult:
         """Assign ready replicas to the executor in the store, and put them into the response."""
-        session, resent = poll.session, poll.response.assign
+        session = poll.session
+        resent = poll.response.assign
         capacity = poll.waiter.capacity.minus(Resources(1, 0), len(resent))
         claimer = self._volunteer_claimer if executor.info.public else self._claimer
         claim = claimer.claim(executor, capacity, session.held_runs)
@@ -233,7 +235,8 @@ class ReportHandler(ReportCalls):
 
     def _has_news(self, poll: _OpenPoll) -> bool:
         """Return whether the response tells the executor anything new."""
-        response, sent_at = poll.response, poll.session.cancel_sent_at
+        response = poll.response
+        sent_at = poll.session.cancel_sent_at
         has_new_cancel = any(
             self._store.now() - sent_at.get(key, 0.0) >= CANCEL_REPEAT_SECONDS
             for key in response.cancel
@@ -242,7 +245,8 @@ class ReportHandler(ReportCalls):
 
     def _respond(self, poll: _OpenPoll) -> ReportResponse:
         """Record when each cancellation was sent, and return the response."""
-        session, now = poll.session, self._store.now()
+        session = poll.session
+        now = self._store.now()
         recent = {
             k: t for k, t in session.cancel_sent_at.items() if now - t < CANCEL_REPEAT_SECONDS
         }

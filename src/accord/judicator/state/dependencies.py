@@ -131,7 +131,9 @@ class DependencyTracker:
     def _expire_cache(self) -> None:
         now = self._store.now()
         if now > self._cache_started_at + CACHE_TTL_SECONDS:
-            self._end_cache, self._validated, self._cache_started_at = {}, set(), now
+            self._end_cache = {}
+            self._validated = set()
+            self._cache_started_at = now
 
     def known_ends(self, new_task: NewTask) -> tuple[DependencyOutcome, ...]:
         """Return the ends of the dependencies that have ended. The others are flagged to notify later."""

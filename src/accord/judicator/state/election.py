@@ -75,7 +75,8 @@ class LeaderElector:
         return self._ttl / 3
 
     def _renew(self) -> bool:
-        term, requested_at = self._term, self._clock.monotonic()
+        term = self._term
+        requested_at = self._clock.monotonic()
         if term is None:
             return False
         is_renewed = self.registry.renew(self.member.name, term, self._ttl)

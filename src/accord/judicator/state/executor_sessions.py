@@ -171,7 +171,8 @@ class SessionRegistry(ConnectionListener):
             session = self._sessions.get(executor_name)
             if session is None or session.registration != registration or session.is_ended:
                 if session is not None:
-                    session.is_ended = self._needs_cleanup = True
+                    session.is_ended = True
+                    self._needs_cleanup = True
                 session = self._sessions[executor_name] = ExecutorSession(
                     executor_name, registration
                 )
@@ -348,7 +349,8 @@ class SessionRegistry(ConnectionListener):
         with self._lock:
             session = self._sessions.get(executor_name)
             if session is not None and session.registration == registration:
-                session.is_ended = self._needs_cleanup = True
+                session.is_ended = True
+                self._needs_cleanup = True
 
     def end_stale_sessions(self) -> list[ExecutorSession]:
         """End and return the sessions whose registrations are no longer current in the store."""

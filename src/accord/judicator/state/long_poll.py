@@ -130,7 +130,9 @@ class PollRegistry:
             if poll.error is not None:
                 raise poll.error
             flags = poll.needs_reconcile, poll.declined_by
-            poll.needs_reconcile, poll.promised_queues, poll.declined_by = False, [], frozenset()
+            poll.needs_reconcile = False
+            poll.promised_queues = []
+            poll.declined_by = frozenset()
             poll.unpromised = poll.capacity
             return flags
 
@@ -368,7 +370,8 @@ class ChangeFeedListener:
         open_ids: list[str] = []
         ready_counts: dict[str, int] = {}
         holders: set[ExecutorName] = set()
-        has_batch = has_missed = False
+        has_batch = False
+        has_missed = False
         for notice in notices:
             if notice.task is not None:
                 (open_ids if notice.is_open else changed_ids).append(notice.task)

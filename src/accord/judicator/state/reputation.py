@@ -159,7 +159,8 @@ class ReputationTracker:
 
     def record_audit_failure(self, executor: ExecutorName, task: Task) -> None:
         """Record that an audit found the executor's result of this task wrong."""
-        task_class, suspects = reputation.task_class(task), reputation.suspects_of(task)
+        task_class = reputation.task_class(task)
+        suspects = reputation.suspects_of(task)
         kind = ReputationEventKind.INVALID
         self._record_event(executor, task_class, kind, adaptive=True, suspects=suspects)
 
@@ -170,10 +171,8 @@ class ReputationTracker:
     def _record_event(
         self, executor: ExecutorName, task_class: str, kind: ReputationEventKind, **fields: Any
     ) -> None:
-        event, now = (
-            ReputationEvent(executor=executor, kind=kind, number=0, **fields),
-            self._store.now(),
-        )
+        event = ReputationEvent(executor=executor, kind=kind, number=0, **fields)
+        now = self._store.now()
         with self._lock:
             self._get_or_create(executor, task_class).pending_events.append((event, now))
 
@@ -194,7 +193,8 @@ class ReputationTracker:
         self._record_for_all_classes(executor, ReputationEventKind.RESET)
 
     def _record_for_all_classes(self, executor: ExecutorName, kind: ReputationEventKind) -> None:
-        event, now = ReputationEvent(executor=executor, kind=kind, number=0), self._store.now()
+        event = ReputationEvent(executor=executor, kind=kind, number=0)
+        now = self._store.now()
         with self._lock:
             for task_class in self._classes_by_executor.get(executor, ()):
                 self._records[executor, task_class].pending_events.append((event, now))

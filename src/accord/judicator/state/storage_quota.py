@@ -65,7 +65,8 @@ class ScanBackoff:
         The shorter of the last two counts. Otherwise one scan that waited out a failover would keep freed
         storage charged to its users for half an hour.
         """
-        shorter, self._last_scan_seconds = min(seconds, self._last_scan_seconds), seconds
+        shorter = min(seconds, self._last_scan_seconds)
+        self._last_scan_seconds = seconds
         return RESCAN_BACKOFF_FACTOR * shorter
 
 
@@ -120,11 +121,9 @@ class StorageQuota(StorageCalls):
         self._space: DiskSpace | None = None
         """None before the first measurement; nothing is rejected until then."""
         self._limits: dict[UserName, int] = {}
-        self._task_bytes, self._file_bytes, self._disk_bytes = (
-            _UsageCounter(),
-            _UsageCounter(),
-            _UsageCounter(),
-        )
+        self._task_bytes = _UsageCounter()
+        self._file_bytes = _UsageCounter()
+        self._disk_bytes = _UsageCounter()
         self._counted_blobs: set[tuple[UserName, Digest]] = set()
         """The blobs counted since the last full scan."""
         self._measured_at = self._next_scan_at = -math.inf
@@ -191,7 +190,8 @@ class StorageQuota(StorageCalls):
         return self._storage_of(self._task_bytes.users() | self._file_bytes.users() | uploaders)
 
     def _storage_of(self, names: set[UserName]) -> Storage:
-        space, uploads = self._space or DiskSpace(free=0, size=0), self.get_upload_usage()
+        space = self._space or DiskSpace(free=0, size=0)
+        uploads = self.get_upload_usage()
         usages = sorted(
             (self._usage_of(item, uploads) for item in names),
             key=lambda item: (-item.used, item.user),

@@ -38,7 +38,8 @@ _INIT_PROCESSES = 1
 """The init is in the cgroup and counts too."""
 _IDLE_INIT_CPU_SECONDS = 0.0003
 """An init that used less CPU time than this between two commands still has the same memory usage."""
-_DEFAULT_CPU_SHARES, _DEFAULT_CPU_WEIGHT = "1024", "100"
+_DEFAULT_CPU_SHARES = "1024"
+_DEFAULT_CPU_WEIGHT = "100"
 """The kernel's defaults (v1, v2). Set explicitly, so that all sandboxes weigh the same whatever the parent
 has.
 """
@@ -226,11 +227,15 @@ class _CgroupAccount(abc.ABC):
         self._memory, self._pids, self._cpu = (groups * 3)[:3]
         self._memory_limit = self._hard_memory_limit = self._process_limit = _UNLIMITED
         self._write_counter = WriteCounter(init_pid)
-        self._peak_memory = self._peak_processes = 0
+        self._peak_memory = 0
+        self._peak_processes = 0
         """The highest values sampled during the current command."""
-        self._cpu_now = self._cpu_before = 0.0
+        self._cpu_now = 0.0
+        self._cpu_before = 0.0
         self._memory_before = 0
-        self._oom_kills_before = self._refused_forks_before = self._pids_peak_before = 0
+        self._oom_kills_before = 0
+        self._refused_forks_before = 0
+        self._pids_peak_before = 0
         """The counters after the last command. They cannot change between commands: an init that is killed
         or cannot fork runs no more.
         """
@@ -256,7 +261,8 @@ class _CgroupAccount(abc.ABC):
             raise SandboxError(f"Cannot set up a cgroup: {error.strerror}.") from error
         self._write_counter.reset()
         self._memory_limit = limits.memory
-        self._peak_memory, self._peak_processes = 0, _INIT_PROCESSES
+        self._peak_memory = 0
+        self._peak_processes = _INIT_PROCESSES
         if self._read_cpu_seconds() > _IDLE_INIT_CPU_SECONDS:
             self._memory_before = self._read_memory()[0]
             self._pids_peak_before = self._pids.read_int("pids.peak")
@@ -280,11 +286,9 @@ class _CgroupAccount(abc.ABC):
         )
 
     def finish(self) -> UsageTotal:
-        oom_kills, pids_peak, refused = (
-            self._read_oom_kills(),
-            self._pids.read_int("pids.peak"),
-            self._refused_forks_before,
-        )
+        oom_kills = self._read_oom_kills()
+        pids_peak = self._pids.read_int("pids.peak")
+        refused = self._refused_forks_before
         # It reached the limit, or there is no pids.peak.
         if not 0 < pids_peak <= self._process_limit:
             refused = self._pids.read_field("pids.events", "max")
@@ -302,11 +306,9 @@ class _CgroupAccount(abc.ABC):
             hit_process_limit=refused > self._refused_forks_before,
             written_bytes=self._write_counter.total(),
         )
-        self._oom_kills_before, self._pids_peak_before, self._refused_forks_before = (
-            oom_kills,
-            pids_peak,
-            refused,
-        )
+        self._oom_kills_before = oom_kills
+        self._pids_peak_before = pids_peak
+        self._refused_forks_before = refused
         self._cpu_before = self._cpu_now
         if total.out_of_memory and not (
             self._reached_hard_memory_limit() or self._peak_memory > self._memory_limit
@@ -420,7 +422,9 @@ class _V1Account(_CgroupAccount):
 
 class _V2Account(_CgroupAccount):
     _can_reset_peak = True
-    _peak_before = _touched_before = _own_ooms_before = 0
+    _peak_before = 0
+    _touched_before = 0
+    _own_ooms_before = 0
 
     def evict_page_cache(self) -> None:
         try:

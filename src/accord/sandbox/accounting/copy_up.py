@@ -12,7 +12,9 @@ import threading
 from accord import logs
 from accord.sandbox.inotify import Inotify
 
-_IN_ATTRIB, _IN_CLOSE_WRITE, _IN_Q_OVERFLOW = 0x4, 0x8, 0x4000
+_IN_ATTRIB = 0x4
+_IN_CLOSE_WRITE = 0x8
+_IN_Q_OVERFLOW = 0x4000
 
 _log = logs.get_logger("sandbox.copy_up")
 

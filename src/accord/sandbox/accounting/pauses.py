@@ -36,13 +36,15 @@ class PauseMeter:
     def reset(self) -> float:
         """Start again from zero. Return the seconds of pauses and clock jumps so far."""
         seconds = self.paused_seconds + self._jumped_seconds
-        self.paused_seconds = self._jumped_seconds = 0.0
+        self.paused_seconds = 0.0
+        self._jumped_seconds = 0.0
         return seconds
 
     def _read(self) -> tuple[float, float, float]:
         """If the thread is preempted between the readings, they do not match. It then reads again."""
         while True:
             started = self._clock.monotonic()
-            active, wall = read_own_active_seconds(), self._clock.now()
+            active = read_own_active_seconds()
+            wall = self._clock.now()
             if self._clock.monotonic() - started < _MIN_PAUSE_SECONDS / 2:
                 return started, active, wall

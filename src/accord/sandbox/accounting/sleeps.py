@@ -115,7 +115,8 @@ class SleepTracker:
         self._charge_timeouts(
             samples, max((item.read_at for item in samples.values()), default=now)
         )
-        previous, self._main = self._threads, main
+        previous = self._threads
+        self._main = main
         self._threads = {
             tid: _follow(previous.get(tid), sample, since, now, max_wall_before)
             for tid, sample in samples.items()
@@ -164,7 +165,7 @@ class SleepTracker:
                 ran = thread.sample.ran
                 is_certain = sleep.is_sleep or not self._may_have_woken_main(samples)
                 self._last_main_sleep = (
-                    is_certain * (ran + sleep.min_seconds),
+                    ran + sleep.min_seconds if is_certain else 0.0,
                     ran + sleep.max_seconds,
                 )
             if not thread.is_foreground:
@@ -182,7 +183,8 @@ class SleepTracker:
 
     def _is_main_sleep(self, thread: _Thread) -> bool:
         """Return whether the main thread is in a ``sleep``. A JVM's is not the first, and uses a futex."""
-        sample, sleep = thread.sample, thread.sleep
+        sample = thread.sample
+        sleep = thread.sleep
         return (
             sleep is not None
             and sample.tid == self._main
@@ -207,10 +209,12 @@ def _follow(
     if known and known.is_unchanged(sample):
         known.sample = sample
         if sample.state != b"R":
-            known.min_blocked, known.max_blocked = now - reported, sample.read_at - reported
+            known.min_blocked = now - reported
+            known.max_blocked = sample.read_at - reported
         return known
     min_blocked = (since if sample.state == b"R" else now) - reported
-    earliest_stop, latest_stop = since, sample.read_at
+    earliest_stop = since
+    latest_stop = sample.read_at
     if known:
         min_blocked = max(min_blocked, known.min_blocked)
         earliest_stop = min(latest_stop, max(since, known.min_blocked + reported))

@@ -34,11 +34,13 @@ _TIMED_CALLS = {
 """Each system call's numbers on x86-64 and aarch64, and the position and the type of its timeout."""
 _CALLS_BY_NUMBER = {
     b"%d" % number: name
-    for name, (numbers, _, _) in _TIMED_CALLS.items()
-    if (number := numbers[os.uname().machine == "aarch64"]) is not None
+    for name, ((on_x86_64, on_aarch64), _, _) in _TIMED_CALLS.items()
+    if (number := on_aarch64 if os.uname().machine == "aarch64" else on_x86_64) is not None
 }
 _TIMER_ABSTIME = 1
-_FUTEX_WAIT, _FUTEX_COMMAND_MASK, _FUTEX_CLOCK_REALTIME = 0, 0x7F, 0x100
+_FUTEX_WAIT = 0
+_FUTEX_COMMAND_MASK = 0x7F
+_FUTEX_CLOCK_REALTIME = 0x100
 _SECONDS_AND_FRACTION = struct.Struct("qq")
 
 

@@ -24,7 +24,8 @@ from accord.sandbox.accounting import threads
 from accord.sandbox.accounting.sleeps import SleepTracker
 from accord.sandbox.accounting.threads import ThreadSample
 
-_MIN_INTERVAL_SECONDS, _MAX_INTERVAL_SECONDS = 0.02, 0.25
+_MIN_INTERVAL_SECONDS = 0.02
+_MAX_INTERVAL_SECONDS = 0.25
 _SAMPLES_PER_REMAINING_TIME = 20
 """Samples get more frequent as the limit nears, so that runs far from it cost almost nothing."""
 _LATE_SAMPLE_SECONDS = 0.05
@@ -75,7 +76,9 @@ class WallMeter:
         """When a sample last found no program."""
         self._missing_seconds = 0.0
         self._is_single_threaded = True
-        self._charged = self._cpu = self._partner_cpu = 0.0
+        self._charged = 0.0
+        self._cpu = 0.0
+        self._partner_cpu = 0.0
         self._proven_wait = 0.0
         """The longest that one thread waited, beyond what the command's other threads can have caused."""
         self._baseline: tuple[float, float, dict[int, float]] | None = None
@@ -117,7 +120,8 @@ class WallMeter:
         self._partner_pipe = pipes[0]
         with _pairing_lock:
             if (partner := _meter_by_pipes.setdefault(key, self)) is not self:
-                self._partner, partner._partner = partner, self
+                self._partner = partner
+                partner._partner = self
         try:
             yield
         finally:
@@ -171,7 +175,8 @@ class WallMeter:
                 self._check_progress(now)
                 return None
         elif not self._leader:
-            self._leader, self._missing_at = leader, None
+            self._leader = leader
+            self._missing_at = None
             age = time.clock_gettime(time.CLOCK_BOOTTIME) - processes[leader][leader].born_at
             self._started_at = self._sampled_at = min(
                 now, max(self._sampled_at, threads.read_clock() - age)
@@ -244,13 +249,15 @@ class WallMeter:
             if sample.state == b"D":
                 activity[tid] = interval
             if sample.is_ignored:
-                activity[tid] = thread.max_unreported_wait = 0.0
+                activity[tid] = 0.0
+                thread.max_unreported_wait = 0.0
                 thread.active = sample.ran + sample.waited
             if known is None:  # a partner's thread has a history
                 thread.active = max(thread.active, sample.ran + sample.waited)
         activity |= {tid: interval for tid, gone in previous.items() if self._exited_busy(gone)}
         if self._blocked_by_host or self._awaits_end_of_input():
-            activity[0], self._blocked_by_host = interval, False
+            activity[0] = interval
+            self._blocked_by_host = False
         active_count = sum(seconds > 0 for seconds in activity.values())
         for tid, thread in self._threads.items():
             thread.was_alone = active_count == 1 and activity[tid] > 0

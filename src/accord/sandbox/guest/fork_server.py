@@ -36,7 +36,8 @@ if TYPE_CHECKING:
 __all__ = ["main", "run_fork_server"]  # main is for sandboxes without a fork server
 
 _MAX_FRAME_BYTES = 65600
-_HAS_OTHER_STREAMS, _MAY_BE_ARCHIVE = 1, 2
+_HAS_OTHER_STREAMS = 1
+_MAY_BE_ARCHIVE = 2
 """These three must match native_init.c."""
 _MODULES_TO_FINALIZE = ("sys", "builtins", "__main__")
 _CAN_EXIT_FAST = (3, 10) <= sys.version_info < (3, 15)
@@ -120,7 +121,8 @@ def _freeze_heap(startup_modules: Collection[str], fast_exit: _FastExit) -> bool
 
 def _update_interpreter(words: list[bytes]) -> bool:
     """Apply ``program_words`` of native_init.c. Return whether main.py may be a zip file or a directory."""
-    flags, env_start = int(words[0]), 2 + int(words[1])
+    flags = int(words[0])
+    env_start = 2 + int(words[1])
     _signal.signal(_signal.SIGINT, _signal.default_int_handler)
     for variable in words[env_start:]:
         name, _, value = variable.partition(b"=")
@@ -195,7 +197,8 @@ class _FastExit:
     def __init__(self, modules: Collection[str], c_exit: int) -> None:
         self._modules = modules
         self._c_exit = c_exit
-        self._exits_with_zero = self._has_called_c = False
+        self._exits_with_zero = False
+        self._has_called_c = False
         self._main_frame: FrameType | None = None
 
     def watch_main(self, frame: FrameType, _event: str, _argument: object) -> None:

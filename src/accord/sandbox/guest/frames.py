@@ -76,10 +76,8 @@ class FrameSocket:
         if len(payload) > MAX_FRAME_BYTES:
             raise ConnectionBroken(f"a frame of {len(payload)} bytes")
         ancillary = [(_socket.SOL_SOCKET, _socket.SCM_RIGHTS, struct.pack(f"{len(fds)}i", *fds))]
-        data, self._send_buffer = (
-            self._send_buffer + _LENGTH_PREFIX.pack(len(payload)) + payload,
-            b"",
-        )
+        data = self._send_buffer + _LENGTH_PREFIX.pack(len(payload)) + payload
+        self._send_buffer = b""
         if more and len(data) <= _MAX_BUFFERED_BYTES:
             self._send_buffer = data
             return
@@ -109,7 +107,8 @@ class FrameSocket:
             _LENGTH_PREFIX.size, _ANCILLARY_BUFFER_BYTES, _socket.MSG_CMSG_CLOEXEC
         )
         fds: list[int] = []
-        pid = uid = 0
+        pid = 0
+        uid = 0
         for level, kind, data in ancillary:
             if level == _socket.SOL_SOCKET and kind == _socket.SCM_RIGHTS:
                 fds.extend(struct.unpack(f"{len(data) // 4}i", data[: len(data) // 4 * 4]))
@@ -150,7 +149,8 @@ class FrameSocket:
 
 
 def _parse_fields(payload: bytes) -> list[bytes]:
-    fields, offset = [], 0
+    fields = []
+    offset = 0
     while offset < len(payload):
         if len(payload) - offset < _LENGTH_PREFIX.size:
             raise ConnectionBroken("a field without a length")

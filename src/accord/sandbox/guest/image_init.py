@@ -25,20 +25,28 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
 
-LAYERS_DIR, SCAFFOLD_DIR, NEW_ROOT = b"/.image/layers", b"/.image/scaffold", b"/.image/root"
+LAYERS_DIR = b"/.image/layers"
+SCAFFOLD_DIR = b"/.image/scaffold"
+NEW_ROOT = b"/.image/root"
 """bubblewrap creates these. The scaffold is the top layer, and holds the sandbox's mount points."""
 OVERLAY_INODES = 4
 """What an unused overlay takes on the tmpfs: its directory, ``upper``, ``work`` and ``work/work``."""
 _ACCOUNT_FILES = (b"/etc/passwd", b"/etc/group")
 _MAX_ACCOUNTS_BYTES = 1 << 20
-_MAX_LOOKUP_STEPS = _MAX_PATH_BYTES = 255
+_MAX_LOOKUP_STEPS = 255
+_MAX_PATH_BYTES = 255
 """For following an image's links, so that it can neither delay the init nor make it fail."""
 CLONE_NEWNS = 0x20000
-_MS_RDONLY, _MS_NOSUID, _MS_NODEV, _MS_NOATIME = 1, 2, 4, 0x400
+_MS_RDONLY = 1
+_MS_NOSUID = 2
+_MS_NODEV = 4
+_MS_NOATIME = 0x400
 MS_RECURSIVE_BIND = 0x1000 | 0x4000
 MNT_DETACH = 2
 _SYS_PIVOT_ROOT = {"x86_64": 155, "aarch64": 41}
-_PR_SET_SECCOMP, _SECCOMP_MODE_FILTER, _PR_CAPBSET_DROP = 22, 2, 24
+_PR_SET_SECCOMP = 22
+_SECCOMP_MODE_FILTER = 2
+_PR_CAPBSET_DROP = 24
 _BPF_INSTRUCTION_BYTES = 8
 _CAPSET_HEADER = (0x2008_0522).to_bytes(4, "little") + bytes(4)
 
@@ -157,7 +165,8 @@ def _resolve(path: bytes, lower_dirs: Sequence[bytes]) -> tuple[bytes, Sequence[
 
     If the links are endless, absurdly long or lead through a file, returns the path itself and nothing.
     """
-    trail, pending = [(b"/", lower_dirs)], path.split(b"/")[::-1]
+    trail = [(b"/", lower_dirs)]
+    pending = path.split(b"/")[::-1]
     for _ in range(_MAX_LOOKUP_STEPS):
         if not pending:
             return trail[-1]
@@ -210,7 +219,8 @@ def add_to_scaffold(path: bytes, target: bytes) -> bool:
 
 def _add_accounts(path: bytes, target: bytes, lower_dirs: Sequence[bytes]) -> None:
     """Give the scaffold the image's users or groups, followed by those of the sandbox that it lacks."""
-    found, lines = _resolve(path, lower_dirs)[1], []
+    found = _resolve(path, lower_dirs)[1]
+    lines = []
     if found and os.path.isfile(found[0]):
         if os.path.getsize(found[0]) > _MAX_ACCOUNTS_BYTES:
             return  # the image's file stays as it is
@@ -226,7 +236,8 @@ def _add_accounts(path: bytes, target: bytes, lower_dirs: Sequence[bytes]) -> No
 
 def mount_overlay(lower_dirs: Sequence[bytes], overlay_dir: bytes) -> list[int]:
     """Mount an overlay on ``NEW_ROOT``, the top layer first. Return its upper and its work directory."""
-    upper, work = overlay_dir + b"/upper", overlay_dir + b"/work"
+    upper = overlay_dir + b"/upper"
+    work = overlay_dir + b"/work"
     for path in (overlay_dir, upper, work):
         os.mkdir(path, 0o755)
     # The options must fit into one page, so the layers are named by descriptor.

@@ -252,7 +252,9 @@ def _error_response(error: Exception) -> list[bytes]:
 
 
 def _handle_unpack(connection: FrameSocket, work_dir: SafeDirectory, frame: SandboxFrame) -> None:
-    into, limits, expected = frame.fields[0], frame.fields[1:4], frame.fields[4:]
+    into = frame.fields[0]
+    limits = frame.fields[1:4]
+    expected = frame.fields[4:]
     program = ExpectedFiles(expected[0], tuple(expected[1:])) if expected else None
     response = [b"ok"]
     try:
@@ -313,8 +315,10 @@ class _RunRequest:
     """A parsed ``run`` or ``fork`` frame."""
 
     def __init__(self, frame: SandboxFrame) -> None:
-        header, rest = frame.fields[0].split(b" "), frame.fields[1:]
-        argc, envc = int(header[0]), int(header[1])
+        header = frame.fields[0].split(b" ")
+        rest = frame.fields[1:]
+        argc = int(header[0])
+        envc = int(header[1])
         self.recorded = header[3] == b"1"
         self.argv = rest[:argc]
         self.env = dict(pair.split(b"=", 1) for pair in rest[argc : argc + envc])
@@ -395,7 +399,8 @@ def _read_schedstat(pid: int | str) -> tuple[float, float]:
 def _read_time_and_wait() -> tuple[float, float]:
     """Return the time, and this process's run queue time at that moment."""
     while True:
-        waited, now = _read_schedstat("self")[1], _now()
+        waited = _read_schedstat("self")[1]
+        now = _now()
         if _read_schedstat("self")[1] == waited:  # otherwise it was preempted in between
             return now, waited
 
@@ -465,7 +470,8 @@ def _exec_child(
         for number, soft, hard in rlimits:
             current_hard = resource.getrlimit(number)[1]
             if current_hard != resource.RLIM_INFINITY:
-                soft, hard = min(soft, current_hard), min(hard, current_hard)
+                soft = min(soft, current_hard)
+                hard = min(hard, current_hard)
             resource.setrlimit(number, (soft, hard))
         os.fchdir(work_dir.fd)  # fails if an earlier step made the directory inaccessible
         os.write(start_time_fd, b"%f" % _now())

@@ -24,10 +24,14 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
-_PR_SET_SUBREAPER, _PR_NO_NEW_PRIVS = 36, 38
+_PR_SET_SUBREAPER = 36
+_PR_NO_NEW_PRIVS = 38
 _SYS_SECCOMP = {"x86_64": 317, "aarch64": 277}
 _SECCOMP_FILTER_FLAG_NEW_LISTENER = 8
-_SYS_CREATE_RULESET, _SYS_ADD_RULE, _SYS_RESTRICT_SELF, _SYS_PIDFD_OPEN = 444, 445, 446, 434
+_SYS_CREATE_RULESET = 444
+_SYS_ADD_RULE = 445
+_SYS_RESTRICT_SELF = 446
+_SYS_PIDFD_OPEN = 434
 """The same numbers on x86-64 and aarch64."""
 _ALL_SCOPES = 0b11
 """Abstract Unix sockets and signals."""
@@ -213,9 +217,11 @@ def _probe_user_threads(visible: int) -> int:
     """
     if _can_fork(visible):
         return visible
-    low, step = visible + 1, 1
+    low = visible + 1
+    step = 1
     while not _can_fork(low + step):
-        low, step = low + step + 1, 2 * step
+        low = low + step + 1
+        step = 2 * step
     high = low + step
     while low < high:
         middle = (low + high) // 2

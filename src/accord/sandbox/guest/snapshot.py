@@ -38,7 +38,8 @@ def save(dir_fd: int, max_files: int, max_bytes: int) -> Iterator[bytes]:
 class _SnapshotWriter:
     def __init__(self, max_files: int, max_bytes: int) -> None:
         self._limits = max_files, max_bytes
-        self._remaining_files, self._remaining_bytes = max_files, max_bytes
+        self._remaining_files = max_files
+        self._remaining_bytes = max_bytes
         self._buffer = bytearray()
 
     def write_tree(self, dir_fd: int) -> Iterator[bytes]:

@@ -26,7 +26,8 @@ from typing import IO, TYPE_CHECKING, Any
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
-EXIT_BAD_ARCHIVE, EXIT_NO_SPACE = 65, 74
+EXIT_BAD_ARCHIVE = 65
+EXIT_NO_SPACE = 74
 """EX_DATAERR and EX_IOERR of sysexits.h."""
 MAX_DEPTH = 256
 MAX_INODES = 1_000_000
@@ -36,7 +37,8 @@ _MAX_SYMLINKS = 40
 """Per path, as in Linux."""
 _MAX_MTIME = 1 << 33
 _MAX_OUTPUT_CHARS = 1000
-_WHITEOUT_PREFIX, _OPAQUE_MARKER = ".wh.", ".wh..wh..opq"
+_WHITEOUT_PREFIX = ".wh."
+_OPAQUE_MARKER = ".wh..wh..opq"
 _MACHINE_ERRNOS = (
     *(errno.EIO, errno.EROFS, errno.ESTALE, errno.ENOMEM, errno.EMFILE, errno.ENFILE),
     *(errno.EPERM, errno.EACCES, errno.EOPNOTSUPP),
@@ -54,7 +56,8 @@ class _Usage:
     def __init__(self, max_bytes: int, free_bytes: int) -> None:
         self._max_bytes = max_bytes
         self._free_bytes = free_bytes
-        self.bytes = self.inodes = 0
+        self.bytes = 0
+        self.inodes = 0
 
     def add_file(self, size: int = 0) -> None:
         self.bytes += max(1, -(-size // _BLOCK_BYTES)) * _BLOCK_BYTES
@@ -230,7 +233,8 @@ class _Layer:
             if is_whiteout and not self._open_directory(parts[:-1], create=False):
                 return
             self._last_parent = parts[:-1], self._open_directory(parts[:-1])
-        stack, name = self._last_parent[1], parts[-1]
+        stack = self._last_parent[1]
+        name = parts[-1]
         if is_whiteout:
             self._apply_whiteout(stack, name)
         elif entry.isdir():
@@ -248,7 +252,9 @@ class _Layer:
 
         Without ``create``, the stack may lack this layer, and is empty if there is no such directory.
         """
-        stacks, pending, links = [self._root_stack], [*reversed(parts)], 0
+        stacks = [self._root_stack]
+        pending = [*reversed(parts)]
+        links = 0
         while pending:
             name = pending.pop()
             if name in ("", ".", ".."):
@@ -257,7 +263,8 @@ class _Layer:
             found = _find(stacks[-1], name)
             mode = found[0][1].st_mode if found else stat.S_IFDIR | 0o755
             if stat.S_ISLNK(mode) and links < _MAX_SYMLINKS:
-                target, links = os.readlink(found[0][0]), links + 1
+                target = os.readlink(found[0][0])
+                links = links + 1
                 stacks = stacks[:1] if target.startswith("/") else stacks
                 pending += reversed(target.split("/"))
             elif not create:
@@ -272,7 +279,8 @@ class _Layer:
 
     def _make_directory(self, parent: Sequence[str], name: str, mode: int) -> Sequence[str]:
         path = f"{parent[0]}/{name}"
-        stack, existing = [path, *_find_directories(parent[1:], name)], _lstat(path)
+        stack = [path, *_find_directories(parent[1:], name)]
+        existing = _lstat(path)
         if existing is None or not stat.S_ISDIR(existing.st_mode):
             self._usage.add_file()
             self._remove(path)
@@ -324,7 +332,8 @@ class _Layer:
         found = _find(stack, parts[-1]) if parts else []
         if not found or stat.S_ISDIR(found[0][1].st_mode) or f"{stack[0]}/".startswith(f"{path}/"):
             raise BadArchive(f"the target of the hard link {_quote(entry.name)} is not a file")
-        (source, status), target = found[0], f"{stack[0]}/{parts[-1]}"
+        (source, status) = found[0]
+        target = f"{stack[0]}/{parts[-1]}"
         if source != target:  # other images share the lower layer, so its file is copied up
             self._usage.add_file(status.st_size)
             if stat.S_ISFIFO(status.st_mode):

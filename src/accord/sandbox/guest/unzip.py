@@ -189,7 +189,8 @@ def _read_entries(fd: int, archive_size: int, limits: UnpackLimits) -> Iterator[
     offset, length, count = _find_central_directory(fd, archive_size)
     if count > limits.max_entries:
         raise BadArchive(f"it contains {count} entries, {limits.max_entries} are allowed")
-    end, seen = offset + length, 0
+    end = offset + length
+    seen = 0
     start = offset
     while offset < end:
         if seen == limits.max_entries:
@@ -255,7 +256,8 @@ def _read_entry(fd: int, position: int, end: int, limits: UnpackLimits) -> tuple
     if magic != b"PK\1\2" or next_position > end:
         raise BadArchive("its central directory is damaged")
     raw = _read_at(fd, position + _CENTRAL_HEADER.size, name_size + extra_size)
-    name, extra = raw[:name_size], raw[name_size:]
+    name = raw[:name_size]
+    extra = raw[name_size:]
     size, compressed_size, offset, disk = _apply_zip64_extra(
         extra, size, compressed_size, offset, disk
     )
@@ -270,13 +272,15 @@ def _apply_zip64_extra(
     extra: bytes, size: int, compressed_size: int, offset: int, disk: int
 ) -> tuple[int, ...]:
     """Return (size, compressed size, offset, disk), taking overflowed values from the zip64 extra field."""
-    values, overflow_marker = [size, compressed_size, offset], 0xFFFFFFFF
+    values = [size, compressed_size, offset]
+    overflow_marker = 0xFFFFFFFF
     position = 0
     while position + 4 <= len(extra):
         tag, length = struct.unpack_from("<2H", extra, position)
         position += 4
         if tag == 1:
-            field, used = extra[position : position + length], 0
+            field = extra[position : position + length]
+            used = 0
             for index, value in enumerate(values):
                 if value == overflow_marker:
                     if used + 8 > len(field):
@@ -353,7 +357,8 @@ def _extract(
 
 def _read_verified(fd: int, archive_size: int, entry: _Entry) -> Iterator[bytes]:
     """Yield an entry's content. Raises BadArchive if its size or CRC differs from the declared one."""
-    total, crc = 0, 0
+    total = 0
+    crc = 0
     for chunk in _decompress(fd, _find_data_offset(fd, archive_size, entry), entry):
         total += len(chunk)
         if total > entry.size:

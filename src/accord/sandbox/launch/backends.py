@@ -17,7 +17,10 @@ from accord.sandbox.launch.bwrap import BwrapLauncher, Spawner, StartedSandbox, 
 from accord.sandbox.launch.landlock import LandlockLauncher
 from accord.sandbox.launch.mounts import BwrapFeatures
 
-BWRAP_USERNS, BWRAP_ROOT, LANDLOCK, UNSAFE = "bwrap", "bwrap-root", "landlock", "unsafe-none"
+BWRAP_USERNS = "bwrap"
+BWRAP_ROOT = "bwrap-root"
+LANDLOCK = "landlock"
+UNSAFE = "unsafe-none"
 AUTO_BACKENDS = (BWRAP_USERNS, BWRAP_ROOT, LANDLOCK)
 """The backends that ``auto`` tries, in order. ``unsafe-none`` must be requested explicitly."""
 _CAP_SYS_ADMIN_MASK = 1 << 21

@@ -340,7 +340,8 @@ class BwrapLauncher:
                 mounts.etc_files(uid) if as_root else mounts.etc_files()
             ) | mounts.runtime_files()
             if network:
-                argv, files = [*argv, "--share-net"], files | mounts.resolver_files()
+                argv = [*argv, "--share-net"]
+                files = files | mounts.resolver_files()
             contents = {
                 target: text.encode() for target, text in files.items()
             } | self._runtime_pycs

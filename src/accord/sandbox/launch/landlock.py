@@ -32,7 +32,8 @@ from accord.sandbox.launch.mounts import (
     validate_mount,
 )
 
-_SYS_LANDLOCK_CREATE_RULESET, _LANDLOCK_CREATE_RULESET_VERSION = 444, 1
+_SYS_LANDLOCK_CREATE_RULESET = 444
+_LANDLOCK_CREATE_RULESET_VERSION = 1
 MIN_LANDLOCK_VERSION = 6
 """The first ABI version that confines signals to a domain (Linux 6.12)."""
 _SANDBOX_DIR_PREFIX = "accord-sandbox-"

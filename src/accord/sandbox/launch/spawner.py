@@ -24,8 +24,11 @@ from accord.syscalls import bind_with_owner, pidfd_open
 
 _PROCESS_NAME = b"accord-spawner"
 _PR_SET_NAME = 15
-_CLONE_NEWNS, _CLONE_NEWUSER = 0x20000, 0x1000_0000
-_MS_BIND, _MS_REC, _MS_SLAVE = 0x1000, 0x4000, 0x80000
+_CLONE_NEWNS = 0x20000
+_CLONE_NEWUSER = 0x1000_0000
+_MS_BIND = 0x1000
+_MS_REC = 0x4000
+_MS_SLAVE = 0x80000
 _SIGNALS_TO_RESET = (_signal.SIGPIPE, _signal.SIGXFSZ, _signal.SIGCHLD, _signal.SIGINT)
 """Python or the spawner changes their disposition, but programs expect the default."""
 MAX_STACK_BYTES = 256 << 20
@@ -141,7 +144,8 @@ class _SpawnServer:
         return OSError(code, f"{call}: {os.strerror(code)}")
 
     def _spawn(self, frame: SandboxFrame) -> None:
-        uid, gid = int(frame.fields[0]), int(frame.fields[1])
+        uid = int(frame.fields[0])
+        gid = int(frame.fields[1])
         argv = list(frame.fields[2:])
         # The child waits until its pidfd is open. If it exited sooner, its error message would be lost.
         waiting_end, releasing_end = os.pipe()

@@ -117,7 +117,8 @@ class MongoBatchStore(BatchStore):
         return self._commits.commit(self._time.now(), work)
 
     def add_to_batch(self, batch: Batch, tasks: Sequence[Task]) -> bool:
-        rows, now = self._tasks.prepare_tasks(tasks), self._time.now()
+        rows = self._tasks.prepare_tasks(tasks)
+        now = self._time.now()
 
         def work(check_duplicates: bool, effects: CommitEffects, session: ClientSession) -> bool:  # noqa: FBT001  # callback
             (applied,) = self._update_batches([batch], effects, session)
@@ -363,7 +364,8 @@ def _mutable_fields(batch: Batch, document: bytes, shape: str = BATCH_SHAPE) -> 
 
 
 def _batch_update(batch: Batch, stored: Document, effects: CommitEffects) -> WriteOperation:
-    document, shape = encode(batch), BATCH_SHAPE
+    document = encode(batch)
+    shape = BATCH_SHAPE
     if stored["shape"] != BATCH_SHAPE:
         document, is_mixed = preserve_unknown_fields(document, stored["document"], _read_batch)
         shape = "" if is_mixed else BATCH_SHAPE
@@ -408,5 +410,10 @@ def search_filter(query: BatchQuery) -> tuple[Document, str]:
     conditions += [{"labels": encode_label(*item)} for item in query.labels.items()]
     if query.search:
         conditions.append({"$or": list(text_conditions(query.search))})
-    index = "user" if query.user is not None else "live" if query.live is not None else "_id_"
+    if query.user is not None:
+        index = "user"
+    elif query.live is not None:
+        index = "live"
+    else:
+        index = "_id_"
     return {"$and": conditions} if conditions else {}, index

@@ -179,7 +179,8 @@ class GridFsBlobStore(CheckedBlobStore):
             return False
 
     def _load_info(self, digest: Digest) -> BlobInfo | None:
-        query, fields = {"_id": ids.parse_digest(digest)}, {"length": 1, "checksums": 1}
+        query = {"_id": ids.parse_digest(digest)}
+        fields = {"length": 1, "checksums": 1}
         file = self._database.read(lambda: self._files.find_one(query, fields))
         return _blob_info(file) if file else None
 

@@ -202,7 +202,8 @@ def member_statuses(
     ``key`` is as for ``connect``. Since MongoDB 8.1, a member reports its version only after a login.
     """
     try:
-        admin, preference = client.admin, ReadPreference.PRIMARY_PREFERRED
+        admin = client.admin
+        preference = ReadPreference.PRIMARY_PREFERRED
         config = admin.command("replSetGetConfig", read_preference=preference)["config"]
         status = admin.command("replSetGetStatus", read_preference=preference)["members"]
     except PyMongoError as error:

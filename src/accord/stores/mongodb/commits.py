@@ -49,7 +49,8 @@ COUNTER_SHARDS = 32
 """More than there are concurrent writers, so that conflicts are rare."""
 MAX_NOTICES_BYTES = 512 << 10
 """If a commit's notices are larger, subscribers are told to rescan instead."""
-USER_COUNTER_PREFIX, BATCH_COUNTER_PREFIX = "user ", "batch "
+USER_COUNTER_PREFIX = "user "
+BATCH_COUNTER_PREFIX = "batch "
 """Prefixes of the counters' names."""
 
 _log = logs.get_logger("store")
@@ -265,7 +266,8 @@ def read_batch_counters(
 
 
 def _add_shard(counters: BatchCounters, shard: Document) -> BatchCounters:
-    counts, ended = dict(counters.counts), dict(counters.ended)
+    counts = dict(counters.counts)
+    ended = dict(counters.ended)
     for status, number in shard.get("counts", {}).items():
         counts[Status(status)] = counts.get(Status(status), 0) + number
     for name, number in shard.get("ended", {}).items():

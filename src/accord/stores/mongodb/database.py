@@ -332,7 +332,8 @@ class GroupCommit(Generic[A, R]):
             if self._closed:
                 raise Unavailable("The store is closed.")
             self._pending.append(call)
-            is_leader, self._has_leader = not self._has_leader, True
+            is_leader = not self._has_leader
+            self._has_leader = True
         if not is_leader:
             call.wakeup.acquire()
         if not call.is_done:  # this thread now leads a group
@@ -361,11 +362,13 @@ class GroupCommit(Generic[A, R]):
     def _take_group(self) -> list[_PendingCall[A, R]]:
         """Dequeue the next group, which has at least one call."""
         with self._changed:
-            count, remaining = 0, self._max_group_size
+            count = 0
+            remaining = self._max_group_size
             while count < len(self._pending) and (remaining > 0 or not count):
                 remaining -= self._size(self._pending[count].argument)
                 count += 1
-            group, self._pending = self._pending[:count], self._pending[count:]
+            group = self._pending[:count]
+            self._pending = self._pending[count:]
             return group
 
     def _commit_group(self, group: Sequence[_PendingCall[A, R]]) -> None:

@@ -109,7 +109,8 @@ class MongoOutputStore(OutputStore):
     def output_sizes(self, task: TaskId, number: int) -> dict[str, int]:
         if self._progress.is_dropped(task, number):
             return {}
-        id_range, sizes = _prefix_range(task, number), {}
+        id_range = _prefix_range(task, number)
+        sizes = {}
         while last := self._last_chunk(id_range):
             stream = last["_id"].split("/")[2]
             sizes[stream] = last["stop"]
@@ -153,7 +154,8 @@ class ProgressBuffer:
         """Write the buffered progress and deletes. Raises Unavailable, leaving them buffered."""
         with self._flush_lock:
             with self._lock:
-                unflushed, dropped = dict(self._unflushed), list(self._dropped)
+                unflushed = dict(self._unflushed)
+                dropped = list(self._dropped)
             for group in chunk_by_size(dropped, lambda _: 1, REPLICAS_PER_DELETE):
                 # MongoDB plans a list of prefixes once, but a list of ranges one by one.
                 prefixes = [f"{task}/" if n is None else f"{task}/{n}/" for task, n in group]
@@ -190,7 +192,8 @@ class ProgressBuffer:
         """Yield stored progress that matches ``condition``, plus all unflushed progress."""
         # Copied first: a flush during the query empties the buffer, and the query may miss its writes.
         with self._lock:
-            unflushed, dropped = dict(self._unflushed), set(self._dropped)
+            unflushed = dict(self._unflushed)
+            dropped = set(self._dropped)
         documents = self._database.read(lambda: list(self._database["progress"].find(condition)))
         stored = (_read_progress(document["document"]) for document in documents)
         merged = {

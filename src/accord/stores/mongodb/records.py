@@ -46,7 +46,8 @@ class MongoRecordStore(RecordStore[ClientSession]):
             self._transact(lambda tx: bulk_write(self._database["credit"], changes, tx))
 
     def _select(self, table: Table, where: Document, limit: int = 0) -> list[Row]:
-        collection, order = self._database[table.name], [(f, 1) for f in (*table.order, "_id")]
+        collection = self._database[table.name]
+        order = [(f, 1) for f in (*table.order, "_id")]
         documents = self._database.read(
             lambda: list(collection.find(where, sort=order, limit=limit))
         )

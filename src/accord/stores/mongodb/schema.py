@@ -126,7 +126,8 @@ def migrate_schema(
             "finish, or run it again."
         )
     schema = read_schema(database)
-    current, latest = schema.get("version", 0), max(steps)
+    current = schema.get("version", 0)
+    latest = max(steps)
     if schema.get("min_version", 0) > latest:
         raise Corrupt(
             f"The database's schema is version {current}, but this Accord knows versions up to "

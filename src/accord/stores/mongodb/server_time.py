@@ -151,7 +151,9 @@ class ClusterClock:
         )
         if not is_unchanged and not self._source.compare_and_swap_agreed_time(last, new):
             return False
-        self._offset, self._wall_offset, self._synced_at = new.at - after, wall_offset, after
+        self._offset = new.at - after
+        self._wall_offset = wall_offset
+        self._synced_at = after
         return True
 
 

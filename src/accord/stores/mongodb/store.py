@@ -124,7 +124,8 @@ class MongoStore(
         """
         run_command = self._database.raw.command
         stats = self._database.read(lambda: run_command("dbStats", freeStorage=1))
-        size, reusable = int(stats["fsTotalSize"]), int(stats.get("totalFreeStorageSize", 0))
+        size = int(stats["fsTotalSize"])
+        reusable = int(stats.get("totalFreeStorageSize", 0))
         free = size - int(stats["fsUsedSize"])
         return DiskSpace(free=free + min(free, reusable), size=size)
 

@@ -148,7 +148,8 @@ class TaskWriter:
 
     def add(self, calls: Sequence[WriteRequest], *, alone: bool) -> list[list[Task]]:
         """Insert several callers' tasks. Return, for each task, the one now stored under its ID or key."""
-        now, work = max(now for _, now in calls), partial(self.add_in_transaction, calls)
+        now = max(now for _, now in calls)
+        work = partial(self.add_in_transaction, calls)
         return retry_on_duplicate(
             lambda check_duplicates: self._commits.commit(
                 now, partial(work, check_duplicates), fail_fast=not alone
@@ -295,7 +296,8 @@ def _deduplicate(
 
 def _record_effects(row: PreparedTask, previous_status: str | None, effects: CommitEffects) -> None:
     """Record a stored task's counter deltas and notices. ``previous_status`` is None for a new task."""
-    status, batch = row.fields["status"], row.fields["batch"]
+    status = row.fields["status"]
+    batch = row.fields["batch"]
     effects.deltas.increment(row.task.user, status, batch)
     effects.stored_bytes[row.task.user] += row.fields["size"]
     effects.deltas.count_completion(status, batch, previous_status)
@@ -313,5 +315,6 @@ def _stage_update(
         return False
     effects.subtract_task(state)
     _record_effects(row, state["status"], effects)
-    winners[row.task.id], stored[row.task.id] = row, row.fields
+    winners[row.task.id] = row
+    stored[row.task.id] = row.fields
     return True

@@ -233,7 +233,8 @@ class QueueIdCache:
         )
         queue_id = self._writer.execute(lambda db: get_or_create_queue_id(db, key, in_use))
         if in_use is not None:
-            self._recent_ids, self._pruned_at = {}, now
+            self._recent_ids = {}
+            self._pruned_at = now
         self._recent_ids[key] = queue_id
         return queue_id
 

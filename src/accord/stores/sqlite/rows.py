@@ -172,7 +172,8 @@ def _insert_specs(db: sqlite3.Connection, rows: Sequence[TaskRow]) -> None:
 
 def _count_row(deltas: CounterDeltas, row: TaskRow, previous_status: str | None) -> None:
     """Add a stored row to the counters. ``previous_status`` is None for a new task."""
-    status, batch = row[_STATUS_COLUMN], row[_BATCH_COLUMN]
+    status = row[_STATUS_COLUMN]
+    batch = row[_BATCH_COLUMN]
     deltas.increment(row[_USER_COLUMN], status, batch)
     deltas.count_completion(status, batch, previous_status)
 

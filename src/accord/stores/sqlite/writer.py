@@ -162,10 +162,8 @@ class GroupCommitWriter:
             while self._busy or not (self._pending or self._closing):
                 self._changed.wait()
             self._busy = True
-            jobs, self._pending = (
-                self._pending[:MAX_JOBS_PER_COMMIT],
-                self._pending[MAX_JOBS_PER_COMMIT:],
-            )
+            jobs = self._pending[:MAX_JOBS_PER_COMMIT]
+            self._pending = self._pending[MAX_JOBS_PER_COMMIT:]
             return jobs
 
     def _commit(self, jobs: list[_Job[Any]]) -> None:

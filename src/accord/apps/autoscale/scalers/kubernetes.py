@@ -19,7 +19,8 @@ from accord.core.model.errors import Invalid, Unavailable
 from accord.core.model.ids import ExecutorName
 
 DELETION_COST_ANNOTATION = "controller.kubernetes.io/pod-deletion-cost"
-LOW_COST, DEFAULT_COST = "-1000", "0"
+LOW_COST = "-1000"
+DEFAULT_COST = "0"
 TIMEOUT_SECONDS = (2.0, 5.0)
 """The connect timeout and the read timeout."""
 _NAMESPACE_FILE = Path("/var/run/secrets/kubernetes.io/serviceaccount/namespace")
@@ -47,7 +48,8 @@ class KubernetesScaler:
             "namespace": namespace or default_namespace,
             "_request_timeout": TIMEOUT_SECONDS,
         }
-        self._apps, self._core = client.AppsV1Api(api), client.CoreV1Api(api)
+        self._apps = client.AppsV1Api(api)
+        self._core = client.CoreV1Api(api)
 
     def list_machines(self) -> list[ExecutorName]:
         """Return the pod names, plus an empty name for each replica that has no pod yet."""

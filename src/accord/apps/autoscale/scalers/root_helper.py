@@ -63,7 +63,8 @@ class RootHelperScaler:
                 self._helper.communicate(_CLOSE_LINE)
 
     def _call(self, request: _Request) -> list[ExecutorName]:
-        requests, responses = self._helper.stdin, self._helper.stdout
+        requests = self._helper.stdin
+        responses = self._helper.stdout
         with self._lock:
             if self._closed or requests is None or responses is None:
                 return []

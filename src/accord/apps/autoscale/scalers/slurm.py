@@ -111,8 +111,10 @@ class SlurmScaler:
             if state in _FAILED_STATES and known.state not in _FAILED_STATES:
                 self._record_failure(name, jobs[name])
             elif state == known.state == "RUNNING" and self._clock.monotonic() >= self._retry_at:
-                self._failures, self._failure_message = 0, ""
-        self._jobs, self._listed_at = jobs, self._clock.monotonic()
+                self._failures = 0
+                self._failure_message = ""
+        self._jobs = jobs
+        self._listed_at = self._clock.monotonic()
 
     def _record_failure(self, name: ExecutorName, job: _Job) -> None:
         self._failures += 1
@@ -143,7 +145,8 @@ class SlurmScaler:
                 self._submit(ExecutorName(f"{self._pool.name}-{self._ids.random_string()[-8:]}"))
 
     def _submit(self, name: ExecutorName) -> None:
-        pool, output_path = self._pool, _output_path(name)
+        pool = self._pool
+        output_path = _output_path(name)
         try:
             output_path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
         except OSError as error:

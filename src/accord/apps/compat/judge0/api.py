@@ -44,7 +44,8 @@ from accord.gateway.http.auth import current_caller, current_services
 from accord.ports.judicator import TaskView
 
 _VERSION = "1.14.0"
-_EXTRA_PREFIX, _COMBINED_PREFIX = "/extra", "/judge0"
+_EXTRA_PREFIX = "/extra"
+_COMBINED_PREFIX = "/judge0"
 SUBMIT_PATHS = tuple(
     f"{prefix}/submissions{suffix}"
     for prefix in ("", _EXTRA_PREFIX, _COMBINED_PREFIX)
@@ -126,7 +127,8 @@ def language(id_: int) -> Response:
 @_flavor.get("/config_info")
 def config_info() -> Response:
     """Return the limits. Judge0's client requires every field to be present."""
-    settings, defaults = current_services().settings, DEFAULT_EXECUTE_LIMITS
+    settings = current_services().settings
+    defaults = DEFAULT_EXECUTE_LIMITS
     caps = settings.caps
     disabled = (
         "enable_per_process_and_thread_memory_limit enable_per_process_and_thread_time_limit enable_network "
@@ -237,7 +239,8 @@ def _check_batch_size(size: int) -> None:
 def get_batch() -> Response:
     """Return several submissions, in the order of their tokens; null for an unknown one."""
     listed = request.headers.get("tokens") or request.args.get("tokens", "")
-    tokens, fields = [token for token in listed.strip().split(",") if token], _requested_fields()
+    tokens = [token for token in listed.strip().split(",") if token]
+    fields = _requested_fields()
     _check_batch_size(len(tokens))
     results: list[dict[str, Any] | None] = [None] * len(tokens)
     try:

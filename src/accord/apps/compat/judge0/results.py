@@ -106,7 +106,8 @@ def _whole(*contents: Content | None) -> list[_Span]:
 
 
 def _request_fields(task: Task) -> dict[str, Any]:
-    spec, limits = task.spec, task.spec.execute.limits
+    spec = task.spec
+    limits = task.spec.execute.limits
     labelled = {name: _parse_label(task.labels.get(f"judge0.{name}")) for name in LABELLED_FIELDS}
     if labelled["language_id"] not in LANGUAGE_BY_ID:  # a task of another API
         labelled["language_id"] = MULTI_FILE_ID
@@ -137,9 +138,16 @@ def _parse_label(text: str | None) -> Any:
 
 
 def _result_fields(task: Task) -> dict[str, Any]:
-    result, status = result_of(task), status_of(task)
-    waiting_id = 13 if status.done else 1 if status is Status.PENDING else 2
-    status_id = _status_id(result) if result else waiting_id
+    result = result_of(task)
+    status = status_of(task)
+    if result:
+        status_id = _status_id(result)
+    elif status.done:
+        status_id = 13  # Internal Error
+    elif status is Status.PENDING:
+        status_id = 1  # In Queue
+    else:
+        status_id = 2  # Processing
     return {
         "token": task.id,
         "status_id": status_id,
@@ -188,7 +196,7 @@ def _status_id(result: Result) -> int:
 def _message(verdict: Verdict, step: StepResult) -> str | None:
     """Return what isolate, Judge0's sandbox, would say."""
     if verdict is Verdict.TIME_LIMIT:
-        return "Time limit exceeded" + " (wall clock)" * (step.limit == "wall")
+        return "Time limit exceeded (wall clock)" if step.limit == "wall" else "Time limit exceeded"
     if verdict is Verdict.RUNTIME_ERROR:
         if step.signal:
             return f"Caught fatal signal {step.signal}"

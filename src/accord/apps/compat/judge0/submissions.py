@@ -25,7 +25,8 @@ from accord.gateway.http.fairness import run_in_thread
 API_NAME = "judge0"
 KIB = 1024
 MAX_RUNS = 20
-DEFAULT_CPU_SECONDS, DEFAULT_WALL_SECONDS = 5.0, 10.0
+DEFAULT_CPU_SECONDS = 5.0
+DEFAULT_WALL_SECONDS = 10.0
 MAX_EXTRA_SECONDS = 5.0
 MAX_STACK_KIB = 128_000
 LABELLED_FIELDS = (
@@ -113,7 +114,8 @@ def _describe(error: ErrorDetails) -> str:
 
 
 def _find_errors(submission: Submission) -> dict[str, str]:
-    settings, errors = current_services().settings, {}
+    settings = current_services().settings
+    errors = {}
     language = LANGUAGE_BY_ID.get(submission.language_id)
     if language is None:
         errors["language_id"] = f"language with id {submission.language_id} doesn't exist"
@@ -185,10 +187,8 @@ def _prepare_archive(encoded: str) -> str:
 
     Accord would take such a directory for the wrapper of a project, and unpack only its contents.
     """
-    stream, caps = (
-        io.BytesIO(_decode(encoded, "additional_files")),
-        current_services().settings.sandbox,
-    )
+    stream = io.BytesIO(_decode(encoded, "additional_files"))
+    caps = current_services().settings.sandbox
 
     def prepare() -> str:
         if strip_top_directory(check_zip(stream, caps, "additional_files")):

@@ -35,7 +35,8 @@ def run_response(runner: Runner, verdict: Verdict, compiled: Json | None, ran: J
     if compiled and compiled["return_code"] == MISSING_TOOL_EXIT_CODE:
         return error_response(compiled["stderr"])
     if runner.hides_compile:
-        compiled, ran = None, ran or compiled
+        ran = ran or compiled
+        compiled = None
     return {
         "status": "Success" if verdict in _CHECK_VERDICTS else "Failed",
         "message": verdict.replace("_", " ") if verdict in _LIMIT_VERDICTS else "",

@@ -121,7 +121,8 @@ def evaluate() -> Response:
 
 
 def _evaluate(body: EvaluateRequest) -> Response:
-    config, tests = body.config, body.config.provided_data.test_cases
+    config = body.config
+    tests = body.config.provided_data.test_cases
     language = "nodejs" if config.language in ("javascript", "js") else config.language
     check_language(language, "config.language")
     if isinstance(tests, dict) and tests.get("type") == "assert":
@@ -187,7 +188,8 @@ def _extract_code(completion: str, language: str, config: Config) -> str:
 
 def _plan(language: str, code: str, config: Config) -> tuple[Suite, Schedule]:
     """Return the suite for tests with inputs and outputs, with ScaleBox's default timeouts."""
-    data, extra = config.provided_data, config.extra
+    data = config.provided_data
+    extra = config.extra
     tests = _read_tests(data)
     kind = tests[0].type or ("function_call" if tests[0].fn_name else "stdin_stdout")
     is_in_process = language == "python" and isinstance(config.provided_data.test_cases, dict)
@@ -230,7 +232,8 @@ def _read_tests(data: ProvidedData) -> list[Test]:
     if isinstance(items, str):
         items = parse_json_parameter(items, "config.provided_data.test")
     elif isinstance(items, dict):
-        inputs, outputs = items.get("input"), items.get("output")
+        inputs = items.get("input")
+        outputs = items.get("output")
         if not (isinstance(inputs, list) and isinstance(outputs, list)) or len(inputs) > len(
             outputs
         ):

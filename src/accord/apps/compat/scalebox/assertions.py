@@ -116,7 +116,8 @@ def assert_program(
         tuples = "import org.javatuples.*;\n" if _JAVA_TUPLE_PATTERN.search(full_code) else ""
         full_code = tuples + full_code.replace("class Problem", "class Main")
     if language == "go":
-        language, full_code = "go_test", _merge_go_headers(full_code)
+        language = "go_test"
+        full_code = _merge_go_headers(full_code)
     program = build_program(language, full_code, resources)
     return AssertProgram(code, full_code, Suite(program=program, cases=[{}], is_asserted=True))
 

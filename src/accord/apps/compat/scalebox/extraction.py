@@ -14,7 +14,9 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 
 _FENCE = "```"
-_FENCED_PRIORITY, _UNCLOSED_PRIORITY, _HEURISTIC_PRIORITY = 30, 20, 10
+_FENCED_PRIORITY = 30
+_UNCLOSED_PRIORITY = 20
+_HEURISTIC_PRIORITY = 10
 _TAGS_BY_LANGUAGE = {
     "bash": "bash Bash BASH sh shell",
     "c": "c C",
@@ -74,7 +76,8 @@ def _find_blocks(completion: str, language: str) -> list[CodeBlock]:
 
 def extract_fenced_code(completion: str) -> list[CodeBlock]:
     """Return the blocks between a fence and the next fence that begins a line."""
-    blocks, position = [], 0
+    blocks = []
+    position = 0
     while opening := _find_opening(completion, position):
         language, start = opening
         end, position = next(_iter_closings(completion, start), (-1, -1))
@@ -122,7 +125,8 @@ def extract_heuristic_code(completion: str, language: str = "") -> list[CodeBloc
 
 def _iter_python_definitions(lines: list[str]) -> Iterator[str]:
     """Yield each function or class with an indented body, and the imports and comments just before it."""
-    start = index = 0
+    start = 0
+    index = 0
     while index < len(lines):
         end = index + 1
         if _PYTHON_DEFINITION_PATTERN.match(lines[index]):

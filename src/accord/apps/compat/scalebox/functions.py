@@ -175,7 +175,8 @@ def _write_test(harness: _Harness, index: int, test: FunctionTest) -> str:
             return harness.booleans[value]
         return f'"{value}"' if isinstance(value, str) else str(value)
 
-    arguments, output = test.arguments, test.output
+    arguments = test.arguments
+    output = test.output
     if test.is_json:
         with contextlib.suppress(ValueError):
             arguments, output = _parse_json_test(test)

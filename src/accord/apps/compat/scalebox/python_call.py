@@ -35,7 +35,8 @@ def format_value(value: Any) -> str:
     if isinstance(value, list):
         return f"[{', '.join(map(format_value, value))}]"
     if isinstance(value, tuple):
-        return f"({', '.join(map(format_value, value))}{',' * (len(value) == 1)})"
+        trailing_comma = "," if len(value) == 1 else ""
+        return f"({', '.join(map(format_value, value))}{trailing_comma})"
     if isinstance(value, dict):
         items = (f"{format_value(key)}: {format_value(item)}" for key, item in value.items())
         return f"{{{', '.join(sorted(items))}}}"

@@ -72,7 +72,8 @@ def _ask_judge(judge: Program, tests: Sequence[StdioTest], runs: Sequence[CaseRu
         size += len(inputs[run.index])
         if size > _MAX_JUDGED_BYTES or run is runs[-1]:
             accepted |= _run_judge(judge, inputs)
-            inputs, size = {}, 0
+            inputs = {}
+            size = 0
     return accepted
 
 

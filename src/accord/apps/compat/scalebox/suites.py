@@ -26,7 +26,8 @@ from accord.core.model.spec import YEAR_SECONDS
 from accord.gateway.api.cases import case_results
 from accord.gateway.http.fairness import yield_to_others
 
-_WORKERS, _PYTHON_TESTS_PER_WORKER = 32, 6
+_WORKERS = 32
+_PYTHON_TESTS_PER_WORKER = 6
 """ScaleBox's default ``max_runner_concurrency`` and ``cases_per_subworker``."""
 _MAX_REPORTED_BYTES = 4 * MIB
 """Of each stream, shared equally by the tests."""
@@ -88,9 +89,12 @@ def _iter_tests(suite: Suite, schedule: Schedule) -> Iterator[Json]:
     of busy slots, the measured times are replayed on its workers. A task runs tests for ``total_timeout``
     in all, and the next one starts only if the deadline has not passed in that replay.
     """
-    count, done, workers = len(suite.cases), 0, [0.0] * (_WORKERS - 1)
+    count = len(suite.cases)
+    done = 0
+    workers = [0.0] * (_WORKERS - 1)
     tests_per_worker = _PYTHON_TESTS_PER_WORKER if schedule.is_in_process else 1
-    now, rest = 0.0, error_response("Total Timeout")
+    now = 0.0
+    rest = error_response("Total Timeout")
     while done < count and now <= schedule.total_seconds:
         task = run_compat_task(API_NAME, _task_document(suite, schedule, done))
         if status_of(task) is Status.CANCELLED:  # a failed test would count against the program
@@ -157,19 +161,26 @@ class _Report:
         return run_response(self._suite.program.runner, self._result.verdict, self._compiled, None)
 
     def describe(self, run: CaseRun, *, is_accepted: bool) -> Json:
-        suite, case, step = self._suite, run.result, self._result.execute or StepResult()
-        stdout, stderr = self._read(step.stdout, case.stdout), self._read(step.stderr, case.stderr)
+        suite = self._suite
+        case = run.result
+        step = self._result.execute or StepResult()
+        stdout = self._read(step.stdout, case.stdout)
+        stderr = self._read(step.stderr, case.stderr)
         verdict = Verdict.OK if is_accepted else case.verdict
         reason = case.feedback.message if case.feedback and not is_accepted else ""
         if run.index in suite.malformed:
-            verdict, reason = Verdict.WRONG_ANSWER, suite.malformed[run.index]
+            verdict = Verdict.WRONG_ANSWER
+            reason = suite.malformed[run.index]
         elif verdict is Verdict.OK and not stdout.endswith(suite.pass_marker):
-            verdict, reason = Verdict.WRONG_ANSWER, "The program exited before the end of the test."
-        passed, message = verdict is Verdict.OK, reason
+            verdict = Verdict.WRONG_ANSWER
+            reason = "The program exited before the end of the test."
+        passed = verdict is Verdict.OK
+        message = reason
         if suite.is_asserted and verdict is Verdict.WRONG_ANSWER:
             is_assertion = case.feedback is not None and case.feedback.check == ASSERTION_CHECK
             stderr += f"AssertionError: {reason}" if is_assertion else reason
-            verdict, message = Verdict.RUNTIME_ERROR, "Wrong Answer"
+            verdict = Verdict.RUNTIME_ERROR
+            message = "Wrong Answer"
         elif verdict is Verdict.TIME_LIMIT:
             message = "Case Timeout"
         ran = command_result(case, verdict, stdout.removesuffix(suite.pass_marker), stderr)

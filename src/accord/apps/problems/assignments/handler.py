@@ -118,7 +118,8 @@ class AssignmentHandler(AssignmentCalls):
         self, course: Course, assignments: tuple[Assignment, ...], user: UserName
     ) -> Iterator[Target]:
         """Yield the assignments that a member or teacher of the course may see, as they are for them."""
-        role, now = course.role_of(user), self._store.now()
+        role = course.role_of(user)
+        now = self._store.now()
         for assignment in assignments:
             target = self.build_target(course, assignment)
             if role != "student":
@@ -127,7 +128,8 @@ class AssignmentHandler(AssignmentCalls):
                 yield replace(target, adjustment=find_adjustments(self._store, target.key).of(user))
 
     def find_targets(self, reference: str, user: str) -> Targets:
-        viewer, courses = UserName(user), self._courses.list_courses(user).items
+        viewer = UserName(user)
+        courses = self._courses.list_courses(user).items
         course_name, is_assignment, name = reference.rpartition("/")
         entry = None if is_assignment else self._find_problem(name, viewer)
         if entry and entry.owner == viewer:
@@ -171,7 +173,8 @@ class AssignmentHandler(AssignmentCalls):
     # -- changing ----------------------------------------------------------------------------
 
     def put_assignment(self, course: str, change: AssignmentChange) -> Target:
-        name, problem = change.values.name, change.values.problem
+        name = change.values.name
+        problem = change.values.problem
         check_constraints(change.values)
         if (number := change.values.version) and not find_version(self._store, problem, number):
             raise Invalid(f"The problem {problem} has no version {number}.", field="version")
@@ -202,8 +205,11 @@ class AssignmentHandler(AssignmentCalls):
 
     def copy_course(self, course: str, user: str, copy: CourseCopy) -> Course:
         check_constraints(copy)
-        source, now = self._courses.get_course(course), self._store.now()
-        days, zone, contest = copy.shift_days, source.timezone, source.contest
+        source = self._courses.get_course(course)
+        now = self._store.now()
+        days = copy.shift_days
+        zone = source.timezone
+        contest = source.contest
         owner = UserName(user) if source.is_taught_by(UserName(user)) else source.owner
         change = CourseChange(
             title=copy.title,

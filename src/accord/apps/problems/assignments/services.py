@@ -48,7 +48,8 @@ def assignment_out(target: Target) -> AssignmentOut:
 def save_assignment(course_name: str, name: str, fields: Mapping[str, Any]) -> Target:
     """Create an assignment or change its fields. Raises NotFound, Forbidden or Invalid."""
     course = get_editable_course(course_name)
-    values, existing = parse_times(fields, course.timezone), course.find(name)
+    values = parse_times(fields, course.timezone)
+    existing = course.find(name)
     given = values.pop("problem", "")
     if existing and given in ("", existing.problem):
         problem = existing.problem

@@ -89,16 +89,15 @@ def push(
 
 def _print_trials(trials: Sequence[Trial]) -> None:
     has_scores = any(trial.score not in (None, 0, 1) for trial in trials)
-    columns = ("", "program", "must be", "is", *(["points"] * has_scores), "slowest test")
-    rows = [
-        (
-            "✓" if trial.passed else "✗",
-            trial.name,
-            trial.expected,
-            trial.actual,
-            *(["" if trial.score is None else f"{trial.score:g}"] * has_scores),
-            format_seconds(trial.max_cpu_seconds),
-        )
-        for trial in trials
-    ]
+    columns = ["", "program", "must be", "is"]
+    if has_scores:
+        columns.append("points")
+    columns.append("slowest test")
+    rows = []
+    for trial in trials:
+        row = ["✓" if trial.passed else "✗", trial.name, trial.expected, trial.actual]
+        if has_scores:
+            row.append("" if trial.score is None else f"{trial.score:g}")
+        row.append(format_seconds(trial.max_cpu_seconds))
+        rows.append(row)
     print_table(columns, rows, shrink_column="is", overflow="fold")

@@ -13,7 +13,8 @@ from pathlib import Path
 
 from accord.apps.problems.authoring.packages.package import read_package
 
-INPUT_FILE, OUTPUT_FILE = "package.zip", "result.zip"
+INPUT_FILE = "package.zip"
+OUTPUT_FILE = "result.zip"
 DOCUMENT_FILE = "package.json"
 """In the result: the ``ProblemPackage``, with ``{PATH_KEY: NAME}`` for each file or directory."""
 PATH_KEY = "$path"

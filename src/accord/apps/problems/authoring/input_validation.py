@@ -31,7 +31,8 @@ def validate_inputs(
 ) -> Iterator[Trial]:
     """Yield a trial for each validator that is a program, and one for the invalid inputs if there are any."""
     invalid_names = [case["name"] for case in validators[0].invalid] if validators else []
-    unrejected, has_run_all = set(invalid_names), True
+    unrejected = set(invalid_names)
+    has_run_all = True
     for validator in validators:
         if not validator.program:
             has_run_all = False

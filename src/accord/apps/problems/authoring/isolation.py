@@ -33,10 +33,12 @@ def mark_unisolated_cases(
     is_required = problem["interactor"].pop("require_isolation", False)
     tried: set[int] = set()
     while True:
-        runs, changed = run_accepted(), False
+        runs = run_accepted()
+        changed = False
         failed = {result.number for _, result in _list_results(runs) if result.verdict != "ok"}
         for name, result in _list_results(runs):
-            case, isolation = cases[result.number - 1], result.test_isolation or {}
+            case = cases[result.number - 1]
+            isolation = result.test_isolation or {}
             if not isolation.get("isolated", True):
                 case.setdefault("unisolated", isolation["reason"])
             elif result.verdict != "ok" and result.number not in tried:

@@ -12,7 +12,8 @@ from typing import Any
 from accord.client import Client, Conflict
 
 _MISSING_EXIT_CODE = 127
-_WALL_SECONDS, _MEMORY_BYTES = 60, 512 << 20
+_WALL_SECONDS = 60
+_MEMORY_BYTES = 512 << 20
 _DEADLINE_SECONDS = 300
 """Also covers the wait for an executor."""
 _PAGE_PATTERN = re.compile(r"\n!\[Page \d+ of the statement\]\((\S+)\)\n")

@@ -100,7 +100,8 @@ def _resolve_files(
 
     ``uploads`` remembers the blobs by path, because many test cases may link to one large file.
     """
-    budget, inline = _MAX_INLINE_BYTES, dict[Path, Any]()
+    budget = _MAX_INLINE_BYTES
+    inline = dict[Path, Any]()
     files = sorted(_find_paths(problem), key=lambda path: path.stat().st_size)
     for path in files:
         if path.stat().st_size > budget:

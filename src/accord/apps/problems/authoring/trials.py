@@ -94,7 +94,8 @@ def assess(
         and not timing.strict_margin
         and meets_expectations(example, margin_run)
     ):
-        errors, warnings = [], [*warnings, "it gets the expected verdict only with extra time"]
+        errors = []
+        warnings = [*warnings, "it gets the expected verdict only with extra time"]
     elif not errors and margin_run and time_limit and _misses_margin(rules, margin_run):
         seconds = time_limit * timing.safety_margin
         (errors if timing.strict_margin else warnings).append(

@@ -106,7 +106,8 @@ class Verifier:
 
     def check_outputs(self) -> list[Trial]:
         """Give the package's example outputs to its checker, through a program that prints them."""
-        outputs, rule = self._package.outputs, self._problem.get("expected")
+        outputs = self._package.outputs
+        rule = self._problem.get("expected")
         if not outputs or (isinstance(rule, Mapping) and rule.get("file")):
             return []
         self._report("Checking the model answers")
@@ -157,7 +158,8 @@ class Verifier:
 
     def check_submissions(self) -> list[Trial]:
         """Run the example submissions, and set ``time_limit`` if the package has none."""
-        package, trials = self._package, dict[str, Trial]()
+        package = self._package
+        trials = dict[str, Trial]()
         languages, who_lacks = self._list_languages() if package.programs else ((), "")
         for example in package.programs:
             if isinstance(source := _load_source(example, languages, who_lacks), str):
@@ -215,7 +217,8 @@ class Verifier:
         finished = [t for t in times if t is not None and t < _CALIBRATION_CPU_SECONDS]
         if not finished or (self.time_limit or 0) >= _CALIBRATION_CPU_SECONDS:
             return False
-        previous, needed = self.time_limit, self._package.timing.time_limit(max(finished))
+        previous = self.time_limit
+        needed = self._package.timing.time_limit(max(finished))
         self.time_limit = max(previous or 0, needed)
         return self.time_limit != previous
 
@@ -226,7 +229,8 @@ class Verifier:
 
         A run under a higher limit stands for one under the time limit if no test case ended between them.
         """
-        limit, margin = self.time_limit, self._package.timing.safety_margin
+        limit = self.time_limit
+        margin = self._package.timing.safety_margin
         if limit is None or margin == 1:
             slow = []
         else:

@@ -161,7 +161,8 @@ def put(path: ProblemPath, query: NoQuery) -> Response:  # noqa: ARG001  # rejec
     """
     who = current_caller()
     who.require_role(Role.TEACHER)
-    name, owner = ProblemName(path.problem), resolve_owner(path.problem, who)
+    name = ProblemName(path.problem)
+    owner = resolve_owner(path.problem, who)
     checked_name(short_name(name, owner))
     services = current_services()
     intake = ProblemIntake(services, new_pending_blobs(owner), owner)

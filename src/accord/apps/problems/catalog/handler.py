@@ -38,15 +38,18 @@ from accord.judicator.state.versioned import scan_all, update_value
 from accord.ports.blobs import BlobUser
 from accord.ports.store import KeyValueStore
 
-ENTRY_PREFIX, VERSION_PREFIX = "problem/", "problem-version/"
+ENTRY_PREFIX = "problem/"
+VERSION_PREFIX = "problem-version/"
 """Where the store keeps them."""
 RESERVATION_PREFIX = "problem-reservation/"
 PAGE_SIZE = 1000
 MAX_VERSION_BYTES = 512 << 10
-SMALL_ENTRY_BYTES, MAX_EXCESS_BYTES_PER_OWNER = 1 << 10, 2 << 20
+SMALL_ENTRY_BYTES = 1 << 10
+MAX_EXCESS_BYTES_PER_OWNER = 2 << 20
 """Every user's listing reads all entries, so their bytes beyond a small one's are limited."""
 
-_read_version, _entry_reader = Decoder(ProblemVersion), Decoder(ProblemEntry)
+_read_version = Decoder(ProblemVersion)
+_entry_reader = Decoder(ProblemEntry)
 replace = msgspec.structs.replace
 
 
@@ -72,10 +75,8 @@ class ProblemHandler(ProblemCalls):
         self._min_isolation = context.settings.min_isolation
 
     def put_problem(self, new: ProblemVersion) -> ProblemVersion:
-        assignment_name, courses = (
-            ids.validate_name(short_name(new.name, new.owner)),
-            new.audience.courses,
-        )
+        assignment_name = ids.validate_name(short_name(new.name, new.owner))
+        courses = new.audience.courses
         new = replace(new, name=self._choose_name(new.name, new.owner))
         assignment = Assignment(name=assignment_name, problem=new.name)
         users = self._courses.resolve_names(new.owner, new.audience.users, "audience")
@@ -185,7 +186,8 @@ class ProblemHandler(ProblemCalls):
         return version
 
     def list_problems(self, query: ProblemQuery, user: str) -> ProblemPage:
-        viewer, now = UserName(user), self._store.now()
+        viewer = UserName(user)
+        now = self._store.now()
         assigned = {
             (assignment.problem, teacher)
             for course in self._courses.list_courses(user).items

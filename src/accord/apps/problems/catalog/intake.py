@@ -113,7 +113,8 @@ class ProblemIntake:
 
     def _expand_short_forms(self, document: Document) -> Document:
         """Expand short forms. Values of the wrong type are left for the conversion to reject."""
-        caps, expanded = self._settings.caps, dict(document)
+        caps = self._settings.caps
+        expanded = dict(document)
         task: Document = {
             name: expanded[name] for name in ("check", "expected", "redundancy") if name in expanded
         }

@@ -52,7 +52,8 @@ def get_target(reference: str, *, any_assignment: bool = False) -> Target:
     Of several assignments of one problem, the only open one is meant, or with ``any_assignment`` the first.
     Raises Invalid if that leaves several.
     """
-    targets, now = _find_targets(reference), current_services().clock.now()
+    targets = _find_targets(reference)
+    now = current_services().clock.now()
     if len({target.entry.name for target in targets}) == 1:
         targets = tuple(t for t in targets if now < t.own_deadline.cutoff) or targets
         targets = targets[:1] if any_assignment else targets
@@ -78,7 +79,8 @@ def list_related_targets(target: Target) -> tuple[Target, ...]:
 
 def list_visible_problems(query: ProblemQuery) -> ProblemPage:
     """Return a page of the problems that the caller may see."""
-    who, client = current_caller(), problem_client()
+    who = current_caller()
+    client = problem_client()
     who.require_role(Role.READER)
     return client.list_all_problems(query) if who.admin else client.list_problems(query, who.user)
 
@@ -140,8 +142,10 @@ def stored_problem_out(version: ProblemVersion) -> ProblemOut:
 
 def problem_out(target: Target, version: ProblemVersion) -> ProblemOut:
     """Return a problem as the caller may see it."""
-    path, audience = api_path(target), version.audience
-    teaches, statement = caller_grades(target), _read_text(version.statement) or ""
+    path = api_path(target)
+    audience = version.audience
+    teaches = caller_grades(target)
+    statement = _read_text(version.statement) or ""
     return ProblemOut.from_sources(
         version,
         title=version.title or version.name,
@@ -197,7 +201,8 @@ def _isolation_warnings(version: ProblemVersion) -> list[str]:
     """Warn if hidden test cases may run without cgroups, unless the problem names its isolation itself."""
     if version.requires.isolation or version.case_pack.samples == version.case_pack.case_count:
         return []
-    services, rank = current_services(), ISOLATION_LEVELS.index
+    services = current_services()
+    rank = ISOLATION_LEVELS.index
     levels = {
         executor.info.isolation.level
         for executor in own_executors(services.judicator.executors())

@@ -137,10 +137,8 @@ def render_statement(
         cmarkgfm.Options.CMARK_OPT_FOOTNOTES | cmarkgfm.Options.CMARK_OPT_UNSAFE,
         ["table", "autolink", "strikethrough"],
     )
-    tag_count, formatting_chars = (
-        html.count("<"),
-        sum(map(len, _FORMATTING_TAG_PATTERN.findall(html))),
-    )
+    tag_count = html.count("<")
+    formatting_chars = sum(map(len, _FORMATTING_TAG_PATTERN.findall(html)))
     if tag_count > _MAX_TAGS or tag_count * formatting_chars > _MAX_REPEATED_CHARS:
         return _show_as_source(text)
     for tag in sorted({*map(str.lower, _TAG_PATTERN.findall(html))} - _TAGS - {"section"}):
@@ -168,7 +166,8 @@ def _show_as_source(text: str) -> RenderedStatement:
 
 def _estimate_cells(markdown: str) -> int:
     """Return about the most cells that the tables can have. A blank line ends a table."""
-    cells = columns = 0
+    cells = 0
+    columns = 0
     for line in re.split(r"\r\n?|\n", markdown):
         columns = max(columns, line.count("|")) if line.strip(" \t") else 0
         cells += columns

@@ -67,7 +67,8 @@ def get(path: CoursePath, query: NoQuery) -> Response:  # noqa: ARG001  # reject
 def put(path: CoursePath, query: NoQuery, body: CourseIn) -> Response:  # noqa: ARG001  # rejects query parameters
     """Create or update a course. Omitted fields are unchanged."""
     fields = body.model_dump(exclude_none=True)
-    problems, contest = fields.pop("problems", None), fields.pop("contest", None)
+    problems = fields.pop("problems", None)
+    contest = fields.pop("contest", None)
     change = CourseChange(
         removes_contest=contest is None and "contest" in body.model_fields_set,
         **cast(

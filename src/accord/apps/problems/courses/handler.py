@@ -59,14 +59,16 @@ COURSE_PREFIX = "course/"
 ROSTER_PREFIX = "course-roster/"
 ADJUSTMENTS_PREFIX = "course-adjustments/"
 """By the key of the assignment, which begins with the name of its course."""
-CREATOR_PREFIX, USER_COUNT_PREFIX = "course-user/", "course-user-count/"
+CREATOR_PREFIX = "course-user/"
+USER_COUNT_PREFIX = "course-user-count/"
 """By user: their creator. By teacher: the number of users that they created."""
 MAX_COURSES = 1000
 MAX_TOTAL_BYTES = 6 << 20
 """All courses together must fit in one RPC response."""
 TOKEN_TTL_SECONDS = 365 * 24 * 3600.0
 
-_course_reader, _read_roster = Decoder(Course), Decoder(Roster)
+_course_reader = Decoder(Course)
+_read_roster = Decoder(Roster)
 _read_course = functools.lru_cache(MAX_COURSES)(_course_reader)
 """Cached, since every token check and problem listing reads the courses, and they rarely change."""
 _adjustments_reader = Decoder(Adjustments)
@@ -335,7 +337,8 @@ class CourseHandler(CourseCalls):
 
     def set_members(self, name: str, members: Members) -> Course:
         check_constraints(members)
-        course, old = self.get_course(name), self.roster(name)
+        course = self.get_course(name)
+        old = self.roster(name)
         added = {member.user for member in members.items} - {*course.members}
         names = [UserName(ids.validate_name(user, "user")) for user in added]
         users = self.resolve_names(course.owner, names, "user")
@@ -453,7 +456,8 @@ class CourseHandler(CourseCalls):
         """Issue a token to each user who has none that works, or with ``reissue`` replace everyone's."""
         if reissue:
             self._revoke_tokens(None, {*users})
-        now, wanted = self._store.now(), {*users}
+        now = self._store.now()
+        wanted = {*users}
         equipped = {
             token.user
             for token in self._store.tokens()

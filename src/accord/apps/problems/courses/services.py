@@ -70,7 +70,8 @@ def get_graded_course(name: str) -> Course:
 
 def course_out(course: Course) -> CourseOut:
     """Return a course as the caller may see it."""
-    is_staff, now = caller_grades_course(course), current_services().clock.now()
+    is_staff = caller_grades_course(course)
+    now = current_services().clock.now()
     return CourseOut.from_sources(
         course,
         title=course.title or course.name,

@@ -143,7 +143,9 @@ def rank_participants(
     results = []
     for user in users:
         cells = tuple([column.get(user) for column in columns])
-        score, penalty, last_minute = 0.0, 0, 0
+        score = 0.0
+        penalty = 0
+        last_minute = 0
         for cell in cells:
             if cell and cell.score:
                 score += cell.score

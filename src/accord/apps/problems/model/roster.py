@@ -86,7 +86,8 @@ def merge_rosters(old: Roster, new: Roster, members: Collection[UserName]) -> Ro
     )
     profiles = {}
     for user in members:
-        before, listed = old.profile_of(user), new.profile_of(user)
+        before = old.profile_of(user)
+        listed = new.profile_of(user)
         profile = new.profiles.get(user) or Profile(
             listed.name or before.name, listed.section or before.section
         )

@@ -49,6 +49,7 @@ def standings(
     names = [problem.key for problem in problems]
     rows = []
     for user in students:
-        user_scores, total = scores_by_user.get(user, {}), totals.get(user, 0.0)
+        user_scores = scores_by_user.get(user, {})
+        total = totals.get(user, 0.0)
         rows.append(Standing(user=user, total=total, scores=tuple(map(user_scores.get, names))))
     return rows

@@ -197,7 +197,8 @@ def score_submissions(
             user=user, problem=target.key, score=manual, attempts=0, manual_points=manual
         )
         return None if manual is None else manual_only
-    due, zone = target.due_time(adjustment), target.timezone
+    due = target.due_time(adjustment)
+    zone = target.timezone
 
     def penalize(points: float, time: float) -> float:
         days = count_days_late(time, due, zone)
@@ -259,7 +260,8 @@ def group_submissions(
     roots: dict[TaskId, TaskId] = {}
     by_user: defaultdict[UserName, dict[TaskId, TaskScore]] = defaultdict(dict)
     for attempt in _ordered_attempts(attempts):
-        root, by_root = _original_task(attempt, roots), by_user[attempt.user]
+        root = _original_task(attempt, roots)
+        by_root = by_user[attempt.user]
         previous = by_root.get(root)
         if previous is None:
             by_root[root] = attempt
@@ -291,7 +293,8 @@ def _rank(attempt: TaskScore, active_version: int) -> tuple[bool, bool, bool, in
     )
 
 
-_by_points, _by_time = attrgetter("points"), attrgetter("add_time")
+_by_points = attrgetter("points")
+_by_time = attrgetter("add_time")
 
 
 def _counted_submission(submissions: Sequence[TaskScore], target: Target) -> TaskScore:
@@ -323,7 +326,8 @@ def select_for_rejudge(attempts: Iterable[TaskScore], version: int) -> list[Task
     """
     roots: dict[TaskId, TaskId] = {}
     first_tasks: dict[TaskId, TaskId] = {}
-    covered, wanted = set(), set()
+    covered = set()
+    wanted = set()
     for attempt in sorted(attempts):
         root = _original_task(attempt, roots)
         first_tasks.setdefault(root, attempt.task)

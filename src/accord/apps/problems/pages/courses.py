@@ -243,7 +243,8 @@ def _render_course(
     name: str, added: list[PersonOut] | None = None, error: AccordError | None = None
 ) -> str:
     course = get_editable_course(name)
-    members, user = list_members(course), current_caller().user
+    members = list_members(course)
+    user = current_caller().user
     problems = list_visible_problems(ProblemQuery(limit=1000)).items
     return render_template(
         "course.html",

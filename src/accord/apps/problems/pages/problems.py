@@ -68,7 +68,8 @@ from accord.gateway.http.errors import STATUS_BY_CODE
 from accord.gateway.web.pages import forms
 
 MAX_LISTED_SUBMISSIONS = 25
-_PROBLEM_RULE, _ASSIGNMENT_RULE = "/problems/<name>", "/courses/<course>/assignments/<name>"
+_PROBLEM_RULE = "/problems/<name>"
+_ASSIGNMENT_RULE = "/courses/<course>/assignments/<name>"
 
 blueprint = Blueprint(
     "problems",
@@ -94,7 +95,8 @@ class Section(msgspec.Struct, frozen=True, kw_only=True):
 @blueprint.get("/problems")
 def index() -> str:
     """Show the assignments of the caller's courses, followed by all other visible problems."""
-    search, cursor = request.args.get("search", "")[:200], request.args.get("cursor", "")
+    search = request.args.get("search", "")[:200]
+    cursor = request.args.get("cursor", "")
     sections = [] if search or cursor else [_course_section(entry) for entry in visible_courses()]
     listed = {target.entry.name for section in sections for target in section.problems}
     page = list_visible_problems(ProblemQuery(search=search, cursor=cursor))
@@ -164,7 +166,8 @@ def show(name: str, course: str | None = None) -> str:
 @blueprint.post(_ASSIGNMENT_RULE)
 def submit(name: str, course: str | None = None) -> Response | tuple[str, int]:
     """Submit a program, for the student in the query if there is one, or show the form with the error."""
-    reference, student = _reference(course, name), request.args.get("user") or None
+    reference = _reference(course, name)
+    student = request.args.get("user") or None
     try:
         add_submission(reference, forms.parse_program(request), student=student)
     except AccordError as error:
@@ -226,8 +229,10 @@ def _render_error(reference: str, form: str, error: AccordError) -> tuple[str, i
 
 def _render_problem(reference: str, errors: Mapping[str, str] | None = None) -> str:
     """``errors`` has a message for the form that was posted."""
-    target, now = get_target(reference, any_assignment=True), current_services().clock.now()
-    version, teaches = get_version(target), caller_grades(target)
+    target = get_target(reference, any_assignment=True)
+    now = current_services().clock.now()
+    version = get_version(target)
+    teaches = caller_grades(target)
     student = UserName(request.args.get("user", "").strip()) if teaches else current_caller().user
     attempts = _recent_submissions(target, version, student)
     adjustments = visible_adjustments(target, is_staff=teaches)

@@ -61,7 +61,8 @@ def show(name: str) -> str:
     if course.contest and not problem:
         return _render_contest(course)
     section = request.args.get("section", "")
-    board, roster = build_scoreboard(course, problem, section), visible_roster(course)
+    board = build_scoreboard(course, problem, section)
+    roster = visible_roster(course)
     target = board.problems[0] if problem else None
     users = (*course.students, current_caller().user)  # a former teacher sees their own row
     profiles = {user: roster.profile_of(user) for user in users}
@@ -96,7 +97,8 @@ def _render_score_cell(tasks_url: str, score: Score) -> str:
 
 
 def _render_contest(course: Course) -> str:
-    teaches, user = caller_grades_course(course), current_caller().user
+    teaches = caller_grades_course(course)
+    user = current_caller().user
     key = f"{course.name} {hash(course)}"  # a change of the course shows at once
     board, rows = _load_board(key) if teaches else _participant_cache()(key)
     own_row = f'<tr data-user="{user}"'
@@ -123,7 +125,8 @@ def _participant_cache() -> TtlCache[tuple[ContestBoard, str]]:
 def _load_board(key: str) -> tuple[ContestBoard, str]:
     """Return a scoreboard as the caller may see it, and its rows as HTML."""
     board = fetch_contest_board(get_visible_course(key.split()[0]))
-    contest, columns = board.contest, zip(*(row.cells for row in board.rows), strict=True)
+    contest = board.contest
+    columns = zip(*(row.cells for row in board.rows), strict=True)
     is_icpc = contest.ranking == "icpc"
     targets = [*map(_first_solution, columns)] if is_icpc else [p.points for p in board.problems]
     render = _render_icpc_cell if is_icpc else _render_points_cell
@@ -156,7 +159,12 @@ def _render_icpc_cell(contest: Contest, cell: ContestCell, first_solution: float
 
 def _render_points_cell(_: Contest, cell: ContestCell, max_score: float) -> str:
     score = cell.score or 0.0
-    style = "solved" if score >= max_score else "partial" if score > 0 else "rejected"
+    if score >= max_score:
+        style = "solved"
+    elif score > 0:
+        style = "partial"
+    else:
+        style = "rejected"
     text = "?" if cell.score is None else format_points(score)
     return _render_cell(cell, "pending" if cell.pending and score < max_score else style, text)
 

@@ -77,7 +77,8 @@ def _render_form(error: str | None) -> str:
 @blueprint.post("")
 def upload() -> Response | tuple[str, int]:
     """Verify and store packages, one after the other."""
-    who, services = current_caller(), current_services()
+    who = current_caller()
+    services = current_services()
     who.require_role(Role.TEACHER)
     course = request.form.get("course", "")
     try:

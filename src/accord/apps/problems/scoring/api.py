@@ -127,7 +127,8 @@ def _scores_document(board: Scoreboard, roster: Roster, tests: Verdicts | None) 
 
 
 def _contest_document(board: ContestBoard) -> dict[str, Any]:
-    contest, names = board.contest, [problem.name for problem in board.problems]
+    contest = board.contest
+    names = [problem.name for problem in board.problems]
     rows = [
         {
             "rank": row.rank,
@@ -173,7 +174,8 @@ def _attachment(body: str | Iterator[bytes], filename: str, content_type: str) -
 )
 def export_submissions(path: CoursePath, query: ExportParameters) -> Response:
     """Download all submissions of a course's students as one zip archive."""
-    course, services = get_graded_course(path.course), current_services()
+    course = get_graded_course(path.course)
+    services = current_services()
     judicator = services.judicator
     archive = exports.zip_submissions(
         iter_course_submissions(course, list_scored_assignments(course, query.problem)),

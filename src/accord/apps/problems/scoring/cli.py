@@ -13,14 +13,16 @@ from accord.cli.output import print_json_or_table
 def scores(name: Reference, json: Json = False, url: Url = None, token: Token = None) -> None:
     """Show the score of each user, also by earlier versions of the problem."""
     with connect(url, token) as client:
-        problem, user_scores = client.problem(name), client.scores(name)
+        problem = client.problem(name)
+        user_scores = client.scores(name)
     versions = sorted({number for entry in user_scores for number in entry.versions}, key=int)
     columns = ("user", "score", "attempts", "task", *(f"version {n}" for n in versions))
     has_assignments = bool(problem.assignments)
-    columns = ("assignment",) * has_assignments + columns
+    if has_assignments:
+        columns = ("assignment", *columns)
     rows = [
         (
-            *[entry.assignment or ""] * has_assignments,
+            *([entry.assignment or ""] if has_assignments else []),
             entry.user,
             "" if entry.score is None else f"{entry.score:g}/{entry.max_score:g}",
             entry.attempts,

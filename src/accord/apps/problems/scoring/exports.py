@@ -66,7 +66,8 @@ def _details(score: Score | None, adjustment: Adjustment | None) -> Row:
 
 def verdicts_csv(board: Scoreboard, roster: Roster, verdicts: Verdicts) -> str:
     """Return one problem's per-case verdicts: 1 for a passed test case, otherwise 0."""
-    case_count, rows = board.problems[0].entry.case_count, {}
+    case_count = board.problems[0].entry.case_count
+    rows = {}
     for row in board.rows:
         (score,) = row.scores
         case_verdicts = verdicts.items.get(score.task, ()) if score and score.task else ()
@@ -173,19 +174,26 @@ def zip_submissions(
     Each submission comes with whether it counts. ``get_source`` and ``read`` may raise NotFound or Corrupt:
     the table then notes that. A student's own zip archive is included unopened.
     """
-    pipe, numbers = _Pipe(), dict[tuple[str, str], int]()
+    pipe = _Pipe()
+    numbers = dict[tuple[str, str], int]()
     table: list[Row] = [_SUBMISSION_COLUMNS]
     with zipfile.ZipFile(pipe, "w") as archive:
         for problem, submission, counts in submissions:
-            task, user, submitted = submission.task, submission.user, submission.submitted
+            task = submission.task
+            user = submission.user
+            submitted = submission.submitted
             number = numbers[problem, user] = numbers.get((problem, user), 0) + 1
-            directory, note = f"{problem}/{user}/{number}", ""
+            directory = f"{problem}/{user}/{number}"
+            note = ""
             try:
                 for name, content in _source_files(get_source(task)).items():
                     # A deleted or damaged file must fail before its entry exists.
                     chunks = read(content)
                     if len(first := next(chunks, b"")) < content.size:
-                        yield from (b"" for _ in read(content))
+                        # Reading to the end verifies the digest. The empty chunks hand control
+                        # back to the caller in the meantime.
+                        for _ in read(content):
+                            yield b""
                     entry = _make_entry(f"{directory}/{name}", submitted, content.size)
                     with archive.open(entry, "w") as target:
                         target.write(first)
@@ -228,6 +236,7 @@ def _source_files(source: Source | None) -> dict[str, Content]:
 def _make_entry(name: str, time: float, size: int) -> zipfile.ZipInfo:
     earliest = (1980, 1, 1, 0, 0, 0)  # in the zip format
     entry = zipfile.ZipInfo(name, max(earliest, _to_utc(time).timetuple()[:6]))
-    entry.compress_type, entry.external_attr = zipfile.ZIP_DEFLATED, 0o644 << 16
+    entry.compress_type = zipfile.ZIP_DEFLATED
+    entry.external_attr = 0o644 << 16
     entry.file_size = size
     return entry

@@ -214,7 +214,8 @@ class ScoreHandler(ScoreCalls):
     def _compute_cells(
         self, contest: Contest, target: Target, adjustments: Adjustments, *, jury: bool
     ) -> dict[UserName, ContestCell]:
-        attempts, combine = self.read_attempts(target, None), self._make_combiner(target)
+        attempts = self.read_attempts(target, None)
+        combine = self._make_combiner(target)
         return compute_cells(contest, target, attempts, adjustments, jury=jury, combine=combine)
 
     # -- adjustments -------------------------------------------------------------------------
@@ -224,7 +225,8 @@ class ScoreHandler(ScoreCalls):
         return _select(find_adjustments(self._store, key), self._students_of(target))
 
     def adjust(self, key: str, user: str, change: AdjustmentChange) -> Adjustment:
-        target, student = self.get_target(key), UserName(validate_name(user, "user"))
+        target = self.get_target(key)
+        student = UserName(validate_name(user, "user"))
         check_constraints(change.values)
         self._check_adjustment(target, student, change.values)
         owner = self._courses.get_course(target.course).owner

@@ -114,7 +114,8 @@ def build_scoreboard(course: Course, problem: str = "", section: str = "") -> Sc
     Raises NotFound if the course lacks the assignment ``problem``, or the ``section``.
     """
     user = None if caller_grades_course(course) else current_caller().user
-    problems, students = list_scored_assignments(course, problem), _select_students(course, section)
+    problems = list_scored_assignments(course, problem)
+    students = _select_students(course, section)
     query = ScoresQuery(problems=tuple(target.key for target in problems), user=user)
     scores = problem_client().scores(query).items if problems else ()
     rows = standings(students if user is None else [user], problems, scores)
@@ -140,7 +141,8 @@ def fetch_verdicts(board: Scoreboard) -> Verdicts:
 
 
 def build_csv(course: Course, problem: str, section: str) -> str:
-    roster, is_staff = visible_roster(course), caller_grades_course(course)
+    roster = visible_roster(course)
+    is_staff = caller_grades_course(course)
     if course.contest and not problem:
         ranking = fetch_contest_board(course, section)
         return run_in_thread(partial(exports.contest_csv, ranking, roster))

@@ -49,7 +49,9 @@ def submit(
         rows = [(t.name, t.id, t.status, format_score(t)) for t in done]
         print_table(("program", "task", "status", "score"), rows, shrink_column="program")
     codes = [exit_code_of(task) for task in done]
-    raise Exit(codes[0] if len(codes) == 1 else EXIT_FAILURE if any(codes) else 0)
+    if len(codes) == 1:
+        raise Exit(codes[0])
+    raise Exit(EXIT_FAILURE if any(codes) else 0)
 
 
 def _submit_file(

@@ -67,7 +67,8 @@ class SubmissionHandler(SubmissionCalls):
         if not remaining and not batch:
             return RejudgeProgress()
         batch_id = BatchId(batch) if batch else self._create_rejudge_batch(version)
-        page, has_more = remaining[:PAGE_SIZE], len(remaining) > PAGE_SIZE
+        page = remaining[:PAGE_SIZE]
+        has_more = len(remaining) > PAGE_SIZE
         for start in range(0, len(page), MAX_TASKS_PER_CALL):
             tasks = self._store.get(page[start : start + MAX_TASKS_PER_CALL]).values()
             new_tasks = [

@@ -178,7 +178,8 @@ class ProblemRules(SubmissionRules):
         key = f"{RESERVATION_PREFIX}{target.entry.name}/{target.key}/{user}"
 
         def reserve(stored: bytes | None) -> tuple[bytes, list[TaskId]]:
-            current, now = _read_reservations(stored), self._store.now()
+            current = _read_reservations(stored)
+            now = self._store.now()
             held = {task: expiry for task, expiry in current.expiry_by_task.items() if expiry > now}
             used, roots = used_attempts(self._store.task_scores([target.key], user=user), target)
             used |= held.keys()

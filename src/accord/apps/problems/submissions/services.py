@@ -52,7 +52,8 @@ def submission_factory(reference: str) -> Factory:
 
     Raises NotFound, Forbidden or Invalid. The judicator enforces the deadline and the attempt limit.
     """
-    who, target = current_caller(), get_target(reference)
+    who = current_caller()
+    target = get_target(reference)
     who.require_role(Role.SUBMITTER)
     # A reader's submission need not be kept apart from their other runs.
     return _make_factory(target, reader=who.user if caller_grades(target) else "")
@@ -70,7 +71,8 @@ def _factory_for(reference: str, student: UserName) -> Factory:
 
 
 def _make_factory(target: Target, **pack_fields: str) -> Factory:
-    version, assignment = get_version(target), target.key if target.course else ""
+    version = get_version(target)
+    assignment = target.key if target.course else ""
     case_pack = msgspec.structs.replace(version.case_pack, assignment=assignment, **pack_fields)
     version = msgspec.structs.replace(version, case_pack=case_pack)
     return lambda intake: partial(_build_submission, intake, version)

@@ -19,7 +19,8 @@ def adapt_source(document: dict[str, Any], version: ProblemVersion) -> tuple[dic
     A single file is stored under the language's usual name. The executor gives it its own name back if the
     problem has included code. Raises Invalid for an unknown language; other errors are left to the parser.
     """
-    source, language = document.get("source"), document.get("language")
+    source = document.get("source")
+    language = document.get("language")
     if not isinstance(language, str):
         return document, ""
     preset = get_preset(language.partition("@")[0])

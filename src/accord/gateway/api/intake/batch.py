@@ -458,7 +458,8 @@ def _convert_csv(text: IO[bytes], lines: IO[bytes]) -> CsvTable:
                 _check_row(row, names, line_number)
         lines.write(encoded)
         row_count += len(chunk_rows)
-        first_row, last_row = first_row or chunk_rows[0], chunk_rows[-1]
+        first_row = first_row or chunk_rows[0]
+        last_row = chunk_rows[-1]
     if not row_count:
         raise Invalid("The CSV has a header but no rows. Add at least one row.", field="csv")
     lines.seek(0)

@@ -247,7 +247,8 @@ class BatchWriter:
             self.batch = self._extend(self.batch, tasks, close=close)
         self.stored_count += len(tasks)
         self.next_index += len(tasks) if self.next_index >= 0 else 0
-        self._buffer, self._buffered_bytes = [], 0
+        self._buffer = []
+        self._buffered_bytes = 0
         return self.batch
 
     def _extend(self, batch: Batch, tasks: list[NewTask], *, close: bool) -> Batch:

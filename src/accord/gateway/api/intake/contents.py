@@ -84,7 +84,9 @@ class PendingBlobs:
 
     def enqueue(self, stream: IO[bytes]) -> Content:
         """Hash the rest of a stream and queue it for upload. The stream must stay open until it is sent."""
-        start, size, hasher = stream.tell(), 0, hashlib.sha256()
+        start = stream.tell()
+        size = 0
+        hasher = hashlib.sha256()
         while chunk := stream.read(_CHUNK_BYTES):
             size += len(chunk)
             hasher.update(chunk)
@@ -184,7 +186,8 @@ class PendingBlobs:
 
     def _upload(self, stream: IO[bytes], start: int) -> None:
         stream.seek(start)
-        upload, offset = f"user/{self._user}/{self._ids.random_string()}", 0
+        upload = f"user/{self._user}/{self._ids.random_string()}"
+        offset = 0
         while chunk := stream.read(_CHUNK_BYTES):
             self._judicator.write_blob(upload, offset, chunk)
             offset += len(chunk)

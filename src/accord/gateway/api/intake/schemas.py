@@ -113,7 +113,8 @@ def _all_subclasses(type_: type[msgspec.Struct]) -> Iterable[type[msgspec.Struct
 
 def _document_schema(schema: _Schema, type_: type[msgspec.Struct]) -> _Schema:
     """Add descriptions, limits and shorthands to a schema, and require only what cannot be omitted."""
-    docs, bounds = field_docs(type_), constraints_of(type_)
+    docs = field_docs(type_)
+    bounds = constraints_of(type_)
     fields = {}
     for name, field in schema.get("properties", {}).items():
         shorthands = [_SHORTHAND_SCHEMAS[name]] if name in _SHORTHAND_SCHEMAS else []

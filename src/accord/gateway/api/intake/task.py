@@ -407,7 +407,8 @@ def expand_runnable(document: Document, caps: Limits, field_prefix: str) -> Docu
             compile_step, command, DEFAULT_COMPILE_LIMITS, caps
         )
     if is_content(source):
-        name = language.file if language else source.name if isinstance(source, FilePart) else ""
+        uploaded_name = source.name if isinstance(source, FilePart) else ""
+        name = language.file if language else uploaded_name
         if not name:
             raise Invalid(
                 "A source given as a string needs a language. Or name the file in source.files.",
@@ -500,7 +501,8 @@ def fill_redundancy_defaults(submission: Submission, requested: Document) -> Red
     """
     if not (requested or submission.public or submission.retry):
         return submission.redundancy
-    redundancy, retry_attempts = submission.redundancy, _total_retry_attempts(submission)
+    redundancy = submission.redundancy
+    retry_attempts = _total_retry_attempts(submission)
     explicit = {
         name: getattr(redundancy, name) for name, value in requested.items() if value is not None
     }
@@ -512,10 +514,8 @@ def fill_redundancy_defaults(submission: Submission, requested: Document) -> Red
         }
         redundancy = replace(redundancy, **(public_defaults | explicit))
     target = explicit.get("target_replicas", redundancy.min_quorum)
-    max_successes, max_total = (
-        explicit.get("max_success_replicas"),
-        explicit.get("max_total_replicas"),
-    )
+    max_successes = explicit.get("max_success_replicas")
+    max_total = explicit.get("max_total_replicas")
     if max_successes is None:
         max_successes = max(_DEFAULT_REDUNDANCY.max_success_replicas, 2 * target)
         max_successes = max(target, min(max_successes, max_total or _MAX_REPLICAS))
@@ -730,7 +730,8 @@ def _apply_walker(
 @functools.cache
 def _walker_for(hint: Any) -> _Walker | None:
     """Return the function that walks values of a type, or None if they hold nothing to check."""
-    origin, args = typing.get_origin(hint), typing.get_args(hint)
+    origin = typing.get_origin(hint)
+    args = typing.get_args(hint)
     if origin is typing.Annotated:
         return _walker_for(args[0])
     if hint is Content:

@@ -149,7 +149,8 @@ def _is_zip(part: FileStorage) -> bool:
 
 def new_pending_blobs(user: UserName) -> PendingBlobs:
     """Create the blob queue for tasks that the caller submits on behalf of ``user``."""
-    services, caller = current_services(), current_caller()
+    services = current_services()
+    caller = current_caller()
     sharing = ThreadSharing(yield_to_others, run_in_thread)
     return PendingBlobs(
         services.judicator, services.ids, user, sharing, admin=caller.admin, sender=caller.user

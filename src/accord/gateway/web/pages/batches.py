@@ -84,7 +84,8 @@ def index() -> tuple[str, int]:
 def show(batch_id: str) -> str:
     """Show one batch, live while it runs."""
     view = get_batch(batch_id)
-    batch, counters = view.batch, view.counters
+    batch = view.batch
+    counters = view.counters
     slowest = TaskQuery(batch=batch.id, slowest_first=True, limit=_SLOWEST_TASK_COUNT)
     return render_cooperatively(
         "batch.html",

@@ -21,13 +21,15 @@ _PERIOD_NAMES = ("minute", *PERIODS)
 
 def show_home() -> str | Response:
     """Show the cluster overview. Redirect users who may not see it to their first menu item."""
-    caller, services = current_caller(), current_services()
+    caller = current_caller()
+    services = current_services()
     if not caller.sees_machines:
         return redirect(url_for(build_menu(caller)[0].pages[0].endpoint), 302)
     period = request.args.get("period", "minute")
     if period not in _PERIOD_NAMES:
         raise Invalid(f"period must be one of: {', '.join(_PERIOD_NAMES)}.", field="period")
-    overview, user = services.overview(""), None if caller.admin else caller.user
+    overview = services.overview("")
+    user = None if caller.admin else caller.user
     search = services.judicator.search
     latest = search(TaskQuery(user=user, status=DONE_STATUSES, limit=_RECENT_TASK_COUNT)).items
     return render_cooperatively(

@@ -68,7 +68,8 @@ def create_task() -> Response | tuple[str, int]:
 
 
 def _render_form(values: MultiDict[str, str], error: str | None) -> str:
-    user, services = current_caller().user, current_services()
+    user = current_caller().user
+    services = current_services()
     return render_template(
         "submit.html",
         languages=languages_out(services.judicator.executors()),

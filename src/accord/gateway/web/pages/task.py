@@ -53,7 +53,8 @@ _MAX_STDIN_PREVIEW_BYTES = 1 << 10
 
 def template_context(view: TaskView) -> dict[str, Any]:
     """Return the variables for ``task.html``."""
-    task, services = view.task, current_services()
+    task = view.task
+    services = current_services()
     task_response = task_out(view, services.judicator)
     locations = _find_error_locations(task, task_response)
     errors = [at for found in locations.values() for at in found if at.severity == "error"]
@@ -147,7 +148,8 @@ _USAGE_FIELDS = {
 
 def _resource_usages(task: Task) -> list[ResourceUsage]:
     """For each limit, return the usage of the run that came closest to it. Limits apply per test case."""
-    result, replica = result_of(task), displayed_replica(task)
+    result = result_of(task)
+    replica = displayed_replica(task)
     step = displayed_step(result) if result else None
     if result is None or step is None or result.spilled_cases or replica is None:
         return []
@@ -207,7 +209,8 @@ def _output_diffs(task: Task) -> Iterator[tuple[int, SideBySideDiff]]:
     """Yield diffs of expected and actual output, with the 1-based test case number (0 if there are no
     cases).
     """
-    result, expected = result_of(task), task.spec.expected
+    result = result_of(task)
+    expected = task.spec.expected
     if result is None or result.execute is None or result.verdict is not Verdict.WRONG_ANSWER:
         return
     if expected is not None and (expected.file or type_tag(expected) == "program"):

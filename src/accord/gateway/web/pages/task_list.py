@@ -30,8 +30,11 @@ blueprint = Blueprint("tasks", __name__)
 @blueprint.get("/tasks")
 def index() -> tuple[str, int]:
     """Show the list; its filters are the API's parameters."""
-    principal, query = current_caller(), _parse_filters()
-    error, scatter, page = "", None, TaskPage(items=(), total=0)
+    principal = current_caller()
+    query = _parse_filters()
+    error = ""
+    scatter = None
+    page = TaskPage(items=(), total=0)
     try:
         search = replace(to_task_query(query, principal), limit=max(query.limit, PAGE_SIZE))
         page = current_services().judicator.search(search)
@@ -144,7 +147,8 @@ def _cancel_or_retry(task: TaskSummary) -> bool:
 @blueprint.get("/tasks.jsonl")
 def download() -> Response:
     """Stream all matching tasks as JSON Lines."""
-    query, judicator = _bulk_query(), current_services().judicator
+    query = _bulk_query()
+    judicator = current_services().judicator
 
     def lines(page: TaskPage) -> Iterator[str]:
         while True:

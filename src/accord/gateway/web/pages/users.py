@@ -26,7 +26,8 @@ def _require_admin() -> None:
 @blueprint.get("")
 def index(error: str = "") -> str:
     """Show the users who have or had a token, or have stored something."""
-    judicator, search = current_services().judicator, request.args.get("search", "")
+    judicator = current_services().judicator
+    search = request.args.get("search", "")
     accounts = judicator.accounts(search, _MAX_USERS_SHOWN)
     usage_by_user = {entry.user: entry for entry in judicator.all_storage().users}
     users = {entry.name: entry for entry in accounts.users}

@@ -65,7 +65,8 @@ class StatusFailures(msgspec.Struct, frozen=True, kw_only=True):
 def group_failures(view: BatchView) -> list[StatusFailures]:
     """Return the causes of a batch's failures, the most common status first."""
     counts = sorted((n, s) for s, n in view.counters.counts.items() if s in FAILED_STATUSES)
-    remaining, by_status = MAX_SAMPLED_TASKS, []
+    remaining = MAX_SAMPLED_TASKS
+    by_status = []
     for position, (count, status) in enumerate(
         counts
     ):  # rare statuses leave their share to the rest

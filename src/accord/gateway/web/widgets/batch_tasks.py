@@ -69,10 +69,11 @@ def _build_row(summary: TaskSummary) -> TaskRow:
     if calls := read_calls(task):
         return TaskRow(task=summary, calls=calls)
     lines = read_last_lines(result.execute.stdout)
+    last_line = lines[-1] if lines else ""
     paths = [] if task.spec.warm_worker else sorted(result.output_files)
     return TaskRow(
         task=summary,
-        output="… " * (len(lines) > 1) + lines[-1] if lines else "",
+        output=f"… {last_line}" if len(lines) > 1 else last_line,
         files=[
             file_out(task, f"outputs/{path}", result.output_files[path])
             for path in paths[:_MAX_LISTED_FILES]
@@ -96,7 +97,8 @@ def read_last_lines(content: Content) -> list[str]:
         data = read_content(current_services().judicator, content, start, _MAX_TAIL_BYTES)
     except (NotFound, Corrupt) as error:
         return [f"(The output is {describe_unreadable(error)}.)"]
-    lines = ("…" * bool(start) + data.decode("utf-8", "replace")).splitlines()
+    ellipsis = "…" if start else ""
+    lines = (ellipsis + data.decode("utf-8", "replace")).splitlines()
     return [shorten_line(line.rstrip()) for line in lines if line.strip()]
 
 

@@ -63,7 +63,8 @@ def compare(
     pairs = enumerate(
         zip_longest(_split_lines(expected, type_), _split_lines(right, type_)), start=1
     )
-    scanned, first_diff = [], None
+    scanned = []
+    first_diff = None
     for number, (left_line, right_line) in pairs:
         scanned.append((number, left_line, right_line, not lines_match(left_line, right_line)))
         if first_diff is None and scanned[-1][3]:

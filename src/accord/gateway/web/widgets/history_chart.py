@@ -72,7 +72,8 @@ class HistoryChart(msgspec.Struct, frozen=True, kw_only=True):
 
 def build_history_chart(activity: Activity, period: Period) -> HistoryChart:
     """Build the chart of the period that ends now. Its last column is still filling."""
-    width, newest = period.column_seconds, int(activity.now // period.column_seconds)
+    width = period.column_seconds
+    newest = int(activity.now // period.column_seconds)
     columns = [Counter[RunOutcome]() for _ in range(period.column_count)]
     for entry in activity.history:
         if (age := max(0, newest - entry.begin // width)) < len(columns):

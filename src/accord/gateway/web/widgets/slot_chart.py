@@ -136,7 +136,9 @@ def _layout_lanes(
     used_slots = {entry.executor: 1 for entry in activity.aggregates}
     for run in activity.runs:
         used_slots[run.executor] = max(used_slots.get(run.executor, 0), run.slot + 1)
-    utilization, lanes, row = utilization_by_executor(activity, executors), {}, 0
+    utilization = utilization_by_executor(activity, executors)
+    lanes = {}
+    row = 0
     for entry in sorted(executors, key=lambda entry: entry.name):
         if entry.name in used_slots or accepts_work(entry):
             slots = max(entry.info.slots, used_slots.get(entry.name, 0))
@@ -160,16 +162,15 @@ def _column_paths(
     for run_sum in sorted(
         activity.aggregates, key=lambda run_sum: -_DRAW_ORDER.index(run_sum.outcome)
     ):
-        machine, length = machines.get(run_sum.executor), run_sum.end - run_sum.begin
+        machine = machines.get(run_sum.executor)
+        length = run_sum.end - run_sum.begin
         if machine is None or length <= 0:
             continue
         free_slots = machine.slots - stacked[run_sum.executor, run_sum.begin]
         height = min(free_slots, max(run_sum.seconds / length, machine.slots / 20))
         stacked[run_sum.executor, run_sum.begin] += height
-        left, width = (
-            100 * (1 - (activity.now - run_sum.begin) / ACTIVITY_WINDOW_SECONDS),
-            94 * length / ACTIVITY_WINDOW_SECONDS,
-        )
+        left = 100 * (1 - (activity.now - run_sum.begin) / ACTIVITY_WINDOW_SECONDS)
+        width = 94 * length / ACTIVITY_WINDOW_SECONDS
         bottom = (
             machine.row
             + machine.slots * (1 - _COLUMN_HEIGHT_FRACTION)

@@ -47,7 +47,8 @@ def build_throughput_chart(
     buckets = range(min(first, last - _MIN_BUCKETS + 1), last + 1)
     counts = [counters.ended.get(bucket, 0) for bucket in buckets]
     ticks = _round_ticks(max(counts))
-    top, span = ticks[-1], int(len(counts) * THROUGHPUT_BUCKET_SECONDS)
+    top = ticks[-1]
+    span = int(len(counts) * THROUGHPUT_BUCKET_SECONDS)
     step = next(seconds for seconds in _TIME_STEPS_SECONDS if span // seconds < _MAX_AXIS_STEPS)
     return ThroughputChart(
         bars=[(n, n and max(_MIN_BAR_PERCENT, round(100 * n / top, 1))) for n in counts],

@@ -113,7 +113,8 @@ def _replica_spans(
 
 
 def _step_spans(result: Result, sent: float, end: float) -> Iterator[_Span]:
-    compile_step, execute_step = result.compile, result.execute
+    compile_step = result.compile
+    execute_step = result.execute
     durations = {
         "fetch": result.fetch_time,
         "compile": compile_step.wall_time if compile_step and not compile_step.cached else 0.0,

@@ -23,7 +23,8 @@ def run_driver(name: str, argv: list[str], stdin: bytes, expected: bytes) -> Non
     _STREAM_PATHS[0].write_bytes(stdin.replace(b"\r\n", b"\n"))
     for fd, path in enumerate(_STREAM_PATHS):
         os.dup2(os.open(path, os.O_WRONLY | os.O_CREAT if fd else os.O_RDONLY), fd)
-    sys.argv, exit_code = argv, None
+    sys.argv = argv
+    exit_code = None
     sys.path.insert(0, str(Path(argv[0]).absolute().parent))
     try:
         runpy.run_path(argv[0], run_name="__main__")

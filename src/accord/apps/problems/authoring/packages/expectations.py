@@ -157,7 +157,12 @@ def _read_rule(section: Settings, label: str, pattern: str = "", **scope: Any) -
         required = tuple(code for code in required if code == "TLE")
     if not set(permitted) & set(required):
         raise section.error("required", "must have a verdict that is permitted")
-    bound = "lower" if "TLE" not in permitted else "upper" if required == ("TLE",) else ""
+    if "TLE" not in permitted:
+        bound = "lower"
+    elif required == ("TLE",):
+        bound = "upper"
+    else:
+        bound = ""
     phrases = [
         f"only {'/'.join(permitted)}" if len(permitted) < len(VERDICT_CODES) else "",
         f"some {'/'.join(required)}" if len(required) < len(VERDICT_CODES) else "",
@@ -192,7 +197,8 @@ def matches_glob(pattern: str, path: str, *, parents: bool = True) -> bool:
 
 
 def _expand_braces(pattern: str) -> list[str]:
-    pending, expanded = [pattern], list[str]()
+    pending = [pattern]
+    expanded = list[str]()
     for _ in range(_MAX_BRACE_EXPANSIONS):
         if not pending:
             return expanded

@@ -248,7 +248,8 @@ class GroupTree:
                 raise child.error(
                     "max_score", f"must be a number, because {group['name']} is bounded"
                 )
-        total, part_score = sum(filter(None, stated)), max_score
+        total = sum(filter(None, stated))
+        part_score = max_score
         if mode == "sum":
             if total > max_score + 1e-9:
                 message = (
@@ -329,7 +330,8 @@ class GroupTree:
 
     def invalid_inputs(self) -> list[Input]:
         """Return the inputs in ``invalid_input``, which some input validator must reject."""
-        directory, inputs = self._data_dir / "invalid_input", list[Input]()
+        directory = self._data_dir / "invalid_input"
+        inputs = list[Input]()
         for path in sorted(directory.rglob("*.in")):
             own = Settings.load(path.with_suffix(".yaml"))
             parents = (p for p in reversed(path.parents) if p.is_relative_to(self._data_dir))
@@ -427,4 +429,7 @@ def _validator_args(settings: Settings) -> tuple[str, ...]:
 def _find_inputs(directory: Path) -> Iterator[Path]:
     """Yield the input files in and below a directory. Unlike ``rglob``, it follows links."""
     for path in list_directory(directory):
-        yield from _find_inputs(path) if path.is_dir() else [path] if path.suffix == ".in" else []
+        if path.is_dir():
+            yield from _find_inputs(path)
+        elif path.suffix == ".in":
+            yield path

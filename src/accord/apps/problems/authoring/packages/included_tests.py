@@ -67,7 +67,8 @@ def _is_test(file: Path) -> bool:
 
 def _isolate(package: ProblemPackage, code: Mapping[str, Any]) -> ProblemPackage | None:
     """Return None if the driver could behave differently in another sandbox than the submission."""
-    problem, files = package.problem, code["files"]
+    problem = package.problem
+    files = code["files"]
     argv = _find_driver_argv(problem, code)
     reference = next((e for e in package.programs if e.name.startswith("accepted/")), None)
     modules = find_modules(reference, files)
@@ -98,7 +99,9 @@ def _isolate(package: ProblemPackage, code: Mapping[str, Any]) -> ProblemPackage
         },
         "groups": [_convert_group(group, argv) for group in problem["groups"]],
     }
-    notes = [_ISOLATED_NOTE.format(driver=argv[0]), *[_FEEDBACK_NOTE] * ("show" not in problem)]
+    notes = [_ISOLATED_NOTE.format(driver=argv[0])]
+    if "show" not in problem:
+        notes.append(_FEEDBACK_NOTE)
     return dataclasses.replace(
         package,
         problem=isolated,

@@ -73,7 +73,8 @@ def _find_args(settings: Settings, validator: Path) -> Sequence[str]:
     key = "input_validator_args" if "input_validator_args" in settings else "input_validator_flags"
     if not isinstance(settings.values.get(key), Mapping):
         return settings.words(key)
-    by_name, names = settings.section(key), (validator.name, validator.stem)
+    by_name = settings.section(key)
+    names = (validator.name, validator.stem)
     if "name" in by_name and "flags" in by_name:  # the legacy format
         return by_name.words("flags") if by_name.text("name") in names else ()
     return next((by_name.words(name) for name in names if name in by_name), ())

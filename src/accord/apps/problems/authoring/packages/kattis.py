@@ -103,7 +103,8 @@ def read_kattis(root: Path, scratch: Path) -> ProblemPackage:
 
     A package with constants is copied to ``scratch``.
     """
-    meta, ini = Settings.load(root / "problem.yaml"), _load_ini(root / "domjudge-problem.ini")
+    meta = Settings.load(root / "problem.yaml")
+    ini = _load_ini(root / "domjudge-problem.ini")
     for key in meta.values.keys() & _LIMIT_KEYS:
         raise meta.error(key, "belongs under limits. Indent it there")
     notes = [
@@ -238,7 +239,8 @@ def _problem_types(meta: Settings, root: Path) -> set[str]:
 def _checking_fields(root: Path, meta: Settings, types: set[str]) -> dict[str, Any]:
     """Return the problem's ``expected`` and ``interactor`` fields."""
     args = list(meta.words("validator_flags"))
-    checker, interactor = find_program(root, *_VALIDATOR_NAMES), find_program(root, "interactor")
+    checker = find_program(root, *_VALIDATOR_NAMES)
+    interactor = find_program(root, "interactor")
     is_custom = bool(types & {"interactive", "multi-pass", "custom"})
     if is_custom and not (checker or interactor):
         raise ValueError(f"{root} has no validator. Put it into output_validators/.")
@@ -255,7 +257,8 @@ def _checking_fields(root: Path, meta: Settings, types: set[str]) -> dict[str, A
             "validation", "is missing. Set it to custom to use the validator, or to default"
         )
     if "interactive" in types:
-        checker, interactor = None, checker or interactor
+        interactor = checker or interactor
+        checker = None
     limits = meta.section("limits")
 
     def load(path: Path) -> dict[str, Any]:
@@ -334,7 +337,8 @@ def _sample_outputs(problem: Mapping[str, Any]) -> Iterator[ExampleOutput]:
     """Yield the samples' outputs as submitters see them. Other answer files need not be valid outputs."""
     samples = (case for group in problem["groups"] if group["sample"] for case in group["cases"])
     for case in samples:
-        stdin, is_custom = case["stdin"], problem["expected"]["type"] == "program"
+        stdin = case["stdin"]
+        is_custom = problem["expected"]["type"] == "program"
         if (output := stdin.with_suffix(".out")).is_file():
             yield ExampleOutput(case=case, output=output)
         elif is_custom and "expected" in case and not stdin.with_suffix(".ans.statement").exists():

@@ -228,7 +228,8 @@ class LatexConverter:
         tex = " ".join(re.sub(r"(\\.)|%.*", r"\1", source).split()).replace("`", r"\text{'}")
         tex += " {}" if tex.endswith("\\") else ""
         if is_displayed or not tex:
-            return tex and f"$${tex}{' ' * tex.endswith('$')}$$"
+            padding = " " if tex.endswith("$") else ""
+            return f"$${tex}{padding}$$" if tex else ""
         following = placeholder.string[placeholder.end() : placeholder.end() + 1]
         is_ambiguous = "$" in tex or following.isdigit() or following == "\ue000"
         return f"$`{tex}`$" if is_ambiguous else f"${tex}$"

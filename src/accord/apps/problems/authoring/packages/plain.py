@@ -42,13 +42,15 @@ def read_plain(root: Path) -> ProblemPackage:
         return cases
 
     hidden_dir = data_dir / "secret" if (data_dir / "secret").is_dir() else data_dir
-    samples, hidden = collect(data_dir / "sample"), collect(hidden_dir)
+    samples = collect(data_dir / "sample")
+    hidden = collect(hidden_dir)
     if not hidden:
         raise ValueError(
             f"{hidden_dir} has no tests. Name them 1.in and 1.ans, and so on, or put pytest or JUnit "
             "tests into a directory unit_tests."
         )
-    examples, notes = find_examples(root, packaged=False), list[str]()
+    examples = find_examples(root, packaged=False)
+    notes = list[str]()
     statement = read_statement(root, {})
     sample_group = {"name": "sample", "sample": True, "points": 0, "cases": samples}
     problem = {

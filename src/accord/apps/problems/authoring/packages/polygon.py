@@ -119,7 +119,8 @@ def _language(source_type: str) -> str | None:
 
 def _find_solutions(root: Path, document: ET.Element) -> Iterator[ExampleSubmission]:
     for solution in document.findall("assets/solutions/solution"):
-        tag, source = solution.get("tag", ""), solution.find("source")
+        tag = solution.get("tag", "")
+        source = solution.find("source")
         if source is not None and tag in _RULES_BY_TAG:
             path = _file(root, source.get("path"))
             yield ExampleSubmission(
@@ -147,7 +148,8 @@ def _checking_fields(root: Path, document: ET.Element, options: Settings) -> dic
             raise ValueError(f"{path} needs testlib.h. Put it in the same directory.")
         return load_program(path, files) | {"protocol": "testlib"}
 
-    checker, interactor = load("checker"), load("interactor")
+    checker = load("checker")
+    interactor = load("interactor")
     expected = {"type": "program", **checker} if checker else {"type": "tokens"}
     if options.text("output-file", "stdout") != "stdout" and not interactor:
         expected["file"] = options.text("output-file")
@@ -230,10 +232,8 @@ def _build_groups(
         for name in cases_by_group
     }
     for name in _dependencies_first(root, dependencies):
-        cases, rules = (
-            cases_by_group[name],
-            _settings(root, declared.get(name, ET.Element("group"))),
-        )
+        cases = cases_by_group[name]
+        rules = _settings(root, declared.get(name, ET.Element("group")))
         group = {
             "name": f"group {name}" if name else "secret",
             "parent": _ROOT_GROUP,

@@ -56,7 +56,8 @@ def load_included_code(
     """Return the problem's fields for the directory ``include``, and add warnings to ``notes``."""
     fields: dict[str, Any] = {"include": {}}
     for directory in filter(Path.is_dir, list_directory(root / "include")):
-        language, files = accord_language(directory.name), list_files(directory)
+        language = accord_language(directory.name)
+        files = list_files(directory)
         if language == "default":
             fields["files"] = files
         elif language not in SUFFIXES_BY_LANGUAGE:

@@ -33,7 +33,8 @@ def load_yaml(path: Path) -> dict[str, Any]:
 
 
 def _has_too_many_values(document: object) -> bool:
-    pending, count = [document], 0
+    pending = [document]
+    count = 0
     while pending and count <= _MAX_YAML_VALUES:
         value = pending.pop()
         if isinstance(value, dict | list | tuple):

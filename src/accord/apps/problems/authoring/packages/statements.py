@@ -156,7 +156,9 @@ class _Reader:
         converter = LatexConverter(self._read_file, self._add_picture, self.warn)
         plain_name = re.search(r"%% *plainproblemname: *(.+)", text)
         name = re.search(r"\\problemname\{((?:[^{}]|\{(?:[^{}]|\{[^{}]*\})*\})*)\}", text)
-        own_title = plain_name[1].strip() if plain_name else name[1] if name else ""
+        own_title = name[1] if name else ""
+        if plain_name:
+            own_title = plain_name[1].strip()
         try:
             if not (title or plain_name) and re.search(r"[\\${~]|--", own_title):
                 own_title = converter.to_text(own_title)

@@ -39,7 +39,8 @@ _REPORT_PATTERN = re.compile(r"[\w*.][\w*./-]*")
 
 def read_unit_tests(root: Path) -> ProblemPackage:
     """Load the problem. Raises ValueError, naming the file and the fix."""
-    directory, examples = root / DIRECTORY_NAME, find_examples(root, packaged=False)
+    directory = root / DIRECTORY_NAME
+    examples = find_examples(root, packaged=False)
     settings = Settings.load(root / "accord.yaml").section(DIRECTORY_NAME)
     settings.reject_unknown(_KEYS)
     files = {n: p for n, p in list_files(directory).items() if "__pycache__" not in Path(n).parts}

@@ -28,7 +28,8 @@ from accord.sandbox.guest.runtime import accord_analysis
 
 _PROGRAMS_DIR = Path(__file__).with_name("programs")
 _REPORT_FILE = "accord-report.xml"
-_PYTEST_DRIVER, _JUNIT_DRIVER = "accord_pytest.py", "AccordJUnit.java"
+_PYTEST_DRIVER = "accord_pytest.py"
+_JUNIT_DRIVER = "AccordJUnit.java"
 _JUNIT_COMMAND = "java -XX:+UseSerialGC @class.path.txt AccordJUnit"
 _MAX_NAME_CHARS = 128
 _MAX_LISTED_NAMES = 5
@@ -68,9 +69,11 @@ def add_unit_tests(
         problem["include"] = {
             language: _with_files(code, {_JUNIT_DRIVER: _read_program(_JUNIT_DRIVER)})
         }
-        command, report = f'{_JUNIT_COMMAND} "$@"', "accord-reports/*.xml"
+        command = f'{_JUNIT_COMMAND} "$@"'
+        report = "accord-reports/*.xml"
     else:
-        command, report = tests.command, tests.report
+        command = tests.command
+        report = tests.report
     listing_command = f"(\n{command}\n) >&2; cat {report}"
     stdout, summary = _run_listing(problem, listing_command, tests, verifier_for)
     # A command of the teacher's may run the hidden tests too, so its output is not shown.
@@ -94,7 +97,8 @@ def _add_pytest_tests(
     problem: Mapping[str, Any], tests: UnitTests, verifier_for: Callable[[Document], Verifier]
 ) -> Document:
     """Make the tests function tests. Those that show that they need the program's process are marked."""
-    code, driver = problem["include"]["python"], _read_program(_PYTEST_DRIVER)
+    code = problem["include"]["python"]
+    driver = _read_program(_PYTEST_DRIVER)
     listing_files = {
         _PYTEST_DRIVER: driver,
         "accord_analysis.py": Path(accord_analysis.__file__).read_text(encoding="utf-8"),
@@ -213,7 +217,8 @@ def _select(names: Iterable[str], pattern: str, key: str) -> list[str]:
     """
     names = list(names)
     glob = pattern.replace("[", "[[]")  # brackets hold a test's parameters
-    starts, ends = ("", "*::", "*/", "*."), ("", "::*", "[[]*", "(*")
+    starts = ("", "*::", "*/", "*.")
+    ends = ("", "::*", "[[]*", "(*")
     globs = [f"{start}{glob}{end}" for start in starts for end in ends]
     selected = [name for name in names if any(fnmatch.fnmatchcase(name, g) for g in globs)]
     if not selected:

@@ -35,7 +35,8 @@ def _build_archive() -> bytes:
     ):
         for file in sorted(f for name in _DISTRIBUTIONS for f in metadata.files(name) or ()):
             if ".." not in file.parts and file.suffix != ".pyc":  # scripts lie outside
-                entry, content = tarfile.TarInfo(file.as_posix()), file.read_binary()
+                entry = tarfile.TarInfo(file.as_posix())
+                content = file.read_binary()
                 entry.size = len(content)
                 archive.addfile(entry, io.BytesIO(content))
     return buffer.getvalue()

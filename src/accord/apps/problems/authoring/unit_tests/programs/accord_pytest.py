@@ -89,7 +89,8 @@ def describe_tests(files: list[str], modules: list[str]) -> dict[str, Any]:
         imported = accord_analysis.Sources([tree])
         others = (p for p in trees if not _is_test_file(p) or imported.imports_any([p.stem]))
         sources[path] = accord_analysis.Sources([trees[p] for p in {path, *others}])
-    tests, reference = [], _describe_reference(modules, accord_analysis.Sources(trees.values()))
+    tests = []
+    reference = _describe_reference(modules, accord_analysis.Sources(trees.values()))
     for node_id, (outcome, message) in outcomes.items():
         source = sources.get(Path(node_id.partition("::")[0]))
         obstacle = (

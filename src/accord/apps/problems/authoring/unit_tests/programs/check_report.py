@@ -64,7 +64,8 @@ def _parse_test(element: ElementTree.Element) -> ReportedTest:
 
 def main() -> int:
     """Print the reason and return 1, unless the test passed each time that it is reported."""
-    name, report = sys.argv[-4], Path(sys.argv[-2])
+    name = sys.argv[-4]
+    report = Path(sys.argv[-2])
     with report.open("rb") as file:
         reported = parse_report(file.read(_MAX_REPORT_BYTES + 1))
     runs = [test for test in reported if test.name == name]
