@@ -16,10 +16,12 @@ from accord.core.model.result import Content
 from accord.core.model.task import Task
 
 DEFAULT_ASSIMILATOR = "none"
-"""Used if a task names no handler. The result stays in the store, and nothing is called."""
+"""The handler that is used if a task names no handler. The result stays in the store, and nothing
+is called.
+"""
 
 AUDIT_ASSIMILATOR = "audit"
-"""Reserved for Accord's own audit tasks."""
+"""The handler that is reserved for Accord's own audit tasks."""
 
 
 class TaskCompletion(msgspec.Struct, frozen=True, kw_only=True):

@@ -19,7 +19,7 @@ class BlobUser(NamedTuple):
     """Something that needs blobs, other than a task or batch."""
 
     name: str
-    """For administrators, such as "problem sum"."""
+    """A description for administrators, such as "problem sum"."""
     digests: Iterable[Digest]
 
 
@@ -85,9 +85,12 @@ class BlobStore(Protocol):
         """
 
     def has_outage(self) -> bool:
-        """Return whether a storage service apart from the database has just failed. Does no I/O."""
+        """Return whether an external storage service, such as S3, has just failed. Does no I/O."""
         return False
 
     def check_service(self) -> None:
-        """Raise Unavailable if such a storage service fails now. It may take as long as a read."""
-        return  # most stores have none
+        """Raise Unavailable if an external storage service, such as S3, fails now.
+
+        The check may take as long as a read.
+        """
+        return  # Most stores use no external service.

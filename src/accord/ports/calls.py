@@ -48,11 +48,11 @@ EXECUTORS = JUDICATORS | Callers.EXECUTOR | Callers.PUBLIC_EXECUTOR
 TRUSTED_NODES = GATEWAYS | Callers.EXECUTOR
 ALL_NODES = GATEWAYS | EXECUTORS
 ANYONE = ALL_NODES | Callers.ANONYMOUS
-"""The usual sets of callers. Each includes the judicators."""
+"""These constants are the usual sets of callers. Each includes the judicators."""
 
 
 class Visibility(enum.Enum):
-    """What students and teachers get from a call. They must not learn about the machines."""
+    """What students and teachers get from a call. They must not learn about the cluster's machines."""
 
     VISIBLE = enum.auto()
     REDACTED = enum.auto()
@@ -66,7 +66,9 @@ REDACTED = Visibility.REDACTED
 HIDDEN = Visibility.HIDDEN
 
 RetryPolicy = Callable[..., bool]
-"""Takes a call's arguments. Returns whether the call may be sent again after its response was lost."""
+"""A function that takes a call's arguments, and returns whether the call may be sent again after
+its response was lost.
+"""
 
 
 def always(*_arguments: object) -> bool:
@@ -85,8 +87,9 @@ class ThriftService(msgspec.Struct, frozen=True, kw_only=True, eq=False):
     path: Path
     name: str
     revision: int = 1
-    """Raised when calls change their meaning. From 2 on, a message is named ``NAMEREVISION:CALL``, as by
-    Thrift's multiplexed protocol, and nodes of different revisions refuse each other's calls.
+    """The service's revision, which is incremented when calls change their meaning. From 2 on, a
+    message is named ``NAMEREVISION:CALL``, as by Thrift's multiplexed protocol, and nodes of
+    different revisions refuse each other's calls.
     """
     request_documents: Mapping[type, int] = {}
     """Argument types that travel as msgpack, each with the values it may hold beyond
@@ -202,7 +205,7 @@ class Channel(abc.ABC):
         """Make a call with all of its arguments, and return its result. Raises AccordError."""
 
     def call(self, method: Callable[[Any, *Args], R], *arguments: *Args) -> R:
-        """Like ``send``, but takes the Protocol's method, so that mypy checks arguments and result."""
+        """Make a call through the Protocol's method, so that mypy checks the arguments and the result."""
         result: R = self.send(remote_call_of(method), arguments)
         return result
 

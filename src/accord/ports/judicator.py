@@ -52,37 +52,45 @@ class JudicatorStatus(msgspec.Struct, frozen=True, kw_only=True):
     """The store's time, in seconds since the epoch."""
     leader: bool
     address: str = ""
-    """Its advertised ``host:port``; empty if it has none."""
+    """The judicator's advertised ``host:port``; empty if it has none."""
     term: int | None = None
-    """The leadership term, if it is the leader."""
+    """The leadership term, if the judicator is the leader."""
     clock_offset: float = 0.0
-    """Seconds by which its machine's clock is ahead of the store's time."""
+    """Seconds by which the judicator's machine's clock is ahead of the store's time."""
     error: str = ""
-    """Why it could not be queried. The other fields then hold what other judicators know about it."""
+    """Why the judicator could not be queried. The other fields then hold what other judicators know
+    about it.
+    """
     disk_free: int | None = None
-    """Free bytes on its data disk, which in a cluster also holds MongoDB and etcd. None if unknown."""
+    """Free bytes on the judicator's data disk, which in a cluster also holds MongoDB and etcd. None
+    if unknown.
+    """
     disk_size: int | None = None
-    """The size of that disk in bytes."""
+    """The size of the judicator's data disk in bytes."""
 
 
 class ServerStatus(msgspec.Struct, frozen=True, kw_only=True):
     """The status of an etcd or MongoDB member."""
 
     kind: str
-    """``etcd`` or ``mongodb``."""
+    """The kind of server: ``etcd`` or ``mongodb``."""
     name: str
-    """The name of its node; empty if unknown."""
+    """The name of the member's node; empty if unknown."""
     address: str
     state: str
-    """In etcd's or MongoDB's own terms: ``leader``, ``primary``, ``secondary``, ``unreachable`` and so on."""
+    """The member's state, in etcd's or MongoDB's own terms: ``leader``, ``primary``, ``secondary``,
+    ``unreachable`` and so on.
+    """
     healthy: bool
-    """True if it responds and participates in the cluster."""
+    """True if the member responds and participates in the cluster."""
     voting: bool
-    """True if it counts toward the majority."""
+    """True if the member counts toward the majority."""
     leader: bool
     version: str = ""
     lag: float | None = None
-    """How far it is behind the leader: seconds for MongoDB, log entries for etcd. None if unknown."""
+    """How far the member is behind the leader: seconds for MongoDB, log entries for etcd. None if
+    unknown.
+    """
 
 
 class ClusterStats(msgspec.Struct, frozen=True, kw_only=True):
@@ -112,7 +120,7 @@ class TaskUpdates(msgspec.Struct, frozen=True, kw_only=True):
     """The changes to a task since a cursor."""
 
     view: TaskView | None = None
-    """Set if the task or its progress changed."""
+    """The task's current state, if the task or its progress changed."""
     chunks: tuple[Chunk, ...] = ()
     """Output of the latest replica since the cursor, in order within each stream."""
     cursor: str = ""
@@ -198,7 +206,7 @@ class TaskCalls(Protocol):
 
     @rpc(callers=GATEWAYS, retry=always, visibility=REDACTED)
     def all_dead_letters(self) -> DeadLetterGroups:
-        """Like ``dead_letters``, of all users."""
+        """Return the dead letters of all users in at most 200 groups, the largest first."""
 
     @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
     def counts(self) -> dict[Status, int]:
@@ -371,7 +379,7 @@ class StorageCalls(Protocol):
 
     @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
     def all_storage(self) -> Storage:
-        """Like ``storage``, of the 1,000 users who store most."""
+        """Return the storage use of the 1,000 users who store the most."""
 
 
 @remote(KERNEL_SERVICE)
@@ -384,7 +392,9 @@ class AccountCalls(Protocol):
 
     @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
     def start_login(self, token_hash: str, login_hash: str) -> bool:
-        """Let a second secret stand for a token. Return False if there is no such valid token.
+        """Register a login's secret as an alternative to a token's own secret.
+
+        Return False if there is no such valid token.
 
         Both arguments are SHA-256 hashes. A token has at most 32 logins; a further one ends the oldest.
         """
@@ -479,7 +489,7 @@ class ClusterCalls(Protocol):
 
     @rpc(callers=GATEWAYS, retry=always, visibility=HIDDEN)
     def problems(self) -> list[HealthProblem]:
-        """Return why users are not served, or nothing if they are.
+        """Return the health problems that keep the cluster from serving users, if any.
 
         Like ``judicators`` and ``servers``, it responds within about two seconds, even during an outage.
         """
@@ -492,7 +502,7 @@ class ClusterCalls(Protocol):
     def activity(self, cluster_wide: bool) -> Activity:  # noqa: FBT001  # RPC arguments are positional
         """Return the last minute's activity on this judicator, or on all that respond if ``cluster_wide``.
 
-        Only then does ``history`` include the stored counts of the last day.
+        Only with ``cluster_wide`` does ``history`` include the stored counts of the last day.
         """
 
 

@@ -20,7 +20,7 @@ class CertificateRequest(msgspec.Struct, frozen=True, kw_only=True):
     """A node's request for its first TLS certificate, or for a renewal."""
 
     role: str
-    """``judicator``, ``executor`` or ``gateway``."""
+    """The node's role: ``judicator``, ``executor`` or ``gateway``."""
     name: str
     csr: bytes
     """A certificate signing request (PKCS #10, PEM). The private key never leaves the node."""

@@ -13,7 +13,9 @@ class RegisteredJudicator(msgspec.Struct, frozen=True, kw_only=True):
 
     name: str
     address: str
-    """``host:port`` of its Thrift service. Empty means the address at which it was queried."""
+    """The ``host:port`` of the judicator's Thrift service. Empty means the address at which it was
+    queried.
+    """
     version: str = ""
     """The version of Accord that the judicator runs."""
 

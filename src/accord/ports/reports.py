@@ -38,10 +38,10 @@ class FinishedReplica(msgspec.Struct, frozen=True, kw_only=True):
     number: int
     """The replica's number within the task."""
     registration: RegistrationId
-    """The registration under which it was assigned."""
+    """The registration under which the replica was assigned."""
     end: Result | Failure | None = None
-    """None if it was handed back unstarted, or killed (on request or at shutdown) and its sandbox is
-    empty.
+    """The replica's result or failure. None if it was handed back unstarted, or killed (on request
+    or at shutdown) and its sandbox is empty.
     """
     killed: bool = False
     started: bool = True
@@ -64,26 +64,32 @@ class Report(msgspec.Struct, frozen=True, kw_only=True):
     executor: ExecutorName
     registration: RegistrationId
     sequence: int
-    """Increases with every call. Pushes and polls of a registration are counted separately."""
+    """A counter that increases with every call. Pushes and polls of a registration are counted
+    separately.
+    """
     poll: bool
     hello: ExecutorInfo | None = None
-    """Sent with the first report of a registration, and again after NotRegistered."""
+    """The executor's description of itself. It is sent with the first report of a registration, and
+    again after NotRegistered.
+    """
     finished: tuple[FinishedReplica, ...] = ()
     progress: tuple[HeldReplica, ...] = ()
-    """On a push: phases that changed."""
+    """The replicas whose phase has changed. Only a push carries them."""
     output: tuple[Chunk, ...] = ()
     held_replicas: tuple[HeldReplica, ...] = ()
     """On a poll: the complete list of replicas that the executor holds."""
     vacant: int = 0
-    """How many more replicas it accepts: free slots plus prefetch."""
+    """How many more replicas the executor accepts: free slots plus prefetch."""
     memory: int | None = None
-    """Total bytes available to new replicas. None means the share of their slots."""
+    """The bytes of memory available to new replicas. None means an amount proportional to the free
+    slots.
+    """
     wait: float = 0.0
     draining: bool = False
     load: int = 0
     """On a poll: the machine's runnable threads per CPU, rounded up. It extends report deadlines."""
     disk_full: bool = False
-    """On a poll: its disk is too full to start tasks."""
+    """On a poll: the executor's disk is too full to start tasks."""
 
 
 class AssignedReplica(msgspec.Struct, frozen=True, kw_only=True):
@@ -118,7 +124,7 @@ class ParkedPoll(ReportResponse, frozen=True, kw_only=True):
     seconds_left: float
     """The server repeats the call after this time, or when the poll's ``wake`` is called."""
     resume: Callable[[], ReportResponse]
-    """For the judicator: continues to wait."""
+    """The judicator calls this to continue waiting for the poll's response."""
     close: Callable[[], None]
     """The server calls this once it has the response, or gives up on the poll."""
 
@@ -215,7 +221,7 @@ class ReportCalls(Protocol):
 
     @rpc(callers=EXECUTORS, retry=always, visibility=HIDDEN)
     def report(self, report: Report) -> ReportResponse:
-        """Handle an executor's push or poll; see "The report loop" in docs/architecture.md.
+        """Handle an executor's push or poll; see docs/explanation/report-loop.md.
 
         Raises NotRegistered if ``hello`` must be sent, NameTaken if another instance with this name is
         alive, or Superseded if a later call has arrived, which means that this connection is stale.

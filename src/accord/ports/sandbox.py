@@ -17,7 +17,9 @@ from accord.core.model.limits import Limits
 from accord.core.scheduling.executor import Isolation
 
 OutputSink = Callable[[bytes], None]
-"""Receives output as it is produced. Called from one thread at a time; must not block for long."""
+"""A callback that receives output as it is produced. It is called from one thread at a time, and
+must not block for long.
+"""
 
 
 class Mount(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -60,11 +62,13 @@ class Command(msgspec.Struct, frozen=True, kw_only=True):
     responses: int | None = None
     """A pipe that the program gets as descriptor 3, instead of ``record_crash``. The caller closes it."""
     on_running: Callable[[LapStarter], None] | None = None
-    """For a program that serves several tasks: receives the function that divides its run into laps."""
+    """A callback for a program that serves several tasks. It receives the function that starts a
+    new lap: a part of the run with its own limits and measurements.
+    """
     overtime: float = 1.0
     """The program is killed only at this multiple of its time limits. ``limit`` is reported as usual."""
     processors: int = 0
-    """The number of CPUs that it may use; 0 for all."""
+    """The number of CPUs that the command may use; 0 for all."""
     record_crash: bool = False
     """If True, the program gets a pipe as descriptor 3 to report how it ended; see
     ``CommandResult.crash_record``.
@@ -86,32 +90,37 @@ class CommandResult(msgspec.Struct, frozen=True, kw_only=True):
     exit_code: int | None = None
     signal: int | None = None
     wall_time: float
-    """Elapsed seconds, without the time for which other programs kept it from a CPU."""
+    """Elapsed seconds, without the time for which other programs kept the command from a CPU."""
     cpu_time: float
     peak_memory: int
     processes: int = 0
     bytes_written: int = 0
-    """Bytes that its processes passed to ``write`` and similar system calls; 0 if not measured."""
+    """Bytes that the command's processes passed to ``write`` and similar system calls; 0 if not
+    measured.
+    """
     limit: str | None = None
     """The field of Limits that was hit. If several were, the first in docs/reference/limits.md."""
     killed: bool = False
-    """True if it ended because ``stop`` was set."""
+    """True if the command ended because ``stop`` was set."""
     disturbed_seconds: float = 0.0
     """For how long the machine was paused during the command, plus how far its clock was set."""
     was_stopped: bool = False
-    """True if one of its processes was seen stopped by a signal, from outside or its own."""
+    """True if one of the command's processes was seen stopped by a signal, from outside or its own."""
     saw_oom_kill: bool = False
-    """True if the kernel's OOM killer struck during the command, and no cgroup tells whom it killed."""
+    """True if the kernel's OOM killer struck during the command, and no cgroup records which
+    process it killed.
+    """
     stdout_truncated: bool = False
     stderr_truncated: bool = False
     crash_record: bytes = b""
-    """Up to 64 KiB of what it wrote to descriptor 3. Untrusted."""
+    """Up to 64 KiB of what the command wrote to descriptor 3. Untrusted."""
     modified_image: bool = False
     """True if the sandbox's image has been written to. Snapshots do not include such changes."""
 
 
 LapStarter = Callable[[Limits], CommandResult | None]
-"""Gives a running program new ``cpu``, ``wall`` and ``output`` limits that count from now. Thread-safe.
+"""A function that gives a running program new ``cpu``, ``wall`` and ``output`` limits that count
+from now. Thread-safe.
 
 Delivers its pending output, and returns its total times and the peak memory of the lap that ends. Returns
 None if it has ended or exceeded a limit: ``Sandbox.run`` then returns soon.

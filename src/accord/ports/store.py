@@ -1,7 +1,8 @@
 """The store: one Protocol for each subject, and ``Store``, which composes them.
 
-Take the narrowest one that will do. Every method may be called from any thread, and may raise Unavailable
-or Corrupt. A write is durable when it returns, unless its docstring says "best effort".
+Take the narrowest Protocol that has the methods you need. Every method may be called from any
+thread, and may raise Unavailable or Corrupt. A write is durable when it returns, unless its
+docstring says "best effort".
 """
 
 from __future__ import annotations
@@ -64,7 +65,9 @@ class ChangeNotice(msgspec.Struct, frozen=True, kw_only=True):
     ready: str | None = None
     """The task's queue, if it has a replica ready to be sent."""
     held_by: tuple[ExecutorName, ...] = ()
-    """The task's holders, including executors with a replica that they may have to stop."""
+    """The executors (and dependency markers) under which the task is indexed, including executors
+    with a replica that they may have to stop.
+    """
     is_open: bool = False
     """True if the task is known not to be done, so that clients that wait for its end need not wake."""
 
@@ -103,13 +106,15 @@ class TaskScore(NamedTuple):
     problem: ProblemName
     user: UserName
     version: int
-    """The version of the problem that it is graded against."""
+    """The version of the problem that the submission is graded against."""
     status: str
     points: float | None
     """None if there is no verdict; but 0 if it failed or was cancelled after it had started."""
     retry_of: TaskId | None
     add_time: float
-    """Seconds since the epoch. The id does not tell: the tasks of a batch have the time of the batch."""
+    """When the submission was added, in seconds since the epoch. This cannot be derived from the
+    id, because the ids of a batch's tasks hold the time of the batch.
+    """
 
 
 ChangeListener = Callable[[Sequence[ChangeNotice]], None]
@@ -400,7 +405,9 @@ class Store(
     KeyValueStore,
     Protocol,
 ):
-    """All subjects, and what spans them: time, the change feed, disk usage and backups."""
+    """The complete store: all the narrower Protocols, plus time, the change feed, disk usage and
+    backups.
+    """
 
     def now(self) -> float:
         """Return the store's time, in seconds since the epoch; never runs backwards."""
@@ -414,7 +421,10 @@ class Store(
         """Return the size and free space of the disk that holds the documents."""
 
     def known_damage(self) -> str:
-        """Describe damage to the database's files that a read has met, or return "". Does no I/O."""
+        """Describe damage to the database's files that a read has encountered, or return "".
+
+        Does no I/O.
+        """
 
     def subscribe(self, listener: ChangeListener) -> Callable[[], None]:
         """Announce every later write of any judicator to ``listener``, once it is durable and readable.

@@ -19,6 +19,6 @@ class TracedCall(msgspec.Struct, frozen=True, kw_only=True):
     """The time spent in the judicator; None if it was not reported."""
     result: Any = None
     error: str = ""
-    """The error, if it failed."""
+    """The error, if the call failed."""
     traceback: str = ""
-    """Where in the judicator's code it failed."""
+    """Where in the judicator's code the call failed."""

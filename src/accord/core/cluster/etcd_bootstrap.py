@@ -18,13 +18,13 @@ class EtcdMember(msgspec.Struct, frozen=True, kw_only=True):
 
     id: int
     name: str
-    """Empty until a member that was added later has started for the first time."""
+    """The member's name. Empty until a member that was added later has started for the first time."""
     peers: tuple[str, ...]
-    """Its peer URLs."""
+    """The member's peer URLs."""
     clients: tuple[str, ...]
-    """Its client URLs. Empty until it has started in a working cluster."""
+    """The member's client URLs. Empty until it has started in a working cluster."""
     learner: bool
-    """True if it has no vote yet."""
+    """True if the member has no vote yet."""
 
 
 class InitialMember(msgspec.Struct, frozen=True, kw_only=True):
@@ -32,7 +32,7 @@ class InitialMember(msgspec.Struct, frozen=True, kw_only=True):
 
     name: str
     peer: str
-    """Its peer URL."""
+    """The node's peer URL."""
 
 
 class NoCluster(msgspec.Struct, frozen=True, kw_only=True):
@@ -40,7 +40,7 @@ class NoCluster(msgspec.Struct, frozen=True, kw_only=True):
 
     initial_member: InitialMember
     instance: str = ""
-    """Distinguishes processes at the same address."""
+    """An identifier that distinguishes processes at the same address."""
 
 
 class EtcdCluster(msgspec.Struct, frozen=True, kw_only=True):
@@ -56,35 +56,38 @@ class EtcdCluster(msgspec.Struct, frozen=True, kw_only=True):
 
 
 ProbeResponse: TypeAlias = NoCluster | EtcdCluster | None
-"""None if the node did not respond."""
+"""A node's response when it is asked about its cluster. None if the node did not respond."""
 
 
 class Bootstrap(msgspec.Struct, frozen=True, kw_only=True):
-    """Bootstrap a cluster with these members, each of which does the same."""
+    """The decision to bootstrap a cluster with these members. Every member makes the same decision."""
 
     initial_members: tuple[InitialMember, ...]
     already_started: bool = False
-    """True if another of them has already started it."""
+    """True if another of the initial members has already started the cluster."""
 
 
 class Join(msgspec.Struct, frozen=True, kw_only=True):
-    """Become a member of this cluster."""
+    """The decision to join an existing cluster."""
 
     cluster: EtcdCluster
 
 
 class Wait(msgspec.Struct, frozen=True, kw_only=True):
-    """Probe again later."""
+    """The decision to wait, and to probe the other nodes again later."""
 
     reason: str
-    """Human-readable."""
+    """A human-readable explanation of why the node waits."""
 
 
 BootstrapDecision: TypeAlias = Bootstrap | Join | Wait
 
 
 def decide_by_join(responses: Mapping[str, ProbeResponse]) -> Join | Wait:
-    """Decide for a node that was given addresses to join. It never bootstraps a cluster."""
+    """Decide whether to join or wait, for a node that was given addresses to join.
+
+    Such a node never bootstraps a cluster.
+    """
     formed = _working_cluster(responses)
     if formed is not None:
         return Join(cluster=formed)
@@ -94,7 +97,8 @@ def decide_by_join(responses: Mapping[str, ProbeResponse]) -> Join | Wait:
 def decide_by_members(
     initial_members: Sequence[InitialMember], responses: Mapping[str, ProbeResponse]
 ) -> BootstrapDecision:
-    """Decide for a node that was given all ``initial_members``, including itself.
+    """Decide whether to bootstrap, join or wait, for a node that was given all ``initial_members``,
+    including itself.
 
     The list identifies the cluster, which works only with a majority, so two clusters cannot form. Waiting
     for a majority of responses first rules out that this node has merely lost its data while the others
@@ -119,7 +123,7 @@ def decide_by_members(
 def decide_by_discovery(
     me: InitialMember, address: str, responses: Mapping[str, ProbeResponse], initial_size: int = 0
 ) -> BootstrapDecision:
-    """Decide for a node that discovers the others' addresses by name.
+    """Decide whether to bootstrap, join or wait, for a node that discovers the others' addresses by name.
 
     The lowest address bootstraps once all others have responded that they have no cluster, which is also
     their promise not to bootstrap one. It starts with ``initial_size`` members if that is set, and
@@ -149,7 +153,7 @@ def decide_by_discovery(
 
 
 def _decide_for_forming_cluster(me: InitialMember, forming: EtcdCluster) -> BootstrapDecision:
-    """Decide after another node has bootstrapped a cluster that does not work yet."""
+    """Decide what this node does after another node has bootstrapped a cluster that does not work yet."""
     initial_members = tuple(InitialMember(name=m.name, peer=m.peers[0]) for m in forming.members)
     if me in initial_members:
         return Bootstrap(initial_members=initial_members, already_started=True)

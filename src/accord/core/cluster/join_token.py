@@ -23,20 +23,20 @@ class JoinToken(msgspec.Struct, frozen=True, kw_only=True, array_like=True):
     """The payload of a join token."""
 
     id: bytes
-    """8 random bytes."""
+    """The token's id: 8 random bytes."""
     role: str
     """The role that the node gets."""
     expires: int
-    """Seconds since the epoch, by the judicators' clocks."""
+    """When the token expires, in seconds since the epoch, by the judicators' clocks."""
     authority: bytes = b""
     """The SHA-256 of the CA certificate."""
     judicators: tuple[str, ...] = ()
-    """``host:port`` of judicators to try."""
+    """The ``host:port`` addresses of the judicators that the joining node tries."""
     reusable: bool = False
-    """True if any number of nodes may use it until it expires. Otherwise only one may."""
+    """True if any number of nodes may use the token until it expires. Otherwise only one may."""
 
     owner: str = ""
-    """For a volunteer's token: the volunteer's name."""
+    """The volunteer's name, if the token is for a volunteer's executor."""
 
     @property
     def name(self) -> str:
@@ -65,7 +65,10 @@ def decode_unverified(text: str) -> JoinToken:
 
 
 def verify_token(text: str, secret: bytes, now: float) -> JoinToken:
-    """Decode and verify a token. Raises Invalid if it is malformed, Forbidden if foreign or expired."""
+    """Decode and verify a token.
+
+    Raises Invalid if it is malformed, Forbidden if it belongs to another cluster or has expired.
+    """
     mac, token, body = _split_token(text)
     if not hmac.compare_digest(mac, _mac(body, secret)):
         raise Forbidden(f"This join token belongs to another cluster. {_NEW_TOKEN_HINT}")

@@ -29,11 +29,13 @@ class Peer(msgspec.Struct, frozen=True, kw_only=True):
     serial: str = ""
     """The certificate's serial number, in uppercase hexadecimal."""
     owner: str = ""
-    """For a volunteer's executor: the volunteer's name. Such an executor gets only public tasks."""
+    """The volunteer's name, if the node is a volunteer's executor. Such an executor gets only
+    public tasks.
+    """
 
     @property
     def uri(self) -> str:
-        """The URI in its certificate.
+        """The URI in the node's certificate.
 
         >>> Peer(role="executor", name="lab 7").uri
         'accord://executor/lab%207'

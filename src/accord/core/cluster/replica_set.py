@@ -11,22 +11,24 @@ from collections.abc import Iterable, Mapping, Sequence
 import msgspec
 
 MAX_VOTERS = 7
-"""MongoDB's limit. Further members replicate the data but do not vote."""
+"""MongoDB's limit on the voting members of a replica set. Further members replicate the data but do
+not vote.
+"""
 MAX_MEMBERS = 50
-"""MongoDB's limit."""
+"""MongoDB's limit on the members of a replica set."""
 
 
 class ReplicaSetMember(msgspec.Struct, frozen=True, kw_only=True):
     """A member in the replica set's configuration."""
 
     id: int
-    """Unique within one configuration."""
+    """The member's id, which is unique within one configuration."""
     name: str
-    """The name of its node."""
+    """The name of the member's node."""
     address: str
-    """``host:port``."""
+    """The member's address, as ``host:port``."""
     votes: bool = True
-    """True if it may vote and become primary."""
+    """True if the member may vote and become primary."""
 
 
 class ReplicaSetView(msgspec.Struct, frozen=True, kw_only=True):
@@ -36,7 +38,9 @@ class ReplicaSetView(msgspec.Struct, frozen=True, kw_only=True):
     primary: str
     """The primary's own address."""
     active_voters: int
-    """The number of voters that already count. A new voter counts once it has all the data."""
+    """The number of voters that already count toward the majority. A new voter counts once it has
+    all the data.
+    """
     healthy: frozenset[str]
     """Addresses of the members that respond, including the primary."""
     dead: frozenset[str] = frozenset()
@@ -195,7 +199,9 @@ def _next_removal(view: ReplicaSetView, *, settled: bool) -> RemoveMember | Step
 
 
 def _remove_dead_newcomer(view: ReplicaSetView) -> RemoveMember | None:
-    """Return the removal of a new member that died before it counted, if another can take its place."""
+    """Return the removal of a new member that died before its vote became active, if another can
+    take its place.
+    """
     addition = _next_addition(view)
     return RemoveMember(member=addition.replaces) if addition and addition.replaces else None
 

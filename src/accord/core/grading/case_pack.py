@@ -57,11 +57,13 @@ class TestSet(msgspec.Struct, frozen=True, kw_only=True):
     cases: tuple[Case, ...]
     """The test cases."""
     groups: tuple[TestGroup, ...] = ()
-    """Their groups, in the same order. If empty, each test case is scored separately and none is a sample."""
+    """The groups of the test cases, in the same order as ``cases``. If empty, each test case is
+    scored separately and none is a sample.
+    """
     check: tuple[FormatCheck, ...] = ()
-    """The format checks for each output. If empty, those of the task."""
+    """The format checks for each output. If empty, the task's own checks apply."""
     expected: ExpectedOutput | None = None
-    """How outputs are compared with the expected outputs. If None, as the task specifies."""
+    """How outputs are compared with the expected outputs. If None, the task's own setting applies."""
     interactor: Interactor | None = None
     """A program that interacts with the submission through pipes and decides the verdict."""
     files: Mapping[str, Content] = {}
@@ -131,7 +133,7 @@ class PackReader:
         if hashlib.sha256(header).digest() != preamble[len(_MAGIC) : -_LENGTH_BYTES]:
             raise Corrupt("The tests are damaged: their checksum does not match.")
         self.tests = _decode_test_set(header)
-        """The header. Read its contents with ``chunks``."""
+        """The test set that is stored in the pack's header. Read its contents with ``chunks``."""
         contents = _distinct_contents(self.tests)
         offsets = itertools.accumulate(
             (content.size for content in contents.values()), initial=_PREAMBLE_BYTES + header_size
@@ -144,7 +146,8 @@ class PackReader:
     def chunks(self, content: Content) -> Iterator[bytes]:
         """Yield the bytes of a content in this pack. Raises Corrupt if they do not match its digest.
 
-        They are checked before the first is yielded, because a comparison stops at the first difference.
+        All bytes are checked before the first chunk is yielded, because a comparison stops at the
+        first difference.
         """
         offset = self._offsets[content.digest]
         checked = _verify_chunks(content, self._read_chunks(offset, content.size))
@@ -260,7 +263,8 @@ def _strip_inline_bytes(value: Any) -> Any:
     """Return a copy in which every content has only its digest and size."""
     if isinstance(value, Content):
         return replace(value, inline=None) if value.inline else value
-    if isinstance(value, Case) and not value.files:  # by far the most common: no generic walk
+    # This is by far the most common value, so it skips the slower generic traversal.
+    if isinstance(value, Case) and not value.files:
         stdin = _strip_inline_bytes(value.stdin)
         expected = _strip_inline_bytes(value.expected)
         return replace(value, stdin=stdin, expected=expected, test=_strip_inline_bytes(value.test))

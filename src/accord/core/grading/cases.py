@@ -42,7 +42,7 @@ replace = msgspec.structs.replace
 
 
 _MAX_SPILLED_FEEDBACK_CHARS = 1 << 20
-"""The total feedback in results that are spilled to a blob."""
+"""The maximum total length of the feedback in results that are spilled to a blob."""
 _decode_spilled_cases = Decoder(tuple[CaseResult, ...])
 
 
@@ -75,8 +75,11 @@ def _with_args(checker: CheckerT, extra_args: tuple[str, ...]) -> CheckerT:
 
 
 def find_identical_cases(spec: Spec) -> list[list[int]]:
-    """Return, for each test case, the indexes of all that give the same result, including its own."""
-    # What testlib awards is kept only as a share of the points.
+    """Return, for each test case, the indexes of all test cases that give the same result,
+    including its own.
+    """
+    # A testlib checker's score is stored only as a fraction of the points, so test cases with different
+    # points cannot share a result.
     needs_points = any(
         getattr(p, "protocol", "") == "testlib" for p in (spec.expected, spec.interactor)
     )
@@ -172,7 +175,7 @@ def format_points(points: float) -> str:
 
 
 def deciding_case_index(cases: Sequence[CaseResult], verdict: Verdict) -> int | None:
-    """Return the index of the first test case with this verdict; for ok, of the last.
+    """Return the index of the first test case with this verdict, or of the last if the verdict is ok.
 
     Groups may give a verdict that no test case has. The result is None then.
     """
@@ -291,7 +294,7 @@ def spill_case_results(result: Result, cases: Sequence[CaseResult], file: Conten
 
 
 def _combine_isolations(cases: Sequence[CaseResult]) -> TestIsolation | None:
-    """Return the weakest, with the capabilities of all."""
+    """Return the weakest isolation of the test cases, with the capabilities of all of them."""
     isolations = [case.test_isolation for case in cases if case.test_isolation]
     weakest = min(isolations, key=lambda isolation: isolation.isolated, default=None)
     used = {name for isolation in isolations for name in isolation.capabilities}

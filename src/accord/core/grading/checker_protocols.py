@@ -75,7 +75,7 @@ _TESTLIB_REJECTIONS = {
 """The prefix of testlib's message, by exit code."""
 _TESTLIB_POINTS_EXIT_CODE = 7
 _MAX_UNREAD_BYTES = 32 << 10
-"""Half of a pipe's buffer."""
+"""With more unread output than this (half of a pipe's buffer), a blocked program printed too much."""
 _TESTLIB_PARTIAL_PATTERN = re.compile(r"partially correct \((\d+)\)(.*)")
 _TESTLIB_POINTS_PATTERN = re.compile(r"points (\S+)(.*)")
 _KATTIS_ACCEPTED = 42
@@ -87,13 +87,13 @@ class CheckerOutput(msgspec.Struct, frozen=True, kw_only=True):
 
     verdict: Verdict
     step: StepResult | None
-    """None if it did not compile."""
+    """The result of the checker's run, or None if the checker did not compile."""
     stdout: bytes
-    """The beginning of its standard output."""
+    """The beginning of the checker's standard output."""
     stderr: bytes
-    """The beginning of its standard error, or of its compiler's."""
+    """The beginning of the checker's standard error, or of its compiler's."""
     feedback_files: Mapping[str, bytes] = {}
-    """The files that it wrote to the feedback directory."""
+    """The files that the checker wrote to the feedback directory."""
 
 
 def checker_spec(program: CheckerProgram, size: int) -> Spec:
@@ -244,7 +244,8 @@ def _diagnose_deadlock(check: Check, interaction: InteractionResult) -> Feedback
     return Feedback(check=check.type, message=message)
 
 
-# -- one parser per protocol: returns a result, True if fully correct, or False if the checker failed --
+# There is one parser per protocol. Each returns a result, True if the output is fully correct, or False
+# if the checker failed.
 
 
 def _parse_accord(check: Check, exit_code: int | None, output: CheckerOutput) -> CheckResult | bool:

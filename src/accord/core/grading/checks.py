@@ -47,14 +47,14 @@ from accord.core.model.spec import (
 replace = msgspec.structs.replace
 
 RESULTS_DIR = "results"
-"""Holds the files to check, in the checker's sandbox."""
+"""The directory in the checker's sandbox that holds the files to check."""
 CHECKER_INPUT_PATH = f"{RESULTS_DIR}/checks.json"
-"""The list of checks for the built-in checker."""
+"""The file that holds the list of checks for the built-in checker."""
 MAX_CHECKER_OUTPUT_BYTES = 64 << 10
 MAX_FEEDBACK_CHARS = 400
-"""Applies to each field of the feedback separately."""
+"""The maximum length of each field of a check's feedback."""
 CHECKER_CPU_SECONDS = 5.0
-"""The built-in checker gets this, plus one second for each MiB that it reads."""
+"""The built-in checker's base CPU time limit. It gets one more second for each MiB that it reads."""
 _CHECKER_DISK_BYTES = 256 * MIB
 _EXTRA_PASS_SECONDS = 60.0
 """The time allowed for each further run of the program on the same test case."""
@@ -68,7 +68,7 @@ class CheckResult(msgspec.Struct, frozen=True):
     share: float = 1.0
     """The fraction of the points that the output earns."""
     points: float | None = None
-    """The points themselves, if a Kattis output validator or a grader gave them."""
+    """The absolute score, if a Kattis output validator or a grader gave one."""
     capabilities: tuple[str, ...] = ()
     """Those with which the program has passed a function test."""
     notes: tuple[str, ...] = ()
@@ -80,7 +80,7 @@ class Check(msgspec.Struct, frozen=True, kw_only=True):
 
     config: FormatCheck | ExpectedOutput
     checks_correctness: bool = False
-    """True if it checks the output's correctness, False if only its format."""
+    """True if the check is about the output's correctness, False if it is only about its format."""
     expected_output: Content | None = None
     points: float = 1.0
     """The points for a correct output."""
@@ -100,14 +100,14 @@ class Check(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def options(self) -> Mapping[str, Any]:
-        """The options specific to its type, omitting those that are not set."""
+        """The options specific to the check's type, omitting those that are not set."""
         names = set(self.config.__struct_fields__) - {"file", "text"}
         values = {name: getattr(self.config, name) for name in sorted(names)}
         return {name: value for name, value in values.items() if value is not None}
 
     @property
     def program(self) -> CheckerProgram | None:
-        """The custom checker, if it has one."""
+        """The custom checker, if the check has one."""
         return self.config if isinstance(self.config, CheckerProgram) else None
 
 
@@ -182,8 +182,9 @@ def expected_output_path(index: int) -> str:
 
 
 def checker_disk_bytes(size: int) -> int:
-    """Return the disk limit for checking ``size`` bytes. It is usually constant, so sandboxes can be
-    reused.
+    """Return the disk limit for checking ``size`` bytes.
+
+    The limit is usually constant, so sandboxes can be reused.
     """
     return _CHECKER_DISK_BYTES if size < _CHECKER_DISK_BYTES // 2 else 2 * size
 

@@ -55,7 +55,9 @@ def same_numbers(left: bytes, right: bytes, abs_: float, rel: float) -> bool:
 
 
 def parse_tokens(text: bytes) -> tuple[tuple[bytes, Decimal | None], ...]:
-    """Return each token with its numeric value, if any. For a small output that is compared repeatedly.
+    """Return each token with its numeric value, if any.
+
+    Use this for a small output that is compared repeatedly.
 
     >>> parse_tokens(b"x 1.50")
     ((b'x', None), (b'1.50', Decimal('1.50')))
@@ -69,7 +71,7 @@ def same_parsed_tokens(
     abs_: float,
     rel: float,
 ) -> bool:
-    """Like ``same_numbers``, for the results of ``parse_tokens``.
+    """Compare two results of ``parse_tokens``, allowing numbers to differ within the tolerances.
 
     >>> same_parsed_tokens(parse_tokens(b"x 1.000"), parse_tokens(b"x  1.0001"), 0.0, 1e-3)
     True
@@ -143,7 +145,9 @@ def iter_folded_lines(text: bytes) -> Iterator[bytes]:
 
 
 def lenient_lines_match(expected: bytes, actual: bytes) -> bool:
-    """Compare as ScaleBox does, except that two integers must be equal however large they are.
+    """Compare two lines as ScaleBox does, which allows decimal numbers to differ slightly.
+
+    However, two integers must be equal however large they are.
 
     >>> lenient_lines_match(b"0.25", b".2500001"), lenient_lines_match(b"1000000", b"1000001")
     (True, False)
@@ -175,7 +179,7 @@ def tokens_match(left: bytes, right: bytes, abs_: float, rel: float) -> bool:
 def _numbers_match(
     first: Decimal | None, second: Decimal | None, max_digits: int, abs_: float, rel: float
 ) -> bool:
-    """Compare exactly, in time linear in ``max_digits`` whatever the exponents.
+    """Compare two numbers exactly, in time linear in ``max_digits`` whatever the exponents.
 
     The precision holds the tolerance exactly, and the difference is rounded away from zero. It therefore
     exceeds the tolerance only if the exact difference does. Infinity is close to nothing but itself.
@@ -238,7 +242,9 @@ def _reject_constant(name: str) -> object:
 
 
 def child_pairs(left: object, right: object) -> list[tuple[object, object]] | None:
-    """Return the pairs of children that must be equal for two JSON values to be, or None if they differ."""
+    """Return the pairs of children that must be equal for two JSON values to be equal, or None if
+    they differ.
+    """
     if isinstance(left, dict) and isinstance(right, dict):
         return [(left[k], right[k]) for k in left] if left.keys() == right.keys() else None
     if isinstance(left, list) and isinstance(right, list):

@@ -48,7 +48,7 @@ def first_difference(
     """
     normalized = b"".join(normalize_chunks([expected], keep_plain_crlf=True))
     difference = _find_difference(type_, options, normalized, actual)
-    # A program may have been asked to write the mark, or UTF-16.
+    # A program may have been asked to write a byte order mark, or UTF-16.
     if difference and normalized != expected:
         actual = b"".join(normalize_chunks([actual], keep_plain_crlf=True))
         return _find_difference(type_, options, normalized, actual)
@@ -233,7 +233,8 @@ def _diff_kattis(options: Mapping[str, Any], expected: bytes, actual: bytes) -> 
     difference = _first_mismatch(pairs, "word", tokens_match)
     if difference or "space_change_sensitive" not in flags:
         return difference
-    # Both have the same number of words, so this pairs the whitespace before each word and at the end.
+    # Both outputs have the same number of words, so this pairs the whitespace before each word and at
+    # the end.
     gaps = (re.finditer(rb"(\s*)(?:\S+|\Z)", text) for text in (expected, actual))
     for number, (left, right) in enumerate(zip(*gaps), start=1):  # noqa: B905  # strict= needs Python 3.10
         if left[1] != right[1]:
@@ -339,4 +340,4 @@ DIFF_FUNCTIONS: Mapping[str, DiffFunction] = {
     "kattis": _diff_kattis,
     "json": _diff_json,
 }
-"""Keyed by the ``type`` of an expected output."""
+"""The functions that find the first difference, keyed by the ``type`` of an expected output."""

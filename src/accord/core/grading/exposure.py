@@ -17,11 +17,11 @@ from accord.core.model.user import AUDIT_USER
 
 
 class Exposure(msgspec.Struct, frozen=True, kw_only=True):
-    """Whose program runs, and which secret it knows."""
+    """The user whose program runs, and the confidential test cases that the program can see."""
 
     user: UserName
     secret: str = ""
-    """The problem and version whose confidential test cases it runs; empty if it runs none."""
+    """The problem and version whose confidential test cases the program runs; empty if it runs none."""
     is_exam: bool = False
     """True if the secret must be kept from the runs of other users too."""
 
@@ -44,7 +44,9 @@ def starts_confidential(task: Task) -> bool:
 
 
 def exposure_of(task: Task, *, confidential: bool) -> Exposure:
-    """Return a task's exposure while it runs its confidential test cases, or else before them."""
+    """Return a task's exposure while it runs its confidential test cases or, if ``confidential`` is
+    false, before it runs them.
+    """
     pack = task.spec.case_pack
     if pack is None or not confidential:
         return Exposure(user=task.user)

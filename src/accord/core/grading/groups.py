@@ -21,9 +21,11 @@ from accord.core.model.spec import Case
 
 MAX_GROUPS = 1_000
 MAX_POINTS = 1e15
-"""The limit for a score that has none of its own. Integers up to here are exact as floats."""
+"""The upper limit for a score that no other rule limits. Integers up to this value are exact as floats."""
 _SCORE_DECIMALS = 9
-"""Hides the rounding errors of sums such as three thirds."""
+"""Scores are rounded to this many decimals, which hides the rounding errors of sums such as three
+thirds.
+"""
 _AGGREGATIONS: Mapping[str, Callable[[Sequence[float]], float]] = {
     "sum": math.fsum,
     "avg": statistics.fmean,
@@ -51,23 +53,23 @@ class GroupRules(msgspec.Struct, frozen=True, kw_only=True):
     points: Annotated[float | None, constraint(minimum=0, maximum=1_000_000)] = None
     """Points for passing the whole group. By default the scores of its parts are aggregated."""
     aggregation: Annotated[str, constraint(enum=tuple(_AGGREGATIONS))] = "sum"
-    """How the scores of its parts give the group's score."""
+    """How the scores of the group's test cases and subgroups give the group's score."""
     verdict: Annotated[str, constraint(enum=("first_error", "worst_error", "always_accept"))] = (
         "first_error"
     )
-    """How the verdicts of its parts give the group's verdict."""
+    """How the verdicts of the group's test cases and subgroups give the group's verdict."""
     accept_if_any_accepted: bool = False
-    """Accept the group if any of its parts is accepted."""
+    """Accept the group if any of its test cases and subgroups is accepted."""
     ignore_sample: bool = False
-    """Count only the last part that was judged, which leaves out the samples before it."""
+    """Count only the last test case or subgroup that was judged, which leaves out the samples before it."""
     stop_at_failure: bool = False
-    """Skip the group's remaining parts after the first that is not accepted."""
+    """Skip the group's remaining test cases and subgroups after the first that is not accepted."""
     require_pass: Annotated[tuple[GroupName, ...], constraint(maxItems=100)] = ()
     """Earlier groups whose test cases must all pass. Otherwise this group is skipped and scores 0."""
     reject_points: Points = 0.0
-    """The points for each of its own test cases that fails."""
+    """The points for each of the group's own test cases that fails."""
     unbounded: bool = False
-    """Let a Kattis output validator award its own test cases more than their points."""
+    """Let a Kattis output validator award the group's own test cases more than their points."""
     validator_score: Annotated[str, constraint(enum=("optional", "required", "forbidden"))] = (
         "optional"
     )
@@ -82,15 +84,15 @@ class TestGroup(GroupRules, frozen=True, kw_only=True):
     """A group in a case pack."""
 
     number: int
-    """The number of its own test cases."""
+    """The number of test cases directly in the group, not counting its subgroups."""
 
 
 class _Node(msgspec.Struct):
     group: TestGroup
     position: int
-    """In the list of groups; -1 for the implicit root."""
+    """The group's index in the list of groups; -1 for the implicit root."""
     indexes: range
-    """Its own test cases."""
+    """The indexes of the test cases directly in the group."""
     children: list[_Node] = msgspec.field(default_factory=list)
 
     @property
@@ -100,7 +102,10 @@ class _Node(msgspec.Struct):
 
 
 def group_ranges(groups: Sequence[TestGroup], case_count: int) -> Iterator[tuple[TestGroup, range]]:
-    """Yield each group with the indexes of its own test cases. Without groups, one has all test cases."""
+    """Yield each group with the indexes of its own test cases.
+
+    Without groups, a single implicit group has all test cases.
+    """
     start = 0
     for group in groups or (TestGroup(number=case_count),):
         end = min(start + group.number, case_count)
@@ -124,12 +129,13 @@ def _build_tree(groups: Sequence[TestGroup], case_count: int) -> _Node:
 def full_scores(groups: Sequence[TestGroup], cases: Sequence[Case]) -> tuple[float, list[float]]:
     """Return the score of a perfect program, in total and in each group.
 
-    Where points are unbounded and ``max_points`` is missing, the test cases' own points stand in.
+    Where points are unbounded and ``max_points`` is missing, the test cases' own points are used
+    instead.
     """
     by_position: dict[int, float] = {}
 
     def visit(node: _Node) -> tuple[float, float]:
-        """Return the group's bound, which may be infinite, and its finite stand-in."""
+        """Return the upper bound of the group's score, which may be infinite, and its finite full score."""
         group = node.group
         own = [cases[index].points for index in node.indexes]
         parts = [(math.inf if group.unbounded else points, points) for points in own]
@@ -195,7 +201,7 @@ def share_of(case: Case, check: CheckResult) -> float:
 
 
 class Scorer:
-    """Walks the tree in order, and asks for one result at a time.
+    """Computes a score by walking the tree of test groups in order, asking for one result at a time.
 
     Args:
         stop_at_failure: skip everything after the first failed test case, whatever the groups say.
@@ -208,7 +214,7 @@ class Scorer:
         self._group_count = len(groups)
         self.stop_at_failure = stop_at_failure
         self._failures = 0
-        """Of test cases, and of groups whose requirements were not met."""
+        """The number of failed test cases, plus the groups whose requirements were not met."""
         self._passed_groups: set[str] = set()
         self.position = 0
         """Every test case before this index has been judged or skipped."""

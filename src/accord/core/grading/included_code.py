@@ -14,7 +14,9 @@ from accord.core.model.spec import Source, Spec
 
 FILE_NAME_PATTERN = r"^[A-Za-z0-9_][A-Za-z0-9_.+-]{0,127}$"
 _FIXED_ENTRY_LANGUAGES = ("rust", "typescript")
-"""Their compilers start from the preset's file, so a program without a driver must have that name."""
+"""The compilers of these languages start from the preset's file, so a program without a driver must
+have that name.
+"""
 _JAVA_MAIN_CLASS_ARG = "@main.class.txt"
 
 replace = msgspec.structs.replace
@@ -26,7 +28,9 @@ class IncludedCode(msgspec.Struct, frozen=True, kw_only=True):
     files: Annotated[Mapping[str, Content], constraint(maxProperties=256)]
     """File contents by relative path. They replace the submission's files of the same name."""
     main: Annotated[str, constraint(maxLength=1024)] = ""
-    """The driver: the one of these files with which the program starts. By default the submission starts."""
+    """The driver: the included file with which the program starts. By default it starts with the
+    submission.
+    """
     submission_name: Annotated[str | None, constraint(pattern=FILE_NAME_PATTERN)] = None
     """The file name for a submission that has none, so that the driver can import it."""
 

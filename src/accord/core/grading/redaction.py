@@ -31,7 +31,7 @@ from accord.core.model.task import NewTask, Task
 SHOW_DIFFERENCES = "differences"
 SHOW_TESTS = "tests"
 SHOW_SCORE = "score"
-"""What submitters see (``Rules.show``), from most to least."""
+"""The ``SHOW_`` values say how much of a result submitters see. They are ordered from most to least."""
 _PUBLIC_REASON = "The test needs the program's process. The problem's teachers can see why."
 
 replace = msgspec.structs.replace
@@ -58,7 +58,7 @@ def redact_hidden_cases(task: Task) -> Task:
 
 
 def redact_without_cases(task: Task) -> Task:
-    """Like ``redact_hidden_cases``, for callers that show nothing about single test cases.
+    """Return the task as its submitter may see it, for callers that do not show individual test cases.
 
     The results of hidden test cases are dropped, and are not decoded unless the problem has samples.
     """
@@ -159,7 +159,10 @@ def _redact_case(case: CaseResult) -> CaseResult:
 
 
 def _redact_isolation(isolation: TestIsolation | None) -> TestIsolation | None:
-    """The reason may quote the test, and the program can choose its capabilities to signal an input."""
+    """Remove the details from a function test's isolation label.
+
+    The reason may quote the test, and the program can choose its capabilities to signal an input.
+    """
     if isolation is None:
         return None
     return TestIsolation(
@@ -168,12 +171,12 @@ def _redact_isolation(isolation: TestIsolation | None) -> TestIsolation | None:
 
 
 def _round_time(seconds: float) -> float:
-    """Round to 10 ms, because a program could encode data in a precise time."""
+    """Round a time to 10 ms, because a program could encode data in a precise time."""
     return round(seconds, 2)
 
 
 def _round_up_to_mib(size: int) -> int:
-    """Round up, because a program could encode data in a precise memory peak."""
+    """Round a size up to whole MiB, because a program could encode data in a precise memory peak."""
     return -(-size // MIB) * MIB
 
 

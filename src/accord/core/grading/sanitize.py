@@ -40,9 +40,13 @@ replace = msgspec.structs.replace
 
 
 _MAX_CASE_DETAILS_BYTES = 128 << 10
-"""Enough for ``MAX_INLINE_CASES`` test cases with the maximum feedback."""
+"""The size limit of the inline details of test case results. It is enough for ``MAX_INLINE_CASES``
+test cases with the maximum feedback.
+"""
 _MAX_SPILLED_CASES_BYTES = 8 << 20
-"""Enough for ``MAX_CASES`` test cases with the maximum feedback."""
+"""The size limit of test case results that are stored in a blob. It is enough for ``MAX_CASES``
+test cases with the maximum feedback.
+"""
 _VERDICT_CODES = bytes(VERDICT_BY_CODE)
 
 WALL_SLACK_SECONDS = 10.0

@@ -26,9 +26,11 @@ _ENCODING_BY_PATTERN = (
     (re.compile(rb"(?s)(?:..)*?\r\0\n\0"), "utf-16-le"),
     (re.compile(rb"(?s)(?:..)*?\0\r\0\n"), "utf-16-be"),
 )
-"""A file without a mark is recognized by its ASCII start, or by a Windows line ending."""
+"""Patterns that detect a file's encoding. A file without a byte order mark is recognized by its
+ASCII start, or by a Windows line ending.
+"""
 _CODE_PAGE_TEXT_PATTERN = re.compile(rb"(?:[\t -\xff]*\r\n)+[\t -\xff]*\r?")
-"""Lines in an unknown encoding such as Windows-1252, all of which end with CRLF."""
+"""Matches lines in an unknown encoding such as Windows-1252, all of which end with CRLF."""
 _BINARY_CHAR_PATTERN = re.compile("[\0-\x08\x0e-\x19\x1c-\x1f]")
 _ASCII_TEXT_BYTES = b"\t\n\r" + bytes(range(0x20, 0x7F))
 
@@ -36,8 +38,8 @@ _ASCII_TEXT_BYTES = b"\t\n\r" + bytes(range(0x20, 0x7F))
 def normalize_chunks(chunks: Iterable[bytes], *, keep_plain_crlf: bool = False) -> Iterator[bytes]:
     r"""Yield a text file as UTF-8 with LF line endings and no byte order mark. Binary files are unchanged.
 
-    The start of the file decides which it is. With ``keep_plain_crlf``, a file that is already UTF-8
-    without a mark is unchanged too.
+    The start of the file decides whether it is text or binary. With ``keep_plain_crlf``, a file
+    that is already UTF-8 without a mark is unchanged too.
 
     >>> b"".join(normalize_chunks(["é\r\n".encode("utf-16")])).decode()
     'é\n'
@@ -60,7 +62,8 @@ def normalize_chunks(chunks: Iterable[bytes], *, keep_plain_crlf: bool = False) 
 def _detect_encoding(head: bytes) -> str | None:
     """Return the encoding of a file that begins with ``head``, or None if it is not text."""
     if not head.translate(None, _ASCII_TEXT_BYTES):
-        return "utf-8"  # nearly every test file; the patterns take 20 times as long
+        # This is the fast path for nearly every test file. The patterns take 20 times as long.
+        return "utf-8"
     marked = (name for mark, name in _ENCODING_BY_MARK if head.startswith(mark))
     unmarked = (name for pattern, name in _ENCODING_BY_PATTERN if pattern.match(head))
     encoding = next(itertools.chain(marked, unmarked), "utf-8")

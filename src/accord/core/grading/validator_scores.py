@@ -17,16 +17,18 @@ from accord.core.grading.groups import TestGroup, group_ranges
 from accord.core.model.spec import Case, Spec
 
 _TOLERANCE = 1e-6
-"""Validators print a third of 100 points with six decimals."""
+"""How far a score may exceed its limit through rounding. Validators print a third of 100 points
+with six decimals.
+"""
 
 
 class ScoreRule(msgspec.Struct, frozen=True):
     """What a validator may write for one test case."""
 
     validator_score: str = "optional"
-    """As in ``GroupRules``."""
+    """Whether a score from the validator is ``optional``, ``required`` or ``forbidden``."""
     max_points: float | None = None
-    """None if the points are not bounded."""
+    """The highest score that the validator may give, or None if the points are not bounded."""
 
 
 def list_score_rules(spec: Spec, groups: Sequence[TestGroup]) -> tuple[tuple[ScoreRule, ...], ...]:

@@ -3,6 +3,8 @@
 The gateway validates a submission before forwarding any of it, and the judicator validates it again.
 Constraints on a single field are declared on that field (see ``serialization``). Every check raises
 Invalid, naming the field.
+
+Rule numbers such as C1 refer to docs/reference/redundancy.md.
 """
 
 from __future__ import annotations
@@ -48,21 +50,29 @@ from accord.core.scheduling.executor import VERSION_CONSTRAINT_PATTERN
 
 MAX_CUSHION = 100_000
 _MAX_SPEC_BYTES = MAX_INLINE_TOTAL_BYTES + (32 << 10)
-"""Applies to the encoded spec, including inline contents."""
+"""The maximum size of an encoded spec, including inline contents."""
 _MAX_COMMAND_BYTES = 32 * 1024
-"""Command, arguments and environment combined. They are stored inline in the task document."""
+"""The maximum combined size of a step's command, arguments and environment variables. They are
+stored inline in the task document.
+"""
 _MAX_TOTAL_LABEL_BYTES = 4096
-"""Keeps a page of task summaries within one RPC frame."""
+"""The maximum total size of a task's labels. It keeps a page of task summaries within one RPC frame."""
 _MAX_LABEL_CHARS = 128
 _MAX_OPTION_CHARS = 256
 _MAX_IDEMPOTENCY_KEY_CHARS = 256
 _MAX_SECRETS_PER_STEP = 100
 _MAX_OUTPUT_GLOB_CHARS = 8192
-"""Total over all globs. Compiling them to regular expressions costs 20 µs per character."""
+"""The maximum total length of a task's output globs. Compiling them to regular expressions costs 20
+µs per character.
+"""
 _MAX_GLOB_MATCH_COST = 1 << 18
-"""Glob characters times path characters. Above this, matching is skipped to limit CPU time."""
+"""The maximum product of the globs' length and the paths' length. Above this, matching is skipped
+to limit CPU time.
+"""
 _MAX_SCHEMA_DEPTH = 100
-"""A task with an arbitrarily deep JSON schema could not be displayed."""
+"""The maximum nesting depth of a JSON schema. A task with an arbitrarily deep JSON schema could not
+be displayed.
+"""
 _MAX_PATH_BYTES = 1024
 _MAX_FILENAME_BYTES = 255
 
@@ -279,7 +289,7 @@ def _check_step(step: Step, caps: Limits, field: str) -> None:
         )
     variables = env_of(step)
     words = (*command, *step.args, *variables, *variables.values())
-    # Cheap check before the per-word ones.
+    # Run this cheap check before the checks of each word.
     _check_command_size(sum(map(len, words)) + len(words), field)
     for name in variables:
         _require(
@@ -415,8 +425,9 @@ def _check_warm_worker(spec: Spec) -> None:
 
 
 def check_redundancy(redundancy: Redundancy) -> None:
-    """Reject redundancy settings that are inconsistent (C1) or verify nothing. Raises Invalid, naming the
-    field.
+    """Reject redundancy settings that are inconsistent (rule C1) or verify nothing.
+
+    Raises Invalid, naming the field.
     """
     check_constraints(redundancy, "redundancy.")
     _check_replica_counts(redundancy)

@@ -22,7 +22,7 @@ DEFAULT_CUSHION = 1000
 """How many unsent tasks the work generator keeps in the store for a template batch."""
 THROUGHPUT_BUCKET_SECONDS = 10.0
 MAX_THROUGHPUT_BUCKETS = 61
-"""Ten minutes of history."""
+"""The number of time buckets of completed tasks that a batch keeps: ten minutes of history."""
 SUBMISSION_IDLE_TIMEOUT_SECONDS = 3600.0
 """After this long, an interrupted submission is closed with the tasks received so far."""
 ALWAYS_DUE = 1 << 62
@@ -65,7 +65,7 @@ class NewBatch(msgspec.Struct, frozen=True, kw_only=True):
     name: Name = ""
     labels: Labels = {}
     key: str | None = None
-    """Idempotency key, unique per user among batches."""
+    """The idempotency key, unique per user among batches."""
     fingerprint: str = ""
     """A hash of the content, if all of it is known. A request that repeats the key must have the same one."""
     template: NewTask | None = None
@@ -124,18 +124,20 @@ class Batch(msgspec.Struct, frozen=True, kw_only=True):
     """The number of result files and lines that did not fit into the reduce task's data."""
     done: float | None = None
     has_dependents: bool = False
-    """True if dependent tasks have yet to be notified of the batch's end."""
+    """True if dependent tasks have yet to be notified that the batch has ended."""
     purging: bool = False
     """True while the batch and its tasks are being deleted. It is hidden from then on."""
     problems: tuple[str, ...] = ()
-    """The problems that its tasks are submissions to."""
+    """The problems to which the batch's tasks were submitted."""
 
 
 class BatchCounters(msgspec.Struct, frozen=True, kw_only=True):
     """A batch's task counts, by status and by completion time."""
 
     counts: Mapping[Status, int] = {}
-    """Compiling tasks count as running. Statuses with a count of zero are omitted."""
+    """The number of tasks by status. Compiling tasks count as running. Statuses with a count of
+    zero are omitted.
+    """
     ended: Mapping[int, int] = {}
     """Completed tasks by time bucket (time // THROUGHPUT_BUCKET_SECONDS). Only recent buckets are kept."""
 
@@ -195,9 +197,9 @@ class BatchQuery(msgspec.Struct, frozen=True, kw_only=True):
     live: bool | None = None
     """True selects unfinished batches, False finished ones."""
     since: float | None = None
-    """Created at or after, seconds since the epoch."""
+    """Selects batches created at or after this time, in seconds since the epoch."""
     until: float | None = None
-    """Created before."""
+    """Selects batches created before this time, in seconds since the epoch."""
     search: str = ""
     """A substring of the name or a prefix of the ID, case-insensitive."""
     limit: int = 50
@@ -211,15 +213,17 @@ class BatchView(msgspec.Struct, frozen=True, kw_only=True):
     counters: BatchCounters
     status: BatchStatus
     now: float
-    """Store time, for computing rates and durations."""
+    """The current time by the store's clock, for computing rates and durations."""
     reduce_status: Status | None = None
-    """The status of the reduce task, if any. Not set in lists."""
+    """The status of the reduce task, if any. Lists of batches leave this unset."""
     dependents: tuple[TaskId, ...] = ()
-    """Some of the tasks that depend on the batch. Not set in lists."""
+    """Some of the tasks that depend on the batch. Lists of batches leave this unset."""
     explanation: str = ""
     """A short explanation of the status and of what happens next."""
     unschedulable: str = ""
-    """Why no known executor or pool can run its next task, or empty. Not set in lists."""
+    """Why no known executor or pool can run the batch's next task, or empty. Lists of batches leave
+    this unset.
+    """
 
 
 class BatchPage(msgspec.Struct, frozen=True, kw_only=True):
@@ -227,7 +231,7 @@ class BatchPage(msgspec.Struct, frozen=True, kw_only=True):
 
     items: tuple[BatchView, ...]
     next: str | None = None
-    """The cursor of the next page, None on the last."""
+    """The cursor of the next page, or None on the last page."""
 
 
 class DueThresholds(msgspec.Struct, frozen=True, kw_only=True):

@@ -1,4 +1,7 @@
-"""The events that change a task. ``state_machine.decide`` applies them."""
+"""The events that change a task. ``state_machine.decide`` applies them.
+
+Rule numbers such as S1 refer to docs/reference/redundancy.md.
+"""
 
 from __future__ import annotations
 
@@ -39,11 +42,13 @@ class Reported(msgspec.Struct, frozen=True, kw_only=True, tag=True):
 
 
 class Delayed(msgspec.Struct, frozen=True, kw_only=True, tag=True):
-    """The executor that holds a replica is overloaded, so the replica takes longer than its limits (S1)."""
+    """The executor that holds a replica is overloaded, so the replica takes longer than its limits
+    (rule S1).
+    """
 
     number: int
     load: int
-    """The runnable threads per CPU of its machine."""
+    """The number of runnable threads per CPU on the executor's machine."""
 
 
 class Killed(msgspec.Struct, frozen=True, kw_only=True, tag=True):
@@ -90,7 +95,7 @@ class Unsendable(msgspec.Struct, frozen=True, kw_only=True, tag=True):
     """No known executor has been able to run the task for Policy.unsendable_after seconds (rule T6)."""
 
     comparison: bool = False
-    """True if this applies to the comparison run instead of the replicas."""
+    """True if the event applies to the comparison run instead of the replicas."""
 
 
 class ComparisonClaimed(msgspec.Struct, frozen=True, kw_only=True, tag=True):
@@ -155,7 +160,7 @@ class Assimilated(msgspec.Struct, frozen=True, kw_only=True, tag=True):
 
 
 class Tick(msgspec.Struct, frozen=True, kw_only=True, tag=True):
-    """Time has passed: apply the rules that are now due (T1-T17)."""
+    """Time has passed: apply the rules that are now due (rules T1-T17)."""
 
 
 Event = (

@@ -528,7 +528,7 @@ def _explain_completed(task: Task, _cluster: ClusterSnapshot) -> str:
 
 
 def result_notes(task: Task) -> str:
-    """Return what there is to say about a result besides its verdict. Each sentence starts with a space."""
+    """Return the notes that follow a result's verdict. Each sentence starts with a space."""
     notes = (_attempts_note, _agreement_note, _dispute_note, _assimilation_note)
     return "".join(note(task) for note in notes)
 

@@ -18,11 +18,11 @@ class HistoryEvent(msgspec.Struct, frozen=True, kw_only=True):
     """Something that happened to a replica."""
 
     time: float
-    """Store time. It is in the future for a ``held`` replica."""
+    """When the event happened, by the store's clock. It is in the future for a ``held`` replica."""
     replica: int
     executor: ExecutorName | None
     event: str
-    """``ready``, ``held``, ``sent``, ``killed``, ``late``, or the replica's outcome."""
+    """The kind of event: ``ready``, ``held``, ``sent``, ``killed``, ``late``, or the replica's outcome."""
     description: str
 
 
@@ -30,11 +30,13 @@ class TimeBreakdown(msgspec.Struct, frozen=True, kw_only=True):
     """The seconds that a task spent in each phase. They add up to ``total``. None means unknown."""
 
     pending: float | None = None
-    """Until the first replica was sent to an executor."""
+    """The time from submission until the first replica was sent to an executor."""
     earlier_attempts: float | None = None
-    """From then until the displayed replica was sent, if others failed or were sent before it."""
+    """The time from sending the first replica until the displayed replica was sent, if others
+    failed or were sent before it.
+    """
     fetching: float | None = None
-    """Fetching files and preparing the sandbox."""
+    """The time spent fetching files and preparing the sandbox."""
     compiling: float | None = None
     running: float | None = None
     validating: float | None = None

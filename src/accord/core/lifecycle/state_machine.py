@@ -3,6 +3,8 @@
 ``decide(task, event, now, policy)`` is the only way to change a task. Services store its outcome with a
 compare-and-swap and decide again on conflict. Every stage depends only on the task's current state, so
 after a crash a Tick completes whatever was left undone.
+
+Rule numbers such as C1 refer to docs/reference/redundancy.md.
 """
 
 from __future__ import annotations
@@ -96,7 +98,7 @@ def create_task(
     policy: Policy,
     origin: TaskOrigin = TaskOrigin(),
 ) -> Task:
-    """Return the initial document of a task, with its replicas (C1, C2, T11).
+    """Return the initial document of a task, with its replicas (rules C1, C2, T11).
 
     Raises Invalid if its redundancy settings are inconsistent.
     """
@@ -150,7 +152,7 @@ def _build_task(new_task: NewTask, task_id: TaskId, now: float, origin: TaskOrig
 
 
 def _starts_unreplicated(redundancy: Redundancy) -> bool:
-    """Return whether the quorum depends on which executor gets the first replica (S3)."""
+    """Return whether the quorum depends on which executor gets the first replica (rule S3)."""
     return redundancy.adaptive and redundancy.min_quorum > 1
 
 
@@ -170,7 +172,7 @@ def decide(task: Task, event: Event, now: float, policy: Policy) -> Decision:
     if isinstance(handled, str):
         return Decision(task=task, refused=handled)
     if isinstance(event, Claimed) and handled.quorum == task.quorum:
-        # A claim cannot make other rules due (S1), unless it raised the quorum (S3).
+        # A claim cannot make other rules due (rule S1), unless it raised the quorum (rule S3).
         after = transitioner.schedule_next_pass(handled, now, policy)
     else:
         after = _apply_rules(handled, now, policy)
@@ -185,7 +187,10 @@ def decide(task: Task, event: Event, now: float, policy: Policy) -> Decision:
 
 
 def _on_claimed(task: Task, event: Claimed, now: float, policy: Policy) -> Task | str:
-    """S1-S3: assign a replica. If replicas must be distinct, an executor never runs two of a task at once."""
+    """Assign a replica (rules S1-S3).
+
+    If replicas must be distinct, an executor never runs two of a task at once.
+    """
     replica = task.replica(event.number)
     if replica is None or replica.state is not ReplicaState.UNSENT or replica.not_before > now:
         return "not ready to be sent"
@@ -215,7 +220,10 @@ def _claim_refusal(task: Task, event: Claimed, now: float) -> str:
 
 
 def _record_first_claim(task: Task, event: Claimed, now: float) -> Task:
-    """S1: the first replica sent fixes the platform. S3: an untrusted executor requires the full quorum."""
+    """The first replica sent fixes the platform (rule S1).
+
+    An untrusted executor requires the full quorum (rule S3).
+    """
     if task.start_time is None:
         task = replace(task, start_time=now)
     homogeneous = task.spec.redundancy.homogeneous
@@ -225,7 +233,7 @@ def _record_first_claim(task: Task, event: Claimed, now: float) -> Task:
 
 
 def _require_full_quorum(task: Task) -> Task:
-    """S3: raise an adaptive task from a single replica to its configured quorum."""
+    """Raise an adaptive task from a single replica to its configured quorum (rule S3)."""
     redundancy = task.spec.redundancy
     is_unreplicated = redundancy.adaptive and quorum_of(task) < redundancy.min_quorum
     if not is_unreplicated or task.canonical is not None:
@@ -243,7 +251,7 @@ _EXECUTOR_TOO_OLD = Failure(
 
 
 def _on_reported(task: Task, event: Reported, now: float, policy: Policy) -> Task | str:
-    """R1-R3: record a replica's result or failure.
+    """Record a replica's result or failure (rules R1-R3).
 
     Any verdict counts as a success unless a retry rule matches it. An infrastructure failure is an error.
     If replicas must be distinct, a second result from the same executor or owner is discarded.
@@ -287,7 +295,7 @@ def _on_reported(task: Task, event: Reported, now: float, policy: Policy) -> Tas
 
 
 def _on_delayed(task: Task, event: Delayed, _now: float, policy: Policy) -> Task | str:
-    """S1: extend a replica's report deadline in proportion to its executor's load."""
+    """Extend a replica's report deadline in proportion to its executor's load (rule S1)."""
     replica = task.replica(event.number)
     deadline = replica and transitioner.extended_deadline(task, replica, event.load, policy)
     if replica is None or deadline is None:
@@ -296,7 +304,7 @@ def _on_delayed(task: Task, event: Delayed, _now: float, policy: Policy) -> Task
 
 
 def _on_killed(task: Task, event: Killed, now: float, _policy: Policy) -> Task | str:
-    """F2: record that a sandbox is empty. If no kill was requested, the executor was shut down."""
+    """Record that a sandbox is empty (rule F2). If no kill was requested, the executor was shut down."""
     replica = _assigned_replica(task, event)
     if isinstance(replica, str):
         return replica
@@ -326,7 +334,7 @@ def _on_handed_back(task: Task, event: HandedBack, now: float, _policy: Policy) 
 
 
 def _on_lost(task: Task, event: Lost, now: float, policy: Policy) -> Task | str:
-    """F4: end a lost executor's replicas as no_reply, or as detached if it has restarted."""
+    """End a lost executor's replicas as no_reply, or as detached if it has restarted (rule F4)."""
     lost_replicas = [r for r in task.replicas if _affects_replica(event, r)]
     run = task.comparison if _affects_comparison(event, task.comparison) else None
     if not lost_replicas and run is None:
@@ -359,7 +367,7 @@ def _on_lost(task: Task, event: Lost, now: float, policy: Policy) -> Task | str:
 def _on_cancel_requested(
     task: Task, event: CancelRequested, now: float, _policy: Policy
 ) -> Task | str:
-    """F2: cancel the task. Idempotent; refused if the task ended in another way.
+    """Cancel the task (rule F2). Idempotent; refused if the task ended in another way.
 
     A replica that timed out on a live executor may still be running, so it is in progress again until the
     executor reports on it.
@@ -389,7 +397,7 @@ _REOPENED_REPLICA_FIELDS = {
 
 
 def _on_unsendable(task: Task, event: Unsendable, now: float, policy: Policy) -> Task | str:
-    """T6: end the replicas that have been unsent for too long as couldnt_send."""
+    """End the replicas that have been unsent for too long as couldnt_send (rule T6)."""
     if event.comparison:
         return _abandon_comparison(task, now, policy)
     if now < pending_since(task) + policy.unsendable_after:
@@ -429,7 +437,7 @@ def _on_comparison_claimed(
 def _on_comparison_reported(
     task: Task, event: ComparisonReported, now: float, policy: Policy
 ) -> Task | str:
-    """V3: record the comparison run's result or failure."""
+    """Record the comparison run's result or failure (rule V3)."""
     run = _assigned_comparison(task, event)
     if isinstance(run, str):
         return run
@@ -502,8 +510,9 @@ def _on_dependents_notified(
 
 
 def _on_assimilated(task: Task, _event: Assimilated, now: float, _policy: Policy) -> Task | str:
-    """A1, A2: finish assimilation. A task with neither a result nor an error is corrupt and fails as
-    no_canonical.
+    """Finish assimilation (rules A1, A2).
+
+    A task with neither a result nor an error is corrupt and fails as no_canonical.
     """
     if task.assimilate_state is not Stage.READY:
         return "nothing is due to be assimilated"
@@ -542,7 +551,7 @@ replace = msgspec.structs.replace
 
 
 def _assigned_replica(task: Task, event: Reported | Killed | HandedBack) -> Replica | str:
-    """R1: return the replica that the event refers to, or the reason for refusing the event.
+    """Return the replica that the event refers to, or the reason for refusing the event (rule R1).
 
     The replica must be in progress, or lost with no report received. The executor and registration must
     match its assignment.
@@ -587,8 +596,9 @@ def _affects_comparison(event: Lost, run: ComparisonRun | None) -> bool:
 
 
 def _expire_comparison(task: Task, now: float, policy: Policy) -> Task:
-    """T2 for comparison runs: fail one that missed its deadline. Not while cancelling, which needs
-    confirmation.
+    """Fail a comparison run that missed its deadline (rule T2).
+
+    This is skipped during a cancellation, which needs the executor's confirmation.
     """
     run = task.comparison
     if run is None or not comparison.is_expired(run, now) or transitioner.is_cancelling(task):
@@ -605,8 +615,9 @@ def _end_comparison_backoff(task: Task, now: float, _policy: Policy) -> Task:
 
 
 def _request_late_validation(task: Task, _now: float, _policy: Policy) -> Task:
-    """V1: validate results that arrive after the canonical one, or their files would never be deleted
-    (T12).
+    """Validate results that arrive after the canonical one (rule V1).
+
+    Their files would otherwise never be deleted (rule T12).
     """
     if task.canonical is None or task.need_validate:
         return task
@@ -615,13 +626,14 @@ def _request_late_validation(task: Task, _now: float, _policy: Policy) -> Task:
 
 
 def _skip_validation_if_failed(task: Task, _now: float, _policy: Policy) -> Task:
-    """T10: a failed task is not validated, because its outcome is final."""
+    """A failed task is not validated, because its outcome is final (rule T10)."""
     return replace(task, need_validate=False) if task.error_mask and task.need_validate else task
 
 
 def _drop_unneeded_comparison(task: Task, _now: float, _policy: Policy) -> Task:
-    """End a comparison run that is no longer needed. While cancelling, wait until its sandbox is empty
-    (F2).
+    """End a comparison run that is no longer needed.
+
+    While cancelling, wait until its sandbox is empty (rule F2).
     """
     run = task.comparison
     if run is None or not run.pending or task.need_validate:
@@ -653,5 +665,5 @@ def _apply_rules(task: Task, now: float, policy: Policy) -> Task:
         task = stage(task, now, policy)
     after = transitioner.schedule_next_pass(task, now, policy)
     if task is before and now < task.transition_time <= after.transition_time:
-        after = task  # a pass that changes nothing must not postpone the safety net
+        after = task  # a pass that changes nothing must not postpone the periodic safety check
     return transitioner.mark_done(after, now, policy)

@@ -3,6 +3,8 @@
 The status is never stored on its own; the store keeps ``index_of`` next to the document. *Dead letters*
 are tasks that failed, or whose program used up its attempts. They are grouped by cause, so a thousand
 tasks with the same fault are listed as one line.
+
+Rule numbers such as T11 refer to docs/reference/redundancy.md.
 """
 
 from __future__ import annotations
@@ -92,15 +94,15 @@ class TaskQuery(msgspec.Struct, frozen=True, kw_only=True):
 
     user: UserName | None = None
     batch: BatchId | None = None
-    """The batch that they belong to. Tasks replaced by a retry are excluded."""
+    """Selects the tasks of this batch. Tasks replaced by a retry are excluded."""
     problem: ProblemName | None = None
-    """What they were submitted to: see ``TaskSummary.submitted_to``."""
+    """Selects the submissions to this problem or assignment."""
     status: tuple[Status, ...] = ()
     labels: Mapping[str, str] = {}
     since: float | None = None
-    """add_time at or after, seconds since the epoch."""
+    """Selects tasks added at or after this time, in seconds since the epoch."""
     until: float | None = None
-    """add_time before."""
+    """Selects tasks added before this time, in seconds since the epoch."""
     dead_letter_group: str | None = None
     """The name of a dead letter group."""
     search: str = ""
@@ -135,7 +137,9 @@ class TaskSummary(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True)
     executor: ExecutorName | None = None
     batch: BatchId | None = None
     parameters: Mapping[str, Scalar] = {}
-    """Long strings are truncated. The task itself has the full values."""
+    """The task's parameters in its batch. Long strings are truncated. The task itself has the full
+    values.
+    """
     dead_letter_group: str | None = None
     """For a dead letter, the name of its group."""
     failure_message: str = ""
@@ -148,7 +152,10 @@ class TaskSummary(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True)
 
     @property
     def submitted_to(self) -> ProblemName | None:
-        """The assignment, or else the problem. Stores index a submission by it."""
+        """The assignment that the task was submitted to, or the problem if there is no assignment.
+
+        Stores index a submission by it.
+        """
         return ProblemName(self.assignment) if self.assignment else self.problem
 
 
@@ -159,16 +166,16 @@ class TaskPage(msgspec.Struct, frozen=True, kw_only=True):
     total: int
     """The number of matching tasks, counted up to 10,000."""
     total_is_lower_bound: bool = False
-    """True if counting stopped at that limit."""
+    """True if counting stopped at 10,000, so that more tasks may match."""
     next: str | None = None
-    """The cursor of the next page, None on the last."""
+    """The cursor of the next page, or None on the last page."""
 
 
 # -- status and summary ------------------------------------------------------------------
 
 
 MAX_SUMMARY_PARAMETER_CHARS = 1024
-"""Total over all string parameters of a task."""
+"""The maximum total length of the string parameters in a task's summary."""
 _REASONS_BY_PRECEDENCE: tuple[tuple[int, Reason], ...] = (
     (ErrorMask.BAD_INPUT, Reason.BAD_INPUT),
     (ErrorMask.COULDNT_SEND, Reason.UNSENDABLE),
@@ -180,7 +187,9 @@ _REASONS_BY_PRECEDENCE: tuple[tuple[int, Reason], ...] = (
     (ErrorMask.DEADLINE, Reason.DEADLINE),
     (ErrorMask.DEPENDENCY, Reason.DEPENDENCY_FAILED),
 )
-"""If several apply, the first is reported. Fixable causes come before exhausted limits."""
+"""The failure reason for each bit of the error mask. If several apply, the first is reported.
+Fixable causes come before exhausted limits.
+"""
 
 _STATUS_BY_VERDICT = {
     Verdict.OK: Status.SUCCESS,
@@ -377,14 +386,14 @@ _PHASE_RANK = list(Phase).index
 
 MAX_CAUSE_CHARS = 300
 _VARIABLE_PARTS_PATTERN = re.compile(r"0x[0-9a-f]+|\d+|'[^']*'|\"[^\"]*\"")
-"""What differs between messages for the same fault: numbers, addresses and quoted strings."""
+"""Matches what differs between messages for the same fault: numbers, addresses and quoted strings."""
 
 
 class DeadLetterGroup(msgspec.Struct, frozen=True, kw_only=True):
     """Dead letters with the same cause."""
 
     name: str
-    """``class:code:fingerprint``; stable."""
+    """The group's stable name, in the form ``class:code:fingerprint``."""
     count: int
     latest: TaskSummary
 
@@ -473,7 +482,7 @@ class TaskIndex(msgspec.Struct, frozen=True, kw_only=True):
     ready: str | None
     """The queue key of the comparison run or replica that can be sent now, or None."""
     priority: int
-    """The task's priority plus the sendable replica's boost (T11), clamped to ``MAX_ABS_PRIORITY``."""
+    """The task's priority plus the sendable replica's boost (rule T11), clamped to ``MAX_ABS_PRIORITY``."""
     held_by: tuple[ExecutorName, ...]
     """The executors with a replica or comparison run in progress, plus the markers from
     ``dependency_holders``.
@@ -489,7 +498,7 @@ class TaskIndex(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def _uses_attempt_without_verdict(task: Task) -> bool:
-    """Return whether it was cancelled after a hidden test case started, or its results disagree.
+    """Return whether the task was cancelled after a hidden test case started, or its results disagree.
 
     Either way, the program may have seen hidden test cases.
     """

@@ -6,6 +6,8 @@ the same object. ``state_machine.decide`` runs ``PRE_VALIDATION_STAGES``, then v
 
 The last stages decide how long files are retained. Deleting a file only marks it in the document; its blob
 is swept once no document references it. Digests are kept.
+
+Rule numbers such as T15 refer to docs/reference/redundancy.md.
 """
 
 from __future__ import annotations
@@ -40,7 +42,7 @@ from accord.core.model.volunteers import counted_replicas
 from accord.core.scheduling.matching import duplicates_source
 
 SAFETY_NET_SECONDS = 10 * 86400.0
-"""An open task is checked after this long even if nothing is due (T15)."""
+"""An open task is checked after this long even if nothing is due (rule T15)."""
 
 _CANCELLED = int(ErrorMask.CANCELLED)
 _UNDECIDED_VALIDITIES = (Validity.INIT, Validity.INCONCLUSIVE)
@@ -51,7 +53,7 @@ replace = msgspec.structs.replace
 
 
 def transition(task: Task, now: float, policy: Policy) -> Task:
-    """Return the task after one pass of T1-T15. Accepts any state and never raises."""
+    """Return the task after one pass of rules T1-T15. Accepts any state and never raises."""
     for stage in (*PRE_VALIDATION_STAGES, *POST_VALIDATION_STAGES, schedule_next_pass, mark_done):
         task = stage(task, now, policy)
     return task
@@ -61,20 +63,20 @@ def transition(task: Task, now: float, policy: Policy) -> Task:
 
 
 class ReplicaCounts(msgspec.Struct):
-    """The replica counts that the rules refer to (T3, T4)."""
+    """The replica counts that the rules refer to (rules T3, T4)."""
 
     unsent: int = 0
     in_progress: int = 0
     successes: int = 0
     """Successes that are not known to be invalid, whether validated or not."""
     unchecked: int = 0
-    """Successes that the validator has not seen yet (T3)."""
+    """Successes that the validator has not seen yet (rule T3)."""
     errors: int = 0
     lost_or_killed: int = 0
-    """These count neither as successes nor as errors."""
+    """The replicas that were lost or killed. They count neither as successes nor as errors."""
     over: int = 0
     total: int = 0
-    """Excludes replicas that were handed back, since they were never attempted."""
+    """The number of replicas, excluding those that were handed back, since they were never attempted."""
     couldnt_send: int = 0
     bad_input: set[str | None] = msgspec.field(default_factory=set)
     """The executors that reported bad input. None stands for a replica that was never sent."""
@@ -83,7 +85,10 @@ class ReplicaCounts(msgspec.Struct):
 
 
 def tally(replicas: Iterable[Replica]) -> ReplicaCounts:
-    """Count replicas by state and outcome (T3, T4). Lost replicas are counted per executor, not as errors."""
+    """Count replicas by state and outcome (rules T3, T4).
+
+    Lost replicas are counted per executor, not as errors.
+    """
     counts = ReplicaCounts()
     for replica in replicas:
         if was_handed_back(replica):
@@ -123,7 +128,7 @@ def _tally_finished(counts: ReplicaCounts, replica: Replica) -> None:
 
 
 def is_unchecked_success(replica: Replica) -> bool:
-    """T3: return whether the replica succeeded and the validator has not seen it yet."""
+    """Return whether the replica succeeded and the validator has not seen it yet (rule T3)."""
     return replica.outcome is Outcome.SUCCESS and replica.validity is Validity.INIT
 
 
@@ -133,7 +138,7 @@ def was_handed_back(replica: Replica) -> bool:
 
 
 def is_cancelling(task: Task) -> bool:
-    """Return whether the task was cancelled, but not every sandbox is confirmed empty yet (F2)."""
+    """Return whether the task was cancelled, but not every sandbox is confirmed empty yet (rule F2)."""
     requested = task.cancel_requested_at is not None and bool(task.error_mask & _CANCELLED)
     return requested and not is_done(task)
 
@@ -142,7 +147,7 @@ def is_cancelling(task: Task) -> bool:
 
 
 def delay_bound(task: Task, policy: Policy) -> float:
-    """Return the seconds from sending a replica to its report deadline (S1)."""
+    """Return the seconds from sending a replica to its report deadline (rule S1)."""
     configured = task.spec.redundancy.delay_bound
     if configured is not None:
         return configured
@@ -157,14 +162,17 @@ def delay_bound(task: Task, policy: Policy) -> float:
 
 
 MAX_DEADLINE_FACTOR = 200
-"""A run that is slowed down more than this ends as starved."""
+"""The largest factor by which load extends a report deadline. A run that is slowed down more than
+this ends as starved.
+"""
 
 
 def extended_deadline(task: Task, replica: Replica, load: int, policy: Policy) -> float | None:
-    """Return the replica's report deadline at ``load`` runnable threads per CPU, or None if it stays (S1).
+    """Return the replica's report deadline at ``load`` runnable threads per CPU, or None if it is
+    unchanged (rule S1).
 
-    Time limits do not count waiting for a CPU, so a run can take ``load`` times as long. A task's own
-    ``delay_bound`` is never extended, and a volunteer's load is not believed.
+    Time limits do not count waiting for a CPU, so a run can take ``load`` times as long. A task's
+    own ``delay_bound`` is never extended, and a volunteer's load is not trusted.
     """
     is_fixed = task.spec.redundancy.delay_bound is not None or replica.volunteer
     if is_fixed or replica.state is not ReplicaState.IN_PROGRESS:
@@ -178,8 +186,9 @@ def extended_deadline(task: Task, replica: Replica, load: int, policy: Policy) -
 
 
 def expire_overdue_replicas(task: Task, now: float, _policy: Policy) -> Task:
-    """T2: end replicas past their report deadline as no_reply. Not while cancelling, which needs
-    confirmation.
+    """End replicas past their report deadline as no_reply (rule T2).
+
+    This is skipped during a cancellation, which needs the executor's confirmation.
     """
     overdue = [r for r in task.replicas if _is_overdue(r, now)]
     if not overdue or is_cancelling(task):
@@ -205,7 +214,10 @@ _NO_REPLY_FIELDS = {
 
 
 def reject_late_results(task: Task, _now: float, _policy: Policy) -> Task:
-    """T3: a success is too_late once the canonical files are deleted. Its executor is not penalized."""
+    """A success is too_late once the canonical files are deleted (rule T3).
+
+    Its executor is not penalized.
+    """
     if not canonical_files_deleted(task):
         return task
     late = [r for r in task.replicas if is_unchecked_success(r)]
@@ -213,7 +225,7 @@ def reject_late_results(task: Task, _now: float, _policy: Policy) -> Task:
 
 
 def request_validation(task: Task, _now: float, _policy: Policy) -> Task:
-    """T5: request validation if there is a new success and the successes reach the quorum."""
+    """Request validation if there is a new success and the successes reach the quorum (rule T5)."""
     if task.need_validate or not any(map(is_unchecked_success, task.replicas)):
         return task
     if tally(task.replicas).successes < quorum_of(task):
@@ -222,7 +234,7 @@ def request_validation(task: Task, _now: float, _policy: Policy) -> Task:
 
 
 def fail_if_hopeless(task: Task, now: float, _policy: Policy) -> Task:
-    """T6, T7, T9 and the task's deadline: fail a task that can no longer produce a result.
+    """Rules T6, T7, T9 and the task's deadline: fail a task that can no longer produce a result.
 
     Skipped if there is a canonical result, because a finished task cannot fail afterward (Q1). Also
     skipped once the task is done, so that its failure reason never changes.
@@ -239,7 +251,7 @@ def fail_if_hopeless(task: Task, now: float, _policy: Policy) -> Task:
 
 
 def error_mask_for(task: Task, counts: ReplicaCounts) -> int:
-    """Return the ErrorMask bits that the counts imply (T6, T7, T9)."""
+    """Return the ErrorMask bits that the counts imply (rules T6, T7, T9)."""
     redundancy = task.spec.redundancy
     mask = 0
     if counts.couldnt_send:
@@ -260,7 +272,7 @@ def error_mask_for(task: Task, counts: ReplicaCounts) -> int:
 
 
 def _can_reach_quorum(counts: ReplicaCounts, quorum: int) -> bool:
-    """Return whether the existing replicas can still produce a result without another one (Q10)."""
+    """Return whether the existing replicas can still produce a result without another one (rule Q10)."""
     pending = counts.unsent + counts.in_progress
     return bool(pending or counts.unchecked) and pending + counts.successes >= quorum
 
@@ -276,8 +288,9 @@ def task_deadline(task: Task) -> float:
 
 
 def release_platform(task: Task, _now: float, _policy: Policy) -> Task:
-    """T8: if a platform has produced only errors, allow another one. Skipped if there is a canonical
-    result (Q1).
+    """If a platform has produced only errors, allow another one (rule T8).
+
+    Skipped if there is a canonical result (rule Q1).
     """
     if not task.hr_class or task.canonical is not None:
         return task
@@ -287,8 +300,9 @@ def release_platform(task: Task, _now: float, _policy: Policy) -> Task:
 
 
 def stop_outstanding_work(task: Task, now: float, _policy: Policy) -> Task:
-    """T10, V5, Q6: once the task has a result or has failed, send nothing more. A failed task validates
-    nothing more.
+    """Once the task has a result or has failed, send nothing more (rules T10, V5, Q6).
+
+    A failed task validates nothing more.
     """
     if not task.error_mask and task.canonical is None:
         return task
@@ -314,7 +328,7 @@ def drop_unsent(task: Task, now: float) -> Task:
 
 
 def mark_done(task: Task, now: float, _policy: Policy) -> Task:
-    """T10, V5: set the completion time, for a cancelled task once its sandboxes are empty.
+    """Set the completion time, for a cancelled task once its sandboxes are empty (rules T10, V5).
 
     A failed task also becomes ready for assimilation.
     """
@@ -326,7 +340,7 @@ def mark_done(task: Task, now: float, _policy: Policy) -> Task:
 
 
 def resume_assimilation(task: Task, _now: float, _policy: Policy) -> Task:
-    """T13: an assimilation that its handler deferred is due again once all replicas are finished."""
+    """An assimilation that its handler deferred is due again once all replicas are finished (rule T13)."""
     deferred = task.canonical is not None and task.assimilate_state is Stage.INIT
     if not deferred or not all_replicas_checked(task):
         return task
@@ -334,7 +348,8 @@ def resume_assimilation(task: Task, _now: float, _policy: Policy) -> Task:
 
 
 def create_replicas(task: Task, now: float, policy: Policy) -> Task:
-    """T9, T11: create the missing replicas, with a backoff after a fault or after repeated hand-backs.
+    """Create the missing replicas, with a backoff after a fault or after repeated hand-backs (rules
+    T9, T11).
 
     New replicas replace those that were handed back, so the document stays small even if many draining
     executors return the task. Numbering continues from the highest number.
@@ -368,7 +383,7 @@ def create_replicas(task: Task, now: float, policy: Policy) -> Task:
 
 
 def priority_boost(counts: ReplicaCounts, policy: Policy) -> int:
-    """T11: return the priority boost for a replica that follows finished ones."""
+    """Return the priority boost for a replica that follows finished ones (rule T11)."""
     if counts.over and policy.priority_on_over:
         return policy.priority_on_over
     if counts.over and not counts.errors:
@@ -377,7 +392,7 @@ def priority_boost(counts: ReplicaCounts, policy: Policy) -> int:
 
 
 def end_backoffs(task: Task, now: float, _policy: Policy) -> Task:
-    """T11: make replicas whose backoff has elapsed sendable."""
+    """Make replicas whose backoff has elapsed sendable (rule T11)."""
     ready = [
         replace(r, not_before=0.0, ready_time=now)
         for r in task.replicas
@@ -387,7 +402,10 @@ def end_backoffs(task: Task, now: float, _policy: Policy) -> Task:
 
 
 def schedule_next_pass(task: Task, now: float, policy: Policy) -> Task:
-    """T15: set the task's next transition time. For an open task, the safety net is the upper limit."""
+    """Set the task's next transition time (rule T15).
+
+    For an open task, it is at most ``SAFETY_NET_SECONDS`` from now.
+    """
     next_time = min(next_file_deletion_time(task, now, policy), *due_times(task))
     if is_cancelling(task) or not (task.error_mask or task.canonical is not None):
         next_time = min(next_time, now + max(SAFETY_NET_SECONDS, 1.5 * delay_bound(task, policy)))
@@ -434,20 +452,22 @@ _DISCARDED_OUTCOMES = (
 
 
 def canonical_files_deleted(task: Task) -> bool:
-    """T1, Q7: return whether the canonical result's files are deleted or about to be."""
+    """Return whether the canonical result's files are deleted or about to be (rules T1, Q7)."""
     canonical = None if task.canonical is None else task.replica(task.canonical)
     return canonical is not None and canonical.file_delete_state is not Stage.INIT
 
 
 def is_settled(task: Task, now: float) -> bool:
-    """T12: return whether no more results can arrive: all are checked, and no lost replica has time left."""
+    """Return whether no more results can arrive: all are checked, and no lost replica has time left
+    (rule T12).
+    """
     return all_replicas_checked(task) and not any(
         r.outcome is Outcome.NO_REPLY and (r.report_deadline or 0.0) > now for r in task.replicas
     )
 
 
 def all_replicas_checked(task: Task) -> bool:
-    """T12 without its last clause: every replica is over, and the validator has seen every success."""
+    """Return whether every replica is over, and the validator has seen every success."""
     return all(
         r.state is ReplicaState.OVER
         and not (r.outcome is Outcome.SUCCESS and r.validity is Validity.INIT)
@@ -456,14 +476,14 @@ def all_replicas_checked(task: Task) -> bool:
 
 
 def files_expire_at(task: Task, policy: Policy) -> float:
-    """T14: return when files expire: ``delete_delay`` after the last result or the task's end."""
+    """Return when files expire: ``delete_delay`` after the last result or the task's end (rule T14)."""
     received_times = (r.received_time or 0.0 for r in task.replicas if r.state is ReplicaState.OVER)
     last_received = max(received_times, default=0.0)
     return max(last_received, task.done_time or 0.0) + policy.delete_delay
 
 
 def mark_files_for_deletion(task: Task, now: float, policy: Policy) -> Task:
-    """T14, Q5: mark the expired files of an assimilated task for deletion.
+    """Mark the expired files of an assimilated task for deletion (rules T14, Q5).
 
     The inputs and the canonical outputs are marked once the task is settled. The outputs of another
     replica are marked as soon as its validity is known.
@@ -482,7 +502,7 @@ def mark_files_for_deletion(task: Task, now: float, policy: Policy) -> Task:
 
 
 def next_file_deletion_time(task: Task, now: float, policy: Policy) -> float:
-    """T14: return when files next become due for deletion, or NEVER if time alone changes nothing."""
+    """Return when files next become due for deletion, or NEVER if time alone changes nothing (rule T14)."""
     if task.assimilate_state is not Stage.DONE:
         return NEVER
     expires_at = files_expire_at(task, policy)
@@ -507,7 +527,7 @@ def discard_redundant_outputs(task: Task, now: float, _policy: Policy) -> Task:
 
 
 def complete_file_deletion(task: Task, _now: float, _policy: Policy) -> Task:
-    """D1: record the files that are marked for deletion as deleted."""
+    """Record the files that are marked for deletion as deleted (rule D1)."""
     if task.assimilate_state is not Stage.DONE:
         return task
     if task.file_delete_state is Stage.READY:
@@ -518,8 +538,8 @@ def complete_file_deletion(task: Task, _now: float, _policy: Policy) -> Task:
 
 
 def is_purgeable(task: Task, now: float, after: float) -> bool:
-    """D2: return whether the task may be purged: its inputs are deleted and it ended ``after`` seconds
-    ago.
+    """Return whether the task may be purged: its inputs are deleted and it ended ``after`` seconds
+    ago (rule D2).
     """
     ended = task.file_delete_state is Stage.DONE and task.done_time is not None
     return ended and now >= (task.done_time or 0.0) + after
@@ -554,7 +574,7 @@ def _complete_output_deletion(replica: Replica) -> Replica:
 Stages = tuple[Callable[[Task, float, Policy], Task], ...]
 
 PRE_VALIDATION_STAGES: Stages = (expire_overdue_replicas, reject_late_results, request_validation)
-"""T2-T5: account for results that have arrived or timed out."""
+"""The stages that account for results that have arrived or timed out (rules T2-T5)."""
 
 POST_VALIDATION_STAGES: Stages = (
     fail_if_hopeless,
@@ -565,7 +585,9 @@ POST_VALIDATION_STAGES: Stages = (
     create_replicas,
     end_backoffs,
 )
-"""T6-T14: act on them. ``schedule_next_pass`` and ``mark_done`` then end the pass."""
+"""The stages that act on the validator's decisions (rules T6-T14). ``schedule_next_pass`` and
+``mark_done`` then end the pass.
+"""
 
 
 # -- helpers and invariants --------------------------------------------------------------
@@ -761,7 +783,7 @@ def _transition_violation(before: Task, after: Task) -> str:
             and timed_out_silently(replica)
             and updated.state is ReplicaState.IN_PROGRESS
         ):
-            continue  # reopened until its sandbox is confirmed empty (F2)
+            continue  # reopened until its sandbox is confirmed empty (rule F2)
         elif replica.state is ReplicaState.OVER and not _is_allowed_after_over(replica, updated):
             return f"replica {replica.number} was over and changed"
     return ""
@@ -777,7 +799,10 @@ def _final_fields(task: Task) -> tuple[object, ...]:
 
 
 def _may_be_dropped(replica: Replica) -> bool:
-    """Only a replica that is handed back, possibly by a late report after it was lost, may be removed."""
+    """Return whether a replica may be removed from its task.
+
+    Only a replica that is handed back, possibly by a late report after it was lost, may be removed.
+    """
     may_report_late = replica.outcome in _LATE_REPORT_OUTCOMES and replica.received_time is None
     return may_report_late or (
         replica.state is ReplicaState.IN_PROGRESS or replica.outcome is Outcome.DIDNT_NEED
@@ -791,5 +816,5 @@ def _is_allowed_after_over(replica: Replica, updated: Replica) -> bool:
     if replica.outcome is updated.outcome:
         return replica.result is updated.result
     if (replica.outcome, updated.outcome) == _OUTCOMES_WITH_RESULT:
-        return replica.result is updated.result  # it could not be read (V3)
+        return replica.result is updated.result  # it could not be read (rule V3)
     return replica.outcome in _LATE_REPORT_OUTCOMES and replica.received_time is None

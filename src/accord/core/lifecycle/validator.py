@@ -3,6 +3,8 @@
 ``validate`` compares results through a ``Comparison``. If only a comparison run can tell whether they
 agree, nothing is decided until that run ends. ``results_agree`` compares how the programs terminated, then
 their outputs, by digest if that suffices.
+
+Rule numbers such as V1 refer to docs/reference/redundancy.md.
 """
 
 from __future__ import annotations
@@ -41,17 +43,17 @@ replace = msgspec.structs.replace
 
 
 REVALIDATE_DELAY_SECONDS = 6 * 3600.0
-"""The retry delay for results that are temporarily unreadable (V1, V6)."""
+"""The retry delay for results that are temporarily unreadable (rules V1, V6)."""
 
 
 class Readability(enum.StrEnum):
-    """Whether a result can be compared (V3)."""
+    """Whether a result can be compared (rule V3)."""
 
     READABLE = "good"
     UNREADABLE = "unreadable"
-    """Permanently unreadable: a validate error."""
+    """The result is permanently unreadable, which counts as a validation error."""
     RETRY_LATER = "later"
-    """Temporarily unreadable. Retried after ``REVALIDATE_DELAY_SECONDS``."""
+    """The result is temporarily unreadable. Validation is retried after ``REVALIDATE_DELAY_SECONDS``."""
 
 
 class Comparison(Protocol):
@@ -83,7 +85,7 @@ class TaskComparison:
         self._comparison_run = task.comparison
         self._peers = [r for r in viable_replicas(task) if task.canonical in (None, r.number)]
         self._max_parse_bytes = MAX_PARSE_BYTES
-        """Larger outputs are left to a comparison run."""
+        """The largest output that is parsed here. Larger outputs are left to a comparison run."""
         if len(self._peers) > _ALWAYS_COMPARABLE_COUNT and task.canonical is None:
             results = [r.result for r in self._peers if r.result]
             self._max_parse_bytes = (
@@ -119,7 +121,10 @@ class TaskComparison:
 
 
 def validate(task: Task, now: float, policy: Policy, comparison: Comparison | None = None) -> Task:
-    """Apply V1-V7 if validation is requested. Clears the request (V7), unless a comparison run is needed."""
+    """Apply rules V1-V7 if validation is requested.
+
+    Clears the request (rule V7), unless a comparison run is needed.
+    """
     if not task.need_validate:
         return task
     comparison = comparison or TaskComparison(task)
@@ -127,12 +132,12 @@ def validate(task: Task, now: float, policy: Policy, comparison: Comparison | No
         return _validate_late_results(task, comparison, now, policy)
     candidates = viable_replicas(task)
     if len(candidates) < quorum_of(task):
-        return replace(task, need_validate=False)  # V2
+        return replace(task, need_validate=False)  # rule V2
     return _choose_canonical(task, candidates, comparison, now, policy)
 
 
 def viable_replicas(task: Task) -> list[Replica]:
-    """V2: return the successful replicas that are not invalid."""
+    """Return the successful replicas that are not invalid (rule V2)."""
     return [
         r
         for r in task.replicas
@@ -145,7 +150,8 @@ def viable_replicas(task: Task) -> list[Replica]:
 def find_canonical(
     readable: Sequence[Replica], quorum: int, comparison: Comparison, *, final: bool = False
 ) -> Replica | None:
-    """V4: return the first replica that more than half of ``quorum`` agree with, itself included, or None.
+    """Return the first replica that more than half of ``quorum`` agree with, itself included, or
+    None (rule V4).
 
     The majority is of the quorum, not of the results received. Raises ComparisonRunNeeded if the outcome
     depends on a comparison run. With ``final``, there will be no such run, and undecided pairs count as
@@ -197,7 +203,7 @@ def _replicas_agree(first: Replica, second: Replica, comparison: Comparison) -> 
 def _choose_canonical(
     task: Task, candidates: Sequence[Replica], comparison: Comparison, now: float, policy: Policy
 ) -> Task:
-    """V3-V6: look for a consensus among the candidates."""
+    """Look for a consensus among the candidates (rules V3-V6)."""
     readability = {r.number: comparison.readability(r) for r in candidates}
     readable = [r for r in candidates if readability[r.number] is Readability.READABLE]
     unreadable_replicas = [r for r in candidates if readability[r.number] is Readability.UNREADABLE]
@@ -220,7 +226,7 @@ def _choose_canonical(
 
 
 def _mark_unreadable(task: Task, replicas: Iterable[Replica]) -> Task:
-    """V3: an unreadable result is a validate error. The result is kept for diagnosis."""
+    """An unreadable result is a validate error (rule V3). The result is kept for diagnosis."""
     return replace_replicas(task, [replace(r, **_UNREADABLE_FIELDS) for r in replicas])
 
 
@@ -232,7 +238,7 @@ _UNREADABLE_FIELDS = {
 
 
 def _request_comparison_run(task: Task, candidates: Sequence[Replica], now: float) -> Task:
-    """Request a comparison run. Nothing is decided until it ends (V3, Q3)."""
+    """Request a comparison run. Nothing is decided until it ends (rules V3, Q3)."""
     numbers = tuple(dict.fromkeys(r.number for r in candidates))
     run = request_run(task.comparison, numbers, now)
     return task if run is task.comparison else replace(task, comparison=run, transition_time=now)
@@ -241,7 +247,7 @@ def _request_comparison_run(task: Task, candidates: Sequence[Replica], now: floa
 def _on_consensus(
     task: Task, readable: Sequence[Replica], canonical: Replica, comparison: Comparison, now: float
 ) -> Task:
-    """V4, V5: record the canonical result, and mark the results that agree with it as valid."""
+    """Record the canonical result, and mark the results that agree with it as valid (rules V4, V5)."""
     validated = [_with_validity(r, _replicas_agree(canonical, r, comparison)) for r in readable]
     task = replace(
         replace_replicas(task, validated),
@@ -263,7 +269,7 @@ def _on_no_consensus(
     deferred: Sequence[Replica],
     now: float,
 ) -> Task:
-    """V6: request another result, or fail the task if there are too many already."""
+    """Request another result, or fail the task if there are too many already (rule V6)."""
     result_count = len(readable) + len(deferred)
     mask = task.error_mask
     target = task.target_replicas
@@ -292,8 +298,9 @@ def _on_no_consensus(
 
 
 def _validate_late_results(task: Task, comparison: Comparison, now: float, policy: Policy) -> Task:
-    """V1: compare late results with the canonical one. If that is unreadable, a mismatch is not penalized
-    (Q9).
+    """Compare late results with the canonical one (rule V1).
+
+    If that is unreadable, a mismatch is not penalized (rule Q9).
 
     If the canonical replica is missing from the document, the validation request stays set for an operator
     to notice.
@@ -302,7 +309,7 @@ def _validate_late_results(task: Task, comparison: Comparison, now: float, polic
     if canonical is None:
         return task
     late = [r for r in viable_replicas(task) if r.validity in _UNDECIDED_VALIDITIES]
-    if transitioner.canonical_files_deleted(task):  # Q7
+    if transitioner.canonical_files_deleted(task):  # rule Q7
         return _finish_late_validation(
             task, [replace(r, validity=Validity.TOO_LATE) for r in late], now
         )
@@ -339,8 +346,9 @@ def _validate_late_replica(
 
 
 def _finish_late_validation(task: Task, validated: Sequence[Replica], now: float) -> Task:
-    """V1, V7: clear the request. Another pass is due now, since files can be deleted after the last
-    result.
+    """Clear the request (rules V1, V7).
+
+    Another pass is due now, since files can be deleted after the last result.
     """
     task = replace(task, need_validate=False)
     return replace(replace_replicas(task, validated), transition_time=now) if validated else task
@@ -366,9 +374,9 @@ MAX_PARSE_BYTES = MAX_INLINE_STREAM_BYTES
 """The largest stdout that the validator parses itself: what a document holds inline anyway."""
 
 MAX_DISTINCT_OUTPUTS = 16
-"""The validator compares this many pairwise. A comparison run handles any number."""
+"""The most distinct outputs that the validator compares pairwise. A comparison run handles any number."""
 MAX_DISTINCT_OUTPUT_BYTES = 8 * MAX_PARSE_BYTES
-"""Their total size."""
+"""The maximum total size of the distinct outputs that the validator compares itself."""
 
 _LIMIT_VERDICTS = (
     Verdict.TIME_LIMIT,
@@ -424,8 +432,9 @@ def too_costly_to_compare(results: Iterable[Result]) -> bool:
 
 
 def _termination_key(result: Result) -> tuple[object, ...]:
-    """Return the verdict, points, exit status and test case verdicts. The exit status is ignored after a
-    limit.
+    """Return the verdict, points, exit status and test case verdicts.
+
+    The exit status is ignored after a limit was hit.
     """
     step = result.execute
     spilled_verdicts = result.spilled_cases.verdicts if result.spilled_cases else None
@@ -442,8 +451,9 @@ def _termination_key(result: Result) -> tuple[object, ...]:
 
 
 def _compares_output_on_failure(comparator: Comparator, result: Result) -> bool:
-    """Return whether the output of a failed run is compared. After a limit it is not, since it is
-    arbitrary.
+    """Return whether the output of a failed run is compared.
+
+    After a limit was hit it is not, since it is arbitrary.
     """
     return (
         isinstance(comparator, DefaultComparator | ExactComparator)
@@ -499,7 +509,7 @@ def _compare_files(
 def _compare_by_program(
     _comparator: ProgramComparator, first: Result, second: Result, _max_bytes: int
 ) -> bool | None:
-    """Identical outputs agree without running the comparator program."""
+    """Return True for identical outputs, or None if the comparator program has to decide."""
     return True if _outputs_key(first) == _outputs_key(second) else None
 
 
@@ -524,7 +534,10 @@ def _compare_as_text(
 
 @functools.lru_cache(maxsize=512)
 def _texts_match(comparator: _TextComparator, first: bytes, second: bytes) -> bool:
-    """Cached, because the same pairs are compared again whenever a task gets another result."""
+    """Return whether two outputs match under the comparator.
+
+    The result is cached, because the same pairs are compared again whenever a task gets another result.
+    """
     if isinstance(comparator, NumbersComparator):
         return compare.same_parsed_tokens(
             _parse_tokens(first), _parse_tokens(second), comparator.abs, comparator.rel
@@ -534,7 +547,10 @@ def _texts_match(comparator: _TextComparator, first: bytes, second: bytes) -> bo
 
 @functools.lru_cache(maxsize=MAX_DISTINCT_OUTPUTS)
 def _parse_tokens(text: bytes) -> tuple[tuple[bytes, Decimal | None], ...]:
-    """Cached, because parsing numbers takes longer than comparing them."""
+    """Parse an output into tokens and numbers.
+
+    The result is cached, because parsing numbers takes longer than comparing them.
+    """
     return compare.parse_tokens(text)
 
 

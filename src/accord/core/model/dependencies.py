@@ -19,14 +19,18 @@ from accord.core.model.task import DependencyOutcome, Task
 FIRST_RECHECK_SECONDS = 2.0
 """A new task rechecks its dependencies soon, because one may have ended while it was being stored."""
 RECHECK_INTERVAL_SECONDS = 86400.0
-"""Later rechecks are only a safety net, because a dependency notifies its dependents when it ends."""
+"""The time between later checks of a task's dependencies. They are only a safety net, because a
+dependency notifies its dependents when it ends.
+"""
 MAX_DEPENDENCY_FILES_BYTES = 512 << 10
 """The space for all dependencies' file entries in a task's document, which is sent as one message."""
 _FILE_ENTRY_OVERHEAD_BYTES = 100
 TOO_MANY_FILES = "one that kept too many files"
 """The failure recorded for a dependency whose file entries do not fit in the dependent task."""
 NOTIFY_DEPENDENTS_HOLDER = ExecutorName("after:")
-"""The pseudo-holder (``status.TaskIndex.held_by``) of done tasks that must still notify their dependents."""
+"""The marker under which the store indexes done tasks that must still notify their dependents. It
+takes the place of an executor's name in ``TaskIndex.held_by``.
+"""
 
 
 def is_blocked(task: Task) -> bool:
@@ -73,12 +77,17 @@ def fit_outcomes(outcomes: Iterable[DependencyOutcome]) -> tuple[DependencyOutco
 
 
 def dependency_holder(dependency_id: str) -> ExecutorName:
-    """Return the pseudo-holder that indexes the dependents of a task or batch. No executor has this name."""
+    """Return the marker under which the store indexes the dependents of a task or batch.
+
+    No executor has this name.
+    """
     return ExecutorName(f"{NOTIFY_DEPENDENTS_HOLDER}{dependency_id}")
 
 
 def dependency_holders(task: Task, *, done: bool) -> set[ExecutorName]:
-    """Return the task's holders other than executors."""
+    """Return the dependency markers under which the store indexes the task, in place of executors'
+    names.
+    """
     if done:
         return {NOTIFY_DEPENDENTS_HOLDER} if task.has_dependents else set()
     return (

@@ -9,11 +9,11 @@ _VARIABLE_PARTS_PATTERN = re.compile(r"0x[0-9a-f]+|-?\d[\d.e+-]*|'[^']*'|\"[^\"]
 _TRAILER_PATTERN = re.compile(
     r"\s|}$|Node\.js v|note: run with|Execution halted|stack traceback:|goroutine \d|main\.\S*\("
 )
-"""What runtimes print after an error message: stack frames, their version, and advice."""
+"""Matches what runtimes print after an error message: stack frames, their version, and advice."""
 
 
 def find_last_message(lines: Sequence[str]) -> str:
-    """Return the last line that is no part of a stack trace, or else the last line.
+    """Return the last line that is not part of a stack trace, or else the last line.
 
     >>> find_last_message(["loading", "RangeError: n", "    at f (main.js:1:7)", "Node.js v18.19.0"])
     'RangeError: n'

@@ -271,7 +271,9 @@ FAILURE_KINDS: tuple[FailureKind, ...] = (
         )
     ),
 )
-"""The first matching row wins. For an exception, its most specific class is tried first."""
+"""The table that classifies failures. The first matching row wins. For an exception, its most
+specific class is tried first.
+"""
 
 NETWORK_OFF = FailureKind(
     FailureSource.EXCEPTION,
@@ -280,7 +282,7 @@ NETWORK_OFF = FailureKind(
     "network_off",
     "The network is off for this task.",
 )
-"""Replaces any network_fail if the task has no network access."""
+"""The failure kind that replaces any network_fail if the task has no network access."""
 
 VERDICT_BY_LIMIT: Mapping[str, Verdict] = {
     kind.key: kind.failure_class
@@ -404,7 +406,10 @@ def _mask_locals(frame: StackFrame, secret_prefixes: list[str]) -> StackFrame:
 
 
 def _strip_backslashes(text: str) -> str:
-    """Whether ``repr`` escapes a quote depends on the rest of the string, so compare without backslashes."""
+    """Remove all backslashes from a string.
+
+    Whether ``repr`` escapes a quote depends on the rest of the string, so compare without backslashes.
+    """
     return text.replace("\\", "")
 
 
@@ -458,7 +463,7 @@ class NextAttempt(msgspec.Struct, frozen=True):
     """The delay and the memory of the next attempt."""
 
     delay: float = 0.0
-    """Seconds before it may be sent."""
+    """Seconds before the attempt may be sent."""
     memory: int = 0
     """The execute step's memory limit in bytes; 0 to use the spec's."""
 
@@ -557,7 +562,8 @@ def exhausted_retries_mask(task: Task) -> int:
     for replica in counted_replicas(task):
         bit = _ERROR_BIT_BY_OUTCOME.get(replica.outcome) if replica.outcome else None
         match = retry_rule_for_replica(task.spec, replica) if bit else None
-        if bit and match and replica.error_class is not ErrorClass.INTERRUPTED:  # it gets a verdict
+        # An interrupted run is left out, because it gets a verdict in the end.
+        if bit and match and replica.error_class is not ErrorClass.INTERRUPTED:
             name, rule = match
             counts[name] = counts.get(name, 0) + 1
             mask |= bit if counts[name] > rule.attempts else 0

@@ -1,4 +1,7 @@
-"""Why users are not served. Every status command, page and metric reports these problems."""
+"""The health problems that keep a cluster from serving users.
+
+Every status command, page and metric reports them.
+"""
 
 from __future__ import annotations
 
@@ -18,12 +21,14 @@ HEALTH_PROBLEM_SUMMARIES = {
     "no_executor": "No executor takes tasks.",
     "no_gateway": "No gateway responds.",
 }
-"""By code. A summary names no machine, so anyone may see it."""
+"""A one-sentence summary of each health problem, by its code. A summary names no machine, so anyone
+may see it.
+"""
 _OUTAGE_CODES = frozenset({"no_judicator", "no_majority", "store_down"})
 
 
 class HealthProblem(msgspec.Struct, frozen=True, kw_only=True):
-    """Something that affects users now. A fault that the cluster tolerates is none."""
+    """A fault that affects users now. Faults that the cluster tolerates are not reported this way."""
 
     code: str
     """A key of ``HEALTH_PROBLEM_SUMMARIES``."""

@@ -8,15 +8,15 @@ from typing import NewType
 from accord.core.model.errors import Invalid
 
 TaskId = NewType("TaskId", str)
-"""A ULID of 26 characters, so ids sort by creation time."""
+"""A task's id: a ULID of 26 characters, so ids sort by creation time."""
 BatchId = NewType("BatchId", str)
-"""A ULID too. The tasks of a batch share its first 19 characters, see ``member``."""
+"""A batch's id: a ULID whose first 19 characters are shared by the ids of the batch's tasks."""
 ExecutorName = NewType("ExecutorName", str)
 RegistrationId = NewType("RegistrationId", str)
 """Identifies one run of an executor process. A new one is generated at each start."""
 UserName = NewType("UserName", str)
 ProblemName = NewType("ProblemName", str)
-"""Unique, and valid by ``validate_name``."""
+"""A problem's unique name, which ``validate_name`` has accepted."""
 TokenId = NewType("TokenId", str)
 Digest = NewType("Digest", str)
 """A SHA-256 in 64 lowercase hexadecimal digits."""
@@ -28,7 +28,7 @@ MAX_ATTEMPTS_PER_INDEX = 1 << 7
 
 _BASE32_DIGITS = "0123456789ABCDEFGHJKMNPQRSTVWXYZ"
 _BATCH_PREFIX_CHARS = 19
-"""The prefix that a batch's tasks share with it: 48 bits of time and 45 random bits."""
+"""The length of the id prefix that a batch shares with its tasks: 48 bits of time and 45 random bits."""
 _DIGEST_PATTERN = re.compile(r"[0-9a-f]{64}")
 MAX_NAME_CHARS = 64
 _NAME_PATTERN = re.compile(rf"[A-Za-z0-9][A-Za-z0-9._@-]{{0,{MAX_NAME_CHARS - 1}}}")

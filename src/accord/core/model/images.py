@@ -18,15 +18,15 @@ from accord.core.model.result import Content
 from accord.core.model.spec import Image
 
 IMAGE_ARCHITECTURES = {"x86_64": "amd64", "aarch64": "arm64"}
-"""OCI's names, by what ``uname -m`` prints."""
+"""The OCI name of each CPU architecture, keyed by what ``uname -m`` prints."""
 MAX_IMAGE_DOCUMENT_BYTES = 4 << 20
-"""For a manifest or a configuration. Registries have the same limit."""
+"""The maximum size of an image's manifest or configuration. Registries have the same limit."""
 MAX_LAYERS = 128
-"""Docker's own limit is a few less."""
+"""The maximum number of layers in an image. Docker's own limit is slightly lower."""
 _MAX_ENV_BYTES = 32 << 10
-"""The variables are stored in every task."""
+"""The maximum size of an image's environment variables, which are stored in every task that uses it."""
 _DEFAULT_PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
-"""Docker's, for an image that sets none."""
+"""Docker's default PATH, for an image that sets none."""
 _LAYER_TYPE_PATTERN = re.compile(r"application/vnd\.(oci|docker)\.image\.[\w.]+\.tar([+.]gzip)?")
 
 _Document = TypeVar("_Document")
@@ -62,7 +62,8 @@ def parse_image(
 ) -> Image:
     """Return the image that an uploaded manifest describes. ``commands`` are the programs on its PATH.
 
-    ``find_blob`` takes a SHA-256 in hexadecimal. Raises Invalid, and what the two functions raise.
+    ``find_blob`` takes a SHA-256 in hexadecimal. Raises Invalid, and whatever ``find_blob`` and
+    ``read_blob`` raise.
     """
 
     def resolve(descriptor: _Descriptor) -> Content:

@@ -50,15 +50,20 @@ DEFAULT_MAX_LIMITS = Limits(
 MIN_LIMITS = Limits(
     **{name: keywords["minimum"] for name, keywords in constraints_of(Limits).items()}
 )
-"""No program can start below these, so smaller values are rejected on submission."""
+"""The lowest limits that a task may request. No program can start below them, so smaller values are
+rejected on submission.
+"""
 
 
 def override_limits(
     base: Mapping[str, Any], given: Mapping[str, Any], caps: Limits
 ) -> dict[str, Any]:
-    """Return ``base`` with the ``given`` limits. If only one time limit is given, the other follows it.
+    """Return ``base`` with the ``given`` limits.
 
-    The other one stays if ``base`` has it lower on purpose. Wrong types are left for validation to reject.
+    If only one time limit is given, the other is adjusted to match.
+
+    The other time limit is unchanged if ``base`` deliberately sets it lower. Wrong types are left
+    for validation to reject.
 
     >>> override_limits({"wall": 60, "cpu": 30}, {"wall": 3600}, DEFAULT_MAX_LIMITS)
     {'wall': 3600, 'cpu': 3600}

@@ -11,9 +11,11 @@ from operator import getitem
 from accord.core.model.spec import SECRET_MASK
 
 MIN_SECRET_BYTES = 4
-"""A shorter secret would match everywhere, and masking it would hide nothing."""
+"""The minimum length of a secret. A shorter secret would match everywhere, and masking it would
+hide nothing.
+"""
 _SECRET_CHUNK_BYTES = 256
-"""A longer secret is masked in chunks, so that little output is ever held back."""
+"""A secret longer than this is masked in chunks, so that little output is ever held back."""
 _SMALL_DICT_ENTRIES = 5
 """A dict with this many entries takes no more memory than a dict with one."""
 

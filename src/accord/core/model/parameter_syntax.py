@@ -17,7 +17,7 @@ _RANGE_PATTERN = re.compile(
 _DASH_RANGE_PATTERN = re.compile(r"(\d+)-(\d+)")
 _ZERO_PADDED_PATTERN = re.compile(r"(?:^|[ -])0\d")
 _MAX_ZERO_PADDED_VALUES = 10_000
-"""Zero-padded ranges are sent as explicit lists."""
+"""The maximum length of a zero-padded range, which is sent as an explicit list."""
 
 Number = int | float
 

@@ -89,7 +89,7 @@ class TableAxis(msgspec.Struct, frozen=True, kw_only=True, tag="rows"):
 
     names: tuple[str, ...]
     rows: Content
-    """JSON Lines. Each line is a list with one value per name."""
+    """The table's rows, as JSON Lines. Each line is a list with one value per name."""
     size: int
 
 

@@ -1,4 +1,7 @@
-"""Cluster-wide task policy. A submitter's per-task policy is ``spec.Redundancy``."""
+"""Cluster-wide task policy. A submitter's per-task policy is ``spec.Redundancy``.
+
+Rule numbers such as D2 refer to docs/reference/redundancy.md.
+"""
 
 from __future__ import annotations
 
@@ -25,13 +28,15 @@ class Policy(msgspec.Struct, frozen=True, kw_only=True):
     delete_delay: float = 30 * 86400.0
     """The files of a done task are deleted after this time."""
     purge_after: float = 0.0
-    """A done task is deleted after this time, once its files are deleted (D2). 0 means never. Tasks in a
-    batch are deleted with the batch.
+    """A done task is deleted after this time, once its files are deleted (rule D2). 0 means never.
+    Tasks in a batch are deleted with the batch.
     """
     priority_on_over: int = 0
-    """The priority boost for a replica that replaces another one (T11)."""
+    """The priority boost for a replica that replaces another one (rule T11)."""
     priority_on_over_except_error: int = 0
-    """The same boost, but only if no replica of the task failed. Ignored if ``priority_on_over`` is set."""
+    """The priority boost for a replacement replica, applied only if no replica of the task failed.
+    Ignored if ``priority_on_over`` is set.
+    """
     comparison_timeout: float = 600.0
     """The time limit for a comparison run."""
     comparison_attempts: int = 3

@@ -1,4 +1,7 @@
-"""Replicas and comparison runs. Both are stored inside their task's document."""
+"""Replicas and comparison runs. Both are stored inside their task's document.
+
+Rule numbers such as T11 refer to docs/reference/redundancy.md.
+"""
 
 from __future__ import annotations
 
@@ -11,7 +14,10 @@ from accord.core.model.result import ErrorClass, Result, Verdict
 
 
 class ReplicaState(enum.StrEnum):
-    """unsent → in_progress → over. A lost replica may go back while a cancellation waits for its sandbox."""
+    """A replica's state, which goes from unsent to in_progress to over.
+
+    A lost replica may go back while a cancellation waits for its sandbox.
+    """
 
     UNSENT = "unsent"
     IN_PROGRESS = "in_progress"
@@ -19,21 +25,21 @@ class ReplicaState(enum.StrEnum):
 
 
 class Outcome(enum.StrEnum):
-    """How a replica ended from the infrastructure's point of view. Not the program's verdict."""
+    """How a replica ended from the infrastructure's point of view. This is not the program's verdict."""
 
     SUCCESS = "success"
     """The program ran to a verdict, good or bad."""
     CLIENT_ERROR = "client_error"
-    """The executor could not run it: an infrastructure fault."""
+    """The executor could not run the replica: an infrastructure fault."""
     NO_REPLY = "no_reply"
-    """Its deadline passed, or its executor was lost."""
+    """The replica's deadline passed, or its executor was lost."""
     COULDNT_SEND = "couldnt_send"
     DIDNT_NEED = "didnt_need"
     VALIDATE_ERROR = "validate_error"
     ABORTED = "aborted"
-    """Killed because the task was cancelled; its sandbox was verified empty."""
+    """The replica was killed because the task was cancelled; its sandbox was verified empty."""
     DETACHED = "detached"
-    """Its executor registered again and no longer had it."""
+    """The replica's executor registered again and no longer had it."""
     RETRIED = "retried"
     """The program ran to a verdict that the task's rules retry (``failures``)."""
 
@@ -81,20 +87,22 @@ class Replica(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """One run of a task on one executor."""
 
     number: int
-    """Increases from 0, and is never reused within a task."""
+    """The replica's number. It increases from 0, and is never reused within a task."""
     state: ReplicaState = ReplicaState.UNSENT
     not_before: float = 0.0
-    """While unsent: when its backoff ends, or 0 if it may be sent now."""
+    """When an unsent replica's backoff ends, or 0 if it may be sent now."""
     ready_time: float = 0.0
-    """When it became ready to be sent: at its creation, or at the end of its backoff."""
+    """When the replica became ready to be sent: at its creation, or at the end of its backoff."""
     priority: int = 0
-    """Added to the task's priority, so that retries can go first and to reliable executors (T11)."""
+    """A boost that is added to the task's priority, so that retries can go first and to reliable
+    executors (rule T11).
+    """
     memory: int = 0
     """The execute step's memory limit in bytes, if it exceeds the spec's."""
     handbacks: int = 0
     """The number of replicas in a row that were handed back before this one replaced them."""
     handed_back_by: ExecutorName | None = None
-    """The executor that handed back the last of them."""
+    """The executor that most recently handed back a replica that this one replaces."""
     executor: ExecutorName | None = None
     owner: str = ""
     """The owner of the executor; empty if it has none."""
@@ -104,27 +112,29 @@ class Replica(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     sent_time: float | None = None
     report_deadline: float | None = None
     received_time: float | None = None
-    """When its executor reported its end, in any way. Not set if it was merely lost."""
+    """When the executor reported the replica's end, with any outcome. None if the replica was
+    merely lost.
+    """
     over_time: float | None = None
-    """The time at which its state became over."""
+    """The time at which the replica's state became over."""
     outcome: Outcome | None = None
-    """Set exactly when the state is over."""
+    """How the replica ended. It is set exactly when the state is over."""
     error_class: ErrorClass | None = None
     message: str = ""
     """The reason for the outcome, if it needs one."""
     started: bool = False
     """True if the program is known to have started; see ``FinishedReplica.started``."""
     killed_at: float | None = None
-    """When its sandbox was reported empty after a kill."""
+    """When the replica's sandbox was reported empty after a kill."""
     validity: Validity = Validity.INIT
     file_delete_state: Stage = Stage.INIT
-    """The progress of deleting its output files (T14, D1)."""
+    """The progress of deleting the replica's output files (rules T14, D1)."""
     credit: float = 0.0
     result: Result | None = None
 
     @property
     def sendable(self) -> bool:
-        """True if it is unsent and not in backoff."""
+        """True if the replica is unsent and not in backoff."""
         return self.state is ReplicaState.UNSENT and not self.not_before
 
     @property
@@ -136,7 +146,9 @@ class Replica(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class ComparisonState(enum.StrEnum):
-    """unsent → in_progress → over, and back to unsent if a run is lost or fails."""
+    """A comparison run's state: unsent → in_progress → over, and back to unsent if a run is lost or
+    fails.
+    """
 
     UNSENT = "unsent"
     IN_PROGRESS = "in_progress"
@@ -154,22 +166,22 @@ class ComparisonRun(msgspec.Struct, frozen=True, kw_only=True):
     """A task's comparison run. A task has one at a time; a new one replaces it."""
 
     number: int = 0
-    """Increases each time the run is sent, so that a stale result can be recognized."""
+    """A counter that increases each time the run is sent, so that a stale result can be recognized."""
     candidates: tuple[int, ...] = ()
     """The numbers of the replicas to compare, the canonical one first."""
     state: ComparisonState = ComparisonState.UNSENT
     ready_time: float = 0.0
-    """When it was requested."""
+    """When the comparison run was requested."""
     attempts: int = 0
     """The number of runs for this task that were lost or failed."""
     not_before: float = 0.0
-    """While unsent: when its backoff ends, or 0 if it may be sent now."""
+    """When an unsent run's backoff ends, or 0 if it may be sent now."""
     executor: ExecutorName | None = None
     registration: RegistrationId | None = None
     sent_time: float | None = None
     deadline: float | None = None
     result: ComparisonResult | None = None
-    """Set only if the run is over and produced a result."""
+    """The groups of equal results. This is set only if the run is over and produced a result."""
     message: str = ""
     """Why the last attempt produced no result."""
     failed_on: tuple[ExecutorName, ...] = ()
@@ -184,7 +196,7 @@ class ComparisonRun(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def sendable(self) -> bool:
-        """True if it is unsent and not in backoff."""
+        """True if the comparison run is unsent and not in backoff."""
         return self.state is ComparisonState.UNSENT and not self.not_before
 
 

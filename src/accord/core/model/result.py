@@ -31,7 +31,7 @@ def inline_content(data: bytes) -> Content:
 
 
 def is_damaged(content: Content) -> bool:
-    """Return whether it has inline bytes that do not match its digest. SQLite has no checksums."""
+    """Return whether the content has inline bytes that do not match its digest. SQLite has no checksums."""
     return content.inline is not None and inline_content(content.inline) != content
 
 
@@ -64,21 +64,25 @@ class ErrorClass(enum.StrEnum):
     CHECKER_FAIL = "checker_fail"
     """A problem's checker failed on the output. If it fails again, the output counts as wrong."""
     STARVED = "starved"
-    """The machine was too busy, or paused, for a verdict. This is no error of the executor or the task."""
+    """The machine was too busy, or paused, for a verdict. This does not count against the executor
+    or the task.
+    """
     INTERRUPTED = "interrupted"
     """The run failed after a signal, a pause or a clock change. If that recurs, the verdict stands."""
     TOOLCHAIN_FAIL = "toolchain_fail"
     """The run failed while the machine's compiler or interpreter was broken, or being changed."""
     NO_SPACE = "no_space"
-    """The task's environment or output did not fit on a disk. This is no error of the executor."""
+    """The task's environment or output did not fit on a disk. This does not count against the executor."""
     DAMAGED_INPUT = "damaged_input"
-    """The server's copy of an input file is damaged or missing. This is no error of the executor."""
+    """The server's copy of an input file is damaged or missing. This does not count against the
+    executor.
+    """
     BAD_INPUT = "bad_input"
     """The task's own archive or files are unusable, so a retry would fail too."""
 
 
 TRANSIENT_ERROR_CLASSES = (ErrorClass.STARVED, ErrorClass.INTERRUPTED, ErrorClass.TOOLCHAIN_FAIL)
-"""These count neither against the executor nor toward ``max_error_replicas``."""
+"""The error classes that count neither against the executor nor toward ``max_error_replicas``."""
 
 
 class StackFrame(msgspec.Struct, frozen=True, kw_only=True):
@@ -88,7 +92,7 @@ class StackFrame(msgspec.Struct, frozen=True, kw_only=True):
     line: int
     function: str
     locals: Mapping[str, str] = {}
-    """The truncated values of its local variables."""
+    """The truncated values of the frame's local variables."""
 
 
 class ExceptionInfo(msgspec.Struct, frozen=True, kw_only=True):
@@ -98,9 +102,9 @@ class ExceptionInfo(msgspec.Struct, frozen=True, kw_only=True):
     """The class name, qualified with its module."""
     message: str = ""
     classes: tuple[str, ...] = ()
-    """The names of its class and base classes, most specific first."""
+    """The names of the exception's class and base classes, most specific first."""
     frames: tuple[StackFrame, ...] = ()
-    """Outermost first. A long traceback keeps only its first and last frames."""
+    """The traceback's frames, outermost first. A long traceback keeps only its first and last frames."""
 
 
 class StepResult(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -110,13 +114,15 @@ class StepResult(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     signal: int | None = None
     wall_time: float = 0.0
     cpu_time: float = 0.0
-    """Seconds, for the whole process tree."""
+    """The CPU time of the whole process tree, in seconds."""
     peak_memory: int = 0
-    """Bytes, for the whole process tree if a cgroup measures it, otherwise from sampled RSS."""
+    """The peak memory in bytes: of the whole process tree if a cgroup measures it, otherwise from
+    sampled RSS.
+    """
     processes: int = 0
     """The peak number of processes; 0 if not measured."""
     bytes_written: int = 0
-    """Bytes that its processes wrote to any destination; 0 if not measured."""
+    """Bytes that the step's processes wrote to any destination; 0 if not measured."""
     limit: str | None = None
     """The name of the limit that was hit, a field of Limits."""
     stdout: Content = EMPTY_CONTENT
@@ -139,9 +145,9 @@ class Feedback(msgspec.Struct, frozen=True, kw_only=True):
     location: str = ""
     """The location: a line, a token or a JSON path. Empty if it concerns the whole output."""
     expected: str | None = None
-    """The expected value at that location, if known. Truncated."""
+    """The expected value at ``location``, truncated; None if it is unknown."""
     actual: str | None = None
-    """The actual value at that location."""
+    """The actual value at ``location``."""
 
 
 MAX_REASON_CHARS = 300
@@ -156,7 +162,7 @@ class TestIsolation(msgspec.Struct, frozen=True, kw_only=True):
 
     isolated: bool
     reason: str = ""
-    """Why it did not."""
+    """Why the test was not isolated from the program."""
     capabilities: tuple[str, ...] = ()
     """Those of ``CAPABILITIES`` with which the program has passed it."""
 
@@ -183,17 +189,21 @@ class CaseResult(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     cpu_time: float = 0.0
     peak_memory: int = 0
     stdout: tuple[int, int] = (0, 0)
-    """The start and end offsets of its output within the execute step's."""
+    """The start and end offsets of the test case's output within the execute step's stdout."""
     stderr: tuple[int, int] = (0, 0)
     feedback: Feedback | None = None
     share: float = 1.0
-    """The fraction of its points that the checker awarded, from 0 to 1."""
+    """The fraction of the test case's points that the checker awarded, from 0 to 1."""
     index: int | None = None
-    """Its index among the spec's test cases, from 0. None if that equals its index in the list of results."""
+    """The test case's index among the spec's test cases, from 0. None if that equals its index in
+    the list of results.
+    """
     runs: int = 1
-    """How often it ran because it ended just over a time limit. The other fields describe the fastest run."""
+    """How often the test case ran because it ended just over a time limit. The other fields
+    describe the fastest run.
+    """
     test_isolation: TestIsolation | None = None
-    """None unless it is a function test."""
+    """Whether the function test was isolated from the program. None for other kinds of test case."""
 
 
 class EncodedCases(msgspec.Struct, frozen=True, kw_only=True):
@@ -205,11 +215,11 @@ class EncodedCases(msgspec.Struct, frozen=True, kw_only=True):
     """
 
     verdicts: bytes
-    """One byte per test case: a key of ``VERDICT_BY_CODE``."""
+    """The verdicts, as one byte per test case. Each is a key of ``VERDICT_BY_CODE``."""
     stdout_offsets: bytes
-    """Two 64-bit big-endian integers per test case: ``CaseResult.stdout``."""
+    """The start and end of each test case's output, as two 64-bit big-endian integers."""
     details: bytes
-    """The other fields, as a msgpack list of ``_CaseDetails``."""
+    """The remaining fields of each test case's result, as a msgpack list of ``_CaseDetails``."""
 
 
 class SpilledCases(msgspec.Struct, frozen=True, kw_only=True):
@@ -236,11 +246,13 @@ class Result(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=
     dropped_output_files: tuple[str, ...] = ()
     """Paths that matched ``outputs`` but were over the caps or not regular files."""
     feedback: Feedback | None = None
-    """The reason for wrong_answer or format_error. With test cases, that of the first failure."""
+    """The reason for wrong_answer or format_error. With test cases, it describes the first failure."""
     encoded_cases: EncodedCases | None = None
     """The test cases that ran. The execute step has their concatenated output and total times."""
     spilled_cases: SpilledCases | None = None
-    """Set if there are too many test cases for ``cases``, which then has only some, failures first."""
+    """A reference to all test case results, if they are too many to store inline. ``cases`` then
+    has only some, failures first.
+    """
     points: float | None = None
     """The score, if the test cases are in a pack (``Spec.case_pack``)."""
     group_points: Mapping[int, float] = {}
@@ -248,7 +260,7 @@ class Result(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=
     fetch_time: float = 0.0
     """Seconds that the executor spent preparing the sandbox and its files before the first step."""
     test_isolation: TestIsolation | None = None
-    """With function tests: that of the first one that was not isolated, if any was not."""
+    """Whether the function tests were isolated. If any was not, this describes the first such test."""
 
     @functools.cached_property
     def cases(self) -> tuple[CaseResult, ...]:
@@ -291,11 +303,13 @@ VERDICT_BY_CODE = {
     ord("O"): Verdict.OUTPUT_LIMIT,
     ord("D"): Verdict.DISK_LIMIT,
 }
-"""The codes are stored, so they must never change."""
+"""The verdict for each one-byte code. The codes are stored, so they must never change."""
 _CODE_BY_VERDICT = {verdict: code for code, verdict in VERDICT_BY_CODE.items()}
 STDOUT_OFFSETS_FORMAT = struct.Struct(">qq")
 MAX_INLINE_FEEDBACK_CHARS = 16 << 10
-"""The total feedback in a task's document. Test cases beyond it keep only their verdict."""
+"""The maximum total length of the feedback in a task's document. Test cases beyond it keep only
+their verdict.
+"""
 _VERDICTS_WITH_FEEDBACK = frozenset(Verdict) - {Verdict.OK, Verdict.COMPILE_ERROR}
 
 

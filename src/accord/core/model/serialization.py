@@ -93,7 +93,10 @@ def _struct_to_dict(
 
 @functools.cache
 def _fields_of(type_: type[msgspec.Struct]) -> tuple[msgspec.structs.FieldInfo, ...]:
-    """Cached, because msgspec resolves all type hints on every call."""
+    """Return a struct type's fields.
+
+    The result is cached, because msgspec resolves all type hints on every call.
+    """
     return msgspec.structs.fields(type_)
 
 
@@ -113,8 +116,9 @@ def preserve_unknown_fields(
 ) -> tuple[bytes, bool]:
     """Copy fields that another version of Accord wrote from ``stored`` into its replacement, ``changed``.
 
-    Return the merged document, and whether there were any. They are preserved at the top level, in list
-    elements with a ``number`` (replicas), and inside every value that did not change.
+    Return the merged document, and whether there were any such fields. They are preserved at the
+    top level, in list elements with a ``number`` (replicas), and inside every value that did not
+    change.
     """
     round_tripped = msgspec.msgpack.decode(encode(decode(stored)))
     original = msgspec.msgpack.decode(stored)
@@ -124,7 +128,7 @@ def preserve_unknown_fields(
 
 
 def _merge_map(new: _Map, stored: _Map, decoded: _Map) -> _Map:
-    """Merge into ``new`` the fields of ``stored`` that are missing from ``known``, its decoded form."""
+    """Merge into ``new`` the fields of ``stored`` that are missing from ``decoded``, its decoded form."""
     unknown = {name: value for name, value in stored.items() if name not in decoded}
     return unknown | {
         name: _merge_value(value, stored[name], decoded[name])
@@ -216,7 +220,7 @@ class _ConstrainedField(NamedTuple):
     name: str
     keywords: Mapping[str, Any]
     nested: bool
-    """True if it can hold structs with constraints of their own."""
+    """True if the field can hold structs with constraints of their own."""
     default: Any
 
 

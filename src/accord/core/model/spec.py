@@ -1,4 +1,7 @@
-"""What a user submits: the program, its test cases and checks, its requirements and its redundancy."""
+"""What a user submits: the program, its test cases and checks, its requirements and its redundancy.
+
+Rule numbers such as A1 refer to docs/reference/redundancy.md.
+"""
 
 from __future__ import annotations
 
@@ -16,7 +19,7 @@ from accord.core.model.serialization import constraint
 
 SECRET_MASK = "***"
 ISOLATION_LEVELS = ("none", "landlock", "bwrap+poll", "bwrap+cgv1", "bwrap+cgv2")
-"""From weakest to strongest."""
+"""The isolation levels of sandboxes, from weakest to strongest."""
 YEAR_SECONDS = 365 * 86400
 MAX_CASES = 10_000
 MAX_INLINE_CASES = 100
@@ -41,7 +44,7 @@ class Secret(msgspec.Struct, frozen=True, kw_only=True):
     """An environment variable value that only the program sees. It is displayed as ``***``."""
 
     secret: str
-    """The value."""
+    """The secret value."""
 
 
 class Step(msgspec.Struct, frozen=True, kw_only=True):
@@ -75,7 +78,7 @@ class Runnable(msgspec.Struct, frozen=True, kw_only=True):
     compile: Step | None = None
     """An optional step that runs first."""
     execute: Step
-    """Runs the program."""
+    """The step that runs the program."""
 
 
 # -- comparators: when results agree----------------------------------------------------------
@@ -164,7 +167,7 @@ class CsvFormat(_OutputCheck, frozen=True, kw_only=True, tag="csv"):
     columns: Annotated[tuple[str, ...], constraint(minItems=1, maxItems=1000)]
     """The names of the columns."""
     separator: Annotated[str, constraint(pattern=r'^[^\r\n"]$')] = ","
-    """One character."""
+    """The character that separates the fields."""
 
 
 class SequenceFormat(_OutputCheck, frozen=True, kw_only=True, tag="sequence"):
@@ -269,7 +272,7 @@ class ExpectedKattis(_ExpectedOutput, frozen=True, kw_only=True, tag="kattis"):
     """The default output validator of Kattis and ICPC problem packages accepts the output."""
 
     args: Annotated[tuple[str, ...], constraint(maxItems=100)] = ()
-    """Its arguments, such as case_sensitive, space_change_sensitive or float_tolerance 1e-6."""
+    """The validator's arguments, such as case_sensitive, space_change_sensitive or float_tolerance 1e-6."""
 
 
 class ExpectedJson(_ExpectedOutput, frozen=True, kw_only=True, tag="json"):
@@ -320,7 +323,7 @@ class Case(msgspec.Struct, frozen=True, kw_only=True):
     """A test case: one of several runs of the same program."""
 
     name: Annotated[str, constraint(maxLength=128)] = ""
-    """The name in the result."""
+    """The test case's name in the result."""
     stdin: Content | None = None
     """Standard input. Defaults to that of the execute step."""
     expected: Content | None = None
@@ -353,7 +356,7 @@ class CasePackRef(msgspec.Struct, frozen=True, kw_only=True):
     """
 
     pack: Content
-    """The pack: inline for a few small test cases, otherwise a blob."""
+    """The pack's content. It is inline for a few small test cases, otherwise a blob."""
     case_count: int
     """The number of test cases."""
     points: float
@@ -369,7 +372,9 @@ class CasePackRef(msgspec.Struct, frozen=True, kw_only=True):
     checker_languages: tuple[str, ...] = ()
     """The languages of the pack's checkers, interactor and grader."""
     problem: str = ""
-    """The problem that the test cases belong to, which makes them hidden. Empty for the submitter's own."""
+    """The problem that the test cases belong to, which makes them hidden. Empty for the submitter's
+    own test cases.
+    """
     version: int = 0
     """The version of the problem."""
     owner: UserName = UserName("")
@@ -387,13 +392,15 @@ class CasePackRef(msgspec.Struct, frozen=True, kw_only=True):
     source_name: str = ""
     """The name under which a single source file was submitted. Included code may import it."""
     assignment: str = ""
-    """The assignment that it was submitted to, as ``COURSE/NAME/ID``. Empty for the problem itself."""
+    """The assignment that the task was submitted to, as ``COURSE/NAME/ID``. Empty for a submission
+    directly to the problem.
+    """
     submitted_by: UserName = UserName("")
-    """The teacher or assistant who submitted it for the task's user."""
+    """The teacher or assistant who submitted the program on behalf of the task's user."""
 
     @property
     def submitted_to(self) -> str:
-        """The assignment, or else the problem."""
+        """The assignment that the task was submitted to, or the problem if there is no assignment."""
         return self.assignment or self.problem
 
 
@@ -419,16 +426,16 @@ class Image(msgspec.Struct, frozen=True, kw_only=True):
     """An OCI image whose blobs have been uploaded; see ``images.parse_image``."""
 
     reference: str = ""
-    """Where its user pulled it from. For display only."""
+    """The registry reference from which the image was pulled. It is only displayed."""
     manifest: Content
     architecture: str
-    """As OCI names it, such as amd64."""
+    """The image's CPU architecture as OCI names it, such as amd64."""
     layers: tuple[Content, ...]
-    """Tar archives, compressed with gzip or not. The lowest comes first."""
+    """The image's layers as tar archives, optionally gzip-compressed. The lowest layer comes first."""
     env: Mapping[str, str] = {}
-    """Its environment variables, always with PATH."""
+    """The image's environment variables, which always include PATH."""
     commands: tuple[str, ...] = ()
-    """The programs on its PATH, as far as language presets use them."""
+    """The programs on the image's PATH that language presets use."""
 
 
 class Environment(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -441,7 +448,7 @@ class Environment(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True)
     python: str = ""
     """The Python version that the packages are built for, or that the image has, such as 3.11."""
     interpreter: bool = False
-    """True if the archive includes that Python, as ``.python/bin/python3``."""
+    """True if the archive includes a Python interpreter, as ``.python/bin/python3``."""
 
     @property
     def layers(self) -> tuple[Content, ...]:
@@ -450,17 +457,19 @@ class Environment(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True)
 
     @property
     def contents(self) -> tuple[Content, ...]:
-        """All its blobs. The digest of the first identifies it."""
+        """All blobs of the environment. The digest of the first blob identifies the environment."""
         return (self.image.manifest, *self.layers) if self.image else self.layers
 
     @property
     def host_python(self) -> str:
-        """The version of Python that an executor must have for it; empty if it brings its own."""
+        """The version of Python that an executor must have for the environment; empty if it brings
+        its own.
+        """
         return "" if self.image or self.interpreter else self.python
 
     @property
     def max_fetch_seconds(self) -> float:
-        """How long an executor may take to download and unpack it."""
+        """How long an executor may take to download and unpack the environment."""
         size = sum(layer.size for layer in self.layers)
         return _MIN_FETCH_SECONDS + size / _MIN_FETCH_BYTES_PER_SECOND
 
@@ -470,11 +479,11 @@ class Environments(msgspec.Struct, frozen=True, kw_only=True):
 
     all: tuple[Environment, ...] = ()
     next: str | None = None
-    """The cursor of the next page, None on the last."""
+    """The cursor of the next page, or None on the last page."""
 
 
 ReplicaCount = Annotated[int, constraint(minimum=1, maximum=100)]
-"""Limited because all replicas are stored in the task's document."""
+"""A number of replicas. It is limited because all replicas are stored in the task's document."""
 
 
 class Redundancy(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -618,7 +627,7 @@ class Spec(Runnable, frozen=True, kw_only=True, omit_defaults=True, dict=True):
 
     @functools.cached_property
     def contents_by_path(self) -> Mapping[str, Content]:
-        """The same by path, as in ``contents_in``."""
+        """Every ``Content`` in the spec, with its field path, such as ``execute.stdin``."""
         return dict(_walk_contents(self, ""))
 
 

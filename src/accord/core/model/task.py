@@ -4,6 +4,8 @@ The API, the wire and the stores use the same field names. A document is always 
 
 A new field needs a default that never changes, because documents omit default values. Field docstrings
 appear in the API schema and the reference.
+
+Rule numbers such as A2 refer to docs/reference/redundancy.md.
 """
 
 from __future__ import annotations
@@ -22,7 +24,7 @@ NEVER = 1e18
 """The transition time of a task that has no timer pending."""
 
 MAX_INLINE_STREAM_BYTES = 8 * 1024
-"""A longer stream is stored as a blob instead of in the document."""
+"""An output stream longer than this is stored as a blob instead of in the document."""
 MAX_INLINE_TOTAL_BYTES = 128 * 1024
 """The limit on all inline contents of one document. Above it, the largest become blobs."""
 
@@ -40,12 +42,12 @@ class ErrorMask(enum.IntFlag):
     TOO_MANY_REPLICAS = 8
     CANCELLED = 16
     NO_CANONICAL = 32
-    """Assimilation was due without a result and without another reason (A2)."""
+    """Assimilation was due without a result and without another reason (rule A2)."""
     TOO_MANY_LOST = 64
     DEADLINE = 128
     BAD_INPUT = 256
     DEPENDENCY = 512
-    """A task or batch that it depends on did not succeed."""
+    """A task or batch that this task depends on did not succeed."""
 
 
 class DependencyOutcome(msgspec.Struct, frozen=True, kw_only=True):
@@ -53,9 +55,9 @@ class DependencyOutcome(msgspec.Struct, frozen=True, kw_only=True):
 
     id: str
     failed: str = ""
-    """Its status, such as run_failed; empty if it succeeded."""
+    """The dependency's status, such as run_failed; empty if it succeeded."""
     files: Mapping[str, Content] = {}
-    """Its output files."""
+    """The dependency's output files."""
 
 
 class Task(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -67,19 +69,19 @@ class Task(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     add_time: float
     name: str = ""
     batch: BatchId | None = None
-    """The batch that it belongs to."""
+    """The batch that this task belongs to."""
     parameters: Mapping[str, Scalar] = {}
-    """The values with which its batch's template was filled."""
+    """The values with which the task's batch's template was filled."""
     reduces: BatchId | None = None
-    """The batch whose reduce task it is. A reduce task is not a member of that batch."""
+    """The batch for which this task is the reduce task. A reduce task is not a member of that batch."""
     retried_by: TaskId | None = None
-    """The task that replaced it in its batch. The batch no longer counts this one."""
+    """The task that replaced this task in its batch. The batch no longer counts this one."""
     replayed_by: TaskId | None = None
-    """The task that replayed it, if it was a dead letter."""
+    """The task that resubmitted this one, if this one was a dead letter."""
     labels: Mapping[str, str] = {}
     priority: int = 0
     key: str | None = None
-    """Idempotency key, unique per user."""
+    """The idempotency key, which is unique per user."""
     retry_of: TaskId | None = None
     version: int = 1
     start_time: float | None = None
@@ -93,15 +95,17 @@ class Task(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     transition_time: float = 0.0
     cancel_requested_at: float | None = None
     target_replicas: int = 1
-    """Increases when results disagree (V6)."""
+    """The number of replicas that the task should have. It increases when results disagree (rule V6)."""
     quorum: int | None = None
-    """The current quorum, if it differs from the spec's (S3); see ``quorum_of``."""
+    """The current quorum, if it differs from the spec's (rule S3); see ``quorum_of``."""
     hr_class: str = ""
-    """The homogeneous redundancy class: the platform that all its replicas must run on (S1, T8)."""
+    """The homogeneous redundancy class: the platform that all this task's replicas must run on
+    (rules S1, T8).
+    """
     excluded_executors: tuple[ExecutorName, ...] = ()
-    """Executors that it must not be sent to. For an audit, those that already returned a result."""
+    """Executors that this task must not be sent to. For an audit, those that already returned a result."""
     disputed_by: TaskId | None = None
-    """The audit that contradicts its result."""
+    """The audit that contradicts this task's result."""
     compared_by: ExecutorName | None = None
     """The executor of the comparison run that chose the canonical result, if one did."""
     comparison: ComparisonRun | None = None
@@ -109,7 +113,7 @@ class Task(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     dependency_outcomes: tuple[DependencyOutcome, ...] = ()
     """The outcomes of the dependencies that are done."""
     has_dependents: bool = False
-    """True if it has dependents that have not yet been notified that it is done."""
+    """True if this task has dependents that have not yet been notified that it is done."""
     replicas: tuple[Replica, ...] = ()
 
     def replica(self, number: int) -> Replica | None:
@@ -148,7 +152,7 @@ def input_contents(task: Task) -> tuple[Content, ...]:
 
 
 def referenced_blobs(task: Task) -> frozenset[Digest]:
-    """Return the blobs that must not be swept while the task exists: all its undeleted files (D1)."""
+    """Return the blobs that must not be swept while the task exists: all its undeleted files (rule D1)."""
     contents = [] if task.file_delete_state is Stage.DONE else [*input_contents(task)]
     for replica in task.replicas:
         if replica.result and replica.file_delete_state is not Stage.DONE:

@@ -13,7 +13,9 @@ _NUMBER_PATTERN = r"([0-9]{1,18}(?:\.[0-9]+)?|\.[0-9]+) ?"
 
 
 def parse_size(text: str, unit: str = "") -> float:
-    """Return a size in ``unit`` (K, M, G, T, or bytes if empty), which is also that of a bare number.
+    """Return a size in ``unit`` (K, M, G, T, or bytes if empty).
+
+    A number without a suffix is read in that unit.
 
     Units are powers of 1,024, as in Docker. A size in bytes is a whole number. Raises ValueError, which
     lists the accepted forms.
@@ -34,7 +36,7 @@ def parse_size(text: str, unit: str = "") -> float:
 
 
 def parse_duration(text: str, unit: str = "s") -> float:
-    """Return a duration in ``unit`` (s, min or d), which is also that of a bare number.
+    """Return a duration in ``unit`` (s, min or d). A number without a suffix is read in that unit.
 
     Raises ValueError, which lists the accepted forms.
 

@@ -12,11 +12,13 @@ from accord.core.model.ids import TokenId, UserName
 from accord.core.model.units import format_size
 
 AUDIT_USER = UserName("accord-audits")
-"""Owns audit tasks, so that they count against no real user. Their programs come from all users."""
+"""The user that owns audit tasks, so that they count against no real user. Their programs come from
+all users.
+"""
 LOCAL_USER = UserName("local")
 """The user of loopback requests when no token is required."""
 MAX_WEIGHT = 1000.0
-"""The minimum weight is its reciprocal."""
+"""The maximum fair-share weight of a user. The minimum weight is its reciprocal."""
 
 
 class Role(enum.StrEnum):
@@ -24,7 +26,9 @@ class Role(enum.StrEnum):
 
     ADMIN = "admin"
     TEACHER = "teacher"
-    """Creates problems and courses, and sees submissions to them. Cannot see the machines."""
+    """A teacher creates problems and courses, and sees submissions to them, but no information
+    about the cluster's machines.
+    """
     SUBMITTER = "submitter"
     READER = "reader"
 
@@ -73,15 +77,15 @@ class Token(msgspec.Struct, frozen=True, kw_only=True):
     student: bool = False
     """True if it cannot see the machines although no group issued it."""
     issuer: str = ""
-    """For the logins of single sign-on, the provider or LMS that vouched for the user."""
+    """For a single sign-on login, the identity provider or LMS that authenticated the user."""
 
     @property
     def can_see_machines(self) -> bool:
-        """True if its user may see which machines run the programs, and how."""
+        """True if the token's user may see which machines run the programs, and how."""
         return self.role is not Role.TEACHER and not self.group and not self.student
 
     def is_valid(self, now: float) -> bool:
-        """Return whether it is neither revoked nor expired at ``now``."""
+        """Return whether the token is neither revoked nor expired at ``now``."""
         return self.revoked is None and (self.expires is None or now < self.expires)
 
 
@@ -105,10 +109,14 @@ MIN_CHARGED_FILE_BYTES = 16 << 10
 """Every file counts as at least this size, because a typical disk has one inode per 16 KiB."""
 DEFAULT_RESERVE_DIVISOR = 20
 MAX_DEFAULT_RESERVE_BYTES = 1 << 30
-"""The default reserve is the disk size divided by ``DEFAULT_RESERVE_DIVISOR``, up to this limit."""
+"""The reserve is the disk space that new tasks and uploads must leave free. The default reserve is
+the disk size divided by ``DEFAULT_RESERVE_DIVISOR``, up to this limit.
+"""
 FLOOR_DIVISOR = 64
 MAX_FLOOR_BYTES = 32 << 20
-"""The floor is the disk size divided by ``FLOOR_DIVISOR``, up to this limit."""
+"""The floor is the disk space that only the database may use. It is the disk size divided by
+``FLOOR_DIVISOR``, up to this limit.
+"""
 FLOOR_INODES = 50
 RESERVE_INODES = 200
 QUOTA_WARNING_RATIO = 0.8
@@ -121,10 +129,10 @@ class DiskSpace(msgspec.Struct, frozen=True, kw_only=True):
     """The free and total bytes of the data disk."""
 
     free: int
-    """Includes free space inside the store's own files."""
+    """The free bytes, including free space inside the store's own files."""
     size: int
     free_inodes: int | None = None
-    """None if the file system has no limit, or it is unknown."""
+    """The number of free inodes. None if the file system has no limit, or the number is unknown."""
 
     @property
     def floor(self) -> int:
@@ -135,12 +143,17 @@ class DiskSpace(msgspec.Struct, frozen=True, kw_only=True):
         return self.free_inodes is not None and self.free_inodes < count
 
     def has_room(self, size: int = 0) -> bool:
-        """Return whether a file of ``size`` bytes leaves the floor free."""
+        """Return whether a file of ``size`` bytes fits without using the space that is kept for the
+        database.
+        """
         return self.free - size >= self.floor and not self.lacks_inodes(FLOOR_INODES)
 
     @property
     def has_room_for_runs(self) -> bool:
-        """True if an executor may start tasks. Their outputs need some room above the floor."""
+        """True if an executor may start tasks.
+
+        Their outputs need space beyond what is kept for the database.
+        """
         return self.free >= 2 * self.floor and not self.lacks_inodes(RESERVE_INODES // 2)
 
     def reserve(self, configured: int = 0) -> int:
@@ -153,11 +166,11 @@ class UserStorage(msgspec.Struct, frozen=True, kw_only=True):
 
     user: UserName
     tasks: int = 0
-    """Task and batch documents, including small inputs and results."""
+    """The bytes of task and batch documents, including small inputs and results."""
     files: int = 0
-    """Large inputs and results. Each counts once, however many tasks use it."""
+    """The bytes of large inputs and results. Each counts once, however many tasks use it."""
     uploads: int = 0
-    """Unfinished uploads."""
+    """The bytes of unfinished uploads."""
     limit: int = 0
 
     @property
@@ -202,7 +215,7 @@ class Storage(msgspec.Struct, frozen=True, kw_only=True):
     """What users have stored, and the disk that holds it."""
 
     users: tuple[UserStorage, ...] = ()
-    """Sorted by usage, largest first."""
+    """The users' storage, sorted by usage, largest first."""
     space: DiskSpace
     reserve: int
     """Bytes that new tasks and uploads leave free."""

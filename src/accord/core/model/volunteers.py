@@ -1,4 +1,4 @@
-"""What a volunteer's report is worth: nothing until another owner confirms it.
+"""Rules for the reports of volunteers' machines, which count only once another owner confirms them.
 
 All machines of one owner count as one. A comparator may ignore parts of a result, and nothing compares the
 messages of failures. Those parts stay in the task's document, but are withheld from its user.
@@ -47,7 +47,8 @@ replace = msgspec.structs.replace
 def counted_replicas(task: Task) -> Sequence[Replica]:
     """Return the replicas that count toward the task's limits.
 
-    Only the last failure of each volunteer counts, and not even that while nobody else has failed.
+    Only the last failure of each volunteer counts, and only if the task has also failed on another
+    owner's machine.
     """
     if not task.spec.public:
         return task.replicas

@@ -14,7 +14,7 @@ ACTIVITY_WINDOW_SECONDS = 60.0
 COARSE_COUNT_SECONDS = 900
 """Runs that ended over an hour ago are counted in intervals of this length, newer ones by the minute."""
 _MAX_TIME_BUCKETS = 800
-"""Total over all executors."""
+"""The maximum number of time buckets for all executors together."""
 
 
 class RunOutcome(enum.StrEnum):
@@ -26,7 +26,9 @@ class RunOutcome(enum.StrEnum):
     FAILED = "failed"
     """The program failed."""
     JUDGED = "judged"
-    """A submission to a problem got a verdict. Every user sees the runs, and a contest may hide it."""
+    """A submission to a problem got a verdict. The verdict is not recorded, because every user sees
+    the runs and a contest may hide verdicts.
+    """
     FAULT = "fault"
     """The infrastructure failed, and the task is retried."""
 
@@ -36,16 +38,18 @@ class Run(msgspec.Struct, frozen=True, kw_only=True):
 
     executor: ExecutorName
     slot: int = 0
-    """Zero-based. Executors do not report slot numbers, so this is any slot that was free at the time."""
+    """The slot in which the run is shown, counted from 0. Executors do not report slot numbers, so
+    this is any slot that was free at the time.
+    """
     begin: float
     end: float
-    """The current time if it is still running."""
+    """When the run ended, or the current time if it is still running."""
     outcome: RunOutcome
     count: int = 1
     seconds: float = 0.0
     """The total run time."""
     task: TaskId
-    """The first task, if runs were merged."""
+    """The task that ran, or the first task if runs were merged."""
     user: UserName
 
 
@@ -69,7 +73,7 @@ class RunCount(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class RunHistory(msgspec.Struct, frozen=True, kw_only=True):
-    """The stored counts of the last day."""
+    """The stored run counts of the last day."""
 
     counts: tuple[RunCount, ...] = ()
 
@@ -89,15 +93,17 @@ def compact_counts(counts: Iterable[RunCount], now: float) -> tuple[RunCount, ..
 
 
 class Activity(msgspec.Struct, frozen=True, kw_only=True):
-    """The runs of the last minute, and the counts of the last day."""
+    """The runs of the last minute, and the run counts of the last day."""
 
     now: float
-    """The store's time."""
+    """The current time by the store's clock."""
     runs: tuple[Run, ...] = ()
     aggregates: tuple[RunAggregate, ...] = ()
     """Aggregates, used when there are too many runs to list individually."""
     history: tuple[RunCount, ...] = ()
-    """In no order. Counts of the same interval and outcome add up."""
+    """The run counts of the last day, in no particular order. Counts of the same interval and
+    outcome add up.
+    """
 
 
 def aggregate_runs(runs: Sequence[Run], now: float) -> tuple[RunAggregate, ...]:
@@ -140,9 +146,9 @@ class PendingGroup(msgspec.Struct, frozen=True, kw_only=True):
 
     user: UserName
     count: int
-    """Each queue is counted up to 10,000."""
+    """The number of pending tasks. Each queue is counted up to 10,000."""
     stuck: bool
-    """True if they would not start even with free slots."""
+    """True if the tasks would not start even with free slots."""
     explanation: str
     task: TaskId
     """An example task."""

@@ -20,9 +20,11 @@ from accord.core.scheduling import reputation
 from accord.core.scheduling.reputation import DAY_SECONDS, Reliability, TrustPolicy
 
 MAX_SLOTS = 1_000
-"""Per executor. Higher slot numbers are reserved for checker sandboxes."""
+"""The maximum number of slots of one executor. Higher slot numbers are reserved for checker sandboxes."""
 SETUP_SLOT = 2 * MAX_SLOTS
-"""For sandboxes that precompile libraries or unpack environments. Under root, its uid owns the layers."""
+"""The slot number for sandboxes that precompile libraries or unpack environments. Under root, its
+uid owns the unpacked image layers.
+"""
 MAX_BENCHMARK = 1000.0
 
 
@@ -49,7 +51,9 @@ class ExecutorInfo(msgspec.Struct, frozen=True, kw_only=True):
 
     name: ExecutorName
     instance_key: str
-    """Proves that two registrations with the same name are the same installation, which fences off clones."""
+    """A key that proves that two registrations with the same name are the same installation, which
+    fences off clones.
+    """
     registration: RegistrationId
     owner: str = ""
     address: str = ""
@@ -70,13 +74,17 @@ class ExecutorInfo(msgspec.Struct, frozen=True, kw_only=True):
     isolation: Isolation
     version: str = ""
     network: bool = False
-    """True if it gives network access to tasks that request it."""
+    """True if the executor gives network access to tasks that request it."""
     image_architecture: str = ""
-    """The CPU architecture of the images that it can run, such as amd64. Empty if it can run none."""
+    """The CPU architecture of the images that the executor can run, such as amd64. Empty if it can
+    run none.
+    """
     no_images_reason: str = ""
-    """Why it can run no images."""
+    """Why the executor can run no images."""
     public: bool = False
-    """True if it belongs to a volunteer and gets only public tasks. Taken from its certificate."""
+    """True if the executor belongs to a volunteer and gets only public tasks. Taken from its
+    certificate.
+    """
     benchmark: float = 1.0
     """The relative speed of one core; a typical core is 1. Used to compute credit."""
 
@@ -92,17 +100,17 @@ class Reputation(msgspec.Struct, frozen=True, kw_only=True):
     turnaround: float = 0.0
     """Mean seconds from sending a replica to its report."""
     quota: int = 0
-    """The number of replicas that it may start today, across all slots."""
+    """The number of replicas that the executor may start today, across all slots."""
     sent_today: int = 0
     failures: int = 0
     """Consecutive infrastructure failures."""
     quarantined_until: float = 0.0
     suspended_until: float = 0.0
     trusted: bool = False
-    """True if its results may be accepted without replication for adaptive tasks."""
+    """True if the executor's results may be accepted without replication for adaptive tasks."""
     credit: float = 0.0
     note: str = ""
-    """Why it gets no tasks of this class, or only one. Empty if it is unrestricted."""
+    """Why the executor gets no tasks of this class, or only one. Empty if it is unrestricted."""
 
 
 class Credit(msgspec.Struct, frozen=True, kw_only=True):
@@ -122,11 +130,11 @@ class Executor(msgspec.Struct, frozen=True, kw_only=True):
     registered: float = 0.0
     last_report: float = 0.0
     manually_quarantined: bool = False
-    """True if an operator quarantined it. This survives a new registration."""
+    """True if an operator quarantined the executor. This survives a new registration."""
     departed: bool = False
-    """True if it was drained and then stopped. It is not listed until it returns."""
+    """True if the executor was drained and then stopped. It is not listed until it returns."""
     disk_full: bool = False
-    """True if its last poll said that its disk is too full to start tasks."""
+    """True if the executor's last poll said that its disk is too full to start tasks."""
     reputations: tuple[Reputation, ...] = ()
     """One per task class, filled in when executors are listed. The underlying records are stored
     separately.
@@ -134,7 +142,7 @@ class Executor(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def credit(self) -> float:
-        """The credit that its valid replicas earned."""
+        """The credit that the executor's valid replicas earned."""
         return sum(reputation.credit for reputation in self.reputations)
 
     @property
@@ -143,7 +151,7 @@ class Executor(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def own_executors(executors: Iterable[Executor]) -> list[Executor]:
-    """Return the executors that are not volunteers'. Only their descriptions of themselves are believed."""
+    """Return the executors that are not volunteers'. Only their self-reported properties are trusted."""
     return [executor for executor in executors if not executor.info.public]
 
 
@@ -300,10 +308,12 @@ class Lease(msgspec.Struct, frozen=True, kw_only=True):
     """The timeouts after which an executor is lost, in seconds."""
 
     lease: float = 15.0
-    """Counted from the last report. Three times the default poll duration, so one late report is harmless."""
+    """The timeout since the executor's last report. It is three times the default poll duration, so
+    one late report is harmless.
+    """
     reconnect: float = 3.0
-    """Counted from when the last connection broke. Shorter than the lease, because a live executor
-    reconnects immediately, to another judicator if necessary.
+    """The timeout since the executor's last connection broke. It is shorter than the lease, because
+    a live executor reconnects immediately, to another judicator if necessary.
     """
 
 
@@ -312,7 +322,7 @@ class LastContact(msgspec.Struct, frozen=True, kw_only=True):
 
     last_report: float
     broken_since: float | None = None
-    """When its last connection broke. None while one is open, or if none is known."""
+    """When the registration's last connection broke. None while one is open, or if none is known."""
 
 
 def lease_expires_at(contact: LastContact, lease: Lease, up_since: float) -> float:
@@ -348,7 +358,9 @@ SMOOTHING_FACTOR = 0.125
 MIN_PREFETCH_TIMEOUT_SECONDS = 1.0
 """How long a prefetched task waits behind a long run before it is handed back for another executor."""
 MAX_PREFETCH_PER_SLOT = 32
-"""Limited because a prefetched task is unavailable to other executors."""
+"""The most tasks that an executor prefetches per slot. The number is limited because a prefetched
+task is unavailable to other executors.
+"""
 SHORT_RUN_SECONDS = 0.15
 """Runs below this count as short however low the latency is. Only short runs trigger prefetching, because
 their slots would otherwise spend much of their time waiting for the next poll.

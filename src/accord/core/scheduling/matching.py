@@ -3,6 +3,8 @@
 Few distinct sets of requirements exist, so executors are matched against *requirement classes*. Tasks with
 the same class, user and priority form a *queue*. ``score`` ranks the queues that an executor can serve,
 and the tasks at the head of the best queue are claimed.
+
+Rule numbers such as S1 refer to docs/reference/redundancy.md.
 """
 
 from __future__ import annotations
@@ -39,7 +41,7 @@ class RequirementClass(msgspec.Struct, frozen=True, kw_only=True):
     version: str = ""
     """The toolchain version constraint (see ``matches_version``)."""
     checker_languages: tuple[str, ...] = ()
-    """The other languages that its checkers and interactor need. They run outside its image."""
+    """The other languages that the task's checkers and interactor need. They run outside its image."""
     tags: tuple[str, ...] = ()
     cpus: int = 1
     memory: int = 0
@@ -49,11 +51,15 @@ class RequirementClass(msgspec.Struct, frozen=True, kw_only=True):
     isolation: str = ""
     network: bool = False
     image_architecture: str = ""
-    """That of the task's image. The image has its languages, so ``language`` is then empty."""
+    """The CPU architecture of the task's image. The image has its languages, so ``language`` is
+    then empty.
+    """
     platform: str = ""
-    """The platform that the task is committed to; ``os`` or ``os+cpu`` before the first replica (S1)."""
+    """The platform that the task is committed to; ``os`` or ``os+cpu`` before the first replica
+    (rule S1).
+    """
     executors: tuple[ExecutorName, ...] = ()
-    """Executors that are excluded because they have already run a replica (S2)."""
+    """Executors that are excluded because they have already run a replica (rule S2)."""
     owners: tuple[str, ...] = ()
     """Owners whose executors are excluded."""
     public: bool = False
@@ -73,7 +79,10 @@ _class_decoder = msgspec.json.Decoder(RequirementClass)
 
 @functools.lru_cache(maxsize=4096)
 def _class_key(needs: RequirementClass) -> str:
-    """Cached, because few classes exist and every write of a task needs its key."""
+    """Return the key of a requirement class.
+
+    The result is cached, because few classes exist and every write of a task needs its key.
+    """
     return json.dumps(_key_fields(needs), sort_keys=True, separators=(",", ":"))
 
 
@@ -85,7 +94,8 @@ def _key_fields(needs: RequirementClass) -> dict[str, object]:
 
 
 Forecast = Callable[[Collection[RequirementClass]], Mapping[RequirementClass, str]]
-"""Returns the classes for which an executor will be started, each with an explanation for the user.
+"""A function that returns the classes for which an executor will be started, each with an
+explanation for the user.
 
 Their tasks do not fail as unsendable. One call covers many classes, so the store is read only once.
 """
@@ -131,7 +141,9 @@ def awaited_class(task: Task) -> RequirementClass | None:
 
 
 def pending_since(task: Task) -> float:
-    """Return since when the sendable replica or comparison run has been waiting for an executor (T6)."""
+    """Return since when the sendable replica or comparison run has been waiting for an executor
+    (rule T6).
+    """
     if task.comparison is not None and task.comparison.sendable:
         return task.comparison.ready_time
     times = [t for r in task.replicas for t in (r.ready_time, r.sent_time, r.over_time) if t]
@@ -250,7 +262,7 @@ def satisfies(executor: Executor, needs: RequirementClass, min_isolation: str) -
 
 
 def violates_anti_affinity(executor: Executor, needs: RequirementClass) -> bool:
-    """Return whether this executor, or another with the same owner, has already run the task (S2)."""
+    """Return whether this executor, or another with the same owner, has already run the task (rule S2)."""
     return executor.name in needs.executors or executor.info.owner in needs.owners
 
 
@@ -259,7 +271,7 @@ def accepts_work(executor: Executor) -> bool:
 
 
 def platform_of(os: str, cpu: str, homogeneous: str) -> str:
-    """Return a machine's homogeneous redundancy class (S1), which all replicas of a task must share.
+    """Return a machine's homogeneous redundancy class (rule S1), which all replicas of a task must share.
 
     ``os`` and ``cpu`` are as the executor reports them. The result is empty if the class is unknown or not
     required. An executor of unknown class gets no tasks that require one.
@@ -308,7 +320,7 @@ def _matches_platform(os: str, cpu: str, platform: str) -> bool:
 
 
 def platform_mismatch(task: Task, os: str, cpu: str) -> str:
-    """Return why a machine's platform is wrong for the task (S1), or an empty string."""
+    """Return why a machine's platform is wrong for the task (rule S1), or an empty string."""
     homogeneous = task.spec.redundancy.homogeneous
     if homogeneous == "none":
         return ""
@@ -321,7 +333,7 @@ def platform_mismatch(task: Task, os: str, cpu: str) -> str:
 
 
 def is_platform_unconfirmed(task: Task, info: ExecutorInfo, others: Iterable[Executor]) -> bool:
-    """Return whether a volunteer would commit the task to a platform that no other owner has (S1)."""
+    """Return whether a volunteer would commit the task to a platform that no other owner has (rule S1)."""
     homogeneous = task.spec.redundancy.homogeneous
     if homogeneous == "none" or task.hr_class:
         return False
@@ -454,7 +466,9 @@ SMALL_TASK_MEMORY_BYTES = 512 * MIB
 MAX_USERS_PER_CLAIM = 8
 """In a claim for more tasks than this, each user gets several."""
 MAX_QUEUES_PER_TURN = 8
-"""A user's queues with the oldest tasks are considered first."""
+"""The most queues of one user that a scheduling turn considers. A user's queues with the oldest
+tasks are considered first.
+"""
 
 
 # -- queues ------------------------------------------------------------------------------
@@ -525,7 +539,7 @@ def resources_for(needs: RequirementClass, info: ExecutorInfo) -> Resources:
 def compute_resources(
     cpus: int, reserved_bytes: int, slots: int, cores: int, memory: int
 ) -> Resources:
-    """Like ``resources_for``, but from plain numbers.
+    """Return the slots and memory that a task occupies on an executor of the given size.
 
     >>> compute_resources(1, 512 * MIB, slots=8, cores=2, memory=2048 * MIB)  # a slot's share is enough
     Resources(slots=1, memory=268435456)
@@ -580,7 +594,7 @@ class CandidateQueue(NamedTuple):
     key: str
     queue: Queue
     size: Resources
-    """The resources that each of its tasks occupies on the executor."""
+    """The resources that each of the queue's tasks occupies on the executor."""
     oldest_task: TaskId
 
 
@@ -596,7 +610,7 @@ class UserShare(msgspec.Struct, frozen=True):
 
 
 ShareLookup = Callable[[Collection[UserName]], Mapping[UserName, UserShare]]
-"""Returns the fair-share state of the given users."""
+"""A function that returns the fair-share state of the given users."""
 
 
 class QueueScore(NamedTuple):

@@ -3,6 +3,8 @@
 One small document per executor and task class determines the daily quota, the quarantine, and whether
 results are accepted without replication. Constants come from BOINC where noted. Random draws are passed in
 as arguments, and times are store time.
+
+Rule numbers such as S4 refer to docs/reference/redundancy.md.
 """
 
 from __future__ import annotations
@@ -30,7 +32,9 @@ LOSS_WINDOW_SECONDS = 30.0
 replace = msgspec.structs.replace
 
 MAX_PROBATION_DOUBLINGS = 6
-"""Caps the probation, so that an executor can always regain trust."""
+"""The most times that an executor's probation doubles. This caps the probation, so that an executor
+can always regain trust.
+"""
 INITIAL_QUARANTINE_SECONDS = 60.0
 """The time until a quarantined executor gets one task as a probe. Doubles after each failed probe."""
 MAX_QUARANTINE_SECONDS = 3600.0
@@ -93,13 +97,13 @@ class Reliability(msgspec.Struct, frozen=True, kw_only=True):
     confirmed_results: int = 0
     """Results confirmed by other executors since the last invalid one. Timeouts do not reset it."""
     invalid_results: int = 0
-    """The number of its results that were found invalid."""
+    """The number of the executor's results that were found invalid."""
     error_rate: float = 0.1
     """The recent fraction of replicas that failed or were invalid."""
     turnaround: MovingAverage = MovingAverage()
     """Seconds from sending a replica to its report."""
     quota: int = 0
-    """Replicas per day and slot. 0 means the policy's default."""
+    """The executor's quota of replicas per day and slot. 0 means the policy's default."""
     sent_today: int = 0
     day: int = 0
     """The day that ``sent_today`` refers to, counted from the epoch with a per-executor offset."""
@@ -108,17 +112,19 @@ class Reliability(msgspec.Struct, frozen=True, kw_only=True):
     quarantined_until: float = 0.0
     """When a quarantined executor gets its next probe."""
     suspended_until: float = 0.0
-    """The end of its suspension for a wrong result on an adaptive task."""
+    """The end of the executor's suspension for a wrong result on an adaptive task."""
     lost_at: float = 0.0
-    """When it last lost a replica. Losses shortly afterward count as the same failure."""
+    """When the executor last lost a replica. Losses shortly afterward count as the same failure."""
     credit: float = 0.0
-    """The credit that its valid replicas earned."""
+    """The credit that the executor's valid replicas earned."""
     suspects: tuple[tuple[UserName, ...], ...] = ()
     """For each failure of the latest series, the users whose input may have caused it (``suspects_of``)."""
 
 
 MAX_CLASSES_PER_EXECUTOR = 200
-"""Further task classes are recorded under ``ANY_TASK_CLASS``."""
+"""The most task classes that are tracked per executor. Further task classes are recorded under
+``ANY_TASK_CLASS``.
+"""
 ANY_TASK_CLASS = "any"
 
 
@@ -149,7 +155,7 @@ def started_today(record: Reliability, now: float) -> int:
 
 
 def after_sent(record: Reliability, now: float, count: int = 1) -> Reliability:
-    """Count replicas against today's quota (S4). Do not call this when resending a replica."""
+    """Count replicas against today's quota (rule S4). Do not call this when resending a replica."""
     day = _day(record.executor, now)
     started = record.sent_today if record.day == day else 0
     return replace(record, sent_today=max(0, started + count), day=day)
@@ -275,7 +281,7 @@ def after_timeout(
 
 
 def after_release(record: Reliability) -> Reliability:
-    """End the quarantine and the suspension at an operator's request."""
+    """End an executor's quarantine and suspension at an operator's request."""
     return replace(record, failures=0, quarantined_until=0.0, suspended_until=0.0)
 
 
@@ -306,10 +312,11 @@ def suspects_of(task: Task) -> tuple[UserName, ...]:
 
 
 def blamed_users(record: Reliability) -> set[UserName]:
-    """Return the users behind a majority of the latest failures, and all but at most one of them.
+    """Return the users who supplied the input of most of the latest failures, with at most one exception.
 
-    Quarantine, suspension and the daily quota then apply only to those users' tasks, so that no user can
-    close a machine for others. If there are none, the machine is to blame and they apply to all tasks.
+    Quarantine, suspension and the daily quota then apply only to those users' tasks, so that no
+    user can block a machine for others. If there are none, the machine is to blame and they apply
+    to all tasks.
 
     >>> def blame(*users):
     ...     suspects = tuple((user,) for user in users)
@@ -398,15 +405,15 @@ class ReputationEventKind(enum.StrEnum):
     ERROR = "error"
     TIMEOUT = "timeout"
     SENT = "sent"
-    """A replica was sent to it."""
+    """A replica was sent to the executor."""
     EXCUSED = "excused"
     """A replica ended without a result through no fault of the executor. It does not use up quota."""
     ACQUITTED = "acquitted"
     """An audit showed that a result marked invalid was correct."""
     RELEASED = "released"
-    """An operator released it from quarantine."""
+    """An operator released the executor from quarantine."""
     RESET = "renewed"
-    """A different installation has taken over the name, so the record starts afresh."""
+    """A different installation has taken over the executor's name, so its record is reset."""
 
 
 class ReputationEvent(msgspec.Struct, frozen=True, kw_only=True):
@@ -440,7 +447,7 @@ def reputation_events(before: Task, after: Task) -> tuple[ReputationEvent, ...]:
     events: list[ReputationEvent] = []
     for replica in new:
         events += _replica_events(after, old_by_number.pop(replica.number, None), replica)
-    # Since removed.
+    # Replicas that are no longer in the task were handed back.
     handed_back = (r for r in old_by_number.values() if r.state is ReplicaState.IN_PROGRESS)
     events += [_build_event(after, replica, ReputationEventKind.EXCUSED) for replica in handed_back]
     return tuple(events + _confirmation_events(before, after))
@@ -528,7 +535,9 @@ def apply_reputation_event(
 def _apply_invalid(
     record: Reliability, event: ReputationEvent, policy: TrustPolicy, now: float
 ) -> Reliability:
-    """Only a trusted executor is suspended. The results of others are always replicated, so they do no
+    """Record an invalid result.
+
+    Only a trusted executor is suspended. The results of others are always replicated, so they do no
     harm.
     """
     suspend = event.adaptive and is_trusted(record, policy)
@@ -660,7 +669,9 @@ AuditResults = Mapping[ExecutorName, str]
 """Maps each executor to its result in an audit."""
 
 MAX_AUDIT_SAMPLE = 100
-"""Limited because the results of an audit round are stored in one document."""
+"""The maximum number of executors in an audit. It is limited because the results of an audit round
+are stored in one document.
+"""
 
 MAX_AUDIT_DISSENT = 0.2
 """If more than this fraction of an audit's results differ from the most common one, the program is
