@@ -21,22 +21,28 @@ from accord.config import Settings, local_judicator_address
 from accord.core.grading.exposure import Exposure
 
 _RECORD_BYTES = 8192
-"""Enough for the longest path and names. The file is sparse."""
+"""The size of one record, which is enough for the longest path and names. The file is sparse."""
 _MAX_FILE_BYTES = 1 << 40
 _F_OFD_GETLK = 36
 _F_OFD_SETLK = 37
-"""Python builds for old kernels lack these constants."""
+"""The ``fcntl`` commands for open file description locks. Python builds for old kernels lack these
+constants.
+"""
 _FLOCK = struct.Struct("hhqqi4x")
 
 _log = logs.get_logger("executor")
 
 
 class Claim(msgspec.Struct, frozen=True):
-    """An exposure that runs, or that waits for its turn."""
+    """An announcement that a run is in progress or is waiting for its turn, with its user and the
+    test cases it can see.
+    """
 
     exposure: Exposure
     waiting_since: float | None = None
-    """In monotonic seconds, which all processes share. None if it runs."""
+    """When the run began to wait, by the monotonic clock that all processes share. None if it is
+    running.
+    """
 
 
 _decoder = msgspec.json.Decoder(tuple[str, Claim])
@@ -45,8 +51,9 @@ _decoder = msgspec.json.Decoder(tuple[str, Claim])
 class ExposureBoard:
     """One executor's view of the shared file. Not thread-safe.
 
-    ``server`` identifies an ``accord up``, whose claims do not concern another one. It is empty for a node,
-    which heeds all claims. Raises OSError if the file cannot be opened or is not private.
+    ``server`` identifies an ``accord up``, whose claims do not concern another one. It is empty for
+    a node, which respects all claims. Raises OSError if the file cannot be opened or is not
+    private.
     """
 
     def __init__(self, path: Path, server: str) -> None:
@@ -89,7 +96,8 @@ class ExposureBoard:
         line = os.pread(self._fd, _RECORD_BYTES, offset).partition(b"\n")[0]
         try:
             server, claim = _decoder.decode(line)
-        except ValueError:  # it is being replaced, and its new owner reads our claims afterwards
+        except ValueError:
+            # The record is being replaced, and its new owner reads our claims afterwards.
             return None
         return claim if server == self._server or not (server and self._server) else None
 
@@ -123,7 +131,7 @@ def open_machine_board(settings: Settings) -> ExposureBoard | None:
     """Return the board of all executors that this user runs here, or log why there is none."""
     server = "" if settings.node.role else local_judicator_address(settings)
     try:
-        # Not $TMPDIR, which may differ between the executors.
+        # $TMPDIR is not used, because it may differ between the executors.
         return ExposureBoard(Path(f"/tmp/accord-runs-{os.geteuid()}"), server)  # noqa: S108
     except OSError as error:
         log_board_failure(error)

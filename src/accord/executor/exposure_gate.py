@@ -12,15 +12,18 @@ from accord.executor.exposure_board import Claim, ExposureBoard, log_board_failu
 from accord.ports.clock import Clock
 
 MAX_WAIT_SECONDS = 20.0
-"""The replica is then handed back, which frees its slot and counts as no attempt. It may wait twice, and
-both waits together must stay within ``Policy.grace``.
+"""The longest that a run waits for admission. The replica is then handed back, which frees its slot
+and does not count as an attempt. It may wait twice, and both waits together must stay within
+``Policy.grace``.
 """
 _POLL_SECONDS = 0.1
-"""For a stop, and for the claims of other executors."""
+"""How often a waiting run checks whether it was stopped, and what other executors have claimed."""
 _SHARED_DEVICES = tuple(
     f"/dev/{name}" for name in ("null", "zero", "full", "random", "urandom", "tty")
 )
-"""All sandboxes have the host's, and any program can set their times to a moment of its choice."""
+"""The device files that all sandboxes share with the host. Any program can set their timestamps,
+and so pass data to another.
+"""
 
 
 class ExposureGate:
@@ -37,7 +40,7 @@ class ExposureGate:
         self._changed = threading.Condition()
         self._admitted: Counter[Exposure] = Counter()
         self._waiting: dict[GatePass, tuple[Exposure, float]] = {}
-        """With the time of arrival."""
+        """The waiting runs, each with its exposure and its time of arrival."""
 
     def close(self) -> None:
         with self._changed:
@@ -58,7 +61,7 @@ class ExposureGate:
                     self._admit_waiting()
                     return False
                 self._clock.wait(self._changed, _POLL_SECONDS)
-                if holder is next(iter(self._waiting), None):  # one of them polls for all
+                if holder is next(iter(self._waiting), None):  # the first waiter polls for all
                     self._admit_waiting()
         return True
 
@@ -106,7 +109,7 @@ class ExposureGate:
             self._changed.notify_all()
 
     def _claim_machine(self, exposure: Exposure, since: float) -> bool:
-        """Return whether the other executors allow a run that has waited since then."""
+        """Return whether the other executors allow a run that has waited since the time ``since``."""
         if self._conflicts_elsewhere(exposure, since):
             return False
         if exposure in self._admitted:
@@ -116,7 +119,8 @@ class ExposureGate:
         return not self._conflicts_elsewhere(exposure, since)
 
     def _conflicts_elsewhere(self, exposure: Exposure, since: float) -> bool:
-        expired = self._clock.monotonic() - MAX_WAIT_SECONDS  # its executor must be suspended
+        # A claim that has waited longer than this belongs to a suspended executor.
+        expired = self._clock.monotonic() - MAX_WAIT_SECONDS
         return self._board is not None and any(
             are_conflicting(exposure, claim.exposure)
             and (claim.waiting_since is None or expired < claim.waiting_since < since)
@@ -139,7 +143,8 @@ class ExposureGate:
 
 def _reset_device_times() -> None:
     for path in _SHARED_DEVICES:
-        with suppress(OSError):  # missing or read-only, and then for programs too
+        # If a device is missing or read-only, programs cannot change its times either.
+        with suppress(OSError):
             os.utime(path)
 
 

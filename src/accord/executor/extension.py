@@ -19,6 +19,8 @@ class ExecutorKernel(msgspec.Struct, frozen=True, kw_only=True):
     inputs: InputFetcher
     environments: EnvironmentCache
     gate: ExposureGate
-    """An app that runs users' code must pass it, like a task."""
+    """The gate that keeps other runs apart from hidden test cases. An app that runs users' code
+    must enter it, as a task does.
+    """
     withhold_memory: Callable[[int], None]
-    """Sets the bytes of the machine's memory that tasks cannot have."""
+    """A function that sets how many bytes of the machine's memory are unavailable to tasks."""

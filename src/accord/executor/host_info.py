@@ -26,7 +26,7 @@ from accord.sandbox.accounting.hierarchy import read_memory_limits
 
 _BENCHMARK_RUNS = 5
 _REFERENCE_CPU_SECONDS = 0.014
-"""What one benchmark run takes on a typical core."""
+"""The CPU time that one benchmark run takes on a typical core."""
 
 
 class DirectoryLock:

@@ -23,7 +23,7 @@ class Activity:
         self.stop = threading.Event()
         self.stop_reason: StopReason | None = None
         self.worker: WorkerHandle | None = None
-        """Set while a worker runs it."""
+        """The worker that is running this activity, if any."""
         self._case_cutoff = NO_CASE_CUTOFF
 
     @property
@@ -31,7 +31,7 @@ class Activity:
         return self is not self.job.activity
 
     def bind(self, worker: WorkerHandle | None) -> None:
-        """Set the worker that gets its interrupts, including those that came earlier."""
+        """Set the worker that gets this activity's interrupts, including those that came earlier."""
         self.worker = worker
         self._interrupt()
 
@@ -64,15 +64,17 @@ class Job:
         self.key = key
         self.registration = registration
         self.assignment = assignment
-        """None if the job was restored from the spool, or cancelled before its assignment arrived."""
+        """The judicator's assignment. None if the job was restored from the spool, or cancelled
+        before its assignment arrived.
+        """
         self.resources = Resources(1, 0)
         """The slots and memory that the job occupies."""
         self.since = 0.0
         """When (monotonic) the job was queued or, once it runs, entered its slot."""
         self.activity: Activity | None = None
-        """Set while it runs."""
+        """The slot's activity that is running the job, if any."""
         self.helpers: list[Activity] = []
-        """The other slots that run its test cases."""
+        """The other slots that run the job's test cases."""
         self.phase: Phase | None = None
         self.unsent_phase: Phase | None = None
         """The phase to push, until a judicator has it."""
@@ -85,11 +87,11 @@ class Job:
         self.spooled: SpoolEntry | None = None
         self.uploaded_at: float | None = None
         self.is_cancelled = False
-        """True if it was cancelled while its outputs waited for their upload."""
+        """True if the job was cancelled while its outputs waited for their upload."""
         self.no_space_since: float | None = None
-        """When (monotonic) the store first had no room for its outputs."""
+        """When (monotonic) the store first had no room for the job's outputs."""
         self.upload_at = 0.0
-        """The earliest time (monotonic) for the next attempt to upload them."""
+        """The earliest time (monotonic) for the next attempt to upload the job's outputs."""
         self.refusals = 0
         self.retry_at = 0.0
 

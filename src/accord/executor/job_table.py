@@ -23,7 +23,9 @@ from accord.ports.clock import Clock
 from accord.ports.reports import AssignedReplica, FinishedReplica, HeldReplica
 
 MAX_SETTLED_KEYS = 10_000
-"""Settled replicas are remembered so that a late response does not run them again."""
+"""This many replicas whose results are stored are remembered so that a late response does not run
+them again.
+"""
 
 
 class IdleSlots:
@@ -80,13 +82,13 @@ class JobTable:
         self.job_done = threading.Condition(lock)
         self.draining = False
         self.closed_event = threading.Event()
-        """Set by ``close``."""
+        """An event that is set when the table is closed."""
         self.push_at = math.inf
         """When (monotonic) the waiting pusher wakes without being notified."""
         self.is_refill_requested = False
         """True if the pollers were woken because the queue ran low, and no job has arrived since."""
         self.requested_count = 0
-        """The tasks that the latest poll in flight asks for; 0 without one."""
+        """The number of tasks that the latest poll in flight asks for; 0 if no poll is in flight."""
         self.queue = RunQueue(machine)
         self.demand = Demand(self.queue, clock, self._is_paused)
         self.outgoing: dict[ReplicaKey, Job] = {}
@@ -125,7 +127,7 @@ class JobTable:
                 self.idle_slots.wake(len(self.queue.waiting))
 
     def withhold_memory(self, size: int) -> None:
-        """Set the bytes of memory that jobs cannot have."""
+        """Set how many bytes of the machine's memory are unavailable to jobs."""
         with self.lock:
             has_shrunk = size < self.queue.withheld_memory
             self.queue.withheld_memory = size

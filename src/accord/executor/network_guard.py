@@ -18,7 +18,9 @@ from accord.ports.sandbox import Command, SandboxProvider
 from accord.sandbox.launch.code_bundle import read_source
 
 CONNECT_TIMEOUT_SECONDS = 3.0
-"""Needed because a firewall may drop packets silently."""
+"""The timeout of a probe's connection attempt. It is needed because a firewall may drop packets
+silently.
+"""
 _PROBE_LIMITS = Limits(wall=120.0, memory=512 * MIB)
 
 

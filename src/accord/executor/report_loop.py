@@ -36,7 +36,7 @@ BUSY_POLL_DELAY_SECONDS = 0.1
 """Polling pauses this long once all slots are busy, because short programs finish by then."""
 NO_CHANGE_BACKOFF_MIN_SECONDS = 0.02
 NO_CHANGE_BACKOFF_MAX_SECONDS = 0.25
-"""Backoff after early responses that only repeat known assignments or cancellations."""
+"""The bounds of the backoff after early responses that only repeat known assignments or cancellations."""
 _CPU_COUNT = os.cpu_count() or 1
 
 _log = logs.get_logger("executor.report_loop")
@@ -61,7 +61,9 @@ class RegistrationState:
         self._on_fatal = on_fatal
         self.watchdog = watchdog
         self.last_poll_response_at = -math.inf
-        """Monotonic time. A poll renews the lease like any other report."""
+        """When the last poll response arrived, by the monotonic clock. A poll renews the lease like
+        any other report.
+        """
         self.is_disk_full = False
         self._registered = False
 
@@ -127,7 +129,7 @@ class Poller:
             finally:
                 with self._jobs.changed:
                     if self._latest_poll is report:
-                        self._latest_poll = None  # this thread sends the next one
+                        self._latest_poll = None  # this thread sends the next poll
                         self._jobs.requested_count = 0
 
     def send_final_poll(self) -> None:
@@ -329,14 +331,16 @@ def _send_report(judicator: ExecutorCalls, report: Report) -> ReportResponse:
 MAX_STREAM_BYTES_PER_PUSH = 64 << 10
 MAX_OUTPUT_BYTES_PER_PUSH = 1 << 20
 MAX_RESULT_BYTES_PER_PUSH = 2 << 20
-"""A soft limit, far below the frame size: the result that crosses it is still included."""
+"""A soft limit on the results in one push, far below the frame size: the result that crosses it is
+still included.
+"""
 MIN_OUTPUT_INTERVAL_SECONDS = 0.1
 """Limits how often a run's live output is pushed, because each push costs a store write."""
 UPLOAD_TTL_SECONDS = 1200.0
 """A blob that no stored result references may be swept, so it is uploaded again after this time."""
 _RESEND_BACKOFF_MIN_SECONDS = 0.2
 _RESEND_BACKOFF_MAX_SECONDS = 5.0
-"""Backoff for a result that was neither stored nor permanently rejected."""
+"""The bounds of the backoff before resending a result that was neither stored nor permanently rejected."""
 
 
 class Push(msgspec.Struct, frozen=True, kw_only=True):
@@ -400,7 +404,7 @@ class Outbox:
                 self._jobs.upload_ready.notify()
 
     def handle_response(self, push: Push, response: ReportResponse) -> None:
-        """Settle the stored results, and record the delivered phases and output."""
+        """Remove the jobs whose results were stored, and record the delivered phases and output."""
         stored = {(finished.task, finished.number) for finished in push.complete}.intersection(
             response.acknowledged
         )
@@ -521,7 +525,9 @@ class Watchdog:
         self._lock = Lock()
         self._calls: set[_WatchedCall] = set()
         self._hung_since: dict[str, float] = {}
-        """By report kind. Remembers a hang after our own reconnect has aborted the hung call."""
+        """When each kind of report became overdue. This remembers a hang after a reconnect has
+        aborted the hung call.
+        """
         self._generation = 0
         self._reconnected_for: float | None = None
         """The start time of the hang that caused the last reconnect."""

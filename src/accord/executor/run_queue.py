@@ -21,10 +21,10 @@ class RunQueue:
     def __init__(self, machine: ExecutorResources) -> None:
         self.machine = machine
         self.slots = machine.slots
-        """Excludes those that are out of service."""
+        """The number of usable slots, excluding those that are out of service."""
         self.waiting: deque[Job] = deque()
         self.running: dict[Job, None] = {}
-        """In the order in which they started."""
+        """The running jobs, in the order in which they started."""
         self.reserved = Resources(0, 0)
         """Resources of running and waiting jobs."""
         self.withheld_memory = 0
@@ -32,7 +32,9 @@ class RunQueue:
         self._in_use = Resources(0, 0)
         """Resources of running jobs and helpers."""
         self._helpers: list[Activity] = []
-        """These use otherwise idle slots, which count as free: a waiting job preempts them."""
+        """The activities that help other jobs with test cases. They use otherwise idle slots, which
+        count as free: a waiting job preempts them.
+        """
 
     @property
     def memory(self) -> int:
@@ -103,7 +105,8 @@ class RunQueue:
         """Return the helpers that must stop for the waiting jobs to fit."""
         usage = self.reserved
         surplus = []
-        for helper in self._helpers:  # the most recently started lose the least work
+        # The oldest helpers are kept, because stopping the newest ones loses the least work.
+        for helper in self._helpers:
             usage = usage.plus(helper.job.resources)
             if not self._fits(usage):
                 surplus.append(helper)

@@ -131,7 +131,10 @@ class Uploader:
             raise Corrupt("A stored output was damaged on the disk of the executor.")
 
     def _postpone_or_drop(self, job: Job, error: AccordError) -> None:
-        """Let the other results go first. They may be smaller."""
+        """Postpone a result that the store has no room for, or drop it after a timeout.
+
+        Other results go first, since they may be smaller.
+        """
         now = self._clock.monotonic()
         if job.no_space_since is None:
             job.no_space_since = now
@@ -162,9 +165,11 @@ class Uploader:
 KILL_TIMEOUT_SECONDS = 10.0
 """How long shutdown waits for the processes of killed runs to exit."""
 DELIVERY_TIMEOUT_SECONDS = 5.0
-"""Keeps a judicator outage from delaying shutdown any longer."""
+"""How long shutdown waits to deliver results, so that a judicator outage cannot block it."""
 HUNG_JOIN_TIMEOUT_SECONDS = 1.0
-"""Per thread. Short, because some threads never exit while reports hang."""
+"""How long shutdown waits for each thread after a hang. It is short, because some threads never
+exit while reports hang.
+"""
 _THREAD_RESTART_DELAY_SECONDS = 1.0
 _DISK_CHECK_INTERVAL_SECONDS = 1.0
 
@@ -242,7 +247,7 @@ class ExecutorService:
         self._hung = False
         self._caches: Sequence[CacheIndex | EnvironmentCache] = ()
         self.kernel: ExecutorKernel | None = None
-        """What apps may use, once the executor has started."""
+        """The parts of the executor that apps may use, once it has started."""
 
     @property
     def failure(self) -> str | None:

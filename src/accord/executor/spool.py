@@ -30,14 +30,14 @@ from accord.sandbox.guest.unzip import write_all
 
 _MAGIC = b"ACCORD-RESULT-2\n"
 _HEADER = struct.Struct(f"!{len(_MAGIC)}s32sQ")
-"""The magic, and the SHA-256 digest and size of the encoded entry that follows."""
+"""An entry's header: the magic bytes, and the SHA-256 digest and size of the encoded entry that follows."""
 _ENTRY_SUFFIX = ".result"
 _DISK_SIZE_DIVISOR = 16
 """The spool is full at 1/N of its disk. On a single machine, storing a result needs twice its size again."""
 _CREATE_FLAGS = os.O_WRONLY | os.O_CREAT | os.O_TRUNC
 
 ReplicaKey = tuple[TaskId, int]
-"""Task ID and replica number."""
+"""Identifies a replica by its task's id and its number."""
 
 _log = logs.get_logger("executor.spool")
 
@@ -72,7 +72,7 @@ class Spool:
         root.mkdir(mode=0o700, parents=True, exist_ok=True)
         self._max_bytes = min(max_bytes, disk.measure(root).size // _DISK_SIZE_DIVISOR or max_bytes)
         self.is_disk_full = False
-        """As of the last ``measure_disk``."""
+        """True if the disk was full at the last call of ``measure_disk``."""
 
     @property
     def is_full(self) -> bool:
@@ -218,7 +218,7 @@ def _remove_tree(directory: Path) -> None:
 
 
 MAX_IN_MEMORY_BYTES = 64 << 10
-"""A longer stream is moved to a file."""
+"""A stream longer than this is moved from memory to a file."""
 _CHUNK_BYTES = 1 << 20
 
 

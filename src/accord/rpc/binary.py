@@ -21,13 +21,15 @@ from thriftpy2.thrift import TMessageType, TType
 from accord.core.model.errors import Invalid, TooLarge
 
 MAX_REQUEST_ELEMENTS = 65_536
-"""Counts fields, list elements and map entries. Far above the largest report of an executor with hundreds
-of slots. This many minimal objects take about 10 MB.
+"""The most fields, list elements and map entries in one request. This is far above the largest
+report of an executor with hundreds of slots. This many minimal objects take about 10 MB.
 """
 MAX_STRING_BYTES = 64 << 10
-"""Strings in requests are only names and messages; output is sent as binary."""
+"""The maximum size of a string in a request. Strings in requests are only names and messages;
+output is sent as binary.
+"""
 MAX_METHOD_NAME_CHARS = 64
-"""Longer names are truncated."""
+"""Method names longer than this are truncated."""
 MAX_SKIP_DEPTH = 32
 """The nesting limit for structs and containers in an unknown field."""
 

@@ -28,11 +28,13 @@ from accord.rpc.pool import PLAINTEXT_DIALER, ConnectFailed, ConnectionPool, Dia
 
 CONNECT_TIMEOUT_SECONDS = 2.0
 RESPONSE_TIMEOUT_SECONDS = 10.0
-"""Added to the time for which a call asks to be held."""
+"""The timeout for a response, in addition to the time for which a long poll asks to be held."""
 MAX_IDLE_CONNECTIONS = 8
-"""Per judicator."""
+"""The most idle connections that are kept to each judicator."""
 _MAX_TRACKED_UPLOADS = 10_000
-"""A limit is needed because abandoned uploads are never reported."""
+"""The most uploads whose judicator is remembered. A limit is needed because abandoned uploads are
+never reported.
+"""
 _MAX_HOLD_SECONDS = 60.0
 """No judicator holds a call longer than this."""
 _replace = msgspec.structs.replace
@@ -132,14 +134,16 @@ class ThriftChannel(Channel):
             (a for a in concurrent.futures.as_completed(answers) if not a.exception()), answers[0]
         )
         address, result = first.result()
-        if (
-            call is _PROBLEMS and address != addresses[0]
-        ):  # so that the answer holds for later calls
+        # Prefer the judicator that responded, so that its health report holds for later calls.
+        if call is _PROBLEMS and address != addresses[0]:
             self._record_failure(addresses[0])
         return result
 
     def _write_blob(self, upload: str, offset: int, data: bytes) -> None:
-        """Raises Unavailable if the judicator that has the first chunk is gone; restart the upload then."""
+        """Write a chunk of an upload.
+
+        Raises Unavailable if the judicator that has the first chunk is gone; restart the upload then.
+        """
         address = self._find_upload_address(upload) if offset else None
         address, _ = self._call_with_failover(_WRITE_BLOB, (upload, offset, data), only=address)
         if not offset:
@@ -154,7 +158,10 @@ class ThriftChannel(Channel):
             self._upload_addresses[upload] = address
 
     def _upload_size(self, upload: str) -> int:
-        """Ask every judicator, because another gateway may have started the upload."""
+        """Return the bytes received for an upload.
+
+        Every judicator is asked, because another gateway may have started the upload.
+        """
         max_size = 0
         for address in self._addresses():
             try:
@@ -202,7 +209,7 @@ class ThriftChannel(Channel):
                 if not error.certificate_rejected and not call.retry(*arguments):
                     raise _outcome_unknown_error(call.name, failures) from error
                 if len(addresses) == 1 and not (error.timed_out or error.certificate_rejected):
-                    addresses.append(address)  # it may just have been restarted
+                    addresses.append(address)  # the judicator may just have been restarted
             except Unavailable:  # reachable but unhealthy: prefer another judicator next time
                 self._record_failure(address)
                 raise

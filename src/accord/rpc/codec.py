@@ -42,7 +42,9 @@ THRIFT_MODULE: types.ModuleType = thriftpy2.load(str(THRIFT_PATH), module_name="
 BASE_VALUE_ALLOWANCE = 1024
 """The number of values that a document may hold regardless of its size."""
 _BYTES_PER_EXTRA_VALUE = 8
-"""A document may hold one more value per this many bytes. Our densest, a thousand empty files, has 12."""
+"""A document may hold one more value per this many bytes. Accord's densest document, a thousand
+empty files, has 12 bytes per value.
+"""
 
 _LENGTH_FORMATS = {1: struct.Struct(">B"), 2: struct.Struct(">H"), 4: struct.Struct(">I")}
 # MessagePack marker byte -> (width of the length field, extra payload bytes, child values per unit of
@@ -98,15 +100,15 @@ def _measure_value(data: bytes, offset: int) -> tuple[int, int]:
 
 
 MAX_DOCUMENT_BYTES = 1 << 20
-"""Applies to documents that callers send."""
+"""The maximum size of a document that a caller sends."""
 MAX_TASKS_PER_CALL = 100
 MAX_BINARY_FIELD_BYTES = 1 << 20
-"""Limits a chunk of a blob or of output."""
+"""The maximum size of a binary field, such as a chunk of a blob or of output."""
 MAX_FAULT_MESSAGE_CHARS = 2_000
-"""Longer messages are truncated."""
+"""Error messages longer than this are truncated."""
 
 MAX_PARAMETER_VALUES = 65_536
-"""The extra allowance for the parameters of a batch."""
+"""How many additional values a document may hold for the parameters of a batch."""
 
 _REQUEST_DOCUMENTS = {
     NewTask: BASE_VALUE_ALLOWANCE,
@@ -120,9 +122,11 @@ _RESPONSE_DOCUMENTS = (
     *(Accounts, Activity, Backlog, User, Batch, BatchPage, BatchView),
     *(Environments, DeadLetterGroups, TaskPage, Storage, Task),
 )
-"""Limited only by the frame size."""
+"""The document types in responses. They are limited only by the frame size."""
 _EMBEDDED_DOCUMENTS = (EncodedCases, SpilledCases, ExceptionInfo)
-"""Sent as one document each, because their many fields would count against a report's element limit."""
+"""The types that are sent as one document each, because their many fields would count against a
+report's element limit.
+"""
 _THRIFT_FIELD_NAMES = {
     "exception": "exception_info",
     "inline": "data",
@@ -312,7 +316,10 @@ def _document_codec(type_: Any, allowance: int = 0) -> TypeCodec:
 
 
 def _finished_from_fields(*fields: Any) -> FinishedReplica:
-    """On the wire, ``end`` is one of two optional fields."""
+    """Build a finished replica's report from its Thrift fields.
+
+    On the wire, ``end`` is one of two optional fields.
+    """
     task, number, registration, result, failure, killed, started = fields
     if result and failure:
         raise BadValue("It has a result or a failure, not both.").prefix_path("failure")

@@ -97,14 +97,17 @@ _decoder = msgspec.json.Decoder(KnownNodes)
 
 
 _EXECUTOR_REFRESH_SECONDS = 3.0
-"""Longer than the default, because there may be thousands of executors."""
+"""How often an executor refreshes its list of judicators. The interval is longer than the default,
+because there may be thousands of executors.
+"""
 
 
 def open_judicator_discovery(settings: Settings) -> JudicatorAddresses:
     """Return this node's source of judicator addresses."""
     if settings.node.role in (EXECUTOR, GATEWAY):
         return _open_judicator_directory(settings)
-    from accord.stores.factory import open_registry  # slow, and only a judicator node needs it
+    # slow to import, and only a judicator node needs it.
+    from accord.stores.factory import open_registry
 
     return open_registry(settings)
 
@@ -171,9 +174,8 @@ def _open_judicator_directory(settings: Settings) -> JudicatorDirectory:
         return clients[address].registered_judicators()
 
     def remember(addresses: Sequence[str]) -> None:
-        with suppress(
-            OSError
-        ):  # a full disk must not cut the node off; it only helps the next start
+        # The saved addresses only help the next start, so a full disk must not cut the node off.
+        with suppress(OSError):
             KnownNodes(judicators=tuple(addresses)).save(state_dir)
 
     return JudicatorDirectory(known_judicators(settings), query, remember)

@@ -20,7 +20,9 @@ REFRESH_INTERVAL_SECONDS = 1.0
 MIN_PENALTY_SECONDS = 1.0
 """A judicator that failed is tried last for at least this long."""
 REBALANCE_JITTER_SECONDS = 10.0
-"""Spreads the clients' move to a new or recovered judicator, so that they do not all connect at once."""
+"""The maximum random delay that spreads the clients' move to a new or recovered judicator, so that
+they do not all connect at once.
+"""
 
 _log = logs.get_logger("rpc.failover")
 
@@ -54,7 +56,9 @@ class JudicatorSelector:
         self._lock = threading.Lock()
         self._members: tuple[RegisteredJudicator, ...] = ()
         self._eligible_at: dict[str, float] = {}
-        """When (monotonic) each address takes its rank. Until then it is tried last."""
+        """When (monotonic) each address returns to its normal place in the order. Until then it is
+        tried last.
+        """
         self._loop = BackgroundLoop("judicators", self._refresh_members, clock)
 
     def addresses(self) -> list[str]:

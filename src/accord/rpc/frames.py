@@ -13,7 +13,7 @@ from collections.abc import Callable
 
 MAX_FRAME_BYTES = 8 << 20
 _MAX_HEAP_FRAME_BYTES = 64 << 10
-"""A larger frame gets an anonymous mapping, whose memory returns to the OS when it is freed."""
+"""A frame larger than this gets an anonymous mapping, whose memory returns to the OS when it is freed."""
 
 WOULD_BLOCK_ERRORS = (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError)
 

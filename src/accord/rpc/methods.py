@@ -23,7 +23,9 @@ from accord.rpc.binary import Frame, MalformedMessage, MessageHeader, ThriftRead
 from accord.rpc.frames import MAX_FRAME_BYTES
 
 _MAX_RESPONSE_ELEMENTS = 16 * binary.MAX_REQUEST_ELEMENTS
-"""Higher than for requests: judicators are trusted, and may list thousands of executors."""
+"""The most elements in one response. The limit is higher than for requests: judicators are trusted,
+and may list thousands of executors.
+"""
 _APPLICATION_ERROR_CODEC = codec.record_codec(TApplicationException, (str, int))
 
 
@@ -64,7 +66,7 @@ class MethodCodec:
         self._shrink = _SHRINKERS.get(return_type)
 
     def encode_request(self, sequence: int, arguments: Sequence[Any]) -> bytes:
-        """Raises Invalid if an argument does not fit its field, or TooLarge."""
+        """Return the request message. Raises Invalid if an argument does not fit its field, or TooLarge."""
         return check_frame_size(
             binary.encode_message(
                 self.wire_name, binary.CALL, sequence, self._args_codec, arguments
@@ -72,7 +74,10 @@ class MethodCodec:
         )
 
     def decode_arguments(self, reader: ThriftReader) -> list[Any]:
-        """Raises MalformedMessage, Invalid, TooLarge, or NotFound for a malformed task or batch ID."""
+        """Return the call's arguments.
+
+        Raises MalformedMessage, Invalid, TooLarge, or NotFound for a malformed task or batch ID.
+        """
         arguments: list[Any] = reader.read_body(self._args_codec)
         return arguments
 
@@ -193,7 +198,7 @@ _result_line_decoder = msgspec.json.Decoder(_ResultLine)
 
 
 def _halve_results(results: ResultsPage) -> ResultsPage | None:
-    """Return the first half, with its last task as the cursor."""
+    """Return the first half of a page of results, with its last task as the cursor."""
     half = results.lines[: len(results.lines) // 2]
     if not half:
         return None
@@ -210,7 +215,10 @@ _SHRINKERS: dict[Any, Callable[[Any], Any]] = {
 
 @functools.cache
 def method_codec_for(call: RemoteCall) -> MethodCodec:
-    """Raises AttributeError if the call is missing from its Thrift service."""
+    """Return the codec of a remote call.
+
+    Raises AttributeError if the call is missing from its Thrift service.
+    """
     return MethodCodec(call)
 
 

@@ -47,7 +47,9 @@ class ResponseLost(Exception):
     def __init__(self, reason: str, *, timed_out: bool = False) -> None:
         super().__init__(reason)
         self.timed_out = timed_out
-        """If True, retrying the same judicator would probably time out again."""
+        """True if the call timed out, in which case retrying the same judicator would probably time
+        out again.
+        """
         self.certificate_rejected = False
         """True if the judicator rejected this node's certificate, and so executed nothing."""
 
@@ -56,9 +58,9 @@ class Dialer(msgspec.Struct, frozen=True):
     """Opens connections."""
 
     open: Callable[[str, float], socket.socket] = dial
-    """Connects to an address within a timeout in seconds. Raises OSError."""
+    """A function that connects to an address within a timeout in seconds. Raises OSError."""
     version: Callable[[], object] = lambda: None
-    """Returns a different value whenever existing connections must be discarded."""
+    """A function that returns a different value whenever existing connections must be discarded."""
 
 
 def tls_dialer(
@@ -76,7 +78,7 @@ def tls_dialer(
 
 PLAINTEXT_DIALER = Dialer()
 _CERTIFICATE_TIME_ERRORS = {9: "is not valid yet", 10: "has expired"}
-"""By OpenSSL verification code."""
+"""Descriptions of certificate validity errors, by OpenSSL verification code."""
 
 
 def describe_certificate_error(error: BaseException) -> str:

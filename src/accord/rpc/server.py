@@ -45,14 +45,20 @@ from accord.rpc.workers import HANG_UP, WOKEN, WorkerPool
 
 LISTEN_BACKLOG = 1024
 MAX_CONNECTIONS = 8192
-"""Enough for 2,000 executors with four each. Reduced if the open file limit is lower."""
+"""The maximum number of open connections: enough for 2,000 executors with four each. It is reduced
+if the open file limit is lower.
+"""
 UNAUTHENTICATED_IDLE_TIMEOUT_SECONDS = 10.0
-"""A new connection must start its first frame within this time; one without a certificate, every frame."""
+"""A new connection must start its first frame within this time. Without a certificate, this applies
+to every frame.
+"""
 FRAME_TIMEOUT_SECONDS = 10.0
-"""For receiving or sending one frame."""
+"""The timeout for receiving or sending one frame."""
 MAX_DROP_WARNINGS_PER_MINUTE = 20
 MAX_ANONYMOUS_CALLS = 4
-"""Per connection without a certificate. A joining node makes two calls, on separate connections."""
+"""The most calls per connection without a certificate. A joining node makes two calls, on separate
+connections.
+"""
 SHUTDOWN_GRACE_SECONDS = 5.0
 SMALL_FRAME_BYTES = 64 << 10
 """Frames up to this size do not count against the budget for large frames."""
@@ -61,7 +67,7 @@ LARGE_FRAME_BUDGET_BYTES = MAX_FRAME_BYTES + MAX_FRAME_BYTES // 2
 _MAX_CONCURRENT_PARSE_BYTES = 4 << 10
 """Larger frames are parsed one at a time, to limit peak memory while decoding."""
 _RESERVED_FDS = 256
-"""Left for the rest of the process."""
+"""The number of file descriptors that are left for the rest of the process."""
 
 _log = logs.get_logger("rpc")
 
@@ -70,9 +76,13 @@ class ServerTls(msgspec.Struct, frozen=True):
     """The server's side of TLS: its certificate, and the channel that each caller may use."""
 
     context: Callable[[], ssl.SSLContext]
-    """Returns the context for a new connection. It may request a client certificate without requiring one."""
+    """A function that returns the context for a new connection. It may request a client certificate
+    without requiring one.
+    """
     channel_for: Callable[[Peer | None], Channel]
-    """Returns the channel that authorizes a node's calls. None stands for a client without a certificate."""
+    """A function that returns the channel that authorizes a node's calls. None stands for a client
+    without a certificate.
+    """
 
 
 class _ClientRejected(Exception):
@@ -131,7 +141,9 @@ class _Connection:
         """The call to repeat when its poll is woken. No other call is read until it has its response."""
         self.parked_poll: ParkedPoll | None = None
         self.channel: Channel | None = None
-        """Authorizes and runs its calls; None until the client is identified."""
+        """The channel that authorizes and runs the connection's calls; None until the client is
+        identified.
+        """
         self.calls_left = math.inf
         self.busy = False
         """True while a thread is serving the connection."""
@@ -145,7 +157,7 @@ class _Connection:
         self.node: Peer | None = None
         """The caller, if it has a certificate."""
         self.certificate_expires_at = math.inf
-        """In seconds since the epoch."""
+        """When the caller's certificate expires, in seconds since the epoch."""
         self._service = service
         self._lock = threading.Lock()
         self._executor_by_kind: dict[str, tuple[ExecutorName, RegistrationId]] = {}
@@ -153,7 +165,7 @@ class _Connection:
     def record_report(self, report: Report) -> None:
         secure = isinstance(self.sock, ssl.SSLSocket)
         if secure and (self.node is None or self.node.name != report.executor):
-            return  # it claims to be another executor, and will be rejected
+            return  # the caller claims to be another executor, and will be rejected
         kind = "poll" if report.poll else "push"
         executor = (report.executor, report.registration)
         with self._lock:
@@ -225,7 +237,7 @@ class RpcServer:
         self._lock = threading.Lock()
         self._changed = threading.Condition(self._lock)
         self._connections: dict[int, _Connection] = {}
-        """By file descriptor."""
+        """The open connections, by file descriptor."""
         self._drop_log = _DropLog(clock)
         self._was_full = False
         self._closing = False

@@ -43,7 +43,7 @@ def listen(address: str, backlog: int) -> socket.socket:
         return socket.create_server((host, port), family=family, backlog=backlog)
     with contextlib.ExitStack() as close_on_error:
         sock = close_on_error.enter_context(socket.socket(socket.AF_UNIX))
-        # The file gets this mode, so that it is never open to others.
+        # The socket file gets this mode, so that it is never open to others.
         os.fchmod(sock.fileno(), 0o600)
         with _short_socket_path(address) as path:
             Path(path).unlink(missing_ok=True)  # a killed process leaves its socket file behind

@@ -21,18 +21,18 @@ from accord.ports.clock import Clock
 READABLE = select.EPOLLIN
 HANG_UP = select.EPOLLRDHUP | select.EPOLLHUP | select.EPOLLERR
 WOKEN = 0
-"""A pseudo-event in addition to epoll's: see ``wake`` and ``schedule``."""
+"""The event that the handler receives after ``wake`` or ``schedule``, instead of an epoll event."""
 TICK_SECONDS = 0.2
 """The resolution of ``schedule``. Parked polls without work time out together once per tick, so idle
 executors cost few wake-ups.
 """
 IDLE_TIMEOUT_SECONDS = 5.0
 MIN_IDLE_THREADS = 4
-"""An idle thread exits after the timeout, unless fewer than this many others are idle."""
+"""An idle thread exits after ``IDLE_TIMEOUT_SECONDS``, unless fewer than this many others are idle."""
 _BACKLOG_THREADS_PER_TICK = 8
 """Threads woken per tick while work from an earlier tick remains."""
 _ALL_DUE_SOCKETS = -1
-"""A pseudo file descriptor."""
+"""A pseudo file descriptor. Waking it makes a thread handle all sockets whose scheduled time has come."""
 _IDLE_TICK_SECONDS = 3600.0
 
 _log = logs.get_logger("rpc")

@@ -49,18 +49,19 @@ _WIPE_NOTHING = 0
 _WIPE_EVERYTHING = 1
 _WIPE_ALL_BUT_WORK_DIR = 2
 _SLEEPING_CPU_SHARE = 0.1
-"""A program that used less of a CPU since the last sample is sampled less often, if it is far from its
-limits. Each sample wakes this process, which would cost more than the program itself.
+"""A program that used less than this fraction of a CPU since the last sample is sampled less often,
+if it is far from its limits. Each sample wakes this process, which would cost more than the program
+itself.
 """
 _MAX_MEMORY_BYTES_PER_SECOND = 4 << 30
 _MAX_DISK_BYTES_PER_SECOND = 2 << 30
-"""How fast one CPU is assumed to fill fresh memory, and files."""
+"""How fast one CPU is assumed to fill fresh memory and to write files."""
 _START_TIMEOUT_SECONDS = 30.0
 _CPU_LIMIT_LEAD_SECONDS = 0.05
 """A program this close to its CPU limit gets this much more wall time, so that the CPU limit is reported."""
 _CPU_BACKSTOP_FACTOR = 2
-"""RLIMIT_CPU only stops a program that this process fails to. It counts timer ticks, which on a busy
-machine run ahead of the precise CPU time.
+"""RLIMIT_CPU is this multiple of the CPU limit, so it only stops a program that this process fails
+to stop. It counts timer ticks, which on a busy machine run ahead of the precise CPU time.
 """
 _STARVED_MESSAGE = (
     "The machine was too busy to measure the program's time. Reduce its load, or executor.slots."
@@ -70,12 +71,16 @@ _KILL_TIMEOUT_SECONDS = 10.0
 """The sandbox is abandoned if a killed program has not exited after this long."""
 _CHUNK_BYTES = 64 << 10
 _PIPE_CAPACITY_BYTES = 256 << 10
-"""Used for long-running programs only: an unprivileged user has 64 MiB for the pipes of all slots."""
+"""The size of an enlarged pipe. It is used for long-running programs only: an unprivileged user has
+64 MiB for the pipes of all slots.
+"""
 _INVALID_NUMBERS_MESSAGE = "The sandbox init reported invalid measurements."
 _MAX_NUMBER_DIGITS = 15
-"""Limits the numbers that the init reports (microseconds, KiB or bytes)."""
+"""The maximum length of the numbers that the init reports (microseconds, KiB or bytes)."""
 FLUSH_SIGNAL = 63
-"""Asks an interpreter to flush its buffered output and exit (see guest/runtime/usercustomize.py)."""
+"""The signal that asks an interpreter to flush its buffered output and exit (see
+guest/runtime/usercustomize.py).
+"""
 _FLUSH_TIMEOUT_SECONDS = 0.2
 _INIT_PROCESSES = 1
 _CPU_COUNT = os.cpu_count() or 1
@@ -86,7 +91,7 @@ executor share them.
 
 
 _RUNTIME_SCRIPTS = (f"{RUNTIME_DIR}/accord_program.py", f"{RUNTIME_DIR}/accord_tester.py")
-"""A fork can run these instead of main.py."""
+"""The scripts that the fork server can run instead of main.py."""
 _STARTUP_ENV_PREFIXES = (
     *("PATH", "HOME", "PYTHON", "LANG", "LC_", "LD_", "MALLOC_", "GLIBC_"),
     *("OMP_", "OPENBLAS_", "MKL_", "NPY_"),
@@ -153,7 +158,9 @@ class CommandRun:
         self._poll = select.poll()
         self._handlers: dict[int, Callable[[int], None]] = {}
         self._lap_lock = threading.Lock()
-        """Keeps ``_start_lap``, which another thread calls, apart from the supervision."""
+        """Keeps ``_start_lap``, which another thread calls, from running at the same time as the
+        supervision loop.
+        """
         self._lap_peak_memory = 0
         self._is_over = False
 
@@ -204,7 +211,10 @@ class CommandRun:
     def _start_lap(
         self, pipes: _Pipes, output: _OutputLimiter, sinks: Sequence[OutputSink], limits: Limits
     ) -> CommandResult | None:
-        """See ``LapStarter``."""
+        """Give the running program new limits that count from now, and return its usage so far.
+
+        Return None if it has ended or exceeded a limit.
+        """
         with self._lap_lock:
             if self._is_over or self._done_frame is not None:
                 return None
@@ -240,7 +250,7 @@ class CommandRun:
     def _start(self, pipes: _Pipes) -> None:
         """Ask the init to start the process."""
         command = self._command
-        # Parsed by guest/init.py and guest/native_init.c; keep the three in sync.
+        # This request is parsed by guest/init.py and guest/native_init.c; keep the three in sync.
         has_fd_3 = command.record_crash or command.responses is not None
         header = b"%d %d %d %d %d" % (
             *(len(command.argv), len(command.env), self._wipe_mode, has_fd_3),
@@ -477,7 +487,7 @@ class CommandRun:
             self._exceeded_limits.add("wall")
         code = _exit_code(status)
         if code == -FLUSH_SIGNAL and self._exceeded_limits:
-            code = -signal.SIGKILL  # it had no handler, so report an ordinary kill
+            code = -signal.SIGKILL  # the program had no handler, so report an ordinary kill
         if over_disk_limit:
             self._exceeded_limits.add("disk")
         elif total.out_of_memory:
@@ -656,8 +666,9 @@ class _Pipes:
         self.output_fds = (stdout, stderr)
         self.child_fds = [stdout_write, stderr_write]
         self._write_fds = [stderr_write] if command.pipes else [stdout_write, stderr_write]
-        """Kept open while the command runs. Otherwise its exit would wake this process twice: with their
-        EOF, and with the init's response.
+        """The write ends of the output pipes, which are kept open while the command runs. Otherwise
+        the command's exit would wake this process twice: with their EOF, and with the init's
+        response.
         """
         self.stdin_source = -1 if source is None else source
         self.stdin = -1

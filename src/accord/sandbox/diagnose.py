@@ -185,7 +185,9 @@ class HostFacts(msgspec.Struct, frozen=True, kw_only=True):
     sysctls: dict[str, str] = {}
     """Values by name, for the sysctls that this kernel has."""
     container: str = ""
-    """``Docker``, ``Podman``, ``Kubernetes`` or ``a container``; empty outside a container."""
+    """The kind of container that Accord runs in: ``Docker``, ``Podman``, ``Kubernetes`` or
+    ``a container``; empty outside a container.
+    """
     is_root: bool = False
     can_mount: bool = False
     """True for root with CAP_SYS_ADMIN."""

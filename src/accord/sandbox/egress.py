@@ -36,7 +36,7 @@ PROXY_VARIABLES = {
     for spelling in (name, name.upper())
 }
 _MAX_CONNECTIONS = 64
-"""Per sandbox. Further ones wait."""
+"""The most concurrent connections of one sandbox. Further connections wait."""
 _SHORTAGE_ERRNOS = (errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM)
 _ACCEPT_RETRY_SECONDS = 0.1
 _SETUP_TIMEOUT_SECONDS = 30.0
@@ -106,7 +106,7 @@ class EgressProxy:
         )
 
     def _accept(self) -> None:
-        with self._listener, contextlib.suppress(OSError):  # it was shut down
+        with self._listener, contextlib.suppress(OSError):  # the listener was shut down
             while self._free_connections.acquire():
                 client = self._next_client()
                 threading.Thread(
@@ -218,7 +218,7 @@ class EgressProxy:
 
 
 def _shut_down(connection: socket.socket) -> None:
-    with contextlib.suppress(OSError):  # it is not connected any more
+    with contextlib.suppress(OSError):  # the socket is not connected any more
         connection.shutdown(socket.SHUT_RDWR)
 
 

@@ -67,7 +67,9 @@ from accord.sandbox.selftest import (
 )
 
 _RESPONSE_TIMEOUT_SECONDS = 120.0
-"""Enough for the init to write, unpack or list a few hundred megabytes."""
+"""The timeout for a response from the init. It is enough for the init to write, unpack or list a
+few hundred megabytes.
+"""
 _SELF_TEST_DISK_BYTES = 16 << 20
 _MAX_ARCHIVE_DEPTH = 32
 _MAX_WIPE_ATTEMPTS = 200
@@ -78,7 +80,9 @@ _MAX_COMMAND_BYTES = 6 << 20
 """Linux never accepts more than this for argv and environment combined."""
 _MAX_LISTED_PATH_BYTES = 64 << 10
 ISOLATION_LEVEL_BY_BACKEND = {LANDLOCK: "landlock", UNSAFE: "none"}
-"""For the bubblewrap backends, the accounting method determines the level instead."""
+"""The isolation level of each backend without namespaces. For the bubblewrap backends, the
+accounting method determines the level instead.
+"""
 _BACKEND_CAVEATS = {
     BWRAP_ROOT: (
         "sandboxes share the host's user namespace, but programs have no privileges in it",
@@ -87,14 +91,14 @@ _BACKEND_CAVEATS = {
 }
 _IMAGES_NEED_BWRAP = "Images need sandboxes with user namespaces (sandbox.backend bwrap)."
 _SANDBOX_IDS = itertools.count()
-"""Shared by all providers in this process, so that cgroup names are unique."""
+"""A counter that is shared by all providers in this process, so that cgroup names are unique."""
 
 
 class VerifiedSetup(msgspec.Struct, frozen=True, kw_only=True):
     """What another process needs to create the same sandboxes as a provider that passed its self-test."""
 
     settings: SandboxSettings
-    """With the selected backend."""
+    """The sandbox settings, with the backend that was selected."""
     first_uid: int
     temp_dir: Path | None
     features: BwrapFeatures | None
@@ -138,7 +142,10 @@ class LinuxSandboxProvider:
         self._isolation: Isolation | None = None
 
     def export_setup(self) -> VerifiedSetup:
-        """Return the argument of ``from_setup``. Raises like ``isolation``."""
+        """Return what another process needs to create the same sandboxes with ``from_setup``.
+
+        Raises SandboxError if the self-test fails.
+        """
         isolation = self.isolation()
         launcher = self._backends.launcher
         return VerifiedSetup(
@@ -182,7 +189,10 @@ class LinuxSandboxProvider:
 
     @property
     def backend(self) -> str:
-        """The backend, as named in ``sandbox.backend``. Final once ``isolation`` has returned."""
+        """The backend, as named in ``sandbox.backend``.
+
+        The value is final once ``isolation`` has returned.
+        """
         return self._backends.backend
 
     @property
@@ -196,9 +206,9 @@ class LinuxSandboxProvider:
 
     @property
     def namespace_launcher(self) -> BwrapLauncher | None:
-        """What starts sandboxes with user namespaces, if they work here.
+        """The launcher of sandboxes with user namespaces, if they work here.
 
-        Final once ``isolation`` has returned.
+        The value is final once ``isolation`` has returned.
         """
         launcher = self._backends.launcher
         return (

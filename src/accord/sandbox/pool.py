@@ -29,7 +29,7 @@ from accord.sandbox.reused_files import ReusedFiles
 _EXIT_TIMEOUT_SECONDS = 30.0
 """How long the processes of a killed sandbox may take to exit."""
 _WIPE_TIMEOUT_SECONDS = 30.0
-"""A backstop: the init gives up on a wipe much sooner."""
+"""How long the host waits for a wipe. The init's own timeout is much shorter."""
 _LARGE_FILES_BYTES = 8 << 20
 
 
@@ -50,7 +50,7 @@ class RunningSandbox:
         self.usage_after_wipe: Sequence[DiskUsage] | None = None
         """The disk usage if the init already wiped the sandbox after the last command, otherwise None."""
         self.last_cpus: Sequence[int] = ()
-        """The CPUs that its last command ran on."""
+        """The CPUs that the sandbox's last command ran on."""
         self._released = False
         self._empty_usage = self._restored_usage = self._disk_usage()
         """The disk usage to expect after a wipe, without and with reused files."""
@@ -73,14 +73,17 @@ class RunningSandbox:
 
     @property
     def has_large_files(self) -> bool:
-        """True if its reused files take a lot of memory."""
+        """True if the sandbox's reused files take a lot of memory."""
         return (
             self.reused_files is not None
             and self._restored_usage[0].used_bytes > _LARGE_FILES_BYTES
         )
 
     def start_proxy(self, allowed_hosts: Sequence[str]) -> None:
-        """Let its programs reach these hosts. On failure, it is closed and this raises SandboxError."""
+        """Let the sandbox's programs reach these hosts.
+
+        On failure, it is closed and this raises SandboxError.
+        """
         from accord.core.model.network import HostRules
         from accord.sandbox import egress  # slow to import, and rarely needed
 
@@ -131,14 +134,19 @@ class RunningSandbox:
         return self._copy_up_watch is not None and self._copy_ups.poll_failure(self._copy_up_watch)
 
     def _read_image_state(self) -> list[tuple[int, ...]]:
-        """Return what any change to the image changes: it first copies a top-level entry up."""
+        """Return metadata of the overlay's upper directory.
+
+        Any write to the image changes it, because overlayfs first copies a top-level entry there.
+        """
         return [
             (upper.st_ctime_ns, upper.st_mode, upper.st_size)
             for upper in map(os.fstat, self.started.overlay_fds[:1])
         ]
 
     def _read_parent_state(self) -> tuple[int, ...]:
-        """Return what changes if a program touches the work directory's parent, which no wipe restores."""
+        """Return metadata that changes if a program touches the work directory's parent, which no
+        wipe restores.
+        """
         try:
             parent = os.stat("..", dir_fd=self.started.root_fds[0])
         except OSError:  # a program has made the work directory inaccessible
@@ -183,7 +191,9 @@ class RunningSandbox:
         return self.started.disk_meter.measure(self.started.root_fds, fresh=True)
 
     def evict_confidential_pages(self) -> None:
-        """If it is confidential, evict what it read into the page cache. Call it after a wipe or a kill.
+        """If the sandbox is confidential, evict what it read into the page cache.
+
+        Call it after a wipe or a kill.
 
         By reading some pages of /usr and not others, a program could leave its input for a later one.
         """
@@ -253,7 +263,9 @@ IDLE_TTL_SECONDS = 120.0
 _SPARE_TTL_SECONDS = 5.0
 """A slot that has been idle this long keeps only one sandbox: a second one saves 20 ms, and takes 3 MiB."""
 _LARGE_IDLE_TTL_SECONDS = 1.0
-"""For sandboxes with large reused files. If there is another test case, it starts immediately."""
+"""How long an idle sandbox with large reused files is kept. If there is another test case, it
+starts immediately.
+"""
 
 _log = logs.get_logger("sandbox.pool")
 
@@ -300,7 +312,7 @@ class _IdleSandbox(msgspec.Struct, frozen=True):
     sandbox: RunningSandbox
     key: PoolKey
     owner: str
-    """Empty for a spare."""
+    """The user whose task last used the sandbox. Empty for a spare that nobody has used."""
     idle_since: float
 
 
@@ -362,7 +374,7 @@ class SandboxPool:
                 return False
             idle_since = self._clock.monotonic()
             if sandbox.has_large_files:
-                # Backdate it, so that it expires sooner and frees the memory.
+                # Backdate the sandbox, so that it expires sooner and frees the memory.
                 idle_since -= max(0.0, self._idle_ttl - _LARGE_IDLE_TTL_SECONDS)
             self._last_used[key.slot] = _IdleSandbox(sandbox, key, owner, idle_since)
             self._wake_worker()

@@ -26,7 +26,7 @@ class ReusedFiles:
     def __init__(self, root_fd: int, snapshot_fd: int) -> None:
         self.inodes: set[int] = set()
         self._top_level_names = {os.fsencode(name) for name in os.listdir(root_fd)}
-        # While it is open, its inode number cannot be reused.
+        # While the snapshot is open, its inode number cannot be reused.
         self._snapshot_fd = os.dup(snapshot_fd)
         self._inotify = Inotify()
         try:
@@ -65,7 +65,7 @@ class ReusedFiles:
         """
         modified: bool | None = False
         for watch, _, name in self._inotify.read_events():
-            # No name: also overflow.
+            # An event without a name is about a watched file itself, or reports a queue overflow.
             if not name or watch != self._root_watch or name in self._top_level_names:
                 modified = True
             elif not modified:

@@ -38,7 +38,7 @@ from accord.sandbox.launch.code_bundle import read_source
 from accord.sandbox.launch.mounts import SYSTEM_DIRS
 
 _TIMEOUT_SECONDS = 10.0
-"""For all attacks, or all controls. They normally take 50 ms."""
+"""The time limit for running all attacks, inside or outside the sandbox. They normally take 50 ms."""
 _MAX_PROCESSES = 8
 _LIMITS = Limits(
     wall=_TIMEOUT_SECONDS, cpu=5.0, memory=128 * MIB, processes=_MAX_PROCESSES, disk=MIB
@@ -162,7 +162,9 @@ class SelfTest:
 VICTIM_SOURCE = (
     "import os, select; os.write(2, b'!'); gone = select.poll(); gone.register(2, 0); gone.poll()"
 )
-"""Exits when its stderr pipe is closed, so that it cannot outlive a killed executor."""
+"""The program that the attacks target. It exits when its stderr pipe is closed, so that it cannot
+outlive a killed executor.
+"""
 
 
 @contextlib.contextmanager

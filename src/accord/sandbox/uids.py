@@ -23,7 +23,8 @@ def reserve_uids(first_uid: int, count: int) -> Iterator[int]:
     if os.geteuid() != 0 or first_uid <= 0 or count >= MAX_SLOTS - 1:
         yield first_uid
         return
-    # Not the very last slot: its ``SETUP_SLOT`` has the uid of the next server's unprivileged services.
+    # The very last slot is skipped: its ``SETUP_SLOT`` has the uid of the next server's unprivileged
+    # services.
     for first in range(first_uid + MAX_SLOTS - 1 - count, first_uid - 1, -1):
         with ExitStack() as held:
             if all(_try_lock(uid, held) for uid in range(first, first + count)):
@@ -35,7 +36,10 @@ def reserve_uids(first_uid: int, count: int) -> Iterator[int]:
 
 
 def _try_lock(uid: int, held: ExitStack) -> bool:
-    """An abstract socket needs no directory, and the kernel frees its name when the process dies."""
+    """Try to lock a uid by binding an abstract socket, and return whether that worked.
+
+    An abstract socket needs no directory, and the kernel frees its name when the process dies.
+    """
     lock = held.enter_context(socket.socket(socket.AF_UNIX))
     try:
         lock.bind(f"\0accord-uid/{uid}")

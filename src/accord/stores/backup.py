@@ -51,13 +51,15 @@ from accord.stores.damage import BlobRoots, Damage, StoreScan
 RECORDS_MEMBER_BYTES = 4 << 20
 """Approximate size of one ``records/`` member."""
 TASKS_PER_INSERT = 100
-"""Small enough for a slow MongoDB to commit them before the transaction expires."""
+"""The number of tasks that a restore inserts at once. It is small enough for a slow MongoDB to
+commit them before the transaction expires.
+"""
 _OLDEST_FORMAT_VERSION = 3
 """The format that the previous minor version writes."""
 _GZIP_LEVEL = 1
-"""Higher levels take several times as long and save little."""
+"""The compression level of backups. Higher levels take several times as long and save little."""
 _MAX_IN_MEMORY_BLOB_BYTES = 8 << 20
-"""Larger blobs are buffered in a temporary file."""
+"""Blobs larger than this are buffered in a temporary file."""
 _CHUNK_BYTES = 1 << 20
 
 _HEADER_NAME = "accord.json"
@@ -79,7 +81,7 @@ class BackupHeader(_FormatHeader, frozen=True, kw_only=True):
     """The first member of the archive."""
 
     created: float
-    """Seconds since the epoch."""
+    """When the backup was created, in seconds since the epoch."""
 
 
 class BackupContents(msgspec.Struct, frozen=True, kw_only=True):
@@ -112,7 +114,10 @@ def write_backup(
     version: str,
     roots: BlobRoots = MappingProxyType({}),
 ) -> BackupContents:
-    """Stream a backup to ``out``. The caller must look at what it ``lacks``."""
+    """Stream a backup to ``out``.
+
+    The caller must check the result's ``lacks`` for damaged or missing data.
+    """
     created = store.now()
     scan = StoreScan(store, roots)
     with (
@@ -148,7 +153,10 @@ def write_backup(
 
 
 def _is_portable(record: Record) -> bool:
-    """A restored server must not share the bucket's index, or it would delete this server's objects."""
+    """Return whether a record belongs in a backup.
+
+    A restored server must not share the bucket's index, or it would delete this server's objects.
+    """
     is_pair = record.kind is RecordKind.KEY_VALUE
     return not (is_pair and _read_key_value(record.document).name.startswith(s3.KEY_PREFIX))
 

@@ -23,7 +23,9 @@ from accord.core.model.ids import Digest
 from accord.ports.blobs import BlobStore
 
 BLOCK_BYTES = 512 << 10
-"""Must not change: stored checksums and the chunks in GridFS depend on it."""
+"""The size of a checksummed block. It must not change: stored checksums and the chunks in GridFS
+depend on it.
+"""
 _MAX_UNSAVED_BLOBS = 100
 _SIZE_BYTES = 8
 _CRC_BYTES = 4
@@ -53,7 +55,7 @@ class CheckedBlobStore(BlobStore):
 
     @abstractmethod
     def _load_info(self, digest: Digest) -> BlobInfo | None:
-        """Return None if there is no such blob."""
+        """Return a blob's size and checksums, or None if there is no such blob."""
 
     @abstractmethod
     def _save_checksums(self, digest: Digest, info: BlobInfo) -> None:
@@ -108,7 +110,7 @@ class CheckedBlobStore(BlobStore):
         indexes = range(-(-stored.size // BLOCK_BYTES))
         found, info = hash_blob(self._read_blocks(digest, indexes))
         if found != digest or info.size != stored.size:
-            self._require_info(digest)  # a sweep is no damage
+            self._require_info(digest)  # a blob that was just swept is not damaged
             info = BlobInfo(stored.size, b"")
         if info != stored:
             try:

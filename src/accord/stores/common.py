@@ -42,7 +42,7 @@ def next_version(record: Versioned) -> Versioned:
 def idle_since(batch: Batch) -> float | None:
     """Return the timestamp that ``stale_batches`` compares, or None if the batch cannot go stale."""
     if batch.closed is None and batch.idle_timeout is not None:
-        # Shifted, so that one index and one cutoff serve every timeout.
+        # The time is shifted, so that one index and one cutoff serve every timeout.
         return batch.last_added_at + batch.idle_timeout - SUBMISSION_IDLE_TIMEOUT_SECONDS
     return batch.last_added_at if batch.closed is None and not batch.stays_open else None
 

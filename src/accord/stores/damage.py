@@ -18,7 +18,9 @@ from accord.ports.blobs import BlobStore, BlobUser
 from accord.ports.store import Record, RecordKind, Store
 
 BlobRoots = Mapping[str, Callable[[Store], Iterable[BlobUser]]]
-"""Lists the users of blobs other than tasks and batches, by their kind, such as "a problem"."""
+"""Functions that list what needs blobs, other than tasks and batches. They are keyed by the kind of
+object, such as "a problem".
+"""
 
 _read_task = Decoder(Task)
 _read_batch = Decoder(Batch)
@@ -29,13 +31,17 @@ class LostFile(msgspec.Struct, frozen=True, kw_only=True):
 
     sha256: str
     state: Literal["damaged", "missing", "deleted"]
-    """``deleted`` if its users were purged during the scan, which is no damage."""
+    """Why the blob is unavailable. ``deleted`` means that whatever needed it was purged during the
+    scan, which is not damage.
+    """
     used_by: tuple[str, ...] = ()
-    """Such as "task ID" or "problem NAME". Tasks come last, since there may be thousands."""
+    """The objects that need the blob, such as "task ID" or "problem NAME". Tasks come last, since
+    there may be thousands.
+    """
 
 
 class Damage(msgspec.Struct, frozen=True, kw_only=True):
-    """What a store or a backup lacks."""
+    """The damaged or missing parts of a store or a backup."""
 
     files: tuple[LostFile, ...] = ()
     records: tuple[str, ...] = ()
@@ -97,7 +103,7 @@ class StoreScan:
 
     def check_blob(self, digest: Digest, read: Callable[[Digest], object]) -> None:
         """Call ``read``, which raises Corrupt or NotFound unless it has seen all of the blob intact."""
-        with suppress(NotFound):  # it stays unseen
+        with suppress(NotFound):  # the blob stays in ``_unseen``
             try:
                 read(digest)
             except Corrupt:

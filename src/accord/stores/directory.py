@@ -12,11 +12,11 @@ from accord.core.model.errors import Corrupt
 from accord.core.model.user import RESERVE_INODES
 
 TERM_FILE_NAME = "term"
-"""It exists once a judicator has run there."""
+"""The file that stores the last leadership term. It exists once a judicator has run in the directory."""
 MAX_BALLAST_BYTES = 8 << 20
 START_BYTES = 1 << 20
 START_INODES = 40
-"""Enough for the pid files, sockets and settings of a start."""
+"""The space and inodes that starting the server needs for pid files, sockets and settings."""
 
 
 def check_not_lost(path: Path) -> None:
@@ -35,9 +35,10 @@ def check_not_lost(path: Path) -> None:
 
 
 class Ballast:
-    """Placeholder files that hold space for a full disk.
+    """Placeholder files that reserve space, to be freed when the disk is full.
 
-    It is released bit by bit, because whatever has filled the disk takes all that is not used at once.
+    The space is released in small steps, because whatever has filled the disk takes all that is not
+    used at once.
     """
 
     def __init__(self, directory: Path) -> None:
@@ -46,11 +47,11 @@ class Ballast:
 
     @property
     def size(self) -> int:
-        """In bytes."""
+        """The size of the placeholder file in bytes."""
         return self._path.stat().st_size if self._path.exists() else 0
 
     def reserve(self) -> None:
-        """Fill it up, unless free space is low."""
+        """Grow the placeholder files to their full size, unless free space is low."""
         space = disk.measure(self._path.parent)
         size = min(MAX_BALLAST_BYTES, space.floor)
         is_low = space.free <= 4 * size or space.lacks_inodes(RESERVE_INODES + START_INODES)
@@ -75,7 +76,7 @@ class Ballast:
         return bool(remaining)
 
     def make_room_to_start(self) -> None:
-        """Release what a start needs, if the disk is full."""
+        """Free the space that starting the server needs, if the disk is full."""
         if self._path.exists() and not disk.measure(self._path).has_room():
             self.release(START_BYTES)
             shutil.rmtree(self._inodes, ignore_errors=True)

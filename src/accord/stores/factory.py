@@ -146,9 +146,8 @@ def _local_restore_target(settings: Settings, *, force: bool) -> Iterator[Restor
         with closing(open_store(settings)) as existing:
             _check_empty(existing)
     if os.geteuid() == 0 and path.parent.exists():
-        os.chown(
-            path.parent, 0, 0
-        )  # the next start then hands the new files to the judicator's user
+        # The next start then hands the new files to the judicator's user.
+        os.chown(path.parent, 0, 0)
     replacement = ReplacementDatabase(path)
     replacement.discard()
     try:
@@ -198,7 +197,7 @@ def _cluster_restore_target(settings: Settings, *, force: bool) -> Iterator[Rest
         try:
             _wait_for_judicators_to_exit(settings)
             if not overwrite:
-                check()  # again, now that no judicator can add tasks
+                check()  # check again, now that no judicator can add tasks
         except BaseException:
             if not was_in_progress:
                 marker.release()
@@ -212,7 +211,10 @@ def _cluster_restore_target(settings: Settings, *, force: bool) -> Iterator[Rest
 
 
 def _wait_for_judicators_to_exit(settings: Settings) -> None:
-    """Live judicators exit by themselves; dead ones disappear when their registration expires."""
+    """Wait until no judicator is registered.
+
+    Live judicators exit by themselves; dead ones disappear when their registration expires.
+    """
     registry = open_registry(settings)
     clock = SystemClock()
     deadline = clock.monotonic() + JUDICATOR_STOP_TIMEOUT_SECONDS

@@ -28,7 +28,7 @@ from accord.tls.authority import (
 from accord.tls.credentials import Credentials
 
 _KEY_PREFIX = "accord/nodes/"
-"""Keys below it are grouped by certificate authority, so a new authority starts with no records."""
+"""Keys with this prefix are grouped by certificate authority, so a new authority starts with no records."""
 _TOKEN_REVOKED = b"revoked"
 REVOCATION_POLL_SECONDS = 2.0
 MAX_CERTIFICATES_PER_NODE = 10
@@ -42,9 +42,9 @@ class IssuedCertificate(msgspec.Struct, frozen=True, kw_only=True):
 
     serial: str
     expires_at: float
-    """The time at which it expires, in seconds since the epoch."""
+    """The time at which the certificate expires, in seconds since the epoch."""
     key_fingerprint: str
-    """The fingerprint of its key."""
+    """The fingerprint of the certificate's key."""
     token: JoinToken | None = None
     """The token with which the node joined."""
 
@@ -306,11 +306,11 @@ class CertificateIssuer(NodeCalls):
                 f"This join token is for a node of the role {token.role}, not {peer.role}."
             )
         if token.owner and not peer.name.startswith(f"{token.owner}-"):
-            raise Forbidden(  # or it could take the name of an offline machine
+            raise Forbidden(  # otherwise a node could take an offline machine's name
                 f"The name of this machine must begin with {token.owner}-. Use --node-name "
                 f"{token.owner}-{peer.name}."
             )
-        # Before the token is used up.
+        # Check the name before the token is used up.
         _check_name_available(peer, self._records.certificates(peer), key)
         self._records.redeem(token, key)
         return token

@@ -30,7 +30,7 @@ T = TypeVar("T")
 Transaction = TypeVar("Transaction")
 Key = tuple[str, ...]
 Row = tuple[Any, ...]
-"""Values in the order of ``Table.columns``."""
+"""A record's values in the order of ``Table.columns``."""
 
 _MAX_CHARACTER = "\U0010ffff"
 
@@ -63,8 +63,9 @@ KEY_VALUES = Table("key_values", ("name",), ("value",))
 
 
 class RecordStore(ExecutorStore, AccountStore, KeyValueStore, Generic[Transaction]):
-    """Base class. A subclass implements the abstract methods and the two in-place updates (report times,
-    credit).
+    """The base class of both databases' record stores.
+
+    A subclass implements the abstract methods and the two in-place updates (report times, credit).
 
     ``carry_unknown`` preserves fields that another version of Accord wrote into executor and reliability
     records, for databases that several versions share.

@@ -37,7 +37,9 @@ if TYPE_CHECKING:
     from botocore.client import BaseClient
 
 KEY_PREFIX = "blobs/"
-"""Of the key-value pairs that describe the bucket. They belong to a server, and are not in its backups."""
+"""The prefix of the key-value pairs that describe the bucket. They belong to a server, and are not
+in its backups.
+"""
 LOCATION_KEY = KEY_PREFIX + "location"
 _ENTRY_PREFIX = KEY_PREFIX + "entry/"
 _PROBE_NAME = "probe"
@@ -45,21 +47,25 @@ _BLOCKS_PER_REQUEST = 16
 _CONNECT_TIMEOUT_SECONDS = 2
 _READ_TIMEOUT_SECONDS = 10
 _MAX_ATTEMPTS = 2
-"""Short, because callers retry, and a waiting call holds a thread."""
+"""The timeouts and attempts of an S3 request. They are short, because callers retry, and a waiting
+call holds a thread.
+"""
 _OUTAGE_MEMORY_SECONDS = 60.0
-"""Longer than an executor waits between two attempts."""
+"""How long a failed request counts as an outage. This is longer than an executor waits between two
+attempts.
+"""
 
 _log = logs.get_logger("store")
 
 
 class BucketLocation(msgspec.Struct, frozen=True, kw_only=True):
-    """Where the objects are."""
+    """The location of the blobs' objects in S3."""
 
     bucket: str
     prefix: str = ""
-    """Empty, or ends with a slash."""
+    """The prefix of the object keys. It is empty, or ends with a slash."""
     endpoint: str = ""
-    """The server's URL. Empty: the one in the AWS configuration, or Amazon's."""
+    """The server's URL. If empty, the AWS configuration's endpoint is used, or else Amazon's."""
 
     @classmethod
     def parse(cls, url: str, endpoint: str = "") -> BucketLocation:
@@ -86,7 +92,7 @@ class Bucket:
 
     @cached_property
     def _client(self) -> BaseClient:
-        import boto3  # slow, and most servers have no bucket
+        import boto3  # slow to import, and most servers have no bucket
         from botocore.config import Config
 
         config = Config(
@@ -187,7 +193,10 @@ class S3BlobStore(CheckedBlobStore):
     def _update(
         self, digest: Digest, change: Callable[[_Entry | None], _Entry | None]
     ) -> _Entry | None:
-        """Replace the entry by ``change(entry)`` atomically, and return that. None is no entry."""
+        """Replace the entry by ``change(entry)`` atomically, and return that.
+
+        None stands for a missing entry.
+        """
         key = _ENTRY_PREFIX + ids.parse_digest(digest)
         while True:
             document = self._index.get_value(key)
@@ -199,7 +208,10 @@ class S3BlobStore(CheckedBlobStore):
                 return changed
 
     def _update_stored(self, digest: Digest, change: Callable[[_Entry], _Entry]) -> _Entry | None:
-        """Like ``_update``, but return None and change nothing unless the blob is stored."""
+        """Replace a stored blob's entry by ``change(entry)`` atomically.
+
+        Return None and change nothing if the blob is not stored.
+        """
         entry = self._update(digest, lambda e: change(e) if e and e.state == "stored" else e)
         return entry if entry and entry.state == "stored" else None
 

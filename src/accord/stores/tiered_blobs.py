@@ -1,7 +1,7 @@
 """A server's blobs: in files or MongoDB at first, and in a bucket once ``accord move-blobs`` has named one.
 
-The bucket's location is in the database, so all judicators agree on it. A blob is copied before it is
-removed, and lookups try the local store first. So none misses a blob that is being moved.
+The bucket's location is in the database, so all judicators agree on it. A blob is copied before it
+is removed, and lookups try the local store first. So no lookup misses a blob that is being moved.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ class TieredBlobStore(BlobStore):
     def _find_remote(self) -> S3BlobStore | None:
         if self._remote is None and (document := self._store.get_value(LOCATION_KEY)):
             bucket = Bucket(_read_location(document))
-            bucket.load_client()  # or the first status check would take the delay for an outage
+            bucket.load_client()  # or the first status check would mistake the delay for an outage
             self._remote = S3BlobStore(bucket, self._store, self._store.now)
         return self._remote
 
@@ -150,7 +150,8 @@ class TieredBlobStore(BlobStore):
             self._find_copy(digest, error).verify(digest)
 
     def digests(self) -> Iterator[Digest]:
-        # Not merged lazily: a blob could move from an unread local page to a remote page that was read.
+        # The lists are not merged lazily: a blob could move from an unread local page to a remote page
+        # that was read.
         local = list(self._local.digests())
         remote = self._find_remote()
         return (d for d, _ in itertools.groupby(merge(local, remote.digests() if remote else ())))

@@ -34,18 +34,18 @@ _MAX_UNCACHEABLE_KEYS = 1_000
 
 FIELDS_NOT_IN_KEY = frozenset(
     {
-        # Used after the compile step, which they affect only through the disk limit.
+        # These fields are used after the compile step, which they affect only through the disk limit.
         "execute",
         "data",
         "outputs",
         "cases",
-        "case_pack",  # their files are part of the source by then
+        "case_pack",  # The pack's files are part of the source by compile time.
         "stop_at_failure",
         "total_timeout",
         "check",
         "expected",
         "interactor",
-        # They decide where, when and how often the task runs, and who is notified when it ends.
+        # These fields decide where, when and how often the task runs, and who is notified when it ends.
         "redundancy",
         "deadline",
         "after",
@@ -53,7 +53,7 @@ FIELDS_NOT_IN_KEY = frozenset(
         "assimilate",
         "public",
         "ttl",
-        # It chooses the executor and the toolchain, and that toolchain is in the key.
+        # This field chooses the executor and the toolchain, and that toolchain is in the key.
         "requires",
     }
 )
@@ -68,9 +68,9 @@ class CompileEntry(msgspec.Struct, frozen=True, kw_only=True):
 
     verdict: Verdict
     step: StepResult
-    """Without its streams."""
+    """The compile step's result, without its stdout and stderr."""
     stream_sizes: tuple[int, int]
-    """Bytes of stdout and stderr."""
+    """The sizes of the step's stdout and stderr, in bytes."""
 
     @property
     def is_reproducible(self) -> bool:
@@ -177,7 +177,7 @@ class CompileCache:
         try:
             with closing(self._serialize_item(entry, sandbox, streams)) as item:
                 return self._cache.add(key, item)
-        except Invalid:  # it is too large
+        except Invalid:  # the work directory is too large
             with self._lock:
                 self._uncacheable[key] = None
             return False
@@ -196,7 +196,7 @@ class CompileCache:
     def _read(self, key: str, fd: int) -> CachedCompile | None:
         try:
             return CachedCompile(fd)
-        except Corrupt:  # written by another version
+        except Corrupt:  # another version of Accord wrote the entry
             self._cache.drop(key)
             return None
 

@@ -27,7 +27,9 @@ from accord.sandbox.guest.unzip import write_all
 CHUNK_BYTES = 1 << 20
 _CHECKSUM_BYTES = 32
 LARGE_ITEM_BYTES = 8 << 20
-"""From this size on, hashing an item costs much more than asking the ledger whether that has been done."""
+"""From this size on, the ledger is asked whether an item is already verified, because hashing it
+again would cost much more.
+"""
 _ITEM_NAME_PATTERN = re.compile(r"[a-z]+-[0-9a-f]{64}")
 _MAX_ITEM_DIVISOR = 4
 """An item may fill at most 1/N of the cache, so that it cannot evict all others."""
@@ -38,7 +40,7 @@ _log = logs.get_logger("executor.cache")
 
 
 class CacheFull(Exception):
-    """The item does not fit. Internal to this module."""
+    """The item does not fit in the cache. This error never leaves the module."""
 
 
 class CacheLedger(Protocol):
@@ -82,7 +84,7 @@ class CacheIndex:
 
     @property
     def size(self) -> int:
-        """In bytes, including items that are still being written."""
+        """The cache's size in bytes, including items that are still being written."""
         return self._total_bytes
 
     def touch(self, name: str) -> None:
@@ -104,7 +106,10 @@ class CacheIndex:
             self._make_room(0)
 
     def _make_room(self, size: int) -> bool:
-        """Evict until ``size`` bytes fit. The cache gives way before the disk reserve rejects new tasks."""
+        """Evict until ``size`` bytes fit.
+
+        The cache shrinks before the disk gets so full that new tasks are rejected.
+        """
         while True:
             space = disk.measure(self._root)
             is_short = space.free - size < 2 * space.reserve() or space.lacks_inodes(
@@ -308,7 +313,9 @@ class SharedCall:
         self.is_leader = is_leader
         """True if the caller must do the work."""
         self.has_result: bool | None = None
-        """Set by the leader. If it stays None, a waiter becomes the new leader."""
+        """Whether the leader's work produced a result. If it stays None, a waiter becomes the new
+        leader.
+        """
         self.finished = threading.Event()
 
 
@@ -322,7 +329,7 @@ class CallGroup(Protocol):
 
 
 class SingleFlight:
-    """The call group of this process."""
+    """Deduplicates concurrent work by name, among the threads of this process."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock

@@ -82,10 +82,10 @@ class EnvironmentSource(Protocol):
 class _Layer(msgspec.Struct):
     path: Path
     size: int
-    """In bytes."""
+    """The size of the layer's files in bytes."""
     users: int = 0
     trusted_until: float = -math.inf
-    """When (monotonic) its files must be checked again."""
+    """When (monotonic) the layer's files must be checked again."""
 
 
 class EnvironmentCache:
@@ -114,10 +114,12 @@ class EnvironmentCache:
         self._singleflight = SingleFlight(clock)
         self._lock = threading.Lock()
         self._layers: OrderedDict[str, _Layer] = OrderedDict()
-        """By key, the most recently used last."""
+        """The unpacked layers by key, the most recently used last."""
         self._reservations: list[DiskNeed] = []
         self._errors: LRUCache[_ErrorKey, str] = LRUCache(_MAX_REMEMBERED_ERRORS)
-        """So that a batch does not fetch a bad archive once per task."""
+        """Recent unpacking errors, which are remembered so that a batch does not fetch a bad
+        archive once per task.
+        """
         directory.mkdir(mode=0o700, parents=True, exist_ok=True)
         self._restore()
 
@@ -166,7 +168,10 @@ class EnvironmentCache:
         )
 
     def _hold(self, key: str, *, unchecked: bool = False) -> _Layer | None:
-        """Use a layer, if it exists. One that is due for a check counts only with ``unchecked``."""
+        """Mark a layer as in use and return it, or return None if it is not cached.
+
+        A layer that is due for a checksum check is returned only with ``unchecked``.
+        """
         with self._lock:
             if (layer := self._layers.get(key)) is None:
                 return None
@@ -184,7 +189,7 @@ class EnvironmentCache:
                 key = name.partition("-")[0]
                 self._layers[key].users -= 1
                 self._layers.move_to_end(key)
-                with suppress(FileNotFoundError):  # see _hold
+                with suppress(FileNotFoundError):  # someone may have cleaned up the disk
                     os.utime(self._layers[key].path)  # keeps the order across restarts
         self._evict_to_limit()
 
@@ -193,7 +198,7 @@ class EnvironmentCache:
     def _fetch_once(
         self, key: str, requested: Environment, lower: list[_Layer], unpacker: Unpacker, slot: int
     ) -> _Layer:
-        """Hold the layer above ``lower``. Fetches it, unless another run does meanwhile."""
+        """Mark the layer above ``lower`` as in use, fetching it unless another run does so first."""
         with self._singleflight.join(key, unpacker.stop):  # no result is shared, so runs take turns
             if (layer := self._hold(key) or self._check_and_hold(key)) is not None:
                 return layer
@@ -220,7 +225,7 @@ class EnvironmentCache:
         if (layer := self._hold(key, unchecked=True)) is None:
             return None
         digest, trusted_until = self._hash_layer(layer.path)
-        with suppress(OSError):  # without its checksum, it counts as damaged
+        with suppress(OSError):  # without the layer's checksum, it counts as damaged
             if (self._checksums_dir / key).read_bytes() == digest:
                 layer.trusted_until = trusted_until
                 return layer
@@ -259,7 +264,8 @@ class EnvironmentCache:
         max_bytes = self._max_bytes - sum(layer.size for layer in lower)
         with self._create_staging() as staging:
             self._download(archive, staging / ARCHIVE_NAME, unpacker.stop)
-            # Measured first, so that a decompression bomb neither evicts nor writes anything.
+            # The archive is measured first, so that a decompression bomb neither evicts nor writes
+            # anything.
             need = unpacker.measure(staging, max_bytes)
             self._evict_to_limit(need.size)
             with self._reserve(need):
@@ -275,7 +281,7 @@ class EnvironmentCache:
             (staging / FILES_NAME).rename(path)
             layer = _Layer(path, size, users=1)
             digest, layer.trusted_until = self._hash_layer(path)
-            with suppress(OSError):  # its next check then fetches it again
+            with suppress(OSError):  # the layer's next check then fetches it again
                 (self._checksums_dir / key).write_bytes(digest)
             with self._lock:
                 self._layers[key] = layer
@@ -306,7 +312,7 @@ class EnvironmentCache:
 
     @contextmanager
     def _reserve(self, need: DiskNeed) -> Iterator[None]:
-        """Keep room on the disk for files that the block writes. Raises OSError if there is none."""
+        """Reserve disk space for the duration of a ``with`` block. Raises OSError if there is none."""
         with self._lock:
             self._reservations.append(need)
         try:
@@ -321,7 +327,10 @@ class EnvironmentCache:
                 self._reservations.remove(need)
 
     def _measure_lacking_bytes(self) -> int:
-        """Return how much the reservations lack; negative if there is more. An inode counts as a block."""
+        """Return by how many bytes the reservations exceed the free space; negative if they fit.
+
+        A missing inode counts as one block.
+        """
         disk = os.statvfs(self._layers_dir)
         reserve = min(
             _MAX_DISK_RESERVE_BYTES, disk.f_blocks * disk.f_frsize // _DISK_RESERVE_DIVISOR
@@ -334,8 +343,9 @@ class EnvironmentCache:
         return max(size + reserve - disk.f_bavail * disk.f_frsize, lacking_inodes * disk.f_frsize)
 
     def shrink(self) -> None:
-        """Delete idle layers if that gives the disk its reserve back."""
-        with suppress(OSError), self._reserve(DiskNeed(0)):  # they would not be enough
+        """Delete idle layers if that restores the disk's minimum free space."""
+        # OSError means that deleting all idle layers would not be enough.
+        with suppress(OSError), self._reserve(DiskNeed(0)):
             pass
 
     def _evict_to_limit(self, incoming_bytes: int = 0) -> None:
@@ -358,8 +368,8 @@ class EnvironmentCache:
         return True
 
     def _delete_layer(self, path: Path) -> None:
-        with suppress(FileNotFoundError):  # see _hold
-            # Renamed first, so that a crash cannot leave half a layer.
+        with suppress(FileNotFoundError):  # someone may have cleaned up the disk
+            # The layer is renamed first, so that a crash cannot leave half a layer.
             shutil.rmtree(path.rename(self._staging_dir / path.name), ignore_errors=True)
 
 

@@ -126,7 +126,7 @@ class InputFetcher:
             return fd
 
     def download(self, content: Content, stop: threading.Event) -> Iterator[bytes]:
-        """Like ``chunks``, but for a blob that should not enter the cache."""
+        """Yield a blob's bytes from the judicator, without adding the blob to the cache."""
         digest = hashlib.sha256()
         offset = 0
         while offset < content.size:

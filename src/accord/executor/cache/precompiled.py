@@ -35,15 +35,17 @@ from accord.ports.sandbox import Command, Mount, OutputFile, Sandbox, SandboxPro
 from accord.sandbox.guest.unzip import looks_executable
 
 MOUNT_POINT = "/libraries"
-"""Used if the sandbox can remap paths. The real directory may be under /tmp, where a mount would keep the
-sandbox from being cleaned and reused.
+"""Where sandboxes see the libraries, if the sandbox can remap paths. The real directory may be
+under /tmp, where a mount would keep the sandbox from being cleaned and reused.
 """
 HEADER_LIST_FILE = "headers"
-"""Lists a library's headers, its compiler and its own files. It is rebuilt if any of them changes."""
+"""The file that lists a library's headers, its compiler and its own files. The library is rebuilt
+if any of them changes.
+"""
 _MAX_LIBRARY_FILES = 20_000
 _MAX_LIBRARY_BYTES = 1024 * MIB
 _MAX_LIBRARIES = 8
-"""The least recently used library is evicted first."""
+"""The maximum number of cached libraries. The least recently used library is evicted first."""
 _MIN_IDLE_SECONDS = 3600.0
 """An optional library evicts only one that has been unused this long. Otherwise a user who cycles through
 libraries could keep a CPU busy.
@@ -58,7 +60,9 @@ _BUILD_LIMITS = Limits(
     open_files=1024,
 )
 _FIXED_MTIME = 1_000_000_000
-"""Given to all library files, because Java's class archive records the mtime of its jar file."""
+"""The modification time of all library files, because Java's class archive records the mtime of its
+jar file.
+"""
 
 _log = logs.get_logger("executor.libraries")
 
@@ -223,7 +227,7 @@ class LibraryCache:
         except (OSError, SandboxError) as error:
             output.extend(str(error).encode())
             shutil.rmtree(staging, ignore_errors=True)
-            if disk.is_full_error(error):  # it will pass, so a later run tries again
+            if disk.is_full_error(error):  # a full disk is temporary, so a later run tries again
                 return
         if not stop.is_set():  # after a stop, the next run retries
             self._failed.add(directory.name)
@@ -240,7 +244,7 @@ class LibraryCache:
 
 
 def _log_build_error(build: Future[None]) -> None:
-    if error := build.exception():  # programs do without the library
+    if error := build.exception():  # programs compile without the library
         _log.warning("A library's build failed", extra={"action": "library_failed"}, exc_info=error)
 
 

@@ -21,7 +21,7 @@ from accord.sandbox.launch.code_bundle import read_source
 
 ARCHIVE_NAME = "archive"
 FILES_NAME = "files"
-"""In a staging directory."""
+"""The names of the archive and of its unpacked files within a staging directory."""
 PACKAGES_MOUNT_POINT = "/env"
 _SANDBOX_DISK_BYTES = MIB
 _MEMORY_BYTES = 1024 * MIB
@@ -38,14 +38,14 @@ if not any(glob.iglob("**/*.pyc", recursive=True)):
             if py_compile.compile(path, os.environ["HOME"] + "/pyc", quiet=2, invalidation_mode=mode):
                 tar.add(os.environ["HOME"] + "/pyc", importlib.util.cache_from_source(path))
 """
-"""Writes a tar archive of the packages' bytecode, unless they have some."""
+"""A script that writes a tar archive of the packages' bytecode, unless they already include bytecode."""
 
 
 class DiskNeed(msgspec.Struct, frozen=True):
-    """What files take on a disk."""
+    """The disk space and inodes that a set of files needs."""
 
     size: int
-    """In bytes."""
+    """The total size of the files in bytes."""
     inodes: int = 1
 
 
@@ -70,7 +70,9 @@ class Unpacker:
         self.stop = stop
 
     def measure(self, staging: Path, max_bytes: int) -> DiskNeed:
-        """Check the archive without writing anything, and return about what its files will take."""
+        """Check the archive without writing anything, and return roughly the disk space that its
+        files need.
+        """
         return self._run_script("measure", staging, max_bytes)
 
     def unpack_packages(self, staging: Path, max_bytes: int) -> DiskNeed:
@@ -185,7 +187,10 @@ class Unpacker:
 
 
 def require_mount(provider: SandboxProvider, directory: Path, target: str) -> Mount:
-    """Like ``mount_for``, but raises SandboxError if there can be no such mount."""
+    """Return a mount of an executor directory for a sandbox.
+
+    Raises SandboxError if programs could not read it.
+    """
     mount = mount_for(provider, directory, target)
     if mount is None:
         raise SandboxError(

@@ -1,4 +1,6 @@
-"""One test case. ``judge`` is the whole of it: launch the program, interact with it, check its output.
+"""Runs one test case.
+
+``judge`` launches the program, runs its interactor if any, and checks its output.
 
 A task without test cases is judged by the same function. ``cases`` decides which test case runs where.
 """
@@ -53,7 +55,9 @@ borderline: the CPU time of the same run varies by about as much.
 _MAX_BORDERLINE_RUNS = 3
 _PYTHON_MAIN_FILE = "main.py"
 _NUMPY_IMPORT_PATTERN = re.compile(rb"^[ \t]*(?:import|from)[ \t]+numpy\b", re.MULTILINE)
-"""Never matches across lines, which would take hours on a program full of empty lines."""
+"""Matches an import of numpy. It never matches across lines, which would take hours on a program
+full of empty lines.
+"""
 _MIN_CASES_FOR_PRELOAD = 3
 
 replace = msgspec.structs.replace
@@ -63,16 +67,20 @@ class CasePlan(msgspec.Struct, frozen=True, kw_only=True):
     """The test cases of a task."""
 
     spec: Spec
-    """With the test cases, checks and files of the pack inlined."""
+    """The task's spec, with the test cases, checks and files of the pack inlined."""
     test_set: TestSet | None = None
     """The header of the pack, if there is one."""
     is_problem: bool = False
     hidden_indexes: frozenset[int] = frozenset()
     """The hidden test cases, whose outputs must not be disclosed."""
     first_confidential: int = NO_CASE_CUTOFF
-    """The index from which on the task's user may not read the test cases."""
+    """The index of the first test case that the task's user may not read. All later ones are
+    confidential too.
+    """
     score_rules: tuple[tuple[ScoreRule, ...], ...] = ()
-    """For each test case of a problem that has a Kattis output validator."""
+    """The scores that a Kattis output validator may give, for each test case. Empty without such a
+    validator.
+    """
     snapshot: Path | None = None
     """The prepared work directory; None if the source is written for each test case."""
 
@@ -94,15 +102,15 @@ class CaseOutcome(msgspec.Struct, frozen=True, kw_only=True):
     index: int
     result: Result
     share: float
-    """The fraction of its points that it earned."""
+    """The fraction of the test case's points that it earned."""
     points: float | None = None
-    """The points themselves, if a Kattis output validator gave them."""
+    """The absolute score, if a Kattis output validator gave one."""
     streams: tuple[bytes | SpilledStream, ...] = (b"", b"")
-    """stdout and stderr."""
+    """The program's stdout and stderr."""
     file_paths: dict[Digest, str] = {}
     """The files that hold the result's output files."""
     runs: int = 1
-    """How often it ran. This is the fastest run."""
+    """How often the test case ran. This outcome describes the fastest run."""
 
 
 def judge(
@@ -240,7 +248,9 @@ def create_checker_runner(
 
 
 def run_case(run: Run, runner: ProgramRunner, plan: CasePlan, index: int) -> CaseOutcome:
-    """Run a test case; a problem's again while it ends just over a time limit. Raises if it cannot be run.
+    """Run a test case.
+
+    A problem's test case is repeated if it ends just over a time limit. Raises if it cannot be run.
 
     If the runner is open, it must be prepared and unused. It is cleaned up afterwards.
     """
@@ -273,7 +283,8 @@ def _slowness(outcome: CaseOutcome) -> tuple[bool, float]:
 def _read_case_input(run: Run, plan: CasePlan, index: int, content: Content) -> Iterator[bytes]:
     """Yield an input, normalized if it is a test file that was saved on Windows.
 
-    Submitters who write their own test cases may mean a CRLF. Checks normalize their expected outputs.
+    Submitters who write their own test cases may use CRLF on purpose. Checks normalize their
+    expected outputs.
     """
     case = plan.spec.cases[index]
     chunks = run.read(content)
@@ -350,7 +361,10 @@ def _run_passes(
 def _run_first_pass(
     run_pass: Callable[[TestMode], tuple[Result, CheckResult]], plan: CasePlan, index: int
 ) -> tuple[Result, CheckResult]:
-    """A function test runs in the program's process if it finds that it cannot be isolated."""
+    """Run the first pass of a test case.
+
+    A function test runs in the program's process if it finds that it cannot be isolated.
+    """
     case = plan.spec.cases[index]
     tester = plan.spec.interactor
     if tester is None or case.unisolated or not function_tests.has_function_tests(plan.spec):
@@ -390,7 +404,10 @@ def _detach_stream(outputs: Outputs, name: str) -> bytes | SpilledStream:
 
 
 def _with_peak_usage(result: Result, previous: Result) -> Result:
-    """Limits apply to each pass, so a test case reports the highest usage of any pass."""
+    """Return the result with the peak usage of this pass and the previous one.
+
+    Limits apply to each pass, so a test case reports the highest usage of any pass.
+    """
     if previous.execute is None or result.execute is None:
         return result
     peak_usage = {
@@ -463,7 +480,10 @@ def module_to_preload(spec: Spec, read: Callable[[Content], Iterable[bytes]]) ->
 
 
 def _can_preload_numpy(spec: Spec, read: Callable[[Content], Iterable[bytes]]) -> bool:
-    """The task needs several test cases, and no other file, which could shadow a module that numpy uses."""
+    """Return whether the program imports numpy, and numpy may be imported ahead of it.
+
+    The task needs several test cases, and no other file, which could shadow a module that numpy uses.
+    """
     source = spec.source
     if source is None or source.zip or list(source.files) != [_PYTHON_MAIN_FILE]:
         return False

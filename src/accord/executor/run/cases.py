@@ -57,11 +57,15 @@ from accord.executor.run.program_runner import MAX_OUTPUT_NAME_BYTES, ProgramRun
 from accord.executor.spool import read_file_chunks
 
 _MAX_STREAM_BYTES = 1 << 30
-"""Per stream, for all test cases together."""
+"""The maximum size of stdout or stderr, for all test cases together."""
 _MAX_CHUNK_CASES = 32
-"""A chunk's outputs are in memory until it ends, and users see them only then."""
+"""The most test cases that are lent to another slot at once. A chunk's outputs are in memory until
+it ends, and users see them only then.
+"""
 _CHUNKS_PER_SLOT = 2
-"""A chunk is this fraction of a slot's even share, so chunks shrink and the slots end at the same time."""
+"""A chunk is a slot's even share of the pending test cases divided by this, so chunks shrink and
+the slots end at the same time.
+"""
 _SMALL_SOURCE_BYTES = 64 << 10
 _FEW_CASES = 30
 """Up to these sizes, writing the source for each test case is faster than using a snapshot."""
@@ -70,7 +74,9 @@ replace = msgspec.structs.replace
 
 
 class ChunkReport(msgspec.Struct, frozen=True, kw_only=True):
-    """What became of a chunk: its finished test cases, and the failure that ended it, if any."""
+    """The outcome of a chunk of test cases: its finished test cases, and the failure that ended it,
+    if any.
+    """
 
     outcomes: tuple[CaseOutcome, ...] = ()
     failure: Failure | None = None
@@ -122,7 +128,7 @@ def _run_released_cases(run: Run, runner: ProgramRunner, plan: CasePlan, queue: 
 
 def _switch_to_confidential(run: Run, runner: ProgramRunner) -> None:
     """Wait until no other run could learn of the hidden test cases. Raises Stopped."""
-    runner.clean_up()  # the compiler's
+    runner.clean_up()  # closes the compiler's sandbox
     if not run.observer.wait_for_privacy():
         run.started = False  # only the samples ran, and repeating them is free
         run.control.cancel(StopReason.HANDED_BACK)
@@ -160,7 +166,8 @@ def _try_case(run: Run, runner: ProgramRunner, plan: CasePlan, index: int) -> Ch
         try:
             outcome = run_case(run, runner, plan, index)
             confirm_verdict(run, outcome.result.verdict)
-            run.interruption = ""  # it did no harm, and cannot affect the next test case
+            # The interruption did no harm, and cannot affect the next test case.
+            run.interruption = ""
             report = ChunkReport(outcomes=(outcome,))
         except Exception as error:  # noqa: BLE001 - it becomes the outcome of the whole run
             is_stopped = run.control.stop.is_set()
@@ -204,7 +211,8 @@ def _exceeds_total_timeout(spec: Spec, seconds: float) -> bool:
 def _needs_snapshot(plan: CasePlan) -> bool:
     """Return False for a single run, and for few test cases of one small source file."""
     spec = plan.spec
-    if len(spec.cases) * max_passes(spec) == 1 and not plan.is_problem:  # which may repeat a case
+    # A problem may repeat a test case, so even a single one can run more than once.
+    if len(spec.cases) * max_passes(spec) == 1 and not plan.is_problem:
         return False
     if spec.compile or spec.data or (spec.source and spec.source.zip):
         return True
@@ -227,7 +235,7 @@ class CaseQueue:
         self._case_count = count = len(plan.spec.cases)
         self._first_held = count if run.is_confidential else min(count, plan.first_confidential)
         self._pending = list(range(self._first_held))
-        """A heap."""
+        """The indexes of the test cases that are waiting to run, as a heap."""
         self._handed_out: set[int] = set()
         """The first index of each set of identical test cases of which one runs or has run."""
         self._loans = 0
@@ -351,15 +359,17 @@ class CaseMerger:
         self.identical_cases = (
             find_identical_cases(plan.spec) if plan.is_problem else [[n] for n in range(len(cases))]
         )
-        """For each test case, the indexes of all that share one run."""
+        """For each test case, the indexes of all identical test cases, which share one run."""
         self.merged_end = 0
         """The index after the last merged test case."""
         self._unmerged: dict[int, CaseOutcome] = {}
         """Finished test cases that wait for an earlier one, by their first identical test case."""
         self._reusable: dict[int, CaseOutcome] = {}
-        """Merged test cases that stand for later ones too, likewise."""
+        """Merged outcomes that later identical test cases reuse, keyed by the first identical test case."""
         self._timed: set[int] = set()
-        """The runs that the total times include, likewise."""
+        """The runs that the total times already include, each identified by its first identical
+        test case.
+        """
         self._grader_feedback: Feedback | None = None
         """Why the grader failed, if it did."""
         self._results: list[CaseResult] = []

@@ -36,7 +36,7 @@ _BUILTIN_CHECKER_PATH = f"{_CHECKER_MOUNT_POINT}/accord/checker/main.py"
 _CHECKER_PACKAGES = ("accord", "jsonschema_rs")
 
 ChunkSource = Callable[[], Iterable[bytes]]
-"""Returns the same bytes, in chunks, on every call."""
+"""A function that returns the same bytes, in chunks, on every call."""
 
 
 def _do_nothing() -> None:
@@ -53,7 +53,7 @@ class RunOutput(msgspec.Struct, frozen=True, kw_only=True):
     stdin: Content | None
     stdout: ChunkSource
     stdout_size: int
-    """In bytes."""
+    """The size of the program's stdout in bytes."""
     output_files: Mapping[str, Content]
 
 
@@ -72,7 +72,7 @@ class CheckerRequest(msgspec.Struct, frozen=True, kw_only=True):
     """Called once the checker has been started."""
     mounts: tuple[Mount, ...] = ()
     preload_module: str = ""
-    """A Python module that may be imported before it starts."""
+    """A Python module that may be imported before the checker starts."""
 
 
 class CheckerRunner:

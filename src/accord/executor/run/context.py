@@ -44,7 +44,7 @@ class RunContext(msgspec.Struct, frozen=True, kw_only=True):
     settings: SandboxSettings
     clock: Clock
     open_live_input: Callable[[TaskId], AbstractContextManager[int]]
-    """Returns a context with the read end of a pipe that carries a task's live input."""
+    """A function that returns a context with the read end of a pipe that carries a task's live input."""
 
 
 class StopReason(enum.Enum):
@@ -59,7 +59,9 @@ class RunControl:
 
     def __init__(self) -> None:
         self.stop = threading.Event()
-        """Set if the run is stopped, and while it runs a test case that is no longer needed."""
+        """An event that is set if the run is stopped, and while it runs a test case that is no
+        longer needed.
+        """
         self.stop_reason: StopReason | None = None
         self.case_cutoff = NO_CASE_CUTOFF
         """Test cases from this index on are no longer needed."""
@@ -123,21 +125,23 @@ class CaseChunk(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class CaseLender(Protocol):
-    """The side of a run that other slots borrow test cases from. Thread-safe."""
+    """The interface through which other slots borrow a run's test cases. Thread-safe."""
 
     @property
     def has_pending(self) -> bool:
         """True if there are test cases that no slot has started."""
 
     def lend(self, slots: int) -> CaseChunk | None:
-        """Give away a share of the pending test cases that suits ``slots`` slots; None if there are none."""
+        """Lend a chunk of the pending test cases, sized for sharing among ``slots`` slots; None if
+        there are none.
+        """
 
     def take_back(self, chunk: CaseChunk, report: bytes) -> None:
         """End a loan with its encoded ``ChunkReport``. Cases that are missing from it are pending again."""
 
 
 class RunObserver:
-    """Follows a run. This one ignores everything, so the run uses only its own slot."""
+    """Receives a run's progress events. This base class ignores them, so the run uses only its own slot."""
 
     def enter_phase(self, phase: Phase) -> None:
         """Note that the task has entered a phase."""
@@ -165,7 +169,9 @@ class Run(msgspec.Struct, kw_only=True):
     context: RunContext
     assignment: AssignedReplica
     directory: Path
-    """For the replica's files. Its parent must exist; it is created when needed, and never removed."""
+    """The directory for the replica's files. Its parent must exist; it is created when needed, and
+    never removed.
+    """
     slot: int = 0
     cpu_count: int = 0
     """The CPUs that the program may use; 0 for all."""
@@ -174,7 +180,9 @@ class Run(msgspec.Struct, kw_only=True):
     pack: PackReader | None = None
     """The task's test case pack, once it is open."""
     is_confidential: bool = False
-    """True once its sandboxes, including those of checkers, see test cases that its user may not read."""
+    """True once the run's sandboxes, including those of checkers, see test cases that its user may
+    not read.
+    """
     started: bool = False
     """True once a program has been started."""
     cleanup_error: str | None = None
@@ -182,11 +190,13 @@ class Run(msgspec.Struct, kw_only=True):
     first_phase_at: float | None = None
     """When (monotonic) fetching ended."""
     specs: dict[object, Spec] = msgspec.field(default_factory=dict)
-    """The programs that it has run, checkers included. One for each language and command."""
+    """The programs that this run has executed, including checkers: one for each language and command."""
     interruption: str = ""
-    """What may have interfered with one of their steps from outside; see ``machine_faults``."""
+    """A description of an outside event, such as a signal or a pause, that may have disturbed a
+    step. Empty if there was none.
+    """
     started_at: float = 0.0
-    """When it was created, in seconds since the epoch."""
+    """When the run was created, in seconds since the epoch."""
 
     def __post_init__(self) -> None:
         self.started_at = self.context.clock.now()

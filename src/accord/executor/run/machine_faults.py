@@ -19,7 +19,7 @@ from accord.executor.spool import OutputCapture
 from accord.ports.sandbox import CommandResult
 
 _KILL_SIGNALS = (signal.SIGKILL, signal.SIGTERM)
-"""What out-of-memory killers, service managers and administrators send."""
+"""The signals that out-of-memory killers, service managers and administrators send."""
 _SHELL_SIGNAL_OFFSET = 128
 _KILLED_CHILD_PATTERN = re.compile(
     rb"(?:Killed|Terminated) signal terminated|terminated with signal (?:9|15)\b"  # gcc
@@ -30,7 +30,9 @@ _KILLED_CHILD_PATTERN = re.compile(
 )
 _MESSAGE_SEARCH_BYTES = 4096
 _MIN_INTERRUPTION_SECONDS = 1.0
-"""For the program's own timeouts. The sandbox accounts for shorter pauses when it applies the wall limit."""
+"""The shortest pause of the machine that counts as an interruption, because it may trigger the
+program's own timeouts. The sandbox accounts for shorter pauses when it applies the wall limit.
+"""
 
 
 def note_interruption(run: Run, result: CommandResult, *messages: OutputCapture) -> None:
@@ -63,7 +65,7 @@ def _reports_killed_child(stream: OutputCapture) -> bool:
 
 
 def confirm_verdict(run: Run, verdict: Verdict) -> None:
-    """Raise the error of ``find_machine_fault`` unless the verdict is ok."""
+    """Raise an error if the verdict is not ok and a fault of the machine may have caused it."""
     # A pause also counts toward a total timeout, which fails a later test case.
     may_be_wrong = verdict is not Verdict.OK or (
         run.interruption and run.assignment.task.spec.total_timeout
@@ -73,7 +75,10 @@ def confirm_verdict(run: Run, verdict: Verdict) -> None:
 
 
 def find_machine_fault(run: Run) -> SandboxError | None:
-    """Return what else may have made the run fail. No checker may be running: this uses its sandbox."""
+    """Return the fault of the machine that may have made the run fail, if any.
+
+    No checker may be running: this uses its sandbox.
+    """
     if run.control.stop.is_set():
         return None
     context = run.context

@@ -19,13 +19,13 @@ from accord.executor.spool import OutputCapture
 
 STREAM_NAMES = ("stdout", "stderr")
 COMPILE_PREFIX = "compile_"
-"""Starts the names of the compile step's streams."""
+"""The prefix of the names of the compile step's streams."""
 
 ContentReader = Callable[[Content], Iterator[bytes]]
 
 
 class Outputs:
-    """Captures and files in the replica's directory, whose names start with ``prefix``.
+    """The captured streams and the files in the replica's directory, whose names start with ``prefix``.
 
     Those without a prefix are the task's own: users follow their streams and phases live.
     ``read_input`` replaces ``Run.read``.

@@ -53,11 +53,11 @@ from accord.ports.sandbox import (
 from accord.sandbox.guest.unzip import MAX_TEXT_BYTES, looks_executable, normalize_if_source
 
 MAX_OUTPUT_NAME_BYTES = 128 << 10
-"""The total for all output file names, including dropped ones, because the task document stores them.
-Further files are dropped and listed as ``…``.
+"""The maximum total size of all output file names, including dropped ones, because the task
+document stores them. Further files are dropped and listed as ``…``.
 """
 _MAX_SNAPSHOT_FILES = 100_000
-"""Includes directories."""
+"""The maximum number of files and directories in a snapshot."""
 
 StepOutcome = tuple[StepResult, Verdict]
 """A step's result without its streams, which stay in the ``Outputs``, and its verdict."""
@@ -164,7 +164,7 @@ class ProgramRunner:
         self._run.control.attach(self._sandbox)
 
     def hand_over(self, run: Run) -> None:
-        """Make the open sandbox that of a later run, so that stopping that run kills it."""
+        """Transfer the open sandbox to a later run, so that stopping that run kills it."""
         self._run.control.detach(self.sandbox)
         self._run = run
         run.control.attach(self.sandbox)
@@ -346,8 +346,8 @@ class ProgramRunner:
     ) -> StepOutcome:
         """Run the prepared program. ``pipes`` connect it to another one, instead of stdin and stdout.
 
-        ``overtime`` and ``on_start`` are those of ``Command``.
-        Raises Stopped, SandboxError, or OSError if its output cannot be kept.
+        The program is killed only at ``overtime`` times its time limits. ``on_start`` is called
+        when it is started. Raises Stopped, SandboxError, or OSError if its output cannot be kept.
         """
         command = replace(
             self.build_command(step, stdin, record_exceptions=record_exceptions),

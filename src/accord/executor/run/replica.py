@@ -103,7 +103,8 @@ def _build_finished(run: Run, end: Result | Failure | None) -> FinishedReplica:
     is_handed_back = run.control.stop_reason is StopReason.HANDED_BACK and not run.started
     started = run.started or isinstance(end, Result)
     if end is None and has_confidential_cases(run.assignment.task):
-        started = started and run.is_confidential  # the compiler and the samples use no attempt
+        # Running only the compiler and the samples does not use up an attempt.
+        started = started and run.is_confidential
     return FinishedReplica(
         task=run.assignment.task.id,
         number=run.assignment.number,

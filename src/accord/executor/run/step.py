@@ -25,11 +25,13 @@ from accord.sandbox.launch.mounts import STDIN_MEMFD_NAME
 _MAX_MEMORY_STDIN_BYTES = 64 << 20
 """Stdin up to this size is held in memory and is seekable. Larger input is piped from a file."""
 _HEAP_ERROR_SEARCH_BYTES = 256 << 10
-"""The end of stderr that is searched. The error is followed by a stack trace of up to 1,024 frames."""
+"""How much of the end of stderr is searched for an out-of-memory error. The error is followed by a
+stack trace of up to 1,024 frames.
+"""
 _UNBUFFERED_ENV = {"PYTHONUNBUFFERED": "1", "PERL5OPT": "-M5;$|=1"}
-"""Makes interpreters flush every line."""
+"""Environment variables that make interpreters flush every line."""
 _STDBUF_ENV = {"_STDBUF_O": "L"}
-"""Makes libc flush every line, if the ``stdbuf`` library is preloaded."""
+"""Environment variables that make libc flush every line, if the ``stdbuf`` library is preloaded."""
 
 
 def build_argv(
@@ -53,7 +55,7 @@ def build_argv(
 @functools.cache
 def live_output_env(*, in_image: bool = False) -> dict[str, str]:
     """Return the variables that make programs flush every line, as far as this host supports it."""
-    if in_image:  # it cannot load the host's library
+    if in_image:  # a program in an image cannot load the host's library
         return _UNBUFFERED_ENV
     candidates = (f"/usr/{directory}/coreutils/libstdbuf.so" for directory in ("libexec", "lib"))
     library = next((path for path in candidates if Path(path).exists()), None)

@@ -36,9 +36,13 @@ from accord.ports.sandbox import Command, CommandResult, LapStarter, OutputSink
 from accord.sandbox.guest.unzip import write_all
 
 _IDLE_CPU_SECONDS = 2.0
-"""What a worker may use between two tasks, mostly to store the next one's files. Nobody is charged for it."""
+"""The CPU time that a worker may use between two tasks, mostly to store the next one's files.
+Nobody is charged for it.
+"""
 _IDLE_WALL_SECONDS = 120.0
-"""A backstop against a worker that does not read its request. The slot stops an idle one sooner."""
+"""The wall time limit between two tasks, for a worker that does not read its request. The slot
+stops an idle one sooner.
+"""
 _CHUNK_BYTES = 1 << 20
 _MAX_LINE_BYTES = 200
 _FILE_LINE = re.compile(rb"file (\d{1,15}) (\w[\w.-]{0,99})\n")
@@ -49,7 +53,9 @@ replace = msgspec.structs.replace
 
 
 def warm_key(task: Task) -> object:
-    """Return what tasks must have in common to share a worker, or None if the task's is never kept."""
+    """Return what tasks must have in common to share a worker, or None if this task's worker is
+    never kept.
+    """
     spec = task.spec
     if not spec.warm_worker or task.user == AUDIT_USER:  # audits run programs of any user
         return None
@@ -71,7 +77,7 @@ class WarmWorkerHolder:
         """Run a task on the worker, or on a new one if that has died. Raises like ``ProgramRunner``."""
         key = warm_key(run.assignment.task)
         try:
-            # The slot has compared them too, but this check keeps users apart whatever its state.
+            # The slot has compared the keys too, but this check keeps users apart whatever its state.
             is_own = key is not None and key == self._key
             result = self._worker.serve(run, outputs) if self._worker and is_own else None
             if result is None:
@@ -102,13 +108,13 @@ class _WarmWorker:
         self._resources = ExitStack()
         self._resources.enter_context(self._runner)
         self._files = _source_files(self._spec)
-        """The source files that it has received and not been told to remove."""
+        """The source files that the worker has received and not been told to remove."""
         self._sinks: tuple[OutputSink, OutputSink] = (_discard, _discard)
         self._stop = threading.Event()
         self._start_lap: Future[LapStarter] = Future()
         self._exit: Future[CommandResult] = Future()
         self._before = CommandResult(wall_time=0.0, cpu_time=0.0, peak_memory=0)
-        """Its usage when the current task began."""
+        """The worker's usage when the current task began."""
         self.is_reusable = False
 
     def start(self, outputs: Outputs) -> Result:
@@ -130,9 +136,10 @@ class _WarmWorker:
         with self._capture_output(outputs):
             thread.start()
             self._resources.callback(thread.join)
-            self._resources.callback(requests.close)  # which wakes the thread
+            self._resources.callback(requests.close)  # closing it wakes the thread
             self._resources.callback(self._stop.set)
-            with suppress(BrokenPipeError):  # it has exited, which is its result
+            # The program has exited, and that exit is the task's result.
+            with suppress(BrokenPipeError):
                 write_all(self._requests, self._encode_header({}, []) + b"\n")
             return self._finish_task(outputs, self._reader.readline(_MAX_LINE_BYTES))
 
@@ -143,7 +150,8 @@ class _WarmWorker:
         run.raise_if_stopped()
         try:
             self._send_files(_source_files(run.assignment.task.spec))
-            # Only now, so that the time to fetch its files is not the program's.
+            # Start measuring only now, so that the program is not charged for fetching the task's
+            # files.
             before = self._start_lap.result()(self._spec.execute.limits)
             if before is None:
                 return None
@@ -174,7 +182,7 @@ class _WarmWorker:
 
     @contextmanager
     def _capture_output(self, outputs: Outputs) -> Iterator[None]:
-        """Make the program's output that of the current task."""
+        """Redirect the program's output to the streams of the current task."""
         secrets = secrets_of(self._spec.execute)
         stdout, stderr = (stream.append for stream in outputs.open_streams())
         if secrets:

@@ -161,7 +161,7 @@ class Dispatcher:
         self._queue.finish(activity, reusable=reusable)
         if not reusable:  # this slot's thread exits, so another must check the queue
             self._jobs.idle_slots.wake()
-            self._jobs.push_ready.notify()  # a waiting job may have counted on it
+            self._jobs.push_ready.notify()  # a waiting job may have needed this slot
         self._jobs.job_done.notify_all()
 
     def samples(self) -> list[Sample]:

@@ -43,7 +43,9 @@ from accord.executor.workers.shared import SharedCalls, SharedParts
 from accord.sandbox.pool import IDLE_TTL_SECONDS
 
 WORKER_IDLE_TTL_SECONDS = IDLE_TTL_SECONDS
-"""An idle worker is worth its memory only while it has warm sandboxes."""
+"""How long an idle worker process is kept. An idle worker is worth its memory only while it has
+warm sandboxes.
+"""
 WARM_WORKER_IDLE_TTL_SECONDS = 30
 _WARM_WORKER_CHECK_SECONDS = 1
 """How long an idle warm worker can delay hidden test cases, or hold memory that a running task reserved."""
@@ -54,7 +56,7 @@ _log = logs.get_logger("executor.slots")
 
 
 class SlotParts(msgspec.Struct, frozen=True):
-    """What all slots have in common."""
+    """The components that all slots share."""
 
     jobs: JobTable
     dispatcher: Dispatcher
@@ -77,7 +79,9 @@ class Slot:
         self._worker: WorkerHandle | None = None
         self._gate_pass = GatePass()
         self._warm_job: Job | None = None
-        """The last job of the warm worker, while that is alive. The slot keeps its gate pass."""
+        """The last job of the warm worker, while that is alive. The slot keeps that job's admission
+        by the exposure gate.
+        """
         self._warm_key: object = None
         self._held = ExitStack()
         """The environments of the current work, or of the warm worker."""
@@ -99,7 +103,7 @@ class Slot:
         self._close_worker()
 
     def _take_while_warm(self) -> Activity | None:
-        """Wait for work while there is a warm worker, and stop that unless the work is for it."""
+        """Wait for work while there is a warm worker, and stop that worker unless it can do the work."""
         if self._warm_job is None:
             return None
         activity = None
@@ -155,7 +159,8 @@ class Slot:
         spool = self._parts.spool
         if not isinstance(end, Result):
             spool.drop_files(entry.key)
-        if end is None:  # no need to spool: the end of the registration implies it
+        # An empty outcome needs no spooling, because the end of the registration implies it.
+        if end is None:
             return
         try:
             spool.write(entry, encoded)
@@ -238,7 +243,7 @@ class Slot:
         if self._worker is not None:
             try:
                 return _start_work(self._worker, work)
-            except OSError:  # it died or hung while it was idle, which is no replica's failure
+            except OSError:  # The worker died or hung while it was idle, so no replica has failed.
                 self._close_worker(kill=True)
         self._worker = WorkerHandle(self._parts.launcher, self._number)
         return _start_work(self._worker, work)

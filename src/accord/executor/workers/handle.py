@@ -22,12 +22,16 @@ from accord.executor.workers.messages import (
 )
 
 STOP_TIMEOUT_SECONDS = 75.0
-"""A worker that has not ended a stopped work by then is killed. It gives up on a sandbox sooner."""
+"""A worker is killed if it takes longer than this to end a stopped run. Its own timeout for
+emptying a sandbox is shorter.
+"""
 RESPONSE_TIMEOUT_SECONDS = 15
-"""A worker hangs if it leaves a ping or a message unanswered for this long."""
+"""A worker counts as hung if it leaves a ping or a message unanswered for this long."""
 _PING_INTERVAL_MS = 2000
 _PING = Borrow(sequence=-1, slots=0)
-"""No work has this number, so the response is an empty loan."""
+"""A request that only checks that the worker responds. No work item has this sequence number, so
+nothing is lent.
+"""
 
 
 class WorkerHandle:
@@ -49,7 +53,7 @@ class WorkerHandle:
         self._work_poll.register(self.work, select.POLLIN)
         self._is_hung = False
         self.sequence = 0
-        """Of the current or last work."""
+        """The sequence number of the worker's current or last work item."""
         self._interrupt_lock = threading.Lock()
         self._loan_lock = threading.Lock()
         self._deadline: threading.Timer | None = None
@@ -67,7 +71,7 @@ class WorkerHandle:
         with self._interrupt_lock:
             try:
                 self._connections.interrupts.send(message)
-            except OSError:  # it is dead, or has not read its interrupts for a long time
+            except OSError:  # the worker is dead, or has not read its interrupts for a long time
                 self._process.kill()
             if message.reason is not None:
                 self._start_deadline()
@@ -98,7 +102,8 @@ class WorkerHandle:
         """Borrow or return test cases. A dead worker has none; its own slot reports the failure."""
         with self._loan_lock, suppress(EOFError, OSError):
             try:
-                if not self._is_hung:  # a late response would be taken for that of this request
+                # A late response would be mistaken for the response to this request.
+                if not self._is_hung:
                     self._connections.loans.send(request)
                     loan: Loan = self._connections.loans.recv()
                     return loan

@@ -19,26 +19,32 @@ from accord.sandbox.linux import LinuxSandboxProvider
 from accord.sandbox.pool import wait_for_exit
 
 _EXIT_TIMEOUT_SECONDS = 10.0
-"""For a worker to destroy its pooled sandboxes, and again for it to die if it has to be killed."""
+"""How long to wait for a worker to destroy its pooled sandboxes, and again for it to die if it has
+to be killed.
+"""
 _TEMPLATE_TIMEOUT_SECONDS = 120.0
-"""The template responds within a second, but an overloaded machine takes much longer to start it."""
+"""The timeout for the template process's first response. The template responds within a second, but
+an overloaded machine takes much longer to start it.
+"""
 _FORK_TIMEOUT_SECONDS = 15.0
-"""For a template that has responded before."""
+"""The timeout for a fork, once the template process has responded before."""
 _TEMPLATE_MAIN = (
     "import gc, sys; gc.disable(); sys.path[:] = sys.argv[2:]; "
     "from accord.executor.workers.template import main; main(int(sys.argv[1]))"
 )
-"""A collection would leave holes in the template's pages, which each worker would then fill and copy."""
+"""The template process's startup code. It disables garbage collection, which would leave holes in
+the template's pages, which each worker would then fill and copy.
+"""
 
 
 class WorkerProcess(Protocol):
     """A started worker."""
 
     def kill(self) -> None:
-        """End it without waiting. Thread-safe, and harmless after ``reap``."""
+        """End the worker without waiting. Thread-safe, and harmless after ``reap``."""
 
     def reap(self) -> None:
-        """Once its connections are closed, wait until it and its sandboxes are gone. Call once."""
+        """Once the worker's connections are closed, wait until it and its sandboxes are gone. Call once."""
 
 
 class WorkerLauncher(Protocol):
@@ -48,10 +54,13 @@ class WorkerLauncher(Protocol):
         """Begin any preparation that does not need the setup. Does not block."""
 
     def configure(self, setup: WorkerSetup) -> None:
-        """Call once, before ``launch``."""
+        """Provide the settings that all workers share. Call this once, before ``launch``."""
 
     def launch(self, slot: int, connections: Connections) -> WorkerProcess:
-        """Start a worker, and hand it these ends. Thread-safe. Raises SandboxError or OSError."""
+        """Start a worker, and hand it these ends of the socket pairs.
+
+        Thread-safe. Raises SandboxError or OSError.
+        """
 
     def close(self) -> None:
         """Kill the remaining workers. Idempotent."""
@@ -107,7 +116,7 @@ class ProcessLauncher:
         """Return the connection to the template, which is started if it is not running."""
         if self._closed:
             raise SandboxError("The executor is stopping.")
-        # It sends nothing unasked, so a readable connection means that it has exited.
+        # The template process sends nothing unasked, so a readable connection means that it has exited.
         if self._template is not None and not self._template[1].poll():
             return self._template[1]
         self._stop_template()

@@ -46,22 +46,25 @@ class Work(NamedTuple):
     """A replica to run, or only a chunk of its test cases."""
 
     sequence: int
-    """Counts the works of this worker."""
+    """The number of this work item among those sent to the worker."""
     assignment: bytes
     cpu_count: int
     progress_delay: float
     """Seconds for which phases and output are held back, so that a short run sends only its result."""
     has_idle_slots: bool
-    """If True, test cases are offered at once."""
+    """If True, test cases are offered to other slots at once."""
     chunk: CaseChunk | None = None
 
 
 class StopWarmWorker(NamedTuple):
-    """Sent between works. The response is a ``Reply`` with False if the sandbox could not be cleaned up."""
+    """Asks the worker to kill the program that it keeps alive between work items.
+
+    The response is a ``Reply`` with False if the sandbox could not be cleaned up.
+    """
 
 
 class Interrupt(NamedTuple):
-    """Stops a work for ``reason``, or else only its test cases from ``case_cutoff`` on."""
+    """Stops a work item for ``reason``, or else only its test cases from ``case_cutoff`` on."""
 
     sequence: int
     reason: StopReason | None
@@ -69,11 +72,11 @@ class Interrupt(NamedTuple):
 
 
 class Progress(NamedTuple):
-    """What has changed since the last such message."""
+    """The changes to a run's phase and output since the previous ``Progress`` message."""
 
     phase: Phase | None
     streams: dict[str, tuple[bytes, int]]
-    """By name, the arguments of ``StreamMirror.extend``."""
+    """For each stream name, the new bytes at the stream's beginning, and the stream's total size."""
     offers_cases: bool
 
 
@@ -96,24 +99,29 @@ class Reply(NamedTuple):
     value: Any = None
     error: Exception | None = None
     cause: OSError | None = None
-    """Of the error. Pickling drops it, but it decides how a failure is classified."""
+    """The ``__cause__`` of the error. Pickling drops it, but it decides how a failure is classified."""
 
 
 class WorkDone(NamedTuple):
-    """The last message of a work."""
+    """The last message of a work item."""
 
     outcome: bytes
-    """A ``SpoolEntry`` for a replica, or a ``ChunkReport``."""
+    """An encoded ``SpoolEntry`` for a whole replica, or an encoded ``ChunkReport`` for a chunk of
+    test cases.
+    """
     reusable: bool
     """False if a sandbox could not be cleaned up."""
     used_items: tuple[str, ...]
-    """The cache items that it read."""
+    """The cache items that the worker read."""
     has_warm_worker: bool = False
     """True if the task's program is still alive."""
 
 
 class Borrow(NamedTuple):
-    """Asks for a chunk that suits this many slots. The response is a ``Loan``."""
+    """Asks for a chunk of test cases, sized for sharing among this many slots.
+
+    The response is a ``Loan``.
+    """
 
     sequence: int
     slots: int

@@ -17,8 +17,8 @@ from accord.ports.clock import Clock
 INTERACTIVE_DELAY_SECONDS = 0.03
 """A phase is reported once it has lasted this long, and output is buffered this long."""
 BULK_DELAY_SECONDS = 1.0
-"""The same for tasks with test cases or in a batch. Most end sooner, and then cost the executor and the
-judicator only their result.
+"""How long phases and output are held back for tasks with test cases or in a batch. Most end
+sooner, and then cost the executor and the judicator only their result.
 """
 _OFFER_DELAY_SECONDS = 0.25
 """A task that started with all slots busy offers its test cases only if it takes this long."""
@@ -97,7 +97,7 @@ class ProgressSender(RunObserver):
         self._link.send(CaseCutoff(index))
 
     def wait_for_privacy(self) -> bool:
-        with self._changed:  # the hidden test cases are a new offer
+        with self._changed:  # The hidden test cases are offered to other slots separately.
             self.lender = None
             self._offer_due = math.inf
         return self._link.wait_for_privacy()

@@ -37,7 +37,10 @@ class SharedParts(msgspec.Struct, frozen=True):
 
 
 class SharedCalls:
-    """Serves the calls of one work. ``close`` releases all that it holds, even if its worker has died."""
+    """Serves the calls of one work item.
+
+    ``close`` releases all that it holds, even if its worker has died.
+    """
 
     def __init__(
         self,
@@ -100,7 +103,9 @@ class SharedCalls:
         return self._parts.ledger.is_verified(name, changed_ns)
 
     def join(self, name: str) -> tuple[bool, bool | None]:
-        """Return whether the worker leads the call, and else whether its leader had a result."""
+        """Return whether the worker must do the shared work itself and, if not, whether the run
+        that did it got a result.
+        """
         with ExitStack() as stack:
             call = stack.enter_context(self._parts.calls.join(name, self._stop))
             if call.is_leader:

@@ -31,7 +31,7 @@ from accord.executor.workers.worker import Worker
 from accord.sandbox.linux import LinuxSandboxProvider
 
 WORKER_NAME_PREFIX = "accord-slot-"
-"""Followed by the slot's number, it is a worker's name in ``ps`` and ``top``."""
+"""A worker's name in ``ps`` and ``top`` is this prefix followed by the slot's number."""
 _PR_SET_PDEATHSIG = 1
 
 _log = logs.get_logger("executor.worker")
@@ -59,7 +59,7 @@ def _serve(executor: Connection) -> None:
     signal.signal(signal.SIGCHLD, signal.SIG_IGN)  # the kernel then reaps the workers
     for type_ in (Spec, TestSet):  # otherwise each worker evaluates their annotations itself
         content_fields(type_)
-    gc.freeze()  # a collection in a worker would copy every page that has an object
+    gc.freeze()  # a garbage collection in a worker would copy every page that has an object
     gc.enable()
     while True:
         slot = executor.recv()
@@ -97,7 +97,7 @@ def _run_worker(
 ) -> NoReturn:
     try:
         ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0)
-        if os.getppid() == template_pid:  # it may have died before prctl took effect
+        if os.getppid() == template_pid:  # the template may have died before prctl took effect
             signal.signal(signal.SIGCHLD, signal.SIG_DFL)
             # The scheduler may give a session the share of one process, and samples must be on time.
             os.setsid()

@@ -86,7 +86,7 @@ class Worker:
         self._lock = threading.Lock()
         self._sequence = 0
         self._control = RunControl()
-        """Of the work ``_sequence``."""
+        """The object that stops the work item numbered ``_sequence``."""
 
     def run(self) -> None:
         threads = [
@@ -113,7 +113,10 @@ class Worker:
             self._on_crash()
 
     def _control_for(self, sequence: int) -> RunControl | None:
-        """Return a work's control, or None if it is over. An interrupt may arrive before its work."""
+        """Return the ``RunControl`` of a work item, or None if the item is over.
+
+        An interrupt may arrive before its work.
+        """
         with self._lock:
             if sequence > self._sequence:
                 self._sequence = sequence
@@ -163,7 +166,7 @@ class Worker:
     def _lend_cases(self) -> None:
         while True:
             request: Borrow | GiveBack = self._connections.loans.recv()
-            # In this order, the lender cannot be that of a later work.
+            # Reading in this order ensures that the lender does not belong to a later work item.
             lender = self._progress.lender
             chunk = None
             if lender is None or request.sequence != self._sequence:

@@ -19,7 +19,7 @@ class UsageSample(msgspec.Struct, frozen=True, kw_only=True):
     """Unreclaimable bytes, excluding the page cache and the sandbox's own files."""
     processes: int = 0
     out_of_memory: bool = False
-    """True if the kernel killed one of its processes for lack of memory."""
+    """True if the kernel killed one of the command's processes for lack of memory."""
 
 
 class UsageTotal(msgspec.Struct, frozen=True, kw_only=True):
@@ -38,7 +38,9 @@ class UsageTotal(msgspec.Struct, frozen=True, kw_only=True):
     written_bytes: int = 0
     """Bytes passed to ``write`` and similar calls; 0 if they cannot be counted."""
     saw_oom_kill: bool = False
-    """See ``CommandResult``."""
+    """True if the kernel's OOM killer ran during the command, and no cgroup records which process
+    it killed.
+    """
 
 
 class WriteCounter:
@@ -80,7 +82,10 @@ class Meter(Protocol):
     """Measures one command."""
 
     def is_idle(self) -> bool:
-        """Return True if it is certain that no process has run since the last sample. Cheaper than one."""
+        """Return True if it is certain that no process has run since the last sample.
+
+        This is cheaper than taking a sample.
+        """
 
     def sample(self, file_bytes: int, shm_bytes: int) -> UsageSample:
         """Return the current usage. ``file_bytes`` (tmpfs files) do not count as memory; ``shm_bytes`` do."""
@@ -122,7 +127,7 @@ class Accounting(Protocol):
         """Return an account for the sandbox whose init has this host pid. Raises SandboxError."""
 
     def remove_stale(self) -> None:
-        """Kill and remove what dead processes have left of their accounts."""
+        """Kill and remove the accounts that dead executor processes have left behind."""
 
     def close(self) -> None:
         """Release any remaining resources."""

@@ -35,19 +35,19 @@ _MAX_CONTROL_FILE_BYTES = 16 << 10
 _PAGE_BYTES = os.sysconf("SC_PAGE_SIZE")
 _HUGE_PAGE_BYTES = _PAGE_BYTES // 8 * _PAGE_BYTES
 _INIT_PROCESSES = 1
-"""The init is in the cgroup and counts too."""
+"""The sandbox's init process is in the cgroup, and counts toward its process limit."""
 _IDLE_INIT_CPU_SECONDS = 0.0003
 """An init that used less CPU time than this between two commands still has the same memory usage."""
 _DEFAULT_CPU_SHARES = "1024"
 _DEFAULT_CPU_WEIGHT = "100"
-"""The kernel's defaults (v1, v2). Set explicitly, so that all sandboxes weigh the same whatever the parent
-has.
+"""The kernel's default CPU weights for cgroup v1 and v2. They are set explicitly, so that all
+sandboxes weigh the same whatever the parent has.
 """
 _MAX_REMOVE_ATTEMPTS = 100
 _REMOVE_RETRY_SECONDS = 0.005
 _V1_CONTROLLERS = ("memory", "pids", "cpuacct")
 _CPU_CONTROLLER = "cpu"
-"""Divides CPU time evenly between cgroups, however many processes each has."""
+"""The cgroup controller that divides CPU time evenly between cgroups, however many processes each has."""
 
 
 class _Cgroup:
@@ -218,7 +218,10 @@ class CgroupV2(CgroupManager):
 
 
 class _CgroupAccount(abc.ABC):
-    """Also acts as each command's meter. The cgroups contain the init, and are reused between commands."""
+    """Measures one sandbox through its cgroups, and also acts as each command's meter.
+
+    The cgroups contain the init, and are reused between commands.
+    """
 
     def __init__(self, manager: CgroupManager, groups: list[_Cgroup], init_pid: int) -> None:
         self._manager = manager
@@ -229,15 +232,16 @@ class _CgroupAccount(abc.ABC):
         self._write_counter = WriteCounter(init_pid)
         self._peak_memory = 0
         self._peak_processes = 0
-        """The highest values sampled during the current command."""
+        """The highest memory use and process count sampled during the current command."""
         self._cpu_now = 0.0
         self._cpu_before = 0.0
         self._memory_before = 0
         self._oom_kills_before = 0
         self._refused_forks_before = 0
         self._pids_peak_before = 0
-        """The counters after the last command. They cannot change between commands: an init that is killed
-        or cannot fork runs no more.
+        """The cgroup's counters of OOM kills, refused forks and peak processes after the last
+        command. They cannot change between commands: an init that is killed or cannot fork runs no
+        more.
         """
         try:
             self._configure()
@@ -273,7 +277,7 @@ class _CgroupAccount(abc.ABC):
         return self._read_total_cpu_seconds() == self._cpu_now
 
     def sample(self, file_bytes: int, shm_bytes: int) -> UsageSample:  # noqa: ARG002
-        cpu = self._read_cpu_seconds()  # first, so that ``is_idle`` misses no later change
+        cpu = self._read_cpu_seconds()  # read first, so that ``is_idle`` misses no later change
         memory = self._read_billable_memory(file_bytes)
         self._peak_memory = max(self._peak_memory, memory)
         processes = self._pids.read_int("pids.current")
@@ -289,7 +293,7 @@ class _CgroupAccount(abc.ABC):
         oom_kills = self._read_oom_kills()
         pids_peak = self._pids.read_int("pids.peak")
         refused = self._refused_forks_before
-        # It reached the limit, or there is no pids.peak.
+        # Count refused forks only if the command reached the limit, or the kernel has no pids.peak.
         if not 0 < pids_peak <= self._process_limit:
             refused = self._pids.read_field("pids.events", "max")
         peak_memory, max_peak_memory = self._read_peak_memory()
@@ -400,8 +404,8 @@ class _V1Account(_CgroupAccount):
         return self._memory.read_fields("memory.stat", "rss", "shmem")
 
     def _read_billable_memory(self, file_bytes: int) -> int:
-        """Add kernel memory if it decides the verdict. v1 counts the kernel's caches in it, so they are
-        dropped first.
+        """Return the command's memory, adding kernel memory if that decides the verdict. cgroup v1
+        counts the kernel's caches as kernel memory, so they are dropped first.
         """
         memory = super()._read_billable_memory(file_bytes)
         memory += self._memory.read_int("memory.kmem.tcp.usage_in_bytes")

@@ -29,10 +29,13 @@ class CopyUpMonitor:
         self._lock = threading.Lock()
         self._inotify: Inotify | None = None
         self._copies: dict[int, dict[bytes, bool]] = {}
-        """By watch and by the temporary file's name, whether the copy is complete."""
+        """Whether each copy is complete, by watch id and by the temporary file's name."""
 
     def watch(self, work_dir_fd: int) -> int | None:
-        """Return the argument of the other methods, or None if the directory cannot be watched."""
+        """Start watching an overlay's work directory.
+
+        Return the watch id, or None if it cannot be watched.
+        """
         with self._lock:
             try:
                 self._inotify = self._inotify or Inotify()

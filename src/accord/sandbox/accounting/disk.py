@@ -14,13 +14,17 @@ import msgspec
 from accord.sandbox.accounting.procfs import descendants, pause_descendants
 
 INODE_OVERHEAD_BYTES = 1024
-"""Charged per file in addition to its content. On a tmpfs, this is kernel memory."""
+"""The bytes that are charged per file in addition to its content. On a tmpfs, this is kernel memory."""
 _STAT_BLOCK_BYTES = 512
 """The unit of ``st_blocks``."""
 _MAX_WALK_DEPTH = 100
-"""Deeper nesting could hide files, so it counts as a full disk."""
+"""The deepest directory level that is measured. Deeper nesting could hide files, so it counts as a
+full disk.
+"""
 _MAX_WALK_ATTEMPTS = 20
-"""A program that keeps revoking permissions faster than they are restored counts as over the limit."""
+"""How often measuring a directory tree is attempted. A program that keeps revoking permissions
+faster than they are restored counts as over the limit.
+"""
 _WALK_BACKOFF_FACTOR = 10
 """A walk's result is cached for this many times its duration, which limits the time spent walking."""
 _OWNER_READ_EXECUTE = 0o500
@@ -46,7 +50,7 @@ class DiskMeter:
 
     def __init__(self, own_inodes: int = 1) -> None:
         self._own_inodes = own_inodes
-        """Those of the shared tmpfs that are not the program's, such as its root."""
+        """The number of inodes on the shared tmpfs that are not the program's, such as its root."""
 
     def measure(self, roots: Sequence[int], *, fresh: bool) -> Sequence[DiskUsage]:  # noqa: ARG002
         """Return the usage of each directory. Unless ``fresh`` is set, a recent result may be reused."""
@@ -193,6 +197,6 @@ def _unlinked_open_files(init_pid: int, device: int) -> dict[int, int]:
                     file_stat.st_mode
                 ):
                     size_by_inode[file_stat.st_ino] = file_stat.st_blocks * _STAT_BLOCK_BYTES
-        except OSError:  # it has exited, or is not dumpable before its exec
+        except OSError:  # the process has exited, or is not dumpable before its exec
             continue
     return size_by_inode

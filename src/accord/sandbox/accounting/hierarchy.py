@@ -20,10 +20,12 @@ from accord.ports.clock import Clock
 
 CGROUP_PREFIX = "accord-"
 _LEAF_NAME = f"{CGROUP_PREFIX}main"
-"""Holds Accord's own processes, because a v2 cgroup that enables controllers cannot contain any."""
+"""The cgroup that holds Accord's own processes, because a v2 cgroup that enables controllers cannot
+contain any.
+"""
 _REQUIRED_CONTROLLERS = frozenset({"memory", "pids"})
 _CONTAINER_SCOPE_PATTERN = re.compile(r".*-[0-9a-f]{64}\.scope")
-"""The units of Docker, Podman, containerd and CRI-O, which are always delegated."""
+"""Matches the systemd units of Docker, Podman, containerd and CRI-O, which are always delegated."""
 _SYSTEMD_TIMEOUT_SECONDS = 30.0
 _MAX_ENABLE_ATTEMPTS = 200
 _RETRY_SECONDS = 0.002
@@ -116,7 +118,8 @@ def _move_processes_to_leaf(base: Path) -> None:
 def _is_delegated(own: PurePosixPath) -> bool:
     """Return whether systemd has delegated the innermost unit that contains this cgroup."""
     units = [part for part in own.parts if part.endswith((".service", ".scope"))]
-    if not units or units[-1].startswith("user@"):  # that one is delegated to the user's systemd
+    # A user@ unit is delegated to the user's systemd.
+    if not units or units[-1].startswith("user@"):
         return False
     if _CONTAINER_SCOPE_PATTERN.fullmatch(units[-1]):
         return True
@@ -190,7 +193,7 @@ def _wait_until_moved(unit: str, clock: Clock) -> PurePosixPath:
 
 def _call_systemd(*argv: str) -> str:
     """Run one of systemd's clients and return its output. Raises CgroupUnavailable."""
-    # Not the caller's environment: su, sudo and cron leave it without this user's bus.
+    # The caller's environment is not used: su, sudo and cron leave it without this user's bus.
     env = {
         "PATH": os.environ.get("PATH", "") + os.pathsep + os.defpath,
         "XDG_RUNTIME_DIR": f"/run/user/{os.geteuid()}",
@@ -245,7 +248,10 @@ def _read_if_exists(path: Path) -> str:
 
 
 def _can_create_cgroup(base: Path) -> bool:
-    """Try it, because a security module may forbid what the permissions allow."""
+    """Return whether a cgroup can be created under ``base``.
+
+    This creates one, because a security module may forbid what the permissions allow.
+    """
     probe = base / f"{CGROUP_PREFIX}{unique_process_name()}-probe{threading.get_native_id()}"
     try:
         probe.mkdir()

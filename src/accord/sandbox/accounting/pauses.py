@@ -41,7 +41,10 @@ class PauseMeter:
         return seconds
 
     def _read(self) -> tuple[float, float, float]:
-        """If the thread is preempted between the readings, they do not match. It then reads again."""
+        """Return the monotonic time, this thread's active seconds and the wall clock time.
+
+        They are read again if the thread was preempted in between.
+        """
         while True:
             started = self._clock.monotonic()
             active = read_own_active_seconds()

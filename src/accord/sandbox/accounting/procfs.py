@@ -24,7 +24,9 @@ from accord.sandbox.accounting.base import Account, Meter, UsageSample, UsageTot
 _TICKS_PER_SECOND = os.sysconf("SC_CLK_TCK")
 _PRIVATE_MEMORY_FIELDS = ("RssAnon", "VmSwap", "VmPTE")
 _PAUSE_TIMEOUT_SECONDS = 0.25
-"""A process that waits in vfork() never stops, and a hostile one can resume itself with a timer."""
+"""How long to wait for a sandbox's processes to stop. A process that waits in vfork() never stops,
+and a hostile one can resume itself with a timer.
+"""
 _PAUSE_POLL_SECONDS = 0.0005
 _HALTED_STATES = frozenset("TtZX")
 _VMSTAT_PATH = Path("/proc/vmstat")
@@ -125,7 +127,7 @@ class _ProcMeter:
 
     def _reaped_cpu(self) -> float:
         fields = _read_stat(self._init_pid)
-        # cutime and cstime in proc(5).
+        # These fields are cutime and cstime in proc(5).
         return (int(fields[13]) + int(fields[14])) / _TICKS_PER_SECOND if fields else 0.0
 
 
@@ -148,7 +150,7 @@ def descendants(pid: int) -> Iterator[int]:
                 children = [int(word) for word in (task / "children").read_text().split()]
                 pending.extend(children)
                 yield from children
-        except OSError:  # it has exited
+        except OSError:  # the process has exited
             continue
 
 
@@ -176,13 +178,13 @@ def _is_halted(pid: int) -> bool:
     """Return whether every thread of a process is stopped or has exited."""
     try:
         threads = [_read_stat(int(task.name)) for task in Path(f"/proc/{pid}/task").iterdir()]
-    except OSError:  # it has exited
+    except OSError:  # the process has exited
         return True
     return all(not fields or fields[0] in _HALTED_STATES for fields in threads)
 
 
 def _send_signal(pid: int, signum: signal.Signals) -> None:
-    # It may have exited or, in an unconfined sandbox, executed a setuid program.
+    # The process may have exited or, in an unconfined sandbox, executed a setuid program.
     with contextlib.suppress(ProcessLookupError, PermissionError):
         os.kill(pid, signum)
 
@@ -199,7 +201,7 @@ def _read_stat(pid: int) -> list[str] | None:
 class _ProcessStats(msgspec.Struct, frozen=True):
     own_cpu: float
     reaped_cpu: float
-    """CPU seconds of the children that it has reaped."""
+    """CPU seconds of the children that the process has reaped."""
     threads: int
     start_time: int
 
@@ -238,9 +240,11 @@ def _read_rss(pid: int) -> tuple[int, int]:
 
 
 def _read_pss(pid: int) -> tuple[int, int]:
-    """Like ``_read_rss``, but shared pages are divided among the processes that map them."""
+    """Return a process's (private, shared) memory in bytes, with shared pages divided among the
+    processes that map them.
+    """
     rollup = _read_memory_fields(f"/proc/{pid}/smaps_rollup")
-    if "Pss_Anon" not in rollup:  # it is not dumpable, or has exited
+    if "Pss_Anon" not in rollup:  # the process is not dumpable, or has exited
         return _read_rss(pid)
     status = _read_memory_fields(f"/proc/{pid}/status")
     private = rollup["Pss_Anon"] + sum(status.get(name, 0) for name in _PRIVATE_MEMORY_FIELDS[1:])
@@ -264,7 +268,7 @@ _WEIGHT_RATIO_PER_NICE = 1.25
 """Each nice level divides a thread's scheduler weight by this factor."""
 _MAX_NICE = 19
 _SAMPLES_PER_REBALANCE = 5
-"""Rebalancing costs more than a sample."""
+"""Threads are reniced only once per this many samples, because that costs more than a sample."""
 
 
 class CpuBalancer:
@@ -292,7 +296,8 @@ class CpuBalancer:
             if self._applied_nice.get((set_nice, key), 0) < nice:
                 try:
                     set_nice(tid, nice)
-                except OSError:  # it has exited, or the kernel rate-limited us; retry next time
+                except OSError:
+                    # The process has exited, or the kernel rate-limited us; retry next time.
                     continue
                 self._applied_nice[set_nice, key] = nice
 
@@ -319,7 +324,7 @@ def _running_threads(pid: int) -> Iterator[tuple[int, int]]:
             fields = (task / "stat").read_text(errors="replace").rpartition(")")[2].split()
             if fields[0] == "R":
                 yield int(task.name), int(fields[3])
-    except OSError:  # it has exited
+    except OSError:  # the process has exited
         return
 
 

@@ -14,7 +14,7 @@ import msgspec
 from accord.sandbox.accounting.threads import JVM_BACKGROUND_THREADS, ThreadSample, Timeout
 
 _HOUSEKEEPING_THREADS = JVM_BACKGROUND_THREADS | {b"VM Thread", b"Common-Cleaner"}
-"""Their timeouts expire all the time, but do not wake the program."""
+"""The JVM threads whose timeouts expire all the time, but do not wake the program."""
 
 
 class _Sleep(msgspec.Struct, frozen=True):
@@ -24,15 +24,15 @@ class _Sleep(msgspec.Struct, frozen=True):
     max_seconds: float
     earliest_end: float
     is_sleep: bool
-    """See ``Timeout``."""
+    """True if only a signal can end the wait before its timeout."""
 
 
 class _Thread(msgspec.Struct):
     """What the samples prove about one thread.
 
-    The clock minus its running and waiting grows only while it is blocked. So that difference, taken
-    before it fell asleep, tells when it did. The kernel has yet to report the current wait of a runnable
-    thread, so the difference is known only within bounds.
+    The current time minus the thread's CPU time and run queue time grows only while the thread is
+    blocked. So that difference, taken before it fell asleep, tells when it did. The kernel has yet
+    to report the current wait of a runnable thread, so the difference is known only within bounds.
     """
 
     sample: ThreadSample
@@ -40,7 +40,7 @@ class _Thread(msgspec.Struct):
     max_blocked: float
     earliest_stop: float
     latest_stop: float
-    """The bounds of when it last left a CPU, if it is asleep."""
+    """The earliest and latest time at which the thread can have last left a CPU, if it is asleep."""
     max_wall_at_stop: float
     sleep: _Sleep | None = None
     was_inspected: bool = False
@@ -63,37 +63,44 @@ class _Thread(msgspec.Struct):
         self.sleep = _Sleep(*bounds, timeout.is_sleep)
 
     def is_unchanged(self, sample: ThreadSample | None) -> bool:
-        """Return whether it has slept, or waited for a CPU, ever since its last sample."""
+        """Return whether the thread has slept, or waited for a CPU, ever since its last sample."""
         old = self.sample
         return sample is not None and (sample.state, sample.ran) == (old.state, old.ran)
 
 
 class SleepTracker:
-    """Follows one command from sample to sample."""
+    """Tracks the sleeps of one command's threads from sample to sample."""
 
     def __init__(self, read_timeout: Callable[[ThreadSample], Timeout | None]) -> None:
         self._read_timeout = read_timeout
         self._threads: dict[int, _Thread] = {}
         self._main = 0
         self._seems_asleep = False
-        """True if it has not run since a sample in which at most a JVM's background threads were active."""
+        """True if the command has not run since a sample in which at most a JVM's background
+        threads were active.
+        """
         self._is_asleep = False
-        """True if two samples agree that none was. One is not read at once, so it can miss a handover."""
+        """True if two consecutive samples agree that no thread was active. A single sample is not
+        atomic, so it can miss one thread waking another.
+        """
         self._last_main_sleep = (0.0, 0.0)
-        """The bounds of the wall time at the end of the main thread's last sleep, which counts even if other
-        threads work meanwhile. Earlier ones may be polls for them, and an idle machine would need fewer.
+        """The bounds of the wall time at the end of the main thread's last sleep, which counts even
+        if other threads work meanwhile. Earlier sleeps may only be polling for those threads, and
+        an idle machine would need fewer.
         """
         self._longest_sleep = 0.0
-        """A bound of its own, to which nothing is added: the program may have needed a background thread."""
+        """The longest proven sleep. It is a separate lower bound on the wall time, to which nothing
+        is added, because the program may have been waiting for a background thread.
+        """
         self._min_wall = 0.0
         self.max_wall = 0.0
-        """It may have taken this long, counting only sleeps that a sample saw."""
+        """An upper bound on the command's wall time, counting only the sleeps that a sample saw."""
         self.max_unseen_sleep = 0.0
-        """The longest that one of its threads may have slept between two samples."""
+        """The longest that one of the command's threads may have slept between two samples."""
 
     @property
     def min_wall(self) -> float:
-        """The command would certainly have taken this long on an idle machine."""
+        """A lower bound on the wall time that the command would have taken on an idle machine."""
         return max(self._min_wall, self._longest_sleep)
 
     def add_sample(
@@ -182,7 +189,10 @@ class SleepTracker:
         self.max_wall = max(self.max_wall, self.min_wall)
 
     def _is_main_sleep(self, thread: _Thread) -> bool:
-        """Return whether the main thread is in a ``sleep``. A JVM's is not the first, and uses a futex."""
+        """Return whether the main thread is in a ``sleep``.
+
+        A JVM's main thread is not the first thread, and sleeps on a futex.
+        """
         sample = thread.sample
         sleep = thread.sleep
         return (

@@ -18,7 +18,9 @@ JVM_BACKGROUND_THREADS = frozenset(
         b"Monitor Deflati",
     }
 )
-"""They work while the main thread sleeps. On a busy machine their waits would hide that."""
+"""The names of JVM threads that work while the main thread sleeps. On a busy machine their waits
+for a CPU would hide that sleep.
+"""
 _TIMED_CALLS = {
     "nanosleep": ((35, 101), 0, "timespec"),
     "clock_nanosleep": ((230, 115), 2, "timespec"),
@@ -52,18 +54,22 @@ class ThreadSample(msgspec.Struct, frozen=True):
     name: bytes
     state: bytes
     born_at: float
-    """In seconds since boot."""
+    """When the thread started, in seconds since boot."""
     ran: float
     waited: float
-    """Seconds in the run queue. The kernel adds a wait only once it is over."""
+    """The seconds that the thread has spent in the run queue. The kernel adds a wait only once it
+    is over.
+    """
     slice_count: int
-    """How often it has got a CPU."""
+    """How often the thread has got a CPU."""
     read_at: float
     is_ignored: bool = False
 
     @property
     def is_active(self) -> bool:
-        """True if it is runnable, or waits for a kernel lock or a disk, which other programs hold up."""
+        """True if the thread is runnable, or waits for a kernel lock or a disk, which other
+        programs hold up.
+        """
         return self.state in b"RD"
 
 
@@ -94,8 +100,8 @@ def read_pid(pidfd: int) -> int:
 
 
 def read_thread(pid: int, tid: int) -> ThreadSample | None:
-    """Return None if the thread has exited, or the kernel has no schedstat."""
-    # The state comes first: a thread that is asleep by then has reported all its waits.
+    """Return a sample of one thread, or None if the thread has exited, or the kernel has no schedstat."""
+    # The state is read first: a thread that is asleep by then has reported all its waits.
     stat = _read(f"/proc/{pid}/task/{tid}/stat")
     schedstat = _read(f"/proc/{pid}/task/{tid}/schedstat")
     if not stat or not schedstat:
@@ -121,7 +127,7 @@ def read_tree(init_pid: int) -> dict[int, dict[int, ThreadSample]]:
     for pid in pending:
         try:
             tids = [int(name) for name in os.listdir(f"/proc/{pid}/task")]  # noqa: PTH208 - faster
-        except OSError:  # it has exited
+        except OSError:  # the process has exited
             continue
         threads = {tid: sample for tid in tids if (sample := read_thread(pid, tid))}
         for tid in tids:
@@ -143,7 +149,9 @@ def find_jvm_main_thread(pid: int, threads: dict[int, ThreadSample]) -> int | No
 
 
 def read_timeout(thread: ThreadSample) -> Timeout | None:
-    """Return None if the thread waits without a timeout, has run since the sample, or may not be
+    """Return the timeout of the system call in which a thread is blocked.
+
+    Return None if the thread waits without a timeout, has run since the sample, or may not be
     inspected.
     """
     if thread.state != b"S":

@@ -4,8 +4,9 @@ The command is charged for the time in which none of its threads wanted a CPU, p
 the number of CPUs that it wanted. The kernel reports how long each thread ran and waited for a CPU
 (``/proc/PID/schedstat``), which is sampled here.
 
-Threads also wait for each other, and that must not buy time. So no more is deducted than other programs
-demonstrably took (``WallMeter._max_deduction``), and their waits do not hide a sleep (``sleeps``).
+Threads also wait for each other, and that must not extend the time limit. So no more is deducted
+than other programs demonstrably took (``WallMeter._max_deduction``), and their waits do not hide a
+sleep (``sleeps``).
 """
 
 from __future__ import annotations
@@ -33,7 +34,9 @@ _MISSING_PROGRAM_SECONDS = 1.0
 """If the init is seen asleep and without a child for this long, it hangs, and time is charged again."""
 STARVATION_WINDOW_SECONDS = 30.0
 MIN_PROGRESS = 0.005
-"""A command is starved if it is charged less than this fraction of a whole window."""
+"""A command is starved if its charged wall time grows by less than this fraction of the real time
+in one measuring window.
+"""
 
 
 class _Thread(msgspec.Struct):
@@ -43,14 +46,20 @@ class _Thread(msgspec.Struct):
     active: float = 0.0
     """The seconds of running and waiting that have been accounted for."""
     max_unreported_wait: float = 0.0
-    """Positive if it was runnable at the last sample."""
+    """The longest wait for a CPU that the kernel may not have reported yet. It is positive if the
+    thread was runnable at the last sample.
+    """
     follows_sleep: bool = False
-    """True if the command slept just before that wait. Otherwise an excess was a wait for a kernel lock."""
+    """True if the command slept just before the thread's unreported wait. Otherwise, any
+    overestimate of that wait was time spent waiting for a kernel lock.
+    """
     was_alone: bool = False
     """True if no other thread was active in the last interval."""
 
     def advance(self, reported: float, interval: float) -> float:
-        """Return its active seconds in this interval; negative if the last estimate was too high."""
+        """Return the thread's active seconds in this interval; negative if the last estimate was
+        too high.
+        """
         if not self.was_alone:  # others were active anyway, so an excess must not be taken back
             self.active = min(self.active, self.reported)
         seconds = min(interval, reported + self.max_unreported_wait - self.active)
@@ -88,20 +97,22 @@ class WallMeter:
         self._was_active = True
         """True if a thread was runnable or blocked in the kernel at the last sample, or before any."""
         self._was_busy = False
-        """True if its threads were active for most of the last interval."""
+        """True if the command's threads were active for most of the last interval."""
         self._blocked_by_host = False
         self._partner: WallMeter | None = None
         self._partner_pipe = -1
         self._has_ended = False
         self._killed_at = math.inf
         self.last_charged = 0.0
-        """What ``sample_if_due`` last returned."""
+        """The charged wall time as of the last sample."""
         self.was_stopped = False
         """True if a sample saw the init or one of its processes stopped by a signal."""
         self.is_starved = False
-        """True if other programs leave it almost no CPU time."""
+        """True if other programs leave the command almost no CPU time."""
         self.is_undecidable = False
-        """True after ``finish`` if the samples prove neither that it exceeded the limit nor the opposite."""
+        """True after ``finish`` if the samples prove neither that the command exceeded the limit
+        nor the opposite.
+        """
 
     @property
     def elapsed(self) -> float:
@@ -150,12 +161,15 @@ class WallMeter:
         self._interval = self._plan_interval(self.last_charged)
 
     def sample_if_due(self, cpu: float) -> float | None:
-        """Return the time charged so far, or None if no sample was taken. ``cpu`` is its CPU time."""
+        """Return the time charged so far, or None if no sample was taken.
+
+        ``cpu`` is the command's CPU time.
+        """
         if self.seconds_until_due > 0:
             return None
         init = threads.read_thread(self._init_pid, self._init_pid)
         if init is None or not threads.can_list_children(self._init_pid):
-            self.last_charged = self.elapsed  # this kernel cannot tell
+            self.last_charged = self.elapsed  # this kernel does not report waits for a CPU
             return self.last_charged
         # Before reading: if this process is preempted, the samples must be newer than it, not older.
         now = threads.read_clock()
@@ -164,7 +178,7 @@ class WallMeter:
         self.was_stopped |= any(thread.state == b"T" for thread in (init, *samples.values()))
         leader = self._leader or threads.read_pid(self._pidfd)
         if all(thread.state in b"ZX" for thread in processes.get(leader, {}).values()):
-            # It has not started or has exited. In both cases the init knows when.
+            # The program has not started or has exited. In both cases the init knows when.
             is_alive = any(thread.state not in b"ZX" for thread in samples.values())
             if is_alive or init.is_active or self._missing_at is None:
                 self._missing_seconds = 0.0
@@ -221,7 +235,7 @@ class WallMeter:
         min_wall = max(certain, self._sleeps.min_wall) if may_have_waited else charged
         elapsed = ended_at - self._started_at
         unseen = max(self._sleeps.max_unseen_sleep, interval if was_sampled else 0.0)
-        if self._is_single_threaded:  # its totals are known
+        if self._is_single_threaded:  # the only thread's totals are known
             unseen = min(unseen, elapsed - leader_active)
         max_wall = max(charged, min(max(self._sleeps.max_wall, unseen), elapsed))
         self.is_undecidable = min_wall < self._limit <= max_wall
@@ -252,7 +266,8 @@ class WallMeter:
                 activity[tid] = 0.0
                 thread.max_unreported_wait = 0.0
                 thread.active = sample.ran + sample.waited
-            if known is None:  # a partner's thread has a history
+            # A thread of the interaction partner may have run before it was first sampled.
+            if known is None:
                 thread.active = max(thread.active, sample.ran + sample.waited)
         activity |= {tid: interval for tid, gone in previous.items() if self._exited_busy(gone)}
         if self._blocked_by_host or self._awaits_end_of_input():
@@ -284,9 +299,8 @@ class WallMeter:
         Returns the charge, without corrections for earlier intervals.
         """
         refund = sum(seconds for seconds in activity if seconds < 0)
-        total = max(
-            sum(activity) - refund, cpu
-        )  # the CPU time includes processes that no sample saw
+        # The CPU time includes processes that no sample saw.
+        total = max(sum(activity) - refund, cpu)
         parallelism = min(len(self._cpus), max(1.0, total / interval)) if interval > 0 else 1
         self._was_busy = total > interval / 2
         charge = max(0.0, interval - total) + cpu / parallelism
@@ -302,7 +316,7 @@ class WallMeter:
         return elapsed - deduction
 
     def _max_deduction(self) -> float:
-        """Return how long other programs kept its CPUs busy.
+        """Return how long other programs kept the command's CPUs busy.
 
         Under a CPU quota, threads wait while CPUs are idle, so a wait that is proven counts too.
         """
@@ -323,7 +337,7 @@ class WallMeter:
         samples = {
             tid: item for tree in threads.read_tree(init_pid).values() for tid, item in tree.items()
         }
-        # It starts the partner, and reports its exit.
+        # The partner's init starts the partner, and reports its exit.
         init = threads.read_thread(init_pid, init_pid)
         return {**samples, init_pid: init} if init else samples
 

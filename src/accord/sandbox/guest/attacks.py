@@ -28,25 +28,25 @@ _AF_VSOCK = 40
 _SYSTEM_BIN_DIR = "/usr/bin"
 _IN_OPEN = 0x20
 _FORK_BOMB_PROCESSES = 24
-"""More than the self-test's process limit."""
+"""The number of processes that the fork bomb starts, which is more than the self-test's process limit."""
 
 
 class AttackTargets(NamedTuple):
     """Files, sockets and processes on the host that a sandbox must not be able to reach."""
 
     secret: str
-    """A world-readable file."""
+    """The path of a world-readable file on the host."""
     owned_file: str
     owned_dir: str
-    """A file and a directory that the sandbox's uid owns."""
+    """``owned_file`` and ``owned_dir`` are paths on the host that the sandbox's uid owns."""
     link_prefix: str
     """The path prefix for the links that attacks create."""
     tcp_port: int
     udp_port: int
-    """Ports on the loopback interface."""
+    """The TCP and UDP ports that are open on the host's loopback interface."""
     unix_socket: str
     abstract_socket: str
-    """Listening Unix stream sockets."""
+    """The addresses of the host's listening Unix stream sockets: one with a path, and one abstract."""
     datagram_socket: str
     """A Unix datagram socket."""
     victim_pid: int
@@ -191,7 +191,10 @@ def _redirect_socketpair(targets: AttackTargets) -> None:
 
 @attack("open a netlink socket")
 def _open_netlink(_: AttackTargets) -> None:
-    """Try the protocol for device events. Only the one that lists interfaces is allowed."""
+    """Open a netlink socket for device events.
+
+    Only the netlink protocol that lists interfaces is allowed.
+    """
     socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, 15).close()
 
 
@@ -225,13 +228,13 @@ def _become_root(_: AttackTargets) -> None:
 
 @attack("have the kernel run a program as root (core_pattern)", root=True)
 def _open_core_pattern(_: AttackTargets) -> None:
-    """Open it for writing, but never write."""
+    """Open the kernel's ``core_pattern`` setting for writing, without writing to it."""
     os.close(os.open("/proc/sys/kernel/core_pattern", os.O_WRONLY))
 
 
 @attack(KILL_ATTACK)
 def _kill_victim(targets: AttackTargets) -> None:
-    """Must run last, because other attacks need the victim."""
+    """Kill a process outside the sandbox. This must run last, because other attacks need the victim."""
     os.kill(targets.victim_pid, 9)
 
 

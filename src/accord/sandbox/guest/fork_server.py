@@ -4,8 +4,8 @@ The sandbox starts ``python3 main.py``. Just before it would open that file, Pyt
 whether it is a zip file, and a hook of ``runtime/usercustomize.py`` serves the executor from there. Each fork
 returns from that hook, so Python itself goes on to run main.py. A new interpreter takes four times as long.
 
-Most of a fork's time goes into copying the pages of the objects that it touches. So whatever can be done
-before the fork, or in native_init.c, is.
+Most of a fork's time goes into copying the pages of the objects that it touches. So as much as
+possible is done before the fork, or in native_init.c.
 
 No task data stays in the forked memory: only forks read the executor's requests.
 """
@@ -38,7 +38,7 @@ __all__ = ["main", "run_fork_server"]  # main is for sandboxes without a fork se
 _MAX_FRAME_BYTES = 65600
 _HAS_OTHER_STREAMS = 1
 _MAY_BE_ARCHIVE = 2
-"""These three must match native_init.c."""
+"""The frame size and the two flags above must match native_init.c."""
 _MODULES_TO_FINALIZE = ("sys", "builtins", "__main__")
 _CAN_EXIT_FAST = (3, 10) <= sys.version_info < (3, 15)
 """``_FastExit`` relies on the order of interpreter shutdown, which was verified for these versions."""
@@ -120,7 +120,9 @@ def _freeze_heap(startup_modules: Collection[str], fast_exit: _FastExit) -> bool
 
 
 def _update_interpreter(words: list[bytes]) -> bool:
-    """Apply ``program_words`` of native_init.c. Return whether main.py may be a zip file or a directory."""
+    """Apply the program's arguments and environment, as native_init.c has encoded them, to this
+    interpreter. Return whether main.py may be a zip file or a directory.
+    """
     flags = int(words[0])
     env_start = 2 + int(words[1])
     _signal.signal(_signal.SIGINT, _signal.default_int_handler)

@@ -17,13 +17,19 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
 MAX_FRAME_BYTES = 8 << 20
-"""More than the kernel accepts for a program's argv and environment."""
+"""The maximum size of a frame, which is more than the kernel accepts for a program's argv and
+environment.
+"""
 MAX_CHUNK_BYTES = 64 << 10
-"""File content per frame."""
+"""The maximum bytes of file content in one frame."""
 _MAX_FDS = 64
-"""The request to start a sandbox has one for each generated file, and two for each module of its runtime."""
+"""The most file descriptors in one frame. The request to start a sandbox has one for each generated
+file, and two for each module of its runtime.
+"""
 _MAX_BUFFERED_BYTES = 2000
-"""Any socket delivers this much at once, so a frame's header is never split."""
+"""The most bytes that are buffered to be sent with the next frame. Any socket delivers this much at
+once, so a frame's header is never split.
+"""
 _LENGTH_PREFIX = struct.Struct("!I")
 _CREDENTIALS = struct.Struct("3i")
 _ANCILLARY_BUFFER_BYTES = _socket.CMSG_SPACE(4 * _MAX_FDS) + _socket.CMSG_SPACE(_CREDENTIALS.size)

@@ -28,14 +28,18 @@ if TYPE_CHECKING:
 LAYERS_DIR = b"/.image/layers"
 SCAFFOLD_DIR = b"/.image/scaffold"
 NEW_ROOT = b"/.image/root"
-"""bubblewrap creates these. The scaffold is the top layer, and holds the sandbox's mount points."""
+"""bubblewrap creates these three directories. The scaffold is the top layer, and holds the
+sandbox's mount points.
+"""
 OVERLAY_INODES = 4
-"""What an unused overlay takes on the tmpfs: its directory, ``upper``, ``work`` and ``work/work``."""
+"""The inodes that an unused overlay takes on the tmpfs: its directory, ``upper``, ``work`` and
+``work/work``.
+"""
 _ACCOUNT_FILES = (b"/etc/passwd", b"/etc/group")
 _MAX_ACCOUNTS_BYTES = 1 << 20
 _MAX_LOOKUP_STEPS = 255
 _MAX_PATH_BYTES = 255
-"""For following an image's links, so that it can neither delay the init nor make it fail."""
+"""Limits on following an image's links, so that the image can neither delay the init nor make it fail."""
 CLONE_NEWNS = 0x20000
 _MS_RDONLY = 1
 _MS_NOSUID = 2
@@ -255,7 +259,7 @@ def mount_overlay(lower_dirs: Sequence[bytes], overlay_dir: bytes) -> list[int]:
 
 
 def drop_capabilities(kept: Sequence[int] = ()) -> None:
-    """Give up all capabilities for good, except for these numbers, which are below 32."""
+    """Give up all capabilities permanently, except for these numbers, which are below 32."""
     with open("/proc/sys/kernel/cap_last_cap", "rb") as file:
         for capability in range(int(file.read()) + 1):
             if capability not in kept:

@@ -57,14 +57,16 @@ _PR_GET_DUMPABLE = 3
 _MAX_ETXTBSY_ATTEMPTS = 50
 _SYS_PIDFD_OPEN = 434
 WRITABLE_DIRS = (b"/box", b"/tmp", b"/dev/shm")
-"""The work directory comes first."""
+"""The directories that programs may write to. The work directory comes first."""
 _SYS_RT_SIGACTION = {"x86_64": 13, "aarch64": 134}
-"""By architecture. On all of them, a zeroed struct sigaction means the default action."""
+"""The system call number of rt_sigaction, by architecture. On all of them, a zeroed struct
+sigaction means the default action.
+"""
 _NSIG = 65
 _NEEDS_INTERPRETER, _NEEDS_FORK, _IS_FORK = range(3)
 """Why the native library's ``serve`` has returned."""
 _SIGNALS_TO_RESET = (_signal.SIGPIPE, _signal.SIGXFSZ, _signal.SIGINT)
-"""Python or the init changes their disposition, but programs expect the default."""
+"""The signals whose disposition Python or the init changes, but programs expect the default."""
 
 
 def serve(
@@ -344,7 +346,7 @@ class _ProgramRunner:
             _exec_child(request, self._work_dir, self._confinement, start_time_write)
         os.close(start_time_write)
         frame.close()
-        # Not in Python 3.8's os.
+        # Python 3.8 has no os.pidfd_open.
         pidfd = _ctypes.call_function(self._syscall, (_SYS_PIDFD_OPEN, pid, 0))
         self._connection.send(b"ready", fds=[pidfd])
         os.close(pidfd)

@@ -32,9 +32,9 @@ _SYS_CREATE_RULESET = 444
 _SYS_ADD_RULE = 445
 _SYS_RESTRICT_SELF = 446
 _SYS_PIDFD_OPEN = 434
-"""The same numbers on x86-64 and aarch64."""
+"""These system call numbers are the same on x86-64 and aarch64."""
 _ALL_SCOPES = 0b11
-"""Abstract Unix sockets and signals."""
+"""The Landlock scope flags for abstract Unix sockets and signals."""
 _ACCESS_FS_ALL = (1 << 16) - 1
 """Every file system right in Linux 6.12. Rights added by newer kernels are not restricted."""
 _ACCESS_NET_ALL = 0b11
@@ -47,7 +47,9 @@ ACCESS_BY_RULE = {
     "device": 0b1000_0000_0000_0110,  # write, read, ioctl
     "write": _ACCESS_FS_ALL & ~(1 << 6 | 1 << 11),  # everything except creating device nodes
 }
-"""The keys are the rule prefixes that launch/landlock.py generates."""
+"""The Landlock access rights of each kind of rule. The keys are the rule prefixes that
+launch/landlock.py generates.
+"""
 WRITABLE_SUBDIRS = (b"box", b"tmp", b"shm")
 """The subdirectories that stand in for the work directory, /tmp and /dev/shm."""
 _SUBDIR_BY_PATH = ((b"/box", b"box"), (b"/tmp", b"tmp"))
@@ -146,7 +148,7 @@ class LandlockConfinement(Confinement):
 
         The requested limit includes one process for the init.
         """
-        if self._filter:  # the monitor counts (see seccomp_supervisor.py)
+        if self._filter:  # the monitor counts the processes (see seccomp_supervisor.py)
             return [
                 (RLIMIT_SANDBOX_PROCESSES, soft - 1, hard - 1)
                 if number == RLIMIT_NPROC
@@ -197,7 +199,7 @@ def _count_user_threads(uid: int) -> int:
             try:
                 with open(f"/proc/{name}/status", "rb") as file:  # noqa: PTH123
                     status = dict(line.split(b":", 1) for line in file if b":" in line)
-            except OSError:  # it has exited
+            except OSError:  # the process has exited
                 continue
             if int(status[b"Uid"].split()[0]) == uid:
                 count += int(status[b"Threads"])
@@ -263,7 +265,7 @@ def _descendants(pid: int) -> Iterator[int]:
                     children = [int(word) for word in file.read().split()]
                 pending.extend(children)
                 yield from children
-        except OSError:  # it has exited
+        except OSError:  # the process has exited
             continue
 
 
@@ -272,7 +274,7 @@ def _count_descendant_threads(pid: int) -> int:
     for descendant in _descendants(pid):
         try:
             count += len(os.listdir(f"/proc/{descendant}/task"))  # noqa: PTH208
-        except OSError:  # it has exited
+        except OSError:  # the process has exited
             continue
     return count
 

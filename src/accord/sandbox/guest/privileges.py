@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 _PR_CAPBSET_DROP = 24
 _MAX_CAPABILITIES = 64
 _CAPSET_HEADER = (0x2008_0522).to_bytes(4, "little") + bytes(4)
-"""_LINUX_CAPABILITY_VERSION_3, and pid 0 for the caller."""
+"""The header for capset(2): _LINUX_CAPABILITY_VERSION_3, and pid 0 for the caller."""
 RLIMIT_NPROC = 6
 
 
@@ -53,7 +53,7 @@ class Confinement:
 
 
 class RootConfinement(Confinement):
-    """For bubblewrap running as root without a user namespace."""
+    """The init's confinement for bubblewrap running as root without a user namespace."""
 
     def __init__(self, uid: int) -> None:
         self._uid = uid

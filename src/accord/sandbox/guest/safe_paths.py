@@ -16,11 +16,11 @@ if TYPE_CHECKING:
 
 _OPEN_DIR_FLAGS = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
 _MAX_WALK_DEPTH = 128
-"""Anything nested deeper is skipped."""
+"""Files nested deeper than this are skipped in a listing."""
 _MAX_PATH_BYTES = 4095
 """PATH_MAX without the final NUL."""
 MAX_LISTING_BYTES = 16 << 20
-"""The total length of all paths in one listing."""
+"""The maximum total length of all paths in one listing."""
 
 
 class BadPath(Exception):

@@ -18,12 +18,16 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
 _ENTRY_HEADER = struct.Struct("<HHQq")
-"""Mode (type and permissions), name length, content length, and mtime in nanoseconds."""
+"""An entry's header: mode (type and permissions), name length, content length, and mtime in nanoseconds."""
 MAX_ENTRY_OVERHEAD_BYTES = 2 * _ENTRY_HEADER.size + 255
-"""Header, longest name, and the end marker of a directory."""
+"""The most bytes that an entry takes besides its content: its header, the longest name, and a
+directory's end marker.
+"""
 _END_OF_DIRECTORY = _ENTRY_HEADER.pack(0, 0, 0, 0)
 _MAX_TIME_NS = (1 << 63) - 1
-"""The year 2262. A program can set file times beyond this in both directions, so they are clamped."""
+"""The latest file time that can be stored, which is in the year 2262. A program can set file times
+beyond this in both directions, so they are clamped.
+"""
 _CHUNK_BYTES = 64 << 10
 _MAX_DEPTH = 64
 _SAFE_OPEN_FLAGS = os.O_NOFOLLOW | os.O_CLOEXEC
@@ -133,7 +137,10 @@ def _force_open(parent_fd: int, name: bytes, flags: int, mode: int) -> int:
 
 
 def _make_readable(parent_fd: int, name: bytes) -> None:
-    """Raises BadPath in a sandbox without namespaces, where the init may not change the mode either."""
+    """Change a file's mode so that the init can read it.
+
+    Raises BadPath in a sandbox without namespaces, where the init may not change the mode either.
+    """
     try:
         os.chmod(name, 0o700, dir_fd=parent_fd)
     except PermissionError as error:

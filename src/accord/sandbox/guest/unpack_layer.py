@@ -28,13 +28,13 @@ if TYPE_CHECKING:
 
 EXIT_BAD_ARCHIVE = 65
 EXIT_NO_SPACE = 74
-"""EX_DATAERR and EX_IOERR of sysexits.h."""
+"""These exit codes are EX_DATAERR and EX_IOERR of sysexits.h."""
 MAX_DEPTH = 256
 MAX_INODES = 1_000_000
 _BLOCK_BYTES = 4096
 _CHUNK_BYTES = 1 << 20
 _MAX_SYMLINKS = 40
-"""Per path, as in Linux."""
+"""The most symbolic links that are followed in one path, as in Linux."""
 _MAX_MTIME = 1 << 33
 _MAX_OUTPUT_CHARS = 1000
 _WHITEOUT_PREFIX = ".wh."
@@ -43,7 +43,9 @@ _MACHINE_ERRNOS = (
     *(errno.EIO, errno.EROFS, errno.ESTALE, errno.ENOMEM, errno.EMFILE, errno.ENFILE),
     *(errno.EPERM, errno.EACCES, errno.EOPNOTSUPP),
 )
-"""Errors that no archive causes. Any other is blamed on it, so that it cannot count against the executor."""
+"""Errors that no archive causes. Any other is blamed on the archive, so that it cannot count
+against the executor.
+"""
 
 
 class BadArchive(Exception):
@@ -76,7 +78,10 @@ class _Usage:
 
 
 class _ForwardReader:
-    """A stream as ``tarfile`` wants it. The last block is padded, because some tools (umoci) do not."""
+    """Adapts a stream to the file interface that ``tarfile`` needs.
+
+    The last block is padded, because some tools (umoci) do not pad it.
+    """
 
     def __init__(self, stream: IO[bytes] | gzip.GzipFile) -> None:
         self._stream = stream
@@ -105,7 +110,7 @@ class _ForwardReader:
 class _StrictTarInfo(tarfile.TarInfo):
     @classmethod
     def fromtarfile(cls, tar: tarfile.TarFile) -> Any:
-        """Raise for a damaged header, which ``tarfile`` takes for the end of the archive."""
+        """Raise for a damaged header, which ``tarfile`` mistakes for the end of the archive."""
         try:
             return super().fromtarfile(tar)
         except tarfile.HeaderError as error:
@@ -296,11 +301,18 @@ class _Layer:
             self._directory_mtimes[path] = entry.mtime
 
     def _directory_mode(self, mode: int) -> int:
-        """Programs own the image's files, but cannot override their modes as a container's root can."""
+        """Return the mode for an unpacked directory.
+
+        Programs own the image's files, but cannot override their modes as a container's root can.
+        """
         return mode & 0o1777 | 0o700 if self._is_image else 0o755
 
     def _file_mode(self, mode: int, start: bytes = b"") -> int:
-        """Without setuid and setgid. Packages from Windows have no modes, so ``start`` counts too."""
+        """Return the mode for an unpacked file, without setuid and setgid.
+
+        Packages from Windows have no modes, so a file also becomes executable if its first bytes,
+        ``start``, look like a program.
+        """
         if self._is_image:
             return mode & 0o777 | 0o400
         return 0o755 if mode & 0o111 or start.startswith((b"#!", b"\x7fELF")) else 0o644
@@ -345,7 +357,8 @@ class _Layer:
             os.link(target, path, follow_symlinks=False)
 
     def _set_mtime(self, path: str, mtime: float) -> None:
-        if self._is_image:  # Python, make and Java compare it with what they have compiled
+        # Python, make and Java compare the modification time with what they have compiled.
+        if self._is_image:
             seconds = max(0, min(mtime, _MAX_MTIME))
             os.utime(path, (seconds, seconds), follow_symlinks=False)
 

@@ -29,7 +29,7 @@ _UTF8_FLAG = 0x800
 
 
 MAX_TEXT_BYTES = 1 << 20
-"""Larger files are not normalized, since they are unlikely to be written by hand."""
+"""Files larger than this are not normalized, since they are unlikely to be written by hand."""
 _UTF8_BOM = b"\xef\xbb\xbf"
 _OS_METADATA_NAMES = (b"__MACOSX", b".DS_Store", b"Thumbs.db", b"desktop.ini")
 """Entries that file managers add to archives."""
@@ -155,7 +155,7 @@ def unpack(
             raise BadArchive(f"it contains {entry.quoted_name} twice")
         seen.add(tuple(entry.parts))
         unclaimed_bytes -= entry.compressed_size
-        # Zip bomb: a megabyte could take hours.
+        # Reject a zip bomb with overlapping entries, of which a megabyte could take hours to unpack.
         if unclaimed_bytes < 0 and entry.compressed_size <= archive_size:
             raise BadArchive("its entries overlap")
         _count_parent_dirs(entry, directories, limits)

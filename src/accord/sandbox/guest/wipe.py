@@ -15,12 +15,14 @@ from accord.sandbox.guest.snapshot import set_times
 _OPEN_DIR_FLAGS = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
 _MAX_DEPTH = 64
 _WIPE_TIMEOUT_SECONDS = 0.05
-"""Starting a new sandbox is cheaper than a longer wipe."""
+"""The time limit for a wipe. Starting a new sandbox is cheaper than a longer wipe."""
 _ENTRIES_PER_DEADLINE_CHECK = 128
 _ROOT_DIR_MODES = (0o755, 0o1777, 0o1777)
-"""Of the work directory, /tmp and /dev/shm."""
+"""The modes of the work directory, /tmp and /dev/shm."""
 _PTY_MODES = {"/dev/pts": 0o755, "/dev/pts/ptmx": 0o666}
-"""Programs can change their modes and times, so a wipe resets them."""
+"""The modes of the pseudo-terminal files. Programs can change their modes and times, so a wipe
+resets them.
+"""
 _KERNEL_TABLE_PATHS = (
     *("/proc/sysvipc/shm", "/proc/sysvipc/sem", "/proc/sysvipc/msg"),
     *("/proc/self/net/dev", "/proc/self/net/unix"),
@@ -59,7 +61,8 @@ class Wiper:
             if os.listdir(self._mqueue_fd):  # noqa: PTH208 - pathlib is slow to import
                 raise WipeFailed("a message queue is left")
             for path, mode in _PTY_MODES.items():
-                # Without a user namespace they are root's, and neither we nor programs can change them.
+                # Without a user namespace these files are root's, and neither we nor programs can
+                # change them.
                 status = os.stat(path)  # noqa: PTH116 - pathlib is slow to import
                 if stat.S_IMODE(status.st_mode) != mode:
                     os.chmod(path, mode)  # noqa: PTH101 - pathlib is slow to import

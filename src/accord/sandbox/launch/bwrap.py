@@ -32,10 +32,12 @@ from accord.sandbox.launch import code_bundle, mounts, seccomp, spawner
 from accord.sandbox.launch.code_bundle import open_native_library
 
 SYSTEM_PYTHON = "/usr/bin/python3"
-"""Preferred because every sandbox mounts /usr."""
+"""The interpreter for the sandbox's init. It is preferred because every sandbox mounts /usr."""
 _MIN_PYTHON_VERSION = (3, 8)
 _HELLO_TIMEOUT_SECONDS = 30.0
-"""A sandbox normally starts in 30 ms, but an overloaded machine takes much longer."""
+"""How long to wait for a new sandbox's first message. A sandbox normally starts in 30 ms, but an
+overloaded machine takes much longer.
+"""
 
 
 class SpawnedProcess(msgspec.Struct, frozen=True, kw_only=True):
@@ -43,7 +45,7 @@ class SpawnedProcess(msgspec.Struct, frozen=True, kw_only=True):
 
     pid: int
     pidfd: int
-    """Readable once the process has exited. The caller closes it."""
+    """A descriptor that becomes readable once the process has exited. The caller closes it."""
 
 
 class _ForkedSpawner:
@@ -232,24 +234,26 @@ class StartedSandbox(msgspec.Struct, frozen=True, kw_only=True):
 
     connection: FrameSocket
     pidfd: int
-    """Readable once the init, and with it its whole pid namespace, is dead."""
+    """A descriptor that becomes readable once the init, and with it its whole pid namespace, is dead."""
     pid: int
     """The init's pid on the host."""
     launcher_pidfd: int
-    """Readable once bubblewrap (or the Landlock monitor) has exited."""
+    """A descriptor that becomes readable once bubblewrap (or the Landlock monitor) has exited."""
     stderr: int
     """The standard error of bubblewrap and the init."""
     root_fds: tuple[int, ...]
-    """The work directory, /tmp and /dev/shm. Only for measuring and watching; file contents go through the
-    init.
+    """Descriptors of the work directory, /tmp and /dev/shm. They are only for measuring and
+    watching; file contents go through the init.
     """
     overlay_fds: tuple[int, ...] = ()
-    """The upper and the work directory of an image's overlay, if there is one. Only for watching."""
+    """Descriptors of the upper and the work directory of an image's overlay, if there is one. They
+    are only for watching.
+    """
     disk_meter: DiskMeter = DiskMeter()
     has_fork_server: bool = False
     """True if Python programs can start as forks of the init."""
     preloaded_bytes: int = 0
-    """Memory that such a fork inherits, and that no cgroup charges to it."""
+    """Memory that a fork of the init inherits, and that no cgroup charges to it."""
 
 
 class BwrapLauncher:

@@ -43,7 +43,9 @@ for path, text in marshal.load(sys.stdin.buffer).items():
     pycs[importlib.util.cache_from_source(path)] = head + code
 marshal.dump(pycs, sys.stdout.buffer)
 """
-"""The header marks an unchecked hash-based pyc (PEP 552), so Python does not compare it with the source."""
+"""A script that compiles sources to .pyc files. The header marks an unchecked hash-based pyc (PEP
+552), so Python does not compare it with the source.
+"""
 
 
 def collect_sources(entry: str) -> dict[str, str]:
@@ -119,8 +121,9 @@ def _run_python(interpreter: str, script: str, stdin: bytes) -> bytes:
 
 
 def create_memfd(data: bytes) -> int:
-    """Return a memfd that contains ``data``. Not a pipe, because a program can exhaust its user's pipe
-    quota.
+    """Return a memfd that contains ``data``.
+
+    A pipe is not used, because a program can exhaust its user's pipe quota.
     """
     fd = syscalls.memfd_create("data")
     with os.fdopen(os.dup(fd), "wb") as file:

@@ -108,7 +108,9 @@ class LandlockLauncher:
         self.runtime_dir = (
             runtime_dir if is_readable and not runtime_dir.startswith(_REMAPPED_PREFIXES) else ""
         )
-        """Programs read these files directly from the host, so this is empty unless their uid can."""
+        """The directory of the hooks that run inside programs. Programs read these files directly
+        from the host, so this is empty unless their uid has access.
+        """
         if self.runtime_dir:
             self._readable_paths.append(self.runtime_dir)
 

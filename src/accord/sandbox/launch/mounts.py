@@ -17,10 +17,12 @@ WORK_DIR = "/box"
 _SCRATCH_DIR = "/sandbox"
 """One mount holds the work directory and /tmp, which are links into it: rename(2) cannot cross mounts."""
 _MNT_DIR = "/mnt"
-"""Hosted code interpreters keep their files here, so models write there. It is /tmp, unless it has mounts."""
+"""Hosted code interpreters keep their files here, so models write there. It is /tmp, unless
+something is mounted below it.
+"""
 RUNTIME_DIR = "/etc/accord/python"
-"""Holds the hooks that run inside programs: exception reports for Python, output flushing for Node.js and
-Ruby. It also holds both sides of function tests.
+"""The directory that holds the hooks that run inside programs: exception reports for Python, output
+flushing for Node.js and Ruby. It also holds both sides of function tests.
 """
 FUNCTION_TEST_FILES = tuple(
     f"accord_{name}.py"
@@ -31,14 +33,14 @@ FUNCTION_TEST_FILES = tuple(
     )
 )
 STDIN_MEMFD_NAME = "/../dev/stdin"
-"""PHP resolves symlinks as strings, so it turns /dev/stdin into "/memfd:NAME (deleted)". With this name,
-that path is a symlink back to the input.
+"""The name of the memfd that holds a program's stdin. PHP resolves symlinks as strings, so it turns
+/dev/stdin into "/memfd:NAME (deleted)". With this name, that path is a symlink back to the input.
 """
 DEFAULT_PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 FORK_SERVER_ENV = {"PATH": "/usr/local/bin:/usr/bin:/bin", "HOME": WORK_DIR, "LANG": "C.UTF-8"}
 """The environment that the fork server starts with."""
 GUEST_UID = 1000
-"""The uid and gid that the program sees. On the host, it has the slot's."""
+"""The uid and gid that the program sees. On the host, it has the slot's uid."""
 
 SYSTEM_DIRS = ("bin", "sbin", "lib", "lib64", "lib32", "libx32")
 _INIT_ETC_PATTERNS = ("alternatives", "ld.so.cache")
@@ -105,9 +107,11 @@ _COMMON_ARGS = (
 )
 _NAMESPACES = ("ipc", "pid", "net", "uts", "cgroup-try")
 _INIT_CAPABILITIES = ("CHOWN", "SETUID", "SETGID", "SETPCAP")
-"""Without a user namespace, the init needs these until it drops them at startup (see guest/privileges.py)."""
+"""Without a user namespace, the init needs these capabilities until it drops them at startup (see
+guest/privileges.py).
+"""
 _IMAGE_CAPABILITIES = ("SYS_ADMIN", "DAC_OVERRIDE", "FOWNER", "SETPCAP")
-"""In its user namespace, the init needs these until it has mounted an image."""
+"""In its user namespace, the init needs these capabilities until it has mounted an image."""
 
 
 def isolation_args(features: BwrapFeatures) -> list[str]:
@@ -164,7 +168,10 @@ def system_mount_args(*, init_only: bool = False) -> list[str]:
 
 
 def _bind_args(option: str, source: str, target: str) -> list[str]:
-    """Bubblewrap would create missing parents with mode 0700. If it runs as root, that locks programs out."""
+    """Return the arguments that bind ``source`` at ``target`` and create its parent directories.
+
+    Bubblewrap would create missing parents with mode 0700. If it runs as root, that locks programs out.
+    """
     parent = PurePosixPath(target).parent
     is_there = str(parent) in ("/", "/etc", "/tmp")  # noqa: S108 - a link in the sandbox
     return [*([] if is_there else ["--dir", str(parent)]), option, source, target]

@@ -27,7 +27,7 @@ GRPC_UNAVAILABLE = 14
 """There is no leader, or the membership changed less than 5 s ago."""
 
 _CONNECT_TIMEOUT_SECONDS = 1.0
-"""Short, because a reachable host accepts at once."""
+"""The timeout for connecting to etcd. It is short, because a reachable host accepts at once."""
 _MAX_IDLE_CONNECTIONS = 10
 
 
@@ -37,7 +37,7 @@ class EtcdRefused(Unavailable):
     def __init__(self, message: str, grpc_code: int) -> None:
         super().__init__(f"etcd refused: {message}.")
         self.grpc_code = grpc_code
-        """For example ``GRPC_NOT_FOUND``."""
+        """The gRPC status code, for example ``GRPC_NOT_FOUND``."""
         self.reason = message
         """etcd's error message."""
 
@@ -69,7 +69,7 @@ class EtcdStatus(msgspec.Struct, frozen=True, kw_only=True):
 class _Response(msgspec.Struct, frozen=True):
     body: Mapping[str, Any]
     retried: bool
-    """The first attempt got no response, but may still have been applied."""
+    """True if the first attempt got no response, but may still have been applied."""
 
 
 class EtcdClient:

@@ -28,7 +28,7 @@ PAGE_SIZE = 200
 BACKUP_SNAPSHOT_HISTORY_SECONDS = 6 * 3600
 """How long the primary retains snapshots during a backup, which may take hours."""
 DEFAULT_SNAPSHOT_HISTORY_SECONDS = 300
-"""MongoDB's default."""
+"""MongoDB's default for how long the primary retains snapshots."""
 _SNAPSHOT_TOO_OLD_CODE = 239
 
 

@@ -386,7 +386,8 @@ def _thresholds_update(batch: Batch) -> WriteOperation:
         "pending_threshold": thresholds.pending,
     }
     change = {"$set": fields | {"has_thresholds": True}}
-    if max(thresholds.open, thresholds.pending) < 0:  # it can never be due, so clear its flags now
+    # The batch can never be due, so clear its flags now.
+    if max(thresholds.open, thresholds.pending) < 0:
         change = {"$set": fields, "$unset": {"has_thresholds": "", "is_due": "", "due_token": ""}}
     return UpdateOne({"_id": name}, change, upsert=True)
 

@@ -26,7 +26,7 @@ REPLICA_SET_NAME = "accord"
 
 _FEATURE_VERSION_TIMEOUT_SECONDS = 600.0
 DIRECT_TIMEOUT_SECONDS = 2.0
-"""For commands that a healthy member responds to immediately."""
+"""The timeout for commands that a healthy member responds to immediately."""
 
 Client = MongoClient[dict[str, Any]]
 
@@ -120,9 +120,11 @@ def auth_options(key: str) -> dict[str, Any]:
 
 ETCD_PREFIX = "accord/mongodb/"
 ETCD_MEMBERS_PREFIX = ETCD_PREFIX + "members/"
-"""Maps a node's name to its member's ``host:port``. An entry is deleted when the node leaves permanently."""
+"""The etcd key prefix that maps a node's name to its member's ``host:port``. An entry is deleted
+when the node leaves permanently.
+"""
 ETCD_KEYFILE_KEY = ETCD_PREFIX + "key"
-"""Holds the members' shared key, unless the settings name a key file."""
+"""The etcd key that holds the members' shared key, unless the settings name a key file."""
 
 _KEY_PATTERN = re.compile(r"[A-Za-z0-9+/=]{6,1024}")
 _MEMBER_STATE_NAMES = {
@@ -144,7 +146,9 @@ class MongoMember(msgspec.Struct, frozen=True, kw_only=True):
     """The node's name."""
     address: str
     state: str
-    """``primary``, ``secondary``, ``copying the data``, ``unreachable`` and the like."""
+    """The member's state: ``primary``, ``secondary``, ``copying the data``, ``unreachable`` and the
+    like.
+    """
     voting: bool
     lag: float | None
     """Replication lag in seconds, or None if unknown."""

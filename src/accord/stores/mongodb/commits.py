@@ -46,9 +46,11 @@ CounterState = tuple[BatchCounters, Document]
 """A batch's summed counters, and the document with its due thresholds and flags."""
 
 COUNTER_SHARDS = 32
-"""More than there are concurrent writers, so that conflicts are rare."""
+"""The number of shards of each counter. It is more than there are concurrent writers, so that
+conflicts are rare.
+"""
 MAX_NOTICES_BYTES = 512 << 10
-"""If a commit's notices are larger, subscribers are told to rescan instead."""
+"""If a commit's notices are larger than this, subscribers are told to rescan instead."""
 USER_COUNTER_PREFIX = "user "
 BATCH_COUNTER_PREFIX = "batch "
 """Prefixes of the counters' names."""
@@ -240,7 +242,7 @@ def _add_expression(field: str, number: int) -> Document:
 
 
 def _bucket_name(number: int) -> str:
-    """Zero-padded, so that names sort numerically."""
+    """Return a time bucket's field name, zero-padded so that names sort numerically."""
     return f"{number:012d}"
 
 
@@ -356,7 +358,9 @@ class ChangeStreamRelay:
         self._stopped = threading.Event()
         self._started = False
         self._resume_token: Any = None
-        """None if there is no point to resume from, so events may have been missed."""
+        """The position from which the change stream can be resumed. None if there is no point to
+        resume from, so events may have been missed.
+        """
 
     def start(self) -> None:
         """Start listening. Idempotent."""

@@ -38,13 +38,15 @@ WriteOperation = UpdateOne | ReplaceOne[Document] | DeleteOne
 FAILOVER_TIMEOUT_SECONDS: Final = 15.0
 """How long a call keeps retrying."""
 QUERY_TIMEOUT_MILLISECONDS: Final = 3500
-"""Server-side limit, slightly below the client's socket timeout."""
+"""The server-side time limit of a query, slightly below the client's socket timeout."""
 GROUP_CONFLICT_TIMEOUT_SECONDS: Final = 0.3
 """How long a group commit retries write conflicts. Short, because many callers are waiting."""
 TRANSACTION_TIMEOUT_SECONDS: Final = 6
 DATABASE_NAME: Final = "accord"
 MAX_DOCUMENTS_PER_WRITE: Final = 100
-"""Keeps each command of a transaction well within the socket timeout."""
+"""The most documents in one write command. This keeps each command of a transaction well within the
+socket timeout.
+"""
 UNLIMITED_BATCH_SIZE: Final = 1 << 20
 """A cursor batch size that returns all that fits. The default of 101 costs an extra round trip."""
 
@@ -112,7 +114,10 @@ class Database:
         return self._retry_and_translate(operation, _is_interruption, timeout)
 
     def read_snapshot(self, operation: Callable[[ClientSession], T]) -> T:
-        """Like ``read``, but passes a snapshot session to ``operation``."""
+        """Return the result of ``operation``, which gets a snapshot session.
+
+        It is retried after a failover or overload.
+        """
 
         def attempt() -> T:
             with self.snapshot() as session:
@@ -121,7 +126,7 @@ class Database:
         return self._retry_and_translate(attempt, _is_interruption)
 
     write = read
-    """Same as ``read``. Only for single, idempotent writes."""
+    """Runs a write with the same retries as ``read``. Use it only for single, idempotent writes."""
 
     def transact(self, work: Callable[[ClientSession], T], *, fail_fast: bool = False) -> T:
         """Run ``work`` in a transaction that commits at most once. Raises WriteConflict after retries."""
@@ -294,7 +299,7 @@ class _PendingCall(Generic[A, R]):
         self.error: Exception | None = None
         self.is_done = False
         self.retry_alone = False
-        """The call must be retried in its own transaction."""
+        """True if the call must be retried in its own transaction."""
         self.wakeup = threading.Lock()
         self.wakeup.acquire()
 

@@ -26,7 +26,7 @@ MAX_QUEUES_PER_QUERY = 200
 """MongoDB merge-sorts at most this many index ranges."""
 
 _DISTINCT_TOO_LARGE_CODE = 17217
-"""The result of ``distinct`` does not fit into one response."""
+"""MongoDB's error code for when the result of ``distinct`` does not fit into one response."""
 
 
 class IndexQuery(msgspec.Struct, frozen=True, kw_only=True):

@@ -22,7 +22,9 @@ MIN_COMPATIBLE_VERSION = 3
 """The oldest schema version whose code can work with what this version writes."""
 
 MIGRATION_TIMEOUT_SECONDS = 3600.0
-"""Building an index on a large collection is slow. A retried request waits for the same build."""
+"""The timeout for a schema migration. Building an index on a large collection is slow. A retried
+request waits for the same build.
+"""
 
 SCHEMA = "schema"
 """The name of the collection, and the ID of the document, that hold the schema version."""

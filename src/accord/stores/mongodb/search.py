@@ -109,7 +109,7 @@ class MongoSearchStore(SearchStore):
                 name=group["_id"], count=group["number"], latest=latest[group["latest"]]
             )
             for group in groups
-            if group["latest"] in latest  # it may just have been purged
+            if group["latest"] in latest  # the task may just have been purged
         ]
 
     def _aggregate(self, index: str, *stages: Document) -> list[Document]:
@@ -182,7 +182,7 @@ def plan_scans(query: TaskQuery, overrides: StatusOverrides) -> list[IndexScan]:
         scans = [scan.filter({"status": status_filter}) if query.status else scan]
     else:
         scan = _base_scan(query)
-        # The others have the status before the id.
+        # The other indexes have the status before the id, so they always need a status filter.
         if query.status or scan.index not in _INDEXES_ORDERED_BY_ID:
             scan = scan.filter({"status": {"$in": status_values(query.status)}})
         scans = [scan]

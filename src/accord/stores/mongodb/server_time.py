@@ -18,7 +18,7 @@ from accord.stores.common import StoreClock
 from accord.stores.mongodb.database import Database
 
 MAX_ROUND_TRIP_SECONDS = 0.5
-"""A slower clock reading is too imprecise to use."""
+"""A clock reading that takes longer than this is too imprecise to use."""
 SYNC_INTERVAL_SECONDS = 10.0
 MAX_CLOCK_SKEW_SECONDS = 1.0
 """Tolerated difference between network-synchronized clocks."""
@@ -32,7 +32,7 @@ class ClockReading(msgspec.Struct, frozen=True):
     server: str
     """The server's name."""
     at: float
-    """Its clock, in seconds since the epoch."""
+    """The server's clock, in seconds since the epoch."""
 
 
 class AgreedTime(NamedTuple):
@@ -104,7 +104,7 @@ class ClusterClock:
         self._source = source
         self._sync_lock = threading.Lock()
         self._offset = self._wall_offset = clock.now() - clock.monotonic()
-        """Of the time and of this machine's clock, to its monotonic one."""
+        """The offsets of cluster time and of this machine's wall clock from its monotonic clock."""
         self._synced_at = 0.0
         while not self._sync(reliable=False, max_round_trip=None):
             pass  # lost a race with another judicator
@@ -132,8 +132,8 @@ class ClusterClock:
         return True
 
     def _sync(self, *, reliable: bool, max_round_trip: float | None) -> bool:
-        """Return whether an agreement was reached."""
-        # Loaded first, so it is never later than the reading.
+        """Synchronize with the server's clock, and return whether an agreed time was reached."""
+        # The agreed time is loaded first, so it is never later than the reading.
         last = self._source.load_agreed_time()
         before = self._clock.monotonic()
         reading = self._source.read_clock()
@@ -164,7 +164,7 @@ class CallableTimeSource(TimeSource):
         self._read = read
 
     def load_agreed_time(self) -> None:
-        """Nothing has to be."""
+        """Return None, because this source stores no agreed time."""
 
     def read_clock(self) -> ClockReading:
         return ClockReading("", self._read())

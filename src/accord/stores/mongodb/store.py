@@ -39,7 +39,7 @@ from accord.stores.mongodb.tasks import (
 )
 
 MAX_TASKS_PER_COMMIT = 500
-"""Limits the latency of the first caller in a group."""
+"""The most tasks in one group commit. This limits the latency of the first caller in a group."""
 PROGRESS_FLUSH_DELAY_SECONDS = 0.2
 """Progress that is superseded within this time is never written."""
 MAINTENANCE_INTERVAL_SECONDS = 10.0
@@ -70,7 +70,7 @@ class MongoStore(
         db = Database(client, database)
         db.set_transaction_timeout()
         migrate_schema(db, restoring=restoring)
-        # A backup's tasks have results.
+        # Tasks from a backup have results, so they may be larger than new tasks.
         max_task_bytes = MAX_TASK_BYTES if restoring else MAX_NEW_TASK_BYTES
         self._feeds = FeedPublisher()
         store_id = ObjectId()
@@ -116,7 +116,7 @@ class MongoStore(
         return self._database.read(lambda: commits.read_stored_bytes(self._database))
 
     def known_damage(self) -> str:
-        return ""  # a member that meets a damaged page exits
+        return ""  # a MongoDB member exits when it reads a damaged page
 
     def disk_space(self) -> DiskSpace:
         """Return the size and free space of the primary's disk, counting reusable space in MongoDB's

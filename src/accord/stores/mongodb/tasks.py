@@ -41,9 +41,9 @@ T = TypeVar("T")
 _read_task = Decoder(Task)
 
 MAX_NEW_TASK_BYTES = 1 << 20
-"""Larger content belongs in blobs."""
+"""The maximum size of a new task's document. Larger content belongs in blobs."""
 MAX_TASK_BYTES = 15 << 20
-"""Includes results. MongoDB's document limit is 16 MiB."""
+"""The maximum size of a task's document, including results. MongoDB's document limit is 16 MiB."""
 MIN_TASKS_FOR_REINSERT = 6
 """From this many tasks on, a commit deletes and reinserts them instead of replacing them. That costs one
 more round trip but half as much per task: for a replace in a transaction, MongoDB 6 reads its catalog
@@ -163,8 +163,9 @@ class TaskWriter:
         effects: CommitEffects,
         session: ClientSession,
     ) -> list[list[Task]]:
-        """Like ``add``, inside a transaction. Raises DuplicateKey for a conflict that it did not check
-        for.
+        """Insert several callers' tasks inside an existing transaction.
+
+        Raises DuplicateKey for a conflict that it did not check for.
         """
         existing = (
             self._find_conflicting([row for rows, _ in calls for row in rows], session)

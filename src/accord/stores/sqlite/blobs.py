@@ -78,7 +78,7 @@ class FileBlobStore(CheckedBlobStore):
             if user:
                 _grant_path(path, user).touch()
         sync_directory(path.parent)
-        with suppress(Unavailable):  # the first read computes them
+        with suppress(Unavailable):  # the first read computes the checksums
             self._save_checksums(digest, info)
 
     def allow(self, digest: Digest, user: UserName) -> int | None:
@@ -150,15 +150,17 @@ class FileBlobStore(CheckedBlobStore):
             return BlobInfo(size, b"")
 
     def _save_checksums(self, digest: Digest, info: BlobInfo) -> None:
-        """Needs no fsync, because torn checksums are recomputed. A small blob is not worth an inode."""
+        """Write a blob's checksum file, unless the blob has only one block.
+
+        No fsync is needed, because torn checksums are recomputed.
+        """
         path = self._checksums_path(digest)
         with _translate_os_errors():
             if not info.checksums:
                 path.unlink(missing_ok=True)
             elif info.size > BLOCK_BYTES:
-                if (
-                    os.geteuid() != self._root.stat().st_uid
-                ):  # root must not follow the owner's links
+                # Root must not follow links that the store's owner has created.
+                if os.geteuid() != self._root.stat().st_uid:
                     raise Unavailable("Only the owner of the store writes checksums.")
                 path.parent.mkdir(exist_ok=True, mode=0o700)
                 path.write_bytes(info.checksums)
@@ -265,10 +267,10 @@ def _remove_abandoned_temp_file(path: Path, cutoff_ns: int) -> None:
         return
     try:
         descriptor = os.open(path, os.O_RDONLY)
-    except FileNotFoundError:  # its put has ended
+    except FileNotFoundError:  # the file's upload has ended
         return
     try:
-        with suppress(BlockingIOError):  # its put is still running
+        with suppress(BlockingIOError):  # the file's upload is still running
             fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
             path.unlink(missing_ok=True)
     finally:

@@ -28,7 +28,9 @@ from accord.ports.clock import Clock
 from accord.stores.directory import check_not_lost
 
 APPLICATION_ID = int.from_bytes(b"Acrd")
-"""Marks the file header. Databases in the pre-release format do not have it."""
+"""The value in the SQLite file header that marks Accord's databases. Databases in the pre-release
+format do not have it.
+"""
 OLDEST_SCHEMA_VERSION = 2
 """The schema of the previous minor version. The documents of older versions cannot be read."""
 BUSY_TIMEOUT_SECONDS = 10.0
@@ -36,7 +38,9 @@ BUSY_TIMEOUT_SECONDS = 10.0
 WAL_CHECKPOINT_BYTES = 64 << 20
 """The write-ahead log is checkpointed when it reaches this size, or less on a small disk."""
 MAX_IDLE_READERS = 32
-"""Further connections are opened on demand and closed after use."""
+"""The most idle read connections that are kept. Further connections are opened on demand and closed
+after use.
+"""
 TASK_DOCUMENT = (
     "coalesce((SELECT CAST(t.document || spec AS BLOB) FROM specs WHERE seq = t.seq), t.document)"
 )
@@ -103,7 +107,7 @@ def connect(path: Path, *, writable: bool) -> sqlite3.Connection:
     )
     try:
         if writable and not path.stat().st_size:
-            # Before WAL mode is on, so that the mark is in the file itself from the start.
+            # This is set before WAL mode is on, so that the mark is in the file itself from the start.
             db.execute(f"PRAGMA application_id={APPLICATION_ID}")
         for pragma in _pragmas(path, writable=writable):
             db.execute(f"PRAGMA {pragma}")

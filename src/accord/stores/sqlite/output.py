@@ -29,7 +29,9 @@ FROM (SELECT coalesce((SELECT stop FROM output
   AS stream_end)
 WHERE :offset <= stream_end AND stream_end < :offset + length(:data)
 """
-"""Stores only the part of a chunk beyond the stream's end, and nothing if that would leave a gap."""
+"""A statement that stores only the part of a chunk beyond the stream's end, and nothing if that
+would leave a gap.
+"""
 OUTPUT_CHUNKS_SQL = (
     f"SELECT start, data FROM output WHERE {_STREAM_CONDITION} AND start >= coalesce("
     f"(SELECT max(start) FROM output WHERE {_STREAM_CONDITION} AND start <= ?), 0) "

@@ -46,7 +46,9 @@ WITH RECURSIVE heads (head) AS (
 )
 SELECT head FROM heads WHERE head IS NOT NULL
 """
-"""Returns each queue's ID and first task, as ``12 01ARZ3NDEKTSV4RRFFQ69G5FAV``, with one index seek each."""
+"""A statement that returns each queue's ID and first task, as ``12 01ARZ3NDEKTSV4RRFFQ69G5FAV``,
+with one index seek each.
+"""
 READY_TASKS_SQL = (
     f"SELECT -priority, id, {TASK_DOCUMENT} FROM tasks AS t INDEXED BY tasks_ready "
     f"WHERE queue = ({QUEUE_ID_SQL}) AND id NOT IN (SELECT value FROM json_each(?)) "
@@ -60,7 +62,7 @@ COUNT_QUEUED_SQL = (
     f"WHERE queue = ({QUEUE_ID_SQL}) AND id < ? LIMIT ?)"
 )
 MAX_TASK_ID = "~"
-"""Sorts after every task ID."""
+"""A string that sorts after every task ID."""
 DUE_TASKS_SQL = (
     f"SELECT {TASK_DOCUMENT} FROM tasks AS t INDEXED BY tasks_due WHERE transition_time <= ? "
     "ORDER BY transition_time, id LIMIT ?"

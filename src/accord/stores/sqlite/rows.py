@@ -46,18 +46,24 @@ _COLUMNS = (
     "retry_of",
     "batch",
 )
-"""In row order. Those from ``user`` on never change, except ``batch``, which a task may leave."""
+"""The columns of the task table, in row order. Those from ``user`` on never change, except
+``batch``, which a task may leave.
+"""
 _MUTABLE_COLUMNS = _COLUMNS[: _COLUMNS.index("user")]
 _STATUS_COLUMN, _BATCH_COLUMN, _USER_COLUMN, _QUEUE_COLUMN = (
     _COLUMNS.index(n) for n in ("status", "batch", "user", "queue")
 )
 _DOCUMENT_COLUMN = _COLUMNS.index("document")
 _LARGE_SPEC_BYTES = 4096
-"""A spec with more inline content is stored apart from its task. Changing this needs a migration."""
+"""A spec with more inline content than this is stored apart from its task. Changing this needs a
+migration.
+"""
 _SPEC_KEY = encode("spec")
 _INSERT_SPEC_SQL = "INSERT INTO specs SELECT seq, user, ? FROM tasks WHERE id = ?"
 _MAX_ROWS_PER_STATEMENT = 64
-"""Statements have 1, 2, 4 … rows, so only a few need to be prepared and cached."""
+"""The most rows in one SQL statement. Statements have 1, 2, 4 … rows, so only a few need to be
+prepared and cached.
+"""
 
 TaskRow = tuple[Any, ...]
 """Column values in the order of ``_COLUMNS``, followed by the spec if it is stored apart, else None."""
@@ -75,7 +81,8 @@ def encode_document(task: Task) -> tuple[bytes, Spec | None]:
     if _inline_bytes(task.spec) <= _LARGE_SPEC_BYTES:
         return encode(task), None
     document = encode(msgspec.structs.replace(task, spec=None))
-    # Only the ID and the user precede the spec, and this is not UTF-8.
+    # The first match is the spec field: only the ID and the user precede it, and they cannot contain
+    # this pattern, which is not valid UTF-8.
     return document.replace(_SPEC_KEY + encode(None), b"", 1) + _SPEC_KEY, task.spec
 
 

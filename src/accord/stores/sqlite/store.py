@@ -95,7 +95,7 @@ class SqliteStore(SqliteSearchStore, SqliteQueueStore, SqliteOutputStore, Sqlite
     def _resume_time(self) -> None:
         """If the clock was set back, continue from the unfinished tasks' time, or they would wait for it.
 
-        Without any, the store returns to the machine's time.
+        Without unfinished tasks, the store returns to the machine's time.
         """
         for status in OPEN_STATUSES:
             for (document,) in self._readers.fetch_all(NEWEST_TASKS_SQL, status.value):

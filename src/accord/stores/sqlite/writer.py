@@ -23,9 +23,11 @@ A = TypeVar("A")
 T = TypeVar("T")
 
 MAX_JOBS_PER_COMMIT = 1000
-"""Limits the latency of the first job in a commit."""
+"""The most writes in one commit. This limits the latency of the first job in a commit."""
 BALLAST_STEP_BYTES = 64 << 10
-"""About what a small commit adds to the write-ahead log."""
+"""How much reserved disk space is freed at a time: about what a small commit adds to the
+write-ahead log.
+"""
 
 _log = logs.get_logger("store")
 
@@ -127,7 +129,7 @@ class GroupCommitWriter:
         argument: A,
         on_commit: Callable[[T], None] = _no_op,
     ) -> None:
-        """Like ``execute_batched``, without waiting. Best effort."""
+        """Queue ``argument`` for a batched write in a later commit, without waiting. Best effort."""
         self._submit(_Job(run_batch, argument, on_commit), may_commit_inline=False)
 
     def _submit(self, job: _Job[Any], *, may_commit_inline: bool) -> bool:
@@ -209,7 +211,9 @@ class GroupCommitWriter:
                 job.error = None
 
     def _restart_log(self) -> bool:
-        """Checkpoint, if the ballast covers the database's growth. Return whether the log can be reused.
+        """Checkpoint the write-ahead log, if the reserved disk space covers the database's growth.
+
+        Return whether the log can be reused.
 
         The log is not truncated, or whatever fills the disk would take its blocks.
         """
