@@ -65,7 +65,8 @@ def format_figure(value: float) -> str:
 
 
 def format_table(rows: Sequence[Row]) -> str:
-    lines = ["| job | Accord, ms | compared with | its ms | ratio | range |", "| --- " * 6 + "|"]
+    header = "| job | Accord, ms | compared with | control, ms | ratio | range |"
+    lines = [header, "| --- " * 6 + "|"]
     for row in rows:
         ours, theirs, ratio = (
             format_figure(statistics.median(values))
