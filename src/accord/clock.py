@@ -24,7 +24,7 @@ _Item = TypeVar("_Item")
 _Result = TypeVar("_Result")
 _MIN_POLL_SECONDS = 0.02
 _MAX_POLL_SECONDS = 0.2
-"""The polling interval grows with the time waited, since some polls are expensive."""
+"""The bounds of the polling interval, which grows with the time waited, since some polls are expensive."""
 _BATCH_MEMBER_BITS = 35
 """The low bits of an ID, which distinguish the tasks of a batch."""
 

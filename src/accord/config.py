@@ -102,21 +102,23 @@ SIZE_UNITS = {
 DURATION_UNITS = {
     (group, name): "s" for group, names in _SETTINGS_IN_SECONDS.items() for name in names
 }
-"""The same for durations."""
+"""The settings that are durations, by table and name, with their unit for ``units.parse_duration``."""
 
 
 class JudicatorSettings(msgspec.Struct, frozen=True, kw_only=True):
     """Settings of the judicator (the scheduler)."""
 
     name: str = "judicator"
-    """In a cluster, ``node.name``."""
+    """The judicator's name. In a cluster, it is copied from ``node.name``."""
     socket: str = ""
-    """The path of the Unix socket of ``accord up``. Empty: ``run/judicator.d/socket`` in the data directory.
-    Under root, its directory must be writable by the uid below ``executor.first_uid``.
+    """The path of the Unix socket of ``accord up``. Empty means ``run/judicator.d/socket`` in the
+    data directory. Under root, its directory must be writable by the uid below
+    ``executor.first_uid``.
     """
     host: str = ""
-    """The address to listen on for other machines. Empty: all addresses, or 127.0.0.1 on a node whose
-    ``node.host`` is a loopback address."""
+    """The address to listen on for other machines. Empty means all addresses, or 127.0.0.1 on a
+    node whose ``node.host`` is a loopback address.
+    """
     port: int = 7001
     """The port for the other nodes of a cluster, and for machines that join ``accord up``."""
     join: bool = False
@@ -134,16 +136,16 @@ class JudicatorSettings(msgspec.Struct, frozen=True, kw_only=True):
     of an upload. Executors get the same amount again for results.
     """
     user_storage: int = 0
-    """The storage quota per user for tasks, results and files, in bytes. 0: a quarter of the disk."""
+    """The storage quota per user for tasks, results and files, in bytes. 0 means a quarter of the disk."""
     max_users_per_teacher: int = 2000
     """How many users the courses of one teacher may create in total. Each user has a storage quota."""
     disk_reserve: int = 0
-    """Disk space reserved for results, logs and deletions, in bytes. New tasks are rejected if less is
-    free. 0: 5% of the disk, at most 1 GiB.
+    """Disk space reserved for results, logs and deletions, in bytes. New tasks are rejected if less
+    is free. 0 means 5% of the disk, at most 1 GiB.
     """
     webhooks: tuple[str, ...] = ()
     """The URL prefixes that webhooks of tasks and batches may call, such as
-    ``https://example.org/hooks/``. Empty: none.
+    ``https://example.org/hooks/``. Empty means none.
     """
     webhook_secret: str = ""
     """The secret that signs webhooks: ``whsec_`` and at least 24 random bytes in base64. All judicators need
@@ -152,7 +154,7 @@ class JudicatorSettings(msgspec.Struct, frozen=True, kw_only=True):
     min_isolation: str = "bwrap+poll"
     """The minimum isolation level for tasks that do not specify one."""
     metrics_port: int = 0
-    """The port for the metrics of this process. 0: no metrics."""
+    """The port for the metrics of this process. 0 means no metrics."""
     metrics_host: str = "127.0.0.1"
     """The address to listen on for metrics. Other machines need a token."""
 
@@ -169,7 +171,7 @@ class ToolchainSettings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknow
     env: Mapping[str, str] = {}
     """Additional environment variables."""
     probe: tuple[str, ...] = ()
-    """The command that prints the version on its first line. Empty: the language's default."""
+    """The command that prints the version on its first line. Empty means the language's default."""
 
 
 class ExecutorSettings(msgspec.Struct, frozen=True, kw_only=True):
@@ -178,11 +180,11 @@ class ExecutorSettings(msgspec.Struct, frozen=True, kw_only=True):
     embedded: bool = True
     """Whether ``accord up`` runs tasks on its own machine. Its option is ``--no-executor``."""
     name: str = ""
-    """``node.name``. Empty: the name of the host."""
+    """The executor's name, copied from ``node.name``. If empty, the name of the host is used."""
     owner: str = ""
     """The owner of the machine. Tasks can ask for replicas on machines of different owners."""
     slots: int = 0
-    """How many tasks run at the same time, at most 1,000. 0: one per core."""
+    """How many tasks run at the same time, at most 1,000. 0 means one per core."""
     tags: tuple[str, ...] = ()
     """Tags, such as ``gpu``. Tasks can ask for them."""
     poll: float = 5.0
@@ -195,9 +197,11 @@ class ExecutorSettings(msgspec.Struct, frozen=True, kw_only=True):
     Under a root ``accord up``, the judicator, gateway and proxy run under this UID minus 1.
     """
     lease: float = 15.0
-    """``judicator.lease``, in seconds."""
+    """The seconds without a report after which this executor counts as lost, copied from
+    ``judicator.lease``.
+    """
     cache_bytes: int = 1 << 30
-    """Bytes on disk for the cache of inputs and compiled programs. 0: no cache."""
+    """Bytes on disk for the cache of inputs and compiled programs. 0 means no cache."""
     environment_bytes: int = 20 << 30
     """Disk space for unpacked images and Python packages, in bytes, and the maximum size of one. The least
     recently used are evicted first, and sooner if the disk is nearly full.
@@ -205,9 +209,11 @@ class ExecutorSettings(msgspec.Struct, frozen=True, kw_only=True):
     languages: tuple[ToolchainSettings, ...] = ()
     """Additional toolchains; see docs/howto/administration/toolchains.md."""
     benchmark: float = 0.0
-    """The relative speed of one core, used for credit. A typical core is 1. 0: measure it at startup."""
+    """The relative speed of one core, used for credit. A typical core is 1. If 0, it is measured at
+    startup.
+    """
     metrics_port: int = 0
-    """The port for the metrics of this process. 0: no metrics."""
+    """The port for the metrics of this process. 0 means no metrics."""
     metrics_host: str = "127.0.0.1"
     """The address to listen on for metrics. Other machines need a token."""
 
@@ -221,10 +227,10 @@ class SandboxSettings(msgspec.Struct, frozen=True, kw_only=True):
     user.
     """
     bwrap: str = ""
-    """The path of bubblewrap. Empty: search PATH, then the directory of ``accord install``."""
+    """The path of bubblewrap. If empty, Accord searches PATH, then the directory of ``accord install``."""
     scratch: str = ""
-    """The directory for ``landlock`` and ``unsafe-none`` sandboxes. It must be writable by all users.
-    Empty: the system's temporary directory.
+    """The directory for ``landlock`` and ``unsafe-none`` sandboxes. It must be writable by all
+    users. Empty means the system's temporary directory.
     """
     mounts: tuple[Mount, ...] = ()
     """Additional host directories that are visible in every sandbox, such as toolchains or data."""
@@ -239,7 +245,9 @@ class SandboxSettings(msgspec.Struct, frozen=True, kw_only=True):
     hosts, and ``*:*`` all of their ports.
     """
     network_unguarded: bool = False
-    """Start without that firewall. A program with network access can then take over the cluster."""
+    """Give tasks network access even if no firewall protects the cluster. A program with network
+    access can then take over the cluster.
+    """
     cgroup: str = "auto"
     """How memory and CPU time are measured: ``auto``, ``v2``, ``v1`` or ``poll``."""
     fork_server: bool = True
@@ -263,14 +271,18 @@ class SandboxSettings(msgspec.Struct, frozen=True, kw_only=True):
 
 _MAX_HELD_REQUESTS_PER_PROCESS = 1024
 MAX_STREAMS_PER_PROCESS = 1024
-"""Long requests of apps that a gateway process serves in addition to ``gateway.concurrency``."""
+"""The number of long requests of apps that a gateway process serves in addition to
+``gateway.concurrency``.
+"""
 COMPAT_APIS = ("sandboxfusion", "piston", "judge0", "mcp", "e2b")
 
 
 _CORES_PER_GATEWAY_PROCESS = 4
 _MEMORY_PER_GATEWAY_PROCESS_BYTES = 512 << 20
 _MAX_DEFAULT_GATEWAY_PROCESSES = 8
-"""More would wait for the judicator, which needs over an eighth of a gateway's CPU time per request."""
+"""The most gateway processes that start by default. More would wait for the judicator, which needs
+over an eighth of a gateway's CPU time per request.
+"""
 _CGROUP_MEMORY_LIMIT_PATHS = (
     "/sys/fs/cgroup/memory.max",
     "/sys/fs/cgroup/memory/memory.limit_in_bytes",
@@ -315,8 +327,8 @@ class GatewaySettings(msgspec.Struct, frozen=True, kw_only=True):
     ``https://example.org/accord``. It may have a path. Every request then needs a token.
     """
     processes: int = 0
-    """The number of worker processes. 0: one per four cores, at most eight, and at most one per 512 MiB of
-    a container's memory limit.
+    """The number of worker processes. 0 means one per four cores, at most eight, and at most one
+    per 512 MiB of a container's memory limit.
     """
     concurrency: int = 500
     """The maximum number of concurrent requests per process. With tokens, one user can keep a fifth of
@@ -330,7 +342,7 @@ class GatewaySettings(msgspec.Struct, frozen=True, kw_only=True):
     certificate: str = ""
     """The PEM file with the HTTPS certificate. A replaced file is picked up within a minute."""
     key: str = ""
-    """The file with the private key of the certificate. Empty: it is in the same file."""
+    """The file with the private key of the certificate. If empty, it is in the same file."""
     max_body_bytes: int = 64 << 20
     """The maximum request body size, in bytes. Larger requests get status 413. JSON bodies are limited to
     4 MiB, except those for compatible APIs.
@@ -352,11 +364,13 @@ class GatewaySettings(msgspec.Struct, frozen=True, kw_only=True):
     debug_host: str = "127.0.0.1"
     """The address to listen on for the debug service. Other machines need a token."""
     debug_port: int = 0
-    """The port of the debug service. 0: the port of the website plus two."""
+    """The port of the debug service. 0 means the port of the website plus two."""
 
     @property
     def process_count(self) -> int:
-        """``processes``, or the default for this machine."""
+        """The number of worker processes: the setting ``processes``, or else the default for this
+        machine.
+        """
         return self.processes or default_gateway_processes(_usable_cores(), _cgroup_memory_limit())
 
     @property
@@ -393,21 +407,25 @@ class NodeSettings(msgspec.Struct, frozen=True, kw_only=True):
     """A node's identity and membership in a cluster."""
 
     role: str = ""
-    """``judicator``, ``executor`` or ``gateway``. ``accord node`` sets it. Empty: a single-machine server."""
+    """The node's role: ``judicator``, ``executor`` or ``gateway``. ``accord node`` sets it. Empty:
+    a single-machine server.
+    """
     name: str = ""
-    """The name of the node and its executor. It must be unique in the cluster. Empty: the name of the
-    host."""
+    """The name of the node and its executor. It must be unique in the cluster. Empty means the name
+    of the host.
+    """
     host: str = ""
-    """The name or address at which other nodes reach this one. Empty: the name of the host."""
+    """The name or address at which other nodes reach this one. Empty means the name of the host."""
     join: str = ""
     """The join token for the first start, or the path of a file that has it. ``accord token create --node
     ROLE`` creates one."""
     judicators: tuple[str, ...] = ()
-    """Addresses of judicators as ``host:port``. Empty: those in the join token, and later those that the
-    node knows."""
+    """Addresses of judicators as ``host:port``. Empty means those in the join token, and later
+    those that the node knows.
+    """
     authority: str = ""
-    """The directory with the certificate authority from ``accord cluster init``, for judicators that start
-    at the same time. Empty: it is in the data directory.
+    """The directory with the certificate authority from ``accord cluster init``, for judicators
+    that start at the same time. If empty, it is in the data directory.
     """
     tls: bool = True
     """Use TLS between nodes. Without it, a cluster is limited to one machine, and every local user has
@@ -419,7 +437,7 @@ class EtcdSettings(msgspec.Struct, frozen=True, kw_only=True):
     """The etcd member of a judicator node. A judicator with no configured peers starts a new cluster."""
 
     program: str = ""
-    """The path of etcd. Empty: search PATH, then the directory of ``accord install``."""
+    """The path of etcd. If empty, Accord searches PATH, then the directory of ``accord install``."""
     client_port: int = 2379
     """The client port, for judicators only."""
     peer_port: int = 2380
@@ -433,21 +451,22 @@ class EtcdSettings(msgspec.Struct, frozen=True, kw_only=True):
     discover: str = ""
     """A DNS name with the addresses of all judicators. They must use the same ports."""
     initial_size: int = 0
-    """How many judicators start the cluster together if ``discover`` is set. 0: one starts it, and the
-    others join."""
+    """How many judicators start the cluster together if ``discover`` is set. If 0, one starts it,
+    and the others join.
+    """
 
 
 class MongodbSettings(msgspec.Struct, frozen=True, kw_only=True):
     """Settings of the mongod on a judicator node."""
 
     program: str = ""
-    """The path of mongod. Empty: search PATH, then the directory of ``accord install``."""
+    """The path of mongod. If empty, Accord searches PATH, then the directory of ``accord install``."""
     port: int = 27017
     """The port that MongoDB listens on."""
     cache: float = 0.25
     """The size of MongoDB's cache, in GiB."""
     key: str = ""
-    """A file with the key that all members share. Empty: the first member creates a key."""
+    """A file with the key that all members share. If empty, the first member creates a key."""
 
 
 class PoolSettings(msgspec.Struct, frozen=True, kw_only=True):
@@ -461,15 +480,17 @@ class PoolSettings(msgspec.Struct, frozen=True, kw_only=True):
     executors.
     """
     target: str = ""
-    """The Deployment of ``kubernetes`` as ``NAMESPACE/NAME``, or the service that ``swarm`` copies. Empty:
-    the name of the pool, in the namespace of the judicator."""
+    """The Deployment of ``kubernetes`` as ``NAMESPACE/NAME``, or the service that ``swarm`` copies.
+    Empty means the name of the pool, in the namespace of the judicator.
+    """
     slots: int = 0
-    """Slots of each ``local`` executor, or CPUs of each ``slurm`` job. 0: like ``executor.slots``, or as
-    many as Slurm allocates."""
+    """Slots of each ``local`` executor, or CPUs of each ``slurm`` job. 0 means the value of
+    ``executor.slots``, or as many as Slurm allocates.
+    """
     partition: str = ""
-    """The partition of ``slurm`` jobs. Empty: Slurm's default."""
+    """The partition of ``slurm`` jobs. Empty means Slurm's default."""
     account: str = ""
-    """The account that ``slurm`` jobs are charged to. Empty: the user's default."""
+    """The account that ``slurm`` jobs are charged to. Empty means the user's default."""
     time_limit: float = 3600.0
     """The time limit of each ``slurm`` job in seconds. Its executor drains before then."""
     sbatch_options: tuple[str, ...] = ()
@@ -481,8 +502,9 @@ class PoolSettings(msgspec.Struct, frozen=True, kw_only=True):
     cooldown: float = 60.0
     """Seconds to wait before executors are stopped."""
     startup_timeout: float = 0.0
-    """Seconds to wait for a new or lost executor before another one is started. 0: 300, or a week for
-    ``slurm``."""
+    """Seconds to wait for a new or lost executor before another one is started. 0 means 300, or a
+    week for ``slurm``.
+    """
     tasks_per_slot: int = 1
     """The number of pending tasks for which one slot is added. Use a higher number for short tasks."""
     dry_run: bool = False
@@ -524,13 +546,13 @@ class OidcSettings(msgspec.Struct, frozen=True, kw_only=True):
     """Settings for signing in with OpenID Connect."""
 
     issuer: str = ""
-    """The issuer URL of the OpenID Connect provider; see docs/howto/administration/single-sign-on.md.
-    Empty: no such sign-in.
+    """The issuer URL of the OpenID Connect provider; see
+    docs/howto/administration/single-sign-on.md. Empty means no such sign-in.
     """
     client_id: str = ""
     """The client id that the provider gave Accord."""
     client_secret: str = ""
-    """The client's secret. Only judicators need it. Empty: a public client."""
+    """The client's secret. Only judicators need it. Empty means a public client."""
     scopes: tuple[str, ...] = ("email", "profile")
     """The scopes to request besides ``openid``. Some providers send groups only for the scope ``groups``."""
     trust_email: bool = False
@@ -546,8 +568,8 @@ class OidcSettings(msgspec.Struct, frozen=True, kw_only=True):
     submitter_groups: tuple[str, ...] = ()
     """Members of these groups are submitters who also see the machines and the pages of batches."""
     student_groups: tuple[str, ...] = ()
-    """Members of these groups are students, and users in no listed group cannot sign in. Empty: they are
-    students too.
+    """Members of these groups are students, and users in no listed group cannot sign in. If the
+    list is empty, those users are students too.
     """
 
 
@@ -567,7 +589,9 @@ class PlatformSettings(msgspec.Struct, frozen=True, kw_only=True):
     keys_url: str
     """The URL of the platform's public key set."""
     trust_email: bool = False
-    """Count its email addresses as verified. Set it only if users cannot choose their address."""
+    """Count the platform's email addresses as verified. Set it only if users cannot choose their
+    address.
+    """
 
 
 class LtiSettings(msgspec.Struct, frozen=True, kw_only=True):
@@ -581,7 +605,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     """All settings."""
 
     data: str = ""
-    """The data directory. Empty: ``$XDG_DATA_HOME/accord``."""
+    """The data directory. Empty means ``$XDG_DATA_HOME/accord``."""
     log_level: str = "info"
     """The lowest level of log entries: ``debug``, ``info``, ``warning`` or ``error``."""
     node: NodeSettings = NodeSettings()
@@ -696,7 +720,7 @@ SCALER_MODULES = {
 }
 """Maps each scaler to the Python module that it requires, if any."""
 SLURM_STOP_SECONDS = 30.0
-"""What a Slurm job needs after ``executor.drain`` to deliver its results and exit."""
+"""The time that a Slurm job needs after ``executor.drain`` to deliver its results and exit."""
 _SLURM_SIGNAL_LEAD_SECONDS = 60.0
 """Slurm may signal a job this much earlier than it was asked to; see --signal in sbatch(1)."""
 _MAX_SLURM_WARNING_SECONDS = 65_535

@@ -41,7 +41,7 @@ def open_replacement(path: Path, *, durable: bool = True) -> Iterator[IO[bytes]]
 
 
 def replace_file(path: Path, data: bytes) -> None:
-    """Write a whole file as ``open_replacement`` does. Raises OSError."""
+    """Replace a file atomically and durably with these bytes, with mode 0600. Raises OSError."""
     with open_replacement(path) as file:
         file.write(data)
 
@@ -66,14 +66,19 @@ def measure(where: Path | int) -> DiskSpace:
 
 
 def require_room(where: Path | int, size: int) -> None:
-    """Raise the OSError of a full disk unless ``size`` more bytes leave the floor free."""
+    """Raise the OSError of a full disk unless ``size`` more bytes fit without using the space that
+    is kept for the database.
+    """
     space = measure(where)
     if space.size and not space.has_room(size):  # some FUSE file systems report no size
         raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 
 
 def while_room(where: Path | int, chunks: Iterable[bytes]) -> Iterator[bytes]:
-    """Yield the chunks to write to a file. Raises like ``require_room`` at the first that does not fit."""
+    """Yield the chunks to write to a file.
+
+    Raises the OSError of a full disk at the first chunk that does not fit.
+    """
     for chunk in chunks:
         require_room(where, len(chunk))
         yield chunk

@@ -37,11 +37,15 @@ from accord.futures.project import WORKER_PACKAGE
 __all__ = ["AccordBackend"]
 
 _MIN_JOBS = 2
-"""Joblib runs the functions locally if a backend reports only one job."""
+"""The fewest concurrent jobs that the backend reports. Joblib runs the functions locally if a
+backend reports only one job.
+"""
 _WORKER_NAME = new_idempotency_key()
 _EXECUTOR_KEYWORDS = inspect.signature(Executor).parameters.keys() - {"max_workers"}
 _UNSUPPORTED_KEYWORDS = {"untrusted", "output_dir"}
-"""joblib may run calls in this process, so it cannot protect against them."""
+"""The options for untrusted code, which are rejected: joblib may run calls in this process, so it
+cannot protect against them.
+"""
 
 
 def _reject_unsupported(options: dict[str, Any]) -> None:
@@ -111,7 +115,7 @@ class AccordBackend(ParallelBackendBase):  # type: ignore[misc]  # joblib has no
             raise FallbackToBackend(SequentialBackend(nesting_level=self.nesting_level))
         self.parallel = parallel
         workers = self.effective_n_jobs(n_jobs)
-        # The others are for joblib's own backends, and are always passed.
+        # The other options are for joblib's own backends, and are always passed.
         given = {name: value for name, value in options.items() if name in _EXECUTOR_KEYWORDS}
         self._loop_options = {**self._options, **given, "max_workers": workers}
         self._workers = _LoopExecutor(self.get_nested_backend(), **self._loop_options)

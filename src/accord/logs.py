@@ -55,9 +55,8 @@ class JsonLinesFormatter(logging.Formatter):
         }
         line.update({k: v for k, v in vars(record).items() if k not in _STANDARD_RECORD_FIELDS})
         error = record.exc_info[1] if record.exc_info else None
-        if isinstance(
-            error, Unavailable
-        ):  # an outage, not a bug, so a traceback would only be noise
+        # This is an outage, not a bug, so a traceback would only be noise.
+        if isinstance(error, Unavailable):
             line["error"] = error.message
         elif record.exc_info:
             line["exception"] = self.formatException(record.exc_info)
@@ -128,7 +127,7 @@ def configure(service: str, level: str = "info", file: Path | None = None) -> No
 
 
 EXIT_THREAD_FAILED = 70
-"""EX_SOFTWARE in sysexits.h."""
+"""The exit code after an uncaught error in a thread: EX_SOFTWARE in sysexits.h."""
 
 
 def exit_on_thread_error(failure: threading.ExceptHookArgs) -> None:

@@ -14,13 +14,14 @@ import fcntl
 import os
 import struct
 
-# From linux/memfd.h, linux/fcntl.h, linux/mount.h and asm-generic/unistd.h; the same on x86-64 and AArch64.
+# These constants are from linux/memfd.h, linux/fcntl.h, linux/mount.h and asm-generic/unistd.h. They
+# are the same on x86-64 and AArch64.
 _MFD_CLOEXEC = 1
 _MFD_ALLOW_SEALING = 2
 _F_ADD_SEALS = 1033
 _F_GET_SEALS = 1034
 _IMMUTABLE_SEALS = 0b1111
-"""F_SEAL_SEAL, F_SEAL_SHRINK, F_SEAL_GROW and F_SEAL_WRITE."""
+"""The seals that make a memfd immutable: f_SEAL_SEAL, F_SEAL_SHRINK, F_SEAL_GROW and F_SEAL_WRITE."""
 _SYS_PIDFD_SEND_SIGNAL = 424
 _SYS_PIDFD_OPEN = 434
 _SYS_OPEN_TREE = 428

@@ -14,7 +14,9 @@ from collections.abc import Callable
 from pathlib import Path
 
 MAX_ENTRIES = 256
-"""One installation needs about 30. Beyond this, the oldest are deleted."""
+"""The most entries that the cache keeps. One installation needs about 30. Beyond this, the oldest
+are deleted.
+"""
 _DIGEST_BYTES = hashlib.sha256().digest_size
 
 
@@ -81,7 +83,7 @@ def _find_directory(*, create: bool) -> Path:
     if not base.startswith("/"):
         raise FileNotFoundError(base)
     directory = Path(os.path.realpath(Path(base, "accord", "startup")))
-    # From the top, so that root never creates anything in another user's home.
+    # Check from the top, so that root never creates anything in another user's home.
     for path in (*reversed(directory.parents), directory):
         if create and not path.exists():
             path.mkdir(mode=0o700, exist_ok=True)

@@ -90,7 +90,7 @@ if os.getppid() != int(sys.argv[1]):
 signal.signal(signal.SIGPIPE, signal.SIG_DFL)
 os.execv(sys.argv[2], sys.argv[2:])
 """
-"""Sets PR_SET_PDEATHSIG to SIGKILL, then execs the server."""
+"""A script that sets PR_SET_PDEATHSIG to SIGKILL, then execs the server."""
 
 
 class ServerProcess:
@@ -100,7 +100,7 @@ class ServerProcess:
         self,
         argv: Sequence[str | Path],
         log: Callable[[bytes], None],
-        env: Mapping[str, str] = {},  # read only
+        env: Mapping[str, str] = {},  # the default is never modified
     ) -> None:
         launcher = [sys.executable, "-I", "-S", "-c", _LAUNCHER_SCRIPT, str(os.getpid())]
         self._process = subprocess.Popen(
@@ -205,7 +205,7 @@ class EtcdLogForwarder(ServerLogForwarder):
     name = "etcd"
     _routine_warnings = (
         "Running http and grpc server on single port",
-        # These concern etcd's authorization, which is not used.
+        # These messages concern etcd's authorization, which is not used.
         "ignoring common name in gRPC-gateway proxy request",
         "simple token is not cryptographically signed",
         # The service logs one line with the member's name instead of these.
@@ -222,7 +222,9 @@ class EtcdLogForwarder(ServerLogForwarder):
     def __init__(self, clock: Clock = SystemClock()) -> None:
         super().__init__(clock)
         self.active_peers: frozenset[str] = frozenset()
-        """The IDs, in hexadecimal, of the members to which etcd has a connection. Its API does not tell."""
+        """The IDs, in hexadecimal, of the members to which etcd has a connection. They come from
+        the log, because etcd's API does not report them.
+        """
 
     def _parse(self, record: dict[str, Any]) -> tuple[str, int, dict[str, Any], str]:
         message = str(record.pop("msg"))
@@ -259,7 +261,7 @@ class MongodLogForwarder(ServerLogForwarder):
             21358,  # this member's state changes
             21809,  # majority lost
             21163,  # initial sync done
-            20565,  # exits
+            20565,  # shutting down
         }
     )
     """Informational messages that matter to an administrator."""
@@ -267,15 +269,15 @@ class MongodLogForwarder(ServerLogForwarder):
         {
             23236,  # a client uses mongod's own certificate, but a node has only one
             23799,  # an aggregation failed, which its client is told
-            20478,  # the same for getMore
-            7267501,  # the same for a query plan
+            20478,  # a getMore failed, which its client is told
+            7267501,  # a query plan failed, which its client is told
             2658100,  # a query scans a whole index, as its hint asks
             21533,  # no rollback ID before the initial sync
             6100702,  # no recovery timestamp during the initial sync
             7012500,  # sharding's background job finds no primary
             4615610,  # a peer has closed its connection
             21122,  # the sync source is down; the service logs that with the member's name
-            21120,  # the same, or it is no longer suitable
+            21120,  # the sync source is down, or no longer suitable
         }
     )
     _redacted_components = frozenset({"COMMAND", "QUERY", "WRITE", "TXN", "INDEX"})
@@ -297,9 +299,8 @@ class MongodLogForwarder(ServerLogForwarder):
             # mongod's own diagnostics use deprecated commands and parameters.
             if message_id in self._routine_warning_ids or "deprecated" in record["msg"]:
                 return logging.DEBUG
-            if "startupWarnings" in record.get(
-                "tags", ()
-            ):  # tuning advice, repeated at every start
+            # This is tuning advice, which mongod repeats at every start.
+            if "startupWarnings" in record.get("tags", ()):
                 return logging.INFO
         if severity == "I" and message_id in self._info_message_ids:
             return logging.INFO

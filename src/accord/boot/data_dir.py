@@ -22,7 +22,7 @@ _SERVICE_SUBDIRS = ("assimilated", "etcd", "executor", "mongodb", "node", "pools
 _FORMAT_MARKER_NAME = "format-2"
 """An empty file, created before any data. Directories in the pre-release format do not have it."""
 _DATA_FILES = ("store/accord.db", "executor/instance_key", "run/boot.lock", "logs/boot.log")
-"""A directory that has one of these has been used by a server or node."""
+"""A directory that has one of these files has been used by a server or node."""
 
 
 def make_private_dir(directory: Path) -> None:
@@ -61,17 +61,18 @@ class DataLayout(msgspec.Struct, frozen=True):
 
     @property
     def run_dir(self) -> Path:
-        """Pid files, locks and generated configuration."""
+        """The directory for pid files, locks and generated configuration."""
         return self.root / "run"
 
     @property
     def log_dir(self) -> Path:
-        """One log for each service, and Boot's own."""
+        """The directory for one log for each service, and Boot's own."""
         return self.root / "logs"
 
     def check_format(self) -> None:
         """Raise Corrupt if the directory holds data in the pre-release format. Writes nothing."""
-        # In this order, because another process may be creating the marker and then the data.
+        # Check for data before the marker, because another process may be creating the marker and then
+        # the data.
         has_data = any((self.root / name).exists() for name in _DATA_FILES)
         if has_data and not (self.root / _FORMAT_MARKER_NAME).exists():
             raise Corrupt(
@@ -153,7 +154,10 @@ class DataLayout(msgspec.Struct, frozen=True):
 
     @property
     def isolation_warning_file(self) -> Path:
-        """Written by the executor before its first heartbeat, for the command that started it."""
+        """The file with the warning about weak isolation.
+
+        It is written by the executor before its first heartbeat, for the command that started it.
+        """
         return self.root / "executor" / "isolation_warning.txt"
 
     def read_isolation_warning(self) -> str:
@@ -228,7 +232,7 @@ class LocalNode(msgspec.Struct, frozen=True):
 
     @property
     def role(self) -> str:
-        """``judicator``, ``executor`` or ``gateway``."""
+        """The node's role: ``judicator``, ``executor`` or ``gateway``."""
         return self.settings.node.role
 
     @property
@@ -242,7 +246,7 @@ class LocalNode(msgspec.Struct, frozen=True):
 
     @property
     def state(self) -> str:
-        """``ready``, ``starting`` or ``stopped``."""
+        """The node's state: ``ready``, ``starting`` or ``stopped``."""
         if self.boot_process is None:
             return "stopped"
         return "ready" if self.layout.url_file.exists() else "starting"

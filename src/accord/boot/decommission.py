@@ -34,14 +34,14 @@ def leave_cluster(settings: Settings, layout: DataLayout) -> Iterator[None]:
     from accord.boot.mongodb import decommission as mongodb
 
     lock = layout.lock("judicator")
-    lock.acquire(wait=True)  # so that Boot does not start it again
+    lock.acquire(wait=True)  # so that Boot does not start the service again
     try:
         stop_service(layout, "judicator")
         mongodb.leave(settings)
         try:
             etcd.leave(settings)
         except BaseException:
-            stop_service(layout, "mongodb")  # Boot starts it again, and it joins again
+            stop_service(layout, "mongodb")  # Boot restarts mongod, which then rejoins
             raise
         yield
     finally:
@@ -72,7 +72,7 @@ def stop_service(layout: DataLayout, service: str) -> None:
 
 
 RECOVERY_TIMEOUT_SECONDS = 120.0
-"""Applies to each wait for etcd or MongoDB separately."""
+"""The timeout of each wait for etcd or MongoDB during a recovery."""
 _POLL_SECONDS = 0.5
 _PRIMARY_LOSS_DETECTION_SECONDS = 6.0
 """Time that MongoDB's members need to notice that the primary is gone."""

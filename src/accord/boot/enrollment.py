@@ -45,7 +45,9 @@ from accord.tls.credentials import (
 
 _SECONDS_PER_DAY = 86400.0
 JOIN_RETRY_SECONDS = 0.2
-"""Short, because the judicators may be starting at the same time."""
+"""The delay between attempts to join. It is short, because the judicators may be starting at the
+same time.
+"""
 MAX_RENEWAL_CHECK_SECONDS = 3600.0
 _MAX_RENEWAL_RETRY_SECONDS = 60.0
 
@@ -319,9 +321,11 @@ def _unreachable_message(error: Unavailable, addresses: Sequence[str]) -> str:
 
 
 _JOIN_KEY_FILE = "joining.key"
-"""Holds the key of a joining node, so that a request whose response was lost is retried with the same key."""
+"""The file that holds the key of a joining node, so that a request whose response was lost is
+retried with the same key.
+"""
 _USED_TOKEN_FILE = "joined"
-"""Holds the id of the last join token used."""
+"""The file that holds the id of the last join token used."""
 
 
 def _log_rejoin_skipped(error: AccordError) -> None:
@@ -374,7 +378,7 @@ def read_join_token(settings: Settings) -> str:
         return Path(token_or_path).read_text(encoding="ascii").strip()
     except (OSError, UnicodeDecodeError):
         raise Invalid(
-            # Not quoted: it may be a mistyped token, or another secret.
+            # The value is not quoted: it may be a mistyped token, or another secret.
             "node.join must be a join token, or a file with a join token. It is not a token, and "
             "there is no such readable file."
         ) from None

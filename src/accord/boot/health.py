@@ -23,10 +23,12 @@ from accord.rpc.discovery import connect_local, connect_to
 T = TypeVar("T")
 
 CHECK_TIMEOUT_SECONDS = 3.0
-"""Longer than a judicator needs to report an outage, and short enough for a command to end in 5 s."""
+"""The timeout of a health check. It is longer than a judicator needs to report an outage, and short
+enough for a command to end in 5 s.
+"""
 MAX_HEARTBEAT_AGE_SECONDS = 10.0
 _SUSPICION_SECONDS = 0.2
-"""A readiness check that takes longer may be waiting for other nodes."""
+"""A readiness check that takes longer than this may be waiting for other nodes."""
 
 
 def ask_judicator(settings: Settings, call: Callable[[Judicator], T], *addresses: str) -> T | None:
@@ -67,7 +69,7 @@ def _find_fault(settings: Settings, layout: DataLayout, service: ServiceSpec) ->
         return ""
     try:
         heartbeat = layout.heartbeat_file(service.name).stat()
-    except FileNotFoundError:  # it has just been restarted
+    except FileNotFoundError:  # the service has just been restarted
         return "is not ready"
     if SystemClock().now() - heartbeat.st_mtime > MAX_HEARTBEAT_AGE_SECONDS:
         return "does not respond"
@@ -79,7 +81,7 @@ def _find_fault(settings: Settings, layout: DataLayout, service: ServiceSpec) ->
 def _find_outage(settings: Settings, service: str) -> str:
     """Return what a running service waits for. Its readiness check then hangs, but it is not at fault."""
     if service == "etcd":
-        from accord.boot import etcd  # lazily, because ``accord up`` does not need it
+        from accord.boot import etcd  # imported lazily, because ``accord up`` does not need it
 
         return "has no majority" if etcd.lacks_leader(settings) else ""
     if service == "judicator":

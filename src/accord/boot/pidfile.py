@@ -12,7 +12,7 @@ import msgspec
 from accord import syscalls
 from accord.disk import replace_file
 
-# fields of /proc/PID/stat after the command's closing parenthesis
+# These index the fields of /proc/PID/stat that follow the command's closing parenthesis.
 _STAT_STATE_INDEX = 0
 _STAT_START_TIME_INDEX = 19
 

@@ -61,7 +61,7 @@ class _Needs(msgspec.Struct, frozen=True):
     """What a service needs besides its code."""
 
     owned: list[Path]
-    """Directories that it may write to."""
+    """Directories that the service may write to."""
     read_only: list[Path]
     copied: list[Path]
     ports: list[int]
@@ -89,7 +89,7 @@ def _needs_of(service: str, settings: Settings) -> _Needs:
 
 
 def drop_root(service: str, settings: Settings) -> None:
-    """Become the unprivileged user for good. The process must have one thread.
+    """Become the unprivileged user permanently. The process must have one thread.
 
     If this machine does not allow it, log why and stay root; Boot then warns the operator. Raises
     Unavailable if it fails halfway.
@@ -105,7 +105,8 @@ def drop_root(service: str, settings: Settings) -> None:
         mount_view.expose_paths(
             hidden=layout.root,
             read_only=[path for path in needs.read_only if path.exists()],
-            writable=[*needs.owned, *code],  # as far as its permissions allow; it may include /tmp
+            # The code is writable only as far as its permissions allow. Its paths may include /tmp.
+            writable=[*needs.owned, *code],
             copied=needs.copied,
         )
         os.chdir(layout.run_dir)  # the old working directory is outside the new mounts
@@ -114,7 +115,8 @@ def drop_root(service: str, settings: Settings) -> None:
         raise Unavailable(
             f"The {service} cannot give up root: {error}. Start Accord as an ordinary user."
         ) from error
-    if service == "gateway":  # it imports its code only now, and root's cache is out of reach
+    # The gateway imports its code only now, and root's cache is out of reach.
+    if service == "gateway":
         os.environ["XDG_CACHE_HOME"] = str(layout.service_dir(service))
 
 
@@ -159,10 +161,11 @@ def _hand_over(directory: Path, uid: int) -> None:
     """
     directory.mkdir(mode=0o700, exist_ok=True)
     top_level = (directory.resolve(), *directory.iterdir())
-    with suppress(FileNotFoundError):  # a temporary file; then check everything
+    with suppress(FileNotFoundError):  # If a temporary file vanishes meanwhile, check everything.
         if all(path.lstat().st_uid == uid for path in top_level):
             return
-    os.chown(directory, 0, 0)  # and back last, so that the next start completes an interrupted pass
+    # Root owns the directory until the end, so that the next start completes an interrupted pass.
+    os.chown(directory, 0, 0)
     for _, directories, files, dir_fd in os.fwalk(directory.resolve()):
         for name in (*directories, *files):
             with suppress(FileNotFoundError):

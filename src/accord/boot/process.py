@@ -31,15 +31,15 @@ _UWSGI_REQUEST_PATTERN = re.compile(
     rb"|client disconnected\)(?= on request )"
     rb'| managing(?= "| request )'
 )
-"""Ends where uWSGI quotes a request, which may contain source code or a token: in a buffer overflow, after
-a network error, and when it stops a busy worker.
+"""Matches up to the point where uWSGI quotes a request, which may contain source code or a token:
+in a buffer overflow, after a network error, and when it stops a busy worker.
 """
 
 
 class RotatingLog:
     """A log file that rotates at ``max_bytes``: it becomes ``.1``, ``.1`` becomes ``.2``, and so on.
 
-    Lines that cannot be written are dropped, and the next one that can is preceded by their number.
+    Lines that cannot be written are dropped, and the next successful write reports how many.
     """
 
     def __init__(self, path: Path, max_bytes: int = 16 << 20, backup_count: int = 3) -> None:
@@ -162,7 +162,9 @@ def copy_output(
 
 
 BOOT_PID_ENV_VAR = "ACCORD_BOOT_PID"
-"""Passes Boot's pid to a child, which exits when Boot does (see cli.serve)."""
+"""The environment variable that passes Boot's pid to a child, which exits when Boot does (see
+cli.serve).
+"""
 
 
 class ServiceProcess:
@@ -275,9 +277,11 @@ class ServiceSpec(msgspec.Struct, frozen=True, kw_only=True):
     prepare: Callable[[], None] = _noop
     """Called before each start."""
     depends_on: tuple[str, ...] = ()
-    """Services that must be ready before its first start."""
+    """Services that must be ready before this service's first start."""
     failure_action: str = ""
-    """The ``action`` of log lines that say why the service runs in vain. The operator is told the reason."""
+    """The ``action`` of log lines that say why the service is running but cannot do its work. The
+    operator is told the reason.
+    """
     stall_timeout: float = 60.0
     """Seconds without progress after which a start is aborted. Infinite if it may wait for other nodes."""
     stop_timeout: float = 15.0

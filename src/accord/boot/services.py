@@ -40,7 +40,8 @@ POOL_SHUTDOWN_GRACE_SECONDS = 20.0
 UIDS_PER_EXECUTOR = SETUP_SLOT + MAX_SLOTS
 """The distance between the ``first_uid`` of executors on one machine, which must not share any uid.
 
-Commands without a server start at one of the executor's last slots, so their uids reach this far.
+Commands without a server start at one of the executor's last slots, so their uids extend up to this
+distance.
 """
 HEARTBEAT_TIMEOUT_SECONDS = 15.0
 """An executor without a heartbeat for this long is considered hung."""
@@ -134,7 +135,10 @@ def responds_without_store(judicator: Judicator) -> bool:
 
 
 def write_heartbeat(path: Path, *, is_cut_off: bool) -> None:
-    """Touch an executor's heartbeat file. Its size is 1 if it is cut off, which needs no free space."""
+    """Touch an executor's heartbeat file.
+
+    Its size is 1 if the executor cannot reach a judicator. Setting that size needs no free space.
+    """
     path.touch()
     os.truncate(path, int(is_cut_off))
 
@@ -183,7 +187,7 @@ SERVICES_BY_ROLE = {
     "executor": ("executor",),
     "gateway": ("gateway",),
 }
-"""In start order."""
+"""The services of each node role, in start order."""
 
 
 def embedded_services(
@@ -197,7 +201,7 @@ def embedded_services(
             judicator_spec.stop_timeout + settings.executor.drain + 2 * POOL_SHUTDOWN_GRACE_SECONDS
         )
         judicator_spec = _replace(judicator_spec, stop_timeout=stop_timeout)
-    # None waits for the judicator, which is the first to be ready and is retried if it is not.
+    # No service waits for the judicator. It is the first to be ready, and calls to it are retried.
     executors = [executor_service(settings, layout)] if settings.executor.embedded else []
     return [judicator_spec, *executors, *_gateway_services(settings, layout)]
 
@@ -244,7 +248,8 @@ def node_services(
     """Return this node's services in start order."""
     role = settings.node.role
     if role == "executor":
-        # Such as a certificate that has expired or was revoked, or a server that is down.
+        # Reports can fail because of a certificate that has expired or was revoked, or a server that is
+        # down.
         executor = _replace(executor_service(settings, layout), failure_action="report_failed")
         return [_without_stall_timeout(executor)]
     if role == "gateway":
@@ -278,13 +283,13 @@ def _database_service(
 
 
 def _without_stall_timeout(service: ServiceSpec) -> ServiceSpec:
-    """For services that may have to wait for other nodes."""
+    """Return the service without a startup timeout, because it may have to wait for other nodes."""
     return _replace(service, stall_timeout=math.inf)
 
 
 def _is_database_ready(name: str, settings: Settings) -> bool:
-    # Lazily, because ``accord up`` needs neither. Both at once, because threads that import the same
-    # packages in different orders can fail.
+    # These are imported lazily, because ``accord up`` needs neither. Both are imported at once, because
+    # threads that import the same packages in different orders can fail.
     from accord.boot import etcd, mongodb
 
     return etcd.is_ready(settings) if name == "etcd" else mongodb.is_ready(settings)

@@ -56,7 +56,7 @@ def _sample_process_tree(pid: int) -> tuple[float, bool]:
     cpu_seconds = 0.0
     is_busy = False
     for process in processes:
-        with contextlib.suppress(psutil.Error):  # it has just exited
+        with contextlib.suppress(psutil.Error):  # the process has just exited
             times = process.cpu_times()
             cpu_seconds += times.user + times.system + times.children_user + times.children_system
             if process.status() in (psutil.STATUS_RUNNING, psutil.STATUS_DISK_SLEEP):
@@ -94,7 +94,10 @@ def find_failure_cause(log_lines: Iterable[bytes], *, has_exited: bool = True) -
 
 
 def read_failure_cause(log_file: Path) -> str:
-    """Apply ``find_failure_cause`` to the end of a log file. Return an empty string if it is unreadable."""
+    """Return one line from the end of a log file that explains why its service failed.
+
+    Return an empty string if it is unreadable.
+    """
     try:
         return find_failure_cause(log_file.read_bytes().splitlines()[-RECENT_OUTPUT_LINES:])
     except OSError:

@@ -19,7 +19,9 @@ from accord.boot.service_monitor import ServiceMonitor
 from accord.ports.clock import Clock
 
 ORPHAN_GRACE_SECONDS = 3.0
-"""Short, because the node serves nothing while it waits."""
+"""How long the processes of a killed Boot get to exit. It is short, because the node serves nothing
+while it waits.
+"""
 
 _log = logs.get_logger("boot")
 
@@ -123,7 +125,7 @@ class Supervisor:
             self._wait_ready(monitor)
 
     def _wait_ready(self, monitor: ServiceMonitor) -> None:
-        # Its failures so far may be due to an earlier service that was not ready.
+        # This service's failures so far may be due to an earlier service that was not ready.
         max_failures = max(MAX_FAILED_STARTS, monitor.failed_starts + 1)
 
         def give_up() -> bool:

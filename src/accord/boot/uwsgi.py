@@ -33,14 +33,16 @@ from accord.tls.credentials import GATEWAY_SOCKET_NAME
 
 WSGI_APPLICATION = "accord.entrypoints.gateway:application()"
 CONFIG_ENV_VAR = "ACCORD_CONFIG"
-"""Passes the path of the settings file to the application."""
+"""The environment variable that passes the path of the settings file to the application."""
 INI_FILE_NAME = "gateway.ini"
 RELOAD_FILE_NAME = "gateway.reload"
 """Touching this file, beside the ini, replaces the workers without losing a request."""
 METRICS_DIR_NAME = "gateway.metrics"
 """Each worker writes its metrics here, so that any worker can report the totals."""
 _CHUNK_HEADROOM_BYTES = 1 << 20
-"""Added to the body limit, so that the application, not uWSGI, rejects an oversized single chunk."""
+"""The bytes that are added to the body limit, so that the application, not uWSGI, rejects an
+oversized single chunk.
+"""
 _GREENLETS_PER_CONNECTION = 2
 """Spare greenlets keep accepting while ``gateway.http.slow_clients`` closes excess connections."""
 LAUNCH_ARGS = ("-c", "import sys, pyuwsgi; pyuwsgi.run(sys.argv[1:])")
@@ -182,8 +184,8 @@ def is_responding(
 
     Pass ``unix_socket`` to bypass the proxy.
     """
-    # Slow, and the services import this module too.
-    # Importing a submodule first can fail while another thread imports the package.
+    # urllib3 is slow to import, and the services import this module too. Importing a submodule first
+    # can fail while another thread imports the package.
     import urllib3
 
     host = local_connect_host(settings.host)

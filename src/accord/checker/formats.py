@@ -254,7 +254,7 @@ def _url_problem(text: str) -> str:
 
 
 def _check_size(options: Mapping[str, Any], output: bytes) -> None:
-    """So many bytes, at least and at most."""
+    """Check that the output's size in bytes is within the given minimum and maximum."""
     min_bytes = options.get("min", 0)
     max_bytes = options.get("max")
     size = f"{len(output)} bytes"
@@ -291,4 +291,4 @@ FORMAT_CHECKERS: Mapping[str, FormatChecker] = {
     "size": _catch_violation(_check_size),
     "encoding": _catch_violation(_check_encoding),
 }
-"""By check type."""
+"""The function that runs each format check, by check type."""

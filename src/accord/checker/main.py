@@ -1,9 +1,10 @@
 """The built-in checker's entry point: ``main.py CHECKS``, run in a sandbox's work directory.
 
-CHECKS is a JSON file with a list of ``{"type", "options", "output", "expected"}``. The last two are paths;
-``answer``, the expected output, is optional. The program prints one JSON object, ``{}`` if all checks
-pass. Otherwise ``check`` is the index of the first that fails, along with the feedback fields, or
-``invalid`` (why the check can never be run), or ``unsupported`` (why this Python cannot run it).
+CHECKS is a JSON file with a list of ``{"type", "options", "output", "expected"}``. The last two are
+paths; ``expected``, the expected output, is optional. The program prints one JSON object, ``{}`` if
+all checks pass. Otherwise ``check`` is the index of the first that fails, along with the feedback
+fields, or ``invalid`` (why the check can never be run), or ``unsupported`` (why this Python cannot
+run it).
 """
 
 from __future__ import annotations

@@ -15,7 +15,9 @@ if TYPE_CHECKING:
     from accord.core.grading.diff import Difference
 
 MAX_VALUE_DEPTH = 200
-"""The validator recurses on the native stack, where an overflow would crash the checker."""
+"""The deepest nesting of a JSON value that is validated. The validator recurses on the native
+stack, where an overflow would crash the checker.
+"""
 
 
 class UnsupportedPython(Exception):

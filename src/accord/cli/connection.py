@@ -31,7 +31,7 @@ NODE_START_TIMEOUT_SECONDS = 240.0
 
 
 STATUS_TIMEOUT_SECONDS = 4.0
-"""A gateway answers a status request sooner, even during an outage."""
+"""The timeout of a status request. A gateway answers a status request sooner, even during an outage."""
 
 
 def ask_status(url: str | None, token: str | None, ask: Callable[[Client], _T]) -> _T:
@@ -129,7 +129,8 @@ def data_dir_layout(data: Path | None) -> DataLayout:
 
 
 def load_settings(config: Path | None, data: Path | None, overrides: Mapping[str, Any]) -> Settings:
-    """Return ``merge_settings`` for a command that uses the data directory.
+    """Return the settings from the config file, environment and options, for a command that uses
+    the data directory.
 
     Raises Corrupt if the directory is in the pre-release format.
     """

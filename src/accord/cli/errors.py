@@ -17,13 +17,13 @@ from accord.cli.output import escape_unprintable
 EXIT_FAILURE = 1
 EXIT_USAGE = 2
 EXIT_UNAVAILABLE = 69
-"""EX_UNAVAILABLE in sysexits.h."""
+"""The exit code for an unavailable service: EX_UNAVAILABLE in sysexits.h."""
 EXIT_INTERRUPTED = 128 + signal.SIGINT
 EXIT_BROKEN_PIPE = 141
-"""128 + SIGPIPE, which Windows does not define."""
+"""The exit code after a broken pipe: 128 + SIGPIPE, which Windows does not define."""
 
 _DOUBLED_FULL_STOP_PATTERN = re.compile(r"(?<=[A-Za-z)])\.\.(?= |$)")
-"""Arises when a sentence ends by quoting another error's message."""
+"""Matches the two periods that arise when a sentence ends by quoting another error's message."""
 
 
 class CliError(Exception):

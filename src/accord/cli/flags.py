@@ -38,7 +38,9 @@ def _adjust_params(params: list[Any]) -> list[Any]:
 
 
 def _process_value(param: Any, ctx: Any, value: Any) -> Any:
-    """Like Typer's method, but without a validator for a missing or plainly valid value."""
+    """Process an option's value as Typer does, but build no validator for a missing or plainly
+    valid value.
+    """
     if value in (None, ()) and not param.required:
         value = () if param.multiple or param.nargs == -1 else None
     elif isinstance(value, float) and value == param.default:

@@ -36,7 +36,7 @@ def parse_minutes(text: str | float) -> float:
 
 
 def parse_whole_minutes(text: str) -> int:
-    """Like ``parse_minutes``, for an option that cannot hold fractions."""
+    """Return a duration in whole minutes, for an option that cannot hold fractions. Raises BadParameter."""
     if not (minutes := round(parse_minutes(text), 9)).is_integer():
         raise BadParameter(f"{text!r} is not a whole number of minutes.")
     return int(minutes)

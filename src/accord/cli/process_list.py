@@ -9,9 +9,9 @@ from pathlib import Path
 _SECRET_PATTERN = re.compile(
     rb"(?<=\0--token[=\0])[^\0]+|(?<=[=\0])accord-node-[^\0]+|(?<=://)[^\0/]+(?=@)"
 )
-"""An API token, a join token, or the credentials in a URL."""
+"""Matches an API token, a join token, or the credentials in a URL."""
 _ARG_START_FIELD = 45
-"""In /proc/PID/stat, counted from the field after the name."""
+"""The index of the field ``arg_start`` in /proc/PID/stat, counted from the field after the name."""
 
 
 def mask_secrets(command_line: bytes) -> bytes:

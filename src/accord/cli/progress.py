@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 MIN_LINE_INTERVAL_SECONDS = 10.0
 MAX_PROGRESS_LINES = 10
-"""Not counting the first and the last line."""
+"""The most progress lines that are printed, not counting the first and the last line."""
 _REDRAW_INTERVAL_SECONDS = 0.1
 _MIN_BAR_CHARS = 20
 

@@ -1,4 +1,4 @@
-"""Tells a client installation from one with the ``server`` extra."""
+"""Distinguishes a client installation from one with the ``server`` extra."""
 
 from __future__ import annotations
 
@@ -7,7 +7,9 @@ import sys
 
 _IS_LINUX = sys.platform == "linux"
 SERVER_MODULES = ("flask", "gevent", "psutil", "pymongo", "pyuwsgi", "thriftpy2")
-"""Part of the extra. A client's environment may have some of them for other reasons, but hardly all."""
+"""Some of the modules that the ``server`` extra installs. A client's environment may have some of
+them for other reasons, but rarely all.
+"""
 
 
 def has_server_extra() -> bool:

@@ -18,7 +18,9 @@ from accord.cli.short_help import with_short_help
 ALLOW_EXTRA_OPTIONS: dict[str, object] = {"ignore_unknown_options": True, "allow_extra_args": True}
 """Click context settings for a command that accepts every setting as an option."""
 ALLOW_EXTRA_OPTIONS_NO_HELP: dict[str, object] = {**ALLOW_EXTRA_OPTIONS, "help_option_names": []}
-"""The same for a command that handles ``--help`` itself."""
+"""Click context settings for a command that accepts every setting as an option, and handles
+``--help`` itself.
+"""
 _METAVARS = {int: "INTEGER", float: "NUMBER", str: "TEXT"}
 _COMMENT_WIDTH_CHARS = 96
 
@@ -27,7 +29,7 @@ class Setting(msgspec.Struct, frozen=True, kw_only=True):
     """Metadata of one configuration setting."""
 
     group: str
-    """Empty for top-level settings."""
+    """The name of the setting's group. Empty for top-level settings."""
     name: str
     value_type: Any
     default: Any

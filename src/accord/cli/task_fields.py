@@ -17,7 +17,7 @@ SETTABLE_FIELDS = (
     *("check", "stop_at_failure", "total_timeout"),
 )
 _TEXT_FIELDS = ("env", "umask")
-"""Their values are never JSON: ``umask=77`` is octal."""
+"""The fields whose values are never JSON: ``umask=77`` is octal."""
 _SIZES = ("limits.memory", "limits.output", "limits.file", "limits.disk", "requires.memory")
 _DURATIONS = ("limits.wall", "limits.cpu", "deadline", "ttl", "total_timeout")
 

@@ -78,7 +78,7 @@ RETRY_OPTIONS = (
     "set",
     *(name for name in _CHECKING_OPTIONS if name != "interactor"),
 )
-"""The subset that ``accord retry`` can change in an existing task."""
+"""The task options that ``accord retry`` can change in an existing task."""
 
 _FIELD_OPTIONS: Mapping[str, tuple[type[msgspec.Struct], str]] = {
     **{name: (Limits, name) for name in ("wall", "cpu", "memory")},
@@ -216,10 +216,10 @@ class TaskOptions(msgspec.Struct, frozen=True, kw_only=True):
     language: str | None = None
     args: list[str] | None = None
     stdin: str | None = None
-    """A path, or ``-``."""
+    """The path of the program's input file, or ``-`` for this command's own stdin."""
     files: list[Path] | None = None
     commands: dict[str, str] = {}
-    """``compile`` and ``execute``, if given."""
+    """The ``compile`` and ``execute`` commands, if given."""
     name: str | None = None
     labels: dict[str, str] = {}
     idempotency_key: str | None = None

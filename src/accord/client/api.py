@@ -28,7 +28,7 @@ from accord.client.transport import (
 DEFAULT_URL = "http://127.0.0.1:7000"
 _ENVIRONMENTS_PATH = "/api/v1/environments"
 _MAX_INLINE_BYTES = 1 << 20
-"""Larger content is uploaded separately instead of being embedded in the task."""
+"""Content larger than this is uploaded separately instead of being embedded in the task."""
 
 
 class Client(CourseMethods):
@@ -69,7 +69,7 @@ class Client(CourseMethods):
     ) -> None:
         """Retry requests for this long while the server is down, but at least the default nine seconds.
 
-        ``on_outage`` is called when a request goes on waiting beyond those.
+        ``on_outage`` is called when a request goes on waiting beyond those nine seconds.
         """
         self._http.outage_seconds = seconds
         self._http.on_outage = on_outage
@@ -377,7 +377,9 @@ class Client(CourseMethods):
         return list(self.language_details())
 
     def language_details(self) -> Mapping[str, Mapping[str, Any]]:
-        """Return the same by name, each with the ``architecture`` and the versions of its ``executors``."""
+        """Return the languages that can run now, by name, each with the ``architecture`` and the
+        versions of its ``executors``.
+        """
         languages = self._http.json("GET", "/api/v1/languages", idempotent=True)["items"]
         return {language["name"]: language for language in languages if language["executors"]}
 

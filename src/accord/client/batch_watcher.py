@@ -18,7 +18,7 @@ _THROTTLE_SECONDS = 0.1
 _MIN_WAIT_SECONDS = 0.05
 """The wait after a poll with new results. It doubles after each poll without any."""
 _EXPLAIN_AFTER_SECONDS = 10.0
-"""If no task has started by then, the reason is printed."""
+"""If no task has started after this long, the reason is printed."""
 
 
 class BatchWatcher:
@@ -33,7 +33,9 @@ class BatchWatcher:
         self._unfinished_count = 0
         self._wait_seconds = _MIN_WAIT_SECONDS
         self._seconds_until_explain: float | None = _EXPLAIN_AFTER_SECONDS
-        """None once a task has started or the explanation was printed."""
+        """The time left until the reason for the wait is printed. None once a task has started or
+        the explanation was printed.
+        """
 
     def poll(self) -> Iterator[dict[str, Any]]:
         """Yield results like ``Client.batch_results``, including those of unfinished tasks.

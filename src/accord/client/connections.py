@@ -18,7 +18,9 @@ from urllib3.util import Url, parse_url
 from accord.client.errors import AccordClientError, Unreachable, hide_password
 
 MAX_CONNECTIONS = 90
-"""Below the gateway's limit of 100 concurrent connections per user."""
+"""The most connections that a client opens. This is below the gateway's limit of 100 concurrent
+connections per user.
+"""
 _CHUNK_BYTES = 64 * 1024
 
 Body = bytes | Iterable[bytes] | None
@@ -51,9 +53,8 @@ class GatewayPool:
         ``timeout`` is in seconds per socket operation. Network errors raise Unreachable, also while the
         body is read. An exception from iterating over ``body`` propagates unchanged.
         """
-        if (
-            self._gateway.auth and "Authorization" in headers
-        ):  # the URL's credentials need that header
+        # The URL's credentials need the Authorization header.
+        if self._gateway.auth and "Authorization" in headers:
             headers = {**headers, "X-Auth-Token": headers["Authorization"].removeprefix("Bearer ")}
         headers = {"User-Agent": "accord", **headers, **_basic_auth("Authorization", self._gateway)}
         if not all(value.isascii() and value.isprintable() for value in headers.values()):
@@ -143,7 +144,10 @@ def _parse_http_url(url: str, label: str) -> Url:
 
 
 def _find_proxy(gateway: Url) -> Url | None:
-    """Apply ``HTTP_PROXY``, ``HTTPS_PROXY`` and ``NO_PROXY``. A proxy cannot reach our loopback."""
+    """Return the proxy for the gateway, according to ``HTTP_PROXY``, ``HTTPS_PROXY`` and ``NO_PROXY``.
+
+    A proxy cannot reach our loopback.
+    """
     scheme = gateway.scheme or ""
     proxy = getproxies().get(scheme)
     if not proxy or _is_local(gateway.host or "") or proxy_bypass(gateway.netloc or ""):
@@ -169,7 +173,7 @@ def _basic_auth(header: str, url: Url) -> dict[str, str]:
 
 
 class _BodyError(Exception):
-    """Carries the caller's exception past urllib3, which would take an OSError for a network error."""
+    """Carries the caller's exception past urllib3, which would mistake an OSError for a network error."""
 
     def __init__(self, error: Exception) -> None:
         self.error = error

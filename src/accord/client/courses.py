@@ -74,8 +74,8 @@ class CourseMethods(ProblemMethods):
         """Change a student's ``extension`` (a time), ``extra_attempts``, manual ``points`` or ``comment`` in
         the assignment ``COURSE/NAME``, and return all of them.
 
-        Omitted fields are unchanged, and None removes an extension or points. Raises Invalid if the user is
-        no student of the course.
+        Omitted fields are unchanged, and None removes an extension or points. Raises Invalid if the
+        user is not a student of the course.
         """
         path = f"{_assignment_path(assignment)}/adjustments/{quote(user, safe='')}"
         adjustment: Mapping[str, Any] = self._http.json("PATCH", path, idempotent=True, json=fields)

@@ -26,7 +26,7 @@ _RATTLER_REQUIREMENT = "py-rattler==0.28.0"
 _GLIBC_MINOR_VERSIONS = range(28, 16, -1)
 """The glibc versions whose wheels are accepted. Debian 10 has 2.28."""
 _STDERR_FD = 2
-"""Receives installer output. In a notebook, ``sys.stderr`` is not a real file."""
+"""The descriptor that receives installer output. In a notebook, ``sys.stderr`` is not a real file."""
 
 
 @dataclass(frozen=True)
@@ -109,7 +109,10 @@ def create_environment(
 
 
 def _add_python_command(directory: Path) -> None:
-    """A virtual environment has the command ``python``, which Debian lacks."""
+    """Add the command ``python`` to an environment.
+
+    A virtual environment has that command, but Debian does not.
+    """
     directory.mkdir(parents=True)
     (directory / "python").write_text('#!/bin/sh\nexec python3 "$@"\n', newline="\n")
     (directory / "python").chmod(0o755)

@@ -7,7 +7,7 @@ from typing import Any, ClassVar
 
 
 def hide_password(url: str) -> str:
-    """Return a URL, even a malformed one, without its credentials. For messages.
+    """Return a URL, even a malformed one, without its credentials, for use in messages.
 
     >>> hide_password("https://ann:p@ss/word@lab:7000/api"), hide_password("http://lab")
     ('https://***@lab:7000/api', 'http://lab')
@@ -90,7 +90,7 @@ class Unauthenticated(AccordClientError):
 
 
 class Forbidden(AccordClientError):
-    """The token's role does not allow it."""
+    """The token's role does not allow the operation."""
 
 
 _ERROR_BY_CODE: dict[str, type[AccordClientError]] = {

@@ -46,7 +46,8 @@ async def _install(version: str, machine: str, directory: str) -> None:
         platform=platform,
         execute_link_scripts=False,
         show_progress=False,
-        alternative_target_prefix="/env/.python",  # where it looks for time zones and certificates
+        # where Python looks for time zones and certificates.
+        alternative_target_prefix="/env/.python",
     )
 
 

@@ -10,7 +10,9 @@ from accord.client.api import Client
 from accord.client.model import UNFINISHED_STATUSES
 
 FUNCTIONS_LABEL = "accord.functions"
-"""Every such task has it. With a cache, its value is the digest of the project's files."""
+"""The label that every task of ``accord.futures`` has. With a cache, its value is the digest of the
+project's files.
+"""
 
 
 def fetch_call_summaries(client: Client, result: Mapping[str, Any]) -> list[dict[str, Any]]:

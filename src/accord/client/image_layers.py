@@ -32,7 +32,9 @@ _SET_ID_BITS = 0o6000
 _PYTHON_PATTERN = re.compile(r"python(3\.\d+)")
 
 _Directory = dict[str, Any]
-"""By name: a directory, the target of a symbolic link, or whether a file is executable."""
+"""A directory's entries, by name: a directory, the target of a symbolic link, or whether a file is
+executable.
+"""
 
 
 def open_layer(path: Path) -> IO[bytes]:
@@ -80,7 +82,8 @@ class ImageFiles:
             parts = _check_entry(entry)
             if entry.isreg() and entry.mode & _SET_ID_BITS:
                 self.set_id_files.append("/" + "/".join(parts))
-            if parts and parts[-1].startswith(_WHITEOUT_PREFIX):  # only for lower layers
+            # A whiteout deletes only files of lower layers.
+            if parts and parts[-1].startswith(_WHITEOUT_PREFIX):
                 parent = self._resolve(parts[:-1])[0]
                 if isinstance(parent, dict) and parts[-1] == _OPAQUE_MARKER:
                     parent.clear()

@@ -25,9 +25,9 @@ _ARCHITECTURES = {"x86_64": "amd64", "amd64": "amd64", "aarch64": "arm64", "arm6
 _DEFAULT_PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 _FILE_TRANSPORTS = ("oci-archive:", "docker-archive:", "oci:")
 _TRANSPORTS = (*_FILE_TRANSPORTS, "docker://", "docker-daemon:", "containers-storage:")
-"""See containers-transports(5)."""
+"""The prefixes of image references that skopeo understands. See containers-transports(5)."""
 _LOOPBACK_PATTERN = re.compile(r"docker://(localhost|127(\.\d+){3}|\[::1\])(:\d+)?/")
-"""Docker too allows plain HTTP for these."""
+"""Matches the registries on this machine. Like Docker, Accord allows plain HTTP for them."""
 _POLICY_FILES = ("~/.config/containers/policy.json", "/etc/containers/policy.json")
 _TAR_LAYER_TYPE = "application/vnd.oci.image.layer.v1.tar"
 _TAG = "image"
@@ -142,7 +142,7 @@ def _pull(reference: str, architecture: str, layout: Path) -> None:
 
 def _blob_path(layout: Path, descriptor: dict[str, Any]) -> Path:
     digest = descriptor["digest"]
-    if not re.fullmatch(r"\w+:\w+", digest):  # a registry chose it
+    if not re.fullmatch(r"\w+:\w+", digest):  # the digest comes from an untrusted registry
         raise ValueError(f"The image has the invalid digest {digest!r}. Build it again.")
     return layout.joinpath("blobs", *digest.split(":"))
 

@@ -40,7 +40,7 @@ class Replica(_ApiModel):
     owner: str = ""
     """The owner of the executor, or empty."""
     state: str = ""
-    """unsent, in_progress or over."""
+    """The replica's state: unsent, in_progress or over."""
     phase: str = ""
     """The current step of a running replica, such as ``compile``."""
     outcome: str = ""
@@ -50,9 +50,9 @@ class Replica(_ApiModel):
     validity: str = ""
     """The validation state: init, valid, invalid, inconclusive, no_check or too_late."""
     canonical: bool = False
-    """True if its result is the task's result."""
+    """True if this replica's result is the task's result."""
     digest: str | None = None
-    """SHA-256 of its standard output; ``Client.file`` with ``replica`` has the bytes."""
+    """SHA-256 of this replica's standard output; ``Client.file`` with ``replica`` has the bytes."""
     output_digests: Mapping[str, str] = dataclasses.field(default_factory=dict)
     """SHA-256 of each output file, by path."""
     exit_code: int | None = None
@@ -64,7 +64,7 @@ class Replica(_ApiModel):
     bytes_written: int | None = None
     credit: float = 0.0
     sent_time: str = ""
-    """ISO 8601 in UTC, as is ``received_time``."""
+    """When the replica was sent, as ISO 8601 in UTC. ``received_time`` has the same format."""
     received_time: str = ""
     message: str = ""
     """The reason for the outcome, if it needs one."""
@@ -78,7 +78,7 @@ class Feedback(_ApiModel):
     """The type of the check, such as ``json`` or ``tokens``."""
     message: str = ""
     location: str = ""
-    """A line, a token or a JSON path. Empty if it concerns the whole output."""
+    """Where the mismatch is: a line, a token or a JSON path. Empty if it concerns the whole output."""
     expected: str | None = None
     actual: str | None = None
 
@@ -98,10 +98,10 @@ class Case(_ApiModel):
     """The result of one test case."""
 
     number: int
-    """Starts at 1."""
+    """The test case's number, starting at 1."""
     name: str = ""
     verdict: str | None = None
-    """None if the test case was not run."""
+    """The test case's verdict, or None if it was not run."""
     points: float = 0.0
     max_points: float = 0.0
     exit_code: int | None = None
@@ -111,7 +111,9 @@ class Case(_ApiModel):
     cpu_time: float | None = None
     peak_memory: int | None = None
     runs: int | None = None
-    """More than 1 if it ended just over a time limit and ran again. The fastest run counts."""
+    """How often the test case ran: more than once if it ended just over a time limit and ran again.
+    The fastest run counts.
+    """
     feedback: Feedback | None = None
     """Feedback on the mismatch, if the output is wrong."""
     test_isolation: Mapping[str, Any] | None = None
@@ -144,7 +146,7 @@ class Task(_ApiModel):
     reason: str | None = None
     """The reason, if the status is ``failed``."""
     unschedulable: str = ""
-    """Why no known executor or pool can run it, or empty. Not set in lists."""
+    """Why no known executor or pool can run the task, or empty. Not set in lists."""
     exit_code: int | None = None
     signal: int | None = None
     limit: str | None = None
@@ -165,15 +167,15 @@ class Task(_ApiModel):
     group_points: Mapping[str, float] = dataclasses.field(default_factory=dict)
     """For a problem's teachers: the points in each group that was judged, by its position from "0"."""
     problem: str = ""
-    """The problem to which it was submitted."""
+    """The problem to which the task was submitted."""
     assignment: str | None = None
-    """The assignment that it counts for, as ``COURSE/NAME``."""
+    """The assignment that the task counts for, as ``COURSE/NAME``."""
     submitted_by: str | None = None
-    """The teacher or assistant who submitted it for its user."""
+    """The teacher or assistant who submitted the task for its user."""
     problem_version: int | None = None
-    """The problem version that it is judged against."""
+    """The problem version that the task is judged against."""
     unstable: bool = False
-    """True if its replicas produced different results."""
+    """True if the task's replicas produced different results."""
     cases: Sequence[Case] = ()
     """At most 100 test case results, preferring failed ones. ``Client.cases`` yields all."""
     case_count: int = 0
@@ -194,20 +196,20 @@ class Task(_ApiModel):
     peak_memory: int | None = None
     bytes_written: int | None = None
     add_time: str = ""
-    """When it was submitted. ISO 8601 in UTC, as are ``start_time`` and ``done_time``."""
+    """When the task was submitted. ISO 8601 in UTC, as are ``start_time`` and ``done_time``."""
     start_time: str = ""
     done_time: str = ""
     retry_of: str = ""
     batch: str = ""
-    """The batch that it belongs to."""
+    """The batch that the task belongs to."""
     index: int | None = None
-    """Its position in the batch, starting at 0."""
+    """The task's position in the batch, starting at 0."""
     parameters: Mapping[str, Any] = dataclasses.field(default_factory=dict)
     """The values that a template was filled with."""
     reduces: str = ""
     """The batch whose reduce task this is."""
     retried_by: str = ""
-    """The task that replaced it in the batch."""
+    """The task that replaced this one in the batch."""
     quorum: int = 1
     """The number of results required, of which a majority must agree."""
     target_replicas: int = 1
@@ -256,15 +258,15 @@ class Batch(_ApiModel):
     user: str = ""
     labels: Mapping[str, str] = dataclasses.field(default_factory=dict)
     source: str = ""
-    """list, stream or template."""
+    """Where the batch's tasks come from: list, stream or template."""
     status: str = ""
-    """receiving, running, finishing, cancelling, done or cancelled."""
+    """The batch's status: receiving, running, finishing, cancelling, done or cancelled."""
     done: bool = False
     """True if the status is final."""
     explanation: str = ""
-    """An explanation of its status and of what happens next."""
+    """An explanation of the batch's status and of what happens next."""
     unschedulable: str = ""
-    """Why no known executor or pool can run its next task, or empty. Not set in lists."""
+    """Why no known executor or pool can run the batch's next task, or empty. Not set in lists."""
     total: int = 0
     """The number of tasks known so far."""
     counts: Mapping[str, int] = dataclasses.field(default_factory=dict)
@@ -274,7 +276,7 @@ class Batch(_ApiModel):
     open: bool = False
     """True if tasks may be added."""
     interrupted: bool = False
-    """True if its submission was interrupted."""
+    """True if the batch's submission was interrupted."""
     parameters: Mapping[str, Any] = dataclasses.field(default_factory=dict)
     reduce_task: str = ""
     """The ID of the reduce task, once it exists."""
@@ -284,7 +286,7 @@ class Batch(_ApiModel):
     eta: float | None = None
     """Estimated seconds remaining at that rate."""
     created: str = ""
-    """ISO 8601 in UTC, as are ``closed`` and ``done_time``."""
+    """When the batch was created, as ISO 8601 in UTC. ``closed`` and ``done_time`` have the same format."""
     closed: str = ""
     done_time: str = ""
 
@@ -304,7 +306,7 @@ class Batch(_ApiModel):
 
     @property
     def ok(self) -> bool:
-        """True if all its tasks succeeded, including the reduce task."""
+        """True if all the batch's tasks succeeded, including the reduce task."""
         is_complete = self.status == "done" and not self.interrupted
         return is_complete and not self.failed and self.reduce_status in {"", "success"}
 
@@ -318,9 +320,11 @@ class Problem(_ApiModel):
     owner: str = ""
     version: int = 0
     statement: str = ""
-    """Markdown."""
+    """The problem statement, in Markdown."""
     warnings: Sequence[str] = ()
-    """For its teachers: risks to its hidden test cases, and what is not shown of the statement."""
+    """Warnings for the problem's teachers: risks to its hidden test cases, and parts of the
+    statement that cannot be shown.
+    """
     attachments: Mapping[str, str] = dataclasses.field(default_factory=dict)
     """The URL path of each attachment, by name."""
     samples: Sequence[Mapping[str, Any]] = ()
@@ -334,9 +338,9 @@ class Problem(_ApiModel):
     """The name of the environment that submissions run in."""
     limits: Mapping[str, float] = dataclasses.field(default_factory=dict)
     assignment: str | None = None
-    """The assignment through which you see it, as ``COURSE/NAME``."""
+    """The assignment through which you see the problem, as ``COURSE/NAME``."""
     assignments: Sequence[str] = ()
-    """For its owner: its assignments in all courses."""
+    """The problem's assignments in all courses. Only its owner sees them."""
 
 
 @dataclasses.dataclass(frozen=True, kw_only=True)
@@ -350,12 +354,12 @@ class Assignment(_ApiModel):
     active: bool = True
     """False if the problem was deleted, or its owner does not teach the course."""
     version: int | None = None
-    """The version of the problem that it keeps. None follows the active version."""
+    """The version of the problem that the assignment is pinned to. None follows the active version."""
     max_score: float = 0.0
     timezone: str = "UTC"
     hidden: bool = False
     opens: str = ""
-    """ISO 8601 in UTC, as are the other times. Empty means no restriction."""
+    """When submissions open, as ISO 8601 in UTC, like the other times. Empty means no restriction."""
     closes: str = ""
     late_until: str = ""
     """When submissions end, late ones included."""
@@ -364,7 +368,7 @@ class Assignment(_ApiModel):
     late_penalty: float = 0.0
     """The percentage of its points that a late submission loses per day."""
     max_attempts: int | None = None
-    """None means unlimited."""
+    """The number of attempts that a student has. None means unlimited."""
     count_compile_errors: bool = False
     """Whether a program that does not compile uses an attempt."""
     scoring_submission: str = "best"
@@ -377,19 +381,21 @@ class Score(_ApiModel):
 
     user: str
     assignment: str | None = None
-    """``COURSE/NAME``, or None for the problem by itself."""
+    """The assignment as ``COURSE/NAME``, or None for submissions directly to the problem."""
     max_score: float = 0.0
     score: float | None = None
-    """None if no submission has a verdict yet."""
+    """The user's points, or None if no submission has a verdict yet."""
     task: str = ""
     """The submission that counts."""
     version: int = 0
-    """The version of the problem that judged it."""
+    """The version of the problem against which the counted submission was judged."""
     submitted: str = ""
-    """When it was submitted, as ISO 8601 in UTC."""
+    """When the counted submission was made, as ISO 8601 in UTC."""
     days_late: int = 0
     manual_points: float | None = None
-    """They are included in ``score``, as is the late penalty."""
+    """The points that a teacher has added by hand. They are included in ``score``, as is the late
+    penalty.
+    """
     attempts: int = 0
     versions: Mapping[str, float] = dataclasses.field(default_factory=dict)
     """The score for each problem version."""
@@ -402,7 +408,7 @@ class Executor(_ApiModel):
     name: str
     state: str = ""
     disk_full: bool = False
-    """True if its disk is too full to start tasks."""
+    """True if the executor's disk is too full to start tasks."""
     slots: int = 0
     cores: int = 0
     memory: int = 0
@@ -411,14 +417,14 @@ class Executor(_ApiModel):
     isolation: str = ""
     isolation_reason: str = ""
     network: bool = False
-    """True if tasks may use the network there."""
+    """True if tasks may use the network on this executor."""
     image_architecture: str = ""
-    """The architecture of the images that it can run, such as amd64. Empty if none."""
+    """The architecture of the images that the executor can run, such as amd64. Empty if none."""
     no_images_reason: str = ""
     credit: float = 0.0
-    """The credit for its results, in seconds of a typical core."""
+    """The credit for the executor's results, in seconds of a typical core."""
     reliability: Sequence[Mapping[str, Any]] = ()
-    """Its reputation per task class. ``note`` says why it receives no tasks."""
+    """The executor's reputation per task class. ``note`` says why it receives no tasks."""
     last_report: str = ""
 
 
@@ -430,18 +436,18 @@ class Judicator(_ApiModel):
     version: str = ""
     leader: bool = False
     term: int | None = None
-    """The leadership term, if it is the leader."""
+    """The leadership term, if the judicator is the leader."""
     address: str = ""
     clock_offset: float = 0.0
-    """Seconds by which its machine's clock is ahead of the store's time."""
+    """Seconds by which the judicator's machine's clock is ahead of the store's time."""
     disk_free: int | None = None
-    """Free bytes on its data disk."""
+    """Free bytes on the judicator's data disk."""
     disk_size: int | None = None
-    """The size of its data disk, in bytes."""
+    """The size of the judicator's data disk, in bytes."""
     disk_low: bool = False
     """True if less than a tenth of the disk is free."""
     error: str = ""
-    """Why it does not respond, or empty."""
+    """Why the judicator does not respond, or empty."""
 
 
 @dataclasses.dataclass(frozen=True, kw_only=True)
@@ -449,14 +455,14 @@ class StoreMember(_ApiModel):
     """An etcd or MongoDB member of a cluster."""
 
     kind: str
-    """``etcd`` or ``mongodb``."""
+    """The kind of server: ``etcd`` or ``mongodb``."""
     name: str
-    """The name of its node."""
+    """The name of the member's node."""
     address: str = ""
     state: str = ""
     healthy: bool = False
     voting: bool = False
-    """True if it counts for the majority."""
+    """True if the member counts for the majority."""
     leader: bool = False
     version: str = ""
     lag: float | None = None
@@ -470,10 +476,10 @@ class Event:
     id: str
     """The position in the stream. Pass it as ``after`` to resume there."""
     kind: str
-    """``state``, ``output`` or ``done``."""
+    """The kind of event: ``state``, ``output`` or ``done``."""
     task: Task | None = None
     stream: str = ""
-    """stdout, stderr, compile_stdout or compile_stderr."""
+    """The name of the output stream: stdout, stderr, compile_stdout or compile_stderr."""
     offset: int = 0
     data: bytes = b""
     replica: int = 0

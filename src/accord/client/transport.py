@@ -36,7 +36,9 @@ if TYPE_CHECKING:
     from accord.client.connections import Body, GatewayPool
 
 RETRY_DELAYS_SECONDS = (0.1, 0.2, 0.4, 0.8, 1.6, 2.0, 2.0, 2.0)
-"""About nine seconds in total, to outlast a restart of the gateway."""
+"""The delays between retries of a request: about nine seconds in total, to outlast a restart of the
+gateway.
+"""
 _OUTAGE_RETRY_SECONDS = 2.0
 LONG_POLL_SECONDS = 30.0
 """How long the gateway may hold one request that waits for a result."""
@@ -49,9 +51,13 @@ MAX_REQUEST_BYTES = 4 << 20
 """The gateway's limit for a JSON request body."""
 _MAX_INLINE_DOCUMENT_BYTES = MAX_REQUEST_BYTES // 2
 _MAX_INLINE_CHARS = 32 << 10
-"""Only file contents can be longer, and the API accepts a blob reference in their place."""
+"""Strings longer than this are uploaded as blobs. Only file contents can be longer, and the API
+accepts a blob reference in their place.
+"""
 _MAX_INLINE_CASE_CHARS = 200
-"""Uploading a shorter string would save nothing over its digest."""
+"""A test case's strings longer than this are uploaded as blobs. Uploading a shorter string would
+save nothing over its digest.
+"""
 _CASE_CONTENT_FIELDS = ("stdin", "expected", "test")
 
 T = TypeVar("T")

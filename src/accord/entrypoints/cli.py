@@ -24,7 +24,7 @@ class Command(NamedTuple):
     """A command, or a group of commands."""
 
     panel: str
-    """The heading under which ``accord --help`` lists it."""
+    """The heading under which ``accord --help`` lists the command."""
     name: str
     target: str
     """A function or a ``typer.Typer``, as ``module:attribute``."""
@@ -43,12 +43,14 @@ _PANELS = ("Programs", "Server", "Clusters")
 _PROGRAMS, _SERVER, _CLUSTERS = _PANELS
 
 APP_DOCTOR_CHECKS = ("accord.apps.compat.doctor:check_benchmark_libraries",)
-"""What the apps add to ``accord doctor``."""
+"""The checks that the apps add to ``accord doctor``."""
 APP_BLOB_ROOTS = {
     "a problem": "accord.apps.problems.catalog.handler:problem_blobs",
     "a workspace or snapshot": "accord.apps.workspaces.judicator.handler:workspace_blobs",
 }
-"""What lists the blobs that the apps need, for ``accord backup`` and ``accord verify-store``."""
+"""The functions that list the blobs that the apps need, for ``accord backup`` and
+``accord verify-store``.
+"""
 
 KERNEL_COMMANDS = (
     Command(_PROGRAMS, "run", "accord.cli.user.run:run"),
@@ -121,7 +123,9 @@ _SHORT_HELP = {
     "assignment adjust": "--extension --extra-attempts --points --comment --clear",
     "assignment set": "--problem --opens --closes --late-days --late-penalty --max-attempts",
 }
-"""What ``--help`` describes, for the commands whose full help would not fit on a screen."""
+"""The options or subcommands that ``--help`` describes, for the commands whose full help would not
+fit on a screen.
+"""
 
 
 def _handle_version_option(value: bool) -> None:  # typer's callback

@@ -27,7 +27,9 @@ from accord.sandbox.diagnose import explain_weak_isolation, inspect_host
 APPS: list[Callable[..., AbstractContextManager[None]]] = [
     workspaces.serve,
 ]
-"""Each takes the settings, the ``ExecutorKernel`` and the sandbox provider, and runs during its context."""
+"""The apps that run in the executor. Each takes the settings, the ``ExecutorKernel`` and the
+sandbox provider, and runs during its context.
+"""
 
 _HEARTBEAT_INTERVAL_SECONDS = 2.0
 _DISCOVERY_INTERVAL_SECONDS = 0.2
@@ -112,7 +114,7 @@ def _judicators_to_block(settings: Settings, stop: threading.Event) -> list[str]
         return []  # sandboxes cannot reach a standalone judicator's socket
     discovery = open_judicator_discovery(settings)
     while not stop.is_set():
-        with contextlib.suppress(Unavailable):  # they may be starting
+        with contextlib.suppress(Unavailable):  # the judicators may be starting
             if addresses := [member.address for member in discovery.judicators()]:
                 return addresses
         stop.wait(_DISCOVERY_INTERVAL_SECONDS)

@@ -9,12 +9,16 @@ if TYPE_CHECKING:
     from accord.ports.judicator import Judicator
 
 CONFIG_ENV_VAR = "ACCORD_CONFIG"
-"""Holds the path of the settings file."""
+"""The environment variable that holds the path of the settings file."""
 _MAX_IDLE_CONNECTIONS = 64
-"""Per judicator. Each waiting request holds a connection, and many often finish at once."""
+"""The most idle connections that are kept to each judicator. Each waiting request holds a
+connection, and many often finish at once.
+"""
 _ANNOUNCE_RETRY_SECONDS = 5.0
 _GIL_SWITCH_INTERVAL_SECONDS = 0.001
-"""Short, because request handling waits this long for the GIL whenever a worker thread holds it."""
+"""Python's thread switch interval. It is short, because request handling waits this long for the
+GIL whenever a worker thread holds it.
+"""
 
 
 def application() -> Any:

@@ -66,11 +66,13 @@ APPS: list[Callable[[Settings, Kernel], JudicatorExtension]] = [
 APP_ROOT_HELPERS: list[Callable[[Settings], None]] = [
     autoscale.start_root_helpers,
 ]
-"""Called before the judicator gives up root, by apps that still need it afterwards."""
+"""Functions that are called before the judicator gives up root, by apps that still need it afterwards."""
 
 _RESTORE_POLL_INTERVAL_SECONDS = 2.0
 _MAX_STANDALONE_REMOTE_CONNECTIONS = 512
-"""Leaves file descriptors for the server's own services."""
+"""The most connections from other machines to a standalone judicator. The limit leaves file
+descriptors for the server's own services.
+"""
 _STORE_RETRY_INTERVAL_SECONDS = 0.2
 
 
@@ -98,7 +100,7 @@ class _Backends(msgspec.Struct, frozen=True):
     is_restoring: Callable[[], bool] = lambda: False
     """Returns whether a backup is being restored."""
     tls: _TlsComponents | None = None
-    """None if TLS is off or there are no other nodes."""
+    """The judicator's TLS state. None if TLS is off or there are no other nodes."""
     node_names: Callable[[], Sequence[str]] = lambda: ()
 
 
@@ -282,7 +284,10 @@ def _call_peer(settings: Settings, peer_address: str, call: Callable[[Judicator]
 
 
 def _start_cluster_tls(settings: Settings, client: Client) -> _TlsComponents | None:
-    """Return None if TLS is off. Raises Unavailable if etcd is unavailable."""
+    """Return the judicator's TLS components, or None if TLS is off.
+
+    Raises Unavailable if etcd is unavailable.
+    """
     credentials = credentials_of(settings)
     if credentials is None:
         return None

@@ -13,7 +13,8 @@ from accord.cli.server_extra import has_server_extra, server_extra_hint
 
 def main() -> NoReturn:
     """Run the command line of this process."""
-    # Imports create many objects and little garbage, and by default it is searched for every 700 objects.
+    # Imports create many objects and little garbage, and by default the garbage collector runs after
+    # every 700 objects.
     gc.set_threshold(50_000, 20, 100)
     if sys.argv[1:2] == ["serve"]:  # started by Boot: skip the CLI's imports
         if not has_server_extra():

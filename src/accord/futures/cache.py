@@ -33,9 +33,9 @@ class EarlierTask:
     id: str
     batch: str
     position: int
-    """Its index in the batch."""
+    """The task's index in the batch."""
     project: str
-    """The digest of its manifest."""
+    """The digest of the manifest of the task's project files."""
     is_done: bool
 
 
@@ -45,7 +45,7 @@ class EarlierCall:
 
     task: EarlierTask
     position: int
-    """Among the calls of the task."""
+    """The call's index among the calls of its task."""
     code: str
 
 
@@ -67,7 +67,9 @@ class ResultCache:
         self._ignores_edits = ignores_edits
         self._calls: dict[str, list[EarlierCall]] = {}
         self._written_files: set[str] = set()
-        """Files that calls wrote. They are results, and a reason only for their readers to run again."""
+        """Files that calls wrote. They are results, so a change to one invalidates only the calls
+        that read it.
+        """
         self._occurrences: Counter[str] = Counter()
         self._changes: dict[tuple[str, TaskTemplate], _Changes] = {}
         self._records: dict[str, dict[int, wire.Record]] = {}
@@ -88,7 +90,7 @@ class ResultCache:
             return []
         try:
             return fetch_call_summaries(self._client, result)
-        except NotFound:  # it has just been deleted
+        except NotFound:  # the batch has just been deleted
             return []
 
     def _add_task(self, batch: str, result: Mapping[str, Any], calls: list[dict[str, Any]]) -> None:
@@ -102,7 +104,10 @@ class ResultCache:
                 self._calls.setdefault(summary["key"], []).append(call)
 
     def number(self, key: str) -> str:
-        """Return the key of the next such call. Equal calls stay apart, because they may be random."""
+        """Return the cache key for the next occurrence of a call.
+
+        Equal calls get different keys, because their results may be random.
+        """
         self._occurrences[key] += 1
         return hash_parts(key, self._occurrences[key])
 

@@ -1,4 +1,4 @@
-"""A call on its way, its future, and the errors that only remote calls have."""
+"""A pending remote call, its future, and the errors that only remote calls have."""
 
 from __future__ import annotations
 
@@ -82,7 +82,9 @@ class Call:
 
     future: RemoteFuture[Any]
     name: str
-    """Of its function. Only calls with the same name are grouped, because they take similar times."""
+    """The name of the call's function. Only calls with the same name are grouped, because they take
+    similar times.
+    """
     summary: wire.CallSummary
     template: TaskTemplate
     function: wire.Payload
@@ -90,6 +92,8 @@ class Call:
     needs: Needs
     min_group_size: int = 1
     submitted_ns: int = 0
-    """By the clock of files. It must see what was written before. 0 once it has run again for that."""
+    """When the call was submitted, by the clock of file timestamps. The call must see all files
+    written before then. This is 0 once the call has been rerun with newer files.
+    """
     has_old_code: bool = False
-    """True while it is attached to a run from before an edit, whose exception would prove nothing."""
+    """True while the call is attached to a run from before an edit, whose exception would prove nothing."""

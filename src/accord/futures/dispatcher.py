@@ -38,7 +38,9 @@ from accord.futures.worker import wire
 T = TypeVar("T")
 
 _BATCH_IDLE_TIMEOUT_SECONDS = 20.0
-"""The server closes the batch of a caller that has vanished. If it comes back, it opens another."""
+"""After this long without a sign of life, the server closes the caller's batch. If the caller comes
+back, it opens another.
+"""
 _HEARTBEAT_SECONDS = 5.0
 _SLOW_AFTER_SECONDS = 5.0
 _MAX_TASKS_PER_REQUEST = 100
@@ -46,7 +48,9 @@ _MAX_POLL_INTERVAL_SECONDS = 0.5
 """How long to wait for the oldest task before checking the others."""
 _FOLLOW_AFTER_SECONDS = 2.0
 _MAX_FOLLOWED_TASKS = 16
-"""The prints of these are copied as they appear. Each takes a thread, and a request on the server."""
+"""The most tasks whose output is copied while they run. Each takes a thread, and a request on the
+server.
+"""
 _CANCEL_TIMEOUT_SECONDS = 5.0
 _RESULT_THREADS = 4
 
@@ -91,12 +95,12 @@ class Dispatcher:
         self.deliverer = deliverer
         self._changed = threading.Condition()
         self._groups: set[_Group] = set()
-        """From when they are formed until their futures are complete."""
+        """All groups of calls, from when they are formed until their futures are complete."""
         self._in_flight = 0
-        """The groups whose tasks are not known to have ended."""
+        """The number of groups whose tasks are not known to have ended."""
         self._unsent: deque[_Group] = deque()
         self._sent: dict[str, dict[int, _Group]] = {}
-        """By batch and index."""
+        """The groups that were sent, by batch id and by their task's index in the batch."""
         self._watchers: dict[str, BatchWatcher] = {}
         self._attached_outputs: dict[str, OutputForwarder] = {}
         self._followers: list[threading.Thread] = []
@@ -104,7 +108,7 @@ class Dispatcher:
         self._open_batch = ""
         self._next_index = 0
         self.batch_ids: list[str] = []
-        """Every batch that it has created or attached to."""
+        """Every batch that the dispatcher has created or attached to."""
         self._is_shut_down = False
         self.error: BaseException | None = None
         """Why no more calls can run."""
@@ -148,7 +152,7 @@ class Dispatcher:
                 groups[task.position] = _Group({}, is_attached=True, output=output)
                 self._groups.add(groups[task.position])
                 self._in_flight += 1
-                # A new one, because the last may have passed this task.
+                # Use a new watcher, because the previous one may have moved past this task.
                 self._watchers[task.batch] = BatchWatcher(self._client, task.batch)
                 if task.batch not in self.batch_ids:
                     self.batch_ids.append(task.batch)
@@ -170,7 +174,7 @@ class Dispatcher:
 
     @property
     def has_calls(self) -> bool:
-        """True if some are unfinished."""
+        """True if any calls are unfinished."""
         return bool(self._groups or self._grouper)
 
     def abort(self) -> None:
@@ -229,7 +233,7 @@ class Dispatcher:
 
     def _form_groups(self) -> None:
         """Move calls to ``_unsent``. Requires the lock."""
-        # Only with a cache is anything gained if calls of unknown length outlive their caller.
+        # Only with a cache is it useful for calls of unknown duration to outlive their caller.
         has_cache = CACHE_LABEL in self._batch_fields["labels"]
         is_slow = has_cache and _read_clock() - self._last_progress_at > _SLOW_AFTER_SECONDS
         while calls := self._grouper.take(self._in_flight, is_slow=is_slow):
@@ -263,13 +267,14 @@ class Dispatcher:
             self._retry(lambda: self._client.close_batch(self._open_batch))
 
     def _send(self, groups: list[_Group]) -> None:
-        """Add tasks to the open batch. Without any, this tells the server that the caller is alive."""
+        """Add tasks to the open batch. With no tasks, this tells the server that the caller is alive."""
         tasks = [self._retry(functools.partial(self._build_task, group)) for group in groups]
         if not self._open_batch:
             self._create_batch()
         batch_id = self._open_batch
         first = self._next_index
-        with self._changed:  # first: a task may end before the response arrives
+        # Register the groups first, because a task may end before the response arrives.
+        with self._changed:
             self._sent[batch_id].update(enumerate(groups, first))
         try:
             self._retry(lambda: self._client.extend_batch(batch_id, tasks, index=first))
@@ -290,7 +295,8 @@ class Dispatcher:
         )
         batch_id = self._retry(request).id
         with self._changed:
-            if self.error is not None:  # too late for ``_fail`` to cancel it; it closes by itself
+            # The batch was created too late for ``_fail`` to cancel it, but it closes by itself.
+            if self.error is not None:
                 raise self.error
             self._open_batch = batch_id
             self._next_index = 0
@@ -307,7 +313,8 @@ class Dispatcher:
         with self._changed:
             for index in range(batch.total, first + len(groups)):
                 del self._sent[batch.id][index]
-            if isinstance(error, Conflict):  # closed while this machine was asleep or cut off
+            # The batch was closed while this machine was asleep or cut off.
+            if isinstance(error, Conflict):
                 self._open_batch = ""
                 self._unsent.extendleft(reversed(rejected))
                 return

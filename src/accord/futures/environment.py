@@ -37,14 +37,16 @@ _IMPORT = re.compile(
 
 
 class ImportScanner:
-    """Tells which modules a call needs, itself or through the project's code."""
+    """Determines which modules a call needs, itself or through the project's code."""
 
     def __init__(self, project: Project) -> None:
         self._project = project
         self._answers: dict[frozenset[str], tuple[set[str], bool]] = {}
 
     def list_imported(self, modules: Iterable[str]) -> set[str]:
-        """Return the top-level names of these modules and of all that the project's part of them imports."""
+        """Return the top-level names of these modules and of everything that the project's modules
+        among them import.
+        """
         return self._search(modules)[0]
 
     def needs_packages(self, modules: Iterable[str]) -> bool:
@@ -204,7 +206,8 @@ def _copy_package(package: Distribution, directory: Path) -> None:
 def _try_install(
     requirements: list[str], directory: Path, cross_target: PythonTarget | None
 ) -> bool:
-    # Elsewhere first: pip does not merge into a directory that has part of a namespace package.
+    # Install into a staging directory first: pip does not merge into a directory that has part of a
+    # namespace package.
     staging = directory.with_name("staging")
     try:
         install_packages(["--quiet", "--no-deps", *requirements], staging, cross_target)

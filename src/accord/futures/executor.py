@@ -45,7 +45,7 @@ Invocation = tuple[Callable[..., Any], Sequence[Any], Mapping[str, Any]]
 """A function with its positional and keyword arguments."""
 
 _MIN_DEFAULT_WORKERS = 2
-"""For a cluster that starts its executors on demand."""
+"""The lowest default for ``max_workers``, for a cluster that starts its executors on demand."""
 _MAP_CALLS_PER_STEP = 100
 """``map`` pickles this many calls before it hands them over, so that they can be grouped."""
 _MAX_CACHE_NAME_CHARS = 128
@@ -187,7 +187,10 @@ class Executor(futures.Executor):
         weakref.finalize(self, self._dispatcher.shut_down)
 
     def _choose_worker_name(self) -> str:
-        """Return a new name: as in a new process pool, calls must not see what another executor's left."""
+        """Return a new name for this executor's warm workers.
+
+        As in a new process pool, calls must not see state that another executor's calls have left.
+        """
         return new_idempotency_key()
 
     def _list_own_initializers(self) -> list[tuple[Callable[..., object], Sequence[Any]]]:
@@ -208,7 +211,10 @@ class Executor(futures.Executor):
     def submit_all(
         self, invocations: Iterable[Invocation], chunksize: int = 1
     ) -> list[RemoteFuture[Any]]:
-        """Like ``submit`` for several calls. At least ``chunksize`` of them are sent together."""
+        """Schedule several calls, and return their futures.
+
+        At least ``chunksize`` of them are sent together.
+        """
         self._dispatcher.check_open()
         chunksize = 1 if self._is_untrusted else chunksize
         calls = [self._prepare(*invocation, chunksize) for invocation in invocations]
@@ -451,7 +457,6 @@ def _shutdown_at_exit() -> None:
 
 # This hook runs before ThreadPoolExecutor's own shutdown hook; an ``atexit`` hook would run after it.
 threading._register_atexit(_shutdown_at_exit)  # type: ignore[attr-defined]
-if hasattr(
-    os, "register_at_fork"
-):  # a child has none of the threads, and must leave the batches alone
+# A forked child has none of the threads, and must leave the batches alone.
+if hasattr(os, "register_at_fork"):
     os.register_at_fork(after_in_child=_live_dispatchers.clear)

@@ -23,12 +23,14 @@ from accord.futures.pickling import (
 
 
 class Fingerprint(NamedTuple):
-    """Two digests."""
+    """Identifies a call by two digests: one of its data and one of its code."""
 
     data: str
-    """Of the values, including closures and the global variables that functions use, and of code's names."""
+    """The digest of the values, including closures and the global variables that functions use, and
+    of the names of functions and classes.
+    """
     code: str
-    """Of the code that is pickled by value: that of the script or the notebook."""
+    """The digest of the code that is pickled by value: that of the script or the notebook."""
 
 
 def hash_parts(*parts: object) -> str:
@@ -94,7 +96,8 @@ class _Walk:
         self._active.add(id(value))
         state = self._hash((_read_closure(value), value.__defaults__, value.__kwdefaults__))
         self._active.remove(id(value))
-        is_anonymous = value.__name__ == "<lambda>"  # only its code tells it from the others
+        # Only its code distinguishes one lambda from another.
+        is_anonymous = value.__name__ == "<lambda>"
         return hash_parts(name, state, _hash_code(value.__code__) if is_anonymous else "")
 
     def _visit_function(self, function: FunctionType) -> None:

@@ -10,9 +10,13 @@ from accord.futures.calls import Call
 
 _MIN_GROUP_SECONDS = 0.5
 _MAX_GROUP_SECONDS = 10.0
-"""The duration to aim for. Results of a group arrive together, and others wait for its slot."""
+"""The bounds of the duration that a group of calls should have. Results of a group arrive together,
+and others wait for its slot.
+"""
 _MIN_WORK_PER_OVERHEAD = 4
-"""Groups get longer if workers must start again often, as when users take turns on the slots."""
+"""A group should take at least this multiple of its task's overhead. Groups get longer if workers
+must start again often, as when users take turns on the slots.
+"""
 _MIN_SPLIT_SECONDS = 0.02
 """Less work than this is not worth a task of its own, so none of it is left for a worker that is busy."""
 _MAX_GROUP_CALLS = 1000
@@ -21,7 +25,7 @@ _MAX_GROWTH = 16
 _MAX_GROUP_INLINE_BYTES = 4 << 20
 _MAX_GROUP_BLOBS = 100
 _MAX_GROUP_BLOB_BYTES = 256 << 20
-"""For the blobs beyond those of its first call."""
+"""The maximum size of a group's blobs, not counting those of its first call."""
 _MAX_TASKS_IN_FLIGHT = 10_000
 
 
@@ -43,7 +47,7 @@ class Grouper:
         self._is_capped = is_capped
         self._functions: dict[str, _Function] = {}
         self._waiting: dict[str, _Function] = {}
-        """Those with unsent calls, the longest waiting first."""
+        """The functions with unsent calls, the longest waiting first."""
         self.group_seconds = _MIN_GROUP_SECONDS
         self.last_group_size = 1
         """The best size for the function that was measured last."""

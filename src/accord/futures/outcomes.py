@@ -1,4 +1,4 @@
-"""Brings what a call did to the caller: its result or exception, its prints, its warnings and its files."""
+"""Brings what a call did to the caller: its result or exception, its output, its warnings and its files."""
 
 from __future__ import annotations
 
@@ -70,7 +70,7 @@ class OutputForwarder:
         """Copy the rest of these streams, once the task has a result."""
         for stream in streams:
             offset = self._offsets[stream]
-            with suppress(NotFound):  # it has written nothing
+            with suppress(NotFound):  # the task has written nothing
                 self._write(stream, offset, self._client.file(self._task_id, stream, offset))
 
     def _write(self, stream: str, offset: int, data: bytes) -> None:
@@ -150,7 +150,7 @@ class Deliverer:
             path.mkdir(parents=True, exist_ok=True)
             return []
         notices = []
-        # Its author never saw what is in the file now, and did not mean to replace all of it.
+        # The call never saw what is in the file now, and did not mean to replace all of it.
         if how == "modify" and path.exists() and _read_state(path) != project.files.get(path):
             copy = path.with_name(f"{path.stem}.{task_id}{path.suffix}")
             notices.append(

@@ -33,9 +33,9 @@ from accord.futures.project import find_main_script, to_portable
 from accord.futures.worker import wire
 
 MAX_INLINE_BYTES = 256 << 10
-"""Larger buffers and pickles become blobs, because many calls often share them."""
+"""Buffers and pickles larger than this become blobs, because many calls often share them."""
 MAX_BLOBS_PER_CALL = 64
-"""A task has at most 256 files."""
+"""The most blobs that one call may use. A task has at most 256 files."""
 _FULL_CHECKSUM_BYTES = 8 << 20
 _CHECKSUM_SAMPLES = 256
 _CHECKSUM_SAMPLE_BYTES = 4096
@@ -44,14 +44,16 @@ _LRU_CACHE_WRAPPER: type[Any] = type(functools.cache(abs))
 
 @dataclass(eq=False)
 class Blob:
-    """Uploaded bytes."""
+    """Bytes that were uploaded to the server, such as a large argument."""
 
     digest: str
     size: int
     owner: object = None
-    """The object that they came from. While it is held, no other can have its address."""
+    """The object that the bytes came from. While it is held, no other can have its address."""
     last_user: Future[Any] | None = None
-    """The last call that has them. Once it is done, the caller may modify the object."""
+    """The future of the last call that uses the bytes. Once it is done, the caller may modify the
+    object.
+    """
 
 
 class BlobStore:
@@ -122,7 +124,7 @@ class Needs:
     """What the pickles of one call refer to."""
 
     modules: set[str] = field(default_factory=set)
-    """The modules of their objects, and those that their functions import."""
+    """The modules that define the pickled objects, and those that the pickled functions import."""
     main_names: set[str] = field(default_factory=set)
     blobs: dict[str, Blob] = field(default_factory=dict)
     inline_bytes: int = 0

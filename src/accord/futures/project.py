@@ -28,10 +28,12 @@ if TYPE_CHECKING:
 
 MAX_PROJECT_BYTES = 256 << 20
 MAX_PROJECT_FILES = 10_000
-"""Both are half of what an executor unpacks by default."""
+"""The limits on a project's bytes and files are half of what an executor unpacks by default."""
 _MAX_IGNORED_DIRECTORIES = 1000
 _MAX_IGNORED_ENTRIES = 200
-"""How far an ignored directory is searched for others. It may hold millions of files."""
+"""How many entries of an ignored directory are searched for subdirectories. It may hold millions of
+files.
+"""
 RUNTIME_DIR = ".accord"
 WORKER_PACKAGE = "_accord_worker"
 
@@ -39,7 +41,7 @@ _ACCORD_DIR = Path(__file__).resolve().parent.parent
 _SITE_DIRECTORY_NAMES = frozenset({"site-packages", "dist-packages"})
 _TOOL_DIRECTORY_NAMES = frozenset({"__pycache__", "node_modules", *_SITE_DIRECTORY_NAMES})
 _TOOL_DIRECTORY_MARKERS = ("pyvenv.cfg", "conda-meta", "CACHEDIR.TAG", "format-2")
-"""Of virtual environments, caches, and Accord's own data directory."""
+"""The file names that mark virtual environments, caches, and Accord's own data directory."""
 _PROJECT_MARKERS = (".git", "pyproject.toml", "setup.py")
 _CREDENTIAL_GLOBS = """
 *.pem *.key *.p12 *.pfx *.jks *.keystore *.kdbx *.ppk *.ovpn *.env *.token *.secret *.tfstate
@@ -84,7 +86,7 @@ def to_portable(path: str | Path) -> str:
 
 
 def to_local(portable: str) -> str:
-    """The inverse of ``to_portable``."""
+    """Convert a path as the sandbox mirrors it back to a path on this machine."""
     return portable if os.sep == "/" else str(Path(f"{portable[1:2]}:{portable[2:]}"))
 
 
@@ -162,11 +164,13 @@ class Project:
         self.sys_path += [p.parent for p in self.packages if p.parent not in self.sys_path]
         self.roots = list(dict.fromkeys(roots))
         self.files: dict[Path, tuple[int, int]] = {}
-        """The size and modification time of each."""
+        """The size and modification time of each file."""
         self.directories: dict[Path, int] = {}
-        """The modification time of each whose files are sent."""
+        """The modification time of each directory whose files are sent."""
         self.ignored_directories: list[Path] = []
-        """They are created empty, because functions often write their results there."""
+        """The directories that Git ignores. They are created empty, because functions often write
+        their results there.
+        """
         self.skipped: dict[Path, str] = {}
         """Why files and directories are not sent."""
         self._total_bytes = 0
@@ -304,7 +308,7 @@ class Project:
         """Return why a directory in the sandbox lacks a file that Git ignores; empty if it lacks none."""
         if directory not in self.directories and directory not in self.ignored_directories:
             return ""
-        with suppress(OSError):  # it is gone
+        with suppress(OSError):  # the directory is gone
             for path in directory.iterdir():
                 is_ignored = self._find_skip_reason(path).endswith(_IGNORED_REASON)
                 if is_ignored and path not in self.ignored_directories:
@@ -342,7 +346,7 @@ class Project:
 
 def _find_reason_to_skip(path: Path, rules: _IgnoreRules, *, is_dir: bool) -> str:
     names = [path.name]
-    if path.is_symlink():  # it must not be a way around these rules
+    if path.is_symlink():  # a link must not be a way around these rules
         names += [part for part in path.resolve().parts if part not in path.parts]
     if any(name.startswith(".") for name in names):
         return "hidden files are never sent"
@@ -356,7 +360,8 @@ def _find_reason_to_skip(path: Path, rules: _IgnoreRules, *, is_dir: bool) -> st
         or any((path / marker).exists() for marker in _TOOL_DIRECTORY_MARKERS)
     ):
         return "it belongs to a tool"
-    if path.name.endswith(EXTENSION_SUFFIXES[0]):  # own code, though Git rarely has it
+    # Compiled extensions are the project's own code, although Git usually ignores them.
+    if path.name.endswith(EXTENSION_SUFFIXES[0]):
         return ""
     ignoring = _find_ignoring(path, rules, is_dir=is_dir)
     return f"{ignoring}{_IGNORED_REASON}" if ignoring else ""
@@ -406,9 +411,8 @@ def _pack(
     with zipfile.ZipFile(buffer, "w") as archive:
 
         def add(name: str, data: bytes, mode: int = 0o644) -> None:
-            entry = zipfile.ZipInfo(
-                name
-            )  # without a time, so that equal projects are uploaded once
+            # The entry has no timestamp, so that equal projects are uploaded only once.
+            entry = zipfile.ZipInfo(name)
             entry.external_attr = (0o100000 | mode) << 16
             archive.writestr(entry, data, zipfile.ZIP_DEFLATED, 1)
 

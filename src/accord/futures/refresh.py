@@ -15,7 +15,7 @@ from accord.futures.task_template import TaskTemplate, TemplateBuilder
 from accord.futures.worker import wire
 
 _MAX_WATCHED_FILES = 20
-"""Each costs a system call for every submission."""
+"""The most files that are checked for changes. Each costs a system call for every submission."""
 
 
 class ProjectRefresher:

@@ -37,12 +37,12 @@ Initializer = tuple[Callable[..., object], Sequence[Any]]
 MANIFEST_FILE = ".accord/manifest.json"
 """The project files that cached results depend on, with their digests."""
 _MAX_INLINE_SHARED_BYTES = 4 << 10
-"""Larger content that every task has is uploaded once."""
+"""Content that every task has is uploaded once if it is larger than this."""
 _MIN_DEFAULT_MEMORY_BYTES = 1 << 30
 _WRITTEN_FILES_DIVISOR = 8
 """A worker is replaced once its calls' files fill 1/N of its limits, so that they fail no later call."""
 _MIN_SECRET_CHARS = 12
-"""A shorter one could be in a project's file by chance."""
+"""The shortest secret that project files are searched for. A shorter one could match by chance."""
 _START_WORKER = (
     f"import os, sys; sys.path[0] = os.path.abspath('{wire.PROJECT_DIR}/{RUNTIME_DIR}'); "
     f"__import__('{WORKER_PACKAGE}.main').main.main()"
@@ -59,7 +59,7 @@ class TemplateOptions:
     project: Path | bool
     files: Mapping[str, Content]
     environment: str | bool | None
-    """True for the caller's own packages."""
+    """The name of the environment to run in, or True for the caller's own packages."""
     has_cache: bool
     is_untrusted: bool
     token: str | None
@@ -75,7 +75,9 @@ class TaskTemplate:
     fields: Mapping[str, Any]
     manifest: Mapping[str, str]
     setup: Fingerprint
-    """Of all that results depend on, besides the call, the project and the automatic environment."""
+    """The fingerprint of everything that results depend on, besides the call, the project and the
+    automatic environment.
+    """
 
     def build_task(self, name: str, files: Mapping[str, Content]) -> dict[str, Any]:
         fields = {**self.fields, "warm_worker": self.fields["warm_worker"] or new_idempotency_key()}
@@ -115,7 +117,7 @@ class TemplateBuilder:
         self._has_packages = False
         self._template: TaskTemplate | None = None
         self.environment_name = ""
-        """Of the automatic environment with the caller's packages, once a call has needed it."""
+        """The name of the automatic environment with the caller's packages, once a call has needed it."""
 
     def _check_python_version(self) -> None:
         environment = self._options.environment
@@ -185,7 +187,7 @@ class TemplateBuilder:
     def _provide(self, modules: set[str]) -> None:
         """Discard the template if it lacks one of the modules."""
         project = self._get_project()
-        # All loaded modules at first: the project's code may import an editable package.
+        # The first time, check all loaded modules: the project's code may import an editable package.
         loaded = () if self._checked_modules else list(sys.modules)
         self._checked_modules |= {"__main__", "__mp_main__"}
         while self._options.project is not False:

@@ -64,7 +64,7 @@ class UntrustedDeliverer(Deliverer):
             print_notice(f"{call.summary['call']} {wire.shorten(notice)}.")
 
     def _save(self, task_id: str, name: str, data: bytes) -> str:
-        """Create a file, and return why it was not, if it was not."""
+        """Create a file. Return the reason if it could not be created."""
         if self._output_dir is None:
             return "pass output_dir to keep files"
         relative = Path(task_id, name)
@@ -107,9 +107,8 @@ def _parse_record(data: bytes) -> wire.Record:
     """Return the fields that are safe to act on, with their declared types, or else an error."""
     with suppress(ValueError, TypeError, AttributeError):
         document = dict(plain.decode(data).items())
-        if traceback := document.get(
-            "initializer_error"
-        ):  # it may be forged, so only this call fails
+        # The record may be forged, so only this call fails.
+        if traceback := document.get("initializer_error"):
             document = {"error": "The initializer failed.", "traceback": traceback}
         record: Any = {name: document[name] for name in _FIELD_TYPES if name in document}
         if (

@@ -76,7 +76,9 @@ class PortRouter:
 
 
 _OVERVIEW_TTL_SECONDS = 1.0
-"""Limits the load that the home page causes, however many people have it open."""
+"""How long the cluster overview is cached. This limits the load that the home page causes, however
+many people have it open.
+"""
 _STORAGE_WARNING_TTL_SECONDS = 10.0
 _STORAGE_WARNING_TIMEOUT_SECONDS = 0.5
 

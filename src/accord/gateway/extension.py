@@ -21,9 +21,11 @@ class MenuItem(msgspec.Struct, frozen=True):
     """A page in the website's menu."""
 
     position: int
-    """Pages are sorted by it, and sections by their first page. The kernel uses multiples of ten."""
+    """The sort key of the page. Sections are sorted by their first page. The kernel uses multiples
+    of ten.
+    """
     section: str
-    """The entry of the top bar that it belongs to, such as Admin. A new name adds an entry."""
+    """The entry of the top bar that the page belongs to, such as Admin. A new name adds an entry."""
     endpoint: str
     label: str
     is_visible_to: Callable[[Caller], bool]
@@ -39,16 +41,20 @@ class McpTool(msgspec.Struct, frozen=True, kw_only=True):
     """The JSON schema of each argument."""
     required: Sequence[str]
     call: Callable[[Mapping[str, Any]], str]
-    """Takes the arguments, and returns text. May raise AccordError."""
+    """The tool's function, which takes the arguments, and returns text. May raise AccordError."""
 
 
 class GatewayExtension(msgspec.Struct, frozen=True, kw_only=True):
     """The parts of one app that run in the gateway."""
 
     is_enabled: Callable[[Settings], bool] = lambda _: True
-    """If it returns False, the gateway has none of these parts."""
+    """A function that returns whether the settings enable the app. If not, none of its parts are
+    installed.
+    """
     apis: Sequence[APIBlueprint] = ()
-    """Served by the gateway and its debug service, and described in the OpenAPI document."""
+    """API blueprints, which are served by the gateway and its debug service, and described in the
+    OpenAPI document.
+    """
     compat_apis: Sequence[Blueprint] = ()
     """Compatible APIs. Each is served only if the setting ``gateway.compat_apis`` lists its name."""
     large_body_paths: Sequence[str] = ()

@@ -20,7 +20,7 @@ class FairSlots:
         self._guaranteed = guaranteed
         self._taken: Counter[str] = Counter()
         self._waiters: dict[str, dict[Event, None]] = {}
-        """By user, oldest first."""
+        """The events of the waiting greenlets, by user, oldest first."""
 
     @property
     def waiting_count(self) -> int:

@@ -17,14 +17,17 @@ from accord.ports.clock import Clock
 from accord.ports.judicator import TaskCalls
 
 MIN_WAITING_REQUESTS = 8
-"""With fewer, a task is sent at once."""
+"""Tasks are grouped only while at least this many requests wait. With fewer, a task is sent at once."""
 DELAY_PER_WAITING_REQUEST_SECONDS = 0.0005
 MAX_DELAY_SECONDS = 0.025
 MAX_GROUP_TASKS = 32
 
 
 class GroupedAdds:
-    """Thread-safe. The tasks must have idempotency keys, because they may be sent twice."""
+    """Adds the tasks of concurrent requests in one judicator call.
+
+    Thread-safe. The tasks must have idempotency keys, because they may be sent twice.
+    """
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
@@ -32,7 +35,10 @@ class GroupedAdds:
         self._open: dict[UserName, tuple[list[NewTask], Future[list[Task]]]] = {}
 
     def add(self, judicator: TaskCalls, new_task: NewTask, waiting_requests: int) -> Task:
-        """Like ``judicator.add``, for one task. No task fails because of another in its group."""
+        """Add one task through the judicator, possibly together with those of other requests.
+
+        No task fails because of another in its group.
+        """
         if waiting_requests < MIN_WAITING_REQUESTS:
             return judicator.add([new_task])[0]
         with self._lock:

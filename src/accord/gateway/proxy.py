@@ -57,46 +57,62 @@ from accord.tls.credentials import (
 )
 
 _SETUP_TIMEOUT_SECONDS = 15.0
-"""For a client to finish the TLS handshake and send its request; also for a gateway to start."""
+"""The time allowed for a client to finish the TLS handshake and send its request; also for a
+gateway to start.
+"""
 _TLS_SHUTDOWN_TIMEOUT_SECONDS = 1.0
 _CHUNK_BYTES = 64 << 10
 _CONNECTION_OVERHEAD_BYTES = 256 << 10
-"""What each connection is charged in addition to its request or response."""
+"""The memory that each connection is charged in addition to its request or response."""
 _SLOW_CLIENT_BUDGET_BYTES = 512 << 20
-"""Shared by all connections that are waiting for their client."""
+"""The memory budget that is shared by all connections that are waiting for their client."""
 _CERTIFICATE_POLL_SECONDS = 30.0
 _RETRY_DELAY_SECONDS = 0.2
-"""Between attempts to connect to the gateway, or to repeat a request."""
+"""The delay between attempts to connect to the gateway, or to repeat a request."""
 _MAX_RETRY_DELAY_SECONDS = 2.0
 _TLS_HANDSHAKE_BYTE = b"\x16"
 _MIN_UPLOAD_BYTES_PER_SECOND = 256 << 10
 
 _MAX_TOTAL_BUFFERED_BYTES = 1 << 30
-"""Further requests are passed on unread to the gateway, and are not retried."""
+"""The most bytes of requests that the proxy buffers. Further requests are passed on unread to the
+gateway, and are not retried.
+"""
 _GUARANTEED_BUFFERED_BYTES = 16 << 20
 _GUARANTEED_REQUESTS = 16
-"""What each user gets even if others have taken the whole capacity."""
+"""The buffer space and the number of requests that each user gets even if others have taken the
+whole capacity.
+"""
 _HEALTH_PATH = b"/api/v1/health"
 _IDENTIFY_TIMEOUT_SECONDS = 2.0
-"""For the gateway to authenticate a request before its body is read. It takes longer only in an outage."""
+"""The time allowed for the gateway to authenticate a request before its body is read. It takes
+longer only in an outage.
+"""
 _MAX_DROPPED_PROBES = 3
-"""The gateway sends no response if it is killed, or if the headers are malformed. A 500 counts too."""
+"""How many authentication probes may fail before the request's headers are blamed. The gateway
+sends no response if it is killed, or if the headers are malformed. A 500 counts too.
+"""
 _BAD_REQUEST_RESPONSE = (
     b"HTTP/1.1 400 Bad Request\r\nContent-Length: 0\r\nConnection: close\r\n\r\n"
 )
 _SEND_TIMEOUT_SECONDS = 60.0
-"""For a client to read its response."""
+"""The time allowed for a client to read its response."""
 
 # Reward clients (RL training) give up after a silence of 10 seconds more than the sum of both timeouts.
 _TIMEOUT_FIELD_PATTERN = re.compile(rb'"(compile|run)_timeout" *: *(\d+(?:\.\d+)?)')
 _DEFAULT_STEP_TIMEOUT_SECONDS = 10.0
 _DEADLINE_MARGIN_SECONDS = _IDENTIFY_TIMEOUT_SECONDS + 2.0
-"""The client has already waited while the proxy tried to identify it."""
+"""The margin that is subtracted from a client's timeout. The client has already waited while the
+proxy tried to identify it.
+"""
 _MAX_SILENCE_SECONDS = 50.0
-"""Also for clients whose timeout is not in their request."""
+"""The longest that the proxy stays silent before it starts a response, even if the request states
+no timeout.
+"""
 _KEEPALIVE_INTERVAL_SECONDS = 4.0
 _RETRYABLE_STATUSES = frozenset({429, 500, 502, 503, 504, 507})
-"""These describe the state of the server, never the outcome of the program."""
+"""The HTTP statuses that are retried. They describe the state of the server, never the outcome of
+the program.
+"""
 _MAX_TRACKED_REQUESTS = 100_000
 _REQUESTS_PER_WINDOW = 10
 _RATE_WINDOW_SECONDS = 0.05
@@ -149,7 +165,8 @@ class SlowClientBudget:
             self._release(heaviest_host, oldest)
             oldest.kill(block=False)
         try:
-            # Not TimeoutError yet: that is an OSError, which code in the block may take for a failed socket.
+            # Do not raise TimeoutError inside the block: that is an OSError, which code in the block
+            # may mistake for a failed socket.
             with gevent.Timeout(timeout, False):
                 yield
                 return
@@ -352,7 +369,8 @@ class Proxy:
         """
         digest = _digest(request)
         key = self._unanswered.pop(digest, None) or _ids.random_string()
-        can_start_early = request.version == b"1.1"  # older clients know no chunks
+        # older clients do not support chunked responses.
+        can_start_early = request.version == b"1.1"
         retrier = gevent.spawn(self._retry_until_result, request, key, host)
         watcher = gevent.spawn(_wait_for_disconnect, client)
         try:
@@ -361,7 +379,8 @@ class Proxy:
                 client.sendall(self._start_late_response(request))
                 while not gevent.wait([retrier, watcher], _KEEPALIVE_INTERVAL_SECONDS, 1):
                     client.sendall(encode_chunk(b" "))
-            if not isinstance(retrier.value, bytes):  # or the slow-client budget killed it
+            # Either the client disconnected, or the slow-client budget ended the retries.
+            if not isinstance(retrier.value, bytes):
                 raise ConnectionError("The client has disconnected.")  # as sendall would
             return _finish_late_response(retrier.value) if is_late else retrier.value
         except OSError:
@@ -380,7 +399,7 @@ class Proxy:
     def _retry_until_result(self, request: Request, key: str, host: str) -> bytes:
         probe_digest = _digest(_probe_for(request))
         user = self._users.get(probe_digest)
-        if user is None:  # it arrived during an outage
+        if user is None:  # the request arrived during an outage
             with self._slow_clients.wait_for_client(host, None, len(request.body)):
                 user = self._identify(request, host)
         if not user:

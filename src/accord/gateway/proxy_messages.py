@@ -18,7 +18,9 @@ class Request(msgspec.Struct, frozen=True, kw_only=True):
     method: bytes
     target: bytes
     version: bytes
-    """Such as ``b"1.1"``. It is passed on, because the gateway treats HTTP/1.0 as a sign of another proxy."""
+    """The HTTP version, such as ``b"1.1"``. It is passed on, because the gateway treats HTTP/1.0 as
+    a sign of another proxy.
+    """
     headers: Headers
     body: bytes | bytearray = b""
 
@@ -86,7 +88,7 @@ def _parse_head(parser: h11.Connection, received: bytes) -> tuple[object, memory
     end = received.find(END_OF_HEAD) + len(END_OF_HEAD)
     head = received[:end]
     body = memoryview(received)[end:]
-    # These are illegal, and h11 takes quadratic time to reject one that follows many spaces.
+    # These characters are illegal, and h11 takes quadratic time to reject one that follows many spaces.
     if not frozenset(head.replace(b"\r\n", b"")).isdisjoint(b"\0\n\v\f\r"):
         return None, body
     parser.receive_data(head)

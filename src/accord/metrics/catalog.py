@@ -20,9 +20,9 @@ class MetricKind(enum.StrEnum):
     """A Prometheus metric type."""
 
     GAUGE = "gauge"
-    """Goes up and down."""
+    """A value that goes up and down."""
     COUNTER = "counter"
-    """Only increases, and resets to 0 when the process restarts."""
+    """A value that only increases, and resets to 0 when the process restarts."""
     HISTOGRAM = "histogram"
     """Observations counted in buckets, with their sum and count."""
 
@@ -73,9 +73,11 @@ class Sample(NamedTuple):
 
 
 _CALL_BUCKETS_SECONDS = (0.001, 0.005, 0.02, 0.1, 0.5, 2.0, 10.0)
-"""For call durations, which range from an in-memory read to a call during failover."""
+"""The histogram buckets for call durations, which range from an in-memory read to a call during
+failover.
+"""
 _RUN_BUCKETS_SECONDS = (0.01, 0.1, 1.0, 10.0, 60.0, 600.0, 3600.0)
-"""For run times and queue waits."""
+"""The histogram buckets for run times and queue waits."""
 
 # -- cluster-wide, from any gateway ----------------------------------------------------------------
 

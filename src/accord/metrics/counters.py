@@ -27,7 +27,9 @@ from accord.ports.store import Store
 _UNTIMED_STORE_METHODS = frozenset(
     {"now", "known_damage", "subscribe", "referenced_blob_digests", "close"}
 )
-"""They only read a clock or a field, or do their work after they return."""
+"""The store methods that are not timed. They only read a clock or a field, or do their work after
+they return.
+"""
 
 S = TypeVar("S", bound=Store)
 
@@ -180,8 +182,8 @@ def _work_seconds(
 ) -> float | None:
     """Return a call's duration without its long-poll wait, or None if that wait is unknown."""
     if isinstance(result, ParkedPoll):
-        return None  # it is observed when it gets its response
+        return None  # the poll is observed when it gets its response
     if isinstance(result, ReportResponse):
-        # If held_seconds is larger, it was parked.
+        # If held_seconds is larger, the poll was parked.
         return seconds - result.held_seconds if result.held_seconds <= seconds else seconds
     return None if call.waits and arguments[-1] else seconds

@@ -24,14 +24,16 @@ from accord.core.model.user import Token, hash_token
 from accord.ports.clock import Clock
 
 CONNECTION_TIMEOUT_SECONDS = 10.0
-"""For a whole scrape. It is Prometheus's default scrape timeout."""
+"""The time limit for a whole scrape. It is Prometheus's default scrape timeout."""
 MAX_CONNECTIONS = 16
-"""Keeps anonymous clients from using up the service's threads and file descriptors."""
+"""The most concurrent connections. The limit keeps anonymous clients from using up the service's
+threads and file descriptors.
+"""
 BIND_RETRY_SECONDS = 10.0
 TOKEN_CACHE_TTL_SECONDS = 30.0
 
 FindToken = Callable[[str], Token | None]
-"""Returns the valid token with this SHA-256, or None. May raise AccordError."""
+"""A function that returns the valid token with this SHA-256, or None. May raise AccordError."""
 
 _log = logs.get_logger("metrics")
 
@@ -138,7 +140,7 @@ class MetricsEndpoint:
                 return
             self._server = self._bind()
         with self._server as server:
-            # Not serve_forever: it polls for a stop, which would delay every shutdown.
+            # serve_forever is not used: it polls for a stop, which would delay every shutdown.
             while not self._stopped.is_set():
                 try:
                     server.process_request(*server.get_request())
@@ -211,5 +213,5 @@ class _QuietHandler(WSGIRequestHandler):
 
 
 def _shut_down(sock: socket.socket) -> None:
-    with contextlib.suppress(OSError):  # it is closed already
+    with contextlib.suppress(OSError):  # the socket is closed already
         sock.shutdown(socket.SHUT_RDWR)

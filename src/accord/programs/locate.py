@@ -19,7 +19,7 @@ SYSTEM_DIRECTORY = Path("/usr/local/lib/accord")
 _USER_DIRECTORY = "~/.local/lib/accord"
 
 Version = tuple[int, ...]
-"""Such as ``(8, 0, 23)``. Empty if unknown."""
+"""A version number, such as ``(8, 0, 23)``. Empty if unknown."""
 
 
 class SystemProgram(msgspec.Struct, frozen=True, kw_only=True):
@@ -30,7 +30,9 @@ class SystemProgram(msgspec.Struct, frozen=True, kw_only=True):
     setting: str
     """The setting that overrides its path."""
     system_package: str
-    """Completes "install …" for an administrator."""
+    """The system package that provides the program, as it is named after "install" in advice to an
+    administrator.
+    """
     conda_package: str
     conda_series: str
     """The release series that Accord installs."""

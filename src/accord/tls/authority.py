@@ -28,14 +28,18 @@ from accord.tls.credentials import Credentials
 CERTIFICATE_DAYS = 90.0
 """How long the certificate of a node is valid. Nodes renew it after two thirds of this time."""
 CA_LIFETIME_SECONDS = 20 * 365 * 86400.0
-"""Long, because replacing the CA invalidates every certificate in the cluster."""
+"""How long the CA is valid. It is long, because replacing the CA invalidates every certificate in
+the cluster.
+"""
 WEBSITE_LIFETIME_SECONDS = 800 * 86400.0
-"""Some browsers reject certificates that are valid for more than 825 days."""
+"""How long the website's self-signed certificate is valid. Some browsers reject certificates that
+are valid for more than 825 days.
+"""
 BACKDATE_SECONDS = 86400.0
 """Certificates are backdated to tolerate clock skew."""
 _LOOPBACK_HOSTS = ("localhost", "127.0.0.1", "::1")
 _MAX_COMMON_NAME_CHARS = 64
-"""The limit in X.509."""
+"""The maximum length of a common name in X.509."""
 
 
 class _Issuer:
@@ -70,9 +74,13 @@ class CertificateAuthority:
         self._node_issuer = _Issuer(node_certificate, node_key)
         self._client_issuer = _Issuer(client_certificate, client_key)
         self.certificates = certificates
-        """PEM: the issuer for judicators, then the issuer for executors and gateways."""
+        """The CA certificates as PEM: the issuer for judicators, then the issuer for executors and
+        gateways.
+        """
         self.keys = keys
-        """PEM, in the same order. Anyone with these keys can admit nodes to the cluster."""
+        """The CA's private keys as PEM, in the order of ``certificates``. Anyone with these keys
+        can admit nodes to the cluster.
+        """
 
     @classmethod
     def generate(cls, now: float) -> CertificateAuthority:

@@ -23,7 +23,9 @@ PROXY_PEER_PREFIX = b"\0accord/"
 """The prefix of the socket name of each proxy connection to the gateway. The client's address follows it."""
 PROXY_LOAD_HEADER = "Accord-Proxy-Load"
 PROXY_USER_HEADER = "Accord-User"
-"""The proxy adds the first to a health check. The gateway's response then names the caller in the second."""
+"""The proxy adds ``PROXY_LOAD_HEADER`` to a health check. The gateway's response then names the
+caller in ``PROXY_USER_HEADER``.
+"""
 _PEM_CERTIFICATE_END = b"-----END CERTIFICATE-----\n"
 
 
@@ -134,7 +136,9 @@ class Credentials:
 
 
 def _give_to_owner_of(directory: Path, fd: int) -> None:
-    """Boot renews certificates as root for services that are not."""
+    """Give a file to the directory's owner, because Boot renews certificates as root for services
+    that do not run as root.
+    """
     if os.geteuid() == 0:
         owner = directory.stat()
         os.fchown(fd, owner.st_uid, owner.st_gid)

@@ -74,7 +74,7 @@ def lacks_leader(settings: Settings) -> bool:
 
 
 REMOVAL_TIMEOUT_SECONDS = 15.0
-"""Removal is retried because etcd rejects it for 5 s after a membership change."""
+"""How long the removal of a member is retried. etcd rejects it for 5 s after a membership change."""
 
 
 def leave(settings: Settings) -> None:

@@ -46,7 +46,7 @@ _log = logs.get_logger("etcd")
 
 _MEMBERS_PATH = "/members"
 _BOOTSTRAP_HEADER = "Accord-Begins"
-"""Marks a probe whose sender is about to bootstrap a cluster."""
+"""The HTTP header that marks a probe whose sender is about to bootstrap a cluster."""
 
 
 class _ProbeTCPServer(ThreadingTCPServer):
@@ -206,17 +206,17 @@ def _probe_client_address(location: EtcdLocation, address: str) -> ProbeResponse
 DNS_STABLE_SECONDS = 3.0
 """A node bootstraps alone only after DNS has returned the same addresses for this long."""
 MAX_PROBE_AGE_SECONDS = 5.0
-"""Older responses are discarded: this process may have been suspended since."""
+"""Probe responses older than this are discarded: this process may have been suspended since."""
 REPLACE_MEMBER_AFTER_SECONDS = 10.0
 """A member that is unresponsive for this long may be replaced by a node with the same name."""
 DOWNTIME_RESET_SECONDS = 15.0
 """A peer's downtime restarts from zero if it was not probed for this long."""
 PROBE_INTERVAL_SECONDS = 0.5
 ESTABLISHED_KEY = "accord/cluster"
-"""Exists once a cluster is permanent and will not yield to another."""
+"""The etcd key that exists once a cluster is permanent and will not yield to another."""
 
 Resolver = Callable[[str], Sequence[str]]
-"""Maps a host name to its current IP addresses, or to none if it is unknown."""
+"""A function that maps a host name to its current IP addresses, or to none if it is unknown."""
 
 
 def resolve_host(name: str) -> Sequence[str]:
@@ -418,7 +418,8 @@ class Discovery:
 
     def _decide(self) -> BootstrapDecision:
         peers = self._peers
-        if peers.saved_urls():  # it was in a cluster: bootstrapping would cause a split brain
+        # This node was in a cluster: bootstrapping would cause a split brain.
+        if peers.saved_urls():
             return etcd_bootstrap.decide_by_join(peers.probe_all())
         if self._settings.members:
             return etcd_bootstrap.decide_by_members(peers.initial_members(), peers.probe_all())

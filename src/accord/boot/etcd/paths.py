@@ -16,7 +16,6 @@ from accord.disk import replace_file
 from accord.stores.etcd.client import EtcdClient
 from accord.tls.credentials import Credentials, credentials_of
 
-"""Only nodes with this role are etcd members."""
 _ALL_INTERFACES = "0.0.0.0"  # noqa: S104  # the other nodes must reach it
 
 _members_decoder = msgspec.json.Decoder(list[EtcdMember])
@@ -174,7 +173,7 @@ def format_url_host(host: str) -> str:
 
 
 def address_of(url: str) -> str:
-    """``host:port`` of a URL.
+    """Return the ``host:port`` of a URL.
 
     >>> address_of("http://10.0.0.1:2379")
     '10.0.0.1:2379'

@@ -37,13 +37,15 @@ from accord.tls.credentials import Credentials
 
 RECONCILE_INTERVAL_SECONDS = 2.0
 FAST_RECONCILE_INTERVAL_SECONDS = 0.1
-"""Used until the member is healthy and can vote."""
+"""The time between reconciliation passes until the member is healthy and can vote."""
 FAST_RECONCILE_PERIOD_SECONDS = 15.0
-"""Limits fast polling, because the other members may be down for a long time."""
+"""How long the fast interval is used at most, because the other members may be down for a long time."""
 HANG_TIMEOUT_SECONDS = 20.0
 """etcd is killed if it does not respond locally for this long."""
 MIN_FAILED_PROBES = 3
-"""Also required before killing etcd, because this process may itself have been suspended."""
+"""The number of probes that must fail before etcd is killed. Elapsed time alone is not enough,
+because this process may itself have been suspended.
+"""
 IDLE_LEARNER_TIMEOUT_SECONDS = 30.0
 """An unresponsive learner is removed after this long, doubled on each repeat. etcd allows one learner at a
 time, so a dead one blocks all joins.
@@ -86,7 +88,7 @@ class MemberService:
         self._peers = PeerFinder(location, settings, resolver)
         self._downtime = PeerDowntimeTracker(location, clock)
         self._learner_removals: Counter[str] = Counter()
-        """Number of removals, by peer URL."""
+        """How often each learner has been removed, by peer URL."""
         self._etcd = location.connect()
         self._membership_log = logs.MembershipLog(_log, "etcd member", "etcd leader")
         self._established = False
@@ -285,7 +287,7 @@ class MemberService:
     def _log_membership(self, status: EtcdStatus, active_peers: frozenset[str]) -> None:
         names = {member.id: member.name for member in self._location.load_members() if member.name}
         if status.leader and status.leader not in names:
-            return  # the next pass has saved its name
+            return  # the next pass will know the leader's name
         is_up = {name: f"{peer:x}" in active_peers for peer, name in names.items()}
         self._membership_log.record(is_up, names.get(status.leader))
 
@@ -327,7 +329,7 @@ class MemberService:
             try:
                 voter.promote(status.id)
             except EtcdRefused:
-                return  # it has not caught up yet, or members changed a moment ago
+                return  # the learner has not caught up yet, or members changed a moment ago
             except Unavailable:
                 continue
             _log.info("This member can vote now", extra={"action": "promoted"})
@@ -397,7 +399,7 @@ class MemberService:
                 _log.warning("A member that did not start was removed again", extra=extra)
                 self._etcd.remove_member(learner.id)
                 self._learner_removals[peer] += 1
-                self._downtime.forget(peer)  # its next attempt gets the whole timeout
+                self._downtime.forget(peer)  # the learner's next attempt gets the whole timeout
 
 
 def tls_options(credentials: Credentials | None, version: Version) -> Sequence[str]:

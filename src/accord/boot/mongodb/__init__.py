@@ -14,7 +14,7 @@ from accord.config import Settings, config_error, format_address, is_loopback
 from accord.disk import replace_file
 
 MIN_CACHE_GIB = 0.25
-"""The minimum that mongod accepts."""
+"""The smallest cache size that mongod accepts."""
 
 
 class MongodLocation(msgspec.Struct, frozen=True, kw_only=True):
@@ -49,7 +49,9 @@ class MongodLocation(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def ready_file(self) -> PidFile:
-        """Holds the service's process identity once its mongod is in the cluster's replica set."""
+        """The file that holds the service's process identity once its mongod is in the cluster's
+        replica set.
+        """
         return PidFile(self.directory / "ready")
 
     def mark_ready(self) -> None:

@@ -20,7 +20,9 @@ from accord.stores.etcd.client import EtcdClient
 from accord.stores.mongodb.client import ETCD_MEMBERS_PREFIX, load_shared_key, registered_members
 
 _REMOVAL_TIMEOUT_SECONDS = 60.0
-"""Long, because each reconfiguration waits for the previous one."""
+"""The timeout for removing a member. It is long, because each reconfiguration waits for the
+previous one.
+"""
 _POLL_SECONDS = 0.2
 
 

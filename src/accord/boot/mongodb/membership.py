@@ -41,7 +41,7 @@ from accord.stores.etcd.client import EtcdClient
 from accord.stores.mongodb.client import ETCD_MEMBERS_PREFIX, ETCD_PREFIX, parse_registered_members
 
 INITIATOR_KEY = ETCD_PREFIX + "initiator"
-"""Names the node that is about to initiate the replica set. Expires with its lease."""
+"""The etcd key that names the node that is about to initiate the replica set. It expires with its lease."""
 INITIATOR_LEASE_SECONDS = 10.0
 
 _log = logs.get_logger("mongodb")
@@ -90,7 +90,7 @@ class ReplicaSetInitiator:
         self._mongod.initiate(initial_members(uninitialized))
 
     def release_lease(self) -> None:
-        """Call once a replica set exists."""
+        """Give up the right to initiate the replica set. Call this once a replica set exists."""
         if self._lease is not None:
             self._etcd.revoke_lease(self._lease)
             self._lease = None
@@ -113,7 +113,7 @@ class ReplicaSetInitiator:
 REPLICA_SET_ID_KEY = ETCD_PREFIX + "set"
 _IDLE_INTERVAL_SECONDS = 1.0
 _BUSY_INTERVAL_SECONDS = 0.2
-"""Used while the membership is changing."""
+"""The time between reconciliation passes while the membership is changing."""
 _MAX_BACKOFF_SECONDS = 8.0
 _MAX_CHECKS_WITHOUT_PRIMARY = 5
 """A normal election can last this many consecutive checks."""
@@ -147,7 +147,7 @@ class MembershipReconciler:
         self._in_cluster_set = False
         self._checks_without_primary = 0
         self.ready = threading.Event()
-        """Set once the cluster's replica set has this member and a primary."""
+        """An event that is set once the cluster's replica set has this member and a primary."""
         self.fatal_error: AccordError | None = None
         self._thread = threading.Thread(target=self._run, name="membership", daemon=True)
 
@@ -368,7 +368,8 @@ def check_loopback_consistency(location: MongodLocation, others: Mapping[str, st
 
 
 def _log_failure(error: Exception, failures: int) -> None:
-    log: Callable[..., None] = _log.warning if failures > 3 else _log.info  # elections end by then
+    # An election normally ends within three attempts, so only later failures are warnings.
+    log: Callable[..., None] = _log.warning if failures > 3 else _log.info
     reason = f"{type(error).__name__}: {str(error)[:300]}"
     fields = {"action": "retry", "failures": failures, "reason": reason}
     log("Cannot check the MongoDB members; will retry", extra=fields)

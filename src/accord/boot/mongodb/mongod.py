@@ -16,17 +16,19 @@ from accord.stores.mongodb.client import REPLICA_SET_NAME, connect_to_member, re
 from accord.tls.credentials import Credentials
 
 RECONFIG_TIMEOUT_SECONDS = 45.0
-"""A reconfiguration waits for the other members, and for 10 s if one is frozen."""
+"""The timeout for changing the replica set's configuration. A reconfiguration waits for the other
+members, and for 10 s if one is frozen.
+"""
 ELECTION_SETTINGS = {
     "electionTimeoutMillis": 2000,
     "heartbeatTimeoutSecs": 2,
     "heartbeatIntervalMillis": 500,
 }
-"""Shorter than MongoDB's defaults, for faster failover."""
+"""The replica set's election timeouts. They are shorter than MongoDB's defaults, for faster failover."""
 OPLOG_TIMEOUT_PARAMETER = "oplogNetworkTimeoutBufferSeconds=1"
 """Controls how soon a member switches to another sync source when its current one hangs."""
 
-# MongoDB's codes
+# These are MongoDB's error codes.
 _NOT_YET_INITIALIZED_CODE = 94
 _INVALID_REPLICA_SET_CONFIG_CODE = 93
 _SYSTEM_DATABASES = {"admin", "config", "local"}
@@ -36,7 +38,7 @@ class MemberState(enum.Enum):
     """The state of a mongod in the replica set."""
 
     NEW = "new"
-    """Has never been in a replica set."""
+    """The mongod has never been in a replica set."""
     REMOVED = "removed"
     MEMBER = "member"
     PRIMARY = "primary"

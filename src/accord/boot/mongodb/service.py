@@ -37,9 +37,11 @@ HANG_TIMEOUT_SECONDS = 30.0
 """After this long, an unresponsive mongod is restarted."""
 _PROBE_INTERVAL_SECONDS = 1.0
 _STARTUP_PROBE_INTERVAL_SECONDS = 0.1
-"""Used until mongod is in the replica set."""
+"""The time between probes until mongod is in the replica set."""
 _MIN_FAILED_PROBES = 3
-"""Elapsed time alone does not prove a hang: the machine may have been suspended."""
+"""The number of probes that must fail before mongod counts as hung. Elapsed time alone does not
+prove a hang: the machine may have been suspended.
+"""
 _STEP_DOWN_CATCH_UP_SECONDS = 4
 """Time for a secondary to catch up with a primary that is stopping."""
 _STOP_TIMEOUT_SECONDS = 15.0
@@ -204,7 +206,8 @@ def _tls_options(credentials: Credentials | None) -> Sequence[str | Path]:
     return (
         *("--tlsMode", "requireTLS", "--tlsCertificateKeyFile", credentials.node_pem),
         *("--tlsCAFile", credentials.nodes_ca_pem, "--tlsCRLFile", credentials.crl_pem),
-        *("--setParameter", "tlsX509ExpirationWarningThresholdDays=0"),  # they are renewed in time
+        # Accord renews the certificates in time, so the warning is turned off.
+        *("--setParameter", "tlsX509ExpirationWarningThresholdDays=0"),
     )
 
 
@@ -259,7 +262,10 @@ class CertificateReloader:
         self._loaded = credentials and credentials.server_files_version
 
     def reload_if_changed(self, mongod: MongodClient) -> None:
-        """A failed reload is retried on the next call."""
+        """Reload mongod's certificate files if they have changed.
+
+        A failed reload is retried on the next call.
+        """
         current = self._credentials and self._credentials.server_files_version
         if current == self._loaded:
             return

@@ -36,11 +36,14 @@ _REPAIR_ADVICE = (
     "an earlier backup."
 )
 _MAX_PRINTED_USERS = 20
-"""For each file. ``--json`` lists all."""
+"""How many of the tasks or other objects that need a lost file are printed. ``--json`` lists all."""
 
 
 def _load_blob_roots(context: typer.Context) -> BlobRoots:
-    """Return the kernel's roots, and the apps', which ``context.obj`` names as ``module:function``."""
+    """Return the functions that list the blobs which the kernel and the apps need.
+
+    ``context.obj`` names those of the apps as ``module:function``.
+    """
     from accord.judicator.handlers.environments import environment_blobs
 
     app_roots = {name: pkgutil.resolve_name(target) for name, target in context.obj.items()}
@@ -186,7 +189,8 @@ def _write_private_file(
     partial_path = Path(f"{name}.part")
     with open_replacement(partial_path) as file:
         contents = write(file)
-    if contents.lacks.is_found and Path(name).exists():  # it may hold the only good copy
+    # The existing file may hold the only good copy.
+    if contents.lacks.is_found and Path(name).exists():
         name += ".incomplete"
     sync_directory(partial_path.replace(name).parent)
     return name, contents

@@ -51,7 +51,9 @@ OptionalNodeName = Annotated[
 Role = Literal["judicator", "executor", "gateway"]
 _MAX_NODES_PER_ROLE = 50
 _ELECTION_TIMEOUT_SECONDS = 30.0
-"""A script that has just started a cluster, or killed its leader, is faster than the election."""
+"""How long to wait for a leader to be elected. A script that has just started a cluster, or killed
+its leader, is faster than the election.
+"""
 
 
 def _open_cluster(directory: Path | None) -> LocalCluster:

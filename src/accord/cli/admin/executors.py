@@ -49,7 +49,7 @@ def executors(
         with connect(url, token) as client:
             client.control_executor(requested[0][1], requested[0][0])
             listed = client.executors()
-    else:  # both at once, because a problem can delay each by seconds
+    else:  # send both requests at once, because a problem can delay each by seconds
         listing = call_in_thread(lambda: ask_status(url, token, Client.executors))
         health = ask_status(url, token, Client.health)
         listed = listing.result()

@@ -80,9 +80,9 @@ class ClusterStatus(NamedTuple):
     """The state of a local cluster."""
 
     states: dict[str, str]
-    """By node name: ``ready``, ``starting``, ``stopped``, or what is wrong with it."""
+    """Each node's state, by node name: ``ready``, ``starting``, ``stopped``, or what is wrong with it."""
     leaders: dict[str, str]
-    """As ``LocalCluster.leaders`` returns them."""
+    """Maps ``leader``, ``mongodb-primary`` and ``etcd-leader`` to node names."""
     problems: list[HealthProblem]
 
 

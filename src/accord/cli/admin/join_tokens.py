@@ -28,7 +28,9 @@ from accord.tls.credentials import Credentials, node_directory
 _HOUR_SECONDS = 3600.0
 _DAY_SECONDS = 86400.0
 _MAX_TOKEN_ADDRESSES = 4
-"""Each unreachable address delays the joining machine by two seconds."""
+"""The most judicator addresses in a join token. Each unreachable address delays the joining machine
+by two seconds.
+"""
 _LONG_LIVED_TTL_SECONDS = 3650 * 86400.0
 
 

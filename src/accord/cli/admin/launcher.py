@@ -126,7 +126,9 @@ class Launcher:
 
     @property
     def address(self) -> str:
-        """How others refer to it: the website's URL, a judicator's ``host:port``, or an executor's name."""
+        """How others refer to this server or node: the website's URL, a judicator's ``host:port``,
+        or an executor's name.
+        """
         settings = self.settings
         if settings.node.role == "judicator":
             return f"{settings.node.host}:{settings.judicator.port}"
@@ -365,7 +367,7 @@ def temporary_server(
     settings = load_settings(None, directory / "data", merged_overrides)
     try:
         with ExitStack() as stack:
-            # One more for the unprivileged services, which have the uid below the first slot's.
+            # One more uid is for the unprivileged services, which have the uid below the first slot's.
             uid_count = slot_count(settings.executor) + 1
             uid = stack.enter_context(reserve_uids(settings.executor.first_uid, uid_count))
             executor = replace(settings.executor, first_uid=uid + 1)

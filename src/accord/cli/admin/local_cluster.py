@@ -41,13 +41,15 @@ from accord.programs.locate import BWRAP, ETCD, MONGOD, PROGRAMS, ensure_program
 from accord.tls.authority import create_authority, load_authority
 
 NODE_STOP_TIMEOUT_SECONDS = 120.0
-"""Generous, because each service has its own stop timeout."""
+"""How long to wait for a node to stop. It is generous, because each service has its own stop timeout."""
 _BWRAP_BACKENDS = ("auto", "bwrap", "bwrap-root")
 _POLL_INTERVAL_SECONDS = 0.1
 _LEADER_TITLES = {"judicator": "leader", "mongodb": "mongodb-primary", "etcd": "etcd-leader"}
-"""By service."""
+"""What the leader of each service is called on the command line."""
 _JOIN_TOKEN_TTL_SECONDS = 3650 * 86400.0
-"""Ten years, so that a node's first start can be arbitrarily late."""
+"""The lifetime of the nodes' join tokens: ten years, so that a node's first start can be
+arbitrarily late.
+"""
 
 
 class LocalCluster:
@@ -108,7 +110,9 @@ class LocalCluster:
     def name_leaders(
         self, judicators: Iterable[JudicatorStatus], servers: Iterable[ServerStatus]
     ) -> dict[str, str]:
-        """Return what ``leaders`` does, given one judicator's view."""
+        """Map ``leader``, ``mongodb-primary`` and ``etcd-leader`` to node names, as one judicator
+        sees them.
+        """
         running = {node.name: node for node in self.nodes("judicator") if node.boot_process}
         leaders = [("judicator", status.name) for status in judicators if status.leader]
         leaders += [(server.kind, server.name) for server in servers if server.leader]
@@ -220,7 +224,7 @@ class LocalCluster:
     def _create_executor_or_gateway(
         self, role: str, name: str, port: int, config: Path | None
     ) -> LocalNode:
-        # The last is for the debug service.
+        # The last port is for the debug service.
         website_port, *_ = self._allocate_ports(3, port)
         overrides: dict[str, Any] = {}
         if role == "executor":
@@ -255,7 +259,7 @@ class LocalCluster:
             with_node_defaults(load(config, os.environ, overrides))
         )
         DataLayout(directory).create_dirs()
-        # Other commands read it without the lock.
+        # Other commands read the file without the lock.
         replace_file(directory / "node.json", dump(settings).encode())
         return LocalNode(directory, settings)
 
@@ -308,7 +312,10 @@ class LocalCluster:
         started: Mapping[str, subprocess.Popen[bytes]],
         logs: Sequence[LogReader],
     ) -> None:
-        """Meanwhile, pass on what the nodes' Boots warn of, such as a service that they restart."""
+        """Wait until the nodes are ready.
+
+        Meanwhile, pass on the warnings of their Boot processes, such as a service restart.
+        """
         waiting = list(nodes)
         while waiting:
             ready = [node for node in waiting if node.state == "ready"]

@@ -50,7 +50,7 @@ class LogEntry(msgspec.Struct, frozen=True, kw_only=True):
 
     time: datetime
     level: str
-    """In capitals."""
+    """The log level, in upper case."""
     source: str
     """The service, after the node's name if several nodes are shown."""
     fields: dict[str, Any]
@@ -111,7 +111,7 @@ class LogReader:
         """Return the entries written since the previous call."""
         try:
             was_rotated = self._path.stat().st_ino != os.fstat(self._file.fileno()).st_ino
-        except FileNotFoundError:  # it is being rotated right now
+        except FileNotFoundError:  # the log is being rotated right now
             was_rotated = False
         lines = self._read_lines()
         if was_rotated:

@@ -42,7 +42,7 @@ from accord.core.cluster.node_identity import EXECUTOR
 app = Typer(no_args_is_help=True, help="Run a node of a cluster, show its logs, or list the nodes.")
 
 NODE_STOP_TIMEOUT_SECONDS = 120.0
-"""Generous, because each service has its own stop timeout."""
+"""How long to wait for a node to stop. It is generous, because each service has its own stop timeout."""
 _DNS_POLL_INTERVAL_SECONDS = 0.5
 _SETTING_GROUPS_BY_ROLE = {
     "judicator": ("node", "etcd", "mongodb", *JUDICATOR_SETTING_GROUPS),
@@ -215,7 +215,7 @@ def _with_node_name(settings: Settings) -> Settings:
 
     credentials = Credentials(node_directory(settings))
     token_text = read_join_token(settings)
-    # Also for a named node, so that a damaged token is rejected.
+    # Decode it even for a named node, so that a damaged token is rejected.
     token = join_token.decode_unverified(token_text) if token_text else None
     if settings.node.name:
         return settings

@@ -267,7 +267,10 @@ def _resume_hint_on_error(key: str) -> Iterator[None]:
 
 
 def _read_batch_file(file: str) -> dict[str, Any]:
-    """Read a .json batch. Only the fields that the client processes are checked before the server's turn."""
+    """Read a .json batch.
+
+    Only the fields that the client processes are checked here; the server checks the rest.
+    """
     document = batch_params.read_json_object(file)
     if not isinstance(document.get("tasks", []), list | None):
         raise CliError(f"In {file}, tasks must be a list.")

@@ -11,9 +11,9 @@ from accord.client.model import UNFINISHED_STATUSES
 from accord.core.model.error_lines import find_compile_error, find_last_message, mask_variable_parts
 
 MAX_SAMPLED_TASKS = 20
-"""Per status. Each takes a request."""
+"""The most tasks that are examined for each status. Each one takes a request."""
 MAX_CAUSES = 3
-"""Per status."""
+"""The most causes of failure that are shown for each status."""
 _MAX_LINE_CHARS = 200
 _MAX_TAIL_BYTES = 4096
 
@@ -25,10 +25,10 @@ def describe_failures(client: Client, batch: Batch) -> Iterator[str]:
             continue
         groups: dict[tuple[str, str], list[tuple[Task, str]]] = defaultdict(list)
         for summary in client.list(batch=batch.id, status=status, limit=MAX_SAMPLED_TASKS):
-            with suppress(NotFound):  # it was deleted meanwhile
+            with suppress(NotFound):  # the task was deleted meanwhile
                 task = client.get(summary.id)
                 message = _find_message(client, task)[:_MAX_LINE_CHARS]
-                # The last line of a program that met a limit only says how far it got.
+                # The last line of a program that hit a limit only says how far it got.
                 signature = "" if task.limit else mask_variable_parts(message)
                 groups[_describe_ending(task), signature].append((task, message))
         sampled = sum(map(len, groups.values()))
@@ -56,7 +56,7 @@ def _find_message(client: Client, task: Task) -> str:
     if task.verdict in ("wrong_answer", "format_error"):
         return feedback
     stderr = task.stderr or ""
-    if task.raw.get("stderr_truncated"):  # the task has only its start
+    if task.raw.get("stderr_truncated"):  # the response has only the start of stderr
         stderr = client.file(task.id, "stderr")[-_MAX_TAIL_BYTES:].decode(errors="replace")
     return find_last_message(_split_lines(stderr)) or feedback
 

@@ -34,7 +34,7 @@ def build_template(file_or_command: str, options: TaskOptions) -> dict[str, Any]
     fields = {name: value for name, value in options.fields.items() if name not in _BATCH_FIELDS}
     limits, env, patterns = (fields.pop(name, {}) for name in ("limits", "env", "outputs"))
     task = _load_program(file_or_command, options)
-    if "requires" in fields:  # a language's version is there too
+    if "requires" in fields:  # Merge it, because a language's version is stored under the same key.
         task = merge_fields(task, {"requires": fields.pop("requires")})
     _check_not_set(file_or_command, task, fields)
     if limits:

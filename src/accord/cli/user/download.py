@@ -155,7 +155,10 @@ def _save_output_files(
 def _download_files(
     client: TaskFiles, task_id: str, paths: Iterable[str], directory: Path, *, force: bool
 ) -> list[Path]:
-    """Raises CliError if a path leaves the directory, or if a file exists and ``force`` is not set."""
+    """Download a task's output files into a directory.
+
+    Raises CliError if a path leaves the directory, or if a file exists and ``force`` is not set.
+    """
     saved = []
     for path in paths:
         if Path(path).anchor or ".." in Path(path).parts:

@@ -48,9 +48,9 @@ MAX_JOBS_PER_REQUEST = 100
 MAX_BUFFERED_JOBS = 10_000
 """Limits how many finished jobs wait for an earlier one before their output is printed."""
 EXIT_MANY_FAILED = 101
-"""More than 100 jobs failed."""
+"""The exit code if more than 100 jobs failed."""
 EXIT_OTHER_ERROR = 255
-"""Any error other than a failed job, as in GNU parallel."""
+"""The exit code for any error other than a failed job, as in GNU parallel."""
 POLL_TIMEOUT_SECONDS = 1.0
 INPUT_POLL_TIMEOUT_SECONDS = 0.25
 """The shorter timeout used while more arguments may arrive on stdin."""
@@ -74,7 +74,7 @@ class MapJob(msgspec.Struct, frozen=True, kw_only=True):
     """One argument with its number."""
 
     number: int
-    """Starts at 1."""
+    """The job's number, starting at 1."""
     argument: str
 
 
@@ -393,7 +393,7 @@ class InFlightJobs:
         self._batch: Batch | None = None
         self._watcher: BatchWatcher | None = None
         self._jobs: dict[int, MapJob] = {}
-        """Keyed by index in the batch."""
+        """The unfinished jobs, keyed by index in the batch."""
         self.submitted = 0
         self.finished = 0
         self.failed = 0

@@ -67,7 +67,7 @@ _CONNECT_TIMEOUT_SECONDS = 1.0
 _STDIN_TIMEOUT_SECONDS = 5.0
 """How long to wait for the first byte on stdin if ``--stdin`` was not given."""
 _EXCLUDED_DIRECTORIES = frozenset({".git", ".venv", "__pycache__", "node_modules"})
-"""Skipped when a directory is uploaded."""
+"""The subdirectories that are skipped when a directory is uploaded."""
 _LIMIT_EXIT_CODES: Mapping[str, int] = {
     "time_limit": EXIT_TIME_LIMIT,
     "memory_limit": EXIT_MEMORY_LIMIT,
@@ -76,9 +76,9 @@ _LINUX_SIGNALS = (
     "HUP INT QUIT ILL TRAP ABRT BUS FPE KILL USR1 SEGV USR2 PIPE ALRM TERM STKFLT CHLD CONT STOP TSTP "
     "TTIN TTOU URG XCPU XFSZ VTALRM PROF WINCH IO PWR SYS"
 )
-"""Signals 1 to 31, as in signal(7)."""
+"""The names of signals 1 to 31, as in signal(7)."""
 _CHECKING_FIELDS = frozenset({"expected", "check", "cases", "interactor"})
-"""Output that is checked is not streamed."""
+"""The submission fields that make a task check its output. Output that is checked is not streamed."""
 
 ProgramFile = Annotated[
     str, Argument(help="A source file, a directory, a .zip file, or - for stdin.")
@@ -152,7 +152,7 @@ def run(
                 task = client.get(task.id)
             raise finish(task, client, exit_code)
         except Unschedulable as error:
-            with suppress(Conflict):  # it has just ended
+            with suppress(Conflict):  # the task has just ended
                 client.cancel(task.id)
             raise CliError(f"{error.message} The task was cancelled.", EXIT_UNAVAILABLE) from error
         except (Unreachable, Unavailable) as error:
@@ -163,7 +163,10 @@ def run(
 
 
 def submission_fields(file: str, options: TaskOptions, stdin: str | None) -> dict[str, Any]:
-    """Return the arguments of ``Client.submit`` for a program. Raises like ``program_fields``."""
+    """Return the arguments of ``Client.submit`` for a program.
+
+    Raises CliError if the language is unknown, and OSError if a file cannot be read.
+    """
     program = program_fields(file, options.language, stdin, options.args, options.commands)
     return {
         **merge_fields(with_files(program, options.files), options.fields),
@@ -180,7 +183,7 @@ def _has_piped_stdin() -> bool:
     """
     try:
         mode = os.fstat(0).st_mode
-    except OSError:  # it is closed
+    except OSError:  # stdin is closed
         return False
     if not (stat.S_ISFIFO(mode) or stat.S_ISREG(mode) or stat.S_ISSOCK(mode)):
         return False
@@ -383,7 +386,7 @@ class OutputWriter:
             self._append(stream, data[written - offset :])
 
     def _start_again(self) -> None:
-        """Tell the user that what was written so far is void."""
+        """Tell the user that the program runs again, so its output so far does not count."""
         if any(self._bytes_written.values()):
             print_error("the machine was lost, so the program starts again")
         self._bytes_written = dict.fromkeys(self._bytes_written, 0)
@@ -478,7 +481,7 @@ def describe_outcome(task: Task, client: Client) -> str:
 
 
 def describe_verdict(task: Task) -> str:
-    """Like ``describe_outcome``, for a task that has a verdict."""
+    """Describe how a task that has a verdict ended. Return an empty string if the program simply exited."""
     verdict = task.verdict or ""
     if _has_compile_error(task):
         reason = f", because it hit the limit {task.limit}" if task.limit else ""

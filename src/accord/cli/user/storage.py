@@ -92,7 +92,10 @@ def _purge_done(client: Client, min_age_seconds: float) -> tuple[int, int]:
 
 
 def _try_purge(purge: Callable[[str], object], reference: str) -> bool:
-    """Return whether it was deleted. A submission that counts toward a score is kept."""
+    """Delete a task or batch, and return whether that was allowed.
+
+    A submission that counts toward a score is kept.
+    """
     try:
         purge(reference)
     except Forbidden as error:

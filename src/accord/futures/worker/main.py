@@ -23,9 +23,11 @@ from .written_files import WrittenFiles
 _RESPONSE_FD = 3
 _CHUNK_BYTES = 1 << 20
 _MAX_GROUP_OUTPUT_BYTES = 16 << 20
-"""A task starts no more calls beyond this, so that each may use almost all of the executor's limit."""
+"""A task starts no more calls once its output exceeds this, so that each may use almost all of the
+executor's limit.
+"""
 _OUTPUT_RESERVE_BYTES = 64 << 10
-"""Kept for an error message, a summary and the footer."""
+"""The part of the output limit that is kept for an error message, a summary and the footer."""
 _MAX_WARNINGS_PER_CALL = 100
 _C_LINE_BUFFERED = 1
 
@@ -179,7 +181,7 @@ class Worker:
         record: wire.Record
         try:
             function, args, kwargs = self._load_call(payload, arguments)
-            started_at = _read_clock()  # imports are no part of the call's duration
+            started_at = _read_clock()  # imports are not part of the call's duration
             result = function(*args, **kwargs)
             record = {"value": self._dump_result(result)}
             summary["result"] = wire.summarize(result).replace(self._root, "")

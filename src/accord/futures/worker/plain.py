@@ -9,7 +9,9 @@ from collections.abc import Callable
 from typing import Any
 
 _MAX_EQUAL_HASHES = 256
-"""Integers have predictable hashes, and many equal ones make a dict or set take quadratic time."""
+"""The most keys with the same hash in one dict or set. Integers have predictable hashes, and many
+equal ones make a dict or set take quadratic time.
+"""
 
 
 def encode(value: object) -> bytes:

@@ -88,7 +88,7 @@ class _Pickler(cloudpickle.Pickler):  # type: ignore[misc]  # cloudpickle has no
     def persistent_id(self, value: Any) -> str | None:
         if type(value) is str:
             return value[len(self._prefix) - 1 :] if value.startswith(self._prefix) else None
-        # By name, so that the caller gets its own class, even in a later run of its script.
+        # Pickle it by name, so that the caller gets its own class, even in a later run of its script.
         if (
             isinstance(value, (type, FunctionType))
             and value.__qualname__ in self._main_names

@@ -10,16 +10,22 @@ from pathlib import PurePath
 from typing import Any, TypedDict
 
 PROJECT_DIR = "data"
-"""Mirrors the caller's file system: its /srv/lab/x.py is data/srv/lab/x.py."""
+"""The directory in the sandbox that mirrors the caller's file system: its /srv/lab/x.py is
+data/srv/lab/x.py.
+"""
 SETUP_FILE = ".accord/setup.pickle"
 CALLS_FILE = ".accord/calls.json"
-"""The ``CallSummary`` of each call of the task, without its outcome."""
+"""The file with the ``CallSummary`` of each call of the task, without its outcome."""
 GROUP_FILE = ".accord/group.pickle"
 BLOB_DIR = ".accord/blobs"
 SUMMARY_OUTPUT = "calls.jsonl"
-"""A ``CallSummary`` for each call that ran. The batch page and ``accord batch results`` show them."""
+"""The file with a ``CallSummary`` for each call that ran. The batch page and
+``accord batch results`` show them.
+"""
 RECORDS_OUTPUT = "records"
-"""An encoded ``Record`` for each call that ran, then a ``Footer``. Each is preceded by its length."""
+"""The file with an encoded ``Record`` for each call that ran, then a ``Footer``. Each is preceded
+by its length.
+"""
 LENGTH_BYTES = 8
 _MAX_SUMMARY_CHARS = 160
 
@@ -83,17 +89,20 @@ class Record(TypedDict, total=False):
     reads: list[str]
     """The files that the call has read or missed, and the directories that it has listed."""
     notices: list[str]
-    """What the call did that does not reach the caller."""
+    """Messages about effects of the call that do not reach the caller."""
 
 
 class Footer(TypedDict):
-    """Shows that the worker ended the task by itself."""
+    """The last record of a task. It shows that the worker ended the task by itself."""
 
     initializer_error: str
 
 
 class _ShortRepr(reprlib.Repr):
-    """Calls no ``__repr__`` of the user's, which may be slow or contain an address."""
+    """Formats values briefly.
+
+    It calls no ``__repr__`` of the user's, which may be slow or contain an address.
+    """
 
     def repr_instance(self, value: Any, level: int) -> str:
         name = type(value).__name__

@@ -22,7 +22,9 @@ _IMPORT_MODULES = (
     "_frozen_imp",
 )
 _IMPORT_FRAMES = 4
-"""The three of this module, and the one that opens or lists."""
+"""How many stack frames are searched for the import system: three of this module, and the one that
+opens or lists a path.
+"""
 
 
 class WrittenFiles:
@@ -38,7 +40,7 @@ class WrittenFiles:
         """The paths that were last opened for appending. They may stay open, as logs do."""
         self._reads: set[str] = set()
         self.written_bytes = 0
-        """Of the files that calls have created or changed."""
+        """The total size of the files that calls have created or changed."""
         sys.addaudithook(self._audit)
 
     @property
@@ -153,7 +155,7 @@ class WrittenFiles:
             notices[_MAX_NOTICES:] = [f"changed {len(notices) - _MAX_NOTICES} more files in vain"]
         record["files"] = files
         record["notices"] = notices
-        self._reads.clear()  # those of this scan
+        self._reads.clear()  # forget the reads of this scan itself
 
 
 def _is_importing() -> bool:

@@ -111,7 +111,7 @@ PAGE_SIZE = 100
 EVENT_INTERVAL_SECONDS = 0.5
 """The minimum time between two events."""
 _MAX_RESULT_RETRIES = 20
-"""One per second, while no judicator can be reached."""
+"""How often reading results is retried, once per second, while no judicator can be reached."""
 
 _log = logs.get_logger("gateway")
 
@@ -652,7 +652,7 @@ class _KeepaliveTimer:
 
 
 _VOLATILE_FIELDS = {"rate": 0, "eta": None}
-"""These change even when nothing happens, so their changes are sent only as keepalives."""
+"""The fields that change even when nothing happens, so their changes are sent only as keepalives."""
 
 
 def next_event(

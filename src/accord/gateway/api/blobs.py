@@ -26,11 +26,13 @@ from accord.gateway.http.parsing import NoQuery, open_body
 from accord.ports.judicator import Judicator
 
 UPLOAD_OFFSET_HEADER = "Upload-Offset"
-"""Reports how many bytes of an unfinished upload have arrived."""
+"""The response header that reports how many bytes of an unfinished upload have arrived."""
 _CHUNK_BYTES = 1 << 20
 _READ_BYTES = 256 << 10
 _MAX_COMMIT_ATTEMPTS = 10
-"""Each attempt lasts up to a minute, and a large blob may need longer."""
+"""How often storing an uploaded blob is attempted. Each attempt lasts up to a minute, and a large
+blob may need longer.
+"""
 
 api = api_blueprint("blobs", "Blobs", f"{API_PREFIX}/blobs")
 
@@ -88,7 +90,7 @@ def get(path: BlobPath, query: NoQuery) -> Response:  # noqa: ARG001  # refuses 
             read(0, 1)  # the size of a truncated blob must not be believed, even if it is 0
             return download_response(Download(name=digest, size=size, etag=digest, read=read))
         except Corrupt:
-            if request.method != "HEAD":  # which asks whether an upload is needed
+            if request.method != "HEAD":  # HEAD only asks whether an upload is needed
                 raise
     response = error_response(404, NotFound.code, "You have no such blob. Upload it by PUT.")
     response.headers[UPLOAD_OFFSET_HEADER] = str(

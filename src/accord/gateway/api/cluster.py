@@ -137,7 +137,10 @@ class ExecutorPath(BaseModel):
 
 @api.get("/live", responses={200: ProbeOut}, operation_id="get_liveness")
 def live(query: NoQuery) -> Response:  # noqa: ARG001  # refuses parameters
-    """Check that this gateway's process responds. It asks no other, so restarts may depend on it."""
+    """Check that this gateway's process responds.
+
+    It contacts no other process, so restarts may depend on it.
+    """
     return json_response(ProbeOut(problems=[]))
 
 

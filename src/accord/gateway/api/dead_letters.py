@@ -34,7 +34,7 @@ class DeadLettersQuery(QueryModel):
 
 
 TIME_RESOLUTION_SECONDS = 1e-6
-"""The API rounds times to this, up or down."""
+"""The API rounds times to this resolution, up or down."""
 
 
 class ReplayQuery(QueryModel):

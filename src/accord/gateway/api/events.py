@@ -27,7 +27,9 @@ from accord.ports.store import Chunk
 
 EVENT_STREAM_TYPE = "text/event-stream"
 KEEPALIVE_INTERVAL_SECONDS = 8.0
-"""Writing to a client is the only way to notice that it has disconnected."""
+"""The time between keepalives on an idle stream. Writing to a client is the only way to notice that
+it has disconnected.
+"""
 RETRY_DIRECTIVE = "retry: 1000\n\n"
 """Tells the client how many milliseconds to wait before it reconnects."""
 

@@ -35,7 +35,9 @@ from accord.gateway.http.urls import site_path
 from accord.ports.judicator import Judicator, TaskView
 
 MAX_GET_CODE_BYTES = 48 * 1024
-"""This much fits in the request line even when percent-encoded."""
+"""The maximum size of the code in a GET request. This much fits in the request line even when
+percent-encoded.
+"""
 _FORM_TYPES = frozenset({"application/x-www-form-urlencoded", "multipart/form-data"})
 
 api = api_blueprint("execute", "Execute", "")

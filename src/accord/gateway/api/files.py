@@ -41,7 +41,7 @@ from accord.gateway.http.parsing import QueryModel
 
 _CHUNK_BYTES = 256 * 1024
 _ZIP_TIMESTAMP = (1980, 1, 1, 0, 0, 0)
-"""Fixed, so that equal sources produce identical archives."""
+"""The timestamp of all zip entries. It is fixed, so that equal sources produce identical archives."""
 _STREAM_NAMES = ("stdout", "stderr", "compile_stdout", "compile_stderr")
 
 api = api_blueprint("files", "Files", f"{API_PREFIX}/tasks")

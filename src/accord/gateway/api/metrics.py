@@ -36,7 +36,8 @@ def show() -> Response:
     registry = CollectorRegistry()
     codes = {problem.code for problem in problems}
     samples = [Sample(catalog.PROBLEM, code in codes, (code,)) for code in HEALTH_PROBLEM_SUMMARIES]
-    if request.args.get("only") != "problems":  # which /api/v1/ready tells anyone
+    # The health problems need no token, because /api/v1/ready shows them to anyone.
+    if request.args.get("only") != "problems":
         if is_outage(problems):  # no token can be checked now
             samples.append(Sample(catalog.JUDICATOR_REACHABLE, 0))
         else:
@@ -69,7 +70,7 @@ def cluster_samples(judicator: Judicator) -> list[Sample]:
 def _stats_samples(stats: ClusterStats) -> list[Sample]:
     tasks = stats.tasks
     executors = stats.executors
-    # The counts of verdicts would reveal each submission's while a scoreboard is frozen.
+    # The counts of verdicts would reveal each submission's verdict while a scoreboard is frozen.
     shown = (
         {*Status} if current_caller().admin else {*OPEN_STATUSES, Status.FAILED, Status.CANCELLED}
     )

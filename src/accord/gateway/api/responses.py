@@ -55,7 +55,7 @@ from accord.metrics.catalog import is_disk_low
 from accord.ports.judicator import Judicator, JudicatorStatus, ServerStatus, TaskView
 
 MAX_INLINE_OUTPUT_BYTES = 64 * 1024
-"""Per stream."""
+"""The most bytes of each output stream that a task's response includes."""
 MAX_CASE_OUTPUT_BYTES = 1024
 API_PREFIX = "/api/v1"
 _MISMATCH_VALIDITIES = (Validity.INVALID, Validity.INCONCLUSIVE)

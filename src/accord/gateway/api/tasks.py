@@ -64,9 +64,11 @@ ID_DESCRIPTION = (
 ID_PREFIX_PATTERN = re.compile(r"[0-9A-Za-z]{8,25}")
 LATEST_ALIAS = "last"
 _MAX_PREFIX_CANDIDATES = 20
-"""The search for an id prefix also matches names, so it returns false candidates."""
+"""How many search results are examined to resolve an id prefix. The search for an id prefix also
+matches names, so it returns false candidates.
+"""
 MAX_WAIT_SECONDS = 60.0
-"""For one long poll."""
+"""The longest that one long poll may wait."""
 
 api = api_blueprint("tasks", "Tasks", f"{API_PREFIX}/tasks")
 

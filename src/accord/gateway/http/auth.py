@@ -56,11 +56,13 @@ _TOKEN_TTL_SECONDS = 2.0
 """A revoked token keeps working for at most this long."""
 _MAX_CACHE_ENTRIES = 1024
 _UPLOAD_SLOTS_PER_USER = 4
-"""Large request bodies that one user may have in memory at once. The others wait unread."""
+"""The number of large request bodies that one user may have in memory at once. The others wait unread."""
 _UPLOAD_SLOT_POLL_SECONDS = 0.01
-"""Applies while other processes hold the user's upload slots."""
+"""How often a request retries while other processes hold the user's upload slots."""
 _USER_SHARE_DIVISOR = 5
-"""One user may hold open at most one in this many of ``gateway.concurrency``, in all processes."""
+"""One user may hold open at most ``gateway.concurrency`` divided by this many requests, in all
+processes together.
+"""
 _RETRY_AFTER_SECONDS = 2
 
 # -- services -------------------------------------------------------------------------------
@@ -82,7 +84,7 @@ class Services(msgspec.Struct, frozen=True, kw_only=True):
     overview: Callable[[str], ClusterOverview]
     """Returns the cluster overview, cached for a second. Call it with "" as the cache key."""
     problems: TtlCache[list[HealthProblem]]
-    """Returns why users are not served, cached for a second. Call it with "" as the cache key."""
+    """Returns the cluster's health problems, cached for a second. Call it with "" as the cache key."""
     backlog: Callable[[str], Backlog]
     """Returns what is pending and why, cached for a second. Call it with "" as the cache key."""
     acquire_upload_slot: Callable[[UserName], ExitStack]
@@ -124,7 +126,9 @@ class Caller(msgspec.Struct, frozen=True, kw_only=True):
     user: UserName
     role: Role
     sees_machines: bool = True
-    """False for teachers and course members."""
+    """Whether the caller may see information about the cluster's machines. False for teachers and
+    course members.
+    """
     used_single_sign_on: bool = False
 
     @property
@@ -250,7 +254,10 @@ def bearer_token(request: Request) -> str | None:
 
 
 def make_token_check() -> Callable[[], None]:
-    """Return a function that raises Unauthenticated once the request's token is invalid. For streams."""
+    """Return a function that raises Unauthenticated once the request's token is invalid.
+
+    Streams call it while they run.
+    """
     services = current_services()
     secret = request_secret()
     if not secret:

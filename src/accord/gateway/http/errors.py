@@ -43,7 +43,7 @@ STATUS_BY_CODE = {
     "unavailable": 503,
     "storage_full": 507,
 }
-"""Any other error code is a server error: 500."""
+"""The HTTP status for each error code. Any other error code is a server error: 500."""
 
 _CODE_BY_STATUS = {
     400: "invalid",
@@ -61,7 +61,7 @@ _CODE_BY_STATUS = {
 _TITLE_BY_STATUS = {405: "The method is not allowed here", 429: "Too many requests at once"}
 
 RETRY_AFTER_SECONDS = 2
-"""Sent with 503, when no judicator can be reached."""
+"""The value of the Retry-After header that is sent with 503, when no judicator can be reached."""
 
 _MAX_FIELD_ERRORS = 20
 

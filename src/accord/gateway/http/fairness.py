@@ -18,12 +18,18 @@ T = TypeVar("T")
 _IDLE_PRIORITY = 2
 """libev's highest priority: the event loop polls for I/O exactly once, however busy it is."""
 _QUIET_ITERATIONS = 3
-"""Loop iterations without an arrival before all count as admitted: one each to accept, read and start."""
+"""All queued connections count as admitted after this many event loop iterations without a new one.
+Accepting, reading and starting a request take one iteration each.
+"""
 _MAX_KNOWN_SECRETS = 10_000
 _LOCK_STRIPES = 1000
-"""Clients whose keys hash to the same stripe share one turn."""
+"""The number of locks that clients are hashed to. Clients whose keys hash to the same stripe share
+one turn.
+"""
 _WORKER_THREADS = 3
-"""Users whose work runs at once. Each extra thread delays the serving thread by one more thread switch."""
+"""The number of users whose work runs at once. Each extra thread delays the serving thread by one
+more thread switch.
+"""
 
 
 def yield_to_others(user: str | None = None) -> None:
@@ -132,7 +138,7 @@ def _thread_pool() -> Any:
 
 _yield_locks: defaultdict[str, threading.Lock] = defaultdict(threading.Lock)
 _thread_locks: defaultdict[str, threading.Lock] = defaultdict(threading.Lock)
-"""One lock per user, like ``_yield_locks``."""
+"""One lock per user, so that each user runs only one call in a worker thread at a time."""
 
 
 _FRAGMENTS_PER_YIELD = 500

@@ -35,17 +35,17 @@ from accord.gateway.http.status import check_before_status_request
 from accord.metrics import catalog
 
 WARNING_HEADER = "Accord-Warning"
-"""Warns a submitter who is close to the storage limit."""
+"""The response header that warns a submitter who is close to the storage limit."""
 METRICS_DIR_VARIABLE = "PROMETHEUS_MULTIPROC_DIR"
 """The environment variable that names the directory where the uWSGI processes share their metrics and the
 users' slots.
 """
 _METRICS_FILE_BYTES = 1 << 20
-"""Enough for all routes."""
+"""The preallocated size of a metrics file, which is enough for all routes."""
 _PUBLIC_ENDPOINTS = frozenset({None, "web.submit_sign_in", "web.sign_out"})
 """Endpoints that accept unsafe methods without a role. None stands for a URL that matched no route."""
 _MAX_PUBLIC_BODY_BYTES = 64 * 1024
-"""For ``GatewayExtension.public_pages``, which anonymous clients can post to."""
+"""The body size limit for ``GatewayExtension.public_pages``, which anonymous clients can post to."""
 _CONTENT_SECURITY_POLICY = (
     "default-src 'none'; script-src 'self'; style-src 'self'{style}; img-src 'self' data:; "
     "font-src 'self'; connect-src 'self'; form-action 'self'; base-uri 'none'; "
@@ -110,7 +110,8 @@ def _after_request(response: Response) -> Response:
     changed = _changed_object(current_request, response)
     has_metrics = "metrics" in unwrap_proxy(current_app).blueprints
 
-    # It must not refer to the response: that cycle would keep both bodies until a garbage collection.
+    # This function must not refer to the response: that cycle would keep both bodies until a garbage
+    # collection.
     def record_request() -> None:
         _log_request(current_request, status, user, changed, seconds)
         if has_metrics:
@@ -182,7 +183,10 @@ def _log_request(
 
 
 def _method_label(request: Request) -> str:
-    """A client can send 64 KiB of anything as the method."""
+    """Return the request's method if it is a known one, or else a placeholder.
+
+    A client can send 64 KiB of anything as the method.
+    """
     return request.method if request.method in _HTTP_METHODS else catalog.OVERFLOW_LABEL
 
 

@@ -19,7 +19,7 @@ class ClusterOverview(msgspec.Struct, frozen=True, kw_only=True):
     executors: Sequence[Executor]
     judicators: Sequence[JudicatorStatus]
     pending_count: int
-    """Tasks that are pending or retrying."""
+    """The number of tasks that are pending or retrying."""
 
 
 def fetch_overview(judicator: Judicator) -> ClusterOverview:

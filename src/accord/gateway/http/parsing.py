@@ -46,7 +46,7 @@ NDJSON_TYPE = "application/x-ndjson"
 BLOBS_PATH = "/api/v1/blobs/"
 """Uploads below this path are streamed, and have no size limit."""
 MAX_LINE_BYTES = 1 << 20
-"""For one line of an NDJSON body."""
+"""The size limit for one line of an NDJSON body."""
 _DRAIN_TIMEOUT_SECONDS = 10.0
 """How long the unread rest of a body is read and discarded."""
 _CHUNK_BYTES = 64 * 1024
@@ -54,19 +54,19 @@ _LINES_PER_YIELD = 1000
 """This many blank lines take about a millisecond to read."""
 _REPEATABLE_PARAMETERS = frozenset({"status", "label"})
 MAX_DOCUMENT_BYTES = 4 << 20
-"""For a JSON body or a form. File parts and blobs may be larger."""
+"""The size limit for a JSON body or a form. File parts and blobs may be larger."""
 _SMALL_BODY_BYTES = 64 * 1024
 """Any body of this size parses within a few milliseconds."""
 _MAX_JSON_VALUES = 250_000
-"""Each value takes up to a microsecond to parse."""
+"""The most values in a JSON body. Each value takes up to a microsecond to parse."""
 MAX_LARGE_JSON_VALUES = 2_000_000
-"""For the paths that take large bodies."""
+"""The most values in a JSON body, on the paths that accept large bodies."""
 _MAX_OBJECT_KEYS = 10_000
-"""Each unknown key produces its own validation error."""
+"""The most keys in one JSON object. Each unknown key produces its own validation error."""
 _MAX_FORM_FIELDS = 1000
-"""For a URL-encoded form or query, which anonymous clients can send."""
+"""The most fields in a URL-encoded form or query, which anonymous clients can send."""
 _MAX_ACCEPT_HEADER_CHARS = 1000
-"""Browsers send fewer than 200."""
+"""How much of the Accept header is parsed. Browsers send fewer than 200."""
 _UNQUOTE_CHUNK_PATTERN = re.compile(rb".{1,30000}[^%]{0,2}", re.DOTALL)
 """Splits a field into chunks that do not end inside a percent escape."""
 _SECURITY_HEADERS = [
@@ -77,7 +77,9 @@ _SECURITY_HEADERS = [
     ("Cross-Origin-Opener-Policy", "same-origin"),
     ("Cross-Origin-Resource-Policy", "same-origin"),
 ]
-"""Added to every response at the WSGI level, because Flask would check and copy each one twice."""
+"""The headers that are added to every response at the WSGI level, because Flask would check and
+copy each one twice.
+"""
 _SURROGATE_ESCAPE_PATTERN = re.compile(rb"\\u[dD]")
 
 
@@ -102,7 +104,7 @@ def parse_json(body: bytes, max_values: int = _MAX_JSON_VALUES) -> object:
 
 
 def parse_json_blocking(body: bytes, max_values: int) -> object:
-    """Like ``parse_json``, for callers that are already in a worker thread."""
+    """Parse JSON strictly in the calling thread, which should be a worker thread. Raises BadRequest."""
     if len(body) > max_values and _has_too_many_values(body, max_values):
         raise BadRequest(
             f"The JSON has more than {max_values:,} values. Send many tasks as NDJSON, one "

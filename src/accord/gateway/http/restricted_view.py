@@ -102,7 +102,9 @@ REDACTORS: Mapping[RemoteCall, Callable[..., Any]] = {
     remote_call_of(Judicator.results): _results,
     remote_call_of(Judicator.executors): _executors,
 }
-"""Each takes the unrestricted judicator and the call's arguments, and returns the redacted result."""
+"""The function that redacts each remote call. Each takes the unrestricted judicator and the call's
+arguments, and returns the redacted result.
+"""
 
 
 def _redact_view(view: TaskView) -> TaskView:

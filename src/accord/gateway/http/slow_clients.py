@@ -30,10 +30,12 @@ caller must keep to ``config.MAX_STREAMS_PER_PROCESS``.
 IS_DISCONNECTED_KEY = "accord.is_disconnected"
 """The WSGI environ key of a function that returns whether the client has disconnected."""
 AUTH_TIMEOUT_SECONDS = 15.0
-"""A connection that has not authenticated by then is closed."""
+"""A connection that has not authenticated within this time is closed."""
 _POLL_SECONDS = 0.4
 _BUSY_POLL_SECONDS = 0.02
-"""Used after connections were closed, because others may be waiting for a slot."""
+"""The shorter interval between checks after connections were closed, because others may be waiting
+for a slot.
+"""
 _log = logs.get_logger("gateway")
 
 
@@ -101,7 +103,7 @@ class SlowClientReaper:
         self._max_connections = max_connections
         self._clock = clock
         self._connections: dict[int, _Connection | None] = {}
-        """By inode. None for sockets that are not client connections."""
+        """This process's sockets, by inode. None for sockets that are not client connections."""
         self._users: dict[int, str] = {}
 
     def mark_authenticated(self, fd: int, user: str) -> None:
@@ -109,11 +111,11 @@ class SlowClientReaper:
         self._users[os.fstat(fd).st_ino] = user
 
     def mark_stream(self, fd: int) -> None:
-        """Treat a connection as if it were not a client's."""
+        """Exempt a connection from the limit on client connections, and from their count."""
         self._connections[os.fstat(fd).st_ino] = None
 
     def step(self) -> float:
-        """Reap once, and return the seconds until the next time."""
+        """Close expired and excess connections once, and return the seconds until the next check."""
         return _BUSY_POLL_SECONDS if self.reap() else _POLL_SECONDS
 
     def reap(self) -> int:

@@ -13,7 +13,9 @@ from accord.gateway.http.auth import Services, current_caller, current_services,
 from accord.ports.judicator import Judicator, JudicatorStatus, ServerStatus
 
 STATUS_TIMEOUT_SECONDS = 3.0
-"""Longer than a judicator needs to report an outage of its store."""
+"""The timeout for fetching the cluster's health. It is longer than a judicator needs to report an
+outage of its store.
+"""
 _NEED_STORE = frozenset({"cluster.health", "cluster.executors", "web.home", "web.executors"})
 _NEED_JUDICATOR = frozenset({"cluster.judicators", "web.judicators"})
 _ALWAYS_ANSWER = frozenset({"cluster.ready", "metrics.show"})
@@ -21,7 +23,7 @@ _NO_JUDICATOR = HealthProblem(code="no_judicator")
 
 
 def fetch_problems(judicator: Judicator) -> list[HealthProblem]:
-    """Return why users are not served, within ``STATUS_TIMEOUT_SECONDS``."""
+    """Return the cluster's health problems, within ``STATUS_TIMEOUT_SECONDS``."""
     try:
         (problems,) = map_with_timeout(lambda j: j.problems(), [judicator], STATUS_TIMEOUT_SECONDS)
     except Unavailable as error:
@@ -34,15 +36,17 @@ def fetch_problems(judicator: Judicator) -> list[HealthProblem]:
 def check_before_status_request(endpoint: str | None, services: Services) -> None:
     """Raise Unavailable, with the cause, if this is a status request that an outage would make wait."""
     if endpoint == "cluster.live":
-        g.services = services  # which otherwise looks up the caller's token
+        g.services = services  # Otherwise ``current_services`` would look up the caller's token.
     if not (endpoint in _NEED_STORE or endpoint in _NEED_JUDICATOR or endpoint in _ALWAYS_ANSWER):
         return
     is_local = not is_token_required(services.settings.gateway)
-    if is_local and endpoint in _NEED_JUDICATOR:  # at once, because an outage delays both
+    # Fetch the members concurrently with the health problems, because an outage delays both.
+    if is_local and endpoint in _NEED_JUDICATOR:
         g.members = call_in_thread(partial(_fetch_members, services.judicator))
     g.problems = problems = services.problems("")
     if problems:
-        services.problems.discard("")  # their end is reported at once
+        # Health problems are not cached, so that a recovery is reported at once.
+        services.problems.discard("")
     if not is_outage(problems):
         return
     # No token can be checked now, so only the local administrator learns about machines.

@@ -18,7 +18,9 @@ from accord.core.model.ids import UserName
 
 _USER_HASH_BYTES = 5
 _SLOT_BITS = 22
-"""Each user has a range of this many bits in the file. With the hash, an offset has 62 bits."""
+"""The low bits of a lock's file offset, which number one user's slots. With the hash of the user's
+name, an offset has 62 bits.
+"""
 
 
 class UserSlots:

@@ -7,7 +7,9 @@ from pathlib import Path
 from flask import Blueprint, Response, make_response, render_template, send_from_directory
 
 SITE_DIR = Path(__file__).parent / "static" / "docs"
-"""Inside the package, so that a wheel contains the documentation of its own version."""
+"""The directory of the built site. It is inside the package, so that a wheel contains the
+documentation of its own version.
+"""
 
 _CONTENT_SECURITY_POLICY = (
     "default-src 'none'; script-src 'self'; style-src 'self' 'unsafe-inline'; img-src 'self' data:; "

@@ -36,7 +36,7 @@ _COLOR_BY_STATUS = {
 }
 
 _PLACEHOLDER = "\N{EN DASH}"
-"""Shown for a missing value."""
+"""The text that is shown for a missing value."""
 
 
 def _with_placeholder(formatter: Callable[[float | None], str]) -> Callable[[float | None], str]:
@@ -229,4 +229,4 @@ FILTERS: Mapping[str, Callable[..., Any]] = {
     "points": points,
     "batch_index": lambda task_id: index_and_attempt(task_id)[0],
 }
-"""Keyed by the name used in templates."""
+"""The Jinja filters, keyed by the name used in templates."""

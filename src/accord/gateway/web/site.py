@@ -68,7 +68,9 @@ for _part in (batches, forms, images, sweep, task_list, users):
 PageResponse = str | BaseResponse | tuple[str, int]
 
 _MAX_SIGN_IN_BYTES = 64 * 1024
-"""Small, because this form is accepted from unauthenticated clients."""
+"""The size limit of the sign-in form. It is small, because this form is accepted from
+unauthenticated clients.
+"""
 
 _ACTIONS_BY_EXECUTOR_STATE = {
     ExecutorState.ONLINE: ("drain", "quarantine"),
@@ -132,7 +134,8 @@ def _current_viewer() -> Viewer | None:
 
 @blueprint.errorhandler(Unauthenticated)
 def _redirect_to_sign_in(error: Unauthenticated) -> BaseResponse:
-    if request.is_json:  # a program, which would take the sign-in page for a success
+    # The caller is a program, which would mistake the sign-in page for a success.
+    if request.is_json:
         return error_response(401, error.code, error.message)
     next_url = site_path(request.full_path.rstrip("?") if request.method == "GET" else "/")
     response = redirect(url_for("web.sign_in", next=next_url), 303)
@@ -159,7 +162,7 @@ def task(task_id: str) -> PageResponse:
 def cancel(task_id: str) -> PageResponse:
     """Cancel a task and redirect to it."""
     authorized_id = get_task_for_update(task_id).task.id
-    with suppress(AlreadyDone):  # it finished after the page was rendered
+    with suppress(AlreadyDone):  # the task finished after the page was rendered
         current_services().judicator.cancel(authorized_id, current_caller().user)
     return redirect(url_for("web.task", task_id=authorized_id), 303)
 
@@ -170,7 +173,7 @@ def send_line(task_id: str) -> PageResponse:
     line = request.form.get("line", "")
     close = "close" in request.form
     data = f"{line}\n".encode() if line or not close else b""
-    with suppress(AlreadyDone):  # it finished while the user was typing
+    with suppress(AlreadyDone):  # the task finished while the user was typing
         send_input(task_id, data, close=close)
     return redirect(url_for("web.task", task_id=task_id), 303)
 
@@ -340,7 +343,10 @@ def sign_out() -> PageResponse:
 
 
 def _note_for_access_log(secret: str) -> None:
-    """Name the user and token of a login. The default would be the redirect, which the client chooses."""
+    """Record a login's user and token for the access log.
+
+    By default it would log the redirect target, which the client chooses.
+    """
     token = current_services().lookup_token(hash_token(secret)) if secret else None
     g.login_user = token.user if token else None
     g.changed_object = f"/users/tokens/{token.id}" if token else request.path

@@ -65,10 +65,14 @@ _TEMPLATED_FIELDS = ("stdin", "text", "expected")
 """The contents in which placeholders are substituted."""
 _MAX_PLACEHOLDER_BYTES = 70
 MAX_TASKS_PER_LIST = 10_000
-"""A JSON list is held in memory whole. Larger batches are sent as NDJSON."""
+"""The most tasks in a batch that is sent as JSON. A JSON list is held in memory whole. Larger
+batches are sent as NDJSON.
+"""
 MAX_TASKS_PER_TEMPLATE = 100_000_000
 _MAX_LISTED_VALUES_BYTES = 64 * 1024
-"""For all listed parameter values together, because they are stored in the batch's document."""
+"""The size limit for all listed parameter values together, because they are stored in the batch's
+document.
+"""
 
 TaskDocument = Annotated[
     dict[str, Any],
@@ -126,7 +130,7 @@ class BatchIn(BatchFields, frozen=True, kw_only=True):
     tasks: Annotated[tuple[TaskDocument, ...] | None, constraint(maxItems=MAX_TASKS_PER_LIST)] = (
         None
     )
-    """All of its tasks."""
+    """All tasks of the batch."""
     template: TaskDocument | None = None
     """A task in which {name} is replaced by a parameter's value."""
     parameters: Annotated[Mapping[str, AxisIn], constraint(maxProperties=MAX_PARAMETERS)] = {}
@@ -405,9 +409,9 @@ def _format_values(values: dict[str, Scalar]) -> str:
 
 _SPOOL_MEMORY_BYTES = 1 << 20
 _MAX_ROW_CHARS = 64 * 1024
-"""A row's values are stored in every task that is generated from it."""
+"""The maximum length of a CSV row. A row's values are stored in every task that is generated from it."""
 _MAX_LINE_CHARS = 1 << 20
-"""Limits one read. No valid row needs a longer line."""
+"""The most characters that are read as one line of a CSV file. No valid row needs a longer line."""
 _ROWS_PER_CHUNK = 1000
 """Rows are validated in bulk, because there may be millions of short ones."""
 _encoder = msgspec.json.Encoder()

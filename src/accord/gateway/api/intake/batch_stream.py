@@ -55,7 +55,7 @@ class TaskStream(msgspec.Struct, frozen=True, kw_only=True):
     """An NDJSON request body with one task per line."""
 
     read: Callable[[], bytes]
-    """Returns the next chunk, or b"" at the end."""
+    """A function that returns the next chunk, or b"" at the end."""
     parse_task: Callable[[object], NewTask]
     require_tasks: bool
     """Whether an empty stream is an error."""
@@ -165,9 +165,11 @@ def _with_progress(error: ErrorT, writer: BatchWriter, already_added: int = 0) -
 
 MAX_TASKS_PER_CHUNK = 100
 MAX_CHUNK_BYTES = 4 << 20
-"""Half of what the judicator accepts in one call."""
+"""The most bytes of tasks that are sent at once: half of what the judicator accepts in one call."""
 _CANCEL_TIMEOUT_SECONDS = 5.0
-"""A cancelled empty batch ends the next time the judicator checks it."""
+"""How long to wait for an empty batch to be cancelled. A cancelled empty batch ends the next time
+the judicator checks it.
+"""
 
 
 class BatchWriter:
@@ -195,11 +197,11 @@ class BatchWriter:
         self._buffer: list[tuple[NewTask, int]] = []
         self._buffered_bytes = 0
         self.batch: Batch | None = None
-        """None until the first flush."""
+        """The batch that the tasks are added to. None until the first flush."""
         self.received_count = 0
-        """Tasks passed to ``add``."""
+        """The number of tasks passed to ``add``."""
         self.stored_count = 0
-        """Tasks that the judicator has confirmed."""
+        """The number of tasks that the judicator has confirmed."""
 
     def add(self, task: NewTask, size: int, position: int) -> None:
         """Buffer a task of about ``size`` bytes, flushing first if the buffer is full.
@@ -262,7 +264,7 @@ class BatchWriter:
     def _mark_rejected_task(self, error: AccordError) -> None:
         """Set the error's field ``position`` to the position of the rejected task, if that is known."""
         index = error.fields.pop("index", None)
-        # Not caused by any one task.
+        # These errors are not caused by any one task.
         is_batch_error = error.retryable or isinstance(error, (AlreadyDone, StorageFull))
         if index is None and len(self._buffer) == 1 and not is_batch_error:
             index = 0

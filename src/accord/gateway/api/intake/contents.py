@@ -30,7 +30,9 @@ from accord.ports.clock import IdGenerator
 
 _CHUNK_BYTES = 1 << 20
 _MAX_INLINE_BYTES = MAX_INLINE_TOTAL_BYTES // 2
-"""The other half of the task's document is reserved for results."""
+"""The limit on a submission's inline contents. The other half of the task's document is reserved
+for results.
+"""
 _MAX_UPLOAD_ATTEMPTS = 3
 _MAX_SENT_DIGESTS = 1024
 """How many uploaded blobs one request remembers, to avoid sending them twice."""
@@ -48,7 +50,10 @@ class BlobCalls(Protocol):
 
 
 class ThreadSharing(msgspec.Struct, frozen=True):
-    """How long work leaves time for other requests; see ``http.fairness``. By default there are none."""
+    """Hooks with which long-running work lets other requests run.
+
+    The defaults assume that there are no other requests.
+    """
 
     yield_to_others: Callable[[], None] = lambda: None
     run_in_thread: Callable[[Callable[[], Any]], Any] = lambda work: work()
@@ -78,7 +83,7 @@ class PendingBlobs:
         self._sender = sender or user
         self._admin = admin
         self._unsent: dict[Digest, tuple[IO[bytes], int]] = {}
-        """Seekable streams, each with its start offset."""
+        """The blobs that are not uploaded yet, as seekable streams, each with its start offset."""
         self._sent: LRUCache[Digest, None] = LRUCache(_MAX_SENT_DIGESTS)
         self._environments: dict[str, Environment] = {}
 
@@ -198,7 +203,7 @@ class FilePart(msgspec.Struct, frozen=True):
     """An uploaded file, as a value inside a task's document."""
 
     stream: IO[bytes]
-    """Positioned at the start."""
+    """The file's content, positioned at the start."""
     name: str = ""
 
 
@@ -276,9 +281,9 @@ _ZIP64_LOCATOR_SIGNATURE = b"PK\x06\x07"
 _ZIP64_LOCATOR_BYTES = 20
 _MAX_ZIP_COMMENT_BYTES = 0xFFFF
 _MAX_CENTRAL_DIRECTORY_BYTES = 8 << 20
-"""An entry typically takes about 100 bytes."""
+"""The maximum size of a zip file's central directory. An entry typically takes about 100 bytes."""
 _MAX_PATH_DEPTH = 32
-"""The sandbox's limit."""
+"""The deepest path that a zip file may contain. The sandbox has the same limit."""
 _COMPRESSION_METHODS = frozenset({zipfile.ZIP_STORED, zipfile.ZIP_DEFLATED})
 _MALFORMED_ZIP_ERRORS = (
     zipfile.BadZipFile,

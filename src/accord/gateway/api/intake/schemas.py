@@ -50,7 +50,7 @@ _SHORTHAND_SCHEMAS: Mapping[str, _Schema] = {
     "expected": _STRING_SCHEMA,
     "after": _STRING_SCHEMA,
 }
-"""By field name: what is accepted instead of an object."""
+"""The schemas of the short forms that are accepted instead of an object, by field name."""
 _EXAMPLE_TASK = {"language": "python", "source": "print(6 * 7)"}
 _EXAMPLES: Mapping[str, _Schema] = {
     "Submission": _EXAMPLE_TASK,
@@ -61,7 +61,7 @@ _EXAMPLES: Mapping[str, _Schema] = {
         "parameters": {"n": {"range": [0, 3]}},
     },
 }
-"""By schema name: what the API browser prefills."""
+"""The example that the API browser prefills for each schema, by name."""
 
 
 def request_schemas(extensions: Iterable[GatewayExtension]) -> dict[str, _Schema]:

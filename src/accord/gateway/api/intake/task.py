@@ -75,11 +75,13 @@ SECRET_SAFE_FIELDS = frozenset({"limits", "deadline", "priority", "retry"})
 
 _NON_SPEC_FIELDS = frozenset(Submission.__struct_fields__) - frozenset(Spec.__struct_fields__)
 _SPOOL_MEMORY_BYTES = 1 << 20
-"""A larger case pack is built in a temporary file."""
+"""A case pack larger than this is built in a temporary file."""
 _CHUNKS_PER_YIELD = 100
 """This many test case contents are packed within a millisecond."""
 _INTERACTOR_WAIT_SECONDS = 5.0
-"""The interactor's turns count as the program's wall time."""
+"""Extra wall time for an interactive program, because the interactor's turns count as the program's
+wall time.
+"""
 _DEFAULT_REDUNDANCY = Redundancy()
 _MAX_REPLICAS = 100
 
@@ -463,7 +465,10 @@ def _wait_allowance(program: Document, field_prefix: str) -> float:
 def _fill_step_defaults(
     step: Document, command: CommandLine, defaults: Limits, caps: Limits, wait_seconds: float = 0.0
 ) -> Document:
-    """If only a CPU limit is given, the wall limit is that plus ``wait_seconds``."""
+    """Return a step with the default command and limits filled in.
+
+    If only a CPU limit is given, the wall limit is that plus ``wait_seconds``.
+    """
     filled = {name: value for name, value in step.items() if value is not None}
     filled.setdefault("command", command)
     default_limits = _capped_defaults(defaults, caps)
@@ -670,7 +675,7 @@ LoadContent = Callable[[object, str], Content]
 """Converts the JSON value at a field path to a Content. Raises Invalid."""
 
 _MAX_SUGGESTION_CHARS = 64
-"""Longer names get no "did you mean", because comparing them is slow."""
+"""Unknown field names longer than this get no "did you mean", because comparing them is slow."""
 _TYPE_NAMES = {
     "int": "an integer",
     "float": "a number",

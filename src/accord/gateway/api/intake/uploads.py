@@ -18,7 +18,7 @@ from accord.gateway.http.parsing import MAX_DOCUMENT_BYTES, parse_json
 _MAX_IDEMPOTENCY_KEY_CHARS = 200
 _FILE_PART_NAMES = frozenset({"task", "source", "data", "stdin"})
 _MAX_FIELD_DEPTH = 9
-"""Dots in a form field's name. No real field is nested this deeply."""
+"""The maximum number of dots in a form field's name. No real field is nested this deeply."""
 _LIST_FIELDS = frozenset({"args", "outputs"})
 _PAIR_SEPARATORS = {"env": "=", "label": ":"}
 _ZIP_TYPES = frozenset({"application/zip", "application/x-zip-compressed"})

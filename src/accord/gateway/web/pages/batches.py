@@ -39,7 +39,7 @@ from accord.ports.judicator import TaskView
 
 _SLOWEST_TASK_COUNT = 5
 _MAX_LISTED_VALUES = 8
-"""For a longer axis, only the first three and last three values are shown."""
+"""For a parameter with more values than this, only the first three and last three values are shown."""
 _MAX_VALUE_CHARS = 60
 
 blueprint = Blueprint("batches", __name__, url_prefix="/batches")
@@ -58,13 +58,13 @@ class ReduceTaskSummary(msgspec.Struct, frozen=True, kw_only=True):
 
     task: TaskOut
     explanation: str
-    """Why it has no result, or empty."""
+    """Why the reduce task has no result, or empty."""
     images: list[OutputImage]
 
 
 @blueprint.get("")
 def index() -> tuple[str, int]:
-    """Show the list; its filters are the API's parameters."""
+    """Show the list of batches; its filters are the API's parameters."""
     args = {name: values for name, values in request.args.lists() if any(values)}
     labels = {name: values for name, values in args.items() if name == "label"}
     query = BatchListQuery.model_validate({**{n: v[0] for n, v in args.items()}, **labels})
@@ -188,7 +188,7 @@ def _has_retryable_tasks(view: BatchView) -> bool:
 def cancel(batch_id: str) -> BaseResponse:
     """Cancel a batch and all its tasks, and redirect to it."""
     authorized_id = get_batch_for_update(batch_id).batch.id
-    with suppress(AlreadyDone):  # it finished after the page was rendered
+    with suppress(AlreadyDone):  # the batch finished after the page was rendered
         current_services().judicator.cancel_batch(authorized_id, current_caller().user)
     return redirect(url_for(".show", batch_id=authorized_id), 303)
 

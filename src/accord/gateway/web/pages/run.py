@@ -24,7 +24,9 @@ from accord.gateway.http.parsing import parse_json
 from accord.gateway.web.pages import forms
 
 _MAX_WORDS_CHARS = 4096
-"""shlex takes quadratic time for a long word."""
+"""The maximum length of a field that is split into shell words. shlex takes quadratic time for a
+long word.
+"""
 _COMPARISON_LABELS = {
     "default": "output and files",
     "exact": "exact output",

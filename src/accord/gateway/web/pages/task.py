@@ -47,7 +47,7 @@ from accord.ports.judicator import TaskView
 _MAX_SOURCE_FILES = 5
 _MAX_CASE_DIFFS = 10
 _MAX_DIFF_BYTES = 16 << 10
-"""Per test case."""
+"""The most bytes of each test case's output that are compared in a diff."""
 _MAX_STDIN_PREVIEW_BYTES = 1 << 10
 
 

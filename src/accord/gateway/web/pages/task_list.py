@@ -29,7 +29,7 @@ blueprint = Blueprint("tasks", __name__)
 
 @blueprint.get("/tasks")
 def index() -> tuple[str, int]:
-    """Show the list; its filters are the API's parameters."""
+    """Show the list of tasks; its filters are the API's parameters."""
     principal = current_caller()
     query = _parse_filters()
     error = ""
@@ -135,7 +135,7 @@ def _cancel_or_retry(task: TaskSummary) -> bool:
     yield_to_others()
     if task.status.done and task.problem:  # a retry would count as another attempt at the problem
         return False
-    with suppress(AlreadyDone, NotFound):  # it ended or was deleted meanwhile
+    with suppress(AlreadyDone, NotFound):  # the task ended or was deleted meanwhile
         if task.status.done:
             retry_task(get_task_for_update(task.id), None)
         else:

@@ -12,7 +12,7 @@ from accord.gateway.http.auth import current_caller, current_services
 from accord.gateway.web.pages import forms
 
 _MAX_USERS_SHOWN = 100
-"""The rest can be found by searching."""
+"""The most users that the page lists. The rest can be found by searching."""
 _GIB = 1 << 30
 
 blueprint = Blueprint("users", __name__, url_prefix="/users")

@@ -33,9 +33,11 @@ from accord.gateway.web.widgets.calls import read_calls
 from accord.gateway.web.widgets.progress_bar import FAILED_STATUSES
 
 MAX_SAMPLED_TASKS = 100
-"""For all statuses together."""
+"""The most failed tasks that are examined, for all statuses together."""
 _MAX_SAMPLED_CALLS = 2000
-"""Per status. One task can hold a thousand function calls."""
+"""The most function calls that are examined for each status. One task can hold a thousand function
+calls.
+"""
 _SAMPLE_PARTS = 4
 """The sample comes from this many parts of the batch: a sweep often fails differently at each end."""
 
@@ -45,9 +47,9 @@ class Failure(msgspec.Struct, frozen=True):
 
     task: TaskSummary
     ending: str
-    """How it ended, such as "exit code 1" or "time limit". Empty if the status says it all."""
+    """How the task ended, such as "exit code 1" or "time limit". Empty if the status says it all."""
     message: str
-    """Usually the last line of stderr. Untrusted."""
+    """The error message, which is usually the last line of stderr. It is untrusted."""
     call: str = ""
 
 
@@ -59,7 +61,7 @@ class StatusFailures(msgspec.Struct, frozen=True, kw_only=True):
     sampled: int
     """How many of these tasks were examined."""
     groups: Sequence[Sequence[Failure]]
-    """Each has one cause. The largest is first."""
+    """The failures grouped by cause, with the largest group first."""
 
 
 def group_failures(view: BatchView) -> list[StatusFailures]:
@@ -67,9 +69,8 @@ def group_failures(view: BatchView) -> list[StatusFailures]:
     counts = sorted((n, s) for s, n in view.counters.counts.items() if s in FAILED_STATUSES)
     remaining = MAX_SAMPLED_TASKS
     by_status = []
-    for position, (count, status) in enumerate(
-        counts
-    ):  # rare statuses leave their share to the rest
+    # Rare statuses come first, and leave their unused share of the sample to the rest.
+    for position, (count, status) in enumerate(counts):
         size = min(count, remaining // (len(counts) - position))
         remaining -= size
         by_status.append(_group_sample(status, count, _sample_tasks(view, status, size)))
@@ -108,7 +109,7 @@ def _group_sample(status: Status, total: int, sample: Sequence[TaskSummary]) -> 
 
 def _signature_of(failure: Failure) -> str:
     """Return what failures with the same cause have in common: the message without numbers and strings."""
-    if failure.ending.endswith(" limit"):  # its last line only says how far it got
+    if failure.ending.endswith(" limit"):  # the program's last line only says how far it got
         return ""
     return mask_variable_parts(failure.message)
 

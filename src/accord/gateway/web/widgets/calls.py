@@ -11,7 +11,7 @@ from accord.gateway.http.auth import current_services
 
 CALLS_FILE = "calls.jsonl"
 _MAX_CALLS_PER_TASK = 1000
-"""As many as ``accord.futures`` puts into one task."""
+"""The most calls that are read from one task, which is as many as ``accord.futures`` puts into one."""
 _MAX_FILE_BYTES = 1 << 20
 
 
@@ -37,4 +37,4 @@ def read_calls(task: Task) -> list[CallRow]:
     try:
         return [_decode_row(line) for line in (data or b"").split(b"\n", _MAX_CALLS_PER_TASK)[:-1]]
     except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
-        return []  # the file of another program
+        return []  # another kind of program wrote this file

@@ -14,7 +14,7 @@ import msgspec
 from accord.core.grading import diff
 
 _CONTEXT_LINES = 3
-"""Shown before the first difference."""
+"""The number of lines that are shown before the first difference."""
 _MAX_ROWS = 25
 _MAX_LINE_CHARS = 400
 _TOKEN_BASED_TYPES = ("tokens", "numbers", "kattis")

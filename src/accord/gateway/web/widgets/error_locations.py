@@ -16,10 +16,14 @@ import msgspec
 Severity = Literal["error", "warning", "note"]
 
 _MAX_LOCATIONS = 200
-"""Per stream. A deep recursion names the same line thousands of times."""
+"""The most source references that are found in one stream. A deep recursion names the same line
+thousands of times.
+"""
 _MAX_MESSAGE_CHARS = 200
 _IN_WORKING_DIRECTORY = r"(?:(?<![\w./-])(?:\./)?|(?<=/box/))"
-"""So that a library's own main.py is not taken for the program's."""
+"""Matches only paths in the working directory, so that a library's own main.py is not mistaken for
+the program's.
+"""
 _POSITION = (
     r"(?:"
     r":"  # gcc, javac, kotlinc, rustc, Go, Node, Ruby, Lua
@@ -46,7 +50,7 @@ class Location(msgspec.Struct, frozen=True, kw_only=True):
     file: str
     line: int
     column: int
-    """From 1; 0 if the message has none."""
+    """The column, counted from 1; 0 if the message has none."""
     severity: Severity
     message: str
     """What the tool says about that line. Empty for a frame of a traceback."""

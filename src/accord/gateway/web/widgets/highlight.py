@@ -15,9 +15,13 @@ from markupsafe import Markup, escape
 from pygments.lexers import find_lexer_class_for_filename
 
 _HIGHLIGHT_TIMEOUT_SECONDS = 5.0
-"""Longer than the CPU time limit, to allow for a busy machine."""
+"""The wall time limit for highlighting. It is longer than the CPU time limit, to allow for a busy
+machine.
+"""
 _LOCK_TIMEOUT_SECONDS = 0.1
-"""Short, because another request may be highlighting crafted input."""
+"""How long to wait for the highlighter to be free. It is short, because another request may be
+highlighting crafted input.
+"""
 _CPU_LIMIT_WRAPPER = ("/bin/sh", "-c", 'ulimit -t 1 && exec "$@"', "sh")
 _CACHE_SIZE = 64
 _PYGMENTS_OPTIONS = "nowrap=True,stripnl=False,ensurenl=False,encoding=utf-8"

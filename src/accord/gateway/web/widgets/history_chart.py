@@ -17,9 +17,9 @@ _STACK_ORDER = (
     RunOutcome.FAILED,
     RunOutcome.FAULT,
 )
-"""From the bottom up."""
+"""The order of the outcomes in a column, from the bottom up."""
 _MIN_SEGMENT_PERCENT = 1.5
-"""One failure among thousands of runs must still be visible."""
+"""The minimum height of a segment. One failure among thousands of runs must still be visible."""
 
 
 class Period(msgspec.Struct, frozen=True, kw_only=True):
@@ -29,7 +29,7 @@ class Period(msgspec.Struct, frozen=True, kw_only=True):
     column_count: int
     column_label: str
     axis_labels: Sequence[str]
-    """Evenly spaced, from left to right."""
+    """The labels of the time axis, evenly spaced, from left to right."""
 
 
 PERIODS: Mapping[str, Period] = {

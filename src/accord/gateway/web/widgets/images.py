@@ -22,7 +22,7 @@ from accord.gateway.api.tasks import get_task
 from accord.gateway.http.auth import current_services
 
 MAX_IMAGES_PER_PAGE = 12
-"""The rest appear only in the file list."""
+"""The most output images that a page shows. The rest appear only in the file list."""
 MAX_IMAGE_BYTES = 32 << 20
 _MEDIA_TYPE_BY_SIGNATURE = {
     b"\x89PNG\r\n\x1a\n": "image/png",

@@ -17,9 +17,9 @@ from accord.gateway.api.responses import BatchOut
 from accord.gateway.web.filters import status_color
 
 BAR_WIDTH = 1000
-"""In SVG user units."""
+"""The width of the progress bar, in SVG user units."""
 _MIN_SEGMENT_WIDTH = 3
-"""Keeps small segments visible."""
+"""The minimum width of a segment, which keeps small segments visible."""
 
 _PENDING_STATUSES = frozenset({Status.PENDING, Status.RETRYING})
 DONE_STATUSES = tuple(s for s in Status if s.done)
@@ -33,7 +33,9 @@ _STATUSES_BY_SEGMENT = {
     "cancelled": frozenset({Status.CANCELLED}),
     "running": OPEN_STATUSES - _PENDING_STATUSES,
 }
-"""In drawing order. The unfilled rest of the bar represents pending tasks."""
+"""The statuses that each segment counts, in drawing order. The unfilled rest of the bar represents
+pending tasks.
+"""
 
 
 class Segment(msgspec.Struct, frozen=True, kw_only=True):
@@ -124,4 +126,4 @@ PROGRESS_FILTERS: Mapping[str, Callable[..., Any]] = {
     "describe_progress": describe_progress,
     "segment_kind": segment_kind,
 }
-"""Keyed by the name used in templates."""
+"""The Jinja filters, keyed by the name used in templates."""

@@ -28,9 +28,11 @@ _DRAW_ORDER = (
     RunOutcome.FAULT,
     RunOutcome.RUNNING,
 )
-"""Later entries are drawn on top."""
+"""The order in which runs are drawn. Later entries are drawn on top."""
 _COLUMN_HEIGHT_FRACTION = 0.85
-"""A full column leaves a gap, to separate the machines."""
+"""The fraction of an executor's rows that a full column fills. A full column leaves a gap, to
+separate the machines.
+"""
 _MIN_BAR_PERCENT = 0.15
 
 

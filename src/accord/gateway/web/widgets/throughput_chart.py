@@ -18,9 +18,9 @@ from accord.core.lifecycle.batch import (
 )
 
 _MIN_BUCKETS = 6
-"""Keeps a short batch from being drawn as one wide block."""
+"""The minimum number of bars, which keeps a short batch from being drawn as one wide block."""
 _MIN_BAR_PERCENT = 1.0
-"""Keeps a small count visible."""
+"""The minimum height of a bar, which keeps a small count visible."""
 _MAX_AXIS_STEPS = 4
 _TIME_STEPS_SECONDS = (20, 30, 60, 120, 180)
 
@@ -31,9 +31,11 @@ class ThroughputChart(msgspec.Struct, frozen=True, kw_only=True):
     bars: Sequence[tuple[int, float]]
     """For each ten seconds, oldest first: the number of tasks, and the height."""
     count_ticks: Sequence[tuple[int, float]]
-    """A number of tasks, and its distance from the top."""
+    """The ticks of the vertical axis. Each is a number of tasks, and its distance from the top."""
     time_ticks: Sequence[tuple[int, float]]
-    """Seconds before the end of the last bar, and the distance from the left."""
+    """The ticks of the time axis. Each has the seconds before the end of the last bar, and the
+    distance from the left.
+    """
 
 
 def build_throughput_chart(

@@ -15,7 +15,7 @@ from accord.core.model.result import Result
 from accord.core.model.task import Task
 
 _MIN_BAR_PERCENT = 0.6
-"""Keeps short phases visible."""
+"""The minimum width of a bar, which keeps short phases visible."""
 _LABEL_BY_KIND = {
     "wait": "pending",
     "fetch": "fetching",
@@ -42,7 +42,7 @@ class PhaseBar(msgspec.Struct, frozen=True, kw_only=True):
     seconds: float
     start: float
     width: float
-    """Both are percentages of the timeline's width."""
+    """The bar's position and width are percentages of the timeline's width."""
 
 
 class TimelineRow(msgspec.Struct, frozen=True, kw_only=True):
