@@ -50,7 +50,7 @@ class BlobOut(BaseModel):
     """A blob, or the part of it that has arrived."""
 
     sha256: str
-    size: int = Field(description="In bytes.")
+    size: int = Field(description="The size in bytes.")
 
 
 _PUT_OPENAPI: dict[str, Any] = {

@@ -54,7 +54,7 @@ class ProxyLoad(BaseModel):
     """The SandboxFusion requests that the proxy holds."""
 
     running: int
-    pending: int = Field(description="Those that wait because the capacity is used up.")
+    pending: int = Field(description="The requests that wait because the capacity is used up.")
     capacity: int
 
 
@@ -62,7 +62,9 @@ class HealthProblemOut(BaseModel):
     """Something that affects users now."""
 
     code: str = Field(description=f"One of: {', '.join(HEALTH_PROBLEM_SUMMARIES)}.")
-    message: str = Field(description="It names machines only to those who may see them.")
+    message: str = Field(
+        description="A description, which names machines only to those who may see them."
+    )
 
 
 class ProbeOut(BaseModel):

@@ -68,9 +68,9 @@ class ImageOut(BaseModel):
     """An environment's image."""
 
     reference: str = Field(description="Where it was pulled from.")
-    architecture: str = Field(description="amd64 or arm64.")
+    architecture: str = Field(description="The CPU architecture: amd64 or arm64.")
     layers: list[str] = Field(description="The SHA-256 of each layer, the lowest first.")
-    env: dict[str, str] = Field(description="Its environment variables.")
+    env: dict[str, str] = Field(description="The image's environment variables.")
     languages: list[str] = Field(description="The languages whose programs are on its PATH.")
 
 
@@ -82,7 +82,7 @@ class EnvironmentOut(BaseModel):
     interpreter: bool = Field(description="Whether the archive includes the interpreter.")
     sha256: str = Field(description="The SHA-256 of the archive, or of the image's manifest.")
     size: int = Field(description="The size of the archive or the layers as uploaded, in bytes.")
-    image: ImageOut | None = Field(description="Null for Python packages.")
+    image: ImageOut | None = Field(description="The environment's image. Null for Python packages.")
 
 
 class EnvironmentsOut(BaseModel):

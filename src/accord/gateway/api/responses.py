@@ -130,7 +130,7 @@ class FileOut(ApiDocument):
     COMPUTED = frozenset({"name", "sha256", "href"})
 
     name: str
-    size: int = Field(description="In bytes.")
+    size: int = Field(description="The file's size in bytes.")
     sha256: str
     href: str = Field(description="The URL path to download it from.")
 
@@ -144,7 +144,7 @@ class ReplicaOut(ApiDocument):
     number: int = Field(description="Starts at 0, and is unique within the task.")
     executor: str | None
     owner: str = Field(description="The owner of the executor; empty if it has none.")
-    state: str = Field(description="unsent, in_progress or over.")
+    state: str = Field(description="The replica's state: unsent, in_progress or over.")
     phase: str | None = Field(
         description="While it runs: fetching, compiling, running or checking."
     )
@@ -165,8 +165,8 @@ class ReplicaOut(ApiDocument):
         description="The number of the signal that killed the program, if any."
     )
     wall_time: float | None = Field(description="Elapsed time, in seconds.")
-    cpu_time: float | None = Field(description="In seconds, for all its processes.")
-    peak_memory: int | None = Field(description="In bytes, for all its processes.")
+    cpu_time: float | None = Field(description="The CPU time of all processes, in seconds.")
+    peak_memory: int | None = Field(description="The peak memory of all processes, in bytes.")
     bytes_written: int | None = Field(
         description="Bytes written to any destination; 0 if not measured."
     )
@@ -251,10 +251,12 @@ class CaseOut(ApiDocument):
         {"number", "name", "points", "max_points", "stdout", "stdout_range", "stderr_range"}
     )
 
-    number: int = Field(description="Starts at 1.")
+    number: int = Field(description="The test case's number, starting at 1.")
     name: str
-    verdict: str | None = Field(description="Null if the test case was not run.")
-    points: float | None = Field(description="Null in a problem, except for samples with points.")
+    verdict: str | None = Field(description="The test case's verdict, or null if it was not run.")
+    points: float | None = Field(
+        description="The points earned. Null in a problem, except for samples with points."
+    )
     max_points: float | None
     exit_code: int | None
     signal: int | None = Field(
@@ -262,8 +264,8 @@ class CaseOut(ApiDocument):
     )
     limit: str | None = Field(description="The name of the limit that the program hit, if any.")
     wall_time: float | None = Field(description="Elapsed time, in seconds.")
-    cpu_time: float | None = Field(description="In seconds, for all its processes.")
-    peak_memory: int | None = Field(description="In bytes, for all its processes.")
+    cpu_time: float | None = Field(description="The CPU time of all processes, in seconds.")
+    peak_memory: int | None = Field(description="The peak memory of all processes, in bytes.")
     runs: int | None = Field(
         description="More than 1 if it ended just over a time limit and ran again. The fastest run counts."
     )
@@ -359,8 +361,8 @@ class TaskOut(ApiDocument):
     compile_stdout_truncated: bool
     compile_stderr_truncated: bool
     wall_time: float | None = Field(description="Elapsed time, in seconds.")
-    cpu_time: float | None = Field(description="In seconds, for all its processes.")
-    peak_memory: int | None = Field(description="In bytes, for all its processes.")
+    cpu_time: float | None = Field(description="The CPU time of all processes, in seconds.")
+    peak_memory: int | None = Field(description="The peak memory of all processes, in bytes.")
     bytes_written: int | None = Field(
         description="Bytes written to any destination; 0 if not measured."
     )
@@ -422,7 +424,7 @@ class TaskOut(ApiDocument):
     )
     replayed_by: str | None = Field(description="The id of the task that replays this one.")
     batch: str | None = Field(description="The ID of the batch that it belongs to.")
-    index: int | None = Field(description="Its position in the batch, starting at 0.")
+    index: int | None = Field(description="The task's position in its batch, starting at 0.")
     parameters: dict[str, Scalar] = Field(
         description="The values with which its batch's template was filled."
     )
@@ -470,8 +472,8 @@ class SummaryOut(ApiDocument):
     start_time: OptionalTime
     done_time: OptionalTime
     wall_time: float | None = Field(description="Elapsed time, in seconds.")
-    cpu_time: float | None = Field(description="In seconds, for all its processes.")
-    peak_memory: int | None = Field(description="In bytes, for all its processes.")
+    cpu_time: float | None = Field(description="The CPU time of all processes, in seconds.")
+    peak_memory: int | None = Field(description="The peak memory of all processes, in bytes.")
     attempts: int = Field(description="The number of replicas that were sent to executors.")
     executor: str | None
     batch: str | None = Field(description="The ID of the batch that it belongs to.")
@@ -485,7 +487,7 @@ class SummaryOut(ApiDocument):
         description="The version of the problem that it is graded against."
     )
     score: float | None = Field(
-        description="For a task with test cases or a submission to a problem. Null until it is graded."
+        description="The points earned on the test cases, if the task has any. Null until it is graded."
     )
 
 
@@ -550,7 +552,7 @@ class UserStorageOut(ApiDocument):
     SOURCES = (UserStorage,)
 
     user: str
-    used: int = Field(description="The total.")
+    used: int = Field(description="The total bytes that the user has stored.")
     limit: int = Field(description="The user's storage quota.")
     tasks: int = Field(description="Used by tasks and batches, including small inputs and results.")
     files: int = Field(
@@ -565,8 +567,8 @@ class StorageOut(BaseModel):
     user: str = Field(description="Your user name.")
     warning: str = Field(description="A warning if you use 80% of your limit or more.")
     items: list[UserStorageOut]
-    disk_free: int = Field(description="Bytes.")
-    disk_size: int = Field(description="Bytes.")
+    disk_free: int = Field(description="The free space on the disk, in bytes.")
+    disk_size: int = Field(description="The size of the disk, in bytes.")
     disk_reserve: int = Field(description="New tasks are refused if fewer bytes are free.")
 
 
@@ -577,7 +579,7 @@ class ExecutorOut(ApiDocument):
     COMPUTED = frozenset({"isolation", "isolation_reason", "isolation_checks", "reliability"})
 
     name: str
-    state: str = Field(description="online, draining, quarantined or lost.")
+    state: str = Field(description="The executor's state: online, draining, quarantined or lost.")
     disk_full: bool = Field(description="Whether its disk is too full to start tasks.")
     owner: str
     address: str
@@ -588,7 +590,7 @@ class ExecutorOut(ApiDocument):
     os: str
     cpu: str
     cores: int
-    memory: int = Field(description="In bytes.")
+    memory: int = Field(description="The executor's memory, in bytes.")
     slots: int = Field(description="How many replicas it can run at once.")
     isolation: str = Field(description="The isolation level of its sandboxes.")
     isolation_reason: str = Field(description="Why the isolation level is not higher.")
@@ -603,12 +605,14 @@ class ExecutorOut(ApiDocument):
     public: bool = Field(
         description="Whether it is a volunteer's machine, which gets only public tasks."
     )
-    version: str = Field(description="Its version of Accord.")
+    version: str = Field(description="The version of Accord that the executor runs.")
     benchmark: float = Field(description="The relative speed of one core. A typical core is 1.")
     credit: float = Field(
         description="The credit earned, in CPU seconds on a machine with benchmark 1."
     )
-    reliability: list[ReputationOut] = Field(description="Its reputation for each task class.")
+    reliability: list[ReputationOut] = Field(
+        description="The executor's reputation for each task class."
+    )
     registered: OptionalTime
     last_report: OptionalTime = Field(description="When it last reported to a judicator.")
 
@@ -620,7 +624,7 @@ class JudicatorOut(ApiDocument):
     COMPUTED = frozenset({"clock_offset", "disk_low"})
 
     name: str
-    version: str = Field(description="Its version of Accord.")
+    version: str = Field(description="The version of Accord that the judicator runs.")
     leader: bool
     now: OptionalTime = Field(description="The current time by the store's clock.")
     address: str = Field(description="The address at which executors and gateways reach it.")
@@ -648,7 +652,7 @@ class StoreMemberOut(ApiDocument):
     name: str = Field(description="The name of its node.")
     address: str
     state: str = Field(
-        description="In etcd's or MongoDB's own terms, such as leader, primary or secondary."
+        description="The member's state as etcd or MongoDB names it, such as leader or primary."
     )
     healthy: bool = Field(description="Whether it responds and participates in the cluster.")
     voting: bool = Field(description="Whether it is a voting member.")

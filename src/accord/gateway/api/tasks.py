@@ -83,7 +83,7 @@ class ListFilters(QueryModel):
     since: str | None = Field(
         default=None, description="Added at or after: ISO 8601, or epoch seconds."
     )
-    until: str | None = Field(default=None, description="Added before.")
+    until: str | None = Field(default=None, description="Selects what was added before this time.")
     search: Annotated[str, StringConstraints(max_length=200)] = Field(
         default="", description="A substring of the name, or a prefix of the id."
     )

@@ -24,7 +24,7 @@ class AssignmentIn(BaseModel):
     version: int | None = Field(
         default=None, description="The version that judges it. Null follows the active version."
     )
-    title: str = Field(default="", description="By default that of the problem.")
+    title: str = Field(default="", description="The title. It defaults to the problem's title.")
     hidden: bool = Field(default=False, description="Students cannot see it, whatever opens says.")
     opens: str | float | None = Field(
         default=None, description=f"When students first see it. {TIME_FORMAT}"
@@ -36,7 +36,9 @@ class AssignmentIn(BaseModel):
     late_penalty: float = Field(
         default=0.0, description="The percentage of its points that a submission loses per day."
     )
-    max_attempts: int | None = Field(default=None, description="Per student. Null is unlimited.")
+    max_attempts: int | None = Field(
+        default=None, description="The number of attempts per student. Null is unlimited."
+    )
     count_compile_errors: bool = Field(
         default=False, description="Whether a program that does not compile uses an attempt."
     )
@@ -58,7 +60,9 @@ class AssignmentOut(ApiDocument):
     active: bool = Field(
         description="False if the problem was deleted, or its owner does not teach the course."
     )
-    version: int | None = Field(description="Null if it follows the problem's active version.")
+    version: int | None = Field(
+        description="The pinned version of the problem. Null follows its active version."
+    )
     max_score: float
     timezone: str = Field(description="That of the course.")
     hidden: bool

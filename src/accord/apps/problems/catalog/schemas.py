@@ -14,7 +14,7 @@ from accord.gateway.http.parsing import QueryModel
 class ProblemPath(BaseModel):
     """The path parameters that identify a problem."""
 
-    problem: str = Field(description="Its name.")
+    problem: str = Field(description="The problem's name.")
 
 
 class ProblemFilePath(ProblemPath):
@@ -73,7 +73,7 @@ class ProblemOut(ApiDocument):
     owner: str
     version: int
     created: Time
-    statement: str = Field(description="Markdown.")
+    statement: str = Field(description="The problem statement, in Markdown.")
     warnings: list[str] = Field(
         description="For its teachers: a risk to its hidden test cases, and what the website cannot show "
         "of the statement."
@@ -96,12 +96,14 @@ class ProblemOut(ApiDocument):
     )
     exam: bool = Field(description="Whether hidden test cases run apart from all other programs.")
     audience: dict[str, Any] | None = Field(
-        description="For its owner: the users with whom it is shared."
+        description="The users with whom the problem is shared. Only its owner sees them."
     )
     assignment: str | None = Field(
         description="The assignment through which you see it: COURSE/NAME."
     )
-    assignments: list[str] = Field(description="For its owner: its assignments in all courses.")
+    assignments: list[str] = Field(
+        description="The problem's assignments in all courses. Only its owner sees them."
+    )
     links: dict[str, str] = Field(description="The URL paths of related resources.")
 
 
@@ -140,7 +142,7 @@ class ReadQuery(QueryModel):
     version: int = Field(
         default=0,
         ge=0,
-        description="By default the active version. Others are only for its teachers.",
+        description="The problem's version, by default the active one. Only its teachers see others.",
     )
 
 

@@ -15,7 +15,7 @@ from accord.gateway.api.responses import ApiDocument, OptionalTime, Time
 class CoursePath(BaseModel):
     """The path parameters that identify a course."""
 
-    course: str = Field(description="Its name.")
+    course: str = Field(description="The course's name.")
 
 
 class ContestIn(BaseModel):
@@ -64,8 +64,13 @@ class CourseIn(BaseModel):
         max_length=1_000,
         description="The names of all assignments, in display order. A new name assigns that problem.",
     )
-    timezone: str | None = Field(default=None, description="Such as Europe/Berlin. At first UTC.")
-    contest: ContestIn | None = Field(default=None, description="Null makes it an ordinary course.")
+    timezone: str | None = Field(
+        default=None,
+        description="The course's time zone, such as Europe/Berlin. A new course has UTC.",
+    )
+    contest: ContestIn | None = Field(
+        default=None, description="The contest's rules. Null makes it an ordinary course."
+    )
 
 
 class CourseOut(ApiDocument):
@@ -80,8 +85,12 @@ class CourseOut(ApiDocument):
     created: Time
     teachers: list[str]
     invited: list[str] = Field(description="Users who have yet to accept teaching it.")
-    students: list[str] | None = Field(description="Null if the caller is a student.")
-    assistants: list[str] | None = Field(description="Null if the caller is a student.")
+    students: list[str] | None = Field(
+        description="The course's students. Null if the caller is a student."
+    )
+    assistants: list[str] | None = Field(
+        description="The course's assistants. Null if the caller is a student."
+    )
     timezone: str
     problems: list[str] = Field(description="The names of the assignments that the caller may see.")
     contest: ContestOut | None
@@ -174,7 +183,7 @@ ASSIGNMENT_RULE = "/courses/<course>/assignments/<assignment>"
 class AssignmentPath(CoursePath):
     """The path parameters that identify an assignment."""
 
-    assignment: str = Field(description="Its name in the course.")
+    assignment: str = Field(description="The assignment's name in the course.")
 
     @property
     def reference(self) -> str:

@@ -24,7 +24,7 @@ class ScoreOut(ApiDocument):
     assignment: str | None = Field(description="COURSE/NAME; null for the problem by itself.")
     max_score: float
     score: float | None = Field(
-        description="With the late penalty and manual points. Null if there is no verdict yet."
+        description="The score, with the late penalty and manual points. Null if there is no verdict yet."
     )
     task: str | None = Field(description="The submission that counts, if there is one.")
     version: int | None = Field(description="The version that judged it.")

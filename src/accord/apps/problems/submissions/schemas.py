@@ -26,4 +26,6 @@ class SubmitQuery(QueryModel):
 class RejudgeIn(BaseModel):
     """Selects the submissions to rejudge."""
 
-    user: str | None = Field(default=None, description="By default all users.")
+    user: str | None = Field(
+        default=None, description="The user whose submissions are rejudged. By default, all users."
+    )
