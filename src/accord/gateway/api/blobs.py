@@ -17,6 +17,7 @@ from werkzeug.http import parse_content_range_header
 
 from accord.core.model.errors import Corrupt, Invalid, NotFound, Unavailable
 from accord.core.model.ids import Digest, UserName
+from accord.core.model.result import Content
 from accord.core.model.user import Role
 from accord.gateway.api.files import BINARY_RESPONSES, Download, download_response
 from accord.gateway.api.responses import API_PREFIX, json_response
@@ -119,7 +120,7 @@ def put(path: BlobPath, query: NoQuery) -> Response:  # noqa: ARG001  # refuses 
         services.acquire_request_slot(caller.user),
         open_body(request, services.clock, _READ_BYTES) as read,
     ):
-        upload = _BlobUpload(services.judicator, caller.user, digest)
+        upload = BlobUpload(services.judicator, caller.user, digest)
         end = upload.write(read, start, make_token_check())
         if stop is not None and end != stop:
             raise Invalid(
@@ -130,7 +131,7 @@ def put(path: BlobPath, query: NoQuery) -> Response:  # noqa: ARG001  # refuses 
             response = json_response(BlobOut(sha256=digest, size=end), 202)
             response.headers[UPLOAD_OFFSET_HEADER] = str(end)
             return response
-        return json_response(BlobOut(sha256=digest, size=upload.commit()), 201)
+        return json_response(BlobOut(sha256=digest, size=upload.commit().size), 201)
 
 
 def _parse_content_range() -> tuple[int, int | None, int | None]:
@@ -147,22 +148,25 @@ def _parse_content_range() -> tuple[int, int | None, int | None]:
     return content_range.start, content_range.stop, content_range.length
 
 
-def _upload_name(user: UserName, digest: Digest) -> str:
+def _upload_name(user: UserName, digest: str) -> str:
     """Return the judicator's name for an upload. It includes the user, so users never share an upload."""
     return f"user/{user}/{digest}"
 
 
-class _BlobUpload:
+class BlobUpload:
     """Uploads one blob to a judicator.
 
     Several requests may upload the same blob at once. When one completes it, the others succeed too.
+    If the digest is not known in advance, pass None and a random ``name``.
     """
 
-    def __init__(self, judicator: Judicator, user: UserName, digest: Digest) -> None:
+    def __init__(
+        self, judicator: Judicator, user: UserName, digest: Digest | None, name: str = ""
+    ) -> None:
         self._judicator = judicator
         self._user = user
         self._digest = digest
-        self._name = _upload_name(user, digest)
+        self._name = _upload_name(user, digest or name)
 
     def write(self, read: Callable[[], bytes], start: int, check_token: Callable[[], None]) -> int:
         """Write a body at offset ``start``, and return the end offset. Calls ``check_token`` for each
@@ -182,21 +186,24 @@ class _BlobUpload:
             offset += len(chunk)
         return offset
 
-    def commit(self) -> int:
-        """Store the upload as a blob and return its size. Raises Invalid if the digest does not match."""
+    def commit(self) -> Content:
+        """Store the upload as a blob and return it. Raises Invalid if the digest does not match."""
         for attempt in range(1, _MAX_COMMIT_ATTEMPTS + 1):
             try:
-                return self._judicator.commit_blob(self._name, self._user, self._digest)[1]
+                digest, committed = self._judicator.commit_blob(
+                    self._name, self._user, self._digest or ""
+                )
+                return Content(digest=digest, size=committed)
             except (NotFound, Unavailable) as error:
                 size = self._stored_size()
-                if size is not None:
-                    return size
+                if self._digest and size is not None:
+                    return Content(digest=self._digest, size=size)
                 if attempt == _MAX_COMMIT_ATTEMPTS or isinstance(error, NotFound):
                     raise
         raise Unavailable
 
     def _stored_size(self) -> int | None:
-        return self._judicator.blob_size_for(self._digest, self._user)
+        return self._judicator.blob_size_for(self._digest, self._user) if self._digest else None
 
 
 def _iter_chunks(read: Callable[[], bytes]) -> Iterator[bytes]:
