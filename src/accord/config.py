@@ -536,6 +536,10 @@ class WorkspaceSettings(msgspec.Struct, frozen=True, kw_only=True):
     """The gateway serves a workspace's ports at ``PORT-ID.DOMAIN``, and E2B's API at ``api.DOMAIN``. Use a
     domain that the website does not share. Empty: ports can be reached only with E2B's headers.
     """
+    students: tuple[str, ...] = ()
+    """The students who may use workspaces: user names, ``course:NAME`` for the tokens that a course has
+    issued, or ``*`` for all. Other submitters always may.
+    """
     registries: tuple[str, ...] = ()
     """The registries from which the gateway pulls images for template builds, such as ``docker.io``, or
     ``docker.io=mirror.example:5000`` for a mirror.

@@ -72,17 +72,6 @@ def create_image_environment(client: Client, name: str, reference: str, target: 
     shutil.rmtree(layout, ignore_errors=True)
 
 
-def pull_image(reference: str, architecture: str, layout: Path) -> tuple[bytes, list[Path]]:
-    """Pull an image into a directory. Return its manifest and its other blobs. Raises AccordClientError."""
-    _pull(reference, architecture, layout)
-    manifest = _read_manifest(layout)
-    manifest = _decompress_zstd_layers(
-        layout, manifest, _read_config(layout, manifest, [architecture])
-    )
-    parsed = json.loads(manifest)
-    return manifest, [_blob_path(layout, blob) for blob in (parsed["config"], *parsed["layers"])]
-
-
 def _choose_architectures(client: Client, target: str) -> list[str]:
     """Return the architectures that the image may have, the preferred one first."""
     if target:
@@ -128,10 +117,7 @@ def _pull(reference: str, architecture: str, layout: Path) -> None:
     for partial_blob in layout.glob("oci-put-blob*"):
         partial_blob.unlink()
     argv += [source, f"oci:{layout}:{_TAG}"]
-    env = dict(os.environ)
-    if not os.access(Path.home(), os.X_OK):  # a gateway that has given up root
-        env |= dict.fromkeys(("HOME", "XDG_CONFIG_HOME", "XDG_RUNTIME_DIR"), str(layout))
-    if subprocess.run(argv, stdout=_STDERR_FD, env=env, check=False).returncode:
+    if subprocess.run(argv, stdout=_STDERR_FD, check=False).returncode:
         is_file = source != reference and Path(reference).is_file()
         hint = f" For a file, write oci-archive:{reference} or docker-archive:{reference}."
         raise AccordClientError(

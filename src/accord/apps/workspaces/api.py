@@ -9,7 +9,7 @@ from typing import Annotated, Literal
 from flask import Response, request
 from pydantic import Base64Bytes, BaseModel, ConfigDict, Field
 
-from accord.apps.workspaces import services
+from accord.apps.workspaces import access, services
 from accord.apps.workspaces.model import (
     DEFAULT_TIMEOUT_SECONDS,
     MAX_TIMEOUT_SECONDS,
@@ -247,6 +247,7 @@ def _open_process(path: ProcessPath) -> tuple[Session, str]:
 @api.post("/workspaces", responses={201: WorkspaceOut}, operation_id="create_workspace")
 def create(body: WorkspaceIn) -> Response:
     """Create a workspace, and return once it runs."""
+    access.require_permission()
     context, user = current_services(), current_caller().user
     setup = services.customize(
         services.find_setup(context, user, body.template), body.env, body.memory, None
@@ -277,7 +278,7 @@ def show(path: WorkspacePath, query: NoQuery) -> Response:  # noqa: ARG001  # re
 @api.delete("/workspaces/<workspace_id>", responses={204: None}, operation_id="delete_workspace")
 def delete(path: WorkspacePath, query: NoQuery) -> Response:  # noqa: ARG001  # refuses parameters
     """Kill a workspace, and delete its files. Its snapshots stay."""
-    services.open_session(path.workspace_id).delete()
+    services.delete_workspace(path.workspace_id)
     return Response(status=204)
 
 
@@ -314,7 +315,7 @@ def resume(path: WorkspacePath, body: TimeoutIn) -> Response:
 def fork(path: WorkspacePath, body: TimeoutIn) -> Response:
     """Create a workspace with the same files, but none of the processes."""
     session = services.open_session(path.workspace_id)
-    with services.hold_stream(session.workspace.user):
+    with services.hold_session(session):
         copy = services.fork(
             session, services.capture_setup(session, needs_processes=False), body.timeout
         )
@@ -368,7 +369,7 @@ def start_process(path: WorkspacePath, body: ProcessIn) -> Response:
     """Start a command. Accord never repeats it. After a 503, it may or may not have run."""
     session = services.open_session(path.workspace_id)
     options = body.model_dump(include={"cwd", "env", "timeout", "terminal"})
-    with services.hold_stream(session.workspace.user):
+    with services.hold_session(session):
         process = session.start(
             shell_argv(body.command), text=body.command, has_stdin=body.stdin, **options
         )
@@ -386,7 +387,7 @@ def read_process(path: ProcessPath, query: OutputQuery) -> Response:
     If the workspace was restarted, the status is 503 and the error has the field ``restarts``.
     """
     session, process_id = _open_process(path)
-    with services.hold_stream(session.workspace.user):
+    with services.hold_session(session):
         output = session.read(process_id, query.offset)
     chunks = [
         {"stream": stream, "data": base64.b64encode(data).decode()}
@@ -413,7 +414,7 @@ def write_process(path: ProcessPath, body: InputIn) -> Response:
     """Send input or a signal to a process, or resize its terminal."""
     session, process_id = _open_process(path)
     release_upload_slot()
-    with services.hold_stream(session.workspace.user):
+    with services.hold_session(session):
         session.control(
             process_id,
             closes_stdin=body.close,
@@ -430,7 +431,7 @@ def read_file(path: WorkspacePath, query: FileQuery) -> Response:
     """Return a file's content."""
     session = services.open_session(path.workspace_id)
     with contextlib.ExitStack() as stack:
-        stack.enter_context(services.hold_stream(session.workspace.user))
+        stack.enter_context(services.hold_session(session))
         size, chunks = session.read_file(session.resolve(query.path))
         release_stream = stack.pop_all().close
     headers = {
@@ -449,6 +450,6 @@ def write_file(path: WorkspacePath, query: FileQuery) -> Response:
     """Write the request's body to a file, creating its directory. The file is stored when this returns."""
     session = services.open_session(path.workspace_id)
     body = iter(lambda: request.stream.read(64 << 10), b"")
-    with services.hold_stream(session.workspace.user):
+    with services.hold_session(session):
         session.run_helper("write", session.resolve(query.path), stdin=body)
     return Response(status=204)

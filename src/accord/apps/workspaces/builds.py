@@ -6,41 +6,51 @@ A build runs in a thread of the gateway that accepted it. If that dies, the buil
 from __future__ import annotations
 
 import contextlib
-import io
 import re
 import shlex
-import tempfile
 import threading
 from collections.abc import Iterator, Sequence
-from pathlib import Path
-from typing import IO
+from weakref import WeakValueDictionary
 
 import msgspec
 from msgspec.structs import replace
 
 from accord import logs
+from accord.apps.workspaces import access
+from accord.apps.workspaces.build_cache import BuildCache, derive_key
 from accord.apps.workspaces.interface import WorkspaceCalls
 from accord.apps.workspaces.model import Deadline, Setup, Snapshot
-from accord.apps.workspaces.services import create_workspace, find_setup, list_snapshots
+from accord.apps.workspaces.pulls import Pull, Reference, parse_reference
+from accord.apps.workspaces.services import (
+    create_workspace,
+    find_setup,
+    find_snapshot,
+    list_snapshots,
+)
 from accord.apps.workspaces.session import Session
-from accord.client import AccordClientError, images
 from accord.clock import BackgroundLoop
 from accord.core.model.errors import AccordError, Invalid, NotFound
-from accord.core.model.images import MAX_LAYERS, parse_image
+from accord.core.model.images import MAX_LAYERS
 from accord.core.model.result import Content
+from accord.core.model.serialization import encode
 from accord.core.model.spec import Environment
-from accord.gateway.api.intake.contents import PendingBlobs, ThreadSharing
+from accord.gateway.buffers import MemoryBudget
 from accord.gateway.http.auth import Services
-from accord.gateway.http.fairness import run_in_thread, yield_to_others
 
 LEASE_SECONDS = 60.0
 """A running build renews its document and its workspace well within this time."""
 FAILED_TTL_SECONDS = 3600.0
 _STEP_TIMEOUT_SECONDS = 3600.0
 _MAX_LOG_LINES, _MAX_STEP_OUTPUT_BYTES = 1000, 4000
-_REFERENCE_PATTERN = re.compile(
-    r"(?:([\w.-]+(?:\.[\w-]+|:\d+)|localhost)/)?(\w[\w./-]*)((?::[\w.-]+)?(?:@sha256:\w+)?)"
-)
+_CHUNK_BYTES = 512 << 10
+_MAX_LOG_CHARS = 64 << 10
+_BUILD_MEMORY = MemoryBudget(128 << 20)
+_BYTES_PER_BUILD = 512 << 10
+"""What a running build is charged in addition to its recipe. So a user can run about 250 at once."""
+_PULLED_PREFIX = "pulled-"
+_KEPT_BUILDS = 100
+"""Some clients build their template again for each sample. This many builds of a tag are kept."""
+_MIN_BUILD_TTL_SECONDS = 600.0
 _COPY_SCRIPT = r"""
 set -e
 copy_directory() (
@@ -75,8 +85,8 @@ done
 """COPY as in a Dockerfile. Its arguments are the archive, the source pattern, the target and the mode."""
 
 _log = logs.get_logger("workspaces")
-_pull_lock = threading.Lock()
-"""One image at a time, so that builds on the same one pull it once, and need little room."""
+_turns: WeakValueDictionary[tuple[str, str], threading.Semaphore] = WeakValueDictionary()
+"""The locks by user and subject. A user pulls one image at a time, and builds one recipe only once."""
 
 
 class Step(msgspec.Struct, frozen=True, kw_only=True):
@@ -85,6 +95,8 @@ class Step(msgspec.Struct, frozen=True, kw_only=True):
     kind: str
     args: tuple[str, ...]
     archive: Content | None = None
+    skips_cache: bool = False
+    """True if this step and all later ones must run again."""
 
 
 class Recipe(msgspec.Struct, frozen=True, kw_only=True):
@@ -94,35 +106,59 @@ class Recipe(msgspec.Struct, frozen=True, kw_only=True):
     template: str
     steps: Sequence[Step]
     start_commands: tuple[str, ...]
+    skips_cache: bool = False
+    """True if the image must be pulled again, and all steps must run again."""
 
 
 class Build:
-    """Turns a snapshot that is not ready into one that is, or that has an error."""
+    """Turns a snapshot that is not ready into one that is, or that has an error.
 
-    def __init__(self, services: Services, snapshot: Snapshot, recipe: Recipe) -> None:
-        self._services, self._snapshot, self._recipe = services, snapshot, recipe
-        self._channel, self._clock = services.judicator.channel, services.clock
+    ``source`` is the SHA-256 of the token that asks for the build. The build ends with that token.
+    """
+
+    def __init__(self, services: Services, snapshot: Snapshot, recipe: Recipe, source: str) -> None:
+        self._services = services
+        self._snapshot = snapshot
+        self._recipe = recipe
+        self._source = source
+        self._channel = services.judicator.channel
+        self._clock = services.clock
+        self._cache = BuildCache(services, snapshot.user, snapshot.name)
         self._lines: list[tuple[float, str]] = []
+        self._log_chars = 0
+        self._current_step = ""
+        self._is_deleted = False
         self._session: Session | None = None
         self._renewals = BackgroundLoop("build", self._renew, services.clock)
 
     def start(self) -> None:
-        self._say("The build has started.")
-        self._renew()
-        threading.Thread(target=self._run, name="build", daemon=True).start()
+        """Start the build's thread. Raises NotFound if the snapshot is deleted, or OverBudget."""
+        size = _BYTES_PER_BUILD + len(encode(self._recipe))
+        with _BUILD_MEMORY.reserve(self._snapshot.user, size) as reservation:
+            self._say("The build has started.")
+            self._renew()
+            arguments = (reservation.pop_all(),)
+            threading.Thread(target=self._run, args=arguments, name="build", daemon=True).start()
 
     def _say(self, text: str) -> None:
-        room = _MAX_LOG_LINES - len(self._lines)
-        self._lines += [(self._clock.now(), line[:500]) for line in text.splitlines()[:room]]
+        for line in text.splitlines():
+            if len(self._lines) < _MAX_LOG_LINES and self._log_chars < _MAX_LOG_CHARS:
+                self._lines.append((self._clock.now(), line[:500]))
+                self._log_chars += len(line[:500])
         self._renewals.wake()
 
-    def _store(self, **fields: object) -> None:
-        """Raises NotFound if its user has deleted it, which also kills the running step."""
-        snapshot = replace(self._snapshot, log=(*self._lines,), **fields)
-        stored = list_snapshots(self._services, snapshot.user, snapshot.name)
-        if all(other.id != snapshot.id for other in stored):
+    def _check_wanted(self) -> None:
+        """Kill the running step and raise NotFound, if the build was deleted or its token has ended."""
+        if self._is_deleted or not access.has_permission(self._services, self._source):
             self._delete_workspace()
-            raise NotFound("The build has been deleted.")
+            raise NotFound("The build has been deleted, or its token is not valid any more.")
+
+    def _store(self, **fields: object) -> None:
+        """Update the build's document. Raises NotFound if the build is not wanted any more."""
+        snapshot = replace(self._snapshot, log=(*self._lines,), **fields)
+        if find_snapshot(self._services, snapshot.user, snapshot.name, snapshot.id) is None:
+            self._is_deleted = True
+        self._check_wanted()
         self._channel.call(WorkspaceCalls.put_snapshot, snapshot)
 
     def _renew(self) -> float:
@@ -134,17 +170,18 @@ class Build:
             )
         return LEASE_SECONDS / 4
 
-    def _run(self) -> None:
+    def _run(self, resources: contextlib.ExitStack) -> None:
         try:
-            with contextlib.ExitStack() as stack:
-                stack.callback(self._delete_workspace)
-                stack.callback(self._renewals.stop)
+            with resources:
+                resources.callback(self._delete_workspace)
+                resources.callback(self._renewals.stop)
                 self._renewals.start()
+                self._delete_superseded_builds()
                 setup = self._build()
                 self._renewals.stop()
                 self._store(setup=setup, expires_at=None)  # while the workspace keeps the layer
         except Exception as error:  # noqa: BLE001 - nothing else would report it
-            if not isinstance(error, (AccordError, AccordClientError)):
+            if not isinstance(error, AccordError):
                 _log.exception("A build failed unexpectedly", extra={"action": "build_failed"})
             with contextlib.suppress(AccordError):  # then it expires
                 self._store(
@@ -156,27 +193,81 @@ class Build:
             with contextlib.suppress(AccordError):  # then it times out
                 self._session.delete()
 
+    def _delete_superseded_builds(self) -> None:
+        own = self._snapshot
+        builds = [
+            other
+            for other in list_snapshots(self._services, own.user, own.name)
+            if other.is_ready and not other.source and other.tags == own.tags
+        ]
+        for old in builds[_KEPT_BUILDS:]:
+            if old.created_at < own.created_at - _MIN_BUILD_TTL_SECONDS:
+                self._channel.call(WorkspaceCalls.delete_snapshot, own.user, own.name, old.id)
+
+    def _get_lock(self, subject: str) -> threading.Semaphore:
+        return _turns.setdefault((self._snapshot.user, subject), threading.Semaphore())
+
     def _build(self) -> Setup:
-        user, recipe, wanted = self._snapshot.user, self._recipe, self._snapshot.setup
+        recipe = self._recipe
         if recipe.image:
             base = Setup(environment=self._find_image(recipe.image), user="root")
         else:
-            base = find_setup(self._services, user, recipe.template)
-        setup = replace(base, memory=wanted.memory, cpus=wanted.cpus, start_commands=())
-        self._session = session = create_workspace(
+            base = find_setup(self._services, self._snapshot.user, recipe.template)
+        with self._get_lock(derive_key("", (base, recipe.steps))):
+            return self._apply_resources(self._run_steps(base), recipe.start_commands)
+
+    def _apply_resources(self, setup: Setup, start_commands: tuple[str, ...] = ()) -> Setup:
+        wanted = self._snapshot.setup
+        return replace(setup, memory=wanted.memory, cpus=wanted.cpus, start_commands=start_commands)
+
+    def _run_steps(self, setup: Setup) -> Setup:
+        """Return the result of all steps on a base. Only those after the last cached one are run."""
+        steps = self._recipe.steps
+        done_count = 0
+        # A key covers the files that a step starts from. So once a step runs again, the later ones do too.
+        key = derive_key("", setup)
+        may_reuse = not self._recipe.skips_cache
+        for step in steps if may_reuse else ():
+            cached = None if step.skips_cache else self._cache.find(_derive_step_key(key, step))
+            if cached is None:
+                may_reuse = False
+                break
+            done_count += 1
+            self._say(f"CACHED {self._describe_step(done_count)}")
+            setup = cached
+            key = derive_key(_derive_step_key(key, step), setup)
+        if may_reuse and (merged := self._cache.find(key)) is not None:
+            return merged
+        self._cache.evict()
+        session = self._start_workspace(setup)
+        for number, step in enumerate(steps[done_count:], done_count + 1):
+            self._current_step = self._describe_step(number)
+            self._say(self._current_step)
+            setup = self._apply(session, setup, step)
+            session.commit()
+            setup = replace(setup, layers=session.workspace.setup.layers)
+            self._cache.put(_derive_step_key(key, step), setup)
+            key = derive_key(_derive_step_key(key, step), setup)
+        session.commit(merges_all=True)
+        merged = _share_layers(replace(setup, layers=session.workspace.setup.layers))
+        self._cache.put(key, merged)
+        return merged
+
+    def _describe_step(self, number: int) -> str:
+        step = self._recipe.steps[number - 1]
+        return f"[{number}/{len(self._recipe.steps)}] {step.kind} {' '.join(step.args)[:2000]}"
+
+    def _start_workspace(self, setup: Setup) -> Session:
+        self._check_wanted()
+        self._session = create_workspace(
             self._services,
-            user,
+            self._snapshot.user,
             f"{self._snapshot.name} (build)",
-            setup,
+            self._apply_resources(setup),
             network=True,
             timeout=LEASE_SECONDS,
         )
-        for number, step in enumerate(recipe.steps, 1):
-            self._say(f"[{number}/{len(recipe.steps)}] {step.kind} {' '.join(step.args)}")
-            setup = self._apply(session, setup, step)
-        session.commit(merges_all=True)
-        layers = session.workspace.setup.layers
-        return _share_layers(replace(setup, layers=layers, start_commands=recipe.start_commands))
+        return self._session
 
     # -- steps -------------------------------------------------------------------------------
 
@@ -212,100 +303,54 @@ class Build:
 
     def _run_command(self, session: Session, setup: Setup, command: str, user: str = "") -> str:
         options = {"cwd": setup.cwd or "/", "env": setup.env, "timeout": _STEP_TIMEOUT_SECONDS}
-        # Only the end result is stored.
         end, output = session.run(
             command, _MAX_STEP_OUTPUT_BYTES, user=user or setup.user, commits=False, **options
         )
         text = output.decode("utf-8", "replace")
         if end.exit_code != 0:
-            raise Invalid(f"A step ended with {end.describe()}: {self._lines[-1][1]}\n{text}")
+            raise Invalid(f"A step ended with {end.describe()}: {self._current_step}\n{text}")
         return text
 
     def _read_blob(self, blob: Content) -> Iterator[bytes]:
-        for offset in range(0, blob.size, 1 << 20):
-            yield self._services.judicator.read_blob(blob.digest, offset, 1 << 20)
+        for offset in range(0, blob.size, _CHUNK_BYTES):
+            yield self._services.judicator.read_blob(blob.digest, offset, _CHUNK_BYTES)
 
     # -- images ------------------------------------------------------------------------------
 
-    def _find_image(self, reference: str) -> Environment:
-        """Return the user's environment that came from this reference.
-
-        Otherwise pull it, and keep it as one.
-        """
-        judicator, user, wanted = (
-            self._services.judicator,
-            self._snapshot.user,
-            parse_reference(reference),
-        )
-        with _pull_lock:
-            cursor: str | None = ""
-            while cursor is not None:
-                page = judicator.find_environments(user, "", cursor)
-                for environment in page.all:
-                    if environment.image and _is_same_image(environment.image.reference, wanted):
-                        return environment
-                cursor = page.next
-            name = re.sub(r"[^A-Za-z0-9]+", "-", f"pulled-{wanted[1]}")[:60].strip("-")
-            environment = self._pull(name, reference)
-            judicator.put_environment(user, environment)
+    def _find_image(self, text: str) -> Environment:
+        """Return the user's environment that came from this reference, or else pull the image as one."""
+        if (reference := parse_reference(text)) is None:
+            raise Invalid(f"{text[:200]!r} is not the name of an image.")
+        stem = re.sub(r"[^A-Za-z0-9]+", "-", f"{reference.repository}-{reference.version}")[:50]
+        name = f"{_PULLED_PREFIX}{stem}-{derive_key('', reference)[:8]}"
+        found = self._find_environment(reference)
+        if found and not (self._recipe.skips_cache and found.name.startswith(_PULLED_PREFIX)):
+            return found
+        judicator = self._services.judicator
+        with self._get_lock("pull"):
+            if (latest := self._find_environment(reference)) and latest != found:
+                return latest  # another build has pulled it meanwhile
+            pull = Pull(self._services, self._snapshot.user, reference, self._check_wanted)
+            self._say(f"Pulling {text}")
+            offered = (executor.info.image_architecture for executor in judicator.executors())
+            image = pull.run(text, next(filter(None, offered), "amd64"))
+            environment = Environment(name=found.name if found else name, image=image)
+            judicator.put_environment(self._snapshot.user, environment)
             return environment
 
-    def _pull(self, name: str, reference: str) -> Environment:
-        registry, path = parse_reference(reference)
-        pairs = (entry.partition("=") for entry in self._services.settings.workspaces.registries)
-        sources = {allowed: mirror or allowed for allowed, _, mirror in pairs}
-        if registry not in sources:
-            raise Invalid(
-                f"This server pulls no images from {registry}. Upload the image with 'accord env create NAME "
-                f"--image {reference}', or ask an administrator to add the registry to workspaces.registries."
-            )
-        self._say(f"Pulling {reference}")
-        offered = (
-            executor.info.image_architecture for executor in self._services.judicator.executors()
-        )
-        architecture = next(filter(None, offered), "amd64")
-        sharing = ThreadSharing(yield_to_others, run_in_thread)
-        blobs = PendingBlobs(
-            self._services.judicator, self._services.ids, self._snapshot.user, sharing, admin=False
-        )
-        with tempfile.TemporaryDirectory() as directory, contextlib.ExitStack() as stack:
-            source = f"docker://{sources[registry]}/{path}"
-            manifest, paths = images.pull_image(source, architecture, Path(directory))
-            files: list[IO[bytes]] = [
-                io.BytesIO(manifest),
-                *(stack.enter_context(path.open("rb")) for path in paths),
-            ]
-            contents = [blobs.enqueue(file) for file in files]
-            blobs.send_contents(contents)
-        image = parse_image(
-            contents[0],
-            reference,
-            (),
-            lambda digest: blobs.resolve_digest(digest, "image"),
-            lambda blob: next(self._read_blob(blob)),
-        )
-        return Environment(name=f"{name}-{contents[0].digest[:8]}", image=image)
+    def _find_environment(self, reference: Reference) -> Environment | None:
+        cursor: str | None = ""
+        while cursor is not None:
+            page = self._services.judicator.find_environments(self._snapshot.user, "", cursor)
+            for environment in page.all:
+                if environment.image and parse_reference(environment.image.reference) == reference:
+                    return environment
+            cursor = page.next
+        return None
 
 
-def parse_reference(reference: str) -> tuple[str, str]:
-    """Return an image's registry, and its path with a tag or a digest. Raises Invalid.
-
-    >>> parse_reference("debian"), parse_reference("localhost:5000/a/b:1")
-    (('docker.io', 'library/debian:latest'), ('localhost:5000', 'a/b:1'))
-    """
-    match = _REFERENCE_PATTERN.fullmatch(reference.removeprefix("docker://")[:500])
-    if match is None:
-        raise Invalid(f"{reference[:200]!r} is not the name of an image.")
-    registry, path = match[1] or "docker.io", match[2]
-    is_official = registry == "docker.io" and "/" not in path
-    return registry, "library/" * is_official + path + (match[3] or ":latest")
-
-
-def _is_same_image(reference: str, wanted: tuple[str, str]) -> bool:
-    try:
-        return parse_reference(reference) == wanted
-    except Invalid:  # it came from a file
-        return False
+def _derive_step_key(previous_key: str, step: Step) -> str:
+    return derive_key(previous_key, replace(step, skips_cache=False))
 
 
 def _share_layers(setup: Setup) -> Setup:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Protocol
 
+from accord.apps.workspaces.grants import Grant, Grants, SignedAddress
 from accord.apps.workspaces.model import Deadline, Snapshot, Snapshots, Workspace, Workspaces
 from accord.apps.workspaces.protocol import Call, Calls, Host, Hosts, Leases, Reply, Updates
 from accord.core.model.ids import UserName
@@ -26,9 +27,21 @@ SERVICE = ThriftService(
     path=Path(__file__).with_name("workspaces.thrift"),
     name="Workspaces",
     request_documents=dict.fromkeys(
-        (Workspace, Deadline, NetworkRules, Snapshot, Call, Reply, Host, Updates), 50_000
+        (
+            Workspace,
+            Deadline,
+            NetworkRules,
+            Grant,
+            SignedAddress,
+            Snapshot,
+            Call,
+            Reply,
+            Host,
+            Updates,
+        ),
+        50_000,
     ),
-    response_documents=(Workspaces, Snapshots, Calls, Hosts, Leases),
+    response_documents=(Grants, Workspaces, Snapshots, Calls, Hosts, Leases),
 )
 _OWN_EXECUTORS = JUDICATORS | Callers.EXECUTOR
 """Volunteers run no workspaces, because nothing could check their results."""
@@ -82,7 +95,14 @@ class WorkspaceCalls(Protocol):
 
     @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
     def list_snapshots(self, user: UserName, name: str) -> Snapshots:
-        """Return those with this name. Without one, return all of the user's, without setups and logs."""
+        """Return summaries of the user's snapshots with this name, or of all if the name is empty.
+
+        A summary has no setup, and only the start of the log and of the error.
+        """
+
+    @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
+    def get_snapshot(self, user: UserName, name: str, snapshot_id: str) -> Snapshot:
+        """Return a whole snapshot. Raises NotFound."""
 
     @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
     def delete_snapshot(self, user: UserName, name: str, snapshot_id: str) -> None:
@@ -95,6 +115,23 @@ class WorkspaceCalls(Protocol):
     @rpc(callers=_OWN_EXECUTORS, retry=always, visibility=HIDDEN)
     def update_workspaces(self, executor: str, updates: Updates) -> Leases:
         """Store the updates durably. Raises StorageFull if a layer exceeds its user's quota."""
+
+
+@remote(SERVICE)
+class GrantCalls(Protocol):
+    """The credentials of workspaces. The gateway checks whether a grant's source is still valid."""
+
+    @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
+    def add_grant(self, workspace_id: str, grant: Grant) -> Grant:
+        """Return the grant with the same source, or else store this one. A ninth replaces the oldest."""
+
+    @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
+    def list_grants(self, workspace_id: str) -> Grants:
+        """Return a workspace's grants. A workspace that does not exist may have none."""
+
+    @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
+    def find_signer(self, address: SignedAddress) -> str:
+        """Return the ID of the workspace whose grant has signed the address, or "" if there is none."""
 
 
 @remote(SERVICE)

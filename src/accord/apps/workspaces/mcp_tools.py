@@ -7,7 +7,7 @@ from typing import Any, TypeVar
 
 import msgspec
 
-from accord.apps.workspaces import services
+from accord.apps.workspaces import access, services
 from accord.apps.workspaces.model import Deadline, Expiry
 from accord.apps.workspaces.session import Session
 from accord.core.model.errors import Invalid
@@ -45,6 +45,7 @@ def _open(target: _Target) -> Session:
 
 
 def _create(arguments: _Create) -> str:
+    access.require_permission()
     context, user, template = current_services(), current_caller().user, arguments.template
     setup, fields = (
         services.find_setup(context, user, template),
@@ -60,7 +61,7 @@ def _run(arguments: _Run) -> str:
     if not 0 < arguments.timeout <= _IDLE_TIMEOUT_SECONDS:
         raise Invalid(f"timeout must be above 0, and at most {_IDLE_TIMEOUT_SECONDS:.0f}.")
     session = _open(arguments)
-    with services.hold_stream(session.workspace.user):
+    with services.hold_session(session):
         end, output = session.run(arguments.command, _MAX_TEXT_BYTES, timeout=arguments.timeout)
     notes = [
         end.describe(),
@@ -81,7 +82,7 @@ def _write(arguments: _Write) -> str:
 
 
 def _delete(arguments: _Target) -> str:
-    services.open_session(arguments.workspace).delete()
+    services.delete_workspace(arguments.workspace)
     return "The workspace is deleted."
 
 

@@ -115,11 +115,6 @@ class Workspace(msgspec.Struct, frozen=True, kw_only=True):
     def deleted_at(self) -> float:
         return self.expires_at + (0.0 if self.on_expiry is Expiry.KILL else PAUSED_TTL_SECONDS)
 
-    @property
-    def port_token(self) -> str:
-        """Grants access to its private ports, but not to its files and commands."""
-        return hashlib.sha256(f"ports:{self.secret}".encode()).hexdigest()
-
     def is_paused(self, now: float) -> bool:
         return now >= self.expires_at
 

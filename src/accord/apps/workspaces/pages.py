@@ -33,5 +33,5 @@ def show(workspace_id: str) -> str:
 @blueprint.post("/<workspace_id>/delete")
 def delete(workspace_id: str) -> Response:
     """Kill a workspace."""
-    services.open_session(workspace_id).delete()
+    services.delete_workspace(workspace_id)
     return redirect(url_for(".index"), 303)

@@ -13,6 +13,7 @@ from flask import request
 from msgspec.structs import replace
 from werkzeug.exceptions import TooManyRequests
 
+from accord.apps.workspaces import access
 from accord.apps.workspaces.interface import WorkspaceCalls
 from accord.apps.workspaces.model import (
     MAX_TIMEOUT_SECONDS,
@@ -30,14 +31,19 @@ from accord.config import MAX_STREAMS_PER_PROCESS
 from accord.core.model.errors import Invalid, NotDone, NotFound, NotSupported
 from accord.core.model.ids import UserName
 from accord.core.model.network import ALL_ADDRESSES, NetworkRules
+from accord.core.model.serialization import encode
 from accord.core.model.user import Role
+from accord.gateway.buffers import REQUEST_MEMORY
 from accord.gateway.http.auth import Services, current_caller, current_services
 from accord.gateway.http.slow_clients import MARK_STREAM_KEY
 
 DEFAULT_TEMPLATES = ("base", "code-interpreter-v1")
 """Unless a user has their own of these names, they are the executors' toolchains."""
 NAME_PATTERN = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,127}")
-_MAX_METADATA_CHARS = 2048
+BUILD_CACHE_NAME = ".cache"
+"""The name of the snapshots that hold results of build steps. No user can choose it."""
+_MAX_METADATA_BYTES = 2048
+_MAX_METADATA_KEYS = 64
 _READY_TIMEOUT_SECONDS = 300.0
 _open_streams: Counter[UserName] = Counter()
 _streams_lock = threading.Lock()
@@ -46,11 +52,18 @@ _streams_lock = threading.Lock()
 def open_session(workspace_id: str, *, is_reading: bool = False, generation: int = 0) -> Session:
     """Return a session for the caller's workspace. Raises NotFound for another user's, except to an admin."""
     caller, services = current_caller(), current_services()
-    caller.require_role(Role.READER if is_reading else Role.SUBMITTER)
+    if not is_reading:
+        access.require_permission()
     workspace = fetch_workspace(services, workspace_id)
     if workspace.user != caller.user and not caller.admin:
         raise _describe_missing(workspace_id)
     return Session(services, workspace, generation)
+
+
+def delete_workspace(workspace_id: str) -> None:
+    """Delete the caller's workspace, even if they have lost the permission to use it. Raises NotFound."""
+    current_caller().require_role(Role.SUBMITTER)
+    open_session(workspace_id, is_reading=True).delete()
 
 
 def fetch_workspace(services: Services, workspace_id: str) -> Workspace:
@@ -98,6 +111,17 @@ def hold_stream(user: UserName) -> Iterator[None]:
             _open_streams[user] -= 1
 
 
+@contextlib.contextmanager
+def hold_session(session: Session) -> Iterator[None]:
+    """Count the current request as a stream that keeps a workspace's document in memory.
+
+    Raises TooManyRequests or OverBudget.
+    """
+    size = len(encode(session.workspace))
+    with hold_stream(session.payer), REQUEST_MEMORY.reserve(session.payer, size):
+        yield
+
+
 # -- creating --------------------------------------------------------------------------------
 
 
@@ -114,6 +138,7 @@ def create_workspace(
     services: Services, user: UserName, template: str, setup: Setup, **fields: Any
 ) -> Session:
     """Store a workspace and start it. ``fields`` are those of ``Workspace``. On failure, none is left."""
+    fields.setdefault("has_private_ports", True)
     workspace = Workspace(
         id=owner_key(user) + services.ids.random_string()[:24],
         user=user,
@@ -127,8 +152,9 @@ def create_workspace(
     session = Session(services, created)
     with contextlib.ExitStack() as on_failure:
         on_failure.callback(session.delete)
-        session.call(Measure(), Usage)
-        _run_start_commands(session)
+        with REQUEST_MEMORY.reserve(user, len(encode(created))):
+            session.call(Measure(), Usage)
+            _run_start_commands(session)
         session.move_deadline(Deadline(seconds=workspace.timeout))
         on_failure.pop_all()
     return session
@@ -145,12 +171,11 @@ def _check_workspace(workspace: Workspace, max_memory: int) -> None:
         raise Invalid(
             f"A workspace needs at least {MIN_MEMORY_BYTES >> 20} MiB of memory.", field="memory"
         )
-    if (
-        sum(len(key) + len(value) + 2 for key, value in workspace.metadata.items())
-        > _MAX_METADATA_CHARS
-    ):
+    metadata = workspace.metadata
+    if len(metadata) > _MAX_METADATA_KEYS or len(encode(metadata)) > _MAX_METADATA_BYTES:
         raise Invalid(
-            f"Metadata can have {_MAX_METADATA_CHARS} characters in all.", field="metadata"
+            f"Metadata can have {_MAX_METADATA_KEYS} keys, and {_MAX_METADATA_BYTES} bytes in all.",
+            field="metadata",
         )
     check_variables(workspace.setup.env)
 
@@ -174,7 +199,9 @@ def find_setup(services: Services, user: UserName, template: str) -> Setup:
     name, _, tag = template.partition(":")
     for snapshot in list_snapshots(services, user, name) if NAME_PATTERN.fullmatch(name) else ():
         if snapshot.is_ready and (tag or "default") in (*snapshot.tags, snapshot.id):
-            return snapshot.setup
+            return services.judicator.channel.call(
+                WorkspaceCalls.get_snapshot, user, name, snapshot.id
+            ).setup
     default_name = services.settings.gateway.compat_environment("e2b")
     names = [template, *([default_name] if default_name and template in DEFAULT_TEMPLATES else [])]
     for name in filter(NAME_PATTERN.fullmatch, names):
@@ -230,7 +257,8 @@ def capture_setup(session: Session, *, needs_processes: bool) -> Setup:
     if needs_processes and has_processes:
         raise NotSupported(
             "Only files can be copied, and this workspace has running processes or code contexts. End them "
-            "first, or take a snapshot without memory."
+            "first, or take a snapshot without memory. If your client cannot ask for that, create the "
+            "sandbox with the metadata accord.copies=files."
         )
     return session.workspace.setup
 
@@ -285,6 +313,18 @@ def list_snapshots(services: Services, user: UserName, name: str = "") -> Sequen
     return services.judicator.channel.call(WorkspaceCalls.list_snapshots, user, name).items
 
 
+def find_snapshot(
+    services: Services, user: UserName, name: str, snapshot_id: str
+) -> Snapshot | None:
+    """Return a whole snapshot, or None if it does not exist."""
+    if not NAME_PATTERN.fullmatch(snapshot_id):
+        return None
+    try:
+        return services.judicator.channel.call(WorkspaceCalls.get_snapshot, user, name, snapshot_id)
+    except NotFound:
+        return None
+
+
 def delete_snapshots(template: str) -> None:
     """Delete the caller's snapshots with this name, or this name and tag.
 
@@ -297,7 +337,15 @@ def delete_snapshots(template: str) -> None:
     )
     found = list_snapshots(services, user, name) if NAME_PATTERN.fullmatch(name) else ()
     found = [snapshot for snapshot in found if not tag or tag in (*snapshot.tags, snapshot.id)]
+    if not tag:
+        found += [
+            entry
+            for entry in list_snapshots(services, user, BUILD_CACHE_NAME)
+            if name in entry.tags
+        ]
     if not found:
         raise NotFound(f"There is no snapshot {template[:200]}.")
     for snapshot in found:
-        services.judicator.channel.call(WorkspaceCalls.delete_snapshot, user, name, snapshot.id)
+        services.judicator.channel.call(
+            WorkspaceCalls.delete_snapshot, user, snapshot.name, snapshot.id
+        )

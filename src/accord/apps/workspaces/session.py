@@ -39,6 +39,7 @@ from accord.core.model.errors import (
     errors_by_code,
 )
 from accord.core.model.failures import Backoff
+from accord.gateway.buffers import REQUEST_MEMORY, Buffer, MemoryBudget, OverBudget
 from accord.gateway.http.auth import Services
 from accord.rpc.codec import load_service
 
@@ -49,6 +50,12 @@ _RELAY_WAIT_SECONDS = protocol.READ_WAIT_SECONDS + 1.0
 _OUTAGE_TIMEOUT_SECONDS = 45.0
 """How long a call waits for a judicator, or for an executor with room."""
 _MAX_HELPER_OUTPUT_BYTES = 16 << 20
+_MAX_HELPER_ERROR_BYTES = 1000
+_SMALL_TRANSFER_BYTES = 16 << 10
+_TRANSFER_MEMORY = MemoryBudget(16 << 20)
+"""The budget for the chunks that larger transfers have in flight. A transfer waits for its turn."""
+_TRANSFER_POLL_SECONDS = 0.05
+_INPUT_TURN_TIMEOUT_SECONDS = 300.0
 _SIZE_DIGITS = 20
 _WRITING_HELPERS = ("write", "make_directory", "move", "remove")
 _ERRORS_BY_ERRNO: dict[int, type[AccordError]] = {
@@ -80,6 +87,8 @@ class Session:
 
     def __init__(self, services: Services, workspace: Workspace, generation: int = 0) -> None:
         self.workspace = workspace
+        self.payer = workspace.user
+        """The user toward whose limits the request's memory counts."""
         self._channel, self._clock, self._ids = (
             services.judicator.channel,
             services.clock,
@@ -222,12 +231,18 @@ class Session:
     def write(self, process: str | int, chunks: Iterable[bytes], *, closes: bool = False) -> None:
         """Send input of any size to a process."""
         pending = b""
-        for chunk in chunks:
-            pending += chunk
-            while len(pending) > MAX_CHUNK_BYTES:
-                self.control(process, data=pending[:MAX_CHUNK_BYTES])
-                pending = pending[MAX_CHUNK_BYTES:]
-        self.control(process, data=pending, closes_stdin=closes)
+        turn = None
+        with contextlib.ExitStack() as stack:
+            for chunk in chunks:
+                pending += chunk
+                if turn is None and len(pending) > _SMALL_TRANSFER_BYTES:
+                    if (turn := self._wait_for_turn("input", _INPUT_TURN_TIMEOUT_SECONDS)) is None:
+                        raise OverBudget
+                    stack.enter_context(turn)
+                while len(pending) > MAX_CHUNK_BYTES:
+                    self.control(process, data=pending[:MAX_CHUNK_BYTES])
+                    pending = pending[MAX_CHUNK_BYTES:]
+            self.control(process, data=pending, closes_stdin=closes)
 
     def read(self, process: str, offset: int) -> Output:
         """Return a process's output, or none after a few seconds.
@@ -245,11 +260,34 @@ class Session:
         output = Output(chunks=(), next_offset=process.offset)
         try:
             while output.end is None:
-                yield (output := self.read(process.id, output.next_offset))
+                offset = output.next_offset
+                output = self.read(process.id, offset)
+                if (turn := self._try_transfer("output", output.next_offset - offset)) is None:
+                    output = Output(chunks=(), next_offset=offset)  # the executor still has it
+                    turn = self._wait_for_turn("output", protocol.READ_WAIT_SECONDS)
+                with turn or contextlib.nullcontext():
+                    yield output
         except GeneratorExit:
             if output.end is None:
                 self.abandon(process)
             raise
+
+    def _try_transfer(self, direction: str, size: int) -> contextlib.ExitStack | None:
+        """Reserve memory for a chunk, or return None if the payer's other transfers have taken it."""
+        try:
+            charged = size if size > _SMALL_TRANSFER_BYTES else 0
+            return _TRANSFER_MEMORY.reserve(f"{direction} of {self.payer}", charged)
+        except OverBudget:
+            return None
+
+    def _wait_for_turn(self, direction: str, timeout: float) -> contextlib.ExitStack | None:
+        """Reserve memory for the largest chunk, or return None after ``timeout`` seconds."""
+        deadline = self._clock.monotonic() + timeout
+        while (turn := self._try_transfer(direction, 2 * MAX_CHUNK_BYTES)) is None:
+            if self._clock.monotonic() >= deadline:
+                break
+            self._clock.wait_event(threading.Event(), _TRANSFER_POLL_SECONDS)
+        return turn
 
     def abandon(self, process: ProcessInfo) -> None:
         """Say that nobody reads a process's output any more."""
@@ -277,10 +315,11 @@ class Session:
         with contextlib.closing(self.follow(helper)) as outputs:
             for output in outputs:
                 message += b"".join(data for stream, data in output.chunks if stream == "stderr")
+                message = message[:_MAX_HELPER_ERROR_BYTES]
                 data = b"".join(data for stream, data in output.chunks if stream == "stdout")
                 if output.end is not None and output.end.exit_code != 0:
                     text = (
-                        message[:1000].decode("utf-8", "replace")
+                        message.decode("utf-8", "replace")
                         or f"It ended with {output.end.describe()}"
                     )
                     raise _ERRORS_BY_ERRNO.get(output.end.exit_code or 0, Invalid)(f"{text}.")
@@ -300,18 +339,17 @@ class Session:
             raise
         return [decode_line(line, FileInfo) for line in text.splitlines()]
 
-    def _communicate(self, helper: ProcessInfo, stdin: Iterable[bytes] | None) -> bytearray:
+    def _communicate(self, helper: ProcessInfo, stdin: Iterable[bytes] | None) -> bytes:
         try:
             if stdin is not None:
                 self.write(helper.id, stdin, closes=True)
         except Invalid:  # it has failed or is stuck, and its output says which
             self.abandon(helper)
-        text = bytearray()
-        for data in self.stream_helper(helper):
-            text += data
-            if len(text) > _MAX_HELPER_OUTPUT_BYTES:
-                raise TooLarge("There are too many files. List fewer at once.")
-        return text
+        buffer = Buffer(self.payer, _MAX_HELPER_OUTPUT_BYTES, "List fewer files at once.")
+        with contextlib.closing(buffer):
+            for data in self.stream_helper(helper):
+                buffer.append(data)
+            return buffer.take()
 
     def read_file(self, path: str) -> tuple[int, Generator[bytes]]:
         """Return a file's size in bytes and its content. The size is 0 if it is unknown, as in /proc.
@@ -334,23 +372,22 @@ def decode_line(line: bytes | bytearray, line_type: type[T]) -> T:
     """Return a line of a helper's output, which a process of the workspace can have tampered with."""
     try:
         return msgspec.json.decode(line, type=line_type)
-    except (msgspec.DecodeError, RecursionError) as error:
+    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
         raise Invalid("A process of the workspace has disturbed the operation.") from error
 
 
-def split_lines(chunks: Iterable[bytes]) -> Generator[bytes]:
-    """Yield each line, and b"" for a chunk that completes none. Raises TooLarge for an endless one."""
-    pending = bytearray()
-    for chunk in chunks:
-        *lines, rest = chunk.split(b"\n")
-        if lines:
-            lines[0], pending = bytes(pending) + lines[0], bytearray()
-        pending += rest
-        if len(pending) > _MAX_HELPER_OUTPUT_BYTES:
-            raise TooLarge(
-                f"A result has more than {_MAX_HELPER_OUTPUT_BYTES >> 20} MiB. Write it to a file."
-            )
-        yield from lines or [b""]
+def split_lines(chunks: Iterable[bytes], payer: str) -> Generator[bytes]:
+    """Yield each line, and b"" for a chunk that completes none. Raises TooLarge or OverBudget."""
+    pending = Buffer(payer, _MAX_HELPER_OUTPUT_BYTES, "Write a large result to a file.")
+    with contextlib.closing(pending):
+        for chunk in chunks:
+            *lines, rest = chunk.split(b"\n")
+            if lines:
+                lines[0] = pending.take() + lines[0]
+            pending.append(rest)
+            with REQUEST_MEMORY.reserve(payer, sum(map(len, lines))):
+                yield from lines or [b""]
+            lines.clear()
 
 
 def check_variables(env: Mapping[str, str]) -> None:

@@ -16,9 +16,14 @@ service Workspaces {
   binary place_workspace(1: string workspace_id) throws (1: accord.Fault fault)
   void put_snapshot(1: binary snapshot) throws (1: accord.Fault fault)
   binary list_snapshots(1: string user, 2: string name) throws (1: accord.Fault fault)
+  binary get_snapshot(1: string user, 2: string name, 3: string snapshot_id) throws (1: accord.Fault fault)
   void delete_snapshot(1: string user, 2: string name, 3: string snapshot_id) throws (1: accord.Fault fault)
   binary open_workspace(1: string executor, 2: string workspace_id, 3: i64 generation) throws (1: accord.Fault fault)
   binary update_workspaces(1: string executor, 2: binary updates) throws (1: accord.Fault fault)
+
+  binary add_grant(1: string workspace_id, 2: binary grant) throws (1: accord.Fault fault)
+  binary list_grants(1: string workspace_id) throws (1: accord.Fault fault)
+  string find_signer(1: binary address) throws (1: accord.Fault fault)
 
   binary relay_call(1: binary call, 2: double wait) throws (1: accord.Fault fault)
   binary deliver_call(1: binary call, 2: double wait) throws (1: accord.Fault fault)

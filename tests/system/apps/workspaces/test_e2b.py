@@ -12,7 +12,7 @@ import subprocess
 import sys
 import threading
 from collections.abc import Iterator
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 
 import e2b
 import httpx
@@ -48,6 +48,14 @@ COOKIE_SERVER = """python3 -c '
 from wsgiref.simple_server import make_server
 make_server("", 8000, lambda _, start: start("200 OK", [("Set-Cookie", "a=b")]) and []).serve_forever()'
 """
+ECHO_SERVER = """python3 -c '
+import http.server as h
+class Echo(h.BaseHTTPRequestHandler):
+    def do_GET(self):
+        self.wfile.write(b"HTTP/1.0 200 OK\\r\\n\\r\\n" + bytes(self.headers))
+h.ThreadingHTTPServer(("", 8000), Echo).serve_forever()' >/dev/null 2>&1 &
+until curl -s localhost:8000; do :; done
+"""
 OVER_TLS = """
 import httpx, os
 from e2b_code_interpreter import Sandbox
@@ -76,6 +84,7 @@ def server(tmp_path_factory: pytest.TempPathFactory, registry: str) -> Iterator[
         tmp_path_factory.mktemp("e2b"),
         ["--compat", "--tls", "--gateway-tokens"],
         ACCORD_WORKSPACES_DOMAIN=DOMAIN,
+        ACCORD_SANDBOX_ALLOWED_HOSTS=f"{registry},127.0.0.1",
         ACCORD_WORKSPACES_REGISTRIES=f"docker.io={registry}",
     )
     create_token(running, "admin", "admin")
@@ -112,6 +121,8 @@ def test_commands_files_terminals_and_code_work():
         box.files.write("dir/data", data := os.urandom(1 << 20))
         assert box.files.read("dir/data", format="bytes") == data
         assert [entry.name for entry in box.files.list("dir")] == ["data"]
+        box.files.write_files([{"path": "a", "data": ""}, {"path": "b", "data": "\r\n--\r"}])
+        assert [box.files.read(name, format="bytes") for name in "ab"] == [b"", b"\r\n--\r"]
         terminal, screen = box.pty.create(e2b.PtySize(rows=30, cols=99)), bytearray()
         box.pty.send_stdin(terminal.pid, b"stty size; exit\n")
         terminal.wait(on_pty=screen.extend)
@@ -160,6 +171,79 @@ def test_a_build_copies_files_as_a_dockerfile_does(tmp_path):
             f"/app/{name}"
             for name in ("-b.txt", ".a.txt", "real/c", "texts/-b.txt", "texts/.a.txt")
         ]
+
+
+def test_build_steps_are_cached_for_each_user(server):
+    def build(last_step: str, *, skip_cache: bool = False, api_key: str | None = None) -> list[str]:
+        stamp = "cat /proc/sys/kernel/random/uuid >> /tmp/stamps"
+        steps = (
+            e2b.Template().from_template("base").run_cmd(stamp).run_cmd(f"{stamp} # {last_step}")
+        )
+        e2b.Template.build(steps, "stamped", skip_cache=skip_cache, api_key=api_key)
+        with Sandbox.create("stamped", api_key=api_key) as box:
+            return box.files.read("/tmp/stamps").split()
+
+    first = build("a")
+    assert build("a") == first
+    assert [stamp in first for stamp in build("b")] == [True, False]
+    assert not {*build("a", api_key=create_token(server, "other", "submitter"))} & {*first}
+    rebuilt = build("a", skip_cache=True)
+    assert not {*rebuilt} & {*first}
+    assert build("b")[0] == rebuilt[0]
+
+
+def test_a_running_sandbox_can_narrow_its_network(registry):
+    with Sandbox.create(allow_internet_access=False) as box:
+
+        def is_reachable() -> bool:
+            command = f"curl -s --noproxy '' http://{registry}/v2/ || echo failed"
+            return {"{}": True, "failed": False}[box.commands.run(command).stdout.strip()]
+
+        assert not is_reachable()
+        box.update_network({})
+        assert is_reachable()
+        box.update_network({"allow_out": ["example.org"], "deny_out": ["0.0.0.0/0"]})
+        assert not is_reachable()
+        box.update_network({"allow_out": ["127.0.0.0/8"], "deny_out": ["0.0.0.0/0"]})
+        assert is_reachable()
+        box.update_network({"allow_internet_access": False})
+        box.pause(keep_memory=False)
+        box.connect()
+        assert not is_reachable()
+
+
+def test_ports_are_private_in_accords_own_api_and_get_no_token(server, token):
+    bearer = {"Authorization": f"Bearer {token}"}
+    with httpx.Client(base_url=server.url, trust_env=False, timeout=60) as http:
+        created = http.post("/api/v1/workspaces", json={}, headers=bearer).json()
+        with Sandbox.connect(created["id"]) as box:
+            box.commands.run(ECHO_SERVER)
+            http.headers.update({"E2b-Sandbox-Id": box.sandbox_id, "E2b-Sandbox-Port": "8000"})
+            assert http.get("/").status_code == 401
+            http.headers["E2B-Traffic-Access-Token"] = box.traffic_access_token or ""
+            assert (
+                "Bearer its-own" in http.get("/", headers={"Authorization": "Bearer its-own"}).text
+            )
+            assert token not in http.get("/", headers={**bearer, "X-API-Key": token}).text
+            assert "Basic" not in http.get("/", auth=("ann", token)).text
+
+
+def test_visitors_cannot_lock_the_owner_out(server):
+    with Sandbox.create() as box, ExitStack() as stack:
+        box.commands.run(ECHO_SERVER)
+        headers = {"E2b-Sandbox-Id": box.sandbox_id, "E2b-Sandbox-Port": "8000"}
+        lines = [
+            "POST / HTTP/1.1",
+            "Host: a",
+            "Content-Length: 9",
+            *map(": ".join, headers.items()),
+        ]
+        address = ("localhost", int(server.url.rpartition(":")[2]))
+        visitors = [stack.enter_context(socket.create_connection(address)) for _ in range(33)]
+        for visitor in visitors:
+            visitor.sendall("\r\n".join([*lines, "", ""]).encode())
+        assert b" 429 " in select.select(visitors, [], [], 60)[0][0].recv(100)
+        assert box.commands.run("echo mine").stdout == "mine\n"
 
 
 def test_a_file_named_like_a_standard_module_does_not_break_code():

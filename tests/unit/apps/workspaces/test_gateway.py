@@ -17,7 +17,7 @@ def test_a_build_does_not_bring_back_its_deleted_template(site):
     deleted = Snapshot(user=LOCAL_USER, name="deleted", id="1")
     recipe = Recipe(image="", template="missing", steps=(), start_commands=())
     with pytest.raises(NotFound):
-        Build(services, deleted, recipe).start()
+        Build(services, deleted, recipe, "").start()
     assert not list_snapshots(services, LOCAL_USER)
 
 

@@ -8,6 +8,7 @@ import signal
 from collections.abc import Iterator
 from typing import Any
 
+import msgspec
 from flask import Blueprint, Response, g, request, stream_with_context
 
 from accord.apps.workspaces import protocol
@@ -22,6 +23,13 @@ from accord.sandbox.launch.code_bundle import read_source
 blueprint = Blueprint("code", __name__)
 _TAG_PREFIX, _DEFAULT_CONTEXT = "context/", "default"
 _KERNEL_SOURCE = read_source("accord.apps.workspaces.guest.kernel")
+_EVENT_FIELDS = (
+    *("execution_count", "name", "value", "traceback", "is_main_result", "text", "html"),
+    *("markdown", "svg", "png", "jpeg", "pdf", "latex", "json", "javascript"),
+)
+_Event = msgspec.defstruct(
+    "_Event", [("type", str), *((name, msgspec.Raw, msgspec.Raw()) for name in _EVENT_FIELDS)]
+)
 
 
 class _Request(Body, rename=None):
@@ -88,9 +96,10 @@ def execute() -> Response:
         try:
             for event in _read_events(session, kernel, request_id):
                 is_running = bool(event) or is_running
+                g.check_access()
                 if not event and is_disconnected():
                     return
-                yield json.dumps(event).encode() + b"\n" if event else b""
+                yield msgspec.json.encode(event) + b"\n" if event else b""
             is_running = False
         except AccordError as error:
             is_running = False
@@ -110,18 +119,21 @@ def _read_events(
     """Yield a cell's events as E2B has them, and {} while there are none. Then store the file changes."""
     chunks = (b"".join(data for _, data in output.chunks) for output in session.follow(kernel))
     last_text = b""
-    for line in split_lines(chunks):
+    for line in split_lines(chunks, session.payer):
         if not line.startswith(b'{"id": "%s"' % request_id.encode()):
             last_text = line[:500] if line and line[:1] != b"{" else last_text
             yield {}
             continue
-        event = decode_line(line, dict[str, Any])
-        del event["id"]
-        if event.get("type") == "end":
+        # The values stay encoded: as objects, a cell's result could take thirty times its size.
+        fields = msgspec.structs.asdict(decode_line(line, _Event))
+        event = {name: value for name, value in fields.items() if value}
+        if fields["type"] == "end":
             break
-        if event.get("type") in ("stdout", "stderr"):
+        if fields["type"] in ("stdout", "stderr"):
             event["timestamp"] = int(1e9 * g.services.clock.now())
-        yield {**event, "type": "number_of_executions"} if event.get("type") == "count" else event
+        if fields["type"] == "count":
+            event["type"] = "number_of_executions"
+        yield event
     else:
         value = "The context's process has ended, and its variables are lost. "
         value += last_text.decode("utf-8", "replace")

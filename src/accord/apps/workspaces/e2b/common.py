@@ -2,16 +2,19 @@
 
 from __future__ import annotations
 
+import contextlib
 import datetime
 from typing import TypeVar
 
 import msgspec
-from flask import Response, request
+from flask import Response, g, request
 from werkzeug.exceptions import HTTPException
 
 from accord.apps.workspaces.session import NoRoom
 from accord.core.model.errors import AccordError, Invalid
 from accord.gateway.api.responses import plain_json_response
+from accord.gateway.buffers import REQUEST_MEMORY, Buffer, OverBudget
+from accord.gateway.http.auth import current_caller
 from accord.gateway.http.errors import STATUS_BY_CODE
 
 T = TypeVar("T")
@@ -20,8 +23,13 @@ ENVD_VERSION = "0.6.13"
 ENVD_PORT, CODE_PORT = 49983, 49999
 UPLOAD_PATH = "/e2b-uploads/"
 UPLOADS_NAME = ".uploads"
-"""The snapshots of this name, which no user can choose, each hold an archive for a build."""
+"""The snapshots of this name, which no user can choose, each hold an archive for a build.
+
+Their two tags are the secret of the upload's address, and the SHA-256 of the token that asked for it.
+"""
 _MAX_BODY_BYTES = 4 << 20
+_COPIES_PER_BODY = 3
+"""A body is decoded, and encoded again for the executor and for the judicator."""
 
 
 class Body(msgspec.Struct, rename="camel", forbid_unknown_fields=True, kw_only=True):
@@ -35,20 +43,29 @@ def parse_body(body_type: type[T], data: bytes | None = None) -> T:
         return msgspec.json.decode(
             data if data.strip() not in (b"", b"null") else b"{}", type=body_type
         )
-    except (msgspec.DecodeError, RecursionError) as error:
+    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
         raise Invalid(f"Accord does not support this request: {error}.") from error
 
 
 def read_body() -> bytes:
-    """Raises Invalid if it is too large."""
-    data = bytearray()
-    while chunk := request.stream.read(64 << 10):
-        data += chunk
-        if len(data) > _MAX_BODY_BYTES:
-            raise Invalid(
-                f"A request can have {_MAX_BODY_BYTES >> 20} MiB. Send large data as a file."
-            )
-    return bytes(data)
+    """Return the request's body, whose size stays reserved until its end. Raises TooLarge or OverBudget."""
+    payer = g.session.payer if "session" in g else current_caller().user
+    with contextlib.closing(Buffer(payer, _MAX_BODY_BYTES, "Send large data as a file.")) as buffer:
+        while chunk := request.stream.read(64 << 10):
+            buffer.append(chunk)
+        data = buffer.take()
+    hold_until_request_ends(REQUEST_MEMORY.reserve(payer, _COPIES_PER_BODY * len(data)))
+    return data
+
+
+def hold_until_request_ends(resource: contextlib.AbstractContextManager[object]) -> None:
+    """Enter a context that ``release_request`` leaves, once the response has been streamed."""
+    g.setdefault("e2b_resources", contextlib.ExitStack()).enter_context(resource)
+
+
+def release_request(_error: BaseException | None) -> None:
+    """Release what the request holds. Flask calls this at teardown."""
+    g.pop("e2b_resources", contextlib.ExitStack()).close()
 
 
 def format_time(seconds: float) -> str:
@@ -63,6 +80,8 @@ def describe_error(error: AccordError | HTTPException) -> tuple[int, str]:
         return error.code or 500, error.description or error.name
     if isinstance(error, NoRoom):  # Harbor waits for a slot if it finds these words
         return 429, f"You have reached the maximum number of concurrent sandboxes. {error.message}"
+    if isinstance(error, OverBudget):
+        return 429, error.message
     status = STATUS_BY_CODE.get(error.code, 500)
     return 400 if status == 422 else status, error.message
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from datetime import datetime
 from typing import Annotated, Any
 from urllib.parse import parse_qsl, quote, unquote
@@ -12,7 +12,7 @@ from flask import Blueprint, Response, request
 from msgspec.structs import replace
 from werkzeug.exceptions import HTTPException
 
-from accord.apps.workspaces import builds, services
+from accord.apps.workspaces import access, builds, services
 from accord.apps.workspaces.e2b.common import (
     ENVD_VERSION,
     UPLOAD_PATH,
@@ -22,6 +22,7 @@ from accord.apps.workspaces.e2b.common import (
     error_response,
     format_time,
     parse_body,
+    release_request,
 )
 from accord.apps.workspaces.interface import WorkspaceCalls
 from accord.apps.workspaces.model import (
@@ -35,14 +36,15 @@ from accord.apps.workspaces.model import (
     Workspace,
 )
 from accord.apps.workspaces.protocol import Measure, Usage
+from accord.apps.workspaces.session import Session
 from accord.core.model.errors import AccordError, Invalid, NotDone, NotFound, NotSupported
 from accord.core.model.limits import MIB
 from accord.core.model.network import ALL_ADDRESSES, NetworkRules
-from accord.core.model.user import Role
 from accord.gateway.api.responses import plain_json_response
 from accord.gateway.http.auth import current_caller, current_services
 
 blueprint = Blueprint("e2b", __name__)
+blueprint.teardown_request(release_request)
 RESTARTS_KEY = "accord.restarts"
 """In a sandbox's metadata, once it has been restarted."""
 _UPLOAD_TTL_SECONDS = 86400.0
@@ -112,22 +114,35 @@ class _Copy(Body):
     count: Annotated[int, msgspec.Meta(ge=1, le=100)] = 1
     timeout: float | None = None
 
+    def needs_processes(self, session: Session) -> bool:
+        """Older clients cannot ask for a copy without memory, so the sandbox's metadata can."""
+        return self.memory and session.workspace.metadata.get("accord.copies") != "files"
+
 
 def _describe(workspace: Workspace) -> dict[str, Any]:
+    """Return a sandbox's details, with the caller's credentials for it."""
+    details = {
+        **_summarize(workspace),
+        "network": {
+            "allowPublicTraffic": not workspace.has_private_ports,
+            "allowOut": workspace.network_rules.allow,
+            "denyOut": workspace.network_rules.deny if workspace.network else [ALL_ADDRESSES],
+        },
+    }
+    if grant := access.issue_grant(workspace.id):
+        details |= {"envdAccessToken": grant.secret, "trafficAccessToken": grant.port_token}
+    return details
+
+
+def _summarize(workspace: Workspace) -> dict[str, Any]:
     context = current_services()
     domain, port = context.settings.workspaces.domain, request.host.partition(":")[2]
     restarts = {RESTARTS_KEY: str(workspace.restart_count)} if workspace.restart_count else {}
-    may_use = current_caller().role.includes(Role.SUBMITTER)
     return {
         "sandboxID": workspace.id,
         "templateID": workspace.template,
         "clientID": "accord",
         "envdVersion": ENVD_VERSION,
-        **(
-            {"envdAccessToken": workspace.secret, "trafficAccessToken": workspace.port_token}
-            if may_use
-            else {}
-        ),
         **({"domain": domain + f":{port}" * port.isdigit()} if domain else {}),
         "startedAt": format_time(workspace.created_at),
         "endAt": format_time(workspace.expires_at),
@@ -138,11 +153,6 @@ def _describe(workspace: Workspace) -> dict[str, Any]:
         "memoryMB": workspace.setup.memory // MIB,
         "diskSizeMB": context.settings.workspaces.disk_bytes // MIB,
         "metadata": {**workspace.metadata, **restarts},
-        "network": {
-            "allowPublicTraffic": not workspace.has_private_ports,
-            "allowOut": workspace.network_rules.allow,
-            "denyOut": workspace.network_rules.deny if workspace.network else [ALL_ADDRESSES],
-        },
         "lifecycle": {
             "onTimeout": "kill" if workspace.on_timeout is Expiry.KILL else "pause",
             "autoResume": workspace.resumes_on_request,
@@ -154,6 +164,7 @@ def _describe(workspace: Workspace) -> dict[str, Any]:
 @blueprint.post("/v2/sandboxes")
 def create() -> Response:
     """Create a sandbox. With internet access, it can reach only the hosts in ``sandbox.allowed_hosts``."""
+    access.require_permission()
     body, context, user = parse_body(_NewSandbox), current_services(), current_caller().user
     network = body.network or _Network()
     if RESTARTS_KEY in body.metadata:
@@ -190,7 +201,7 @@ def list_sandboxes() -> Response:
     after = _parse_time(get("startedAfter", "1970-01-01T00:00:00Z"))
     items = [
         item
-        for item in map(_describe, services.list_own_workspaces())
+        for item in map(_summarize, services.list_own_workspaces())
         if item["state"] in states
         and metadata.items() <= item["metadata"].items()
         and get("template", item["templateID"])
@@ -235,7 +246,7 @@ def show(sandbox_id: str) -> Response:
 @blueprint.delete("/sandboxes/<sandbox_id>")
 def kill(sandbox_id: str) -> Response:
     """Delete a sandbox."""
-    services.open_session(sandbox_id).delete()
+    services.delete_workspace(sandbox_id)
     return Response(status=204)
 
 
@@ -270,7 +281,7 @@ def update_network(sandbox_id: str) -> Response:
     """Replace a sandbox's network rules. Open connections that the new rules deny are cut."""
     session = services.open_session(sandbox_id)
     body = parse_body(_NetworkUpdate)
-    with services.hold_stream(session.workspace.user):
+    with services.hold_session(session):
         services.set_network_rules(
             session, body.to_rules(allows_internet=body.allow_internet_access)
         )
@@ -291,8 +302,8 @@ def pause(sandbox_id: str) -> Response:
 def fork(sandbox_id: str) -> Response:
     """Create copies of a sandbox that has no processes."""
     session, body, results = services.open_session(sandbox_id), parse_body(_Copy), []
-    with services.hold_stream(session.workspace.user):
-        setup = services.capture_setup(session, needs_processes=body.memory)
+    with services.hold_session(session):
+        setup = services.capture_setup(session, needs_processes=body.needs_processes(session))
         for _ in range(body.count):
             try:
                 results.append(
@@ -338,7 +349,9 @@ def _describe_snapshot(snapshot: Snapshot) -> dict[str, Any]:
 def create_snapshot(sandbox_id: str) -> Response:
     """Store the files of a sandbox."""
     session, body = services.open_session(sandbox_id), parse_body(_Copy)
-    snapshot = services.take_snapshot(session, body.name, needs_processes=body.memory)
+    snapshot = services.take_snapshot(
+        session, body.name, needs_processes=body.needs_processes(session)
+    )
     return plain_json_response(_describe_snapshot(snapshot), 201)
 
 
@@ -371,7 +384,7 @@ def delete_template(template_id: str) -> Response:
 class _NewTemplate(Body):
     name: str = ""
     alias: str = ""
-    tags: tuple[str, ...] = ()
+    tags: Annotated[tuple[str, ...], msgspec.Meta(max_length=16)] = ()
     cpu_count: _Size | None = None
     memory_mb: _Size | None = _memory_field
     min_free_disk_mb: _Size = 0
@@ -382,7 +395,6 @@ class _Step(Body):
     args: tuple[str, ...] = ()
     files_hash: str = ""
     force: bool | None = None
-    """No step is ever cached."""
     force_upload: bool | None = None
     resolve_symlinks: bool | None = None
     gzip: bool | None = None
@@ -392,22 +404,24 @@ class _Recipe(Body):
     from_image: str | None = None
     from_template: str | None = None
     force: bool | None = None
-    steps: tuple[_Step, ...] = ()
+    steps: Annotated[tuple[_Step, ...], msgspec.Meta(max_length=1000)] = ()
     start_cmd: str | None = None
     ready_cmd: str | None = None
 
 
 def _find_snapshots(name: str) -> Sequence[Snapshot]:
-    is_valid = name == UPLOADS_NAME or services.NAME_PATTERN.fullmatch(name)
-    return (
-        services.list_snapshots(current_services(), current_caller().user, name) if is_valid else ()
-    )
+    if not services.NAME_PATTERN.fullmatch(name):
+        return ()
+    return services.list_snapshots(current_services(), current_caller().user, name)
+
+
+def _find_snapshot(name: str, snapshot_id: str) -> Snapshot | None:
+    return services.find_snapshot(current_services(), current_caller().user, name, snapshot_id)
 
 
 def _find_build(name: str, build_id: str) -> Snapshot:
-    for snapshot in _find_snapshots(name) if name != UPLOADS_NAME else ():
-        if snapshot.id == build_id:
-            return snapshot
+    if services.NAME_PATTERN.fullmatch(name) and (snapshot := _find_snapshot(name, build_id)):
+        return snapshot
     raise NotFound("The build was not found. One that does not succeed is deleted.")
 
 
@@ -429,7 +443,7 @@ def list_tags(name: str) -> Response:
     usable = [
         s for s in _find_snapshots(name) if s.is_ready or (s.log and not _describe_failure(s, now))
     ]
-    if not usable or name == UPLOADS_NAME:
+    if not usable:
         raise NotFound(f"The template {name[:200]} was not found.")
     tags = {
         tag: {"tag": tag, "buildID": snapshot.id, "createdAt": format_time(snapshot.created_at)}
@@ -442,6 +456,7 @@ def list_tags(name: str) -> Response:
 @blueprint.post("/v3/templates")
 def create_template() -> Response:
     """Reserve a build. Its files and steps follow."""
+    access.require_permission()
     body, context = parse_body(_NewTemplate), current_services()
     name, tags = services.parse_name(body.name or body.alias)
     tags += tuple(services.parse_name(f"{name}:{tag}")[1][0] for tag in body.tags)
@@ -471,13 +486,15 @@ def create_template() -> Response:
 @blueprint.get("/templates/<_name>/files/<files_hash>")
 def offer_upload(_name: str, files_hash: str) -> Response:
     """Tell whether an archive is there, and where to send it. That address is its only credential."""
-    current_caller().require_role(Role.SUBMITTER)
+    access.require_permission()
     context, user = current_services(), current_caller().user
-    secret = context.ids.random_string()
-    fresh = Snapshot(
-        user=user, name=UPLOADS_NAME, id=services.parse_name(files_hash)[0], tags=(secret,)
+    upload_id = services.parse_name(files_hash)[0]
+    upload = _find_snapshot(UPLOADS_NAME, upload_id) or Snapshot(
+        user=user, name=UPLOADS_NAME, id=upload_id
     )
-    upload = next((s for s in _find_snapshots(UPLOADS_NAME) if s.id == fresh.id), fresh)
+    source = access.get_request_source()
+    if upload.tags[1:] != (source,):
+        upload = replace(upload, tags=(context.ids.random_string(), source))
     _put(replace(upload, expires_at=context.clock.now() + _UPLOAD_TTL_SECONDS))
     gateway = context.settings.gateway
     scheme = "https" if gateway.uses_https and request.host.startswith("api.") else request.scheme
@@ -489,38 +506,41 @@ def offer_upload(_name: str, files_hash: str) -> Response:
 @blueprint.post("/v2/templates/<name>/builds/<build_id>")
 def start_build(name: str, build_id: str) -> Response:
     """Start a reserved build."""
+    access.require_permission()
     snapshot, body = _find_build(name, build_id), parse_body(_Recipe)
     if snapshot.log:
         raise Invalid("This build has been started already.")
-    archives = {
-        upload.id: upload.setup.layers[0]
-        for upload in _find_snapshots(UPLOADS_NAME)
-        if upload.setup.layers
-    }
     commands = (body.start_cmd or "", body.ready_cmd or "")
     recipe = builds.Recipe(
         image=body.from_image or "",
         template=body.from_template or services.DEFAULT_TEMPLATES[0],
-        steps=[_convert_step(step, archives) for step in body.steps],
+        steps=[_convert_step(step) for step in body.steps],
         start_commands=commands if any(commands) else (),
+        skips_cache=bool(body.force),
     )
-    builds.Build(current_services(), snapshot, recipe).start()
+    builds.Build(current_services(), snapshot, recipe, access.get_request_source()).start()
     return Response(status=202)
 
 
-def _convert_step(step: _Step, archives: Mapping[str, Any]) -> builds.Step:
+def _convert_step(step: _Step) -> builds.Step:
     if step.type not in ("RUN", "COPY", "ENV", "WORKDIR", "USER"):
         raise NotSupported(f"A build cannot have the step {step.type[:50]}.")
-    if step.type == "COPY" and step.files_hash not in archives:
-        raise Invalid("The files of a COPY step have not been uploaded.")
-    return builds.Step(kind=step.type, args=step.args, archive=archives.get(step.files_hash))
+    archive = None
+    if step.type == "COPY":
+        upload = _find_snapshot(UPLOADS_NAME, step.files_hash)
+        if upload is None or not upload.setup.layers:
+            raise Invalid("The files of a COPY step have not been uploaded.")
+        archive = upload.setup.layers[0]
+    return builds.Step(
+        kind=step.type, args=step.args, archive=archive, skips_cache=bool(step.force)
+    )
 
 
 def _describe_failure(snapshot: Snapshot, now: float) -> str:
-    is_abandoned = snapshot.expires_at is not None and snapshot.expires_at < now
-    return (
-        snapshot.error or "The gateway that ran the build has stopped. Build again." * is_abandoned
-    )
+    """Return why a build has failed, or "" if it has not."""
+    if not snapshot.error and snapshot.expires_at is not None and snapshot.expires_at < now:
+        return "The gateway that ran the build has stopped. Build again."
+    return snapshot.error
 
 
 @blueprint.get("/templates/<name>/builds/<build_id>/status")

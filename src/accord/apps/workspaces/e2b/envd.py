@@ -11,13 +11,14 @@ import signal
 import stat
 import struct
 import zlib
-from collections.abc import Callable, Generator, Iterable
+from collections.abc import Callable, Generator, Iterable, Iterator
 from functools import partial
 from typing import IO, Annotated, Any
 
 import msgspec
 from flask import Blueprint, Response, g, request, stream_with_context
 from werkzeug.exceptions import BadRequest, GatewayTimeout, HTTPException
+from werkzeug.sansio import multipart
 
 from accord.apps.workspaces import protocol
 from accord.apps.workspaces.e2b.common import (
@@ -37,6 +38,7 @@ from accord.apps.workspaces.session import (
 )
 from accord.core.model.errors import AccordError, Invalid, NameTaken, NotDone, NotFound
 from accord.gateway.api.responses import plain_json_response
+from accord.gateway.buffers import REQUEST_MEMORY, Buffer
 from accord.gateway.http.slow_clients import IS_DISCONNECTED_KEY
 
 blueprint = Blueprint("envd", __name__)
@@ -44,6 +46,8 @@ _XATTR_PREFIX, _METADATA_HEADER_PREFIX = "user.e2b.", "x-metadata-"
 _ENVELOPE = struct.Struct("!BI")
 _END_OF_STREAM_FLAG = 2
 _CHUNK_BYTES = 64 << 10
+_MAX_LIST_BYTES = 32 << 20
+_MAX_FORM_PARTS = 10_000
 _CONNECT_CODES = {
     400: "invalid_argument",
     401: "unauthenticated",
@@ -105,6 +109,7 @@ def _stream(make_messages: Callable[[], Generator[dict[str, Any]]]) -> Response:
         try:
             with contextlib.closing(make_messages()) as messages:
                 for message in messages:
+                    g.check_access()
                     if "keepalive" in message.get("event", message) and is_disconnected():
                         return
                     yield envelope(message)
@@ -126,8 +131,8 @@ def _stream(make_messages: Callable[[], Generator[dict[str, Any]]]) -> Response:
 
 
 class _Size(Body):
-    cols: int = 80
-    rows: int = 24
+    cols: Annotated[int, msgspec.Meta(ge=0, le=0xFFFF)] = 80
+    rows: Annotated[int, msgspec.Meta(ge=0, le=0xFFFF)] = 24
 
 
 class _Pty(Body):
@@ -321,10 +326,12 @@ def change_files(method: str) -> Response:
         "ListDir": ["list", body.depth or 1],
     }
     name, *arguments = helpers[method]
-    entries = [*map(_describe_entry, _session().run_helper(name, path, *arguments))]
+    entries = map(_describe_entry, _session().run_helper(name, path, *arguments))
     if method == "ListDir":
-        return plain_json_response({"entries": entries})
-    return plain_json_response({"entry": entries[0]} if entries else {})
+        return _respond_with_list(b'{"entries":[', entries, b"]}")
+    if entry := next(entries, None):
+        return _respond_with_list(b'{"entry":', [entry], b"}")
+    return plain_json_response({})
 
 
 def _describe_event(line: bytes, *, has_entry: bool) -> dict[str, Any]:
@@ -340,7 +347,7 @@ def watch_directory() -> Response:
 
     def watch() -> Generator[dict[str, Any]]:
         helper = _session().start_helper("watch", _resolve(body.path), body.recursive)
-        lines = split_lines(_session().stream_helper(helper))
+        lines = split_lines(_session().stream_helper(helper), _session().payer)
         next(filter(None, lines), None)  # the watch is set up
         g.has_started = True
         yield {"start": {}}
@@ -362,7 +369,8 @@ def create_watcher() -> Response:
     while not (output := session.read(helper.id, 0)).chunks and not output.end:
         continue
     if output.end or output.chunks[0][0] != "stdout":
-        b"".join(session.stream_helper(helper))  # raises its error
+        for _ in session.stream_helper(helper):  # raises its error
+            continue
     return plain_json_response({"watcherId": f"{helper.id}.{int(body.include_entry)}"})
 
 
@@ -402,39 +410,77 @@ def download() -> Response:
 @blueprint.post("/files")
 def upload() -> Response:
     """Write one or several files."""
-    path = request.args.get("path")
     pairs = (
         (name.lower(), value)
         for name, value in request.headers
         if name.lower().startswith(_METADATA_HEADER_PREFIX)
     )
     metadata = {name[len(_METADATA_HEADER_PREFIX) :]: value for name, value in pairs}
-    if request.mimetype == "multipart/form-data":
-        files = [
-            (path or part.filename or "", _read_chunks(part.stream))
-            for part in request.files.getlist("file")
-        ]
-    else:
-        is_compressed = request.content_encoding == "gzip"
-        files = [
-            (
-                path or "",
-                _decompress(_read_chunks(request.stream))
-                if is_compressed
-                else _read_chunks(request.stream),
-            )
-        ]
-    if not files or not all(name for name, _ in files):
-        raise Invalid("Send a file with a path. In a form, its field has the name 'file'.")
     written = (
         _session().run_helper("write", _resolve(name), _XATTR_PREFIX, metadata, stdin=chunks)
-        for name, chunks in files
+        for name, chunks in _read_files()
     )
     entries = map(_describe_entry, itertools.chain.from_iterable(written))
     names = ("name", "path", "metadata")
-    return plain_json_response(
-        [{"type": "file", **{n: entry[n] for n in names if n in entry}} for entry in entries]
-    )
+    results = ({"type": "file", **{n: entry[n] for n in names if n in entry}} for entry in entries)
+    return _respond_with_list(b"[", results, b"]")
+
+
+def _respond_with_list(start: bytes, items: Iterable[object], end: bytes) -> Response:
+    """Return JSON items between ``start`` and ``end``. Their memory is reserved until they are sent."""
+    payer = _session().payer
+    with contextlib.closing(
+        Buffer(payer, _MAX_LIST_BYTES, "Ask for fewer files at once.")
+    ) as buffer:
+        buffer.append(start)
+        for number, item in enumerate(items):
+            buffer.append((b"," if number else b"") + msgspec.json.encode(item))
+        buffer.append(end)
+        body = buffer.take()
+    response = Response(body, content_type="application/json")
+    response.call_on_close(REQUEST_MEMORY.reserve(payer, len(body)).close)
+    return response
+
+
+def _read_files() -> Iterator[tuple[str, Iterable[bytes]]]:
+    """Yield the path and the content of each uploaded file. Read each content before the next file."""
+    files: Iterable[tuple[str, Iterable[bytes]]]
+    body = _read_chunks(request.stream)
+    if request.content_encoding == "gzip":
+        body = _decompress(body)
+    files = _split_form(body) if request.mimetype == "multipart/form-data" else [("", body)]
+    path = ""
+    for name, content in files:
+        if not (path := request.args.get("path") or name):
+            break
+        yield path, content
+    if not path:
+        raise Invalid("Send a file with a path. In a form, its field has the name 'file'.")
+
+
+def _split_form(body: Iterable[bytes]) -> Iterator[tuple[str, Iterable[bytes]]]:
+    """Stream the files of a form. Flask's parser would first keep them all in memory or on disk."""
+    boundary = request.mimetype_params.get("boundary", "").encode()
+    decoder = multipart.MultipartDecoder(boundary, 2 * _CHUNK_BYTES, max_parts=_MAX_FORM_PARTS)
+    chunks = iter(body)
+
+    def next_event() -> multipart.Event:
+        try:
+            while isinstance(event := decoder.next_event(), multipart.NeedData):
+                decoder.receive_data(next(chunks, None))
+        except ValueError as error:
+            raise BadRequest("The form is malformed or incomplete.") from error
+        return event
+
+    def read_part() -> Iterator[bytes]:
+        while isinstance(event := next_event(), multipart.Data):
+            yield event.data
+            if not event.more_data:
+                return
+
+    while not isinstance(event := next_event(), multipart.Epilogue):
+        if isinstance(event, multipart.File) and event.name == "file":
+            yield event.filename, read_part()
 
 
 def _read_chunks(stream: IO[bytes]) -> Iterable[bytes]:

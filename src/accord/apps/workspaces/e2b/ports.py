@@ -3,17 +3,20 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Generator
+from collections.abc import Generator, Sequence
 from functools import partial
 from urllib.parse import quote
 
 import h11
-from flask import Response, request, stream_with_context
+from flask import Response, g, request, stream_with_context
+from werkzeug.datastructures import Authorization
 from werkzeug.exceptions import BadGateway
 
 from accord.apps.workspaces.e2b.common import error_response
+from accord.apps.workspaces.grants import Grant
 from accord.apps.workspaces.session import Session
-from accord.core.model.errors import Invalid
+from accord.core.model.errors import Invalid, TooLarge
+from accord.core.model.user import hash_token
 from accord.gateway.http.auth import TOKEN_COOKIE
 from accord.gateway.http.slow_clients import IS_DISCONNECTED_KEY
 from accord.sandbox.egress import PROXY_PORT
@@ -28,45 +31,49 @@ _HOP_HEADERS = (
     "upgrade",
     "expect",
 )
+_CREDENTIAL_HEADERS = ("authorization", "x-api-key", "x-auth-token", "x-access-token")
 _OWN_HEADERS = ("e2b-traffic-access-token", "e2b-sandbox-id", "e2b-sandbox-port")
 
 
-def forward(session: Session, port: int, *, has_own_origin: bool) -> Response:
-    """Return the port's response. Without an origin of its own, no browser may run it or take its cookies."""
-    if (
-        "upgrade" in request.headers.get("Connection", "").lower()
-        and "websocket" in request.headers.get("Upgrade", "").lower()
-    ):
+def forward(
+    session: Session, port: int, grants: Sequence[Grant], *, has_own_origin: bool, is_visitor: bool
+) -> Response:
+    """Return the port's response. Without an origin of its own, no browser may run it or take its cookies.
+
+    The program gets neither a secret of ``grants`` nor a token of Accord. A visitor is an anonymous client.
+    """
+    if "websocket" in request.headers.get("Upgrade", "").lower():
         return error_response(501, "Accord does not forward WebSocket connections.")
     if port == PROXY_PORT and session.workspace.network:  # anyone could reach the allowed hosts
         return error_response(403, f"Port {port} is the sandbox's proxy. Serve on another port.")
-    helper, parser = (
-        session.start_helper("connect", port, has_stdin=True),
-        h11.Connection(h11.CLIENT),
-    )
+    if _is_accord_secret(request.args.get("X-Auth-Token", ""), grants):
+        return error_response(400, "The program would see your token. Remove it from the address.")
+    try:
+        helper = session.start_helper("connect", port, has_stdin=True, is_visitor=is_visitor)
+    except TooLarge as error:
+        return error_response(429, error.message)
+    parser = h11.Connection(h11.CLIENT)
     events = _parse(parser, session.stream_helper(helper))
     try:
-        with contextlib.suppress(
-            Invalid
-        ):  # the connection has ended, and the helper's output says why
-            session.write(helper.id, _encode_request(parser))
-        head = next((event for event in events if isinstance(event, h11.Response)), None)
+        with contextlib.ExitStack() as on_failure:
+            on_failure.callback(session.abandon, helper)
+            # If the connection has ended, the helper's output says why.
+            with contextlib.suppress(Invalid):
+                session.write(helper.id, _encode_request(parser, grants))
+            head = next((event for event in events if isinstance(event, h11.Response)), None)
+            on_failure.pop_all()
     except Invalid as error:
         raise BadGateway(
             f"The sandbox is running, but its port is not open. {error.message}"
         ) from error
     except h11.ProtocolError as error:
-        session.abandon(helper)
         raise BadGateway("The request, or the port's response, is not valid HTTP.") from error
     if head is None:
         raise BadGateway("The port has closed the connection without a response.")
     headers = [(name.decode(), value.decode("latin-1")) for name, value in head.headers]
     headers = [pair for pair in headers if _may_pass(*pair, has_own_origin=has_own_origin)]
-    headers += (
-        []
-        if has_own_origin
-        else [("Content-Security-Policy", "sandbox"), ("Cache-Control", "no-store")]
-    )
+    if not has_own_origin:
+        headers += [("Content-Security-Policy", "sandbox"), ("Cache-Control", "no-store")]
 
     def read_body() -> Generator[bytes]:
         with contextlib.closing(events), contextlib.suppress(h11.ProtocolError):  # cut off
@@ -83,17 +90,36 @@ def _may_pass(name: str, value: str, *, has_own_origin: bool) -> bool:
     return name not in (*_HOP_HEADERS, PROXY_USER_HEADER.lower())  # the proxy would believe it
 
 
-def _encode_request(parser: h11.Connection) -> Generator[bytes]:
+def _is_accord_secret(text: str, grants: Sequence[Grant]) -> bool:
+    if any(text == grant.secret for grant in grants):
+        return True
+    return bool(text) and g.services.lookup_token(hash_token(text)) is not None
+
+
+def _carries_accord_secret(name: str, value: str, grants: Sequence[Grant]) -> bool:
+    """Return whether a header has a credential of Accord. A program may use the same headers for its own."""
+    if name not in _CREDENTIAL_HEADERS:
+        return f"{TOKEN_COOKIE}=" in value
+    candidates = [value.strip().rpartition(" ")[2]]
+    credentials = Authorization.from_header(value)
+    if credentials is not None and credentials.type == "basic":
+        candidates = [credentials.username or "", credentials.password or ""]
+    return any(_is_accord_secret(candidate, grants) for candidate in candidates)
+
+
+def _encode_request(parser: h11.Connection, grants: Sequence[Grant]) -> Generator[bytes]:
     target = request.environ.get("REQUEST_URI") or quote(request.full_path, "/?=&%")
     headers = [
         (name.encode(), value.encode("latin-1"))
         for name, value in request.headers
         if name.lower() not in (*_HOP_HEADERS, *_OWN_HEADERS)
         and value
-        and f"{TOKEN_COOKIE}=" not in value
+        and not _carries_accord_secret(name.lower(), value, grants)
     ]
-    is_chunked = "Transfer-Encoding" in request.headers
-    headers += [(b"Connection", b"close"), *[(b"Transfer-Encoding", b"chunked")] * is_chunked]
+    headers.append((b"Connection", b"close"))
+    if "Transfer-Encoding" in request.headers:
+        headers.append((b"Transfer-Encoding", b"chunked"))
+    target = target.encode("latin-1")
     yield parser.send(h11.Request(method=request.method, target=target, headers=headers)) or b""
     for chunk in iter(partial(request.stream.read, 64 << 10), b""):
         yield parser.send(h11.Data(data=chunk)) or b""

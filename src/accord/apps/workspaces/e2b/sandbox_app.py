@@ -5,20 +5,17 @@ They name the sandbox by ``Host: PORT-ID.DOMAIN`` or by two headers, and carry i
 
 from __future__ import annotations
 
-import base64
 import contextlib
-import hashlib
-import hmac
 import re
-import tempfile
 import threading
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from functools import partial
 
 from flask import Flask, Response, g, request
 from msgspec.structs import replace
 from werkzeug.exceptions import HTTPException, Unauthorized
 
+from accord.apps.workspaces import access
 from accord.apps.workspaces import services as workspaces
 from accord.apps.workspaces.e2b import code, envd, ports
 from accord.apps.workspaces.e2b.common import (
@@ -27,24 +24,27 @@ from accord.apps.workspaces.e2b.common import (
     UPLOAD_PATH,
     UPLOADS_NAME,
     error_response,
+    hold_until_request_ends,
+    release_request,
 )
-from accord.apps.workspaces.interface import WorkspaceCalls
-from accord.apps.workspaces.model import Setup, Workspace
+from accord.apps.workspaces.grants import Grant, SignedAddress, is_same_secret
+from accord.apps.workspaces.interface import GrantCalls, WorkspaceCalls
+from accord.apps.workspaces.model import Setup
 from accord.apps.workspaces.session import Session
-from accord.core.model.errors import AccordError, NotDone, NotFound
+from accord.core.model.errors import AccordError, NotDone, NotFound, Unauthenticated, Unavailable
 from accord.core.model.ids import UserName
-from accord.disk import while_room
-from accord.gateway.api.intake.contents import PendingBlobs, ThreadSharing
+from accord.gateway.api.blobs import BlobUpload
 from accord.gateway.api.responses import plain_json_response
 from accord.gateway.app import WsgiApp, uwsgi_chunk_reader
 from accord.gateway.http.auth import Services, needs_tokens
-from accord.gateway.http.fairness import run_in_thread, yield_to_others
 from accord.gateway.http.parsing import Environ, RequestMiddleware, StartResponse
 
 _TARGET_KEY = "accord.sandbox"
 """In the WSGI environ: the sandbox's ID, its port, and whether the host name gave them."""
 _MAX_UPLOAD_BYTES = 2 << 30
+_MAX_PATH_CHARS = 4096
 _search_lock = threading.Lock()
+"""Anyone can make the judicator search for the signer of an address, so one request searches at a time."""
 
 
 class _AllPaths:
@@ -88,9 +88,9 @@ def wrap(website: WsgiApp, services: Services) -> WsgiApp:
 
 def _make_app(services: Services) -> Flask:
     app = Flask(__name__, static_folder=None)
-    app.config.update(MAX_CONTENT_LENGTH=_MAX_UPLOAD_BYTES, MAX_FORM_PARTS=10_000)
+    app.config.update(MAX_CONTENT_LENGTH=_MAX_UPLOAD_BYTES)
     app.before_request(partial(_open_session, services))
-    app.teardown_request(lambda _: g.pop("stream", contextlib.ExitStack()).close())
+    app.teardown_request(release_request)
     for error_type in (AccordError, HTTPException):
         app.register_error_handler(error_type, _handle_error)
     app.register_blueprint(envd.blueprint)
@@ -111,26 +111,34 @@ def _handle_error(error: AccordError | HTTPException) -> Response:
 
 def _open_session(services: Services) -> Response | None:
     """Authenticate the request. Return the response if it is for a port of the workspace's own."""
-    g.services, (sandbox_id, port_text, has_own_origin) = services, request.environ[_TARGET_KEY]
+    g.services = services
+    sandbox_id, port_text, has_own_origin = request.environ[_TARGET_KEY]
     if not sandbox_id and request.endpoint == "upload":
         return None
     workspace = workspaces.fetch_workspace(services, sandbox_id or _find_signer(services))
     port = int(port_text) if re.fullmatch(r"[0-9]{1,5}", port_text) else 0
     is_api = port in (ENVD_PORT, CODE_PORT)
-    if (is_api and request.endpoint != "health") or (not is_api and workspace.has_private_ports):
-        _authenticate(workspace, is_api=is_api)
+    is_health_check = is_api and request.endpoint == "health"
     is_paused = workspace.is_paused(services.clock.now())
-    if is_paused and (
-        not workspace.resumes_on_request or (is_api and request.endpoint == "health")
-    ):
+    if is_paused and (is_health_check or not workspace.resumes_on_request):
         raise NotDone
-    g.session, g.stream = Session(services, workspace), contextlib.ExitStack()
-    # Anyone can call a public port, so such requests must not use up the owner's.
-    g.stream.enter_context(
-        workspaces.hold_stream(workspace.user if is_api else UserName(f"{workspace.user} ports"))
-    )
+    g.session = session = Session(services, workspace)
+    if is_health_check:
+        return None
+    grants = services.judicator.channel.call(GrantCalls.list_grants, workspace.id).items
+    presented = [grant for grant in grants if _is_presented(grant, is_api=is_api)]
+    is_visitor = not presented and not is_api and not workspace.has_private_ports
+    # A public port stays open only while someone who has access to the sandbox keeps it.
+    sources = [grant.source for grant in (grants if is_visitor else presented)]
+    _check_access(services, sources)
+    g.check_access = partial(_recheck_access, services, sources)
+    if is_visitor:
+        session.payer = UserName(f"visitors of {workspace.user}")
+    hold_until_request_ends(workspaces.hold_session(session))
     if not is_api:
-        return ports.forward(g.session, min(port, 0xFFFF), has_own_origin=has_own_origin)
+        return ports.forward(
+            session, min(port, 0xFFFF), grants, has_own_origin=has_own_origin, is_visitor=is_visitor
+        )
     if request.endpoint in (None, "upload"):
         return error_response(
             501, f"Accord does not support this call of E2B's API: {request.path[:100]}"
@@ -138,64 +146,82 @@ def _open_session(services: Services) -> Response | None:
     return None
 
 
-def _is_same(given: str, wanted: str) -> bool:
-    return hmac.compare_digest(given.encode("utf-8", "replace"), wanted.encode())
+def _check_access(services: Services, sources: Sequence[str]) -> None:
+    """Raise Unauthenticated unless one of these tokens, given by its SHA-256, may still use workspaces."""
+    if not any(access.has_permission(services, source) for source in sources):
+        raise Unauthenticated(
+            "The sandbox's access token is missing or wrong, or the token that obtained it is not valid "
+            "any more. Connect to the sandbox again."
+        )
 
 
-def _authenticate(workspace: Workspace, *, is_api: bool) -> None:
-    """Raises Unauthorized."""
-    get = request.headers.get
-    if is_api and _is_same(get("X-Access-Token", ""), workspace.secret):
-        return
+def _recheck_access(services: Services, sources: Sequence[str]) -> None:
+    """End an open stream whose token has become invalid. A judicator's outage does not end it."""
+    with contextlib.suppress(Unavailable):
+        _check_access(services, sources)
+
+
+def _is_presented(grant: Grant, *, is_api: bool) -> bool:
+    """Return whether the request has the grant's credential. Raises Unauthorized if that has expired."""
+    if is_api and is_same_secret(request.headers.get("X-Access-Token", ""), grant.secret):
+        return True
     # Clients send only the ports' token to list, start and end code contexts.
-    takes_port_token = not is_api or request.path.startswith("/contexts")
-    if takes_port_token and _is_same(get("E2B-Traffic-Access-Token", ""), workspace.port_token):
-        return
-    if not (is_api and request.path == "/files" and _is_signed_by(workspace)):
-        raise Unauthorized("The sandbox's access token is missing or wrong.")
+    if not is_api or request.path.startswith("/contexts"):
+        return is_same_secret(request.headers.get("E2B-Traffic-Access-Token", ""), grant.port_token)
+    address = _parse_signed_address()
+    if address is None or not address.is_signed_by(grant):
+        return False
     if request.args.get("signature_expiration", float("inf"), type=int) < g.services.clock.now():
         raise Unauthorized("signature is already expired")
+    return True
 
 
-def _is_signed_by(workspace: Workspace) -> bool:
-    """Check the address of a file, as E2B's ``get_signature`` signs it."""
-    get, operation = request.args.get, "write" if request.method == "POST" else "read"
-    parts = [get("path", ""), operation, get("username", ""), workspace.secret]
-    parts += request.args.getlist("signature_expiration")[:1]
-    digest = hashlib.sha256(":".join(parts).encode("utf-8", "replace")).digest()
-    return _is_same(
-        get("signature", "").replace(" ", "+"),
-        "v1_" + base64.b64encode(digest).decode().rstrip("="),
+def _parse_signed_address() -> SignedAddress | None:
+    """Return what E2B's ``get_signature`` would have signed, or None if the request has no valid form.
+
+    The signed text joins its fields with colons. It is unambiguous only if just the path can contain one.
+    """
+    query = request.args
+    path = query.get("path", "")
+    user = query.get("username", "")
+    expiry = query.get("signature_expiration")
+    signature = query.get("signature", "").replace(" ", "+")
+    if request.path != "/files" or not signature.startswith("v1_"):
+        return None
+    if ":" in user or len(path) + len(user) > _MAX_PATH_CHARS:
+        return None
+    if expiry is not None and not re.fullmatch(r"-?[0-9]{1,20}", expiry):
+        return None
+    if request.authorization is not None and not user:  # it would choose a user who is not signed
+        return None
+    operation = "write" if request.method == "POST" else "read"
+    return SignedAddress(
+        prefix=f"{path}:{operation}:{user}:",
+        suffix="" if expiry is None else f":{expiry}",
+        signature=signature.removeprefix("v1_"),
     )
 
 
 def _find_signer(services: Services) -> str:
-    """Without a wildcard name, a signed address names no sandbox.
-
-    Anyone can ask, so one searches at a time.
-    """
-    if "signature" in request.args:
+    """Return the sandbox of a signed address, which names none without a wildcard domain."""
+    if (address := _parse_signed_address()) is not None:
         with _search_lock:
-            found = services.judicator.channel.call(WorkspaceCalls.list_all_workspaces).items
-        for workspace in filter(_is_signed_by, found):
-            return workspace.id
+            if sandbox_id := services.judicator.channel.call(GrantCalls.find_signer, address):
+                return sandbox_id
     raise Unauthorized("The address has no valid signature, and the request names no sandbox.")
 
 
 def _store_upload(user: str, upload_id: str, secret: str) -> Response:
     """Store an archive for a build, at the address that ``control.offer_upload`` has made."""
     services: Services = g.services
-    offers = workspaces.list_snapshots(services, UserName(user), UPLOADS_NAME)
-    offer = next((o for o in offers if o.id == upload_id and _is_same(secret, o.tags[0])), None)
-    if offer is None:
+    offer = workspaces.find_snapshot(services, UserName(user), UPLOADS_NAME, upload_id)
+    if offer is None or not is_same_secret(secret, offer.tags[0]):
         raise NotFound("This address for an upload is not valid any more.")
-    sharing = ThreadSharing(yield_to_others, run_in_thread)
-    blobs = PendingBlobs(services.judicator, services.ids, offer.user, sharing, admin=False)
-    with workspaces.hold_stream(offer.user), tempfile.TemporaryFile() as file:
-        file.writelines(while_room(file.fileno(), iter(partial(request.stream.read, 1 << 20), b"")))
-        file.seek(0)
-        blobs.send_contents([archive := blobs.enqueue(file)])
-    services.judicator.channel.call(
-        WorkspaceCalls.put_snapshot, replace(offer, setup=Setup(layers=(archive,)))
-    )
+    check_access = partial(_check_access, services, offer.tags[1:])
+    check_access()
+    upload = BlobUpload(services.judicator, offer.user, None, services.ids.random_string())
+    with workspaces.hold_stream(offer.user), services.acquire_upload_slot(offer.user):
+        upload.write(partial(request.stream.read, 64 << 10), 0, check_access)
+        setup = Setup(layers=(upload.commit(),))
+    services.judicator.channel.call(WorkspaceCalls.put_snapshot, replace(offer, setup=setup))
     return Response(status=200)

@@ -16,6 +16,7 @@ import ast
 import base64
 import codecs
 import contextlib
+import importlib
 import inspect
 import io
 import json
@@ -24,6 +25,7 @@ import os
 import re
 import select
 import signal
+import site
 import threading
 import traceback
 
@@ -52,6 +54,7 @@ class CellRunner:
         threading.Thread(target=self._forward_forever, daemon=True).start()
         self._module = sys.modules["__main__"] = type(sys)("__main__")
         vars(self._module)["display"] = self._display
+        vars(self._module)["__run_shell__"] = _run_shell
 
     def _emit(self, kind: str, **fields: Any) -> None:
         with self._lock:
@@ -118,14 +121,13 @@ class CellRunner:
         self._emit("end")
 
     def _execute(self, code: str, name: str) -> None:
+        _find_new_packages()
         linecache.cache[name] = len(code), None, code.splitlines(True), name
         flags = ast.PyCF_ALLOW_TOP_LEVEL_AWAIT
         try:
             tree = compile(code, name, "exec", flags | ast.PyCF_ONLY_AST, dont_inherit=True)
         except SyntaxError:  # notebooks have lines such as "!ls"
-            code = _SHELL_LINE_PATTERN.sub(
-                lambda m: f"{m[1]}_ = __import__('os').system({m[2]!r})", code
-            )
+            code = _SHELL_LINE_PATTERN.sub(lambda m: f"{m[1]}__run_shell__({m[2]!r})", code)
             tree = compile(code, name, "exec", flags | ast.PyCF_ONLY_AST, dont_inherit=True)
         body: Any = getattr(tree, "body", [])
         last = body.pop().value if body and isinstance(body[-1], ast.Expr) else None
@@ -153,6 +155,20 @@ class CellRunner:
         text = "".join(traceback.format_exception(type(error), error, frames))
         self._flush()
         self._emit("error", name=type(error).__name__, value=str(error), traceback=text)
+
+
+def _run_shell(command: str) -> None:
+    os.system(command)  # noqa: S605 - this is the sandbox
+    _find_new_packages()
+
+
+def _find_new_packages() -> None:
+    """Let a cell import what pip has just installed. Python skips a missing user directory."""
+    directory = site.getusersitepackages()
+    if site.ENABLE_USER_SITE and directory not in sys.path:
+        system = [sys.path.index(path) for path in site.getsitepackages() if path in sys.path]
+        sys.path.insert(min(system, default=len(sys.path)), directory)
+    importlib.invalidate_caches()
 
 
 if __name__ == "__main__":

@@ -5,6 +5,7 @@ from __future__ import annotations
 import functools
 from collections.abc import Mapping
 
+from accord.apps.workspaces.judicator.grants import EndLostAccess, GrantHandler
 from accord.apps.workspaces.judicator.handler import (
     DeleteExpired,
     WorkspaceHandler,
@@ -42,8 +43,8 @@ def extend(settings: Settings, kernel: Kernel) -> JudicatorExtension:
     relay = Relay(context.clock, list_peers, charge_fair_share)
     handler = WorkspaceHandler(context, relay)
     return JudicatorExtension(
-        handlers=[handler, relay],
-        leader_jobs=[DeleteExpired(context)],
+        handlers=[handler, relay, GrantHandler(store)],
+        leader_jobs=[DeleteExpired(context), EndLostAccess(kernel, handler)],
         blob_roots=functools.partial(workspace_blobs, store),
         storage_usage=functools.partial(count_document_bytes, store),
         may_read_blob=handler.may_read_blob,

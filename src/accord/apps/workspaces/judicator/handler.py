@@ -6,6 +6,7 @@ request, so an idle workspace costs a judicator nothing.
 
 from __future__ import annotations
 
+import heapq
 import threading
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping
@@ -36,6 +37,7 @@ from accord.core.model.serialization import Decoder, encode
 from accord.core.model.units import format_size
 from accord.core.scheduling.executor import ExecutorState, own_executors
 from accord.judicator.context import JudicatorContext
+from accord.judicator.handlers.document_quota import DocumentQuota
 from accord.judicator.state.versioned import cas_attempts, scan_all, update_value
 from accord.ports.blobs import BlobUser
 from accord.ports.store import KeyValueStore
@@ -60,34 +62,27 @@ class WorkspaceHandler(WorkspaceCalls):
         )
         """By session: since when requests have not found it. A gap between them starts the count again."""
         self._grants: LRUCache[tuple[str, Digest], None] = LRUCache(_MAX_CACHED_GRANTS)
-        self._counts: TTLCache[str, int] = TTLCache(10_000, 60.0, context.clock.monotonic)
-        """An upper bound on the entries by prefix, so that not every new one scans the others."""
+        self._workspace_quota = DocumentQuota(context, "workspaces", MAX_WORKSPACES_PER_USER)
+        self._snapshot_quota = DocumentQuota(
+            context, "snapshots and builds", MAX_SNAPSHOTS_PER_USER
+        )
 
     # -- workspaces --------------------------------------------------------------------------
 
     def create_workspace(self, workspace: Workspace) -> Workspace:
-        self._count_new(
-            WORKSPACE_PREFIX + owner_key(workspace.user), MAX_WORKSPACES_PER_USER, "workspaces"
-        )
         now = self._store.now()
         created = move_deadline(
             replace(workspace, created_at=now),
             Deadline(seconds=_START_SECONDS, pause=Expiry.KILL),
             now,
         )
-        self._context.storage.charge(workspace.user, len(document := encode(created)))
+        document = encode(created)
+        prefix = WORKSPACE_PREFIX + owner_key(workspace.user)
+        self._workspace_quota.charge(workspace.user, prefix, None, document)
         self._keep_blobs(workspace.user, workspace.setup)
         return _decode_workspace(
             self._store.put_if_absent(WORKSPACE_PREFIX + workspace.id, document)
         )
-
-    def _count_new(self, prefix: str, limit: int, subject: str) -> None:
-        with self._lock:
-            count = self._counts.get(prefix, limit)
-        if count >= limit and (count := sum(1 for _ in scan_all(self._store, prefix))) >= limit:
-            raise Invalid(f"You can have {limit} {subject}. Delete some first.")
-        with self._lock:
-            self._counts[prefix] = count + 1
 
     def _keep_blobs(self, user: UserName, setup: Setup) -> None:
         """Restart their grace period: a running sweep may see neither their old nor their new document."""
@@ -127,14 +122,18 @@ class WorkspaceHandler(WorkspaceCalls):
 
     def _summarize(self, workspaces: Iterator[Workspace]) -> Workspaces:
         now = self._store.now()
-        summaries = [
+        summaries = (
             replace(
-                w, setup=Setup(memory=w.setup.memory, cpus=w.setup.cpus), commands=(), restarts=()
+                w,
+                setup=Setup(memory=w.setup.memory, cpus=w.setup.cpus),
+                commands=(),
+                restarts=(),
+                network_rules=NetworkRules(),
             )
             for w in workspaces
             if w.deleted_at > now
-        ]
-        latest = sorted(summaries, key=lambda w: -w.expires_at)[:MAX_WORKSPACES_PER_USER]
+        )
+        latest = heapq.nlargest(MAX_WORKSPACES_PER_USER, summaries, key=lambda w: w.expires_at)
         return Workspaces(tuple(sorted(latest, key=lambda w: -w.created_at)), now)
 
     def move_workspace_deadline(self, workspace_id: str, deadline: Deadline) -> Workspace:
@@ -307,19 +306,27 @@ class WorkspaceHandler(WorkspaceCalls):
 
     def put_snapshot(self, snapshot: Snapshot) -> None:
         key = _snapshot_key(snapshot.user, snapshot.name, snapshot.id)
-        if self._store.get_value(key) is None:
-            self._count_new(
-                _snapshot_key(snapshot.user), MAX_SNAPSHOTS_PER_USER, "snapshots and builds"
-            )
-            self._context.storage.charge(snapshot.user, len(encode(snapshot)))
+        stored = self._store.get_value(key)
+        self._snapshot_quota.charge(
+            snapshot.user, _snapshot_key(snapshot.user), stored, encode(snapshot)
+        )
         self._keep_blobs(snapshot.user, snapshot.setup)
         update_value(self._store, key, lambda _: (encode(snapshot), None), subject="snapshot")
 
     def list_snapshots(self, user: UserName, name: str) -> Snapshots:
         prefix = _snapshot_key(user, name, "") if name else _snapshot_key(user)
         found = (_decode_snapshot(entry.value) for entry in scan_all(self._store, prefix))
-        items = (s if name else replace(s, setup=Setup(), log=()) for s in found if s.user == user)
+        items = (
+            replace(s, setup=Setup(), log=s.log[:1], error=s.error[:100])
+            for s in found
+            if s.user == user
+        )
         return Snapshots(tuple(sorted(items, key=lambda snapshot: -snapshot.created_at)))
+
+    def get_snapshot(self, user: UserName, name: str, snapshot_id: str) -> Snapshot:
+        if stored := self._store.get_value(_snapshot_key(user, name, snapshot_id)):
+            return _decode_snapshot(stored)
+        raise NotFound("There is no such snapshot.")
 
     def delete_snapshot(self, user: UserName, name: str, snapshot_id: str) -> None:
         self._delete(_snapshot_key(user, name, snapshot_id))

@@ -1,0 +1,57 @@
+"""Who may use workspaces: every submitter except students, unless ``workspaces.students`` names them."""
+
+from __future__ import annotations
+
+from accord.apps.workspaces.grants import Grant
+from accord.apps.workspaces.interface import GrantCalls
+from accord.core.model.errors import Forbidden
+from accord.core.model.user import Role, hash_token
+from accord.gateway.http.auth import (
+    Services,
+    current_caller,
+    current_services,
+    needs_tokens,
+    request_secret,
+)
+
+
+def has_permission(services: Services, source: str) -> bool:
+    """Return whether the token or login with the SHA-256 ``source`` may use workspaces now.
+
+    An empty source stands for the local user of a server without tokens.
+    """
+    if not source:
+        return not needs_tokens(services.settings.gateway)
+    token = services.lookup_token(source)
+    if token is None or not token.role.includes(Role.SUBMITTER):
+        return False
+    if not token.student and not token.group:
+        return True
+    names = {"*", token.user, f"course:{token.group}" if token.group else token.user}
+    return not names.isdisjoint(services.settings.workspaces.students)
+
+
+def get_request_source() -> str:
+    """Return the SHA-256 of the request's token or login, or "" if it needs none. Raises Unauthenticated."""
+    current_caller()
+    secret = request_secret()
+    return hash_token(secret) if secret else ""
+
+
+def require_permission() -> None:
+    """Raise Forbidden unless the caller may use workspaces."""
+    current_caller().require_role(Role.SUBMITTER)
+    if not has_permission(current_services(), get_request_source()):
+        raise Forbidden(
+            "Students cannot use workspaces. Ask an administrator to add you to workspaces.students."
+        )
+
+
+def issue_grant(workspace_id: str) -> Grant | None:
+    """Return the caller's grant for a workspace that they own, or None if they may only read."""
+    services = current_services()
+    source = get_request_source()
+    if not has_permission(services, source):
+        return None
+    grant = Grant(source=source, secret=services.ids.random_string())
+    return services.judicator.channel.call(GrantCalls.add_grant, workspace_id, grant)

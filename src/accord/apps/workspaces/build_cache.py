@@ -1,0 +1,68 @@
+"""Remembers the results of a user's build steps, so that a later build starts after those it shares.
+
+An entry is a snapshot that expires. Its ID is a hash of the base and of all steps up to its own.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import hashlib
+
+import msgspec
+
+from accord.apps.workspaces.interface import WorkspaceCalls
+from accord.apps.workspaces.model import Setup, Snapshot
+from accord.apps.workspaces.services import BUILD_CACHE_NAME, find_snapshot, list_snapshots
+from accord.core.model.errors import Invalid, NotFound, StorageFull
+from accord.core.model.ids import UserName
+from accord.gateway.http.auth import Services
+
+_TTL_SECONDS = 7 * 86400.0
+_MAX_ENTRIES_PER_USER = 500
+
+
+def derive_key(previous_key: str, step: object) -> str:
+    """Return the key of the state after ``step``, which is any value that msgspec can encode."""
+    return hashlib.sha256(msgspec.msgpack.encode((previous_key, step), order="sorted")).hexdigest()
+
+
+class BuildCache:
+    """One user's entries. Deleting ``template`` deletes those that its builds were the last to use."""
+
+    def __init__(self, services: Services, user: UserName, template: str) -> None:
+        self._services = services
+        self._channel = services.judicator.channel
+        self._user = user
+        self._template = template
+
+    def find(self, key: str) -> Setup | None:
+        """Return an entry, and renew it. Return None if there is none, or if its files are damaged."""
+        entry = find_snapshot(self._services, self._user, BUILD_CACHE_NAME, key)
+        if entry is None:
+            return None
+        try:
+            self.put(key, entry.setup)
+        except NotFound:
+            return None
+        return entry.setup
+
+    def put(self, key: str, setup: Setup) -> None:
+        """Store an entry, if the user's limits have room for it. Raises NotFound if a blob is missing."""
+        now = self._services.clock.now()
+        entry = Snapshot(
+            user=self._user,
+            name=BUILD_CACHE_NAME,
+            id=key,
+            tags=(self._template,),
+            setup=setup,
+            created_at=now,
+            expires_at=now + _TTL_SECONDS,
+        )
+        with contextlib.suppress(Invalid, StorageFull):  # the next build repeats the step
+            self._channel.call(WorkspaceCalls.put_snapshot, entry)
+
+    def evict(self) -> None:
+        """Delete the least recently used entries beyond the limit."""
+        entries = list_snapshots(self._services, self._user, BUILD_CACHE_NAME)
+        for entry in entries[_MAX_ENTRIES_PER_USER:]:
+            self._channel.call(WorkspaceCalls.delete_snapshot, self._user, entry.name, entry.id)

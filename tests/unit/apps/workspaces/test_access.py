@@ -1,0 +1,165 @@
+"""Who may use a workspace, and how much one user can make the services hold. No sandbox runs here."""
+
+import base64
+import hashlib
+from contextlib import ExitStack, closing
+
+import pytest
+from msgspec.structs import replace
+
+from accord import config
+from accord.apps.workspaces import access
+from accord.apps.workspaces.interface import WorkspaceCalls
+from accord.apps.workspaces.model import Setup, Snapshot, Workspace, owner_key
+from accord.apps.workspaces.session import split_lines
+from accord.core.model.errors import Invalid
+from accord.core.model.ids import UserName
+from accord.core.model.user import Role, hash_token
+from accord.gateway.buffers import OverBudget
+from tests.support.site import open_site
+
+ANN = UserName("ann")
+BOX = owner_key(ANN) + "box"
+MIB = 1 << 20
+
+
+@pytest.fixture
+def site(tmp_path):
+    with open_site(tmp_path, compat_apis=("e2b",), tokens=True) as opened:
+        workspace = Workspace(
+            id=BOX, user=ANN, secret="", template="base", setup=Setup(), executor="e"
+        )
+        opened.judicator.channel.call(WorkspaceCalls.create_workspace, workspace)
+        yield opened
+
+
+def connect(site, token):
+    """Return the headers with which E2B's clients call the sandbox."""
+    secret = site.get(f"/sandboxes/{BOX}", token=token).json["envdAccessToken"]
+    return {"E2B-Sandbox-Id": BOX, "X-Access-Token": secret}
+
+
+def revoke(site, token):
+    site.judicator.revoke_token(site.judicator.authenticate(hash_token(token)).id)
+    site.app.extensions["accord"].lookup_token.discard(hash_token(token))
+
+
+def sign(*parts):
+    digest = hashlib.sha256(":".join(parts).encode()).digest()
+    return "v1_" + base64.b64encode(digest).decode().rstrip("=")
+
+
+def test_students_cannot_use_workspaces_by_default(site):
+    token = site.token(ANN, Role.SUBMITTER, "algo")
+    for path in (
+        "/api/v1/workspaces",
+        f"/api/v1/workspaces/{BOX}/resume",
+        "/sandboxes",
+        f"/sandboxes/{BOX}/fork",
+        "/v3/templates",
+        "/v2/templates/a/builds/b",
+    ):
+        response = site.post(path, json={}, token=token)
+        assert (response.status_code, "workspaces.students" in response.text) == (403, True), path
+    assert site.get("/templates/a/files/b", token=token).status_code == 403
+    assert "envdAccessToken" not in site.get(f"/sandboxes/{BOX}", token=token).json
+    assert site.call("DELETE", f"/sandboxes/{BOX}", token=token).status_code == 204
+
+
+def test_an_administrator_allows_students_by_name_by_course_or_all(site):
+    source = hash_token(site.token(ANN, Role.SUBMITTER, "algo"))
+
+    def allows(entry):
+        settings = config.load(None, {"ACCORD_WORKSPACES_STUDENTS": entry}, {})
+        return access.has_permission(
+            replace(site.app.extensions["accord"], settings=settings), source
+        )
+
+    assert all(map(allows, ("ann", "course:algo", "*")))
+    assert not any(map(allows, ("bob", "course:other", "algo")))
+
+
+def test_derived_credentials_end_with_the_token_that_obtained_them(site):
+    stolen = site.token(ANN, Role.SUBMITTER)
+    other = site.token(ANN, Role.TEACHER)
+    derived, kept = connect(site, stolen), connect(site, other)
+    upload_path = "/" + site.get("/templates/a/files/b", token=stolen).json["url"].split("/", 3)[3]
+    assert site.get("/unknown", headers=derived).status_code == 501
+    assert site.call("PUT", upload_path, data=b"x").status_code == 200
+    revoke(site, stolen)
+    assert site.get("/unknown", headers=derived).status_code == 401
+    assert site.call("PUT", upload_path, data=b"x").status_code == 401
+    assert site.get("/unknown", headers=kept).status_code == 501
+    revoke(site, other)
+    assert (
+        site.get("/", headers={"E2B-Sandbox-Id": BOX, "E2B-Sandbox-Port": "80"}).status_code == 401
+    )
+
+
+def test_the_workspace_of_a_removed_user_is_paused(site):
+    def is_paused():
+        for job in site.judicator.extensions.leader_jobs:
+            job.run(site.store.now())
+        workspace = site.judicator.channel.call(WorkspaceCalls.get_workspace, BOX)
+        return workspace.is_paused(site.store.now())
+
+    token = site.token(ANN, Role.SUBMITTER)
+    assert not is_paused()
+    revoke(site, token)
+    assert is_paused()
+
+
+def test_a_signed_address_allows_only_its_own_operation_and_user(site):
+    secret = connect(site, site.token(ANN, Role.SUBMITTER))["X-Access-Token"]
+    query = {"path": "/f", "username": ":read:", "signature": sign("/f:write:", "read", "", secret)}
+    assert site.post("/files", query_string=query).status_code == 401
+    query = {"path": "/f", "signature": sign("/f", "read", "", secret)}
+    assert site.get("/files", query_string=query, auth=("root", "")).status_code == 401
+
+
+def test_an_anonymous_signature_check_reads_no_workspace(site):
+    site.store.put_if_absent("workspace/unreadable", b"\xc1")
+    assert site.get("/files?signature=v1_x").status_code == 401
+
+
+def test_malformed_requests_are_no_server_errors(site):
+    token = site.token(ANN, Role.SUBMITTER)
+    assert site.post("/sandboxes", data=b'{"templateID": "\xff"}', token=token).status_code == 400
+    body = {"process": {"pid": 2}, "pty": {"size": {"rows": 10**30}}}
+    assert (
+        site.post("/process.Process/Update", json=body, headers=connect(site, token)).status_code
+        == 400
+    )
+    for rules in ({"denyOut": ["a.test"]}, {"allowOut": ["a.test"]}, {"allowOut": ["a b"]}):
+        response = site.post(
+            "/sandboxes", json={"templateID": "base", "network": rules}, token=token
+        )
+        assert response.status_code == 400
+
+
+def test_snapshots_are_limited_in_bytes_and_listed_without_their_variables(site):
+    call = site.judicator.channel.call
+    snapshot = Snapshot(user=ANN, name="s", id="last", setup=Setup(env={"A": "a" * MIB}))
+    for number in range(63):
+        call(WorkspaceCalls.put_snapshot, replace(snapshot, id=str(number)))
+    with pytest.raises(Invalid, match="64 MiB"):
+        call(WorkspaceCalls.put_snapshot, snapshot)
+    assert not any(item.setup.env for item in call(WorkspaceCalls.list_snapshots, ANN, "s").items)
+    call(WorkspaceCalls.put_snapshot, replace(snapshot, user=UserName("bob")))
+    call(WorkspaceCalls.delete_snapshot, ANN, "s", "0")
+    call(WorkspaceCalls.put_snapshot, snapshot)
+
+
+def test_the_buffers_of_one_user_share_a_budget():
+    chunk = bytes(15 * MIB)
+    with ExitStack() as streams:
+
+        def start_endless_line(user):
+            next(streams.enter_context(closing(split_lines([chunk], user))))
+
+        for user in ("ann", "ann", "ann", "bob"):
+            start_endless_line(user)
+        with pytest.raises(OverBudget):
+            start_endless_line("ann")
+        streams.close()
+        start_endless_line("ann")
