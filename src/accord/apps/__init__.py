@@ -1,1 +1,1 @@
-"""Removable features on top of the kernel. No app imports another, and nothing below imports one."""
+"""Removable features on top of the kernel. The kernel imports no app."""

@@ -90,7 +90,7 @@ class ResultCache:
             return []
         try:
             return fetch_call_summaries(self._client, result)
-        except NotFound:  # the batch has just been deleted
+        except NotFound:  # the task has just been deleted
             return []
 
     def _add_task(self, batch: str, result: Mapping[str, Any], calls: list[dict[str, Any]]) -> None:

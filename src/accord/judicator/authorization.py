@@ -39,7 +39,9 @@ from accord.ports.stub import JudicatorStub
 
 MAX_ASSIGNED_BLOBS_PER_EXECUTOR = 4_096
 MAX_DAILY_UPLOAD_BYTES = 8 << 30
-"""Per volunteer. The limit is daily because unreferenced blobs are kept for a day."""
+"""The most bytes that one volunteer may upload per day. The limit is daily because unreferenced
+blobs are kept for a day.
+"""
 _MAX_TRACKED_UPLOADS_PER_OWNER = 50_000
 _FOREIGN_BLOB_FAILURE = Failure(
     error_class=ErrorClass.INTERNAL_FAIL,
@@ -76,8 +78,9 @@ def authorize_call(peer: Peer | None, call: RemoteCall) -> None:
 class Authorizer:
     """Gives each node a channel that authorizes its calls before forwarding them to ``inner``.
 
-    ``get_revoked_serials`` returns the serial numbers of revoked certificates. ``on_call`` receives the
-    node of each authorized call. ``may_read_blob`` is ``JudicatorExtension.may_read_blob``.
+    ``get_revoked_serials`` returns the serial numbers of revoked certificates. ``on_call`` receives
+    the node of each authorized call. ``may_read_blob`` returns whether an executor needs a blob for
+    something other than a task.
     """
 
     def __init__(
@@ -143,7 +146,7 @@ class _AuthorizedChannel(Channel):
 
 
 class _CertificateGuard(NodeCalls):
-    """Without a join token, a node can only renew its own certificate."""
+    """Authorizes certificate requests. Without a join token, a node can only renew its own certificate."""
 
     def __init__(self, inner: NodeCalls, peer: Peer | None) -> None:
         self._inner = inner
@@ -249,7 +252,7 @@ class _ExecutorAccess:
         self._uploaded_blobs: defaultdict[str, LRUCache[Digest, None]] = defaultdict(
             lambda: LRUCache(_MAX_TRACKED_UPLOADS_PER_OWNER)
         )
-        """By owner."""
+        """The digests of the blobs that executors have uploaded, by the executors' owner."""
 
     def is_running_task(self, name: ExecutorName, task_id: TaskId) -> bool:
         task = self._store.get([task_id]).get(task_id)

@@ -24,7 +24,9 @@ from accord.ports.clock import Clock
 from accord.ports.store import Store
 
 _IDLE_FLUSH_INTERVAL_SECONDS = 3600.0
-"""Long, because every arriving executor wakes the loop."""
+"""The time between flushes of executors' report times while none arrives. It is long, because every
+arriving executor wakes the loop.
+"""
 
 
 class JudicatorContext:

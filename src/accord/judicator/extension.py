@@ -32,7 +32,7 @@ class Kernel(msgspec.Struct, frozen=True, kw_only=True):
     batches: BatchHandler
     registry: JudicatorAddresses
     list_peer_addresses: Callable[[], Sequence[str]]
-    """Returns those of the other judicators. Raises Unavailable."""
+    """Returns the addresses of the other judicators. Raises Unavailable."""
     charge_usage: Callable[[UserName, float], None]
     """Adds slot-seconds to a user's fair share."""
     accounts: AccountHandler
@@ -42,7 +42,9 @@ class JudicatorExtension(msgspec.Struct, frozen=True, kw_only=True):
     """One app's additions. The callables may run in several threads at once."""
 
     handlers: Sequence[object] = ()
-    """Each inherits the ``@remote`` Protocols whose calls it handles; see ``ports.calls``."""
+    """The app's RPC handlers. Each inherits the ``@remote`` Protocols whose calls it handles; see
+    ``ports.calls``.
+    """
     leader_jobs: Sequence[PeriodicJob] = ()
     """Periodic jobs that only the leader runs. Each has its own loop, so a slow one delays no other."""
     blob_roots: Callable[[], Iterable[BlobUser]] = tuple

@@ -38,13 +38,17 @@ from accord.judicator.daemons.periodic import FailureBackoff, UptimeTracker
 from accord.judicator.handlers.executors import ExecutorAdminHandler
 
 MIN_PENDING_SECONDS = 0.5
-"""Younger tasks do not count as demand: an executor with free capacity may be about to claim them."""
+"""Tasks that have been pending for less than this do not count as demand: an executor with free
+capacity may be about to claim them.
+"""
 MAX_COUNTED_QUEUES = 500
 """Each pass counts the tasks of this many queues, oldest first. Every other queue counts as one task."""
 MAX_COUNT_PER_QUEUE = 1000
 MAX_BACKOFF_SECONDS = 30.0
 MAX_PASS_GAP_SECONDS = 10.0
-"""A longer gap between passes resets the timers, since another judicator may have been the leader."""
+"""A gap between passes that is longer than this resets the timers, since another judicator may have
+been the leader.
+"""
 
 _replace = msgspec.structs.replace
 _log = logs.get_logger("scaling")
@@ -74,7 +78,7 @@ class AutoscaleJob:
         self._drain_settle_seconds = context.settings.lease
         self._timers: dict[str, ScalingTimers] = {}
         self._backoff: FailureBackoff[tuple[str, str]] = FailureBackoff(MAX_BACKOFF_SECONDS)
-        """Keyed by (pool name, step)."""
+        """The backoff of failed steps, keyed by (pool name, step)."""
         self._uptime = UptimeTracker(MAX_PASS_GAP_SECONDS)
 
     def run(self, now: float) -> int:

@@ -38,18 +38,18 @@ class RemovalPhase(enum.StrEnum):
     """The progress of a machine that is scheduled for removal."""
 
     DRAINING = "draining"
-    """It finishes its current tasks and gets no new ones."""
+    """The machine finishes its current tasks and gets no new ones."""
     RESUMING = "resuming"
-    """It is needed again, so the drain is being cancelled."""
+    """The machine is needed again, so the drain is being cancelled."""
     REMOVED = "removed"
-    """It is safe to stop, and the scaler is asked to remove it."""
+    """The machine is safe to stop, and the scaler is asked to remove it."""
 
 
 class ScalingDecision(msgspec.Struct, frozen=True, kw_only=True):
     """One scaling decision, with the figures behind it."""
 
     at: float
-    """The store's time."""
+    """When the decision was made, by the store's clock."""
     previous_size: int
     """The number of executors that were accepting work or starting."""
     desired_size: int
@@ -88,9 +88,9 @@ class PoolRecord(msgspec.Struct, frozen=True, kw_only=True):
     """The size that an administrator pinned, regardless of demand."""
     removal_phases: Mapping[ExecutorName, RemovalPhase] = {}
     executor_profile: ExecutorInfo | None = None
-    """The capabilities that its last executor reported. The next one is assumed to have the same."""
+    """The capabilities that the pool's last executor reported. The next one is assumed to have the same."""
     profile_time: float = 0.0
-    """When ``offer`` was last refreshed."""
+    """When ``executor_profile`` was last refreshed."""
     error: str = ""
     """The scaler's current error, or an empty string."""
     machine_names: tuple[ExecutorName, ...] = ()
@@ -112,11 +112,11 @@ class PoolMachine(msgspec.Struct, frozen=True):
     """The current state of one machine in a pool."""
 
     name: ExecutorName
-    """Its executor's name; empty if the machine was requested but does not exist yet."""
+    """The machine's executor's name; empty if the machine was requested but does not exist yet."""
     executor: Executor | None = None
     """The stored executor record; None until its first report."""
     running: tuple[RequirementClass, ...] = ()
-    """The requirements of each task in progress on it."""
+    """The requirements of each task in progress on the machine."""
 
 
 class ScalingTimers(msgspec.Struct, frozen=True, kw_only=True):
@@ -167,7 +167,7 @@ class ScalingPlan(msgspec.Struct, frozen=True):
     grow_to: int = 0
     """The minimum number of machines to request; 0 if none need to start."""
     forget: tuple[ExecutorName, ...] = ()
-    """Lost executors whose machines are gone for good."""
+    """Lost executors whose machines are gone permanently."""
     unserved: Mapping[RequirementClass, int] = {}
     """Pending tasks that this pool cannot take. They are offered to the next pool."""
 
@@ -264,7 +264,7 @@ class _Resize(msgspec.Struct, frozen=True):
     current: int
     desired: int
     cooldown_window: tuple[float, int] | None = None
-    """See ``ScalingTimers``."""
+    """Since when the pool has been larger than needed, and the peak size needed since then."""
     start: int = 0
     resume: tuple[ExecutorName, ...] = ()
     drain: tuple[ExecutorName, ...] = ()
@@ -410,7 +410,7 @@ def _removal_phases(
         for n in {*record.removal_phases, *previous_names}
         if n not in machines and n in snapshot.executors
     ]
-    # Until its executor is lost, and forgotten.
+    # A machine that is gone stays in this phase until its executor is lost and forgotten.
     phases = dict.fromkeys(sorted(gone), RemovalPhase.REMOVED)
     for name, phase in record.removal_phases.items():
         if name in machines and (phase is not RemovalPhase.RESUMING or _is_drained(machines[name])):

@@ -46,7 +46,9 @@ MAX_OUTPUT_BYTES = 32 * MIB
 """The output limit of a program. A response can always hold this much."""
 _MAX_RESPONSE_OUTPUT_BYTES = 2 * MAX_OUTPUT_BYTES
 _MAX_WAITING_BODY_BYTES = 512 * MIB
-"""Per process. Further requests keep their upload slots while they wait, which holds back the next ones."""
+"""The most bytes of request bodies that may wait for results in one process. Further requests keep
+their upload slots while they wait, which holds back the next ones.
+"""
 _POLL_SECONDS = 10.0
 TASK_TTL_SECONDS = 3600.0
 
@@ -80,9 +82,10 @@ def _complete_submission(api_name: str, document: Mapping[str, Any]) -> dict[str
 def run_compat_task(api_name: str, document: Mapping[str, Any]) -> Task:
     """Submit a task and return it once it is done. Raises the errors of ``wait_for_result``.
 
-    A request with the Idempotency-Key of an earlier one joins that one's tasks. If the document has no
-    memory limit, as is the originals' default, a program that exceeds Accord's default runs again with all
-    that an executor has. Reserving that much for every program would leave most slots idle.
+    A request with the Idempotency-Key of an earlier one joins that one's tasks. If the document has
+    no memory limit, which is the default of the imitated services, a program that exceeds Accord's
+    default runs again with all that an executor has. Reserving that much for every program would
+    leave most slots idle.
     """
     task = _submit_and_wait(api_name, document)
     result = result_of(task)
@@ -226,7 +229,8 @@ def read_output(
 ) -> bytes:
     """Return the bytes of an output, or a range of them. Raises NotFound if it was deleted.
 
-    Raises TooLarge if too much ``is_returned`` in one response, since that is all in memory at once.
+    Raises TooLarge if the outputs read with ``is_returned`` are too large for one response, since
+    they are all in memory at once.
     """
     end = output.size if end is None else end
     g.read = g.get("read", 0) + (end - start if is_returned else 0)

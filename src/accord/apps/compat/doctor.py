@@ -54,7 +54,10 @@ def check_benchmark_libraries(settings: Settings) -> Iterator[MachineCheck]:
 
 
 def _run_on_server(url: str) -> str:
-    """Return the script's output. Raises AccordClientError or ValueError."""
+    """Run the library check script on the server, and return its output.
+
+    Raises AccordClientError or ValueError.
+    """
     body = {"language": "bash", "code": read_script(_SCRIPT), "run_timeout": _TIMEOUT_SECONDS}
     transport = Transport(url, os.environ.get("ACCORD_TOKEN"), _TIMEOUT_SECONDS)
     with contextlib.closing(transport):
@@ -65,7 +68,7 @@ def _run_on_server(url: str) -> str:
 
 
 def _run_locally(settings: Settings) -> str:
-    """Return the script's output. Raises SandboxError."""
+    """Run the library check script in a local sandbox, and return its output. Raises SandboxError."""
     env = sandbox_env(Toolchains(settings.sandbox.mounts, Path.home()).for_language(None).env)
     command = Command(argv=("bash", "-c", read_script(_SCRIPT)), env=env, limits=Limits())
     output = bytearray()

@@ -35,7 +35,7 @@ _TASKS_EXTENSION = f"{_META_PREFIX}tasks"
 _CALL_WAIT_SECONDS = 20.0
 """How long a call waits for its result before telling the model to call ``wait``."""
 _TASK_CLIENT_WAIT_SECONDS = 2.0
-"""Shorter for clients that support MCP tasks, since a task survives a broken connection."""
+"""The shorter wait for clients that support MCP tasks, since a task survives a broken connection."""
 _WAIT_TOOL_SECONDS = 30.0
 _MAX_FILE_BYTES = 64 << 10
 _TOOL_LIST_TTL_MS = 300_000

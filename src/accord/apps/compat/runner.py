@@ -14,7 +14,7 @@ from accord.core.model.limits import Limits
 from accord.executor.toolchains import add_runtime_flags
 
 MISSING_TOOL_EXIT_CODE = 127
-"""Of a compile step that lacks a tool or framework, which is not the program's fault."""
+"""The exit code of a compile step that lacks a tool or framework, which is not the program's fault."""
 NODE_ENV = {"NODE_PATH": "/usr/local/lib/node_modules:/usr/lib/node_modules:/usr/share/nodejs"}
 """Where npm and Debian install libraries."""
 
@@ -55,7 +55,9 @@ class Runner(msgspec.Struct, frozen=True, kw_only=True):
         return fields
 
     def wrap(self, script: str, limits: Mapping[str, float]) -> Runner:
-        """Return a runner whose run command is a bash script, which gets the present one as ``"$@"``."""
+        """Return a runner whose run command is a bash script, which gets this runner's command as
+        ``"$@"``.
+        """
         command = ("bash", "-c", self.run, "accord") if isinstance(self.run, str) else self.run
         # The executor adds these flags only to the outermost command.
         command = add_runtime_flags(command, msgspec.convert(limits, Limits))
@@ -80,4 +82,4 @@ CSHARP_PROJECT = Runner(
         "DOTNET_EnableWriteXorExecute": "0",  # it maps a file far above the file size limit
     },
 )
-"""Like ``dotnet run`` in a new console project."""
+"""Runs C# as ``dotnet run`` does in a new console project."""

@@ -19,14 +19,17 @@ from accord.cli.errors import EXIT_USAGE, CliError
 
 _GZIP_MAGIC = b"\x1f\x8b"
 _MBPP_PREFIX = "Mbpp/"
-"""EvalPlus puts it before MBPP's numbers."""
+"""The prefix that EvalPlus puts before the numbers of MBPP problems."""
 
 TaskId = int | Annotated[str, msgspec.Meta(pattern=r"\A[^\x00-\x1f\x7f-\x9f\u2028\u2029]{1,100}\Z")]
 T = TypeVar("T")
 
 
 class HumanEvalProblem(msgspec.Struct, frozen=True, kw_only=True):
-    """A sample continues ``prompt``. ``test`` defines unittest classes, or ``check(function)``."""
+    """A problem in HumanEval's format.
+
+    A sample continues ``prompt``. ``test`` defines unittest classes, or ``check(function)``.
+    """
 
     task_id: TaskId
     prompt: str
@@ -36,13 +39,19 @@ class HumanEvalProblem(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class LeetCodeProblem(HumanEvalProblem, frozen=True, kw_only=True):
-    """``prompt`` has imports and helpers. A sample follows it, like the reference, ``completion``."""
+    """A problem in LeetCodeDataset's format.
+
+    ``prompt`` has imports and helpers. A sample follows it, like the reference, ``completion``.
+    """
 
     completion: str
 
 
 class BigCodeBenchProblem(HumanEvalProblem, frozen=True, kw_only=True):
-    """``test`` defines the unittest class ``TestCases``. Releases name the two prompts differently."""
+    """A problem in BigCodeBench's format.
+
+    ``test`` defines the unittest class ``TestCases``. Releases name the two prompts differently.
+    """
 
     prompt: str = ""
     code_prompt: str = ""
@@ -50,7 +59,7 @@ class BigCodeBenchProblem(HumanEvalProblem, frozen=True, kw_only=True):
 
 
 class MbppProblem(msgspec.Struct, frozen=True, kw_only=True):
-    """A sample is a whole program. The tests are assertions."""
+    """A problem in MBPP's format. A sample is a whole program. The tests are assertions."""
 
     task_id: TaskId
     test_list: Annotated[list[str], msgspec.Meta(min_length=1)]
@@ -62,7 +71,10 @@ class MbppProblem(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class EvalPlusProblem(msgspec.Struct, frozen=True, kw_only=True):
-    """A sample must return what ``canonical_solution`` returns, for each list of arguments."""
+    """A problem in EvalPlus's format.
+
+    A sample must return what ``canonical_solution`` returns, for each list of arguments.
+    """
 
     task_id: TaskId
     prompt: str
@@ -84,7 +96,7 @@ _FORMAT_BY_FIELD: dict[str, type[Problem]] = {
 }
 _BIGCODEBENCH_ALIASES = {"complete_prompt": "prompt", "prompt_wo_doc": "code_prompt"}
 _BIGCODEBENCH_GLOBALS = "import os, sys\nfrom os import environ\n"
-"""Its harness defines these for the program."""
+"""The imports that BigCodeBench's harness provides to the program."""
 _CHECK_PATTERN = re.compile(r"^(?:def check\b|check *=)", re.MULTILINE)
 _TEST_CLASS_PATTERN = re.compile(r"^class (\w+)\([^)]*Test[^)]*\)", re.MULTILINE)
 _MAIN_GUARD_PATTERN = re.compile(r"""^if __name__ == ['"]__main__['"]""", re.MULTILINE)
@@ -111,10 +123,10 @@ class Sample(msgspec.Struct, frozen=True, kw_only=True):
 
     problem: Problem
     number: int
-    """Its position among the samples of its problem, from 1."""
+    """The sample's position among the samples of its problem, from 1."""
     program: str
     document: Mapping[str, Any]
-    """Its line of the samples file."""
+    """The sample's line of the samples file."""
 
 
 def problem_name(task_id: TaskId) -> str:
@@ -186,7 +198,7 @@ def _complete_solution(problem: Problem, solution: str) -> str:
     """Return the program with what the data set's harness puts before it."""
     if isinstance(problem, LeetCodeProblem):
         return f"{problem.prompt}\n{solution}"
-    if isinstance(problem, BigCodeBenchProblem):  # it calls this calibration
+    if isinstance(problem, BigCodeBenchProblem):  # BigCodeBench calls this calibration
         stub = f"{problem.code_prompt}\n    pass\n" if problem.code_prompt else ""
         return f"{_BIGCODEBENCH_GLOBALS}{stub}{solution}"
     return solution

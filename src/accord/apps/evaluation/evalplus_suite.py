@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 
 _MIN_CALL_SECONDS = 4.0
 _SLOWDOWN_FACTOR = 4.0
-"""A call may take this long, or this multiple of the canonical solution's time."""
+"""A call may take ``_MIN_CALL_SECONDS``, or this multiple of the canonical solution's time."""
 _FLOAT_TOLERANCE = 1e-6
 _RELATIVE_TOLERANCE = 1e-7
 
@@ -49,13 +49,15 @@ _ARGUMENT_TYPES: tuple[tuple[int | None, Callable[[Any], Any], str], ...] = (
     (1, complex, "124"),
     (0, complex, "252"),
 )
-"""(which argument, its conversion from JSON, the numbers of the MBPP problems)."""
+"""The arguments that need a conversion from JSON: the argument's position, the conversion, and the
+numbers of the MBPP problems.
+"""
 _UNORDERED_RESULTS = (
     *("similar_elements", "find_char_long", "common_in_nested_lists", "extract_singly"),
     *("larg_nnum", "intersection_array", "find_dissimilar", "Diff"),
 )
 _MATCH_RESULTS = ("check_str", "text_match_three", "text_starta_endb")
-"""They return a regular expression's match, of which only the presence counts."""
+"""The functions that return a regular expression's match, of which only the presence counts."""
 
 
 def _sum_digit_distances(first: int, second: int) -> int:
@@ -125,9 +127,8 @@ class Suite:
             return set(actual) == set(expected)
         if name in _MATCH_RESULTS and not isinstance(actual, bool):
             actual = actual is not None
-        if (
-            actual == expected or name == "are_equivalent"
-        ):  # EvalPlus accepts any answer to that one
+        # EvalPlus accepts any answer to this problem.
+        if actual == expected or name == "are_equivalent":
             return True
         return name in _OTHER_READINGS and actual == _OTHER_READINGS[name](*arguments)
 

@@ -38,7 +38,7 @@ class ProblemRow(msgspec.Struct, frozen=True, kw_only=True):
     passed: int
     unfinished: int
     failures: list[tuple[str, list[tuple[str, str]]]]
-    """(reason, [(sample, task id)]), the most common reason first."""
+    """The failed samples as (reason, [(sample, task id)]), the most common reason first."""
 
 
 class ProblemsPage(msgspec.Struct, frozen=True, kw_only=True):
@@ -65,7 +65,7 @@ def group_by_problem(batch: BatchOut) -> ProblemsPage | None:
     groups = [(name, list(group)) for name, group in by_problem]
     has_more = len(lines) > MAX_PAGE_SAMPLES
     if has_more and len(groups) > 1:
-        groups.pop()  # it may be incomplete
+        groups.pop()  # the last group may be incomplete
     query = BatchQuery(user=UserName(batch.user), labels={FOLLOWS_LABEL: batch.id})
     followers = current_services().judicator.batches(query).items
     return ProblemsPage(

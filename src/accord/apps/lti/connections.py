@@ -23,7 +23,9 @@ from accord.judicator.state.versioned import scan_all, update_value
 _CONNECTION_PREFIX = "lti-connection/"
 _DELIVERIES_PREFIX = "lti-grades/"
 _SCAN_PAGE_SIZE = 20
-"""Small, because a connection holds its class list."""
+"""The number of connections that are read at once. It is small, because a connection holds its
+class list.
+"""
 
 
 class Column(msgspec.Struct, frozen=True, kw_only=True):
@@ -41,16 +43,16 @@ class Connection(msgspec.Struct, frozen=True, kw_only=True):
     client_id: str
     course: str
     course_created: float
-    """A later course of the same name is not connected."""
+    """When the Accord course was created. A later course of the same name is not connected."""
     title: str = ""
     members_url: str = ""
     line_items_url: str = ""
     scopes: tuple[str, ...] = ()
-    """What the LMS allows with grades."""
+    """The OAuth scopes for grades that the LMS has granted."""
     columns: Mapping[str, Column] = {}
-    """By ``column_key``."""
+    """The gradebook columns that receive grades, by ``column_key``."""
     students: Mapping[str, UserName] = {}
-    """By their subject, which is their id in the LMS."""
+    """The students' Accord user names, by their id in the LMS (the ``sub`` claim)."""
     sync_due: float = 0.0
     synced: float | None = None
     sync_error: str = ""
@@ -61,7 +63,7 @@ class Delivery(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The grade that one student should have in one column."""
 
     grade: Grade | None
-    """None clears the LMS's grade."""
+    """The grade to send. None clears the LMS's grade."""
     timestamp: float
     """When this grade was first seen. Retries keep it, so the LMS refuses them if it has a newer one."""
     is_sent: bool = False
@@ -183,5 +185,6 @@ class ConnectionStore:
 
 
 def _deliveries_key(connection: Connection, column: str) -> str:
-    # With the course's time, so that nothing left from an earlier connection clears a grade.
+    # The key includes the course's creation time, so that nothing left from an earlier connection
+    # clears a grade.
     return f"{_DELIVERIES_PREFIX}{connection.id}/{connection.course_created}/{column}"

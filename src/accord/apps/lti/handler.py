@@ -216,9 +216,8 @@ class LtiHandler(LtiCalls):
             course=course,
             course_created=summary.created,
         )
-        services = replace(
-            request, custom=None
-        )  # when a link is edited, this names its old assignment
+        # When a link is edited, the launch names its old assignment.
+        services = replace(request, custom=None)
         connection = self._connections.create(apply_launch(new, services))
         if connection.course != course:
             raise Forbidden(

@@ -54,7 +54,7 @@ class PassbackStatus(msgspec.Struct, frozen=True, kw_only=True):
     waiting: int
     failed: int
     failures: tuple[GradeFailure, ...]
-    """The first few."""
+    """The first few grades that the LMS has refused."""
 
 
 class ConnectionStatus(msgspec.Struct, frozen=True, kw_only=True):
@@ -66,7 +66,7 @@ class ConnectionStatus(msgspec.Struct, frozen=True, kw_only=True):
     issuer: str
     students: int
     synced: float | None
-    """When its class list was last read, in seconds since the epoch."""
+    """When the LMS course's class list was last read, in seconds since the epoch."""
     errors: tuple[str, ...]
     assignments: tuple[PassbackStatus, ...]
 

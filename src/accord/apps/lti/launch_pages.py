@@ -141,5 +141,8 @@ def _find_platform(issuer: str, client_id: str | None) -> PlatformSettings:
 
 
 def _cookie_name(state: str) -> str:
-    """Each launch has its own cookie. The prefix keeps sibling domains from setting it."""
+    """Return the name of the cookie for this ``state``.
+
+    Each launch has its own cookie. The prefix keeps sibling domains from setting it.
+    """
     return f"__Host-accord_lti_{state[:16]}"

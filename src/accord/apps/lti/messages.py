@@ -14,7 +14,7 @@ from accord.config import PlatformSettings
 ASSIGNMENT_PARAMETER = "accord_assignment"
 """The custom parameter of a link that names its assignment."""
 RESOURCE_ID_PREFIX = "accord:"
-"""Followed by an assignment's name in the ``resourceId`` of its line item."""
+"""The ``resourceId`` of a line item is this prefix followed by the assignment's name."""
 _SPEC = "https://purl.imsglobal.org/spec"
 _CONTEXT_ROLES = "http://purl.imsglobal.org/vocab/lis/v2/membership"
 
@@ -90,14 +90,17 @@ class LineItem(msgspec.Struct, frozen=True, kw_only=True, rename="camel"):
     """A column of the LMS's gradebook."""
 
     id: str
-    """Its URL."""
+    """The line item's URL."""
     resource_id: str | None = None
 
 
 def describe_person(
     platform: PlatformSettings, subject: str, name: str | None, email: str | None
 ) -> Person:
-    """LTI does not say whether an address is verified, so the administrator does."""
+    """Return the person that an LMS describes.
+
+    LTI does not say whether an address is verified, so the administrator's setting decides.
+    """
     return Person(
         issuer=platform.issuer,
         subject=subject,

@@ -22,10 +22,14 @@ from accord.judicator.daemons.periodic import FailureBackoff
 from accord.judicator.extension import Kernel
 
 MIN_CHANGE_INTERVAL_SECONDS = 2.0
-"""Between two grades of one student. Moodle compares timestamps in whole seconds, and refuses equal ones."""
+"""The minimum time between two grades of one student. Moodle compares timestamps in whole seconds,
+and refuses equal ones.
+"""
 INITIAL_RETRY_SECONDS = 30.0
 MAX_RETRY_SECONDS = 3600.0
-"""For a grade that the LMS has refused. During an outage, ``FailureBackoff`` decides."""
+"""The bounds of the delay before resending a grade that the LMS has refused. During an outage,
+``FailureBackoff`` decides.
+"""
 _TURN_SECONDS = 3.0
 """How long one connection may send before it is the next one's turn."""
 
@@ -110,7 +114,8 @@ class SendGrades:
 
     def _plan(self, connection: Connection, key: str) -> dict[str, Delivery]:
         """Store the grades that have changed in a column, and return the deliveries that are due."""
-        now = self._store.now()  # first, so that no grade is newer by its timestamp than it is
+        # Read the time first, so that a grade's timestamp is never later than the moment it was read.
+        now = self._store.now()
         assignment = connection.columns[key].assignment
         by_user = self._courses.read_grades(connection.course, assignment)
         grades = {s: by_user[user] for s, user in connection.students.items() if user in by_user}

@@ -48,7 +48,9 @@ _MAX_LINE_ITEMS = 2000
 _MAX_ERROR_CHARS = 200
 _TOKEN_MARGIN_SECONDS = 60
 _OUTAGE_STATUSES = frozenset({401, 408, 429, 502, 503, 504})
-"""These say nothing about the request's content, so other requests would fail too."""
+"""The HTTP statuses that indicate an outage. They say nothing about the request's content, so other
+requests would fail too.
+"""
 
 
 class ToolKey(msgspec.Struct, frozen=True):
@@ -143,7 +145,7 @@ class AccessTokens(LRUCache[tuple[str | None, str], tuple[str, float]]):
 
 
 class _Connector(ServiceConnector):
-    """Caches access tokens, and tells a refused token request from a refused grade."""
+    """Caches access tokens, and distinguishes a refused token request from a refused grade."""
 
     tokens: AccessTokens
     now: float
@@ -183,7 +185,8 @@ class CourseServices:
         with self._translate_errors():
             for _ in range(_MAX_PAGES):
                 page = service.get_nrps_data(url)
-                # Not get_members, which takes a response without the list for an empty class.
+                # get_members is not used, because it mistakes a response without the list for an empty
+                # class.
                 members += msgspec.convert(page["body"]["members"], list[LmsMember])
                 if not (url := page["next_page_url"]):
                     return members
@@ -210,7 +213,7 @@ class CourseServices:
         else:
             score.set_activity_progress("Completed").set_grading_progress("FullyGraded")
             score.set_score_given(max(0.0, grade.points)).set_score_maximum(grade.max_points)
-            if grade.submitted:  # otherwise Canvas takes a rejudging for a late submission
+            if grade.submitted:  # otherwise Canvas mistakes a rejudging for a late submission
                 score.set_submitted_at(_format_time(grade.submitted))
         endpoint = cast(Any, {"scope": [SCORE_SCOPE], "lineitem": url})
         with self._translate_errors():
@@ -240,5 +243,5 @@ def _describe(error: LtiServiceException) -> str:
 
 
 def _format_time(seconds: float) -> str:
-    """LTI asks for fractions of a second."""
+    """Format a time as ISO 8601 with fractions of a second, which LTI requires."""
     return datetime.fromtimestamp(seconds, UTC).isoformat(timespec="milliseconds")

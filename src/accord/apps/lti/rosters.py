@@ -58,7 +58,8 @@ class SyncRosters:
         if not self._connections.find_course(connection):
             self._connections.delete(connection.id)
             return 1
-        # First, so that even an unexpected error lets the other connections have their turn.
+        # Schedule the next sync first, so that even an unexpected error lets the other connections have
+        # their turn.
         self._connections.set_fields(connection.id, sync_due=now + RETRY_SECONDS)
         try:
             self._sync(connection)

@@ -7,7 +7,8 @@ from accord.gateway.http.auth import current_services
 from accord.ports.stub import Stub
 from accord.rpc.codec import load_service
 
-load_service(SERVICE)  # at import, so that no request waits for it and no two threads race
+# Load the service at import time, so that no request waits for it and no two threads race.
+load_service(SERVICE)
 
 
 def oidc_client() -> OidcStub:

@@ -34,7 +34,10 @@ def confirmation_code(token_hash: str) -> str:
 
 @remote(SERVICE)
 class SignInCalls(Protocol):
-    """The authorization code flow with PKCE. Both calls raise Unavailable if the provider is."""
+    """The authorization code flow with PKCE.
+
+    Both calls raise Unavailable if the provider cannot be reached.
+    """
 
     @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
     def begin_sign_in(self, secret: str, redirect_uri: str) -> str:

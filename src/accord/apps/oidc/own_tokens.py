@@ -82,7 +82,11 @@ class OwnTokenHandler(OwnTokenCalls):
         return update_value(self._store, _LAST_SLOT_PREFIX + user, advance, subject="account")
 
     def _get_login(self, login_hash: str) -> Token:
-        """Refuse other tokens: one that is stolen, or that a course issued, must not outlive itself."""
+        """Return the token of a single sign-on login.
+
+        Other tokens are refused, so that a stolen or course-issued token cannot create one that
+        outlives it.
+        """
         token = self._accounts.authenticate(login_hash)
         if token is None or not token.issuer:
             raise Forbidden("A token cannot manage tokens. Sign out, then use single sign-on.")

@@ -16,7 +16,9 @@ from accord.gateway.web.site import enter_site, safe_redirect_target
 
 _SIGN_IN_TTL_SECONDS = 1800
 _MAX_NEXT_CHARS = 3000
-"""Percent-encoded. Browsers drop a cookie of over 4,096 bytes, and the sign-in would fail."""
+"""The maximum percent-encoded length of the URL to return to after signing in. Browsers drop a
+cookie of over 4,096 bytes, and the sign-in would fail.
+"""
 
 blueprint = Blueprint("oidc", __name__, url_prefix="/oidc", template_folder="templates")
 
@@ -65,7 +67,10 @@ def callback() -> Response:
 
 
 def _cookie_name(state: str) -> str:
-    """Each tab's sign-in has its own cookie. The prefix keeps sibling domains from setting it."""
+    """Return the name of the cookie for this ``state``.
+
+    Each tab's sign-in has its own cookie. The prefix keeps sibling domains from setting it.
+    """
     return f"__Host-accord_oidc_{state[:16]}"
 
 

@@ -99,7 +99,7 @@ class ProblemCalls(Protocol):
 
     @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
     def list_all_problems(self, query: ProblemQuery) -> ProblemPage:
-        """Like ``list_problems``, whoever may see them."""
+        """Return a page of all problems, sorted by name, regardless of who may see them."""
 
     @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
     def activate_version(self, name: str, version: int) -> ProblemEntry:
@@ -112,7 +112,12 @@ class ProblemCalls(Protocol):
 
 @remote(SERVICE)
 class AssignmentCalls(Protocol):
-    """RPCs for assignments. The gateway authorizes changes. ``model.target`` has the terms."""
+    """RPCs for assignments.
+
+    The gateway authorizes changes. A *target* is an assignment or a problem. Its *reference* is the
+    name that people use, ``COURSE/NAME`` or ``PROBLEM``, and its *key* is the name under which
+    submissions are stored.
+    """
 
     @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
     def find_targets(self, reference: str, user: str) -> Targets:
@@ -124,7 +129,10 @@ class AssignmentCalls(Protocol):
 
     @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
     def get_any_target(self, reference: str, user: str) -> Target:
-        """Return a target, whoever may see it. ``user`` only prefers their own problem. Raises NotFound."""
+        """Return a target, regardless of who may see it.
+
+        If ``user`` has their own problem of that name, it is preferred. Raises NotFound.
+        """
 
     @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
     def list_assignments(self, course: str, user: str) -> Targets:
@@ -192,7 +200,7 @@ class ScoreCalls(Protocol):
     def contest_board(self, name: str, user: str) -> ContestBoard:
         """Return a contest's scoreboard as a participant sees it.
 
-        Raises NotFound if the course is no contest, or the user is not in it.
+        Raises NotFound if the course is not a contest, or the user is not in it.
         """
 
     @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
@@ -207,8 +215,8 @@ class ScoreCalls(Protocol):
     def adjust(self, key: str, user: str, change: AdjustmentChange) -> Adjustment:
         """Change a student's extension, extra attempts, manual points or comment in an assignment.
 
-        Raises NotFound, StorageFull, or Invalid if the user is no student of the course or a value
-        would have no effect.
+        Raises NotFound, StorageFull, or Invalid if the user is not a student of the course or a
+        value would have no effect.
         """
 
 

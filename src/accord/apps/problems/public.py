@@ -23,7 +23,9 @@ class CourseSummary(msgspec.Struct, frozen=True, kw_only=True):
 
     name: str
     created: float
-    """Seconds since the epoch. It tells this course from a deleted one of the same name."""
+    """When the course was created, in seconds since the epoch. It distinguishes this course from a
+    deleted one of the same name.
+    """
     title: str
     teachers: Collection[UserName]
     assistants: Collection[UserName]
@@ -33,11 +35,11 @@ class AssignmentSummary(msgspec.Struct, frozen=True, kw_only=True):
     """An assignment of a course."""
 
     name: str
-    """Unique in its course."""
+    """The assignment's name, which is unique in its course."""
     title: str
     max_points: float
     path: str
-    """Its page on the website."""
+    """The path of the assignment's page on the website."""
 
 
 class Grade(msgspec.Struct, frozen=True, kw_only=True):

@@ -13,7 +13,7 @@ from accord.config import is_secure_url
 from accord.core.model.errors import Unavailable
 
 SIGN_IN_TIMEOUT_SECONDS = 4.0
-"""For a request during a remote call, whose caller waits ten seconds."""
+"""The timeout for a request during a remote call, whose caller waits ten seconds."""
 
 
 class _Adapter(HTTPAdapter):

@@ -21,19 +21,25 @@ from accord.ports.clock import Clock
 
 CLOCK_SKEW_SECONDS = 60
 MAX_TOKEN_AGE_SECONDS = 600
-"""Older tokens are refused whatever their ``exp``, so a nonce must be remembered only this long."""
+"""Tokens older than this are refused whatever their ``exp``, so a nonce must be remembered only
+this long.
+"""
 KEYS_TTL_SECONDS = 300.0
 """A key that its issuer has withdrawn is accepted for at most this long."""
 MIN_REFETCH_SECONDS = 5.0
 """Forged tokens cause at most one request for the keys in this time."""
 _MAX_CLAIM_DEPTH = 32
-"""The nesting that the JSON parser accepts depends on the version of Python."""
+"""The deepest nesting of a token's claims. The nesting that the JSON parser accepts depends on the
+version of Python.
+"""
 _MAX_CONCURRENT_CALLS = 32
 _REGISTRY = jws.JWSRegistry(
     algorithms=[f"{family}{bits}" for family in ("RS", "PS", "ES") for bits in (256, 384, 512)],
     strict_check_header=False,  # providers add their own parameters
 )
-"""Only public-key signatures: neither ``none`` nor an HMAC with a public key as its secret."""
+"""The accepted algorithms are only public-key signatures: neither ``none`` nor an HMAC with a
+public key as its secret.
+"""
 _call_slots = threading.BoundedSemaphore(_MAX_CONCURRENT_CALLS)
 
 

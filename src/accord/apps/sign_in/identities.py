@@ -19,9 +19,11 @@ from accord.judicator.extension import Kernel
 LOGIN_TTL_SECONDS = 12 * 3600.0
 """A person's logins end this long after their last sign-in."""
 _USER_PREFIX = "identity/"
-"""Followed by ``Person.key``. The value is the user's name."""
+"""A store key prefix, which is followed by ``Person.key``. The value is the user's name."""
 _ADDRESS_PREFIX = "identity-address/"
-"""Followed by an address and an issuer's hash. The value is the key of the person who had it first."""
+"""A store key prefix, which is followed by an address and an issuer's hash. The value is the key of
+the person who had it first.
+"""
 _MAX_STEM_CHARS = 40
 
 
@@ -39,7 +41,7 @@ class Person(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Access(msgspec.Struct, frozen=True):
-    """The permissions of a login; see ``Token``."""
+    """The permissions that a login's token gets."""
 
     role: Role
     student: bool = False
@@ -77,11 +79,12 @@ class Identities:
         )
 
     def _claim_address(self, person: Person) -> str | None:
-        """Return the person's address, unless it is no user name or the issuer gave it to another before."""
+        """Return the person's address, unless it is not a valid user name or the issuer gave it to
+        another before.
+        """
         address = person.verified_email.lower()
-        if not person.verified_email.isascii() or not is_email_name(
-            address
-        ):  # "K" lowers from U+212A
+        # Non-ASCII addresses are refused, because the Kelvin sign (U+212A) becomes "k" in lower case.
+        if not person.verified_email.isascii() or not is_email_name(address):
             return None
         key = f"{_ADDRESS_PREFIX}{address}/{hash_token(person.issuer)}"
         holder = self._store.put_if_absent(key, person.key.encode()).decode()
@@ -132,7 +135,10 @@ class Identities:
         return [token for token in map(self._store.token_by_id, token_ids) if token]
 
     def _revoke_course_tokens(self, user: UserName) -> None:
-        """The teacher who issued such a token knows it, and may have chosen the name to get the account."""
+        """Revoke the tokens that courses issued for this user.
+
+        The teacher who issued such a token knows it, and may have chosen the name to get the account.
+        """
         for token in self._store.tokens():
             if token.user == user and token.group:
                 self._accounts.revoke_token(token.id)

@@ -116,7 +116,9 @@ def load_assimilators(directory: Path) -> dict[str, Assimilator]:
 
 READY_PAGE_SIZE = 500
 MAX_PAGES_PER_PASS = 20
-"""A pass reads another page only if every task on the last one is backing off."""
+"""The most pages of tasks that one pass reads. A pass reads another page only if every task on the
+last one is backing off.
+"""
 
 
 class AssimilateTasks:
@@ -137,7 +139,7 @@ class AssimilateTasks:
         self._assimilators = assimilators
         self._blobs = blobs
         self._backoff: FailureBackoff[TaskId] = FailureBackoff()
-        """For tasks whose handler raised."""
+        """The backoff for tasks whose handler raised."""
         self._cursor: TaskId | None = None
         """The last task read in this scan, so that tasks with failing handlers do not block the others."""
 

@@ -64,7 +64,7 @@ class Auditor:
         self._min_isolation = context.settings.min_isolation
         self._lock = threading.Lock()
         self._cooldown_until: dict[str, float] = {}
-        """By task class."""
+        """The time until which each task class is not audited."""
 
     def run(self, now: float) -> int:
         """Open an audit for each executor that was caught, and return how many were opened."""

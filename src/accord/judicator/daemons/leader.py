@@ -82,7 +82,9 @@ class LeaderJobs:
             dependencies,
             AdvanceBatches(context, task_factory, dependencies, wake_finalizer=self.slow_jobs.kick),
         )
-        """A separate loop, so that many batches do not delay the other jobs."""
+        """The jobs that advance batches. They have a separate loop, so that many batches do not
+        delay the other jobs.
+        """
         self.extension_runners = tuple(self._make_runner(job) for job in jobs)
         self.runners = (self.task_jobs, self.batch_jobs, self.slow_jobs, *self.extension_runners)
 

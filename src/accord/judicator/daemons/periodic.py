@@ -16,7 +16,9 @@ from accord.ports.store import Store
 INITIAL_BACKOFF_SECONDS = 1.0
 MAX_JOB_BACKOFF_SECONDS = 300.0
 MAX_BACKOFF_ENTRIES = 10_000
-"""Beyond this the oldest entries are dropped, and so retried at once."""
+"""The most keys that a backoff tracks. Beyond this, the oldest entries are dropped, and so retried
+at once.
+"""
 
 K = TypeVar("K", bound=Hashable)
 
@@ -47,7 +49,7 @@ class JobCounters:
         self.last_error: tuple[type[Exception], str] = (Exception, "")
         """The type and message of the last failure. Its traceback would keep the job's data in memory."""
         self.next_run_at = 0.0
-        """In monotonic time."""
+        """When the job runs next, by the monotonic clock."""
 
 
 class JobRunner:

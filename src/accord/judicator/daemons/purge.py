@@ -19,7 +19,9 @@ from accord.ports.store import BatchStore, Store
 PURGE_PAGE_SIZE = 500
 RECOUNT_PAGE_SIZE = 20
 DEPARTED_EXECUTOR_TTL_SECONDS = 30 * DAY_SECONDS
-"""Long, because the machine may only be switched off and should keep its reputation."""
+"""How long the record of a departed executor is kept. It is long, because the machine may only be
+switched off and should keep its reputation.
+"""
 
 _log = logs.get_logger("jobs")
 
@@ -73,7 +75,7 @@ class PruneDepartedExecutors:
             if e.departed and e.last_report < now - DEPARTED_EXECUTOR_TTL_SECONDS
         ]
         for name in departed:
-            with suppress(Invalid):  # it has just come back
+            with suppress(Invalid):  # the executor has just come back
                 self._executor_admin.forget_executor(name)
         return len(departed)
 

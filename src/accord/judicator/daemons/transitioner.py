@@ -20,16 +20,22 @@ from accord.judicator.daemons.periodic import UptimeTracker
 from accord.judicator.state.dependencies import DependencyTracker
 
 MAX_DUE_TASKS_PER_PASS = 500
-"""Limited so that the other jobs of the loop get their turn."""
+"""The number of due tasks that one pass handles. It is limited so that the other jobs of the loop
+get their turn.
+"""
 MAX_DUE_TASKS_DURING_GRACE = 10_000
-"""Larger, because the overdue tasks that are skipped after an outage stay at the head of the list."""
+"""The number of due tasks that one pass reads just after an outage. It is larger, because the
+overdue tasks that are skipped after an outage stay at the head of the list.
+"""
 LOST_EXECUTOR_SETTLE_SECONDS = 60.0
 """After this long, every claim that was in flight for a lost executor has ended."""
 UNSENDABLE_PAGE_SIZE = 200
 MAX_UNSENDABLE_PAGES = 10
-"""Pages per pass, which bounds its cost however long the queue is."""
+"""The most pages of unsendable tasks that one pass reads, which bounds its cost however long the
+queue is.
+"""
 OUTAGE_GAP_SECONDS = 60.0
-"""A longer gap between two passes counts as an outage."""
+"""A gap between two passes that is longer than this counts as an outage."""
 
 _log = logs.get_logger("jobs")
 

@@ -26,7 +26,7 @@ from accord.ports.clock import Clock
 
 WEBHOOK_ASSIMILATOR = "webhook"
 HTTP_TIMEOUT_SECONDS = 5.0
-"""Applies to connecting, and again to waiting for the response."""
+"""The timeout of a webhook request. It applies to connecting, and again to waiting for the response."""
 MAX_DELIVERY_AGE_SECONDS = 3 * 86400.0
 """Delivery is abandoned this long after the task or batch ended."""
 _HTTP_GONE = 410
@@ -42,7 +42,7 @@ class WebhookAssimilator:
         self._clock = clock
         self._allowed_prefixes = [urlsplit(prefix) for prefix in allowed_prefixes]
         self._backoff: FailureBackoff[str] = FailureBackoff()
-        """For unreachable hosts, so that each delivery to them does not wait for a timeout."""
+        """The backoff for unreachable hosts, so that each delivery to them does not wait for a timeout."""
 
     def check(self, options: Mapping[str, str]) -> None:
         """Raise Invalid for a URL that is not allowed, or an unknown option."""

@@ -49,7 +49,9 @@ from accord.ports.blobs import BlobStore
 from accord.ports.store import TaskStore
 
 MAX_TASKS_PER_STEP = 500
-"""Limited so that no batch delays the others."""
+"""The number of tasks that one step of a batch handles. It is limited so that no batch delays the
+others.
+"""
 BATCH_PAGE_SIZE = 200
 STALE_CHECK_INTERVAL_SECONDS = 10.0
 MAX_REDUCE_INPUT_BYTES = 256 << 20
@@ -128,7 +130,9 @@ class AdvanceBatches:
     # -- steps; each returns the amount of work ------------------------------------------
 
     def _generate(self, batch: Batch, counters: BatchCounters, now: float) -> int:
-        """Create the next tasks of a template, up to the batch's cushion, in one commit with its counter."""
+        """Create the next tasks of a template, up to the number of unsent tasks that the batch
+        keeps ready, in one commit with its counter.
+        """
         if batch.template is None or not self._storage.has_capacity(batch.user):
             return 0
         template = batch.template

@@ -16,9 +16,11 @@ from accord.ports.store import Store
 
 MAX_LOGINS_PER_TOKEN = 32
 _LOGIN_PREFIX = "login/"
-"""Followed by a login's hash. The value is its token's hash."""
+"""A store key prefix, which is followed by a login's hash. The value is its token's hash."""
 _TOKEN_LOGINS_PREFIX = "logins/"
-"""Followed by a token's hash. The value lists the hashes of its logins, oldest first."""
+"""A store key prefix, which is followed by a token's hash. The value lists the hashes of its
+logins, oldest first.
+"""
 
 
 class AccountHandler(AccountCalls):

@@ -57,9 +57,11 @@ MAX_LISTED_DEPENDENTS = 10
 """A batch's view lists at most this many of the tasks that depend on it."""
 MAX_BATCH_PAGE_BYTES = 256 << 10
 _BATCHES_PER_READ = 16
-"""A batch holds its template and parameters, so a short list can be large."""
+"""The limits on a page of batches, and on one read from the store. A batch holds its template and
+parameters, so a short list can be large.
+"""
 MAX_RESULTS_PAGE_BYTES = 4 << 20
-"""Well below the size limit of an RPC frame."""
+"""The maximum size of a page of results, which is well below the size limit of an RPC frame."""
 
 _replace = msgspec.structs.replace
 

@@ -24,10 +24,14 @@ from accord.ports.nodes import CertificateRequest, NodeCalls, NodeCredentials
 from accord.ports.registry import RegisteredJudicator
 
 PeerCaller = Callable[[str, Callable[[Judicator], Any]], Any]
-"""Calls another judicator by address, with a timeout of seconds. Raises its errors, or Unavailable."""
+"""A function that calls another judicator by address, with a timeout of seconds. Raises its errors,
+or Unavailable.
+"""
 PEER_TIMEOUT_SECONDS = 1.5
 REGISTRY_TIMEOUT_SECONDS = 0.5
-"""After this, the last known judicators are asked. The registry needs a majority."""
+"""If the registry does not respond within this time, the last known judicators are asked. The
+registry needs a majority.
+"""
 MAX_SERVERS_AGE_SECONDS = 15.0
 MEMBER_CACHE_TTL_SECONDS = 1.0
 _NO_CERTIFICATES_MESSAGE = "This server does not issue node certificates. Only clusters do."
@@ -151,7 +155,10 @@ class ClusterHandler(ClusterCalls):
         )
 
     def _fetch_activity(self, member: RegisteredJudicator) -> Activity | None:
-        """Return None if the judicator does not respond; the list of judicators reports that failure."""
+        """Return another judicator's recent activity.
+
+        Return None if the judicator does not respond; the list of judicators reports that failure.
+        """
         call_peer = self._call_peer
         try:
             return (

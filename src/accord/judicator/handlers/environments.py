@@ -21,13 +21,17 @@ from accord.ports.judicator import EnvironmentCalls
 from accord.ports.store import KeyValueStore
 
 ENVIRONMENT_KEY_PREFIX = "env/"
-"""The full key is ``env/USER/NAME``."""
+"""The prefix of environments' keys in the store. The full key is ``env/USER/NAME``."""
 MAX_ENVIRONMENTS_PER_USER = 1000
 MAX_BYTES_PER_USER = 8 << 20
-"""For the entries, which hold an image's variables and digests but not its layers."""
+"""The size limit for one user's environment entries, which hold an image's variables and digests
+but not its layers.
+"""
 MAX_PAGE_SIZE = 100
 MAX_PAGE_BYTES = 64 << 10
-"""A page ends at either limit, because decoding takes time in proportion to the bytes."""
+"""A page of environments is limited both in number and in bytes, because decoding takes time in
+proportion to the bytes.
+"""
 
 _decode_environment = Decoder(Environment)
 
@@ -57,7 +61,7 @@ class EnvironmentHandler(EnvironmentCalls):
         if (environment.archive is None) == (environment.image is None):
             raise Invalid("An environment has either packages or an image.", field="image")
         for blob in environment.contents:
-            # Also restarts its grace period.
+            # This lookup also restarts the blob's grace period.
             if self._blobs.size_for(blob.digest, user) != blob.size:
                 raise NotFound(
                     f"There is no blob {blob.digest}. Upload it first.", digest=blob.digest

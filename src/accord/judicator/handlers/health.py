@@ -17,15 +17,21 @@ from accord.ports.judicator import ServerStatus
 
 PROBE_TIMEOUT_SECONDS = 2.0
 _SUSPICION_SECONDS = 0.2
-"""The members of etcd and MongoDB are queried only if a probe fails or takes longer, as that is costly."""
+"""The members of etcd and MongoDB are queried only if a probe fails or takes longer than this, as
+that is costly.
+"""
 _SILENT_LEASE_FRACTION = 2 / 3
-"""An executor reports thrice per lease, and the time of its report is stored within a fifth of one."""
+"""An executor counts as silent after this fraction of its lease. An executor reports three times
+per lease, and the time of its report is stored within a fifth of one.
+"""
 _MAX_NAMED_EXECUTORS = 5
 _STORE_JOB = "presence"
-"""It writes every few seconds, so its failure shows that writes fail."""
+"""The periodic job that is watched. It writes every few seconds, so its failure shows that writes fail."""
 
 FailingJobs = Callable[[], Mapping[str, tuple[type[Exception], str]]]
-"""Returns the type and message of the last error of each periodic job that keeps failing, by name."""
+"""A function that returns the type and message of the last error of each periodic job that keeps
+failing, by name.
+"""
 
 
 class HealthChecker:
@@ -42,7 +48,7 @@ class HealthChecker:
         self._servers = servers
         self._failing_jobs = failing_jobs
         self._read = Probe(self._check_executors, context.clock)
-        # It changes nothing, but waits for the write lock, or for a majority.
+        # This write changes nothing, but waits for the write lock, or for a majority.
         self._write = Probe(lambda: context.store.touch({ExecutorName(""): 0.0}), context.clock)
         self._leader = Probe(elector.registry.leader, context.clock)
         self._bucket = Probe(context.blobs.check_service, context.clock)
@@ -102,7 +108,10 @@ class HealthChecker:
             yield HealthProblem(code="store_damaged", detail=f"{damage} Run: accord verify-store.")
 
     def _check_executors(self) -> list[HealthProblem]:
-        """Having no executor at all is a problem only once a task waits: a pool may have scaled to zero."""
+        """Check whether executors are available to run tasks.
+
+        Having no executor at all is a problem only once a task waits: a pool may have scaled to zero.
+        """
         store = self._context.store
         store.next_due_time()  # fails if the store does, even while the executors are cached
         self._context.executors.refresh_if_stale()
@@ -140,7 +149,7 @@ class HealthChecker:
 
 
 def _describe_failure(probe: Future[Any]) -> str:
-    """Return an empty string if the probe has succeeded."""
+    """Return why a probe failed, or an empty string if it has succeeded."""
     if not probe.done():
         return f"There was no response within {PROBE_TIMEOUT_SECONDS:g} s."
     error = probe.exception()
@@ -160,7 +169,10 @@ def _describe_members(members: Sequence[ServerStatus]) -> str:
 
 
 def _describe_lost_majority(members: Sequence[ServerStatus]) -> str:
-    """Return an empty string if both etcd and MongoDB have a majority, or that is unknown."""
+    """Describe which of etcd and MongoDB has lost its majority.
+
+    Return an empty string if both etcd and MongoDB have a majority, or that is unknown.
+    """
     for kind in ("mongodb", "etcd"):
         voters = [member for member in members if member.kind == kind and member.voting]
         down = sorted(member.name or member.address for member in voters if _is_down(member))

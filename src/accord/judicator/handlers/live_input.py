@@ -24,10 +24,10 @@ from accord.ports.reports import LIVE_INPUT_REPLICA, InputReadCalls, LiveInput
 from accord.ports.store import Chunk
 
 MAX_LIVE_INPUT_BYTES = 1 << 20
-"""Per task."""
+"""The most live input that one task can receive."""
 _DATA_STREAM = "stdin"
 _EOF_STREAM = "end"
-"""The second stream gets one byte when the input is closed."""
+"""The streams under which live input is stored. ``_EOF_STREAM`` gets one byte when the input is closed."""
 
 
 class LiveInputHandler(InputWriteCalls, InputReadCalls):

@@ -33,9 +33,11 @@ MAX_STDOUT_BYTES = 64 * 1024
 
 _encoder = msgspec.json.Encoder()
 MAX_ARCHIVE_FILES = 10_000
-"""An executor unpacks at most twice this many."""
+"""The most files in an archive of results. An executor unpacks at most twice this many."""
 MAX_PATH_DEPTH = 30
-"""A sandbox accepts 32 levels, and the archive adds two (``files/INDEX/``)."""
+"""The deepest path of an output file that is archived. A sandbox accepts 32 levels, and the archive
+adds two (``files/INDEX/``).
+"""
 TASK_PAGE_SIZE = 100
 _ZIP_EPOCH = (1980, 1, 1, 0, 0, 0)
 """The earliest time that a zip file can hold. A fixed time makes the archive reproducible."""
@@ -206,14 +208,20 @@ class ResultsArchive:
     def _write_file(
         self, content: Content, file: IO[bytes], buffer: _WriteBuffer
     ) -> Iterator[bytes]:
-        """Raises NotFound or Corrupt for a file that was lost since it was selected."""
+        """Write one output file into the archive.
+
+        Raises NotFound or Corrupt for a file that was lost since it was selected.
+        """
         for chunk in read_content(content, self._blobs):
             file.write(chunk)
             if compressed := buffer.drain():
                 yield compressed
 
     def _is_intact(self, content: Content) -> bool:
-        """Read a file through, because its path is in ``results.jsonl`` before its entry is written."""
+        """Return whether a file can be read to its end.
+
+        This is checked first, because its path is in ``results.jsonl`` before its entry is written.
+        """
         try:
             return sum(map(len, read_content(content, self._blobs))) == content.size
         except (NotFound, Corrupt):

@@ -12,7 +12,7 @@ from accord.metrics.catalog import count_by_requirements
 from accord.ports.judicator import ClusterStats, StatisticsCalls
 
 MIN_CACHE_TTL_SECONDS = 5.0
-"""Several clients may be polling."""
+"""The minimum time for which the counts are cached. Several clients may be polling."""
 RECOUNT_BACKOFF_FACTOR = 50.0
 """The counts are cached for this multiple of the time that counting took, as queues may be long."""
 MAX_COUNTED_QUEUES = 500

@@ -28,7 +28,7 @@ MAX_WAIT_SECONDS = 60.0
 LIVE_STREAM_POLL_SECONDS = 0.5
 """The poll interval for live input or output that arrives at another judicator."""
 STREAM_CHUNK_BYTES = 64 * 1024
-"""Per stream and response."""
+"""The most bytes of each output stream in one response."""
 
 
 class FollowCursor(msgspec.Struct, frozen=True, kw_only=True):
@@ -37,7 +37,7 @@ class FollowCursor(msgspec.Struct, frozen=True, kw_only=True):
     version: int = 0
     """The task's version in the last view sent."""
     progress: str = ""
-    """The phases of its replicas in the last view sent, or "unschedulable"."""
+    """The phases of the task's replicas in the last view sent, or "unschedulable"."""
     number: int = -1
     """The replica whose output was sent."""
     offsets: dict[str, int] = {}

@@ -45,7 +45,7 @@ from accord.ports.store import Store
 
 MAX_TASKS_PER_CALL = 100
 MAX_GROUPS_PER_RESPONSE = 200
-"""Groups of dead letters or of pending tasks."""
+"""The most groups of dead letters or of pending tasks in one response."""
 
 
 class TaskFactory:
@@ -267,7 +267,7 @@ class TaskHandler(TaskCalls):
         originals = self._store.get(list(retry_ids)) if retry_ids else {}
         failed_ids = [id_ for id_, task in originals.items() if dependency_outcome_of(task).failed]
         events = {id_: (Replayed(by=retry_ids[id_]),) for id_ in failed_ids}
-        if events:  # they stop being dead letters, and dependents can follow the retry
+        if events:  # the retried tasks stop being dead letters, and dependents can follow the retry
             self._task_updater.apply_events(events)
         return added
 

@@ -56,20 +56,26 @@ from accord.ports.reports import AssignedReplica
 from accord.ports.store import QueueStore
 
 MAX_REPLICAS_PER_POLL = 256
-"""Also the most that an executor may hold before its first valid result."""
+"""The most replicas that one poll is assigned, and the most that an executor may hold before its
+first valid result.
+"""
 MAX_ASSIGNMENT_BYTES = 4 << 20
-"""Per response; well below the size limit of an RPC frame."""
+"""The maximum size of the assignments in one response, which is well below the size limit of an RPC
+frame.
+"""
 MAX_LOOKAHEAD = 64
-"""The candidates that a poll examines to get past tasks for which its executor has no quota left."""
+"""The number of candidates that a poll examines to get past tasks for which its executor has no
+quota left.
+"""
 MAX_CLAIM_ROUNDS = 5
 """How often one poll fetches more candidates after conflicts or skipped tasks."""
 LOCALITY_WINDOW_TASKS = 16
-"""The extra candidates that are searched for tasks whose inputs the executor has cached."""
+"""The number of extra candidates that are searched for tasks whose inputs the executor has cached."""
 MAX_LOCALITY_SKIPS = 8
 """How often in a row the head of a queue may be skipped in favor of cached inputs."""
 _MAX_TRACKED_BLOBS_PER_EXECUTOR = 256
 _MAX_TRACKED_EXECUTORS = 5_000
-"""Also limits the tracked queues. Beyond it the table is cleared."""
+"""The most executors, and the most queues, that are tracked to prefer tasks with cached inputs."""
 
 
 class ClaimResult(msgspec.Struct, frozen=True, kw_only=True):
@@ -468,7 +474,7 @@ class ClaimQuotas:
         self._now = now
         self._by_class: dict[str, ClassQuota] = {}
         self._unrestricted: dict[str, ClassQuota] = {}
-        """By class, for the tasks of users who are not to blame for its failures."""
+        """The quotas by class, for the tasks of users who are not to blame for its failures."""
 
     def for_task(self, task: Task) -> ClassQuota:
         class_name = task_class(task)

@@ -44,7 +44,9 @@ ANTI_STARVATION_INTERVAL = 20
 """At most one task in this many is sent out of priority order."""
 _MAX_CACHED_REGISTRATIONS = 20_000
 _MAX_CACHED_CLASSES = 5_000
-"""Beyond either limit the cache is cleared."""
+"""The limits on the cache of matches between executors and requirement classes. Beyond either, it
+is cleared.
+"""
 _NEUTRAL_IDENTITY_FIELDS = {
     "name": "",
     "instance_key": "",
@@ -111,9 +113,11 @@ class QueuePosition(msgspec.Struct, frozen=True):
     """The position of a task among all pending tasks."""
 
     position: int = 0
-    """The estimated number of tasks that are sent before it."""
+    """The estimated number of tasks that are sent before this one."""
     share: float = 1.0
-    """The fraction of the executors, from 0 to 1, that its user gets while the other users have work too."""
+    """The fraction of the executors, from 0 to 1, that the task's user gets while the other users
+    have work too.
+    """
     competing_users: int = 0
     """The number of other users with tasks of the same priority for the same executors."""
 
@@ -470,7 +474,7 @@ class FairShareTracker:
 
     def __init__(self) -> None:
         self.weights: Mapping[UserName, float] = {}
-        """Only users whose weight is not 1 are listed."""
+        """Each user's fair-share weight. Only users whose weight is not 1 are listed."""
         self._lock = threading.Lock()
         self._users: dict[UserName, _UserUsage] = {}
         self._ranks: defaultdict[UserName, tuple[float, int]] = defaultdict(lambda: (0.0, 0))
@@ -552,7 +556,7 @@ class FairShareTracker:
                 self._update_rank(name, user, now)
 
     def charge(self, name: UserName, slot_seconds: float, now: float) -> None:
-        """Add usage that is not a run's."""
+        """Add usage to a user's share that does not come from a task's run."""
         with self._lock:
             user = self._usage_of(name)
             user.past_usage += slot_seconds
@@ -576,7 +580,7 @@ class FairShareTracker:
         user.start_time_sum -= run.slots * run.started_at
         user.expected_usage -= run.expected_usage
         if not user.slots:
-            # discard accumulated rounding errors
+            # Discard the accumulated rounding errors.
             user.start_time_sum = 0.0
             user.expected_usage = 0.0
         user.past_usage += run.slots * duration

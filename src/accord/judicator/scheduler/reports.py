@@ -66,7 +66,9 @@ MAX_POLL_WAIT_SECONDS = 60.0
 CANCEL_REPEAT_SECONDS = 3.0
 """A poll does not return just to repeat a cancellation that was sent more recently than this."""
 MIN_DELAYED_RUN_SECONDS = 15.0
-"""Younger runs keep their report deadline, so that load causes no extra writes for short tasks."""
+"""Runs younger than this keep their report deadline, so that load causes no extra writes for short
+tasks.
+"""
 
 
 class _OpenPoll(msgspec.Struct, kw_only=True):
@@ -75,16 +77,16 @@ class _OpenPoll(msgspec.Struct, kw_only=True):
     report: Report
     session: ExecutorSession
     waiter: LongPoll
-    """Its entry in the ``PollRegistry``."""
+    """The poll's entry in the ``PollRegistry``."""
     response: ReportResponse
-    """What it would be told now."""
+    """The response that the executor would get now."""
     received_at: float
-    """In the store's time."""
+    """When the poll arrived, by the store's clock."""
     opened_at: float
-    """Monotonic, like the deadline."""
+    """When the poll was opened, by the monotonic clock."""
     deadline: float
     work_seconds: float = 0.0
-    """Spent on checking the store. The rest of its time counts as held."""
+    """The time spent checking the store. The rest of the poll's duration counts as waiting."""
 
 
 class ReportHandler(ReportCalls):
@@ -166,7 +168,7 @@ class ReportHandler(ReportCalls):
                         sequence=poll.report.sequence,
                         seconds_left=poll.deadline - self._clock.monotonic(),
                         resume=partial(self._wait_for_work, poll),
-                        close=cleanup.pop_all().close,  # it stays registered until then
+                        close=cleanup.pop_all().close,  # the poll stays registered until then
                     )
                 if outcome is WaitOutcome.TIMED_OUT:
                     return self._respond(poll)
@@ -222,9 +224,8 @@ class ReportHandler(ReportCalls):
         capacity = poll.waiter.capacity.minus(Resources(1, 0), len(resent))
         claimer = self._volunteer_claimer if executor.info.public else self._claimer
         claim = claimer.claim(executor, capacity, session.held_runs)
-        if (
-            session.is_ended and claim.assignments
-        ):  # declared lost meanwhile: they would never arrive
+        # If the executor was declared lost meanwhile, the assignments would never arrive.
+        if session.is_ended and claim.assignments:
             self._task_updater.apply_events(
                 {unsent.task.id: (_unsent_event(unsent, session),) for unsent in claim.assignments}
             )

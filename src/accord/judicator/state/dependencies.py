@@ -35,7 +35,7 @@ from accord.ports.blobs import BlobStore
 from accord.ports.store import Store
 
 NOTIFY_PAGE_SIZE = 100
-"""Dependents notified per commit."""
+"""The number of dependents notified per commit."""
 MAX_ENDED_TASKS_PER_PASS = 500
 CACHE_TTL_SECONDS = 1.0
 """How long "has not ended yet" is cached. A new task checks again after a longer time than this."""
@@ -109,10 +109,11 @@ class DependencyTracker:
             return
         self._expire_cache()
         for index, dependency in enumerate(new_task.spec.after):
+            # The result is cached, because thousands of tasks may name the same dependencies.
             if (
                 new_task.user,
                 dependency.id,
-            ) in self._validated:  # thousands of tasks may name the same ones
+            ) in self._validated:
                 continue
             field = f"after.{index}"
             target = self._find_task_or_batch(dependency.id, new_task.user)

@@ -40,7 +40,7 @@ from accord.ports.store import Store
 
 POLL_CONNECTION = "poll"
 PUSH_CONNECTION = "push"
-"""The two kinds of connection."""
+"""An executor's two kinds of connection: one for polls and one for pushes."""
 
 ReplicaKey = tuple[TaskId, int]
 """The task id and the replica number."""
@@ -48,12 +48,18 @@ ReplicaKey = tuple[TaskId, int]
 _log = logs.get_logger("judicator")
 _replace = msgspec.structs.replace
 MAX_EDIT_ATTEMPTS = 20
-"""Fewer than for other records, because each retry reads all executors."""
+"""The attempts at updating an executor's record. They are fewer than for other records, because
+each retry reads all executors.
+"""
 MAX_HELLO_BYTES = 32 << 10
-"""The records of all executors together must fit into one response."""
+"""The maximum size of an executor's description of itself. The records of all executors together
+must fit into one response.
+"""
 MAX_EXECUTORS_PER_VOLUNTEER = 100
 CACHE_MAX_AGE_SECONDS = 0.5
-"""Shorter than the interval of the periodic jobs, so that the jobs of one pass share one read."""
+"""How long the list of executors is cached. This is shorter than the interval of the periodic jobs,
+so that the jobs of one pass share one read.
+"""
 
 
 class ExecutorSession:
@@ -66,7 +72,7 @@ class ExecutorSession:
         self.registration = registration
         self.last_report = 0.0
         self.is_disconnected = True
-        """True if no report has arrived since its last connection here closed."""
+        """True if no report has arrived since the executor's last connection here closed."""
         self.last_sequences: dict[str, int] = {}
         self.is_ended = False
         self.cancel_sent_at: dict[ReplicaKey, float] = {}

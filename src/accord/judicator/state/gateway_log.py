@@ -16,7 +16,9 @@ from accord.ports.store import ExpiringMap
 
 POLL_INTERVAL_SECONDS = 3.0
 GATEWAY_TIMEOUT_SECONDS = 15.0
-"""A gateway asks for the list of judicators every second. This leaves it time to change judicators."""
+"""A gateway counts as lost after this long without a call. A gateway asks for the list of
+judicators every second. This leaves it time to change judicators.
+"""
 _KEY_PREFIX = "accord/gateways/"
 
 _log = logs.get_logger("gateways")

@@ -53,7 +53,9 @@ class LongPoll:
         self.unpromised = capacity
         """The capacity that remains after the promises."""
         self.idle_slots = idle_slots
-        """The rest of the capacity is for prefetched tasks."""
+        """The number of the executor's slots that are idle. The rest of the capacity is for
+        prefetched tasks.
+        """
         self.task_size = task_size
         """Returns the resources that a task of a queue needs here, or None if the executor cannot run it."""
         self.wake: Callable[[], None] | None = None
@@ -307,7 +309,10 @@ class WatchRegistry:
                     watch.event.set()
 
     def wake_followers(self, task_ids: Iterable[str]) -> None:
-        """Like ``wake``, for changes that have not ended these tasks."""
+        """Wake the watchers of these tasks after a change that has not ended them.
+
+        Those that wait only for the end are not woken.
+        """
         with self._lock:
             for task_id in task_ids:
                 for watch in self._watches.get(task_id, ()):

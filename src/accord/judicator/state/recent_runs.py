@@ -34,12 +34,14 @@ _end_time = attrgetter("end")
 SHORT_RUN_SECONDS = 0.5
 """Consecutive runs in a slot that are shorter than this are merged into one bar."""
 _MAX_MERGED_BAR_SECONDS = 3.0
-"""Short, because all runs of a bar count until its end leaves the one-minute window."""
+"""The longest bar that short runs are merged into. It is short, because all runs of a bar count
+until its end leaves the one-minute window.
+"""
 _MAX_BARS = 1200
-"""Beyond this, only the latest faults are returned individually, and the rest as sums."""
+"""Beyond this many bars, only the latest faults are returned individually, and the rest as sums."""
 _MAX_FAULT_BARS = 200
 _PRUNE_INTERVAL_SECONDS = 5.0
-"""Also the age at which an open run is checked against the store."""
+"""How often open runs are checked against the store, and the age from which a run is checked."""
 _MAX_BARS_PER_SLOT = 240
 _MIN_FAULT_STREAK = 3
 _CAUSE_BY_FAULT: Mapping[ErrorClass | None, str] = {
@@ -47,7 +49,9 @@ _CAUSE_BY_FAULT: Mapping[ErrorClass | None, str] = {
     ErrorClass.INTERNAL_FAIL: "it cannot run programs",
     ErrorClass.RESOURCE_FAIL: "it lacks memory, processes or file descriptors",
 }
-"""The failures' own messages may quote a user's task."""
+"""A fixed description of each kind of fault. The failures' own messages are not used, because they
+may quote a user's task.
+"""
 
 
 class _SlotHistory:

@@ -59,7 +59,9 @@ class AuditTrigger(msgspec.Struct, frozen=True, kw_only=True):
     task: TaskId
     executor: ExecutorName
     checked: int
-    """Its count of confirmed results before this one. Restored if the audit finds the result correct."""
+    """The executor's count of confirmed results before this one. Restored if the audit finds the
+    result correct.
+    """
 
 
 class _CachedRecord:

@@ -335,14 +335,16 @@ MAX_CHUNK_BYTES = 1 << 20
 MAX_UPLOAD_NAME_CHARS = 300
 MAX_OPEN_UPLOADS = 1_000
 MAX_OPEN_UPLOADS_PER_OWNER = 100
-"""One more evicts the owner's least recently used upload."""
+"""The most unfinished uploads of one owner. One more evicts the owner's least recently used upload."""
 MAX_REMEMBERED_COMMITS = 10_000
 """Commits are remembered so that a caller whose response was lost can repeat the call."""
 UPLOAD_IDLE_TTL_SECONDS = 3600.0
 LEFTOVER_TTL_SECONDS = 30.0
 """How long a disk that is short of space keeps an idle upload, or an output that no result names."""
 _USER_OWNER_PREFIX = "user/"
-"""Other owners upload results, which no user quota applies to."""
+"""The prefix of upload owners that are users. Other owners upload results, which no user quota
+applies to.
+"""
 
 
 class _Upload:
@@ -404,9 +406,8 @@ class UploadSpool(UploadCalls, BlobCalls):
                 self._storage.check_capacity(
                     _owner_to_user(entry.owner), new_bytes, spooled_bytes=entry.size
                 )
-                disk.require_room(
-                    self._directory, new_bytes
-                )  # a cluster's store is on another disk
+                # In a cluster, the store is on another disk than the spool.
+                disk.require_room(self._directory, new_bytes)
                 entry.size = _write_chunk(entry.path, offset, data)
         self._storage.record_disk_write(len(data))
 

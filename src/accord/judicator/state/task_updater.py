@@ -34,7 +34,9 @@ from accord.ports.blobs import BlobStore
 from accord.ports.store import Store
 
 MAX_CAS_ATTEMPTS = 20
-"""Far more than the number of writers that ever contend for one task."""
+"""How often an update is attempted after conflicts. This is far more than the number of writers
+that ever contend for one task.
+"""
 
 _RESULTS_TOO_LARGE_FAILURE = Failure(
     error_class=ErrorClass.INTERNAL_FAIL,
@@ -44,9 +46,11 @@ _RESULTS_TOO_LARGE_FAILURE = Failure(
 
 _log = logs.get_logger("judicator")
 MAX_RESULT_METADATA_BYTES = 2 << 20
-"""What one result may add to a document besides its streams: file names, test cases, feedback."""
+"""The most bytes that one result may add to a document besides its streams: file names, test cases,
+feedback.
+"""
 MAX_DOCUMENT_BYTES = 8 << 20
-"""A larger document accepts no more results. The store's own limit is twice this."""
+"""A task document larger than this accepts no more results. The store's own limit is twice this."""
 
 
 class UpdateResult(msgspec.Struct, frozen=True, kw_only=True):
@@ -105,7 +109,7 @@ class TaskUpdater:
     def apply_events_to(
         self, tasks: Sequence[Task], events: Mapping[TaskId, Sequence[Event]]
     ) -> dict[TaskId, UpdateResult]:
-        """Like ``apply_events``, but saves the first read for tasks that the caller has just loaded."""
+        """Apply events to tasks that the caller has just loaded, which saves reading them again."""
         results = self._try_apply({task.id: task for task in tasks}, events)
         remaining = {id_: task_events for id_, task_events in events.items() if id_ not in results}
         return {**results, **self.apply_events(remaining)} if remaining else results
@@ -258,7 +262,8 @@ def task_bytes(task: Task) -> int:
 
 
 def offload_large_outputs(task: Task, blobs: BlobStore) -> Task:
-    """Move outputs to the blob store until none exceeds INLINE_STREAM and all fit into INLINE_DOCUMENT.
+    """Move outputs to the blob store until none exceeds ``MAX_INLINE_STREAM_BYTES`` and all fit
+    into ``MAX_INLINE_TOTAL_BYTES``.
 
     The blobs are durable on return. Only results are affected, because the spec was within its limits at
     submission. Returns the same object if nothing moves.

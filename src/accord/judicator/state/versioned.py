@@ -12,7 +12,9 @@ from accord.core.model.errors import Unavailable
 from accord.ports.store import KeyValue, KeyValueStore
 
 MAX_ATTEMPTS = 50
-"""Each conflict means that another writer succeeded, so this many concurrent writers all get through."""
+"""How often a compare-and-swap is attempted. Each conflict means that another writer succeeded, so
+this many concurrent writers all get through.
+"""
 
 T = TypeVar("T")
 
@@ -26,8 +28,9 @@ def update_value(
 ) -> T:
     """Replace a stored value atomically, and return the result of the call of ``change`` that won.
 
-    ``change`` takes the current value and returns the new one with a result; None stands for no value. It
-    is called again after each conflict, and may raise to refuse. Raises Unavailable as ``attempts`` does.
+    ``change`` takes the current value and returns the new one with a result; None stands for no
+    value. It is called again after each conflict, and may raise to refuse. Raises Unavailable after
+    too many conflicts.
     """
     for _ in cas_attempts(subject):
         stored = store.get_value(key)

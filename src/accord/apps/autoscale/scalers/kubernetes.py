@@ -112,7 +112,7 @@ class KubernetesScaler:
                     "them instead of a drained one, so drained pods wait."
                 )
             for pod in filter(_has_low_cost, others):
-                # Its removal was interrupted, and it may be in use again.
+                # The pod's removal was interrupted, and it may be in use again.
                 self._set_deletion_cost(pod, DEFAULT_COST)
             for pod in chosen:
                 self._set_deletion_cost(pod, LOW_COST)

@@ -82,7 +82,9 @@ class RootHelperScaler:
 
 
 _CLOSE_LINE = b"close\n"
-"""The end of the input is not enough to stop the executors: they outlive a judicator that crashes."""
+"""The line that tells the helper to stop its executors. The end of the input is not enough to stop
+the executors: they outlive a judicator that crashes.
+"""
 
 
 def _serve(settings: Settings, pool_name: str) -> None:

@@ -26,16 +26,22 @@ from accord.core.model.ids import ExecutorName
 from accord.ports.clock import Clock, IdGenerator
 
 QUEUE_CACHE_SECONDS = 10.0
-"""All users of a cluster share its controller, so squeue(1) asks that it not be called in a tight loop."""
+"""How long the list of Slurm jobs is cached. All users of a cluster share its controller, so
+squeue(1) asks that it not be called in a tight loop.
+"""
 _COMMAND_TIMEOUT_SECONDS = 10.0
 _MAX_JOBS_PER_CALL = 20
-"""Keeps ``grow`` short. The next pass submits more."""
+"""The most jobs that one call of ``grow`` submits, which keeps the call short. The next pass
+submits more.
+"""
 _BACKOFF_SECONDS = (10.0, 300.0)
 """The first and the longest delay after a job has failed."""
 _LIVE_STATES = frozenset({"PENDING", "CONFIGURING", "RUNNING", "RESIZING", "SUSPENDED", "STOPPED"})
 _FAILED_STATES = frozenset({"FAILED", "BOOT_FAIL", "OUT_OF_MEMORY"})
 _ORDINARY_REASONS = frozenset({"None", "Priority", "Resources", "BeginTime", "Prolog"})
-"""A job that is pending for any other reason may need the user's attention."""
+"""The normal reasons for a Slurm job to be pending. A job that is pending for any other reason may
+need the user's attention.
+"""
 _JOB_SCRIPT = """#!/bin/sh
 # A shell that a signal kills does not run its EXIT trap.
 data=
@@ -66,8 +72,9 @@ class _Job(NamedTuple):
 class SlurmScaler:
     """Submits and cancels the jobs of one pool.
 
-    ``cluster_id`` tells its jobs from those of the user's other servers. ``create_token`` returns a join
-    token for one executor. Only ``close`` may be called concurrently with other methods.
+    ``cluster_id`` distinguishes its jobs from those of the user's other servers. ``create_token``
+    returns a join token for one executor. Only ``close`` may be called concurrently with other
+    methods.
     """
 
     def __init__(
@@ -94,7 +101,10 @@ class SlurmScaler:
         self._closed = False
 
     def list_machines(self) -> list[ExecutorName]:
-        """Return the pending and running jobs. What others did shows after ``QUEUE_CACHE_SECONDS``."""
+        """Return the pending and running jobs.
+
+        Changes made by others appear after ``QUEUE_CACHE_SECONDS``.
+        """
         if self._clock.monotonic() >= self._listed_at + QUEUE_CACHE_SECONDS:
             self._read_queue()
         return sorted(name for name, job in self._jobs.items() if job.state in _LIVE_STATES)
@@ -166,7 +176,8 @@ class SlurmScaler:
             "chdir": "/",
             "output": str(output_path).replace("%", "%%"),
         }
-        # Ours come last, so that they win. A requeued job would reuse its name and its join token.
+        # Accord's options come last, so that they win. A requeued job would reuse its name and its join
+        # token.
         argv = [*pool.sbatch_options, "--parsable", "--no-requeue", "--nodes=1", "--ntasks=1"]
         argv += [f"--{option}={value}" for option, value in options.items() if value]
         job_id = self._run("sbatch", *argv, script=self._build_script(name)).partition(";")[0]
@@ -213,7 +224,7 @@ class SlurmScaler:
 
     def _run(self, program: str, *arguments: str, script: str = "") -> str:
         """Run a Slurm command and return its output. Raises Unavailable with Slurm's own message."""
-        # These would filter the jobs that are listed or cancelled.
+        # These variables would filter the jobs that are listed or cancelled.
         env = {k: v for k, v in os.environ.items() if not k.startswith(("SQUEUE_", "SCANCEL_"))}
         try:
             completed = subprocess.run(
@@ -227,7 +238,7 @@ class SlurmScaler:
                 check=False,
             )
         except subprocess.TimeoutExpired as error:
-            self._listed_at = -math.inf  # it may have taken effect
+            self._listed_at = -math.inf  # the command may have taken effect
             raise Unavailable(f"Slurm does not respond to {program}.") from error
         except OSError as error:
             raise Unavailable(

@@ -86,7 +86,7 @@ class SwarmScaler:
         return spec
 
     def remove(self, names: Collection[ExecutorName]) -> None:
-        """Remove their services; Docker gives each task its ``stop-grace-period``."""
+        """Remove the services of these machines; Docker gives each task its ``stop-grace-period``."""
         existing = self.list_machines()
         with self._api() as api:
             for name in names:

@@ -41,7 +41,7 @@ STATUS_DESCRIPTIONS = (
     "Internal Error",
     "Exec Format Error",
 )
-"""Their IDs count from 1."""
+"""The descriptions of Judge0's statuses, in the order of their IDs, which start at 1."""
 _STATUS_ID_BY_SIGNAL = {11: 7, 25: 8, 8: 9, 6: 10}
 _STATUS_ID_BY_VERDICT = {
     Verdict.OK: 3,
@@ -65,7 +65,9 @@ DEFAULT_FIELDS = (
 _OTHER_FIELDS = "status_id language exit_code exit_signal wall_time created_at finished_at"
 ALL_FIELDS = (*Submission.model_fields, *DEFAULT_FIELDS, *_OTHER_FIELDS.split())
 UNLISTED_FIELDS = ("updated_at", "queued_at", "started_at", "queue_host", "execution_host")
-"""They must be asked for by name, because the official client fails on them."""
+"""The fields that are returned only if they are requested by name, because the official client
+fails on them.
+"""
 _TEXT_FIELDS = ("source_code", "stdin", "expected_output", "stdout", "stderr", "compile_output")
 _LABEL_VALUE_PATTERN = re.compile(r"true|false|-?(?:0|[1-9][0-9]*)(?:\.[0-9]+)?")
 
@@ -169,7 +171,10 @@ def _compile_fields(step: StepResult) -> dict[str, Any]:
 
 
 def _run_fields(result: Result, step: StepResult) -> dict[str, Any]:
-    """Of several runs, Judge0 reports the last one's output, and the mean time and memory."""
+    """Return the submission's fields that describe its run.
+
+    Of several runs, Judge0 reports the last one's output, and the mean time and memory.
+    """
     runs: tuple[CaseResult | StepResult, ...] = result.cases or (step,)
     last = result.cases[-1] if result.cases else None
     return {

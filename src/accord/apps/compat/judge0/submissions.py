@@ -36,9 +36,9 @@ LABELLED_FIELDS = (
     "stack_limit",
     "redirect_stderr_to_stdout",
 )
-"""A task has no field that gives them back, so they are stored in its labels."""
+"""The submission fields that have no counterpart in a task, and so are stored in the task's labels."""
 _SHELL_CHARACTERS = str.maketrans("", "", "$&;<>|`")
-"""Judge0 removes them from arguments and options."""
+"""The characters that Judge0 removes from arguments and options."""
 _LIMIT_BY_FIELD = {
     "cpu_time_limit": ("cpu", 1),
     "wall_time_limit": ("wall", 1),
@@ -46,7 +46,7 @@ _LIMIT_BY_FIELD = {
     "max_file_size": ("file", KIB),
     "max_processes_and_or_threads": ("processes", 1),
 }
-"""The task's limit, and its units per unit of the field."""
+"""For each of Judge0's limit fields: the task's limit, and the factor that converts to its unit."""
 _MESSAGE_BY_ERROR_TYPE = {
     "missing": "can't be blank",
     "float_parsing": "is not a number",
@@ -155,7 +155,7 @@ def _task_document(submission: Submission) -> dict[str, Any]:
     if submission.max_file_size == 0:
         limits["file"] = 0
     if submission.stack_limit or submission.redirect_stderr_to_stdout:
-        # It fails only above the memory limit, which then applies instead.
+        # ulimit fails only above the memory limit, which then applies instead.
         stack = f"ulimit -s {submission.stack_limit} 2>&-; " if submission.stack_limit else ""
         redirect = " 2>&1" if submission.redirect_stderr_to_stdout else ""
         runner = runner.wrap(f'{stack}exec "$@"{redirect}', limits)
@@ -185,7 +185,7 @@ def _task_document(submission: Submission) -> dict[str, Any]:
 def _prepare_archive(encoded: str) -> str:
     """Return the archive in base64, with a second entry if all its files are in one directory.
 
-    Accord would take such a directory for the wrapper of a project, and unpack only its contents.
+    Accord would mistake such a directory for the wrapper of a project, and unpack only its contents.
     """
     stream = io.BytesIO(_decode(encoded, "additional_files"))
     caps = current_services().settings.sandbox

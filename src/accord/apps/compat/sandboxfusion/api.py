@@ -39,7 +39,9 @@ from accord.gateway.api.responses import plain_json_response
 API_NAME = "sandboxfusion"
 _MAX_REPORTED_ERRORS = 20
 _OUTSIDE_DIR = f"{HELPER_DIR}/outside"
-"""Holds copies of the files with absolute paths, since a task's files are all in its work directory."""
+"""The directory that holds copies of the files with absolute paths, since a task's files are all in
+its work directory.
+"""
 _UNSUPPORTED_PATHS = frozenset(
     {
         *("/list_datasets", "/list_ids", "/get_prompts", "/get_prompt_by_id", "/submit"),
@@ -54,7 +56,11 @@ blueprint = Blueprint(API_NAME, __name__)
 
 @blueprint.before_app_request
 def _reject_unsupported_path() -> None:
-    """These are no routes, because the website has ``/submit`` for its form, which never sends JSON."""
+    """Reject the SandboxFusion paths that Accord does not support.
+
+    They are not Flask routes, because the website uses ``/submit`` for its form, which never sends
+    JSON.
+    """
     if request.path in _UNSUPPORTED_PATHS and (request.is_json or request.url_rule is None):
         raise NotSupported(
             f"Accord does not serve SandboxFusion's {request.path}, because it has no datasets or "

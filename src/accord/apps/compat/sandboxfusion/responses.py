@@ -9,7 +9,7 @@ from accord.core.model.result import CaseResult, StepResult, Verdict
 
 _LIMIT_VERDICTS = (Verdict.MEMORY_LIMIT, Verdict.OUTPUT_LIMIT, Verdict.DISK_LIMIT)
 _CHECK_VERDICTS = (Verdict.OK, Verdict.WRONG_ANSWER, Verdict.FORMAT_ERROR)
-"""The program itself ended well."""
+"""The verdicts of a program that exited normally, whether or not its output was correct."""
 
 Json = dict[str, Any]
 

@@ -44,7 +44,7 @@ class Test(BaseModel):
 
 
 class ProvidedData(BaseModel):
-    """The problem."""
+    """The problem's tests, as the request provides them."""
 
     test_cases: dict[str, Any] | list[Any] | None = None
     test: list[Any] | str | None = None
@@ -57,12 +57,12 @@ class ProvidedData(BaseModel):
         return ["config", "provided_data", name, *position]
 
     def field_of(self, index: int | None = None, *names: str) -> str:
-        """Return ``locate`` and ``names`` as the field of an error."""
+        """Return the dotted path of a test's field in the request, for an error message."""
         return ".".join(map(str, (*self.locate(index), *names)))
 
 
 class Extra(BaseModel):
-    """Further options."""
+    """The further options in a request's configuration."""
 
     run_all_cases: bool | None = None
     total_timeout: float | None = Field(default=None, gt=0)
@@ -76,14 +76,14 @@ class Extra(BaseModel):
 
 
 class Config(BaseModel):
-    """How to judge. A timeout of 0 means the default."""
+    """A request's options for judging the program. A timeout of 0 means the default."""
 
     language: str
     compile_timeout: float | None = Field(default=None, ge=0)
     run_timeout: float | None = Field(default=None, ge=0, le=YEAR_SECONDS)
     memory_limit_mb: float | None = None
     mem_limit: float | None = None
-    """In KiB."""
+    """The memory limit in KiB."""
     custom_extract_logic: str | None = None
     provided_data: ProvidedData
     extra: Extra = Extra()

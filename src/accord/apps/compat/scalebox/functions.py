@@ -27,7 +27,9 @@ from accord.gateway.http.parsing import MAX_LARGE_JSON_VALUES, parse_json_blocki
 
 _PYTHON_DRIVER = Path(python_call.__file__).read_text(encoding="utf-8")
 _MAX_LITERAL_CHARS = 100_000
-"""Python's parser takes a hundred times as much memory as the text."""
+"""The longest Python literal that is parsed. Python's parser takes a hundred times as much memory
+as the text.
+"""
 
 
 class FunctionTest(NamedTuple):
@@ -45,9 +47,11 @@ class _Harness(msgspec.Struct, frozen=True):
     """Templates in which ``@name`` is a placeholder."""
 
     program: str
-    """Has @code, @tests and @marker, and sets accord_test to the number on stdin."""
+    """The template of the whole program. It has the placeholders @code, @tests and @marker, and
+    sets accord_test to the number on stdin.
+    """
     test: str
-    """Has @index, @name, @arguments and @expected."""
+    """The template of one test. It has the placeholders @index, @name, @arguments and @expected."""
     booleans: tuple[str, str] = ("false", "true")
     separator: str = ", "
 

@@ -15,12 +15,14 @@ from typing import Any
 
 SOLUTION_FILE = "solution.py"
 _MAX_DECIMAL_BITS = 10_000
-"""Python refuses to print much longer integers in decimal."""
+"""The largest integer, in bits, that is formatted in decimal. Python refuses to print much longer
+integers in decimal.
+"""
 _STAR_MODULES = (
     "string re datetime collections heapq bisect copy math random statistics itertools functools "
     "operator io sys json"
 )
-"""What ScaleBox imports for a LeetCode-style class, both by name and with ``*``."""
+"""The modules that ScaleBox imports for a LeetCode-style class, both by name and with ``*``."""
 _RECURSION_LIMIT = 600_000
 
 

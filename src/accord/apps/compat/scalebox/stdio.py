@@ -26,9 +26,11 @@ _JUDGE_FILES_SCRIPT = (
     "read -r input expected && head -c $input >stdin.txt && head -c $expected >stdout.txt && "
     'cat >answer.txt && exec "$@" </dev/null'
 )
-"""Splits stdin into the files that a special judge reads. ``answer.txt`` is the program's output."""
+"""A script that splits stdin into the files that a special judge reads. ``answer.txt`` is the
+program's output.
+"""
 _MAX_JUDGED_BYTES = 16 * MIB
-"""The tests of one task of a special judge are in the gateway's memory together."""
+"""The most test data in one task of a special judge. It is all in the gateway's memory at once."""
 
 StdioTest = tuple[str, str]
 """The input and the expected output."""

@@ -30,7 +30,7 @@ _WORKERS = 32
 _PYTHON_TESTS_PER_WORKER = 6
 """ScaleBox's default ``max_runner_concurrency`` and ``cases_per_subworker``."""
 _MAX_REPORTED_BYTES = 4 * MIB
-"""Of each stream, shared equally by the tests."""
+"""The most bytes of each output stream that a response reports. The tests share them equally."""
 _TESTS_PER_YIELD = 100
 
 
@@ -40,7 +40,7 @@ class CaseRun(msgspec.Struct, frozen=True):
     index: int
     result: CaseResult
     stdout: Content
-    """That of its whole task; ``result.stdout`` is its range."""
+    """The stdout of the whole task. ``result.stdout`` is this test's range in it."""
 
 
 class Suite(msgspec.Struct, frozen=True, kw_only=True):

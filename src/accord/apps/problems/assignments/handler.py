@@ -117,7 +117,9 @@ class AssignmentHandler(AssignmentCalls):
     def _visible(
         self, course: Course, assignments: tuple[Assignment, ...], user: UserName
     ) -> Iterator[Target]:
-        """Yield the assignments that a member or teacher of the course may see, as they are for them."""
+        """Yield the assignments that a member or teacher of the course may see, as they apply to
+        that user.
+        """
         role = course.role_of(user)
         now = self._store.now()
         for assignment in assignments:
@@ -165,7 +167,9 @@ class AssignmentHandler(AssignmentCalls):
         raise problem_not_found(reference)
 
     def _find_problem(self, name: str, user: UserName) -> ProblemEntry | None:
-        """Return the user's own problem of this name, or else the one that has the name by itself."""
+        """Return the user's own problem of this name, or else the one that has this name without an
+        ``@OWNER`` suffix.
+        """
         entries = (find_entry(self._store, n) for n in (scoped_name(name, user), name))
         own, plain = (entry if entry and entry.version else None for entry in entries)
         return own if own and own.owner == user else plain
@@ -230,7 +234,9 @@ class AssignmentHandler(AssignmentCalls):
         return created
 
     def _pin_closed_assignments(self, course: Course) -> Course:
-        """Keep their versions, so that the new term's changes to a problem leave the old grades alone."""
+        """Pin a course's closed assignments to their current problem versions, so that the new
+        term's changes to a problem leave the old grades alone.
+        """
         for assignment in course.assignments:
             target = self.build_target(course, assignment)
             if target.is_active and target.deadline(NO_ADJUSTMENT).cutoff <= self._store.now():

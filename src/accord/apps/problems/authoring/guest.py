@@ -16,14 +16,19 @@ from accord.apps.problems.authoring.packages.package import read_package
 INPUT_FILE = "package.zip"
 OUTPUT_FILE = "result.zip"
 DOCUMENT_FILE = "package.json"
-"""In the result: the ``ProblemPackage``, with ``{PATH_KEY: NAME}`` for each file or directory."""
+"""The file in the result archive that holds the ``ProblemPackage``, with ``{PATH_KEY: NAME}`` for
+each file or directory.
+"""
 PATH_KEY = "$path"
 REFUSED_EXIT_CODE = 3
-"""The package is invalid, and stderr says why."""
+"""The exit code which means that the package is invalid, and stderr says why."""
 
 
 def export_package(archive: zipfile.ZipFile) -> None:
-    """Raises ValueError for an invalid package."""
+    """Read a zipped package, and write it out as an archive of regular files.
+
+    Raises ValueError for an invalid package.
+    """
     Path("scratch").mkdir()
     package = read_package(INPUT_FILE, Path("scratch").absolute())
     names: dict[tuple[Path, str], str] = {}

@@ -15,9 +15,11 @@ _MISSING_EXIT_CODE = 127
 _WALL_SECONDS = 60
 _MEMORY_BYTES = 512 << 20
 _DEADLINE_SECONDS = 300
-"""Also covers the wait for an executor."""
+"""The deadline of the conversion task, including the wait for an executor."""
 _PAGE_PATTERN = re.compile(r"\n!\[Page \d+ of the statement\]\((\S+)\)\n")
-"""As ``read_statement`` writes it, also for pages that the PDF may not have."""
+"""Matches the Markdown picture that stands for a page of a PDF statement. The PDF may not have that
+page.
+"""
 
 
 def convert_pdf_pictures(

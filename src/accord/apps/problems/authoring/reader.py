@@ -30,7 +30,7 @@ from accord.gateway.http.fairness import run_in_thread
 
 _LIMITS = {"wall": 300, "cpu": 120, "memory": 1536 * MIB, "disk": 1024 * MIB, "file": 512 * MIB}
 _DEADLINE_SECONDS = 900
-"""Also covers the wait for an executor."""
+"""The deadline of the task that reads a package, including the wait for an executor."""
 _MAX_DOCUMENT_BYTES = 32 * MIB
 _ADVICE = "Use the command line instead: accord problem push"
 
@@ -104,6 +104,7 @@ def _bundle_reader() -> bytes:
             root = Path(spec.origin or "").parent if spec else Path()
             for path in sorted(root.rglob("*.py")):
                 name = f"{package.replace('.', '/')}/{path.relative_to(root)}"
-                # The client's own would import all of it, which needs a newer Python than the reader.
+                # The client's real ``__init__.py`` would import the whole client, which needs a newer
+                # Python than the reader.
                 add(name, b"" if name == "accord/client/__init__.py" else path.read_bytes())
     return buffer.getvalue()

@@ -18,7 +18,7 @@ from accord.core.grading.grader import kattis_code
 from accord.core.model.result import Verdict
 
 _SCORE_TOLERANCE = 1e-6
-"""Kattis's graders print six decimals."""
+"""How far a score may differ from the expected one. Kattis's graders print six decimals."""
 
 
 class Trial(msgspec.Struct, frozen=True):
@@ -29,14 +29,14 @@ class Trial(msgspec.Struct, frozen=True):
     actual: str
     passed: bool
     max_cpu_seconds: float | None = None
-    """The CPU time of its slowest test case."""
+    """The CPU time of the submission's slowest test case."""
     verdict: str | None = None
-    """None if it was not tried or not judged."""
+    """The submission's verdict, or None if it was not tried or not judged."""
     score: float | None = None
     warning: str = ""
     """A deviation that does not keep the problem from being stored."""
     was_tried: bool = True
-    """False if it could not run, for example because no executor has its language."""
+    """False if the submission could not run, for example because no executor has its language."""
 
 
 class TrialRun(msgspec.Struct, frozen=True):
@@ -44,7 +44,7 @@ class TrialRun(msgspec.Struct, frozen=True):
 
     verdict: str | None
     summary: str
-    """How it ended, in words."""
+    """How the submission ended, in words."""
     cases: Sequence[tuple[str, Case]] = ()
     """The test cases that ran, with their names."""
     score: float = 0.0

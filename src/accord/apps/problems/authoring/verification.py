@@ -31,7 +31,9 @@ _CALIBRATION_CPU_SECONDS = 60.0
 """The CPU limit per test case until the real limit has been derived."""
 _INTERACTOR_WAIT_SECONDS = 5.0
 _FUNCTION_TEST_WAIT_SECONDS = 30.0
-"""The program waits while its test starts a framework, which takes seconds on a busy machine."""
+"""The extra wall time for a function test. The program waits while its test starts a framework,
+which takes seconds on a busy machine.
+"""
 _STUDENT_ONLY_FIELDS = ("audience", "languages")
 _OUTPUT_CHECK_FIELDS = ("expected", "check", "requires", "unlisted")
 _OUTPUT_FILE = "output"
@@ -39,7 +41,7 @@ _MAX_QUOTED_CHARS = 1000
 
 Document = dict[str, Any]
 Runs = dict[str, TrialRun]
-"""By the name of the example submission."""
+"""The runs of example submissions, by name."""
 
 
 def limits_with_time(problem: Mapping[str, Any], cpu_seconds: float | None) -> Document:
@@ -86,20 +88,22 @@ class Verifier:
         self._sources: dict[str, Document] = {}
         self._versions: dict[float | None, Problem] = {}
         self.runs: Runs = {}
-        """Those of ``check_submissions``."""
+        """The runs of the example submissions, as ``check_submissions`` has recorded them."""
         self.time_limit: float | None = problem.get("limits", {}).get("cpu")
-        """In CPU seconds. None until it is derived, or if no example submission allows that."""
+        """The problem's time limit in CPU seconds. None until it is derived, or if no example
+        submission allows that.
+        """
 
     @property
     def full_score(self) -> float:
-        """As the package gives it; 0 until an example submission has run."""
+        """The problem's full score, as the package gives it; 0 until an example submission has run."""
         return max((stored.max_score for stored in self._versions.values()), default=0.0)
 
     def __enter__(self) -> Verifier:
         return self
 
     def __exit__(self, *_: object) -> None:
-        with suppress(NotFound):  # it was never stored
+        with suppress(NotFound):  # the temporary problem was never stored
             self._client.delete_problem(self._name)
 
     # -- example outputs -----------------------------------------------------------------
@@ -149,7 +153,9 @@ class Verifier:
         return self._client.file(task.id, "stdout") if task.cases else b"", summary
 
     def _list_languages(self) -> tuple[Sequence[str], str]:
-        """Return the languages of the problem's image or else the executors, and who lacks the others."""
+        """Return the languages of the problem's image or else the executors, and a phrase that says
+        where the other languages are missing.
+        """
         if name := self._problem.get("environment"):
             for environment in self._client.environments(str(name)):
                 if environment["image"]:

@@ -53,7 +53,9 @@ _DISPLAYED_TYPES = {
     "svg": "image/svg+xml",
     "webp": "image/webp",
 }
-"""By suffix. A problem's other files are only ever sent as bytes to download."""
+"""The media types of the files that a browser may display, by suffix. A problem's other files are
+only ever sent as bytes to download.
+"""
 _FILE_RESPONSES: ResponseDict = BINARY_RESPONSES | {
     200: {
         "description": "The exact bytes.",
@@ -136,12 +138,11 @@ def _file_response(reference: str, version: int, name: str) -> Response:
         )
     )
     response.headers["Cache-Control"] = "private, no-cache"
-    if (
-        media_type == "application/pdf"
-    ):  # browsers isolate their viewer, which needs no sandbox policy
+    # Browsers isolate their PDF viewer, so it needs no sandbox policy.
+    if media_type == "application/pdf":
         response.headers["Content-Disposition"] = "inline"
         response.headers["Content-Security-Policy"] = "default-src 'none'; frame-ancestors 'none'"
-    elif media_type == "image/svg+xml":  # it may style itself, but never runs a script
+    elif media_type == "image/svg+xml":  # an SVG may style itself, but never runs a script
         response.headers["Content-Security-Policy"] = (
             "sandbox; default-src 'none'; style-src 'unsafe-inline'; img-src data:"
         )

@@ -40,13 +40,15 @@ from accord.ports.store import KeyValueStore
 
 ENTRY_PREFIX = "problem/"
 VERSION_PREFIX = "problem-version/"
-"""Where the store keeps them."""
+"""The key prefixes under which the store keeps problems' entries and versions."""
 RESERVATION_PREFIX = "problem-reservation/"
 PAGE_SIZE = 1000
 MAX_VERSION_BYTES = 512 << 10
 SMALL_ENTRY_BYTES = 1 << 10
 MAX_EXCESS_BYTES_PER_OWNER = 2 << 20
-"""Every user's listing reads all entries, so their bytes beyond a small one's are limited."""
+"""Limits the bytes by which one owner's problem entries may exceed ``SMALL_ENTRY_BYTES`` in total,
+because every user's listing reads all entries.
+"""
 
 _read_version = Decoder(ProblemVersion)
 _entry_reader = Decoder(ProblemEntry)
@@ -174,7 +176,7 @@ class ProblemHandler(ProblemCalls):
             document = encode(version)
             if self._store.put_if_absent(version_key(new.name, candidate), document) == document:
                 return version
-        raise AssertionError  # count has no end
+        raise AssertionError  # unreachable: the loop above is endless
 
     def get_any_problem(self, name: str, version: int) -> ProblemVersion:
         entry = _require_entry(name, self._store.get_value(ENTRY_PREFIX + name))

@@ -66,7 +66,7 @@ MAX_INLINE_BYTES = 64 << 10
 _MAX_IN_MEMORY_BYTES = 8 << 20
 _CHUNK_BYTES = 1 << 20
 _MAX_NAMED_SAMPLES = 200
-"""Every submission stores their names."""
+"""The most samples that results list by name. Every submission stores their names."""
 _MAX_LISTED_TESTS = 8
 _PLACEHOLDER_COMMAND = ("true",)
 """Stands in for the submission's command during validation."""

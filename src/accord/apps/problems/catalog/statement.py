@@ -18,13 +18,17 @@ from markupsafe import Markup
 _HEADING_OFFSET = 1
 """A statement's headings are demoted below the title of the page."""
 _MAX_FORMULA_CHARS = 2000
-"""Also bounds the depth of the formula parser's recursion."""
+"""The maximum length of a formula. It also bounds the depth of the formula parser's recursion."""
 _MAX_TAGS = 10_000
-"""Parsing deeply nested HTML takes quadratic time."""
+"""The most HTML tags in a statement. Parsing deeply nested HTML takes quadratic time."""
 _MAX_TABLE_CELLS = 50_000
-"""A short row is filled up with cells, so a small text can be a huge table. Estimated before rendering."""
+"""The most table cells in a statement. A short row is filled up with cells, so a small text can be
+a huge table. The number is estimated before rendering.
+"""
 _MAX_REPEATED_CHARS = 8 << 20
-"""An HTML parser repeats each unclosed formatting tag, with its attributes, in all later blocks."""
+"""The most text that unclosed tags may add to a statement. An HTML parser repeats each unclosed
+formatting tag, with its attributes, in all later blocks.
+"""
 
 _FORMULA_PATTERN = re.compile(
     r"""\$`(?P<quoted>[^`]{1,4000})`\$
@@ -72,7 +76,7 @@ class RenderedStatement(NamedTuple):
 
     html: Markup
     warnings: tuple[str, ...]
-    """For its author: what is not shown as it was written."""
+    """Warnings for the statement's author about parts that are not shown as they were written."""
 
 
 @functools.lru_cache(128)
@@ -87,7 +91,7 @@ def render_statement(
     <h2>Sum</h2>
     <p><b><math><mi>n</mi></math></b>, $5 or $6, <code>$a$</code></p>
     """
-    # Only this needs them.
+    # These libraries are imported here, because only this function needs them.
     import cmarkgfm
     import nh3
 
@@ -101,7 +105,8 @@ def render_statement(
         return f"\ue000{number}\ue001"
 
     def restore_source(placeholder: re.Match[str]) -> str:
-        formula = formulas.pop(int(placeholder[1]), None)  # forged ones must not multiply it
+        # Each formula is used only once, so that forged placeholders cannot multiply it.
+        formula = formulas.pop(int(placeholder[1]), None)
         return formula[0] if formula else ""
 
     def restore_mathml(placeholder: re.Match[str]) -> str:

@@ -58,10 +58,14 @@ from accord.ports.store import KeyValueStore, Store
 COURSE_PREFIX = "course/"
 ROSTER_PREFIX = "course-roster/"
 ADJUSTMENTS_PREFIX = "course-adjustments/"
-"""By the key of the assignment, which begins with the name of its course."""
+"""The key prefix of the stored adjustments. The assignment's key follows, which begins with the
+name of its course.
+"""
 CREATOR_PREFIX = "course-user/"
 USER_COUNT_PREFIX = "course-user-count/"
-"""By user: their creator. By teacher: the number of users that they created."""
+"""The key prefixes that map a user to the teacher who created them, and a teacher to the number of
+users that they created.
+"""
 MAX_COURSES = 1000
 MAX_TOTAL_BYTES = 6 << 20
 """All courses together must fit in one RPC response."""
@@ -70,7 +74,9 @@ TOKEN_TTL_SECONDS = 365 * 24 * 3600.0
 _course_reader = Decoder(Course)
 _read_roster = Decoder(Roster)
 _read_course = functools.lru_cache(MAX_COURSES)(_course_reader)
-"""Cached, since every token check and problem listing reads the courses, and they rarely change."""
+"""Decodes a stored course. The result is cached, since every token check and problem listing reads
+the courses, and they rarely change.
+"""
 _adjustments_reader = Decoder(Adjustments)
 
 
@@ -240,7 +246,8 @@ class CourseHandler(CourseCalls):
             document = encode(course)
             if len(document) > len(stored or b""):
                 self._check_quota(key, course.owner, len(document))
-            # Also for those who join, so that no token of an earlier membership comes back to life.
+            # Also revoke the tokens of those who join, so that no token of an earlier membership comes
+            # back to life.
             self._revoke_tokens(name, {*(current.members if current else ())} ^ {*course.members})
             return document, course
 

@@ -21,7 +21,7 @@ class Assignment(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """A problem in a course. ``AssignmentIn`` describes the fields. Times are seconds since the epoch."""
 
     name: str
-    """Unique in its course."""
+    """The assignment's name, which is unique in its course."""
     problem: ProblemName
     version: Annotated[int | None, constraint(minimum=1, maximum=1 << 31)] = None
     title: Annotated[str, constraint(maxLength=200)] = ""
@@ -35,7 +35,7 @@ class Assignment(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     scoring_submission: Annotated[str, constraint(enum=("best", "last"))] = "best"
 
     def is_published(self, now: float) -> bool:
-        """Return whether students may see it, provided that their contest has started."""
+        """Return whether students may see the assignment, provided that their contest has started."""
         return not self.hidden and (self.opens or 0) <= now
 
 
@@ -45,7 +45,7 @@ class AssignmentChange(msgspec.Struct, frozen=True, kw_only=True):
     fields: tuple[str, ...] = ()
     """The fields to take from ``values``. The others are unchanged."""
     values: Assignment
-    """Also names the assignment and its problem."""
+    """The new values of the fields. This also names the assignment and its problem."""
 
 
 class CourseCopy(msgspec.Struct, frozen=True, kw_only=True):

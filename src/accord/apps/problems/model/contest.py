@@ -29,36 +29,36 @@ from accord.core.model.ids import TaskId, UserName
 from accord.ports.store import TaskScore
 
 _POINTS_DIGITS = 6
-"""Totals are rounded, so that the order of addition cannot break a tie."""
+"""Totals are rounded to this many digits, so that the order of addition cannot break a tie."""
 
 
 class ContestCell(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """One participant's result in one problem."""
 
     attempts: int
-    """The judged submissions. Under the ICPC rules, only those up to the first accepted one."""
+    """The number of judged submissions. Under the ICPC rules, only those up to the first accepted one."""
     pending: int
-    """The submissions that are being judged, or whose verdict the freeze hides."""
+    """The number of submissions that are being judged, or whose verdict the freeze hides."""
     score: float | None = None
-    """The points, or under the ICPC rules 1 if the problem is solved. None: no result."""
+    """The points, or under the ICPC rules 1 if the problem is solved. None if there is no result."""
     submitted: float | None = None
     """When the submission that counts was made, in seconds since the epoch."""
     task: TaskId | None = None
-    """The submission that counts, or else the latest. None for participants."""
+    """The submission that counts, or else the latest. None in the view that participants get."""
 
 
 class ContestRow(msgspec.Struct, frozen=True, array_like=True):
     """One participant's row."""
 
     rank: int
-    """Starts at 1. Participants who tie have the same rank."""
+    """The participant's rank, starting at 1. Participants who tie have the same rank."""
     user: UserName
     score: float
     """The total points, or the number of problems solved."""
     penalty: int
-    """Minutes. 0 in a ranking by points."""
+    """The penalty time in minutes. It is 0 in a ranking by points."""
     cells: tuple[ContestCell | None, ...]
-    """One for each problem. None: nothing was submitted."""
+    """The participant's result in each problem, or None where nothing was submitted."""
 
 
 class ContestBoard(msgspec.Struct, frozen=True, kw_only=True):
@@ -130,7 +130,10 @@ def _icpc_cell(
 
 
 def _is_solution(submission: TaskScore, entry: ProblemEntry) -> bool:
-    """Return whether it was accepted with all points. Only the active version's maximum is known."""
+    """Return whether the submission was accepted with all points.
+
+    Only the active version's maximum is known.
+    """
     is_partial = round((submission.points or 0) - entry.points, _POINTS_DIGITS) < 0
     is_current = submission.version == entry.version
     return submission.status == Status.SUCCESS and not (is_partial and is_current)

@@ -16,7 +16,7 @@ from accord.core.model.serialization import check_constraints, constraint
 
 MAX_MEMBERS = 10_000
 MAX_TABLE_CELLS = 1_000_000
-"""Applies to both the imported roster and the scoreboard."""
+"""The most cells in an imported class list or in a scoreboard."""
 
 UserNames = Annotated[tuple[UserName, ...], constraint(maxItems=MAX_MEMBERS)]
 
@@ -25,7 +25,7 @@ class Contest(msgspec.Struct, frozen=True, kw_only=True):
     """What makes a course a contest."""
 
     starts: Annotated[float, constraint(minimum=1, maximum=MAX_TIME_SECONDS)]
-    """Seconds since the epoch. Participants see the problems from then on."""
+    """When the contest starts, in seconds since the epoch. Participants see the problems from then on."""
     ends: Annotated[float, constraint(minimum=1, maximum=MAX_TIME_SECONDS)]
     ranking: Annotated[str, constraint(enum=("icpc", "points"))] = "icpc"
     penalty_minutes: Annotated[int, constraint(minimum=0, maximum=10_000)] = 20
@@ -57,28 +57,32 @@ class CourseChange(msgspec.Struct, frozen=True, kw_only=True):
     """All assignments, in display order. One whose name the course already has keeps its rules."""
     contest: Contest | None = None
     removes_contest: bool = False
-    """Make it an ordinary course again."""
+    """True to turn a contest back into an ordinary course."""
 
 
 class Course(msgspec.Struct, frozen=True, kw_only=True):
     """A course as it is stored."""
 
     name: str
-    """Unique."""
+    """The course's unique name."""
     owner: UserName
     created: float
-    """Seconds since the epoch."""
+    """When the course was created, in seconds since the epoch."""
     title: str = ""
     students: tuple[UserName, ...] = ()
     teachers: tuple[UserName, ...] = ()
     invited: tuple[UserName, ...] = ()
     """Users who were named as teachers. They have no part in the course until they accept."""
     assistants: tuple[UserName, ...] = ()
-    """They see all submissions and adjust scores, but cannot change the course."""
+    """The users who see all submissions and adjust scores, but cannot change the course."""
     timezone: str = "UTC"
-    """An IANA name. Times without a zone are read in it, and late days are its calendar days."""
+    """The course's time zone, as an IANA name. Times without a zone are read in it, and late days
+    are its calendar days.
+    """
     assignments: tuple[Assignment, ...] = ()
-    """In display order. One is active only while its problem's owner teaches the course."""
+    """The course's assignments, in display order. One is active only while its problem's owner
+    teaches the course.
+    """
     contest: Contest | None = None
 
     @property

@@ -21,7 +21,7 @@ from accord.core.model.serialization import constraint
 
 DAY_SECONDS = 24 * 3600
 MAX_TIME_SECONDS = 32_503_680_000
-"""The year 3000. Much later times cannot be displayed."""
+"""The latest time that is accepted, which is in the year 3000. Much later times cannot be displayed."""
 MAX_COMMENT_CHARS = 5000
 
 Moment = Annotated[float | None, constraint(minimum=0, maximum=MAX_TIME_SECONDS)]
@@ -35,9 +35,9 @@ class Adjustment(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     points: Annotated[float | None, constraint(minimum=-1_000_000, maximum=1_000_000)] = None
     """Manual points. They are added to the score after the late penalty."""
     comment: Annotated[str, constraint(maxLength=MAX_COMMENT_CHARS)] = ""
-    """Shown to the student."""
+    """The teacher's comment, which is shown to the student."""
     extra_attempts: Annotated[int, constraint(minimum=0, maximum=1_000_000)] = 0
-    """Added to the assignment's ``max_attempts``."""
+    """The number of attempts that are added to the assignment's ``max_attempts``."""
 
 
 NO_ADJUSTMENT = Adjustment()
@@ -65,9 +65,9 @@ class Deadline(NamedTuple):
     """One user's deadline, in seconds since the epoch. Infinity stands for none."""
 
     due: float
-    """Later submissions are late."""
+    """Submissions after this time are late."""
     cutoff: float
-    """Later submissions are refused."""
+    """Submissions after this time are refused."""
 
 
 @functools.cache
@@ -92,7 +92,7 @@ def to_local(time: float, zone: str) -> datetime.datetime:
 
 @functools.lru_cache(10_000)  # a gradebook asks for the same few deadlines for every student
 def add_days(time: float, days: float, zone: str) -> float:
-    """Return the same time of day, so many calendar days later. A day may have 23 or 25 hours.
+    """Return the same time of day, ``days`` calendar days later. A day may have 23 or 25 hours.
 
     >>> (add_days(1_774_735_200, 1, "Europe/Berlin") - 1_774_735_200) / 3600
     23.0
@@ -117,7 +117,7 @@ def count_days_late(submitted: float, due: float, zone: str) -> int:
 
 
 def apply_late_penalty(points: float, days_late: int, percent_per_day: float) -> float:
-    """Return the points that remain.
+    """Return the points that remain after the late penalty.
 
     >>> apply_late_penalty(80, 2, 10), apply_late_penalty(80, 3, 40)
     (64.0, 0.0)

@@ -41,7 +41,9 @@ from accord.core.model.spec import (
 )
 
 MIN_CONFIDENTIAL_ISOLATION = "bwrap+cgv1"
-"""Only a cgroup records which pages a hidden test case read, so that they can be evicted."""
+"""The weakest isolation level that protects hidden test cases. Only a cgroup records which pages a
+hidden test case read, so that they can be evicted.
+"""
 
 replace = msgspec.structs.replace
 
@@ -52,7 +54,7 @@ class Group(GroupRules, frozen=True, kw_only=True):
     """Test cases and subgroups, its *parts*, that are scored together."""
 
     cases: tuple[Case, ...] = ()
-    """Its own test cases. They are judged before its subgroups."""
+    """The group's own test cases. They are judged before its subgroups."""
 
 
 class Audience(msgspec.Struct, frozen=True, kw_only=True):
@@ -63,7 +65,9 @@ class Audience(msgspec.Struct, frozen=True, kw_only=True):
     users: Annotated[tuple[UserName, ...], constraint(maxItems=1_000)] = ()
     """Users by name."""
     courses: Annotated[tuple[str, ...], constraint(maxItems=100)] = ()
-    """Also create an assignment of the problem in each of these courses that has none. Not stored."""
+    """Also create an assignment of the problem in each of these courses that has none. This list is
+    not stored.
+    """
 
 
 class ProblemSettings(msgspec.Struct, frozen=True, kw_only=True):
@@ -86,7 +90,7 @@ class ProblemSettings(msgspec.Struct, frozen=True, kw_only=True):
     audience: Audience = Audience()
     """The users who may see the problem without an assignment. By default only its owner."""
     unlisted: bool = False
-    """Leave it out of lists of problems, as ``push`` does with its temporary one."""
+    """Leave the problem out of lists of problems, as ``push`` does with its temporary one."""
     exam: bool = False
     """Run nothing else on a machine while it runs this problem's hidden test cases, whoever submitted it.
     This keeps students from leaking them to each other, and costs throughput. An exam runs only
@@ -133,7 +137,7 @@ class ProblemSubmission(msgspec.Struct, frozen=True, kw_only=True):
     source: Source
     """A string, files by path, or a zip archive."""
     language: str
-    """Its language."""
+    """The program's language."""
     name: Name = ""
     """A display name."""
     labels: Labels = {}
@@ -147,9 +151,9 @@ class GroupSummary(msgspec.Struct, frozen=True, kw_only=True):
     parent: str = ""
     sample: bool = False
     points: float
-    """The group's total."""
+    """The group's total points."""
     case_count: int
-    """The number of its own test cases."""
+    """The number of the group's own test cases."""
     aggregation: str = "sum"
 
 
@@ -157,15 +161,15 @@ class ProblemVersion(ProblemSettings, frozen=True, kw_only=True):
     """An immutable, stored version of a problem."""
 
     name: ProblemName
-    """Unique. It is ``NAME@OWNER`` if another teacher had ``NAME`` first."""
+    """The problem's unique name. It is ``NAME@OWNER`` if another teacher had ``NAME`` first."""
     number: int
     """The version number, starting at 1."""
     owner: UserName
     created: float
-    """Seconds since the epoch."""
+    """When the version was created, in seconds since the epoch."""
     statement: Content | None = None
     public_files: Mapping[str, Content] = {}
-    """By ``pictures/NAME`` and ``attachments/NAME``."""
+    """The statement's pictures and the attachments, keyed by ``pictures/NAME`` and ``attachments/NAME``."""
     samples: tuple[Case, ...] = ()
     """The sample test cases that are small enough to display."""
     groups: tuple[GroupSummary, ...]
@@ -199,7 +203,7 @@ class ProblemEntry(msgspec.Struct, frozen=True, kw_only=True):
     blobs: tuple[Digest, ...] = ()
     """The blobs that any version references. They are retained until the problem is deleted."""
     size: int = 0
-    """The total size of its version documents, in bytes."""
+    """The total size of the problem's version documents, in bytes."""
 
 
 class ProblemQuery(msgspec.Struct, frozen=True, kw_only=True):
@@ -217,7 +221,7 @@ class ProblemPage(msgspec.Struct, frozen=True, kw_only=True):
 
     items: tuple[ProblemEntry, ...] = ()
     next: str | None = None
-    """The cursor of the next page, None on the last."""
+    """The cursor of the next page, or None on the last page."""
 
 
 def build_entry(

@@ -27,7 +27,9 @@ _NAME_COLUMNS = (
     ("firstname", "lastname"),
     ("firstname", "surname"),
 )
-"""Headings in order of preference, in lower case and without spaces or punctuation."""
+"""The headings of the columns that may hold a person's name, in order of preference, in lower case
+and without spaces or punctuation.
+"""
 _SECTION_COLUMNS = ("section", "sections", "group", "groups")
 _HEADINGS = frozenset(itertools.chain(_LOGIN_COLUMNS, _EMAIL_COLUMNS, *_NAME_COLUMNS))
 _CANVAS_PSEUDO_STUDENTS = frozenset({"", "Points Possible", "Student, Test", "Test Student"})
@@ -57,7 +59,7 @@ class Roster(msgspec.Struct, frozen=True, kw_only=True):
 
     columns: tuple[str, ...] = ()
     rows: Mapping[UserName, tuple[str, ...]] = {}
-    """Each has one cell per column."""
+    """Each user's row of the class list, with one cell per column."""
     profiles: Mapping[UserName, Profile] = {}
 
     def profile_of(self, user: UserName) -> Profile:

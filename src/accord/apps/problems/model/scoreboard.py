@@ -19,7 +19,7 @@ class Standing(msgspec.Struct, frozen=True, kw_only=True):
     user: UserName
     total: float
     scores: tuple[Score | None, ...]
-    """One for each problem. None: nothing was submitted."""
+    """The user's score in each problem, or None where nothing was submitted."""
 
 
 class Scoreboard(msgspec.Struct, frozen=True, kw_only=True):
@@ -33,7 +33,7 @@ class Verdicts(msgspec.Struct, frozen=True, kw_only=True):
     """The per-case verdicts of submissions, by task."""
 
     items: Mapping[TaskId, tuple[Verdict | None, ...]] = {}
-    """None for a test case that was skipped."""
+    """The verdict of each test case, by task. It is None for a test case that was skipped."""
 
 
 def standings(

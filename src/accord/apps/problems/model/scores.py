@@ -28,9 +28,9 @@ class ScoresQuery(msgspec.Struct, frozen=True, kw_only=True):
     """Selects scores by problem and user."""
 
     problems: tuple[ProblemName, ...]
-    """Problems or assignments: see ``TaskSummary.submitted_to``."""
+    """The keys of the problems or assignments whose scores are selected."""
     user: UserName | None = None
-    """None for all users."""
+    """The user whose scores are selected, or None for all users."""
     versions: bool = False
     """If True, also return the scores for each problem version."""
 
@@ -40,17 +40,19 @@ class Score(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
     user: UserName
     problem: ProblemName
-    """The key of the target."""
+    """The key of the assignment or problem."""
     score: float | None = None
-    """Includes the late penalty and the manual points. None if there is no verdict and no manual points."""
+    """The score, including the late penalty and the manual points. None if there is no verdict and
+    no manual points.
+    """
     task: TaskId | None = None
     """The submission that counts. None if there are only manual points."""
     version: int | None = None
-    """The version that judged it."""
+    """The problem version against which the counted submission was judged."""
     submitted: float | None = None
-    """When it was submitted, in seconds since the epoch."""
+    """When the counted submission was made, in seconds since the epoch."""
     days_late: int = 0
-    """The days that had begun between the user's deadline and that time."""
+    """The days that had begun between the user's deadline and the counted submission."""
     manual_points: float | None = None
     attempts: int = 1
     """The number of attempts used. Rejudging does not increase it."""
@@ -72,7 +74,7 @@ class ExportedSubmission(msgspec.Struct, frozen=True, array_like=True):
     submitted: float
     status: str
     points: float | None
-    """Before the late penalty."""
+    """The submission's points before the late penalty."""
     days_late: int
 
 
@@ -89,7 +91,9 @@ _ABANDONED = "abandoned"
 
 
 Combine = Callable[[Sequence[tuple[TaskScore, float]]], float]
-"""Returns the score by subtask of a user's submissions, each with the fraction that its penalty leaves."""
+"""A function that returns the score by subtask of a user's submissions, each with the fraction that
+its penalty leaves.
+"""
 
 
 def _ordered_attempts(attempts: Iterable[TaskScore]) -> list[TaskScore]:
@@ -108,7 +112,10 @@ def _uses_attempt(submission: TaskScore, target: Target) -> bool:
 
 
 def find_free_tasks(attempts: Sequence[TaskScore], target: Target) -> set[TaskId]:
-    """Return the tasks of submissions that began as a free compile error. Rejudging keeps them free."""
+    """Return the tasks of submissions that began as a compile error that used no attempt.
+
+    They use none after a rejudge either.
+    """
     if target.rules.count_compile_errors:
         return set()
     free = {a.task for a in attempts if a.status == Status.COMPILE_FAILED and not a.retry_of}

@@ -23,16 +23,16 @@ class Target(msgspec.Struct, frozen=True, kw_only=True):
 
     key: ProblemName
     entry: ProblemEntry
-    """With the version that judges it."""
+    """The problem's entry, with the version against which submissions are judged."""
     rules: Assignment
     course: str = ""
-    """Empty for a problem by itself."""
+    """The name of the assignment's course. Empty for a problem by itself."""
     timezone: str = "UTC"
     contest: Contest | None = None
     role: str = "student"
-    """That of the user who asked: student, assistant or teacher."""
+    """The role of the user who asked: student, assistant or teacher."""
     adjustment: Adjustment = NO_ADJUSTMENT
-    """That of the user who asked."""
+    """The extension, extra attempts and manual points of the user who asked."""
 
     @property
     def name(self) -> str:
@@ -68,7 +68,7 @@ class Target(msgspec.Struct, frozen=True, kw_only=True):
         return self.deadline(self.adjustment)
 
     def is_published(self, now: float) -> bool:
-        """Return whether students may see it."""
+        """Return whether students may see the assignment or problem."""
         has_started = self.contest is None or self.contest.starts <= now
         return self.is_active and has_started and self.rules.is_published(now)
 
@@ -95,12 +95,15 @@ class Targets(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def problem_target(entry: ProblemEntry) -> Target:
-    """Return a problem by itself."""
+    """Return the target for submitting directly to a problem, outside any course."""
     rules = Assignment(name=entry.name, problem=entry.name)
     return Target(key=entry.name, entry=summarize_entry(entry), rules=rules)
 
 
 def assignment_key(course: Course, assignment: Assignment) -> ProblemName:
-    """Return the key. It is derived, so an assignment that was removed by mistake can be added again."""
+    """Return the key under which an assignment's submissions are stored.
+
+    It is derived, so an assignment that was removed by mistake can be added again.
+    """
     digest = hashlib.sha256(f"{course.created!r} {assignment.problem}".encode()).hexdigest()
     return ProblemName(f"{course.name}/{assignment.name}/{digest[:12]}")

@@ -144,7 +144,7 @@ class RecentSubmissions(msgspec.Struct, frozen=True, kw_only=True):
     verdicts: Mapping[TaskId, Sequence[Verdict | None]]
     """Per-case verdicts, if the caller may see them."""
     live: bool
-    """True while some have no result yet."""
+    """True while some submissions have no result yet."""
 
 
 def _reference(course: str | None, name: str) -> str:
@@ -228,7 +228,10 @@ def _render_error(reference: str, form: str, error: AccordError) -> tuple[str, i
 
 
 def _render_problem(reference: str, errors: Mapping[str, str] | None = None) -> str:
-    """``errors`` has a message for the form that was posted."""
+    """Render the page of a problem or an assignment.
+
+    ``errors`` has a message for the form that was posted.
+    """
     target = get_target(reference, any_assignment=True)
     now = current_services().clock.now()
     version = get_version(target)

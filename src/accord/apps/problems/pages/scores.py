@@ -39,7 +39,9 @@ from accord.core.grading.cases import format_points
 from accord.gateway.http.auth import TtlCache, current_caller, current_services
 
 PARTICIPANT_CACHE_SECONDS = 3.0
-"""All participants of a contest poll the same scoreboard, so they share one rendering."""
+"""How long a contest's scoreboard is cached. All participants of a contest poll the same
+scoreboard, so they share one rendering.
+"""
 
 blueprint = Blueprint("scores", __name__, url_prefix="/courses")
 

@@ -54,7 +54,7 @@ class Event(msgspec.Struct, frozen=True):
     text: str = ""
     trials: Sequence[Trial] = ()
     problem: Problem | None = None
-    """In a result, None if the verification failed."""
+    """The stored problem, in a ``result`` event. None if the verification failed."""
 
 
 @blueprint.get("")

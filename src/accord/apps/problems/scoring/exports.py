@@ -23,7 +23,9 @@ from accord.core.model.result import Content, Verdict
 from accord.core.model.spec import Source
 
 _UNSAFE_NAME_PATTERN = re.compile(r"[\\:]|[. ](?=/|$)")
-"""Windows has more separators, and drops dots and spaces from the end of a name: ".. " is the parent."""
+"""Matches the parts of a file name that are unsafe on Windows. Windows has more separators, and
+drops dots and spaces from the end of a name: ".. " is the parent.
+"""
 _DETAIL_COLUMNS = ("submitted", "days late", "manual points", "comment")
 _PROFILE_COLUMNS = ("student name", "student section")
 _SUBMISSION_COLUMNS = (
@@ -234,7 +236,7 @@ def _source_files(source: Source | None) -> dict[str, Content]:
 
 
 def _make_entry(name: str, time: float, size: int) -> zipfile.ZipInfo:
-    earliest = (1980, 1, 1, 0, 0, 0)  # in the zip format
+    earliest = (1980, 1, 1, 0, 0, 0)  # the earliest time that a zip file can hold
     entry = zipfile.ZipInfo(name, max(earliest, _to_utc(time).timetuple()[:6]))
     entry.compress_type = zipfile.ZIP_DEFLATED
     entry.external_attr = 0o644 << 16

@@ -91,7 +91,7 @@ class ScoreHandler(ScoreCalls):
         self._cache: LRUCache[Hashable, tuple[object, Any]] = LRUCache(_MAX_CACHE_ENTRIES)
         """Results for one target, each with the inputs that it was computed from."""
         self._group_points: LRUCache[TaskId, GroupPoints] = LRUCache(_MAX_CACHED_RESULTS)
-        """Of judged submissions, which never change."""
+        """The points per test group of judged submissions, which never change."""
 
     def get_target(self, key: str) -> Target:
         """Return an active assignment or a problem. Raises NotFound."""
@@ -147,7 +147,9 @@ class ScoreHandler(ScoreCalls):
         )
 
     def _make_combiner(self, target: Target) -> Combine | None:
-        """Return what scores by subtask, or None if the target does not."""
+        """Return the function that combines the best result of each subtask, or None if the target
+        is not scored that way.
+        """
         if not target.combines_subtasks:
             return None
 

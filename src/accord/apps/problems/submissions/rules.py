@@ -37,7 +37,9 @@ from accord.judicator.state.versioned import update_value
 from accord.ports.store import Store
 
 RESERVATION_TTL_SECONDS = 300.0
-"""Far longer than a write takes. Only a judicator that crashes leaves a reservation behind."""
+"""How long an attempt stays reserved while its submission is stored. This is far longer than a
+write takes. Only a judicator that crashes leaves a reservation behind.
+"""
 _MAX_REPEATED_SUBMISSIONS = 100
 """How many of a user's latest submissions are searched for a repeated idempotency key."""
 
@@ -46,7 +48,9 @@ class _Reservations(msgspec.Struct, frozen=True):
     """The attempts of one user at one assignment that are being stored right now."""
 
     serial: int = 0
-    """Rises with each write, so that a compare-and-swap notices a reservation that came and went."""
+    """A counter that rises with each write, so that a compare-and-swap notices a reservation that
+    came and went.
+    """
     expiry_by_task: dict[TaskId, float] = {}
 
 
@@ -147,7 +151,7 @@ class ProblemRules(SubmissionRules):
             raise Forbidden("This assignment is closed. A teacher can grant an extension.")
 
     def _is_exempt(self, target: Target, user: UserName, *, assistants: bool = True) -> bool:
-        """Return whether the user is staff or an administrator. Slow, so asked last."""
+        """Return whether the user is staff or an administrator. This is slow, so callers check it last."""
         if user in (LOCAL_USER, target.entry.owner) or any(
             course.name == target.course
             and (course.has_staff(user) if assistants else course.is_taught_by(user))

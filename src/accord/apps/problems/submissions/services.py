@@ -55,7 +55,8 @@ def submission_factory(reference: str) -> Factory:
     who = current_caller()
     target = get_target(reference)
     who.require_role(Role.SUBMITTER)
-    # A reader's submission need not be kept apart from their other runs.
+    # If the submitter may read the hidden test cases, the submission need not be kept apart from their
+    # other runs.
     return _make_factory(target, reader=who.user if caller_grades(target) else "")
 
 

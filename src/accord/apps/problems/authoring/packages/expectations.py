@@ -27,7 +27,9 @@ _DEFAULT_RULES: Mapping[str, Mapping[str, Any]] = {
     "run_time_error": {"permitted": ["AC", "RTE"], "required": ["RTE"]},
     "brute_force": {"permitted": ["AC", "RTE", "TLE"], "required": ["RTE", "TLE"]},
 }
-"""From "Default directories" in version 2025-09 of the format."""
+"""The results that example submissions must get, by directory. They are from "Default directories"
+in version 2025-09 of the format.
+"""
 _LEGACY_RULES: Mapping[str, Mapping[str, Any]] = {
     "accepted": {"overall": ("AC",), "full_score": True, "time_bound": "lower"},
     "partially_accepted": {"overall": ("AC",), "full_score": False},
@@ -37,7 +39,9 @@ _LEGACY_RULES: Mapping[str, Mapping[str, Any]] = {
     "run_time_error": {"overall": ("RTE",)},
     "brute_force": {"overall": ("TLE", "RTE")},
 }
-"""As problemtools applies the legacy format: to the verdict of the whole submission."""
+"""The results that example submissions must get in the legacy format. As in problemtools, they
+apply to the verdict of the whole submission.
+"""
 _PLAIN_RULES: Mapping[str, Mapping[str, Any]] = {
     **_LEGACY_RULES,
     "partially_accepted": {"required": _FAILURES},
@@ -45,7 +49,9 @@ _PLAIN_RULES: Mapping[str, Mapping[str, Any]] = {
     "time_limit_exceeded": {"permitted": ("AC", "WA", "TLE"), "required": ("TLE",)},
     "run_time_error": {"required": ("RTE",)},
 }
-"""A plain directory runs all test cases, so its first error says little."""
+"""The results that example submissions must get in a plain directory. A plain directory runs all
+test cases, so its first error says little.
+"""
 _RULE_KEYS = ("permitted", "required", "score", "message", "use_for_time_limit")
 _SUBMISSION_KEYS = ("language", "entrypoint", "authors", "model_solution")
 _DOMJUDGE_RESULTS_PATTERN = re.compile(rb"@EXPECTED_RESULTS@: *([A-Za-z_, -]+)")

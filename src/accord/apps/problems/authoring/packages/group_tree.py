@@ -21,7 +21,7 @@ _JUDGED_DIRECTORIES = ("sample", "secret")
 _UNJUDGED_PREFIXES = ("invalid_", "valid_", "bad", "fuzz", "testing_tool")
 """Directories of ``data`` that test the validators: those of the format, and those of BAPCtools."""
 _MAX_DIRECTORIES = 10_000
-"""Links can make a small package expand to any number."""
+"""The most directories that are read. Links can make a small package expand to any number."""
 _LEGACY_GRADING_KEYS = (
     "on_reject",
     "grading",
@@ -101,7 +101,7 @@ class GroupTree:
         self.score_ranges: dict[str, Interval] = {}
         self.notes: list[str] = []
         self._case_settings: dict[Path, Settings] = {}
-        """By the input file."""
+        """The settings of each test case, by the input file."""
 
     # -- the legacy format ---------------------------------------------------------------
 
@@ -137,7 +137,7 @@ class GroupTree:
             case = self._load_case(part, settings) | {"points": settings.number("accept_score", 1)}
             if len(self.groups) == position:
                 group["cases"].append(case)
-            else:  # it follows a subgroup, and a group of one has the same result
+            else:  # the test case follows a subgroup, and a group of one has the same result
                 self._add_group(
                     self.test_paths[case["name"]] + ".in", name, cases=[case], **case_rules
                 )
@@ -301,7 +301,7 @@ class GroupTree:
                 raise settings.error(key, message)
 
     def _collect_cases(self, directory: Path, settings: Settings) -> list[dict[str, Any]]:
-        """Return the test cases in and below a directory whose subdirectories are no groups."""
+        """Return the test cases in and below a directory whose subdirectories are not groups."""
         cases = []
         for part in self._parts(directory):
             if isinstance(part, Path):

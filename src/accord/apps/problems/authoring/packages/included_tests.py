@@ -26,7 +26,9 @@ _TEST_PATTERN = re.compile(
 )
 _PYTEST_PATTERN = re.compile(rb"\bpytest\b")
 _CHILD_PROCESS_PATTERN = re.compile(rb"\bsubprocess\b|\bos\.(?:system|popen|exec|spawn)")
-"""Only the driver's own process can import the submission from the other sandbox."""
+"""Matches code that starts another process. Only the driver's own process can import the submission
+from the other sandbox.
+"""
 _SHELL_PATTERN = re.compile(r"[|&;<>$`*\n]")
 _PYTHON_PATTERN = re.compile(r"python3?")
 _TEST_ONLY_SUFFIXES = (".zip", ".whl", ".ini", ".cfg", ".toml")
@@ -66,7 +68,9 @@ def _is_test(file: Path) -> bool:
 
 
 def _isolate(package: ProblemPackage, code: Mapping[str, Any]) -> ProblemPackage | None:
-    """Return None if the driver could behave differently in another sandbox than the submission."""
+    """Return the package with its tests moved to their own sandbox, or None if the driver could
+    behave differently in another sandbox than the submission.
+    """
     problem = package.problem
     files = code["files"]
     argv = _find_driver_argv(problem, code)

@@ -24,7 +24,7 @@ Input = tuple[Mapping[str, Any], Settings]
 def read_input_validators(
     root: Path, valid: Sequence[Input], invalid: Sequence[Input], notes: list[str]
 ) -> list[InputValidator]:
-    """Return the validators. Those that are no programs get a warning in ``notes``. Raises ValueError."""
+    """Return the validators. Those that are not programs get a warning in ``notes``. Raises ValueError."""
     validators = []
     for directory in (root / name for name in _DIRECTORY_NAMES):
         entries = list_directory(directory)

@@ -69,7 +69,9 @@ _LIMIT_KEYS = (
 _COMPILATION_GUARANTEES = {"compilation_time": 60, "compilation_memory": 2048}
 """Accord's limits for compiling, in seconds and MiB."""
 _DEFAULT_MEMORY_MIB = 1024
-"""As in problemtools, with which most packages were tested."""
+"""The memory limit of a package that states none. It is the same as in problemtools, with which
+most packages were tested.
+"""
 _DEFAULT_VALIDATION_SECONDS = 60
 _TYPES = ("pass-fail", "scoring", "interactive", "multi-pass", "submit-answer")
 _VALIDATION_WORDS = ("default", "custom", "score", "interactive", "multi-pass")

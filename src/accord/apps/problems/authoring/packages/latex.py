@@ -41,7 +41,9 @@ _LAYOUT_COMMANDS = (
     "clearpage|tiny|scriptsize|footnotesize|small|normalsize|[lL]arge|LARGE|[hH]uge|nextsample|"
     "remainingsamples"
 )
-"""They have no arguments, but pandoc would drop a group that follows them."""
+"""LaTeX commands that affect only the layout. They have no arguments, but pandoc would drop a group
+that follows them.
+"""
 _HARMLESS_SKIP_PATTERN = re.compile(
     r"\\(?:(?:begin|end)\{[^{}]*\}$|[be]group|[hv]space|(?:text|line|column)width|setlength|label|"
     r"(?:no)?pagebreak|arraystretch|setcounter|addtolength|usepackage|[hv]skip|relax|protect|"
@@ -99,10 +101,13 @@ class LatexConverter:
         self._caption_counts: Counter[str] = Counter()
         self._numbers_by_label: dict[str, int] = {}
         self._formulas: list[tuple[str, bool]] = []
-        """Each with whether it is displayed on its own line."""
+        """The statement's formulas, each with whether it is displayed on its own line."""
 
     def to_markdown(self, text: str) -> str:
-        """Raises FileNotFoundError without pandoc, and ValueError if pandoc rejects the statement."""
+        """Convert a LaTeX statement to Markdown.
+
+        Raises FileNotFoundError without pandoc, and ValueError if pandoc rejects the statement.
+        """
         source = re.sub(
             r"\\(?:auto|c|C)?ref\{([^{}]*)\}",
             lambda match: str(self._numbers_by_label.get(match[1], match[0])),
@@ -113,7 +118,10 @@ class LatexConverter:
         return _PLACEHOLDER_PATTERN.sub(self._write_formula, markdown).replace(_DOLLAR, "&#36;")
 
     def to_text(self, text: str) -> str:
-        """Convert a title. Raises as ``to_markdown`` does."""
+        """Convert a LaTeX title to plain text.
+
+        Raises FileNotFoundError without pandoc, and ValueError if pandoc rejects it.
+        """
         return _run_pandoc(text, "--from=latex", "--to=plain", "--wrap=none")[0].strip()
 
     # -- before pandoc -------------------------------------------------------------------

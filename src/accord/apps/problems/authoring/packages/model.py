@@ -1,4 +1,4 @@
-"""What reading a problem package gives. All of it is plain data and paths."""
+"""The data that is read from a problem package. All of it is plain data and paths."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ class Expectation:
     label: str
     """The requirement in words, such as "wrong answer"."""
     scope: Sequence[str] | None = None
-    """The names of the test cases that it concerns. None for all."""
+    """The names of the test cases that the requirement concerns. None for all."""
     groups: Sequence[str] = ()
     """The groups that ``score`` concerns. If empty, it concerns the total."""
     permitted: Sequence[str] = VERDICT_CODES
@@ -32,11 +32,13 @@ class Expectation:
     """The submission as a whole must have one of these verdicts."""
     score: Interval = (None, None)
     full_score: bool | None = None
-    """Whether it should get the full score. A deviation is only a warning."""
+    """Whether the submission should get the full score. A deviation is only a warning."""
     message: str = ""
     """A part of the validator's message for at least one test case."""
     time_bound: str = ""
-    """``lower`` if the time limit must leave it a margin, ``upper`` if it must exceed it by a margin."""
+    """``lower`` if the submission must finish well within the time limit, ``upper`` if it must
+    exceed the limit by a margin.
+    """
 
 
 @dataclasses.dataclass(frozen=True, kw_only=True)
@@ -44,11 +46,13 @@ class ExampleSubmission:
     """A submission included in a package to validate its test cases."""
 
     name: str
-    """Such as ``accepted/fast.py``."""
+    """The submission's name, such as ``accepted/fast.py``."""
     path: Path
-    """A file or a directory."""
+    """The submission's source file or directory."""
     language: str | None = None
-    """Under Accord's name, if Accord has one. None if the file names decide; empty if it is unknown."""
+    """The submission's language, under Accord's name, if Accord has one. None if the file names
+    decide; empty if it is unknown.
+    """
     entrypoint: str = ""
     """The file with which a directory's program starts, if the package names it."""
     expectations: Sequence[Expectation] = ()
@@ -70,11 +74,13 @@ class InputValidator:
 
     name: str
     program: Mapping[str, Any]
-    """As in the API. Empty if Accord cannot run it."""
+    """The validator as a program in the API's format. Empty if Accord cannot run it."""
     valid: Sequence[Mapping[str, Any]]
-    """Test cases that it must accept, each with ``name``, ``stdin``, ``args`` and ``files``."""
+    """Test cases that the validator must accept, each with ``name``, ``stdin``, ``args`` and ``files``."""
     invalid: Sequence[Mapping[str, Any]]
-    """Likewise, those that at least one of the package's validators must reject."""
+    """Test cases that at least one of the package's validators must reject, with the same fields as
+    the valid ones.
+    """
 
 
 @dataclasses.dataclass(frozen=True, kw_only=True)
@@ -103,12 +109,12 @@ class UnitTests:
     """How to run the teacher's unit tests, whose files are the problem's included code."""
 
     framework: str
-    """``pytest``, ``junit``, or empty for ``command``."""
+    """The test framework: ``pytest``, ``junit``, or empty for ``command``."""
     command: str
     report: str
     """The JUnit XML files that ``command`` writes, as a shell pattern."""
     visible: Sequence[str]
-    """Patterns of test names, as in ``points``."""
+    """Patterns for the names of the tests that are visible to students."""
     points: Mapping[str, float]
     modules: Sequence[str]
     """The submission's top-level modules, for pytest."""

@@ -22,7 +22,9 @@ _UNSUPPORTED_FORMATS = {
     "init.yml": "DMOJ",
     "init.json": "DMOJ",
 }
-"""By the file that marks them. Reading their tests as a plain directory would ignore checkers and scoring."""
+"""The package formats that are rejected, by the file that marks them. Reading their tests as a
+plain directory would ignore checkers and scoring.
+"""
 _ASSIGNMENT_KEYS = (
     "opens",
     "closes",

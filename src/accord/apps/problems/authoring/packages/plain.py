@@ -16,7 +16,9 @@ from accord.client.case_directories import find_cases, list_directory, natural_s
 from accord.client.programs import load_checker
 
 _TEST_DIRECTORIES = ("data", "tests")
-"""If none of these exists, the test cases are in the problem's own directory."""
+"""The directories that may hold the test cases. If none of these exists, the test cases are in the
+problem's own directory.
+"""
 _PACKAGE_FILES = ("testdata.yaml", "test_group.yaml")
 
 

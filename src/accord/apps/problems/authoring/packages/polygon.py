@@ -32,7 +32,9 @@ _RULES_BY_TAG: Mapping[str, Mapping[str, Any]] = {
     "time-limit-exceeded-or-memory-limit-exceeded": {"required": ("TLE", "RTE")},
     "memory-limit-exceeded": {"permitted": ("AC", "RTE"), "required": ("RTE",)},
 }
-"""Solutions with other tags, such as do-not-run, are left out."""
+"""The results that a Polygon solution must get, by its tag. Solutions with other tags, such as
+do-not-run, are left out.
+"""
 _LANGUAGE_BY_TYPE_PATTERN = {
     r"cpp": "cpp",
     r"c\.": "c",

@@ -40,7 +40,7 @@ def find_program(root: Path, *names: str) -> Path | None:
     programs = [entry for entry in list_directory(path) if _is_program(entry)]
     if len(programs) != 1:
         raise ValueError(f"{path} must hold one program, not {len(programs)}.")
-    # Its headers may lie beside it.
+    # The program's headers may lie beside it.
     return path if programs[0].is_file() and any(path.glob("*.h")) else programs[0]
 
 

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any
 
 _MAX_YAML_VALUES = 1_000_000
-"""Aliases can make a small file expand to any number."""
+"""The most values in one YAML file. Aliases can make a small file expand to any number."""
 
 
 def load_yaml(path: Path) -> dict[str, Any]:

@@ -240,7 +240,7 @@ def _read_text(path: Path) -> str:
     try:
         return data.decode("utf-8-sig")
     except UnicodeDecodeError:
-        return data.decode("latin-1")  # as older packages are
+        return data.decode("latin-1")  # older packages use this encoding
 
 
 def _fence(text: str) -> str:

@@ -21,7 +21,7 @@ from accord.apps.problems.authoring.packages.statements import read_statement
 from accord.client.programs import SUFFIXES_BY_LANGUAGE, list_files
 
 DIRECTORY_NAME = "unit_tests"
-"""Also the key of their settings in ``accord.yaml``."""
+"""The directory that holds a package's unit tests, and the key of their settings in ``accord.yaml``."""
 _LANGUAGE_BY_FRAMEWORK = {"pytest": "python", "junit": "java"}
 _KEYS = ("framework", "command", "report", "visible", "points", "modules", "isolate")
 _OTHER_TEST_ENTRIES = (
@@ -125,7 +125,9 @@ def _choose_framework(settings: Settings, language: str) -> str:
 
 
 def find_modules(reference: ExampleSubmission | None, tests: Mapping[str, Path]) -> Sequence[str]:
-    """Return the reference's top-level modules, or ``main`` if the tests call its only one so."""
+    """Return the reference's top-level modules, or ``main`` if the tests import its only module
+    under that name.
+    """
     names = sorted(set(_list_top_level_modules(list_files(reference.path)))) if reference else []
     sources = (path.read_bytes() for path in tests.values() if path.suffix == ".py")
     imports_main = any(_IMPORT_MAIN_PATTERN.search(source) for source in sources)
