@@ -4,7 +4,7 @@ CPython includes a call only if the headers that it was compiled against declare
 (conda-forge's, for example) use old headers. These functions always call the C library, so every build runs
 the same code. Each raises OSError as its counterpart in ``os`` does.
 
-The sandbox spawner bundles this module, so it imports only the standard library.
+The sandbox spawner bundles this module, so it imports only the standard library and the calls' numbers.
 """
 
 from __future__ import annotations
@@ -14,19 +14,15 @@ import fcntl
 import os
 import struct
 
-# These constants are from linux/memfd.h, linux/fcntl.h, linux/mount.h and asm-generic/unistd.h. They
-# are the same on x86-64 and AArch64.
+from accord.syscall_numbers import SYSCALL_NUMBERS
+
+# From linux/memfd.h, linux/fcntl.h and linux/mount.h; the same on x86-64 and AArch64.
 _MFD_CLOEXEC = 1
 _MFD_ALLOW_SEALING = 2
 _F_ADD_SEALS = 1033
 _F_GET_SEALS = 1034
 _IMMUTABLE_SEALS = 0b1111
-"""The seals that make a memfd immutable: f_SEAL_SEAL, F_SEAL_SHRINK, F_SEAL_GROW and F_SEAL_WRITE."""
-_SYS_PIDFD_SEND_SIGNAL = 424
-_SYS_PIDFD_OPEN = 434
-_SYS_OPEN_TREE = 428
-_SYS_MOVE_MOUNT = 429
-_SYS_MOUNT_SETATTR = 442
+"""F_SEAL_SEAL, F_SEAL_SHRINK, F_SEAL_GROW and F_SEAL_WRITE."""
 _AT_FDCWD = -100
 _AT_EMPTY_PATH = 0x1000
 _OPEN_TREE_CLONE = 1
@@ -57,12 +53,12 @@ def is_sealed(fd: int) -> bool:
 
 def pidfd_open(pid: int) -> int:
     """Return a close-on-exec descriptor of the process, which becomes readable when it exits."""
-    return _syscall(_SYS_PIDFD_OPEN, pid, 0)
+    return _syscall(SYSCALL_NUMBERS["pidfd_open"], pid, 0)
 
 
 def pidfd_send_signal(pidfd: int, signum: int) -> None:
     """Signal the process. Raises ProcessLookupError if it has been reaped."""
-    _syscall(_SYS_PIDFD_SEND_SIGNAL, pidfd, signum, 0, 0)
+    _syscall(SYSCALL_NUMBERS["pidfd_send_signal"], pidfd, signum, 0, 0)
 
 
 def sync_file_system(path: str) -> None:
@@ -76,12 +72,24 @@ def sync_file_system(path: str) -> None:
 
 def bind_with_owner(source: bytes, target: bytes, userns_fd: int) -> None:
     """Mount ``source`` read-only at ``target``, with owners translated by a user namespace (Linux 5.12)."""
-    tree = _check(_libc.syscall(_SYS_OPEN_TREE, _AT_FDCWD, source, _OPEN_TREE_CLONE | os.O_CLOEXEC))
+    tree = _check(
+        _libc.syscall(
+            SYSCALL_NUMBERS["open_tree"], _AT_FDCWD, source, _OPEN_TREE_CLONE | os.O_CLOEXEC
+        )
+    )
     try:
         attributes = struct.pack("4Q", _MOUNT_ATTR_RDONLY | _MOUNT_ATTR_IDMAP, 0, 0, userns_fd)
         size = ctypes.c_size_t(len(attributes))
-        _check(_libc.syscall(_SYS_MOUNT_SETATTR, tree, b"", _AT_EMPTY_PATH, attributes, size))
-        _check(_libc.syscall(_SYS_MOVE_MOUNT, tree, b"", _AT_FDCWD, target, _MOVE_MOUNT_FROM_FD))
+        _check(
+            _libc.syscall(
+                SYSCALL_NUMBERS["mount_setattr"], tree, b"", _AT_EMPTY_PATH, attributes, size
+            )
+        )
+        _check(
+            _libc.syscall(
+                SYSCALL_NUMBERS["move_mount"], tree, b"", _AT_FDCWD, target, _MOVE_MOUNT_FROM_FD
+            )
+        )
     finally:
         os.close(tree)
 

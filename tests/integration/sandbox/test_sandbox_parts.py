@@ -35,6 +35,7 @@ from accord.sandbox.guest import frames, safe_paths, unzip
 from accord.sandbox.guest.frames import ConnectionBroken, FrameSocket
 from accord.sandbox.guest.seccomp_supervisor import SUPERVISED_CALLS
 from accord.sandbox.launch import seccomp
+from accord.sandbox.launch import syscalls as policy
 from accord.sandbox.launch.bwrap import StartedSandbox
 from accord.sandbox.linux import LinuxSandbox, LinuxSandboxProvider, choose_accounting
 from accord.sandbox.pool import RunningSandbox
@@ -84,13 +85,28 @@ def machine(request):
     return seccomp.ARCHITECTURES[request.param]
 
 
+def numbers_of(machine, names):
+    numbers = machine.numbers
+    return [numbers[name] for name in names if name in numbers]
+
+
+def test_policies_name_only_calls_that_exist():
+    groups = [value for value in vars(policy).values() if isinstance(value, frozenset)]
+    known = seccomp.ARCHITECTURES["x86_64"].numbers
+    assert set(SUPERVISED_CALLS).union(*groups) - set(known) == set()
+
+
 def test_only_listed_syscalls_pass_the_filter(machine):
     program = seccomp.build_filter(machine)
-    expected = dict.fromkeys(machine.allowed_calls, ALLOW)
-    assert not expected.keys() & set(machine.denied_calls)
-    expected |= dict.fromkeys(machine.denied_calls, EPERM) | {machine.fadvise64: SKIP}
-    expected[machine.sched_setaffinity] = SKIP
-    expected |= dict.fromkeys((machine.socket, machine.socketpair), EAFNOSUPPORT)
+    expected = dict.fromkeys(numbers_of(machine, policy.ALLOWED_CALLS), ALLOW)
+    assert not expected.keys() & set(numbers_of(machine, policy.DENIED_CALLS))
+    expected |= dict.fromkeys(numbers_of(machine, policy.DENIED_CALLS), EPERM) | {
+        machine.numbers["fadvise64"]: SKIP
+    }
+    expected[machine.numbers["sched_setaffinity"]] = SKIP
+    expected |= dict.fromkeys(
+        (machine.numbers["socket"], machine.numbers["socketpair"]), EAFNOSUPPORT
+    )
     for number in (*range(1100), 0x3FFF_FFFF):
         assert run_filter(program, machine.audit_arch, number) == expected.get(number, ENOSYS), (
             number
@@ -102,7 +118,9 @@ def test_requeue_pi_and_unknown_futex_operations_are_refused(machine):
     for operation in range(32):
         expected = ENOSYS if operation in (2, 11, 12) or operation > 13 else ALLOW
         for flags in (0, 128, 256, 384, 1 << 32):  # the kernel ignores the high word
-            action = run_filter(program, machine.audit_arch, machine.futex, 0, operation | flags)
+            action = run_filter(
+                program, machine.audit_arch, machine.numbers["futex"], 0, operation | flags
+            )
             assert action == expected, (operation, flags)
     for futex2_call in (449, 454, 455, 456):
         assert run_filter(program, machine.audit_arch, futex2_call) == ENOSYS
@@ -111,33 +129,39 @@ def test_requeue_pi_and_unknown_futex_operations_are_refused(machine):
 def test_filter_checks_syscall_arguments(machine):
     program, audit = seccomp.build_filter(machine), machine.audit_arch
     # What threads are made with.
-    assert run_filter(program, audit, machine.clone, 0x3D0F00) == ALLOW
+    assert run_filter(program, audit, machine.numbers["clone"], 0x3D0F00) == ALLOW
     for flag in (0x20000, 0x2000000, 0x4000000, 0x8000000, 0x10000000, 0x20000000, 0x40000000):
-        assert run_filter(program, audit, machine.clone, flag | 17) == EPERM
-    assert run_filter(program, audit, machine.prlimit64, 0) == ALLOW
-    assert run_filter(program, audit, machine.prlimit64, 1) == EPERM
-    assert run_filter(program, audit, machine.sched_setscheduler, 0, 0) == ALLOW
-    for policy in (1, 2, 3, 5, 6):
-        assert run_filter(program, audit, machine.sched_setscheduler, 0, policy) == EPERM
-    assert run_filter(program, audit, machine.ioctl, 0, 0x5401) == ALLOW
-    assert run_filter(program, audit, machine.ioctl, 0, 0x5412) == EPERM
+        assert run_filter(program, audit, machine.numbers["clone"], flag | 17) == EPERM
+    assert run_filter(program, audit, machine.numbers["prlimit64"], 0) == ALLOW
+    assert run_filter(program, audit, machine.numbers["prlimit64"], 1) == EPERM
+    assert run_filter(program, audit, machine.numbers["sched_setscheduler"], 0, 0) == ALLOW
+    for scheduler in (1, 2, 3, 5, 6):
+        assert (
+            run_filter(program, audit, machine.numbers["sched_setscheduler"], 0, scheduler) == EPERM
+        )
+    assert run_filter(program, audit, machine.numbers["ioctl"], 0, 0x5401) == ALLOW
+    assert run_filter(program, audit, machine.numbers["ioctl"], 0, 0x5412) == EPERM
     for command in (0, 3, 6, 1030, 1031, 1032, 1033):
-        assert run_filter(program, audit, machine.fcntl, 0, command) == ALLOW
+        assert run_filter(program, audit, machine.numbers["fcntl"], 0, command) == ALLOW
     for command in (fcntl.F_SETLEASE, fcntl.F_NOTIFY):
-        assert run_filter(program, audit, machine.fcntl, 0, command) == EINVAL
+        assert run_filter(program, audit, machine.numbers["fcntl"], 0, command) == EINVAL
     for family in (1, 2, 10):
-        assert run_filter(program, audit, machine.socket, family) == ALLOW
+        assert run_filter(program, audit, machine.numbers["socket"], family) == ALLOW
     for family in (0, 3, 16, 17, 38, 40, 44):
-        assert run_filter(program, audit, machine.socket, family, 3, 12) == EAFNOSUPPORT
-        assert run_filter(program, audit, machine.socketpair, family, 3, 12) == EAFNOSUPPORT
-    assert run_filter(program, audit, machine.socket, 16, 3, 0) == ALLOW  # lists interfaces
+        assert run_filter(program, audit, machine.numbers["socket"], family, 3, 12) == EAFNOSUPPORT
+        assert (
+            run_filter(program, audit, machine.numbers["socketpair"], family, 3, 12) == EAFNOSUPPORT
+        )
+    assert (
+        run_filter(program, audit, machine.numbers["socket"], 16, 3, 0) == ALLOW
+    )  # lists interfaces
     assert run_filter(program, audit, 435) == ENOSYS
 
 
 def test_page_cache_cannot_be_queried_or_steered(machine):
     ordinary, audit = seccomp.build_filter(machine), machine.audit_arch
     confidential = seccomp.build_filter(machine, confidential=True)
-    madvise = machine.number_of("madvise")
+    madvise = machine.numbers["madvise"]
     for advice in range(26):
         expected = SKIP if advice in (3, 20, 21) else ALLOW
         assert run_filter(confidential, audit, madvise, 0, 0, advice) == expected
@@ -148,10 +172,12 @@ def test_page_cache_cannot_be_queried_or_steered(machine):
         ("mmap", (0, 4096, 1, 0x2001), errno.EPERM),  # MAP_LOCKED
         ("setsockopt", (3, 1, 60), errno.EINVAL),  # SO_ZEROCOPY
     ):
-        call = machine.number_of(name)
+        call = machine.numbers[name]
         assert run_filter(confidential, audit, call, *arguments) == SKIP | error
         assert run_filter(ordinary, audit, call, *arguments) == ALLOW
-    refused = run_filter(ordinary, audit, machine.preadv2, 0, 0, 0, 0, 0, 8)  # RWF_NOWAIT
+    refused = run_filter(
+        ordinary, audit, machine.numbers["preadv2"], 0, 0, 0, 0, 0, 8
+    )  # RWF_NOWAIT
     assert refused == SKIP | errno.EOPNOTSUPP
 
 
@@ -163,7 +189,7 @@ def test_foreign_architectures_are_killed(machine):
 
 
 def test_unaccounted_memory_is_rejected_only_without_a_cgroup(machine):
-    for number in machine.unmapped_memory_calls:
+    for number in numbers_of(machine, policy.UNMAPPED_MEMORY_CALLS):
         assert run_filter(seccomp.build_filter(machine), machine.audit_arch, number) == ALLOW
         strict = seccomp.build_filter(machine, allow_unmapped_memory=False)
         assert run_filter(strict, machine.audit_arch, number) == ENOSYS
@@ -173,32 +199,42 @@ def test_without_namespaces_outbound_sockets_are_rejected(machine):
     program = seccomp.build_filter(machine, has_namespaces=False)
     networked = seccomp.build_filter(machine, has_namespaces=False, network=True)
     for family in (1, 2, 10, 16, 40):
-        assert run_filter(program, machine.audit_arch, machine.socket, family, 1) == EAFNOSUPPORT
+        assert (
+            run_filter(program, machine.audit_arch, machine.numbers["socket"], family, 1)
+            == EAFNOSUPPORT
+        )
         expected = ALLOW if family in (2, 10) else EAFNOSUPPORT
-        assert run_filter(networked, machine.audit_arch, machine.socket, family, 1) == expected
+        assert (
+            run_filter(networked, machine.audit_arch, machine.numbers["socket"], family, 1)
+            == expected
+        )
     for kind, expected in {1: ALLOW, 5: ALLOW, 2: EAFNOSUPPORT, 3: EAFNOSUPPORT}.items():
         for flags in (0, 0x80000, 0x800):
-            action = run_filter(program, machine.audit_arch, machine.socketpair, 1, kind | flags)
+            action = run_filter(
+                program, machine.audit_arch, machine.numbers["socketpair"], 1, kind | flags
+            )
             assert action == expected, (kind, flags)
-    assert run_filter(program, machine.audit_arch, machine.socketpair, 2, 1) == EAFNOSUPPORT
+    assert (
+        run_filter(program, machine.audit_arch, machine.numbers["socketpair"], 2, 1) == EAFNOSUPPORT
+    )
 
 
 def test_without_namespaces_shared_resources_are_rejected(machine):
     program = seccomp.build_filter(machine, has_namespaces=False)
-    for number in machine.ipc_calls:
+    for number in numbers_of(machine, policy.HOST_IPC_CALLS):
         assert run_filter(program, machine.audit_arch, number) == ENOSYS
-    for number in machine.metadata_calls:
+    for number in numbers_of(machine, policy.METADATA_CALLS):
         assert run_filter(program, machine.audit_arch, number) == EPERM
-    assert run_filter(program, machine.audit_arch, machine.fsetxattr) == EINVAL
+    assert run_filter(program, machine.audit_arch, machine.numbers["fsetxattr"]) == EINVAL
     assert run_filter(program, machine.audit_arch, 435) == ENOSYS
 
 
 @pytest.mark.parametrize("name", seccomp.ARCHITECTURES)
 def test_supervisor_is_notified_of_supervised_syscalls_only(name):
     machine = seccomp.ARCHITECTURES[name]
-    program = seccomp.build_notify_filter(machine, SUPERVISED_CALLS[name])
+    program = seccomp.build_notify_filter(machine, SUPERVISED_CALLS)
     for number in range(470):
-        expected = USER_NOTIFY if number in SUPERVISED_CALLS[name] else ALLOW
+        expected = USER_NOTIFY if number in numbers_of(machine, SUPERVISED_CALLS) else ALLOW
         assert run_filter(program, machine.audit_arch, number) == expected
 
 

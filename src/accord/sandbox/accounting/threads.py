@@ -8,6 +8,8 @@ import time
 
 import msgspec
 
+from accord.syscall_numbers import SYSCALL_NUMBERS
+
 _TICKS_PER_SECOND = os.sysconf("SC_CLK_TCK")
 JVM_BACKGROUND_THREADS = frozenset(
     {
@@ -22,22 +24,20 @@ JVM_BACKGROUND_THREADS = frozenset(
 for a CPU would hide that sleep.
 """
 _TIMED_CALLS = {
-    "nanosleep": ((35, 101), 0, "timespec"),
-    "clock_nanosleep": ((230, 115), 2, "timespec"),
-    "futex": ((202, 98), 3, "timespec"),
-    "poll": ((7, None), 2, "milliseconds"),
-    "ppoll": ((271, 73), 2, "timespec"),
-    "select": ((23, None), 4, "timeval"),
-    "pselect6": ((270, 72), 4, "timespec"),
-    "epoll_wait": ((232, None), 3, "milliseconds"),
-    "epoll_pwait": ((281, 22), 3, "milliseconds"),
-    "epoll_pwait2": ((441, 441), 3, "timespec"),
+    "nanosleep": (0, "timespec"),
+    "clock_nanosleep": (2, "timespec"),
+    "futex": (3, "timespec"),
+    "poll": (2, "milliseconds"),
+    "ppoll": (2, "timespec"),
+    "select": (4, "timeval"),
+    "pselect6": (4, "timespec"),
+    "epoll_wait": (3, "milliseconds"),
+    "epoll_pwait": (3, "milliseconds"),
+    "epoll_pwait2": (3, "timespec"),
 }
-"""Each system call's numbers on x86-64 and aarch64, and the position and the type of its timeout."""
+"""The position and the type of each system call's timeout argument."""
 _CALLS_BY_NUMBER = {
-    b"%d" % number: name
-    for name, ((on_x86_64, on_aarch64), _, _) in _TIMED_CALLS.items()
-    if (number := on_aarch64 if os.uname().machine == "aarch64" else on_x86_64) is not None
+    b"%d" % SYSCALL_NUMBERS[name]: name for name in _TIMED_CALLS if name in SYSCALL_NUMBERS
 }
 _TIMER_ABSTIME = 1
 _FUTEX_WAIT = 0
@@ -172,7 +172,7 @@ def read_idle_seconds() -> dict[int, float]:
 
 
 def _decode_timeout(pid: int, call: str, arguments: list[int]) -> Timeout | None:
-    _, position, kind = _TIMED_CALLS[call]
+    position, kind = _TIMED_CALLS[call]
     if kind == "milliseconds":  # a C int; negative means none
         milliseconds = arguments[position] & 0xFFFF_FFFF
         return Timeout(milliseconds / 1e3) if milliseconds < 1 << 31 else None

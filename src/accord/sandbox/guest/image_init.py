@@ -20,6 +20,7 @@ import warnings  # noqa: F401 - for os.execvpe; see _forbid_imports
 from accord.sandbox.guest.frames import ConnectionBroken
 from accord.sandbox.guest.init import WRITABLE_DIRS, serve
 from accord.sandbox.guest.privileges import Confinement
+from accord.syscall_numbers import SYSCALL_NUMBERS
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -47,7 +48,6 @@ _MS_NODEV = 4
 _MS_NOATIME = 0x400
 MS_RECURSIVE_BIND = 0x1000 | 0x4000
 MNT_DETACH = 2
-_SYS_PIVOT_ROOT = {"x86_64": 155, "aarch64": 41}
 _PR_SET_SECCOMP = 22
 _SECCOMP_MODE_FILTER = 2
 _PR_CAPBSET_DROP = 24
@@ -138,7 +138,7 @@ def _enter_image(
 def pivot_to_new_root() -> None:
     """Make ``NEW_ROOT`` the root, and detach the old one."""
     os.chdir(NEW_ROOT)
-    call_libc("syscall", _SYS_PIVOT_ROOT[os.uname().machine], b".", b".")
+    call_libc("syscall", SYSCALL_NUMBERS["pivot_root"], b".", b".")
     call_libc("umount2", b".", MNT_DETACH)
     os.chdir(b"/")
 

@@ -47,6 +47,7 @@ from accord.sandbox.guest.unzip import (
     unpack,
 )
 from accord.sandbox.guest.wipe import WipeFailed, Wiper
+from accord.syscall_numbers import SYSCALL_NUMBERS
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -55,13 +56,8 @@ if TYPE_CHECKING:
 _PR_SET_DUMPABLE = 4
 _PR_GET_DUMPABLE = 3
 _MAX_ETXTBSY_ATTEMPTS = 50
-_SYS_PIDFD_OPEN = 434
 WRITABLE_DIRS = (b"/box", b"/tmp", b"/dev/shm")
-"""The directories that programs may write to. The work directory comes first."""
-_SYS_RT_SIGACTION = {"x86_64": 13, "aarch64": 134}
-"""The system call number of rt_sigaction, by architecture. On all of them, a zeroed struct
-sigaction means the default action.
-"""
+"""The work directory comes first."""
 _NSIG = 65
 _NEEDS_INTERPRETER, _NEEDS_FORK, _IS_FORK = range(3)
 """Why the native library's ``serve`` has returned."""
@@ -184,11 +180,10 @@ def _reset_ignored_signals(libc: int) -> None:
     ``nohup`` ignores SIGHUP. The C library's posix_spawn (used by ``make``) ignores its two internal
     signals, which only the raw system call can change.
     """
-    syscall_number = _SYS_RT_SIGACTION.get(os.uname().machine)
-    if syscall_number is None:
-        return
+    syscall_number = SYSCALL_NUMBERS["rt_sigaction"]
     syscall = _ctypes.dlsym(libc, "syscall")
     for signum in set(range(1, _NSIG)) - set(_SIGNALS_TO_RESET):
+        # A zeroed struct sigaction means the default action on every architecture.
         _ctypes.call_function(syscall, (syscall_number, signum, bytes(64), None, 8))
         if _signal.getsignal(signum) == _signal.SIG_IGN:  # Python caches it, also in forks
             _signal.signal(signum, _signal.SIG_DFL)
@@ -346,8 +341,8 @@ class _ProgramRunner:
             _exec_child(request, self._work_dir, self._confinement, start_time_write)
         os.close(start_time_write)
         frame.close()
-        # Python 3.8 has no os.pidfd_open.
-        pidfd = _ctypes.call_function(self._syscall, (_SYS_PIDFD_OPEN, pid, 0))
+        # Not in Python 3.8's os.
+        pidfd = _ctypes.call_function(self._syscall, (SYSCALL_NUMBERS["pidfd_open"], pid, 0))
         self._connection.send(b"ready", fds=[pidfd])
         os.close(pidfd)
         # The child reports when it execs, so that its setup does not count as wall time.

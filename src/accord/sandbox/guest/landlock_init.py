@@ -19,6 +19,7 @@ from accord.sandbox.guest.frames import ConnectionBroken, FrameSocket
 from accord.sandbox.guest.init import serve
 from accord.sandbox.guest.privileges import RLIMIT_NPROC, Confinement
 from accord.sandbox.guest.seccomp_supervisor import RLIMIT_SANDBOX_PROCESSES, CallSupervisor
+from accord.syscall_numbers import SYSCALL_NUMBERS
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -26,13 +27,7 @@ if TYPE_CHECKING:
 
 _PR_SET_SUBREAPER = 36
 _PR_NO_NEW_PRIVS = 38
-_SYS_SECCOMP = {"x86_64": 317, "aarch64": 277}
 _SECCOMP_FILTER_FLAG_NEW_LISTENER = 8
-_SYS_CREATE_RULESET = 444
-_SYS_ADD_RULE = 445
-_SYS_RESTRICT_SELF = 446
-_SYS_PIDFD_OPEN = 434
-"""These system call numbers are the same on x86-64 and aarch64."""
 _ALL_SCOPES = 0b11
 """The Landlock scope flags for abstract Unix sockets and signals."""
 _ACCESS_FS_ALL = (1 << 16) - 1
@@ -81,7 +76,9 @@ class _Syscalls:
         attributes = b"".join(
             value.to_bytes(8, "little") for value in (fs_access, net_access, _ALL_SCOPES)
         )
-        return self.syscall(_SYS_CREATE_RULESET, attributes, len(attributes), 0)
+        return self.syscall(
+            SYSCALL_NUMBERS["landlock_create_ruleset"], attributes, len(attributes), 0
+        )
 
     def enter_scoped_domain(self) -> None:
         """Enter a Landlock domain that restricts only signals and abstract sockets."""
@@ -95,21 +92,21 @@ class _Syscalls:
     def allow(self, ruleset: int, path_fd: int, rights: int) -> None:
         """Grant these rights beneath a path."""
         rule = rights.to_bytes(8, "little") + path_fd.to_bytes(4, "little")
-        self.syscall(_SYS_ADD_RULE, ruleset, 1, rule, 0)
+        self.syscall(SYSCALL_NUMBERS["landlock_add_rule"], ruleset, 1, rule, 0)
 
     def install_filter(self, program: bytes, *, listen: bool = False) -> int:
         """Install a seccomp filter. With ``listen``, return its notification descriptor."""
         code = ctypes.create_string_buffer(program, len(program))
         address = ctypes.addressof(code).to_bytes(8, "little")
         length = (len(program) // 8).to_bytes(8, "little")
-        number = _SYS_SECCOMP[os.uname().machine]
+        number = SYSCALL_NUMBERS["seccomp"]
         return self.syscall(
             number, 1, _SECCOMP_FILTER_FLAG_NEW_LISTENER if listen else 0, length + address
         )
 
     def restrict_self(self, ruleset: int) -> None:
         """Enforce the ruleset irreversibly, and close it."""
-        self.syscall(_SYS_RESTRICT_SELF, ruleset, 0)
+        self.syscall(SYSCALL_NUMBERS["landlock_restrict_self"], ruleset, 0)
         os.close(ruleset)
 
 
@@ -311,7 +308,7 @@ def _monitor(
     poll.register(2, 0)
     for pid in (init_pid, parent_pid):
         try:
-            poll.register(syscalls.syscall(_SYS_PIDFD_OPEN, pid, 0), select.POLLIN)
+            poll.register(syscalls.syscall(SYSCALL_NUMBERS["pidfd_open"], pid, 0), select.POLLIN)
         except ProcessLookupError:
             return
     if supervisor is not None:

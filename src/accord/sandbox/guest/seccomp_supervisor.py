@@ -15,6 +15,8 @@ import os
 import resource
 import struct
 
+from accord.syscall_numbers import SYSCALL_NUMBERS
+
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -32,26 +34,8 @@ _TIMESPEC_PAIR_BYTES = 32
 RLIMIT_SANDBOX_PROCESSES = 10
 """RLIMIT_LOCKS, which the kernel no longer uses, repurposed to carry the sandbox's process limit."""
 _FORK_CALLS = ("clone", "fork", "vfork")
-SUPERVISED_CALLS = {
-    "x86_64": {
-        90: "chmod",
-        91: "fchmod",
-        268: "fchmodat",
-        452: "fchmodat2",
-        280: "utimensat",
-        56: "clone",
-        57: "fork",
-        58: "vfork",
-    },
-    "aarch64": {
-        52: "fchmod",
-        53: "fchmodat",
-        452: "fchmodat2",
-        88: "utimensat",
-        220: "clone",
-    },
-}
-"""Call names by architecture and number. The main filter denies the older calls that set file times."""
+SUPERVISED_CALLS = ("chmod", "fchmod", "fchmodat", "fchmodat2", "utimensat", *_FORK_CALLS)
+"""The calls that the supervisor handles. The main filter denies the older calls that set file times."""
 
 
 class CallSupervisor:
@@ -66,7 +50,9 @@ class CallSupervisor:
         self._process_limit = self._forks_remaining = 0
         """How many forks can be allowed before the next recount. Counting on every fork would be too slow."""
         self._path_prefix = sandbox_dir + b"/"
-        self._calls = SUPERVISED_CALLS[os.uname().machine]
+        self._calls = {
+            SYSCALL_NUMBERS[name]: name for name in SUPERVISED_CALLS if name in SYSCALL_NUMBERS
+        }
         self._libc = ctypes.CDLL(None, use_errno=True)
 
     def handle_notification(self) -> None:

@@ -22,6 +22,7 @@ from typing import Any
 from accord import logs, syscalls, user_cache
 from accord.core.model.errors import SandboxError
 from accord.sandbox import guest
+from accord.syscall_numbers import SYSCALL_NUMBERS
 
 _ACCORD_IMPORT_PATTERN = re.compile(r"^from (accord\.[\w.]+) import ", re.MULTILINE)
 """Bundled modules may import each other only in this form. Parsing them would slow down every start."""
@@ -53,6 +54,9 @@ def collect_sources(entry: str) -> dict[str, str]:
     sources: dict[str, str] = {}
 
     def add(module: str) -> None:
+        if module == "accord.syscall_numbers":  # a sandbox lacks the package that it imports
+            sources[module] = f"SYSCALL_NUMBERS = {SYSCALL_NUMBERS!r}"
+            return
         source = read_source(module)
         for imported in _ACCORD_IMPORT_PATTERN.findall(source):
             if imported not in sources:

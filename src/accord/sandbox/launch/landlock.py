@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import ctypes
 import os
-import platform
 import shutil
 import socket
 import stat
@@ -31,8 +30,8 @@ from accord.sandbox.launch.mounts import (
     exposed_etc_paths,
     validate_mount,
 )
+from accord.syscall_numbers import SYSCALL_NUMBERS
 
-_SYS_LANDLOCK_CREATE_RULESET = 444
 _LANDLOCK_CREATE_RULESET_VERSION = 1
 MIN_LANDLOCK_VERSION = 6
 """The first ABI version that confines signals to a domain (Linux 6.12)."""
@@ -56,12 +55,14 @@ _NSS_FILES = ("/etc/passwd", "/etc/group", "/etc/nsswitch.conf", "/etc/hosts")
 
 def landlock_version() -> int:
     """Return the kernel's Landlock ABI version, or 0 if Landlock is unavailable."""
+    if not SYSCALL_NUMBERS:  # the architecture is unsupported
+        return 0
     libc = ctypes.CDLL(None, use_errno=True)
     return max(
         0,
         int(
             libc.syscall(
-                _SYS_LANDLOCK_CREATE_RULESET,
+                SYSCALL_NUMBERS["landlock_create_ruleset"],
                 None,
                 ctypes.c_size_t(0),
                 _LANDLOCK_CREATE_RULESET_VERSION,
@@ -148,7 +149,7 @@ class LandlockLauncher:
                         network=network,
                         confidential=confidential,
                     ),
-                    seccomp.build_notify_filter(arch, SUPERVISED_CALLS[platform.machine()]),
+                    seccomp.build_notify_filter(arch, SUPERVISED_CALLS),
                 ]
                 fds_to_close += map(code_bundle.create_memfd, filters)
                 child_fds += fds_to_close[-2:]

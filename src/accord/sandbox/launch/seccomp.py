@@ -12,7 +12,8 @@ from collections.abc import Iterable, Mapping
 
 import msgspec
 
-from accord.sandbox.launch.syscalls import ALLOWED_CALLS
+from accord.sandbox.launch import syscalls
+from accord.syscall_numbers import load_syscall_numbers
 
 _BPF_LOAD, _BPF_JEQ, _BPF_JGE, _BPF_JSET, _BPF_RET = 0x20, 0x15, 0x35, 0x45, 0x06
 _BPF_AND = 0x54
@@ -65,135 +66,24 @@ does not use them, and they are the path of CVE-2026-43499.
 
 
 class Architecture(msgspec.Struct, frozen=True, kw_only=True):
-    """The system call numbers of one CPU architecture, from the kernel headers."""
+    """A CPU architecture as a seccomp filter sees it."""
 
+    machine: str
+    """The name that ``uname -m`` prints."""
     audit_arch: int
+    """The AUDIT_ARCH constant from linux/audit.h."""
     has_x32_abi: bool = False
-    clone: int
-    prlimit64: int
-    sched_setscheduler: int
-    sched_setaffinity: int
-    socket: int
-    socketpair: int
-    ioctl: int
-    fcntl: int
-    futex: int
-    fadvise64: int
-    preadv2: int
-    allowed_calls: tuple[int, ...]
-    denied_calls: tuple[int, ...]
-    """These fail with EPERM instead of ENOSYS, as programs expect if they lack a privilege."""
-    unmapped_memory_calls: tuple[int, ...]
-    """memfd_create, shmget and msgget allocate memory that belongs to no process."""
-    ipc_calls: tuple[int, ...]
-    """System V IPC and POSIX message queues, which are host-wide without an IPC namespace."""
-    metadata_calls: tuple[int, ...]
-    """Calls that change file owners, attributes and times, which Landlock does not restrict."""
-    fsetxattr: int
-    """Denied with a different errno: ``cp -p`` ignores the failure only if ACLs appear unsupported."""
 
-    def number_of(self, name: str) -> int:
-        """Return the number of an allowed call that both architectures have."""
-        x86_64, aarch64 = ALLOWED_CALLS[name]
-        return x86_64 if self.has_x32_abi or aarch64 is None else aarch64
+    @property
+    def numbers(self) -> Mapping[str, int]:
+        """The number of each system call that the architecture has."""
+        return load_syscall_numbers(self.machine)
 
 
-_COMMON_DENIED_CALLS = (
-    *(425, 426, 427),  # io_uring_setup, io_uring_enter, io_uring_register
-    *(428, 429, 430, 431, 432, 433, 442, 467),  # open_tree … fspick, mount_setattr, open_tree_attr
-    *(438, 440, 443, 447),  # pidfd_getfd, process_madvise, quotactl_fd, memfd_secret
-    469,  # file_setattr
-)
-
-X86_64 = Architecture(
-    audit_arch=0xC000_003E,
-    has_x32_abi=True,
-    clone=56,
-    prlimit64=302,
-    sched_setscheduler=144,
-    sched_setaffinity=203,
-    socket=41,
-    socketpair=53,
-    ioctl=16,
-    fcntl=72,
-    futex=202,
-    fadvise64=221,
-    preadv2=327,
-    allowed_calls=tuple(number for number, _ in ALLOWED_CALLS.values()),
-    denied_calls=(
-        *_COMMON_DENIED_CALLS,
-        *(248, 249, 250),  # add_key, request_key, keyctl
-        *(321, 323, 298),  # bpf, userfaultfd, perf_event_open
-        *(165, 166, 155, 161),  # mount, umount2, pivot_root, chroot
-        *(308, 272),  # setns, unshare
-        *(101, 310, 311, 312),  # ptrace, process_vm_readv, process_vm_writev, kcmp
-        *(246, 320, 174, 175, 313, 176, 177, 178),  # kexec and modules
-        *(169, 167, 168, 163, 179, 103),  # reboot, swapon, swapoff, acct, quotactl, syslog
-        *(
-            303,
-            304,
-            300,
-            212,
-        ),  # name_to_handle_at, open_by_handle_at, fanotify_init, lookup_dcookie
-        *(142, 314, 141, 251),  # sched_set*, setpriority, ioprio_set
-        *(256, 279, 237, 238),  # migrate_pages, move_pages, mbind, set_mempolicy
-        *(164, 227, 159, 305),  # settimeofday, clock_settime, adjtimex, clock_adjtime
-        *(172, 173, 154, 153, 134, 136, 139, 156, 180),  # iopl … nfsservctl
-        *(170, 171),  # sethostname, setdomainname
-    ),
-    unmapped_memory_calls=(319, 29, 68),
-    ipc_calls=(
-        *(29, 30, 31, 64, 65, 66, 220, 68, 69, 70, 71),  # shm…, sem…, msg…
-        *(240, 241),  # mq_open, mq_unlink
-    ),
-    metadata_calls=(
-        *(92, 93, 94, 260),  # chown…
-        *(188, 189, 197, 198, 199, 463, 466),  # setxattr…, removexattr…
-        *(132, 235, 261),  # utime, utimes, futimesat
-    ),
-    fsetxattr=190,
-)
-
-AARCH64 = Architecture(
-    audit_arch=0xC000_00B7,
-    clone=220,
-    prlimit64=261,
-    sched_setscheduler=119,
-    sched_setaffinity=122,
-    socket=198,
-    socketpair=199,
-    ioctl=29,
-    fcntl=25,
-    futex=98,
-    fadvise64=223,
-    preadv2=286,
-    allowed_calls=tuple(number for _, number in ALLOWED_CALLS.values() if number is not None),
-    denied_calls=(
-        *_COMMON_DENIED_CALLS,
-        *(217, 218, 219),  # add_key, request_key, keyctl
-        *(280, 282, 241),  # bpf, userfaultfd, perf_event_open
-        *(40, 39, 41, 51),  # mount, umount2, pivot_root, chroot
-        *(268, 97),  # setns, unshare
-        *(117, 270, 271, 272),  # ptrace, process_vm_readv, process_vm_writev, kcmp
-        *(104, 294, 105, 273, 106),  # kexec and modules
-        *(142, 224, 225, 89, 60, 116),  # reboot, swapon, swapoff, acct, quotactl, syslog
-        *(264, 265, 262, 18),  # name_to_handle_at, open_by_handle_at, fanotify_init, lookup_dcookie
-        *(118, 274, 140, 30),  # sched_set*, setpriority, ioprio_set
-        *(238, 239, 235, 237),  # migrate_pages, move_pages, mbind, set_mempolicy
-        *(170, 112, 171, 266),  # settimeofday, clock_settime, adjtimex, clock_adjtime
-        *(58, 42, 161, 162),  # vhangup, nfsservctl, sethostname, setdomainname
-    ),
-    unmapped_memory_calls=(279, 194, 186),
-    ipc_calls=(
-        *(194, 196, 195, 190, 193, 191, 192, 186, 189, 188, 187),  # shm…, sem…, msg…
-        *(180, 181),  # mq_open, mq_unlink
-    ),
-    metadata_calls=(54, 55, 5, 6, 14, 15, 16, 463, 466),  # fchown…, setxattr…, removexattr…
-    fsetxattr=7,
-)
-
-ARCHITECTURES = {"x86_64": X86_64, "aarch64": AARCH64}
-"""By the name that ``uname -m`` prints."""
+ARCHITECTURES = {
+    "x86_64": Architecture(machine="x86_64", audit_arch=0xC000_003E, has_x32_abi=True),
+    "aarch64": Architecture(machine="aarch64", audit_arch=0xC000_00B7),
+}
 
 
 @functools.cache
@@ -204,7 +94,7 @@ def build_filter(
     has_namespaces: bool = True,
     network: bool = False,
     confidential: bool = False,
-    overrides: tuple[tuple[int, str], ...] = (),
+    overrides: tuple[tuple[str, str], ...] = (),
 ) -> bytes:
     """Return the filter in the format of bubblewrap's ``--seccomp``.
 
@@ -226,29 +116,34 @@ def build_filter(
     asm.load(_OFFSET_NR)
     if arch.has_x32_abi:
         asm.jump(_BPF_JGE, _X32_SYSCALL_BIT, "kill")
-    asm.jump_if_equal(arch.futex, "futex")  # first, because threads call it often
-    labels = dict.fromkeys(arch.allowed_calls, "allow") | dict.fromkeys(arch.denied_calls, "eperm")
+    numbers = arch.numbers
+    asm.jump_if_equal(numbers["futex"], "futex")  # first, because threads call it often
+    labels = dict.fromkeys(syscalls.ALLOWED_CALLS, "allow")
+    labels |= dict.fromkeys(syscalls.DENIED_CALLS, "eperm")
     labels |= {
-        arch.clone: "clone",
-        arch.prlimit64: "prlimit",
-        arch.sched_setscheduler: "scheduler",
-        arch.sched_setaffinity: "skip",  # .NET 8 cannot start a thread if it fails
-        arch.socket: "socket",
-        arch.socketpair: "socket" if has_namespaces else "socketpair",
-        arch.ioctl: "ioctl",
-        arch.fcntl: "fcntl",
+        "clone": "clone",
+        "prlimit64": "prlimit",
+        "sched_setscheduler": "scheduler",
+        "sched_setaffinity": "skip",  # .NET 8 cannot start a thread if it fails
+        "socket": "socket",
+        "socketpair": "socket" if has_namespaces else "socketpair",
+        "ioctl": "ioctl",
+        "fcntl": "fcntl",
         # Only advice. By evicting pages of /usr, a program could leave a message for a later one.
-        arch.fadvise64: "skip",
-        arch.preadv2: "preadv2",
+        "fadvise64": "skip",
+        "preadv2": "preadv2",
     }
     if confidential:
-        labels |= {arch.number_of(name): label for name, label in _CONFIDENTIAL_LABELS.items()}
+        labels |= _CONFIDENTIAL_LABELS
     if not has_namespaces:
-        labels |= dict.fromkeys(arch.ipc_calls, "enosys")
-        labels |= dict.fromkeys(arch.metadata_calls, "eperm") | {arch.fsetxattr: "einval"}
+        labels |= dict.fromkeys(syscalls.HOST_IPC_CALLS, "enosys")
+        labels |= dict.fromkeys(syscalls.METADATA_CALLS, "eperm")
+        labels["fsetxattr"] = "einval"  # cp -p ignores the failure only if ACLs appear unsupported
     if not allow_unmapped_memory:
-        labels |= dict.fromkeys(arch.unmapped_memory_calls, "enosys")
-    _emit_dispatch(asm, labels | dict(overrides))
+        labels |= dict.fromkeys(syscalls.UNMAPPED_MEMORY_CALLS, "enosys")
+    labels |= dict(overrides)
+    # AArch64 lacks the older calls, such as open and fork.
+    _emit_dispatch(asm, {numbers[name]: label for name, label in labels.items() if name in numbers})
     _emit_argument_checks(
         asm, _allowed_socket_families(has_namespaces=has_namespaces, network=network)
     )
@@ -348,14 +243,16 @@ def _emit_argument_checks(asm: _Assembler, families: tuple[int, ...]) -> None:
     asm.ret(_RET_KILL_PROCESS)
 
 
-def build_notify_filter(arch: Architecture, calls: Iterable[int]) -> bytes:
+def build_notify_filter(arch: Architecture, calls: Iterable[str]) -> bytes:
     """Return a filter that passes these calls to a user-space supervisor and allows all others."""
     asm = _Assembler()
     asm.load(_OFFSET_ARCH)
     asm.jump_unless_equal(arch.audit_arch, "allow")  # the main filter kills these
     asm.load(_OFFSET_NR)
-    for number in calls:
-        asm.jump_if_equal(number, "notify")
+    numbers = arch.numbers
+    for name in calls:
+        if name in numbers:
+            asm.jump_if_equal(numbers[name], "notify")
     asm.label("allow")
     asm.ret(_RET_ALLOW)
     asm.label("notify")

@@ -9,283 +9,96 @@ Left out on purpose:
 
 from __future__ import annotations
 
-ALLOWED_CALLS: dict[str, tuple[int, int | None]] = {
-    # Files
-    "access": (21, None),
-    "chdir": (80, 49),
-    "chmod": (90, None),
-    "chown": (92, None),
-    "close": (3, 57),
-    "close_range": (436, 436),
-    "copy_file_range": (326, 285),
-    "creat": (85, None),
-    "dup": (32, 23),
-    "dup2": (33, None),
-    "dup3": (292, 24),
-    "faccessat": (269, 48),
-    "faccessat2": (439, 439),
-    "fadvise64": (221, 223),
-    "fallocate": (285, 47),
-    "fchdir": (81, 50),
-    "fchmod": (91, 52),
-    "fchmodat": (268, 53),
-    "fchmodat2": (452, 452),
-    "fchown": (93, 55),
-    "fchownat": (260, 54),
-    "fcntl": (72, 25),
-    "fdatasync": (75, 83),
-    "fgetxattr": (193, 10),
-    "flistxattr": (196, 13),
-    "flock": (73, 32),
-    "fremovexattr": (199, 16),
-    "fsetxattr": (190, 7),
-    "fstat": (5, 80),
-    "fstatfs": (138, 44),
-    "fsync": (74, 82),
-    "ftruncate": (77, 46),
-    "futimesat": (261, None),
-    "getcwd": (79, 17),
-    "getdents": (78, None),
-    "getdents64": (217, 61),
-    "getxattr": (191, 8),
-    "ioctl": (16, 29),
-    "lchown": (94, None),
-    "lgetxattr": (192, 9),
-    "link": (86, None),
-    "linkat": (265, 37),
-    "listxattr": (194, 11),
-    "llistxattr": (195, 12),
-    "lremovexattr": (198, 15),
-    "lseek": (8, 62),
-    "lsetxattr": (189, 6),
-    "lstat": (6, None),
-    "mkdir": (83, None),
-    "mkdirat": (258, 34),
-    "mknod": (133, None),
-    "mknodat": (259, 33),
-    "newfstatat": (262, 79),
-    "open": (2, None),
-    "openat": (257, 56),
-    "openat2": (437, 437),
-    "pipe": (22, None),
-    "pipe2": (293, 59),
-    "pread64": (17, 67),
-    "preadv": (295, 69),
-    "preadv2": (327, 286),
-    "pwrite64": (18, 68),
-    "pwritev": (296, 70),
-    "pwritev2": (328, 287),
-    "read": (0, 63),
-    "readahead": (187, 213),
-    "readlink": (89, None),
-    "readlinkat": (267, 78),
-    "readv": (19, 65),
-    "removexattr": (197, 14),
-    "rename": (82, None),
-    "renameat": (264, 38),
-    "renameat2": (316, 276),
-    "rmdir": (84, None),
-    "sendfile": (40, 71),
-    "setxattr": (188, 5),
-    "splice": (275, 76),
-    "stat": (4, None),
-    "statfs": (137, 43),
-    "statx": (332, 291),
-    "symlink": (88, None),
-    "symlinkat": (266, 36),
-    "sync": (162, 81),
-    "sync_file_range": (277, 84),
-    "syncfs": (306, 267),
-    "tee": (276, 77),
-    "truncate": (76, 45),
-    "umask": (95, 166),
-    "unlink": (87, None),
-    "unlinkat": (263, 35),
-    "utime": (132, None),
-    "utimensat": (280, 88),
-    "utimes": (235, None),
-    "vmsplice": (278, 75),
-    "write": (1, 64),
-    "writev": (20, 66),
-    # Waiting
-    "epoll_create": (213, None),
-    "epoll_create1": (291, 20),
-    "epoll_ctl": (233, 21),
-    "epoll_pwait": (281, 22),
-    "epoll_pwait2": (441, 441),
-    "epoll_wait": (232, None),
-    "eventfd": (284, None),
-    "eventfd2": (290, 19),
-    "futex": (202, 98),
-    "poll": (7, None),
-    "ppoll": (271, 73),
-    "pselect6": (270, 72),
-    "select": (23, None),
-    # Memory
-    "brk": (12, 214),
-    "get_mempolicy": (239, 236),
-    "madvise": (28, 233),
-    "map_shadow_stack": (453, 453),
-    "membarrier": (324, 283),
-    "memfd_create": (319, 279),
-    "mlock": (149, 228),
-    "mlock2": (325, 284),
-    "mlockall": (151, 230),
-    "mmap": (9, 222),
-    "mprotect": (10, 226),
-    "mremap": (25, 216),
-    "msync": (26, 227),
-    "munlock": (150, 229),
-    "munlockall": (152, 231),
-    "munmap": (11, 215),
-    "pkey_alloc": (330, 289),
-    "pkey_free": (331, 290),
-    "pkey_mprotect": (329, 288),
-    # Signals
-    "kill": (62, 129),
-    "pause": (34, None),
-    "pidfd_send_signal": (424, 424),
-    "restart_syscall": (219, 128),
-    "rt_sigaction": (13, 134),
-    "rt_sigpending": (127, 136),
-    "rt_sigprocmask": (14, 135),
-    "rt_sigqueueinfo": (129, 138),
-    "rt_sigreturn": (15, 139),
-    "rt_sigsuspend": (130, 133),
-    "rt_sigtimedwait": (128, 137),
-    "rt_tgsigqueueinfo": (297, 240),
-    "sigaltstack": (131, 132),
-    "signalfd": (282, None),
-    "signalfd4": (289, 74),
-    "tgkill": (234, 131),
-    "tkill": (200, 130),
-    # Time
-    "alarm": (37, None),
-    "clock_getres": (229, 114),
-    "clock_gettime": (228, 113),
-    "clock_nanosleep": (230, 115),
-    "getitimer": (36, 102),
-    "gettimeofday": (96, 169),
-    "nanosleep": (35, 101),
-    "setitimer": (38, 103),
-    "time": (201, None),
-    "timer_create": (222, 107),
-    "timer_delete": (226, 111),
-    "timer_getoverrun": (225, 109),
-    "timer_gettime": (224, 108),
-    "timer_settime": (223, 110),
-    "timerfd_create": (283, 85),
-    "timerfd_gettime": (287, 87),
-    "timerfd_settime": (286, 86),
-    "times": (100, 153),
-    # Processes
-    "arch_prctl": (158, None),
-    "clone": (56, 220),
-    "execve": (59, 221),
-    "execveat": (322, 281),
-    "exit": (60, 93),
-    "exit_group": (231, 94),
-    "fork": (57, None),
-    "get_robust_list": (274, 100),
-    "getcpu": (309, 168),
-    "getpgid": (121, 155),
-    "getpgrp": (111, None),
-    "getpid": (39, 172),
-    "getppid": (110, 173),
-    "getpriority": (140, 141),
-    "getrandom": (318, 278),
-    "getrlimit": (97, 163),
-    "getrusage": (98, 165),
-    "getsid": (124, 156),
-    "gettid": (186, 178),
-    "ioprio_get": (252, 31),
-    "personality": (135, 92),
-    "pidfd_open": (434, 434),
-    "prctl": (157, 167),
-    "prlimit64": (302, 261),
-    "rseq": (334, 293),
-    "sched_get_priority_max": (146, 125),
-    "sched_get_priority_min": (147, 126),
-    "sched_getaffinity": (204, 123),
-    "sched_getattr": (315, 275),
-    "sched_getparam": (143, 121),
-    "sched_getscheduler": (145, 120),
-    "sched_rr_get_interval": (148, 127),
-    "sched_setscheduler": (144, 119),
-    "sched_yield": (24, 124),
-    "set_robust_list": (273, 99),
-    "set_tid_address": (218, 96),
-    "setpgid": (109, 154),
-    "setrlimit": (160, 164),
-    "setsid": (112, 157),
-    "sysinfo": (99, 179),
-    "uname": (63, 160),
-    "vfork": (58, None),
-    "wait4": (61, 260),
-    "waitid": (247, 95),
-    # Credentials, and further restrictions
-    "capget": (125, 90),
-    "capset": (126, 91),
-    "getegid": (108, 177),
-    "geteuid": (107, 175),
-    "getgid": (104, 176),
-    "getgroups": (115, 158),
-    "getresgid": (120, 150),
-    "getresuid": (118, 148),
-    "getuid": (102, 174),
-    "landlock_add_rule": (445, 445),
-    "landlock_create_ruleset": (444, 444),
-    "landlock_restrict_self": (446, 446),
-    "seccomp": (317, 277),
-    "setfsgid": (123, 152),
-    "setfsuid": (122, 151),
-    "setgid": (106, 144),
-    "setgroups": (116, 159),
-    "setregid": (114, 143),
-    "setresgid": (119, 149),
-    "setresuid": (117, 147),
-    "setreuid": (113, 145),
-    "setuid": (105, 146),
-    # Sockets
-    "accept": (43, 202),
-    "accept4": (288, 242),
-    "bind": (49, 200),
-    "connect": (42, 203),
-    "getpeername": (52, 205),
-    "getsockname": (51, 204),
-    "getsockopt": (55, 209),
-    "listen": (50, 201),
-    "recvfrom": (45, 207),
-    "recvmmsg": (299, 243),
-    "recvmsg": (47, 212),
-    "sendmmsg": (307, 269),
-    "sendmsg": (46, 211),
-    "sendto": (44, 206),
-    "setsockopt": (54, 208),
-    "shutdown": (48, 210),
-    "socket": (41, 198),
-    "socketpair": (53, 199),
-    # System V IPC and message queues
-    "mq_getsetattr": (245, 185),
-    "mq_notify": (244, 184),
-    "mq_open": (240, 180),
-    "mq_timedreceive": (243, 183),
-    "mq_timedsend": (242, 182),
-    "mq_unlink": (241, 181),
-    "msgctl": (71, 187),
-    "msgget": (68, 186),
-    "msgrcv": (70, 188),
-    "msgsnd": (69, 189),
-    "semctl": (66, 191),
-    "semget": (64, 190),
-    "semop": (65, 193),
-    "semtimedop": (220, 192),
-    "shmat": (30, 196),
-    "shmctl": (31, 195),
-    "shmdt": (67, 197),
-    "shmget": (29, 194),
-}
-"""Each call's numbers on x86-64 and AArch64, from the kernel headers. None if AArch64 lacks the call.
 
-``seccomp.build_filter`` restricts the arguments of some.
-"""
+def _split_names(text: str) -> frozenset[str]:
+    return frozenset(text.split())
+
+
+_FILE_CALLS = _split_names("""
+    access chdir chmod chown close close_range copy_file_range creat dup dup2 dup3 faccessat
+    faccessat2 fadvise64 fallocate fchdir fchmod fchmodat fchmodat2 fchown fchownat fcntl fdatasync
+    fgetxattr flistxattr flock fremovexattr fsetxattr fstat fstatfs fsync ftruncate futimesat getcwd
+    getdents getdents64 getxattr ioctl lchown lgetxattr link linkat listxattr llistxattr
+    lremovexattr lseek lsetxattr lstat mkdir mkdirat mknod mknodat newfstatat open openat openat2
+    pipe pipe2 pread64 preadv preadv2 pwrite64 pwritev pwritev2 read readahead readlink readlinkat
+    readv removexattr rename renameat renameat2 rmdir sendfile setxattr splice stat statfs statx
+    symlink symlinkat sync sync_file_range syncfs tee truncate umask unlink unlinkat utime utimensat
+    utimes vmsplice write writev
+""")
+_WAIT_CALLS = _split_names("""
+    epoll_create epoll_create1 epoll_ctl epoll_pwait epoll_pwait2 epoll_wait eventfd eventfd2 futex
+    poll ppoll pselect6 select
+""")
+_MEMORY_CALLS = _split_names("""
+    brk get_mempolicy madvise map_shadow_stack membarrier memfd_create mlock mlock2 mlockall mmap
+    mprotect mremap msync munlock munlockall munmap pkey_alloc pkey_free pkey_mprotect
+""")
+_SIGNAL_CALLS = _split_names("""
+    kill pause pidfd_send_signal restart_syscall rt_sigaction rt_sigpending rt_sigprocmask
+    rt_sigqueueinfo rt_sigreturn rt_sigsuspend rt_sigtimedwait rt_tgsigqueueinfo sigaltstack
+    signalfd signalfd4 tgkill tkill
+""")
+_TIME_CALLS = _split_names("""
+    alarm clock_getres clock_gettime clock_nanosleep getitimer gettimeofday nanosleep setitimer time
+    timer_create timer_delete timer_getoverrun timer_gettime timer_settime timerfd_create
+    timerfd_gettime timerfd_settime times
+""")
+_PROCESS_CALLS = _split_names("""
+    arch_prctl clone execve execveat exit exit_group fork get_robust_list getcpu getpgid getpgrp
+    getpid getppid getpriority getrandom getrlimit getrusage getsid gettid ioprio_get personality
+    pidfd_open prctl prlimit64 rseq sched_get_priority_max sched_get_priority_min sched_getaffinity
+    sched_getattr sched_getparam sched_getscheduler sched_rr_get_interval sched_setscheduler
+    sched_yield set_robust_list set_tid_address setpgid setrlimit setsid sysinfo uname vfork wait4
+    waitid
+""")
+_CREDENTIAL_CALLS = _split_names("""
+    capget capset getegid geteuid getgid getgroups getresgid getresuid getuid landlock_add_rule
+    landlock_create_ruleset landlock_restrict_self seccomp setfsgid setfsuid setgid setgroups
+    setregid setresgid setresuid setreuid setuid
+""")
+_SOCKET_CALLS = _split_names("""
+    accept accept4 bind connect getpeername getsockname getsockopt listen recvfrom recvmmsg recvmsg
+    sendmmsg sendmsg sendto setsockopt shutdown socket socketpair
+""")
+_IPC_CALLS = _split_names("""
+    mq_getsetattr mq_notify mq_open mq_timedreceive mq_timedsend mq_unlink msgctl msgget msgrcv
+    msgsnd semctl semget semop semtimedop shmat shmctl shmdt shmget
+""")
+ALLOWED_CALLS = (
+    _FILE_CALLS
+    | _WAIT_CALLS
+    | _MEMORY_CALLS
+    | _SIGNAL_CALLS
+    | _TIME_CALLS
+    | _PROCESS_CALLS
+    | _CREDENTIAL_CALLS
+    | _SOCKET_CALLS
+    | _IPC_CALLS
+)
+"""The calls that a task may use. ``seccomp.build_filter`` restricts the arguments of some."""
+
+DENIED_CALLS = _split_names("""
+    acct add_key adjtimex bpf chroot clock_adjtime clock_settime delete_module fanotify_init
+    file_setattr finit_module fsconfig fsmount fsopen fspick init_module io_uring_enter
+    io_uring_register io_uring_setup ioperm iopl ioprio_set kcmp kexec_file_load kexec_load keyctl
+    lookup_dcookie mbind memfd_secret migrate_pages modify_ldt mount mount_setattr move_mount
+    move_pages name_to_handle_at open_by_handle_at open_tree open_tree_attr perf_event_open
+    pidfd_getfd pivot_root process_madvise process_vm_readv process_vm_writev ptrace quotactl
+    quotactl_fd reboot request_key sched_setattr sched_setparam set_mempolicy setdomainname
+    sethostname setns setpriority settimeofday swapoff swapon sysfs syslog umount2 unshare
+    userfaultfd ustat vhangup
+""")
+"""The calls that fail with EPERM instead of ENOSYS, as programs expect if they lack a privilege."""
+UNMAPPED_MEMORY_CALLS = _split_names("""
+    memfd_create msgget shmget
+""")
+"""The calls that allocate memory which belongs to no process."""
+HOST_IPC_CALLS = _split_names("""
+    mq_open mq_unlink msgctl msgget msgrcv msgsnd semctl semget semop semtimedop shmat shmctl shmget
+""")
+"""The calls that reach the host's IPC objects if a sandbox has no IPC namespace."""
+METADATA_CALLS = _split_names("""
+    chown fchown fchownat fremovexattr futimesat lchown lremovexattr lsetxattr removexattr
+    removexattrat setxattr setxattrat utime utimes
+""")
+"""The calls that change file owners, attributes and times, which Landlock does not restrict."""

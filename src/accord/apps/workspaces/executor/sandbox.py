@@ -41,20 +41,30 @@ _EXIT_TIMEOUT_SECONDS = 30.0
 _SHARED_MEMORY_BYTES = 64 * MIB
 _BOOT_ID_PATH = "/proc/sys/kernel/random/boot_id"
 _RANDOM_UUID_PATH = Path("/proc/sys/kernel/random/uuid")
-_SYSCALLS: dict[str, dict[str, tuple[int, ...]]] = {
-    # With one uid, package managers work only if changing owners and users seems to succeed.
-    # su also needs that of setpriority, which comes last.
-    "skip": {
-        "x86_64": (92, 93, 94, 260, 105, 106, 113, 114, 116, 117, 119, 122, 123, 141),
-        "aarch64": (54, 55, 143, 144, 145, 146, 147, 149, 151, 152, 159, 140),
-    },
-    # ptrace, for debuggers.
-    "allow": {"x86_64": (101,), "aarch64": (117,)},
+_SYSCALLS = {
+    # With one uid, package managers and su work only if changing owners and users seems to succeed.
+    "skip": (
+        "chown",
+        "fchown",
+        "lchown",
+        "fchownat",
+        "setuid",
+        "setgid",
+        "setreuid",
+        "setregid",
+        "setgroups",
+        "setresuid",
+        "setresgid",
+        "setfsuid",
+        "setfsgid",
+        "setpriority",
+    ),
+    "allow": ("ptrace",),
     # fallocate could fill the disk between two measurements.
-    "eopnotsupp": {"x86_64": (285,), "aarch64": (47,)},
+    "eopnotsupp": ("fallocate",),
 }
 """How a workspace's seccomp filter differs from a task's."""
-_INOTIFY_SYSCALLS = {"x86_64": (253, 254, 255, 294), "aarch64": (26, 27, 28)}
+_INOTIFY_SYSCALLS = ("inotify_init", "inotify_init1", "inotify_add_watch", "inotify_rm_watch")
 
 
 class SandboxLimits(msgspec.Struct, frozen=True, kw_only=True):
@@ -73,11 +83,8 @@ class AgentLauncher:
     ) -> None:
         self.bwrap, self.accounting, self.directory, self.uid = launcher, accounting, directory, uid
         self._bundle_fd = code_bundle.compile_bundle(launcher.interpreter, _AGENT_MODULE)
-        machine = os.uname().machine
-        overrides = tuple(
-            (number, label) for label, calls in _SYSCALLS.items() for number in calls[machine]
-        )
-        inotify = tuple((number, "allow") for number in _INOTIFY_SYSCALLS[machine])
+        overrides = tuple((name, label) for label, names in _SYSCALLS.items() for name in names)
+        inotify = tuple((name, "allow") for name in _INOTIFY_SYSCALLS)
         self._filters = [
             seccomp.build_filter(
                 host_architecture(),
