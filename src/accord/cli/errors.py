@@ -123,7 +123,7 @@ def report_error(error: Exception) -> int:
         print_error(_describe_os_error(error))
         try:
             sys.stdout.flush()
-        except OSError:  # it was the output that failed
+        except OSError:  # writing the output is what failed
             _discard_stdout()
         return EXIT_FAILURE
     print_error(

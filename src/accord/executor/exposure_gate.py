@@ -1,4 +1,7 @@
-"""Keeps hidden test cases and other runs apart in time, by the rules of ``core.grading.exposure``."""
+"""Keeps hidden test cases and other runs apart in time, by the rules of ``core.grading.exposure``.
+
+A run's *exposure* is its user together with the hidden test cases that it can see.
+"""
 
 from __future__ import annotations
 

@@ -5,6 +5,8 @@ there are two pollers: when more slots become free, the idle one sends a new pol
 the older one with Superseded. A push (see ``Outbox``) sends results at once. Workers delay phases and
 live output briefly, so that a short program costs one push. Failed calls are retried for the whole of an
 outage. ``Watchdog`` handles calls that hang.
+
+A *registration* identifies one run of an executor process, from its start until it exits.
 """
 
 from __future__ import annotations

@@ -69,7 +69,8 @@ class ImportScanner:
                     continue
                 for path in self._project.files:
                     if path.suffix in (".py", ".so") and path.is_relative_to(location):
-                        needs_packages |= path.suffix == ".so"  # its imports cannot be read
+                        # An extension's imports cannot be read.
+                        needs_packages |= path.suffix == ".so"
                         pending += _scan_imports(path) if path.suffix == ".py" else ()
         self._answers[names] = seen, needs_packages
         return seen, needs_packages

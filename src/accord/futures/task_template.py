@@ -327,7 +327,7 @@ def _find_redirected_output(project: Project) -> list[Path]:
     """Return the project's files that this process's stdout or stderr go to. They differ in every run."""
     found = []
     for fd in (1, 2):
-        with suppress(OSError):  # it is closed, or a file has vanished
+        with suppress(OSError):  # the stream is closed, or a file has vanished
             stream = os.fstat(fd)
             found += [
                 p for p in project.files if stream.st_ino and os.path.samestat(p.stat(), stream)

@@ -1,4 +1,7 @@
-"""The calls that an executor makes to a judicator, and the messages of the report loop."""
+"""The calls that an executor makes to a judicator, and the messages of the report loop.
+
+A *registration* identifies one run of an executor process, from its start until it exits.
+"""
 
 from __future__ import annotations
 
@@ -197,7 +200,7 @@ class LiveInput(msgspec.Struct, frozen=True, kw_only=True):
     """A chunk of the input that a user sends to a running program."""
 
     data: bytes = b""
-    """Empty if there is no new input."""
+    """The new input, which is empty if there is none."""
     ended: bool = False
     """True at the end of the input."""
 

@@ -109,7 +109,9 @@ class TaskScore(NamedTuple):
     """The version of the problem that the submission is graded against."""
     status: str
     points: float | None
-    """None if there is no verdict; but 0 if it failed or was cancelled after it had started."""
+    """The task's score, or None if there is no verdict. It is 0 if the task failed or was cancelled
+    after it had started.
+    """
     retry_of: TaskId | None
     add_time: float
     """When the submission was added, in seconds since the epoch. This cannot be derived from the
@@ -185,7 +187,7 @@ class QueueStore(Protocol):
     """Tasks that need work from the scheduler, the transitioner or the assimilator. Read-only."""
 
     def queues(self) -> dict[str, TaskId]:
-        """Return each queue (``Index.ready``) that has a replica ready to be sent, with its first task.
+        """Return each queue (``TaskIndex.ready``) that has a replica ready to be sent, with its first task.
 
         The first has the highest priority, then is the oldest. The cost depends only on the number of
         queues.
@@ -219,7 +221,7 @@ class QueueStore(Protocol):
         """Return tasks whose assimilate_state is READY, sorted by id, starting after ``after``."""
 
     def tasks_held_by(self, holder: ExecutorName, limit: int = 0) -> list[Task]:
-        """Return at most ``limit`` tasks (0 for all) that list ``holder`` in ``Index.held_by``.
+        """Return at most ``limit`` tasks (0 for all) that list ``holder`` in ``TaskIndex.held_by``.
 
         The holder is an executor with a replica in progress, or a dependency as named by
         ``core.model.dependencies.dependency_holder``.
@@ -229,8 +231,9 @@ class QueueStore(Protocol):
 class BatchStore(Protocol):
     """Batches and their counters.
 
-    The counters change in the same commits as the batch's tasks (``add_to_batch``, ``apply``, ``purge``),
-    by ``Index.batch`` and ``Index.status``. Reading them costs the same however many tasks there are.
+    The counters change in the same commits as the batch's tasks (``add_to_batch``, ``apply``,
+    ``purge``), by ``TaskIndex.batch`` and ``TaskIndex.status``. Reading them costs the same however
+    many tasks there are.
     """
 
     def put_batch(self, batch: Batch) -> Batch:

@@ -131,7 +131,7 @@ def install_advice(program: SystemProgram) -> str:
 
 
 def ensure_program(program: SystemProgram, configured: str, notify: Callable[[str], None]) -> Path:
-    """Like ``find_program``, but first install the program if no supported version is here.
+    """Return the executable to run, after installing the program if this machine has no supported version.
 
     A configured program is never replaced. ``notify`` receives a message before a download. Raises
     Unavailable.

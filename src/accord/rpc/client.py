@@ -167,7 +167,7 @@ class ThriftChannel(Channel):
             try:
                 responder, size = self._call_with_failover(_UPLOAD_SIZE, (upload,), only=address)
             except Unavailable:
-                continue  # its part of the upload cannot be resumed
+                continue  # this judicator's part of the upload cannot be resumed
             if size > max_size:
                 max_size = size
                 self._set_upload_address(upload, responder)

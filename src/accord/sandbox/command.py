@@ -2,6 +2,8 @@
 
 The init shares the sandbox with untrusted code, so its replies are validated and its measurements are
 capped.
+
+The *init* is a sandbox's first process, which starts programs and moves files for the executor.
 """
 
 from __future__ import annotations

@@ -3,6 +3,8 @@
 Start reading here. launch/bwrap.py creates sandboxes with bubblewrap, and launch/landlock.py with Landlock
 alone. pool.py keeps them between tasks, and command.py supervises one command. The code that runs inside
 the sandbox is in guest/.
+
+The *init* is a sandbox's first process, which starts programs and moves files for the executor.
 """
 
 from __future__ import annotations

@@ -2,6 +2,8 @@
 
 For each slot, the pool keeps the wiped sandbox of the last task, which only the same owner may reuse, and
 an unused spare. A background thread starts spares and destroys idle sandboxes.
+
+The *init* is a sandbox's first process, which starts programs and moves files for the executor.
 """
 
 from __future__ import annotations

@@ -78,7 +78,7 @@ def chunk_by_size(
 
 def task_notices(task: Task, index: TaskIndex) -> tuple[ChangeNotice, ...]:
     held_by = index.held_by
-    if any(map(timed_out_silently, task.replicas)):  # their executors may still be running them
+    if any(map(timed_out_silently, task.replicas)):  # timed-out replicas may still be running
         abandoned_by = {r.executor for r in task.replicas if timed_out_silently(r) and r.executor}
         held_by = tuple(sorted({*held_by, *abandoned_by}))
     notice = ChangeNotice(

@@ -79,7 +79,8 @@ CSHARP_PROJECT = Runner(
     env={
         "DOTNET_SYSTEM_GLOBALIZATION_INVARIANT": "1",
         "DOTNET_EnableDiagnostics": "0",
-        "DOTNET_EnableWriteXorExecute": "0",  # it maps a file far above the file size limit
+        # This feature maps a file far above the file size limit.
+        "DOTNET_EnableWriteXorExecute": "0",
     },
 )
 """Runs C# as ``dotnet run`` does in a new console project."""

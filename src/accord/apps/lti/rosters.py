@@ -100,7 +100,7 @@ class SyncRosters:
         }
         self._courses.add_students(connection.course, {students[p.subject]: p.name for p in people})
         if departed := {*connection.students.values()} - {*students.values()}:
-            for other in self._connections.scan():  # they may have moved to another section
+            for other in self._connections.scan():  # a student may have moved to another section
                 if other.course == connection.course and other.id != connection.id:
                     departed -= {*other.students.values()}
             self._courses.remove_students(connection.course, departed)

@@ -102,7 +102,7 @@ def _wait_for_approval(transport: Transport) -> dict[str, Any]:
 
 def _revoke(server: str, secret: str) -> None:
     transport = Transport(server, secret, _REQUEST_TIMEOUT_SECONDS)
-    with closing(transport), suppress(Unauthenticated):  # it has expired or was revoked
+    with closing(transport), suppress(Unauthenticated):  # the token has expired or was revoked
         transport.request("DELETE", _TOKEN_PATH, idempotent=True)
 
 

@@ -101,7 +101,7 @@ class SignInHandler(SignInCalls):
         if info.get("sub") != claims["sub"]:
             raise refusal("the provider describes another user")
         if info.get("email", claims.get("email")) != claims.get("email"):
-            claims.pop("email_verified", None)  # it was about another address
+            claims.pop("email_verified", None)  # that claim was about another address
         return claims | info
 
     def _open_client(self, provider: ProviderMetadata, redirect_uri: str) -> OAuth2Session:

@@ -34,7 +34,7 @@ def read_number(field: str) -> float | None:
 
 
 def read_integer(field: str) -> int | None:
-    """Return a field of the posted form as a whole number, or None if it is empty. Raises Invalid."""
+    """Return a field of the posted form as an integer, or None if it is empty. Raises Invalid."""
     number = read_number(field)
     if number is not None and not number.is_integer():
         raise Invalid(f"{field} must be a whole number.", field=field)

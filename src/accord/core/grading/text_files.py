@@ -83,6 +83,6 @@ def _convert_line_endings(chunks: Iterable[bytes]) -> Iterator[bytes]:
     held = b""
     for chunk in chunks:
         data = held + chunk
-        held = b"\r" if data.endswith(b"\r") else b""  # its LF may be in the next chunk
+        held = b"\r" if data.endswith(b"\r") else b""  # a final CR's LF may be in the next chunk
         yield data[: len(data) - len(held)].replace(b"\r\n", b"\n")
     yield held

@@ -88,7 +88,7 @@ _ORDERED_REDUNDANCY_FIELDS = (
     ("max_success_replicas", "max_total_replicas"),
     ("max_error_replicas", "max_total_replicas"),
 )
-"""In each pair, the first field must not exceed the second."""
+"""Pairs of redundancy fields. In each pair, the first field must not exceed the second."""
 
 
 def check_task(new_task: NewTask, caps: Limits, *, network: bool = False) -> None:

@@ -1,6 +1,8 @@
 """The events that change a task. ``state_machine.decide`` applies them.
 
 Rule numbers such as S1 refer to docs/reference/redundancy.md.
+
+A *registration* identifies one run of an executor process, from its start until it exits.
 """
 
 from __future__ import annotations

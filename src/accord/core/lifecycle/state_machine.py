@@ -5,6 +5,8 @@ compare-and-swap and decide again on conflict. Every stage depends only on the t
 after a crash a Tick completes whatever was left undone.
 
 Rule numbers such as C1 refer to docs/reference/redundancy.md.
+
+A *registration* identifies one run of an executor process, from its start until it exits.
 """
 
 from __future__ import annotations

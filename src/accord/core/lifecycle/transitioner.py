@@ -816,5 +816,5 @@ def _is_allowed_after_over(replica: Replica, updated: Replica) -> bool:
     if replica.outcome is updated.outcome:
         return replica.result is updated.result
     if (replica.outcome, updated.outcome) == _OUTCOMES_WITH_RESULT:
-        return replica.result is updated.result  # it could not be read (rule V3)
+        return replica.result is updated.result  # the result could not be read (rule V3)
     return replica.outcome in _LATE_REPORT_OUTCOMES and replica.received_time is None

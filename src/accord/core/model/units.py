@@ -17,7 +17,7 @@ def parse_size(text: str, unit: str = "") -> float:
 
     A number without a suffix is read in that unit.
 
-    Units are powers of 1,024, as in Docker. A size in bytes is a whole number. Raises ValueError, which
+    Units are powers of 1,024, as in Docker. A size in bytes is an integer. Raises ValueError, which
     lists the accepted forms.
 
     >>> parse_size("256M"), parse_size("1.5 GiB"), parse_size("4096"), parse_size("256mb", "G")

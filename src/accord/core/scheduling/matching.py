@@ -464,7 +464,9 @@ def _last_fault_time(task: Task) -> float:
 SMALL_TASK_MEMORY_BYTES = 512 * MIB
 """A task that reserves at most this much fits into any slot, however small."""
 MAX_USERS_PER_CLAIM = 8
-"""In a claim for more tasks than this, each user gets several."""
+"""The most users among whom one claim is divided. In a claim for more tasks than this, each user
+gets several.
+"""
 MAX_QUEUES_PER_TURN = 8
 """The most queues of one user that a scheduling turn considers. A user's queues with the oldest
 tasks are considered first.

@@ -678,7 +678,7 @@ MAX_AUDIT_DISSENT = 0.2
 considered nondeterministic and no executor is penalized.
 """
 LARGE_AUDIT_RESULTS = 10
-"""With fewer results than this, one third may differ instead of ``MAX_AUDIT_DISSENT``."""
+"""In an audit with fewer results than this, one third may differ instead of ``MAX_AUDIT_DISSENT``."""
 
 
 class AuditPolicy(msgspec.Struct, frozen=True, kw_only=True):

@@ -74,7 +74,10 @@ class WarmWorkerHolder:
         return self._worker is not None
 
     def run(self, run: Run, outputs: Outputs, *, keep: bool) -> Result:
-        """Run a task on the worker, or on a new one if that has died. Raises like ``ProgramRunner``."""
+        """Run a task on the worker, or on a new one if that has died.
+
+        Raises Invalid, Stopped, SandboxError or OSError if it cannot be run.
+        """
         key = warm_key(run.assignment.task)
         try:
             # The slot has compared the keys too, but this check keeps users apart whatever its state.

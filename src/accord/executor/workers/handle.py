@@ -1,4 +1,7 @@
-"""The executor's end of a slot worker."""
+"""The executor's end of a slot worker.
+
+A *work item* is a replica, or a chunk of its test cases, that a slot hands to its worker process.
+"""
 
 from __future__ import annotations
 

@@ -1,6 +1,8 @@
 """A slot's worker: runs what its slot sends, and returns the result.
 
 The main thread runs the work. Others receive interrupts, lend test cases and send progress meanwhile.
+
+A *work item* is a replica, or a chunk of its test cases, that a slot hands to its worker process.
 """
 
 from __future__ import annotations

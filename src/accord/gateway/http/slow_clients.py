@@ -184,7 +184,7 @@ def _socket_fds_by_inode() -> dict[int, int]:
     """List this process's sockets. Unlike descriptors, inodes are not reused soon."""
     fds = {}
     for entry in Path("/proc/self/fd").iterdir():
-        with suppress(OSError):  # it was closed just now
+        with suppress(OSError):  # the descriptor was closed just now
             status = os.fstat(int(entry.name))
             if stat.S_ISSOCK(status.st_mode):
                 fds[status.st_ino] = int(entry.name)

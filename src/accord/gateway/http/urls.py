@@ -62,5 +62,5 @@ def make_redirect_relative(response: Response) -> Response:
     """Remove the scheme and host from Werkzeug's own redirects. Behind a proxy, both may be wrong."""
     if response.status_code == 308 and response.location:
         response.location = urlsplit(response.location)._replace(scheme="", netloc="").geturl()
-        response.set_data(b"")  # it repeats the URL
+        response.set_data(b"")  # the body repeats the URL
     return response

@@ -1,6 +1,8 @@
 """Compare the runs that an executor lists in a poll with those that the store has for it.
 
 Each poll lists all of them, so every difference is found, even after a lost response or a restart.
+
+A *registration* identifies one run of an executor process, from its start until it exits.
 """
 
 from __future__ import annotations
@@ -129,7 +131,7 @@ def _missing_run_event(
             detached=True,
             comparison=is_comparison_number(number),
         )
-    if is_comparison_number(number):  # it never arrived, so it never had a sandbox
+    if is_comparison_number(number):  # the run never arrived, so it never had a sandbox
         return ComparisonReturned(number=-number, executor=executor, registration=registration)
     return Killed(number=number, executor=executor, registration=registration)
 

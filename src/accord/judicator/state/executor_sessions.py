@@ -2,6 +2,8 @@
 
 An ``ExecutorSession`` is one registration that reports here. It holds no state that the store lacks, so an
 executor may switch to another judicator at any time, which records its arrival at once.
+
+A *registration* identifies one run of an executor process, from its start until it exits.
 """
 
 from __future__ import annotations
@@ -252,7 +254,10 @@ class SessionRegistry(ConnectionListener):
         return _replace(stored, info=info, state=state, last_report=now, departed=False)
 
     def _is_alive(self, executor: Executor, now: float) -> bool:
-        """Return whether its lease is current. After a judicator outage every executor gets a full lease."""
+        """Return whether the executor's lease is current.
+
+        After a judicator outage every executor gets a full lease.
+        """
         if executor.state is ExecutorState.LOST:
             return False
         is_draining = executor.state is ExecutorState.DRAINING

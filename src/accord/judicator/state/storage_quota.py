@@ -119,7 +119,9 @@ class StorageQuota(StorageCalls):
         """Returns the bytes by user that are neither tasks nor blobs. They count as files."""
         self._lock = threading.Lock()
         self._space: DiskSpace | None = None
-        """None before the first measurement; nothing is rejected until then."""
+        """The last measurement of the disk. None before the first measurement; nothing is rejected
+        until then.
+        """
         self._limits: dict[UserName, int] = {}
         self._task_bytes = _UsageCounter()
         self._file_bytes = _UsageCounter()

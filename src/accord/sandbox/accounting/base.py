@@ -1,4 +1,7 @@
-"""The interfaces for measuring a command's resource usage, implemented in cgroup.py and procfs.py."""
+"""The interfaces for measuring a command's resource usage, implemented in cgroup.py and procfs.py.
+
+The *init* is a sandbox's first process, which starts programs and moves files for the executor.
+"""
 
 from __future__ import annotations
 

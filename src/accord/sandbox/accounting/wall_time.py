@@ -7,6 +7,8 @@ the number of CPUs that it wanted. The kernel reports how long each thread ran a
 Threads also wait for each other, and that must not extend the time limit. So no more is deducted
 than other programs demonstrably took (``WallMeter._max_deduction``), and their waits do not hide a
 sleep (``sleeps``).
+
+The *init* is a sandbox's first process, which starts programs and moves files for the executor.
 """
 
 from __future__ import annotations

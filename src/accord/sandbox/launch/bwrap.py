@@ -1,4 +1,7 @@
-"""Starts sandboxes with bubblewrap: locates the binaries, manages the spawner and explains failures."""
+"""Starts sandboxes with bubblewrap: locates the binaries, manages the spawner and explains failures.
+
+The *init* is a sandbox's first process, which starts programs and moves files for the executor.
+"""
 
 from __future__ import annotations
 

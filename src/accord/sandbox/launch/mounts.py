@@ -1,4 +1,7 @@
-"""Builds the bubblewrap arguments that define a sandbox's file system and namespaces."""
+"""Builds the bubblewrap arguments that define a sandbox's file system and namespaces.
+
+The *init* is a sandbox's first process, which starts programs and moves files for the executor.
+"""
 
 from __future__ import annotations
 

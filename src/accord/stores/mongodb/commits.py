@@ -427,7 +427,7 @@ class ChangeStreamRelay:
                 "Cannot open the change stream; polling until it is available",
                 extra={"action": "feed_broken", "error": str(error)},
             )
-            self._resume_token = None  # it may have fallen out of the oplog
+            self._resume_token = None  # the token may have fallen out of the oplog
             return None
 
 

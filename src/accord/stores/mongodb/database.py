@@ -59,8 +59,9 @@ _FAILOVER_CODES = frozenset({91, 189, 246, 11600, 11602})
 _TRANSACTION_EXPIRED_CODE = 290
 """The transaction was aborted after ``TRANSACTION_TIMEOUT_SECONDS``. This error has no retryable label."""
 _OVERLOAD_CODES = frozenset({24, 262, _TRANSACTION_EXPIRED_CODE, 365})
-"""The server gave up because it was slow or busy: LockTimeout, ExceededTimeLimit, an expired transaction
-and TemporarilyUnavailable (MongoDB's ``error_codes.yml``).
+"""The error codes which mean that the server gave up because it was slow or busy: LockTimeout,
+ExceededTimeLimit, an expired transaction and TemporarilyUnavailable (MongoDB's
+``error_codes.yml``).
 """
 _TRANSIENT_LABEL = "TransientTransactionError"
 _UNKNOWN_COMMIT_LABEL = "UnknownTransactionCommitResult"

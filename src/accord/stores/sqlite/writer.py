@@ -2,6 +2,8 @@
 
 If the store is idle the caller commits directly, which saves two thread switches. Otherwise a writer
 thread commits.
+
+The *ballast* is a placeholder file whose space is freed when the disk is full.
 """
 
 from __future__ import annotations
@@ -110,7 +112,10 @@ class GroupCommitWriter:
         argument: A,
         on_commit: Callable[[T], None] = _no_op,
     ) -> T:
-        """Like ``execute``, but one ``run_batch`` call serves all callers that passed the same function."""
+        """Run a write in the next commit, and return its result.
+
+        One ``run_batch`` call serves all callers that passed the same function.
+        """
         job = _Job(run_batch, argument, on_commit)
         if self._submit(job, may_commit_inline=True):
             self._commit([job])

@@ -164,7 +164,8 @@ class LocalScaler:
         )
         for identity in filter(None, running):
             if not pidfile.wait_for_exit(identity, max(0.0, deadline - self._clock.monotonic())):
-                pidfile.send_signal(identity, signal.SIGKILL)  # its executor ends with it
+                # The executor ends with its Boot process.
+                pidfile.send_signal(identity, signal.SIGKILL)
                 pidfile.wait_for_exit(identity, services.POOL_SHUTDOWN_GRACE_SECONDS)
         self.list_machines()
         with contextlib.suppress(OSError):  # another pool may be there

@@ -215,7 +215,8 @@ def _plan(language: str, code: str, config: Config) -> tuple[Suite, Schedule]:
             )
             for n, test in enumerate(tests)
         ]
-        if is_in_process:  # its sys.stdin is a text file, which translates line endings
+        # The ScaleBox worker's sys.stdin is a text file, which translates line endings.
+        if is_in_process:
             texts = [(stdin.replace("\r\n", "\n").replace("\r", "\n"), out) for stdin, out in texts]
         program = build_program(language, code, resources)
         suite = stdio_suite(program, texts, judge, full_info=bool(extra.return_full_case))

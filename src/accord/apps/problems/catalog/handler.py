@@ -114,7 +114,7 @@ class ProblemHandler(ProblemCalls):
         if existing and existing.owner == owner:
             return name
         short = short_name(name, owner)
-        if "@" in short:  # it could take the name from another teacher
+        if "@" in short:  # such a name could collide with another teacher's
             raise Invalid("A problem's name cannot contain @. Choose another name.", field="name")
         plain = find_entry(self._store, short)
         is_taken = plain is not None and plain.owner != owner

@@ -1,4 +1,7 @@
-"""What the caller may see of a problem and do with it. The API and the pages share this."""
+"""What the caller may see of a problem and do with it. The API and the pages share this.
+
+A *target* is what a submission is made to: an assignment, or a problem outside any course.
+"""
 
 from __future__ import annotations
 

@@ -42,7 +42,8 @@ def combine_subtasks(
         group = groups[position]
         if group.name and group.aggregation == "sum" and not group.case_count:
             parts = children[group.name]
-            for counted in (parts, parts[-1:]):  # the latter under ignore_sample
+            # With ignore_sample, only the last subgroup counts.
+            for counted in (parts, parts[-1:]):
                 if adds_up(position, counted):
                     return math.fsum(map(best, counted))
         return max(points.get(position, 0) * fraction for points, fraction in results)

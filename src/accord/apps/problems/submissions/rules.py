@@ -81,7 +81,8 @@ class ProblemRules(SubmissionRules):
             for (key, user, by_staff), group in groups.items():
                 target = self._assignments.find_by_key(key)
                 if target is None:
-                    if "/" in key or find_entry(self._store, key):  # it was deleted
+                    # The assignment or problem was deleted.
+                    if "/" in key or find_entry(self._store, key):
                         raise problem_not_found(key.rpartition("/")[0] or key)
                     continue
                 adjustment = find_adjustments(self._store, target.key).of(user)

@@ -56,7 +56,7 @@ def _build_nodes(
     if not depth:
         return
     for dependency, _ in zip(after, budget, strict=False):
-        with suppress(NotFound):  # it was deleted
+        with suppress(NotFound):  # the task was deleted
             yield _build_node(TaskId(dependency.id), budget, depth - 1)
 
 

@@ -49,7 +49,7 @@ def _load_validator(
     path: Path, files: Mapping[str, Path], name: str, notes: list[str]
 ) -> dict[str, Any]:
     if special_language(path) in (None, "python"):
-        with suppress(ValueError):  # its language is unknown, which the note says
+        with suppress(ValueError):  # the validator's language is unknown, which the note says
             return load_program(path, files)
     notes.append(
         f"{name} was not run: Accord runs input validators in C, C++, Python 3 and Java. Check the inputs "
