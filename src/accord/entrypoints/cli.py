@@ -83,6 +83,7 @@ KERNEL_COMMANDS = (
     Command(_SERVER, "maintain", "accord.cli.admin.up:maintain"),
     Command(_SERVER, "token", "accord.cli.admin.users:tokens_app"),
     Command(_SERVER, "user", "accord.cli.admin.users:users_app"),
+    Command(_SERVER, "confirm-address", "accord.apps.sign_in.cli:confirm_address"),
     Command(_CLUSTERS, "leave", "accord.cli.admin.node:leave"),
     Command(_CLUSTERS, "recover", "accord.cli.admin.node:recover"),
     Command(_CLUSTERS, "finish-mongodb-upgrade", "accord.cli.admin.node:finish_mongodb_upgrade"),

@@ -453,6 +453,7 @@ struct Token {
   9: optional string group
   10: optional bool student
   11: optional string issuer
+  12: optional string parent
 }
 
 /** An optional token. */

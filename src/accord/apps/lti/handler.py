@@ -20,6 +20,7 @@ from accord.apps.lti.connections import (
     apply_launch,
     connection_id_of,
 )
+from accord.apps.lti.instructors import Instructors
 from accord.apps.lti.interface import (
     Choice,
     Connections,
@@ -82,6 +83,7 @@ class LtiHandler(LtiCalls):
         self._ids = kernel.ids
         self._courses = courses
         self._identities = Identities(kernel)
+        self.instructors = Instructors(kernel, {platform.issuer for platform in settings})
         self._connections = connections
         self._platforms = platforms
         self._verifiers = {
@@ -99,6 +101,11 @@ class LtiHandler(LtiCalls):
             )
         launch = _parse_launch(claims, platform)
         access = read_access(launch.roles)
+        self.instructors.record_launch(
+            launch.person(platform),
+            connection_id_of(platform, launch),
+            is_instructor=access == TEACHER,
+        )
         if launch.message_type == _DEEP_LINKING:
             if access != TEACHER:
                 raise Forbidden("Only the instructors of this course can link an assignment.")

@@ -24,6 +24,7 @@ def extend(settings: Settings, kernel: Kernel) -> JudicatorExtension:
     handler = LtiHandler(settings.lti.platforms, kernel, courses, connections, platforms)
     return JudicatorExtension(
         handlers=[handler],
+        check_token=handler.instructors.check_token,
         leader_jobs=[
             SyncRosters(kernel, courses, connections, platforms),
             SendGrades(kernel, courses, connections, platforms),

@@ -8,7 +8,8 @@ from urllib.parse import urlsplit
 
 import msgspec
 
-from accord.apps.sign_in.identities import STUDENT, TEACHER, Access, Person
+from accord.apps.sign_in.addresses import Person
+from accord.apps.sign_in.identities import STUDENT, TEACHER, Access
 from accord.config import PlatformSettings
 
 ASSIGNMENT_PARAMETER = "accord_assignment"

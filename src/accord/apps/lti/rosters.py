@@ -95,7 +95,7 @@ class SyncRosters:
             raise Invalid(f"A course can have {MAX_STUDENTS:,} students. Split it in the LMS.")
         students = {
             person.subject: connection.students.get(person.subject)
-            or self._identities.ensure_user(person)
+            or self._identities.find_listed_user(person)
             for person in people
         }
         self._courses.add_students(connection.course, {students[p.subject]: p.name for p in people})

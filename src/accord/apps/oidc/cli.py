@@ -12,7 +12,7 @@ from typing import Annotated, Any
 
 from typer import Option
 
-from accord.apps.oidc.interface import confirmation_code
+from accord.apps.oidc.interface import split_token_hash
 from accord.cli.connection import connect
 from accord.cli.errors import CliError
 from accord.cli.options import Url
@@ -47,8 +47,9 @@ def login(
         server = client.url
     with closing(Transport(server, secret, _REQUEST_TIMEOUT_SECONDS)) as transport:
         _fetch_token(transport)  # fails at once on a server without single sign-on
-        link = f"{server}/tokens/approve/{hash_token(secret)}"
-        print(f"Open {link}\nand type the code {confirmation_code(hash_token(secret))}", flush=True)
+        link_part, code = split_token_hash(hash_token(secret))
+        link = f"{server}/tokens/approve/{link_part}"
+        print(f"Open {link}\nand type the code {code}", flush=True)
         has_display = sys.platform != "linux" or {"DISPLAY", "WAYLAND_DISPLAY"} & {*os.environ}
         if browser and has_display:  # a text browser would hide the code
             call_in_thread(lambda: webbrowser.open(link))

@@ -14,9 +14,10 @@ from cachetools import TTLCache, cached
 from accord.apps.oidc.interface import SignInCalls, derive
 from accord.apps.oidc.own_tokens import OwnTokenHandler
 from accord.apps.sign_in import identities
+from accord.apps.sign_in.addresses import Person
 from accord.apps.sign_in.http import SIGN_IN_TIMEOUT_SECONDS, fetch_json, open_session
 from accord.apps.sign_in.id_tokens import IdTokenVerifier, limit_concurrency, refusal
-from accord.apps.sign_in.identities import Access, Identities, Person
+from accord.apps.sign_in.identities import Access, Identities
 from accord.apps.sign_in.single_use import SingleUseValues
 from accord.config import OidcSettings, is_secure_url
 from accord.core.model.errors import Forbidden, Unavailable

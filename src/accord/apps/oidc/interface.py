@@ -12,6 +12,9 @@ SERVICE = ThriftService(path=Path(__file__).with_name("oidc.thrift"), name="Oidc
 MAX_TOKEN_DAYS = 365
 DEFAULT_TOKEN_DAYS = 90
 MAX_NOTE_CHARS = 100
+_CODE_DIGITS = 12
+_CHECK_DIGITS = 4
+LINK_PART_DIGITS = 64 - _CODE_DIGITS + _CHECK_DIGITS
 
 
 def derive(purpose: str, secret: str) -> str:
@@ -22,14 +25,25 @@ def derive(purpose: str, secret: str) -> str:
     return hash_token(f"{purpose} {secret}")
 
 
-def confirmation_code(token_hash: str) -> str:
-    """Return the code that ``accord login`` shows, and that its user types into the browser.
+def split_token_hash(token_hash: str) -> tuple[str, str]:
+    """Return the part of a hash that ``accord login`` puts in its link, and the code that it shows.
 
-    >>> len(confirmation_code("0" * 64))
-    9
+    Approving a login needs the whole hash, so the link alone is useless. The link ends with check digits
+    that catch a typing error, but that leave billions of possible codes.
+
+    >>> link_part, code = split_token_hash("0123456789abcdef" * 4)
+    >>> code, join_token_hash(link_part, code) == "0123456789abcdef" * 4
+    ('0123-4567-89AB', True)
     """
-    digits = derive("confirmation", token_hash).upper()
-    return f"{digits[:4]}-{digits[4:8]}"
+    code = token_hash[:_CODE_DIGITS].upper()
+    link_part = token_hash[_CODE_DIGITS:] + derive("check", token_hash)[:_CHECK_DIGITS]
+    return link_part, f"{code[:4]}-{code[4:8]}-{code[8:]}"
+
+
+def join_token_hash(link_part: str, code: str) -> str | None:
+    """Return the hash that ``split_token_hash`` has split, or None if the code is mistyped."""
+    token_hash = code.strip().lower().replace("-", "") + link_part[:-_CHECK_DIGITS]
+    return token_hash if split_token_hash(token_hash)[0] == link_part else None
 
 
 @remote(SERVICE)

@@ -63,6 +63,7 @@ class OwnTokenHandler(OwnTokenCalls):
                 user=login.user,
                 role=login.role,
                 student=login.student,
+                parent=login.id,
                 hash=token_hash,
                 created=now,
                 expires=now + days * _SECONDS_PER_DAY,

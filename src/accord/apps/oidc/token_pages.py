@@ -8,12 +8,13 @@ from werkzeug.wrappers import Response
 from accord.apps.oidc.client import oidc_client
 from accord.apps.oidc.interface import (
     DEFAULT_TOKEN_DAYS,
+    LINK_PART_DIGITS,
     MAX_NOTE_CHARS,
     MAX_TOKEN_DAYS,
-    confirmation_code,
+    join_token_hash,
 )
 from accord.core.model.errors import Invalid, NotFound
-from accord.core.model.ids import TokenId, parse_digest
+from accord.core.model.ids import TokenId
 from accord.core.model.user import hash_token
 from accord.gateway.http.auth import current_caller, current_services, request_secret
 from accord.gateway.web.pages import forms
@@ -58,18 +59,22 @@ def revoke(token_id: str) -> Response:
     return redirect(url_for(".index"), 303)
 
 
-@blueprint.route("/approve/<token_hash>", methods=["GET", "POST"])
-def approve(token_hash: str) -> str | tuple[str, int]:
+@blueprint.route("/approve/<link_part>", methods=["GET", "POST"])
+def approve(link_part: str) -> str | tuple[str, int]:
     """Make a token of the secret that ``accord login`` has generated. The secret never leaves its machine.
 
     The user must type the code, so that a link from somebody else is not approved with one click.
     """
     login_hash = _login_hash()
-    expected = confirmation_code(parse_digest(token_hash))
+    if len(link_part) != LINK_PART_DIGITS:
+        raise Invalid(
+            "This link is incomplete, or comes from an older version. Upgrade accord, "
+            "and run 'accord login' again."
+        )
     state = {"days": DEFAULT_TOKEN_DAYS, "error": "", "is_approved": False}
     if request.method != "POST":
         return render_template("approve_login.html", **state)
-    if request.form.get("code", "").strip().upper().replace("-", "") != expected.replace("-", ""):
+    if (token_hash := join_token_hash(link_part, request.form.get("code", ""))) is None:
         state["error"] = "This is not the code that your terminal shows. Type it again."
         return render_template("approve_login.html", **state), 422
     oidc_client().create_own_token(login_hash, token_hash, "accord login", DEFAULT_TOKEN_DAYS)

@@ -2,7 +2,7 @@
 
 An account belongs to an issuer and a subject, whatever else changes. It is named after the person's
 verified email address, so class lists can name it in advance. Two issuers that verify the same address
-share the account.
+can share the account; see ``addresses``.
 """
 
 from __future__ import annotations
@@ -12,32 +12,16 @@ import unicodedata
 
 import msgspec
 
-from accord.core.model.ids import TokenId, UserName, is_email_name
+from accord.apps.sign_in.addresses import Addresses, Person
+from accord.core.model.ids import TokenId, UserName
 from accord.core.model.user import Role, Token, User, hash_token
 from accord.judicator.extension import Kernel
 
 LOGIN_TTL_SECONDS = 12 * 3600.0
 """A person's logins end this long after their last sign-in."""
 _USER_PREFIX = "identity/"
-"""A store key prefix, which is followed by ``Person.key``. The value is the user's name."""
-_ADDRESS_PREFIX = "identity-address/"
-"""A store key prefix, which is followed by an address and an issuer's hash. The value is the key of
-the person who had it first.
-"""
+"""Followed by ``Person.key``. The value is the user's name."""
 _MAX_STEM_CHARS = 40
-
-
-class Person(msgspec.Struct, frozen=True, kw_only=True):
-    """What an issuer says about someone."""
-
-    issuer: str
-    subject: str
-    name: str = ""
-    verified_email: str = ""
-
-    @property
-    def key(self) -> str:
-        return hash_token(f"{self.issuer}\n{self.subject}")
 
 
 class Access(msgspec.Struct, frozen=True):
@@ -64,31 +48,26 @@ class Identities:
         self._store = kernel.context.store
         self._accounts = kernel.accounts
         self._ids = kernel.ids
+        self._addresses = Addresses(self._store)
 
     def find_user(self, person: Person) -> UserName | None:
         stored = self._store.get_value(_USER_PREFIX + person.key)
         return UserName(stored.decode()) if stored else None
 
     def ensure_user(self, person: Person) -> UserName:
-        """Return a person's account, creating it if they are new."""
+        """Return a person's account, creating it if they are new. Raises Forbidden; see ``Addresses``."""
         if user := self.find_user(person):
             return user
-        name = self._claim_address(person) or self._create_unlisted_user(person)
+        name = self._addresses.claim(person) or self._create_unlisted_user(person)
         return UserName(
             self._store.put_if_absent(_USER_PREFIX + person.key, name.encode()).decode()
         )
 
-    def _claim_address(self, person: Person) -> str | None:
-        """Return the person's address, unless it is not a valid user name or the issuer gave it to
-        another before.
-        """
-        address = person.verified_email.lower()
-        # Non-ASCII addresses are refused, because the Kelvin sign (U+212A) becomes "k" in lower case.
-        if not person.verified_email.isascii() or not is_email_name(address):
-            return None
-        key = f"{_ADDRESS_PREFIX}{address}/{hash_token(person.issuer)}"
-        holder = self._store.put_if_absent(key, person.key.encode()).decode()
-        return address if holder == person.key else None
+    def find_listed_user(self, person: Person) -> UserName:
+        """Return the account under which a class list has a person."""
+        if self._addresses.is_held_elsewhere(person):
+            return self.find_user(person) or UserName(person.address)
+        return self.ensure_user(person)
 
     def _create_unlisted_user(self, person: Person) -> str:
         """Create a user whose name is in no class list, because part of it is random."""
@@ -105,6 +84,7 @@ class Identities:
         """
         user = self.ensure_user(person)
         now = self._store.now()
+        self._addresses.record_sign_in(person, user)
         token_id = _login_token_id(person, access)
         token = self._store.token_by_id(token_id)
         if token is None:

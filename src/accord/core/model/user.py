@@ -78,6 +78,8 @@ class Token(msgspec.Struct, frozen=True, kw_only=True):
     """True if the token cannot see the machines although no group issued it."""
     issuer: str = ""
     """For a single sign-on login, the identity provider or LMS that authenticated the user."""
+    parent: TokenId | None = None
+    """For a token that its user created, the token of the login that they did it from."""
 
     @property
     def can_see_machines(self) -> bool:

@@ -138,6 +138,7 @@ BAD_TOKENS: dict[str, Callable[[dict[str, Any], RSAKey, str], str]] = {
     "too old": _with(lambda c: {"iat": c["iat"] - 1000}),
     "from the future": _with(lambda c: {"iat": c["iat"] + 1000}),
     "another audience": _with(lambda _: {"aud": "other"}),
+    "another audience, with azp": _with(lambda c: {"aud": "other", "azp": c["aud"]}),
     "for another party": _with(lambda c: {"aud": [c["aud"], "other"], "azp": "other"}),
     "another issuer": _with(lambda _: {"iss": "https://evil.example"}),
     "another nonce": _with(lambda _: {"nonce": "other"}),

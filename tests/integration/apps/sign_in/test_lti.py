@@ -13,12 +13,14 @@ import pytest
 from werkzeug.test import TestResponse
 
 from accord.apps.lti.connections import Delivery
+from accord.apps.lti.instructors import ROLE_TTL_SECONDS
 from accord.apps.lti.passback import plan_deliveries, record_attempts
 from accord.apps.lti.rosters import SYNC_INTERVAL_SECONDS
 from accord.apps.problems.public import Grade
 from accord.config import LtiSettings
 from accord.core.model.user import Role
 from tests.integration.apps.sign_in.cluster import BAD_TOKENS, URL, Browser, Cluster, login_of, sign
+from tests.integration.apps.sign_in.test_oidc import create_token
 from tests.support.lms import ROLE, Lms, open_lms, rsa_key
 
 CLAIM = "https://purl.imsglobal.org/spec/lti/claim/"
@@ -188,6 +190,26 @@ def test_address_from_the_lms_counts_only_if_the_administrator_trusts_it(tmp_pat
     listed = {"students": ["ada@uni.example"]}
     added = campus.teacher.post("/api/v1/courses/algo/students", json=listed).json or {}
     assert added["items"][0]["link"], "no sign-in could claim this entry"
+
+
+def test_instructors_token_ends_with_the_role(campus, lms):
+    secret = create_token(campus.teacher)
+    lms.members["tess"] = "Learner"
+    campus.launch("tess", context="another-course")
+    assert campus.cluster.is_valid(secret)
+    campus.launch("tess")
+    assert not campus.cluster.is_valid(login_of(campus.teacher))
+    lms.members["tess"] = "Instructor"
+    campus.launch("tess")
+    assert not campus.cluster.is_valid(secret)
+
+
+def test_instructors_token_lapses_without_a_launch(campus):
+    secret = create_token(campus.teacher)
+    campus.cluster.clock.ahead += ROLE_TTL_SECONDS - 600
+    assert campus.cluster.is_valid(secret)
+    campus.cluster.clock.ahead += 601
+    assert not campus.cluster.is_valid(secret)
 
 
 def test_only_a_teacher_of_both_courses_connects_them(campus, lms):

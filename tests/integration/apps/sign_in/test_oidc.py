@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import re
 import time
 from collections.abc import Callable, Iterator
@@ -12,7 +13,7 @@ import pytest
 from flask import Flask
 from werkzeug.test import TestResponse
 
-from accord.apps.oidc.interface import confirmation_code
+from accord.apps.oidc.interface import join_token_hash, split_token_hash
 from accord.apps.oidc.own_tokens import MAX_TOKENS_PER_USER
 from accord.apps.sign_in.identities import LOGIN_TTL_SECONDS
 from accord.config import OidcSettings
@@ -231,7 +232,11 @@ def test_users_manage_only_their_own_tokens_and_only_from_a_login(cluster, provi
 
 def test_command_line_is_approved_only_with_its_code_and_replaces_no_token(cluster, provider):
     ada, token_hash = signed_in(cluster, provider, **ADA), hash_token("chosen")
-    path, form = f"/tokens/approve/{token_hash}", {"code": confirmation_code(token_hash).lower()}
+    link_part, code = split_token_hash(token_hash)
+    path, form = f"/tokens/approve/{link_part}", {"code": code.lower()}
+    guesses = (f"{number:012x}" for number in itertools.count())
+    guess = next(guess for guess in guesses if join_token_hash(link_part, guess))
+    ada.post(path, data={"code": guess})  # the most that the link alone allows
     assert ada.post(path, data={"code": "0000-0000"}).status_code == 422
     assert ada.post(path, data=form, headers={"Origin": "https://evil.example"}).status_code == 403
     assert not cluster.is_valid("chosen")
