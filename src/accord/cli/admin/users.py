@@ -71,6 +71,8 @@ def create(
 
       accord token create --public grace
     """
+    if expires is not None and expires <= 0:
+        raise CliError("--expires must be more than 0. Leave it out for the default.", EXIT_USAGE)
     if node is not None or public is not None:
         from accord.cli.admin.join_tokens import print_join_token
 
@@ -113,7 +115,7 @@ def create_token(
         role=role,
         hash=hash_token(secret),
         created=now,
-        expires=now + ttl_seconds if ttl_seconds else None,
+        expires=now + ttl_seconds if ttl_seconds is not None else None,
         note=note,
     )
     store.put_token(token, User(name=user, created=now))
