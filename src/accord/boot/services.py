@@ -57,15 +57,20 @@ def executor_name(settings: Settings) -> str:
     return settings.executor.name or platform.node()
 
 
-def service_environment(environ: Mapping[str, str] = os.environ) -> dict[str, str]:
+def service_environment(
+    environ: Mapping[str, str] = os.environ, *, uses_bucket: bool = False
+) -> dict[str, str]:
     """Return the environment without ``ACCORD_*`` variables: settings, which are already merged, and user
     tokens.
+
+    Only a process that ``uses_bucket`` gets the ``AWS_*`` variables, which may hold the bucket's key.
 
     DNS lookups time out after two seconds instead of ten or more, so that a dead judicator does not delay
     requests to the others.
     """
     dns_options = {"RES_OPTIONS": "timeout:1 attempts:2"}
-    return dns_options | {k: v for k, v in environ.items() if not k.startswith("ACCORD_")}
+    hidden = ("ACCORD_",) if uses_bucket else ("ACCORD_", "AWS_")
+    return dns_options | {k: v for k, v in environ.items() if not k.startswith(hidden)}
 
 
 def serve_command(name: str, layout: DataLayout) -> tuple[str, ...]:
@@ -79,7 +84,7 @@ def start_detached(argv: Sequence[str], cwd: Path, output_path: Path) -> subproc
     with output_path.open("wb") as output:
         return subprocess.Popen(
             argv,
-            env=service_environment(),
+            env=service_environment(uses_bucket=True),
             cwd=cwd,
             stdin=subprocess.DEVNULL,
             stdout=output,
@@ -96,7 +101,7 @@ def judicator_service(
     return ServiceSpec(
         name="judicator",
         argv=serve_command("judicator", layout),
-        env=service_environment(),
+        env=service_environment(uses_bucket=True),
         cwd=layout.run_dir,
         ready=lambda: _ping_succeeds(client()),
         healthy=lambda: _responds_to_ping(client()),

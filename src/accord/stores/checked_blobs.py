@@ -1,6 +1,6 @@
 """What the blob stores share: reads that never return a damaged byte.
 
-A digest vouches only for a whole blob, but reads ask for ranges. So a blob has a CRC-32 for each block, which
+A digest vouches only for a whole blob, but reads ask for ranges. So a blob has a checksum per block, which
 every read checks. The checksums are only a shortcut: if they are absent or disagree, the digest decides. A
 blob that fails that test loses its checksums, so that later reads fail before their first byte.
 """
@@ -38,7 +38,7 @@ class BlobInfo(NamedTuple):
 
     size: int
     checksums: bytes
-    """The size, then the CRC-32 of each block. Empty if there are none."""
+    """The size, then the checksum of each block. Empty if there are none."""
 
     @property
     def is_checked(self) -> bool:
@@ -46,10 +46,21 @@ class BlobInfo(NamedTuple):
         return self.checksums[:_SIZE_BYTES] == self.size.to_bytes(_SIZE_BYTES)
 
 
+def compute_crc(block: bytes) -> bytes:
+    """Return a checksum that detects accidents. It suits storage that only the server can write to."""
+    return zlib.crc32(block).to_bytes(_CRC_BYTES)
+
+
+def compute_sha256(block: bytes) -> bytes:
+    """Return a checksum that also detects deliberate changes."""
+    return hashlib.sha256(block).digest()
+
+
 class CheckedBlobStore(BlobStore):
     """Implements ``read`` and ``verify`` on top of a backend's unchecked blocks."""
 
-    def __init__(self) -> None:
+    def __init__(self, checksum: Callable[[bytes], bytes] = compute_crc) -> None:
+        self._checksum = checksum
         self._unsaved: dict[Digest, BlobInfo] = {}
         """Checksums that could not be stored. Otherwise each range would cost a read of the whole blob."""
 
@@ -94,21 +105,27 @@ class CheckedBlobStore(BlobStore):
     def _read_range(self, digest: Digest, info: BlobInfo, start: int, stop: int) -> Iterator[bytes]:
         indexes = range(start // BLOCK_BYTES, -(-stop // BLOCK_BYTES) if start < stop else 0)
         for index, block in zip(indexes, self._read_blocks(digest, indexes), strict=True):
-            if not _matches(info, index, block):
+            if not self._matches(info, index, block):
                 info = self._check_digest(digest)
                 (block,) = self._read_blocks(digest, range(index, index + 1))
-                if not _matches(info, index, block):
+                if not self._matches(info, index, block):
                     raise Unavailable(f"The blob {digest} changed while it was read. Try again.")
             skipped = start % BLOCK_BYTES
             data = block[skipped : skipped + stop - start]
             start += len(data)
             yield data
 
+    def _matches(self, info: BlobInfo, index: int, block: bytes) -> bool:
+        checksum = self._checksum(block)
+        return bool(block) and info.checksums.startswith(
+            checksum, _SIZE_BYTES + index * len(checksum)
+        )
+
     def _check_digest(self, digest: Digest) -> BlobInfo:
         """Read the whole blob, and update its checksums. Raises NotFound or Corrupt."""
         stored = self._require_info(digest)
         indexes = range(-(-stored.size // BLOCK_BYTES))
-        found, info = hash_blob(self._read_blocks(digest, indexes))
+        found, info = hash_blob(self._read_blocks(digest, indexes), checksum=self._checksum)
         if found != digest or info.size != stored.size:
             self._require_info(digest)  # a blob that was just swept is not damaged
             info = BlobInfo(stored.size, b"")
@@ -130,34 +147,39 @@ class CheckedBlobStore(BlobStore):
 
 
 def hash_blob(
-    chunks: Iterable[bytes], write: Callable[[bytes], object] = len
+    chunks: Iterable[bytes],
+    write: Callable[[bytes], object] = len,
+    checksum: Callable[[bytes], bytes] = compute_crc,
 ) -> tuple[Digest, BlobInfo]:
     """Pass each chunk to ``write``. Return the digest of the whole, and its size and checksums."""
     sha256 = hashlib.sha256()
     size = 0
-    crcs: list[int] = []
+    checksums = []
+    block = bytearray()
     for chunk in chunks:
         write(chunk)
         sha256.update(chunk)
-        rest = memoryview(chunk)
-        while rest:
-            if not (used := size % BLOCK_BYTES):
-                crcs.append(0)
-            part = rest[: BLOCK_BYTES - used]
-            rest = rest[BLOCK_BYTES - used :]
-            crcs[-1] = zlib.crc32(part, crcs[-1])
-            size += len(part)
-    checksums = size.to_bytes(_SIZE_BYTES) + b"".join(crc.to_bytes(_CRC_BYTES) for crc in crcs)
-    return Digest(sha256.hexdigest()), BlobInfo(size, checksums)
+        size += len(chunk)
+        block += chunk
+        while len(block) >= BLOCK_BYTES:
+            checksums.append(checksum(bytes(memoryview(block)[:BLOCK_BYTES])))
+            del block[:BLOCK_BYTES]
+    if block:
+        checksums.append(checksum(bytes(block)))
+    return Digest(sha256.hexdigest()), BlobInfo(
+        size, size.to_bytes(_SIZE_BYTES) + b"".join(checksums)
+    )
 
 
 @contextmanager
 def spool_blob(
-    chunks: Iterable[bytes], expected: Digest | None
+    chunks: Iterable[bytes],
+    expected: Digest | None,
+    checksum: Callable[[bytes], bytes] = compute_crc,
 ) -> Iterator[tuple[Digest, BlobInfo, IO[bytes]]]:
     """Provide the digest and a temporary file with the content. Raises Invalid, DiskFull or Unavailable."""
     with tempfile.SpooledTemporaryFile(max_size=BLOCK_BYTES) as spool:
-        digest, info = hash_blob(chunks, partial(_write_chunk, spool))
+        digest, info = hash_blob(chunks, partial(_write_chunk, spool), checksum)
         ids.check_digest(digest, expected)
         yield digest, info, spool
 
@@ -171,9 +193,3 @@ def _write_chunk(spool: IO[bytes], chunk: bytes) -> None:
         if disk.is_full_error(error):
             raise DiskFull from error
         raise Unavailable(f"Cannot buffer the blob on local disk: {error.strerror}.") from error
-
-
-def _matches(info: BlobInfo, index: int, block: bytes) -> bool:
-    offset = _SIZE_BYTES + index * _CRC_BYTES
-    crc = zlib.crc32(block).to_bytes(_CRC_BYTES)
-    return bool(block) and info.checksums[offset : offset + _CRC_BYTES] == crc

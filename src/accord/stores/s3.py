@@ -32,7 +32,13 @@ from accord.core.model.serialization import Decoder, encode
 from accord.core.model.user import MIN_CHARGED_FILE_BYTES
 from accord.ports.blobs import RENEW_INTERVAL_SECONDS
 from accord.ports.store import KeyValue, KeyValueStore
-from accord.stores.checked_blobs import BLOCK_BYTES, BlobInfo, CheckedBlobStore, spool_blob
+from accord.stores.checked_blobs import (
+    BLOCK_BYTES,
+    BlobInfo,
+    CheckedBlobStore,
+    compute_sha256,
+    spool_blob,
+)
 from accord.stores.common import select_unmarked
 
 if TYPE_CHECKING:
@@ -187,7 +193,7 @@ class S3BlobStore(CheckedBlobStore):
     """Blobs in a bucket. ``now`` is the time by which they age. Methods raise Unavailable."""
 
     def __init__(self, bucket: Bucket, index: KeyValueStore, now: Callable[[], float]) -> None:
-        super().__init__()
+        super().__init__(compute_sha256)  # others may be able to write to the bucket
         self._bucket = bucket
         self._index = index
         self._now = now
@@ -227,7 +233,7 @@ class S3BlobStore(CheckedBlobStore):
     def put(
         self, chunks: Iterable[bytes], user: UserName | None = None, expected: Digest | None = None
     ) -> tuple[Digest, int]:
-        with spool_blob(chunks, expected) as (digest, info, spool):
+        with spool_blob(chunks, expected, compute_sha256) as (digest, info, spool):
             name = self._reserve(digest)
             self._bucket.upload(name, spool)  # also if it exists, because that repairs any damage
 

@@ -17,6 +17,7 @@ import pytest
 from accord.core.model.errors import Corrupt, Invalid, Unavailable
 from accord.core.model.ids import Digest
 from accord.stores import s3
+from accord.stores.checked_blobs import compute_crc, hash_blob
 from accord.stores.mongodb.blobs import GridFsBlobStore
 from accord.stores.sqlite import FileBlobStore
 from accord.stores.tiered_blobs import TieredBlobStore
@@ -350,6 +351,20 @@ class TestBucketBlobs(DamageSuite):
         assert (len(self.objects()), list(self.files.digests())) == (1, [])
         self.blobs.sweep([], self.clock.now() + GRACE_SECONDS + 1, GRACE_SECONDS)
         assert self.objects() == []
+
+    def test_a_changed_object_with_the_same_crc_is_damage(self):
+        digest = self.put(bytes(5))
+        forged = bytes.fromhex("410671db01")
+        assert compute_crc(forged) == compute_crc(bytes(5))
+        s3.Bucket(self.location).upload(next(iter(self.objects())), io.BytesIO(forged))
+        with pytest.raises(Corrupt):
+            b"".join(self.blobs.read(digest))
+
+    def test_an_object_that_an_older_version_checked_by_crc_is_read(self):
+        digest = self.put(b"hello")
+        remote = s3.S3BlobStore(s3.Bucket(self.location), self.store, self.store.now)
+        remote._save_checksums(digest, hash_blob([b"hello"])[1])
+        assert b"".join(self.blobs.read(digest)) == b"hello"
 
     def test_a_lost_object_is_damage(self):
         digest = self.put(b"hello")

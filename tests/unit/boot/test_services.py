@@ -15,6 +15,7 @@ from accord.boot.process import ServiceSpec
 from accord.boot.services import (
     HEARTBEAT_TIMEOUT_SECONDS,
     HeartbeatMonitor,
+    embedded_services,
     node_services,
     service_environment,
 )
@@ -100,3 +101,11 @@ def test_executor_heartbeat_is_immune_to_wall_clock_jumps(tmp_path):
 def test_services_get_short_dns_timeouts_unless_already_configured():
     assert service_environment({"ACCORD_TOKEN": "x"}) == {"RES_OPTIONS": "timeout:1 attempts:2"}
     assert service_environment({"RES_OPTIONS": "rotate"}) == {"RES_OPTIONS": "rotate"}
+
+
+def test_only_the_judicator_gets_the_key_of_the_bucket(tmp_path, monkeypatch):
+    monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", "marker")
+    services = embedded_services(Settings(), DataLayout(tmp_path), lambda: pytest.fail("unused"))
+    assert [service.name for service in services if "marker" in service.env.values()] == [
+        "judicator"
+    ]
