@@ -394,7 +394,10 @@ class KeyValueStore(Protocol):
         """
 
     def scan_prefix(self, prefix: str, after: str = "", limit: int = 1000) -> list[KeyValue]:
-        """Return at most ``limit`` entries whose names start with ``prefix``, sorted, after ``after``."""
+        """Return at most ``limit`` entries whose names start with ``prefix``, sorted, after ``after``.
+
+        A page also ends with the entry that brings its values to 4 MiB. Only an empty page marks the end.
+        """
 
 
 class Store(

@@ -32,6 +32,7 @@ Key = tuple[str, ...]
 Row = tuple[Any, ...]
 """A record's values in the order of ``Table.columns``."""
 
+_MAX_PAGE_BYTES = 4 << 20
 _MAX_CHARACTER = "\U0010ffff"
 
 _read_executor = Decoder(Executor)
@@ -81,7 +82,7 @@ class RecordStore(ExecutorStore, AccountStore, KeyValueStore, Generic[Transactio
 
     @abstractmethod
     def _scan_values(self, start: str, skip: str, stop: str, limit: int) -> Iterable[Row]:
-        """Return the first key-value rows with ``start <= name < stop``, except the name ``skip``."""
+        """Return one page of key-value rows with ``start <= name < stop``, except the name ``skip``."""
 
     @abstractmethod
     def _find(self, table: Table, column: str, value: str) -> Row | None:
@@ -231,6 +232,18 @@ class RecordStore(ExecutorStore, AccountStore, KeyValueStore, Generic[Transactio
     def scan_prefix(self, prefix: str, after: str = "", limit: int = 1000) -> list[KeyValue]:
         rows = self._scan_values(max(prefix, after), after, prefix + _MAX_CHARACTER, limit)
         return [KeyValue(name=name, value=value) for name, value in rows]
+
+
+def take_page(rows: Iterable[Row]) -> list[Row]:
+    """Read key-value rows until their values fill a page, so that no scan's memory depends on their size."""
+    page = []
+    size = 0
+    for row in rows:
+        page.append(row)
+        size += len(row[-1])
+        if size >= _MAX_PAGE_BYTES:
+            break
+    return page
 
 
 def dump_records(scan: Callable[[Table], Iterable[Row]]) -> Iterator[Record]:

@@ -20,7 +20,7 @@ from accord.ports.store import (
     OutputStore,
     ReplicaProgress,
 )
-from accord.stores.records import is_same_executor
+from accord.stores.records import is_same_executor, take_page
 
 
 class MemoryExecutors(ExecutorStore):
@@ -145,7 +145,8 @@ class MemoryValues(KeyValueStore):
     def scan_prefix(self, prefix: str, after: str = "", limit: int = 1000) -> list[KeyValue]:
         with self._lock:
             names = sorted(n for n in self._values if n.startswith(prefix) and n > after)
-            return [KeyValue(name=name, value=self._values[name]) for name in names[:limit]]
+            page = take_page((name, self._values[name]) for name in names[:limit])
+            return [KeyValue(name=name, value=value) for name, value in page]
 
 
 class MemoryOutput(OutputStore):

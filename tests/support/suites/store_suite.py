@@ -1146,6 +1146,12 @@ class StoreSuite(BatchStoreSuite):
         assert self.store.get_value("a") is None
         assert self.store.compare_and_swap("a", None, None)
 
+    def test_a_page_of_a_scan_is_limited_in_bytes(self) -> None:
+        for name in "abcde":
+            self.store.put_if_absent(f"large/{name}", bytes(1 << 20))
+        assert len(self.store.scan_prefix("large/")) == 4
+        assert len(self.store.scan_prefix("large/", "large/d")) == 1
+
     def test_scan_prefix_lists_values_by_name(self) -> None:
         for name in ("b/2", "a", "b/10", "b", "c/1", "b/é", "b/1"):
             self.store.put_if_absent(name, name.encode())

@@ -13,7 +13,7 @@ from pymongo.client_session import ClientSession
 from accord.core.model.ids import ExecutorName
 from accord.core.scheduling.executor import Credit
 from accord.stores.mongodb.database import Database, Document, bulk_write
-from accord.stores.records import KEY_VALUES, Key, RecordStore, Row, Table, credit_rows
+from accord.stores.records import KEY_VALUES, Key, RecordStore, Row, Table, credit_rows, take_page
 
 T = TypeVar("T")
 
@@ -45,19 +45,21 @@ class MongoRecordStore(RecordStore[ClientSession]):
         if changes:
             self._transact(lambda tx: bulk_write(self._database["credit"], changes, tx))
 
-    def _select(self, table: Table, where: Document, limit: int = 0) -> list[Row]:
+    def _scan(self, table: Table) -> Iterable[Row]:
         collection = self._database[table.name]
         order = [(f, 1) for f in (*table.order, "_id")]
-        documents = self._database.read(
-            lambda: list(collection.find(where, sort=order, limit=limit))
-        )
+        documents = self._database.read(lambda: list(collection.find({}, sort=order)))
         return [to_row(table, document) for document in documents]
 
-    def _scan(self, table: Table) -> Iterable[Row]:
-        return self._select(table, {})
-
     def _scan_values(self, start: str, skip: str, stop: str, limit: int) -> Iterable[Row]:
-        return self._select(KEY_VALUES, {"_id": {"$gte": start, "$ne": skip, "$lt": stop}}, limit)
+        collection = self._database[KEY_VALUES.name]
+        where = {"_id": {"$gte": start, "$ne": skip, "$lt": stop}}
+
+        def read_page() -> list[Row]:
+            with collection.find(where, sort=[("_id", 1)], limit=limit) as cursor:
+                return take_page(to_row(KEY_VALUES, document) for document in cursor)
+
+        return self._database.read(read_page)
 
     def _find(self, table: Table, column: str, value: str) -> Row | None:
         where = {_field_name(table, column): value}

@@ -5,11 +5,12 @@ from __future__ import annotations
 import functools
 import sqlite3
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from contextlib import closing
 from typing import TypeVar
 
 from accord.core.model.ids import ExecutorName
 from accord.core.scheduling.executor import Credit
-from accord.stores.records import Key, RecordStore, Row, Table, credit_rows
+from accord.stores.records import Key, RecordStore, Row, Table, credit_rows, take_page
 from accord.stores.sqlite.database import ReaderPool
 from accord.stores.sqlite.writer import GroupCommitWriter
 
@@ -55,7 +56,8 @@ class SqliteRecordStore(RecordStore[sqlite3.Connection]):
         return self._readers.fetch_all(select_sql(table))
 
     def _scan_values(self, start: str, skip: str, stop: str, limit: int) -> Iterable[Row]:
-        return self._readers.fetch_all(SCAN_KEY_VALUES_SQL, start, skip, stop, limit)
+        with self._readers.snapshot() as db, closing(db.cursor()) as cursor:
+            return take_page(cursor.execute(SCAN_KEY_VALUES_SQL, (start, skip, stop, limit)))
 
     def _find(self, table: Table, column: str, value: str) -> Row | None:
         return next(iter(self._readers.fetch_all(select_sql(table, column), value)), None)

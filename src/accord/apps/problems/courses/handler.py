@@ -257,11 +257,7 @@ class CourseHandler(CourseCalls):
         """Raise Invalid if a course of ``size`` bytes exceeds the total quota, or its owner's quarter of
         it.
         """
-        others = [
-            k.value
-            for k in self._store.scan_prefix(COURSE_PREFIX, limit=MAX_COURSES)
-            if k.name != key
-        ]
+        others = [k.value for k in scan_all(self._store, COURSE_PREFIX) if k.name != key]
         owned = [document for document in others if _read_course(document).owner == owner]
         for holder, documents, divisor in (
             (owner, owned, DEFAULT_QUOTA_DIVISOR),
