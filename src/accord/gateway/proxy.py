@@ -94,6 +94,16 @@ sends no response if it is killed, or if the headers are malformed. A 500 counts
 _BAD_REQUEST_RESPONSE = (
     b"HTTP/1.1 400 Bad Request\r\nContent-Length: 0\r\nConnection: close\r\n\r\n"
 )
+_MAX_RESPONSE_BYTES = _SLOW_CLIENT_BUDGET_BYTES // 2
+_MAX_ANONYMOUS_RESPONSE_BYTES = 256 << 10
+"""The limit until the gateway has named a user. An app may pass such a request to untrusted code."""
+_TOO_LARGE_MESSAGE = (
+    b"The response is too large for this path. Ask for less output, or use another path."
+)
+_TOO_LARGE_RESPONSE = b"HTTP/1.1 422 Unprocessable Content\r\nContent-Length: %d\r\n\r\n%s" % (
+    len(_TOO_LARGE_MESSAGE),
+    _TOO_LARGE_MESSAGE,
+)
 _SEND_TIMEOUT_SECONDS = 60.0
 """The time allowed for a client to read its response."""
 
@@ -410,7 +420,11 @@ class Proxy:
         try:
             self._throttle(user)
             delays = _retry_delays()
-            while (result := _parse_result(received := _exchange(request, host) or b"")) is None:
+            while (
+                result := _parse_result(
+                    received := _exchange(request, host, _MAX_RESPONSE_BYTES) or b""
+                )
+            ) is None:
                 gevent.sleep(next(delays))
         finally:
             self._in_flight.release(user)
@@ -483,7 +497,9 @@ def _open_upstream(host: str) -> socket.socket:
     return upstream
 
 
-def _exchange(request: Request, host: str) -> bytes | None:
+def _exchange(
+    request: Request, host: str, max_bytes: int = _MAX_ANONYMOUS_RESPONSE_BYTES
+) -> bytes | None:
     """Return what the gateway sends before it closes the connection, or None if it does not listen."""
     received = None
     with suppress(OSError), _open_upstream(host) as upstream:
@@ -492,6 +508,8 @@ def _exchange(request: Request, host: str) -> bytes | None:
         upstream.sendall(request.encode())
         while chunk := upstream.recv(_CHUNK_BYTES):
             received += chunk
+            if len(received) > max_bytes:
+                return _TOO_LARGE_RESPONSE
     return None if received is None else bytes(received)
 
 

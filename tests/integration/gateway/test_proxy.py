@@ -109,6 +109,14 @@ def test_client_error_is_returned_without_retry(
     assert compat_proxy.fetch_response(REQUEST, 60.0, ends[0], "lab") == make_response(422)
 
 
+def test_a_large_response_to_an_unknown_caller_is_not_buffered(
+    gateway: Gateway, compat_proxy: proxy.Proxy, ends: Ends
+) -> None:
+    large = make_response(200, bytes(256 << 10))
+    gateway.respond_with(large, probe=large)
+    assert b"too large" in compat_proxy.fetch_response(REQUEST, 60.0, ends[0], "lab")[:200]
+
+
 def start_late_response(compat_proxy: proxy.Proxy, ends: Ends) -> http.client.HTTPResponse:
     """Return the response that a client gets while the gateway is down, once it has begun its body."""
 
