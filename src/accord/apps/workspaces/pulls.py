@@ -9,18 +9,17 @@ from __future__ import annotations
 
 import contextlib
 import hashlib
-import http.client
 import io
 import re
 import socket
 import sys
-import urllib.error
 import urllib.request
 from collections.abc import Callable, Iterator
 from typing import IO, Annotated, cast
-from urllib.parse import urlencode, urljoin, urlsplit
+from urllib.parse import unquote, urlencode, urljoin, urlsplit
 
 import msgspec
+import urllib3
 from werkzeug.datastructures import WWWAuthenticate
 
 from accord.config import is_loopback
@@ -115,11 +114,6 @@ def parse_reference(text: str) -> Reference | None:
     return Reference(registry, repository, match[4] or match[3] or "latest")
 
 
-class _NoRedirects(urllib.request.HTTPRedirectHandler):
-    def redirect_request(self, *_arguments: object, **_options: object) -> None:
-        """Leave each redirect to the caller, who checks its target."""
-
-
 class _Repository:
     """Reads from one repository. Raises Invalid if ``registries``, the setting, does not allow it."""
 
@@ -137,7 +131,6 @@ class _Repository:
         scheme = "http" if is_loopback(urlsplit(f"//{host}").hostname or "") else "https"
         self._base_url = f"{scheme}://{host}/v2/{path}/"
         self._scope = f"repository:{path}:pull"
-        self._opener = urllib.request.build_opener(_NoRedirects)
         self._token = ""
 
     def open(self, path: str) -> IO[bytes]:
@@ -147,21 +140,22 @@ class _Repository:
         for _ in range(_MAX_REQUESTS_PER_OBJECT):
             self._check_target(url)
             is_registry = urlsplit(url)[:2] == urlsplit(self._base_url)[:2]
-            headers = {"Accept": ", ".join((*_MANIFEST_TYPES, "*/*")), "User-Agent": "accord"}
+            headers = {"Accept": ", ".join((*_MANIFEST_TYPES, "*/*")), "Connection": "close"}
             if is_registry and self._token:
                 headers["Authorization"] = f"Bearer {self._token}"
-            request = urllib.request.Request(url, headers=headers)  # noqa: S310 - checked above
-            try:
-                return cast("IO[bytes]", self._opener.open(request, timeout=_TIMEOUT_SECONDS))
-            except urllib.error.HTTPError as error:
-                error.close()
-                if error.code in range(300, 400) and "Location" in error.headers:
-                    url = urljoin(url, error.headers["Location"])
-                elif error.code == 401 and is_registry and may_authenticate:
-                    may_authenticate = False
-                    self._authenticate(error.headers["WWW-Authenticate"])
-                else:
-                    raise
+            response = _send_get(url, headers)
+            if response.status == 200:
+                return cast("IO[bytes]", response)
+            response.close()
+            if location := response.get_redirect_location():
+                url = urljoin(url, location)
+            elif response.status == 401 and is_registry and may_authenticate:
+                may_authenticate = False
+                self._authenticate(response.headers.get("WWW-Authenticate"))
+            elif response.status in (401, 403, 404):
+                raise ValueError("it does not exist, or it is private")
+            else:
+                raise ValueError(f"the registry responds with status {response.status}")
         raise ValueError("the registry redirects too often")
 
     def read_document(self, path: str) -> bytes:
@@ -191,18 +185,43 @@ class _Repository:
 
         If a name then resolves to a private address after all, the server there has no certificate for it.
         """
-        parts = urlsplit(url)
+        parts = urllib3.util.parse_url(url)  # the same parser as for the request
         if parts.netloc in self._listed_hosts and parts.scheme in ("http", "https"):
             return
         try:
-            found = socket.getaddrinfo(parts.hostname, 443, type=socket.SOCK_STREAM)
+            found = socket.getaddrinfo((parts.host or "").strip("[]"), 443, type=socket.SOCK_STREAM)
         except socket.gaierror:  # an outbound proxy may still know the name
             found = []
         if parts.scheme != "https" or not all(is_public_address(str(e[4][0])) for e in found):
             raise ValueError(
-                f"the registry refers to {parts.netloc[:100]}, which is neither a public HTTPS host nor "
+                f"the registry refers to {parts.netloc!s:.100}, which is neither a public HTTPS host nor "
                 "in workspaces.registries"
             )
+
+
+def _send_get(url: str, headers: dict[str, str]) -> urllib3.BaseHTTPResponse:
+    """Send one request, through ``https_proxy`` if that is set. Redirects are left to the caller."""
+    manager = urllib3.PoolManager()
+    proxy_url = urllib.request.getproxies().get("https")
+    if (
+        proxy_url
+        and url.startswith("https:")
+        and not urllib.request.proxy_bypass(urlsplit(url).netloc)
+    ):
+        credentials = unquote(urllib3.util.parse_url(proxy_url).auth or "") or None
+        manager = urllib3.ProxyManager(
+            proxy_url, proxy_headers=urllib3.make_headers(proxy_basic_auth=credentials)
+        )
+    return manager.request(
+        "GET",
+        url,
+        headers=headers,
+        timeout=_TIMEOUT_SECONDS,
+        retries=urllib3.Retry(3, respect_retry_after_header=False),
+        redirect=False,
+        preload_content=False,
+        decode_content=False,
+    )
 
 
 @contextlib.contextmanager
@@ -214,7 +233,7 @@ def _translate_errors() -> Iterator[None]:
         EOFError,
         ValueError,
         RecursionError,
-        http.client.HTTPException,
+        urllib3.exceptions.HTTPError,
         msgspec.DecodeError,
         zstd.ZstdError,
     ) as error:
@@ -301,7 +320,7 @@ class Pull:
                 return layer
             compressed = _LimitedReader(body, layer.size, self._check_wanted)
             # The manifest may overstate the size, but the registry's header does not.
-            size = min(layer.size, getattr(body, "length", None) or layer.size)
+            size = min(layer.size, getattr(body, "length_remaining", None) or layer.size)
             with zstd.ZstdFile(compressed, options=_ZSTD_OPTIONS) as tar:
                 max_bytes = _ALWAYS_ALLOWED_ZSTD_BYTES + _MAX_ZSTD_RATIO * size
                 blob = self._store(cast("IO[bytes]", tar), max_bytes)

@@ -181,7 +181,7 @@ def test_build_steps_are_cached_for_each_user(server):
         )
         e2b.Template.build(steps, "stamped", skip_cache=skip_cache, api_key=api_key)
         with Sandbox.create("stamped", api_key=api_key) as box:
-            return box.files.read("/tmp/stamps").split()
+            return str(box.files.read("/tmp/stamps")).split()
 
     first = build("a")
     assert build("a") == first
