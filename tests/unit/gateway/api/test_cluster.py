@@ -375,7 +375,7 @@ def test_openapi_examples_are_accepted_unchanged(site: Site) -> None:
     for name, method, path in (
         ("Submission", "POST", "tasks"),
         ("BatchIn", "POST", "batches"),
-        ("HealthProblem", "PUT", "problems/product"),
+        ("Problem", "PUT", "problems/product"),
         ("ProblemSubmission", "POST", "problems/product/submissions"),
     ):
         response = site.call(method, f"/api/v1/{path}", json=schemas[name]["examples"][0])

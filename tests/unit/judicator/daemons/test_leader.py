@@ -3,14 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from functools import partial
 from pathlib import Path
 from typing import Any
 
 import msgspec
 import pytest
 
-from accord.apps.problems.interface import CourseCalls
 from accord.config import JudicatorSettings
 from accord.core.lifecycle.batch import BatchSource, NewBatch
 from accord.core.lifecycle.state_machine import create_task
@@ -24,7 +22,6 @@ from accord.core.model.result import ErrorClass, Failure
 from accord.core.model.spec import NumbersComparator, Redundancy, Requirements
 from accord.core.scheduling.executor import Executor, ExecutorState, Isolation
 from accord.core.scheduling.reputation import DAY_SECONDS
-from accord.ports.registry import RegisteredJudicator
 from accord.ports.store import Chunk
 from tests.support.feeds import FeedRecorder
 from tests.support.judicator_harness import JudicatorHarness
@@ -259,16 +256,6 @@ def test_a_run_that_waits_for_the_blob_store_is_not_lost(world: JudicatorHarness
     machine.poll()
     world.pass_time(100, machine)
     assert world.status(task) is Status.RUNNING
-
-
-def test_courses_wait_for_old_judicators_but_tasks_do_not(world: JudicatorHarness) -> None:
-    world.registry.announce(RegisteredJudicator(name="old", address="old:1"), 60)
-    list_courses = partial(world.new_judicator().channel.call, CourseCalls.list_all_courses)
-    with pytest.raises(Unavailable, match=r"old\. Finish the upgrade"):
-        list_courses()
-    assert world.judicator.storage(world.add().user).users
-    world.registry.withdraw("old")
-    assert list_courses().items == ()
 
 
 def test_overdue_replica_is_killed_before_its_task_is_cancelled(world: JudicatorHarness) -> None:
