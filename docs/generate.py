@@ -20,6 +20,7 @@ from accord import config
 from accord.cli import settings
 from accord.core.model import errors, failures, languages, limits
 from accord.entrypoints import gateway_apps
+from accord.entrypoints import settings as app_settings
 from accord.entrypoints.cli import build_app
 from accord.gateway.api.intake.schemas import request_schemas
 from accord.metrics import catalog
@@ -262,6 +263,7 @@ def regenerate(text: str) -> str:
 def main(arguments: list[str]) -> int:
     """Regenerate the pages, or with ``--check`` list the outdated ones. Return the exit code."""
     stale = []
+    app_settings.register()
     for page in [*sorted(DOCS_DIR.rglob("*.md")), SAMPLE_CONFIG_PATH]:
         text = page.read_text(encoding="utf-8") if page.exists() else ""
         fresh = settings.sample_config() if page == SAMPLE_CONFIG_PATH else regenerate(text)

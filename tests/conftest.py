@@ -10,6 +10,8 @@ from collections.abc import Generator, Iterator
 import msgspec
 import pytest
 
+from accord.entrypoints import settings as app_settings
+
 pytest.register_assert_rewrite("tests.support")
 
 _SLOW_TIERS = ("release", "system", "e2e", "integration")
@@ -21,6 +23,8 @@ os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
     # A shell's background job ignores Ctrl-C, and so would every program that a test starts and interrupts.
     signal.signal(signal.SIGINT, signal.default_int_handler)
+
+app_settings.register()  # for the tests that load settings without an entry point
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:

@@ -8,18 +8,18 @@ from __future__ import annotations
 
 import ast
 import contextlib
+import copy
 import functools
-import importlib.util
 import ipaddress
-import math
 import os
+import pkgutil
 import re
 import socket
 import sys
 import tomllib
 from collections.abc import Mapping, Sequence
 from pathlib import Path
-from typing import Any, get_args, get_origin
+from typing import Any, ClassVar, Self, get_args, get_origin
 from urllib.parse import urlsplit
 
 import msgspec
@@ -44,8 +44,6 @@ _EXTERNAL_URL_PATTERN = re.compile(
 )
 _ORIGIN_PATTERN = re.compile(r"https?://[^/\s]+")
 _URL_CREDENTIALS_PATTERN = re.compile(r"://\S*@")
-_POOL_NAME_PATTERN = re.compile(r"[a-z]([a-z0-9-]{0,38}[a-z0-9])?")
-_SCALER_TARGET_PATTERN = re.compile(r"([a-z0-9-]+/)?[A-Za-z0-9][A-Za-z0-9._-]*")
 _TOOLCHAIN_NAME_PATTERN = re.compile(r"[a-z]+@[A-Za-z0-9][A-Za-z0-9._-]{0,31}")
 
 
@@ -79,7 +77,6 @@ computes. Only code that builds the structs itself, such as a test, can vary the
 """
 
 _SETTINGS_IN_BYTES = {
-    "workspaces": ("disk_bytes",),
     "judicator": ("upload_space", "user_storage"),
     "executor": ("cache_bytes", "environment_bytes"),
     "sandbox": ("max_archive_bytes", "max_output_bytes"),
@@ -87,22 +84,16 @@ _SETTINGS_IN_BYTES = {
     "caps": ("memory", "output", "disk"),
 }
 _SETTINGS_IN_SECONDS = {
-    "workspaces": ("idle_seconds",),
     "judicator": ("lease",),
     "executor": ("drain",),
     "caps": ("wall", "cpu"),
     "policy": ("unsendable_after", "delete_delay", "purge_after"),
-    "pools": ("time_limit", "cooldown", "startup_timeout"),
 }
-SIZE_UNITS = {
+_SIZE_UNITS = {
     **{(group, name): "" for group, names in _SETTINGS_IN_BYTES.items() for name in names},
     ("mongodb", "cache"): "G",
 }
 """The settings that are sizes, by table and name, with their unit for ``units.parse_size``."""
-DURATION_UNITS = {
-    (group, name): "s" for group, names in _SETTINGS_IN_SECONDS.items() for name in names
-}
-"""The settings that are durations, by table and name, with their unit for ``units.parse_duration``."""
 
 
 class JudicatorSettings(msgspec.Struct, frozen=True, kw_only=True):
@@ -137,8 +128,6 @@ class JudicatorSettings(msgspec.Struct, frozen=True, kw_only=True):
     """
     user_storage: int = 0
     """The storage quota per user for tasks, results and files, in bytes. 0 means a quarter of the disk."""
-    max_users_per_teacher: int = 2000
-    """How many users the courses of one teacher may create in total. Each user has a storage quota."""
     disk_reserve: int = 0
     """Disk space reserved for results, logs and deletions, in bytes. New tasks are rejected if less
     is free. 0 means 5% of the disk, at most 1 GiB.
@@ -469,142 +458,6 @@ class MongodbSettings(msgspec.Struct, frozen=True, kw_only=True):
     """A file with the key that all members share. If empty, the first member creates a key."""
 
 
-class PoolSettings(msgspec.Struct, frozen=True, kw_only=True):
-    """Settings of an autoscaled pool of executors."""
-
-    name: str
-    """The unique name of the pool. The names of its executors begin with it."""
-    scaler: str = "local"
-    """``local`` starts processes on this machine. ``kubernetes``, ``swarm`` and ``slurm`` use a cluster.
-    With ``none``, an external autoscaler such as KEDA reads the desired size, and starts and stops the
-    executors.
-    """
-    target: str = ""
-    """The Deployment of ``kubernetes`` as ``NAMESPACE/NAME``, or the service that ``swarm`` copies.
-    Empty means the name of the pool, in the namespace of the judicator.
-    """
-    slots: int = 0
-    """Slots of each ``local`` executor, or CPUs of each ``slurm`` job. 0 means the value of
-    ``executor.slots``, or as many as Slurm allocates.
-    """
-    partition: str = ""
-    """The partition of ``slurm`` jobs. Empty means Slurm's default."""
-    account: str = ""
-    """The account that ``slurm`` jobs are charged to. Empty means the user's default."""
-    time_limit: float = 3600.0
-    """The time limit of each ``slurm`` job in seconds. Its executor drains before then."""
-    sbatch_options: tuple[str, ...] = ()
-    """Further options for ``slurm`` jobs, such as ``--mem=16G``."""
-    minimum: int = 0
-    """The number of executors to keep when there are no tasks."""
-    maximum: int = 1
-    """The maximum number of executors, including drained ones."""
-    cooldown: float = 60.0
-    """Seconds to wait before executors are stopped."""
-    startup_timeout: float = 0.0
-    """Seconds to wait for a new or lost executor before another one is started. 0 means 300, or a
-    week for ``slurm``.
-    """
-    tasks_per_slot: int = 1
-    """The number of pending tasks for which one slot is added. Use a higher number for short tasks."""
-    dry_run: bool = False
-    """Only show the decisions, and do not start or stop executors."""
-
-    @property
-    def max_startup_seconds(self) -> float:
-        """``startup_timeout`` or its default. A Slurm job that is replaced loses its place in the queue."""
-        return self.startup_timeout or (7 * 86_400.0 if self.scaler == "slurm" else 300.0)
-
-
-class ScalingSettings(msgspec.Struct, frozen=True, kw_only=True):
-    """Settings for autoscaling executors."""
-
-    pools: tuple[PoolSettings, ...] = ()
-    """The pools of executors that Accord starts and stops; see docs/howto/administration/autoscaling.md."""
-
-
-class WorkspaceSettings(msgspec.Struct, frozen=True, kw_only=True):
-    """Settings of workspaces; see docs/howto/training/workspaces.md."""
-
-    memory_share: float = 0.5
-    """The share of an executor's memory that workspaces may reserve. 0: it runs none."""
-    disk_bytes: int = 10 << 30
-    """The maximum size of the files that one workspace adds to its image, in bytes."""
-    idle_seconds: float = 600.0
-    """After this long without requests, a workspace that is paused or has no processes frees its memory."""
-    domain: str = ""
-    """The gateway serves a workspace's ports at ``PORT-ID.DOMAIN``, and E2B's API at ``api.DOMAIN``. Use a
-    domain that the website does not share. Empty: ports can be reached only with E2B's headers.
-    """
-    students: tuple[str, ...] = ()
-    """The students who may use workspaces: user names, ``course:NAME`` for the tokens that a course has
-    issued, or ``*`` for all. Other submitters always may.
-    """
-    registries: tuple[str, ...] = ()
-    """The registries from which the gateway pulls images for template builds, such as ``docker.io``, or
-    ``docker.io=mirror.example:5000`` for a mirror.
-    """
-
-
-class OidcSettings(msgspec.Struct, frozen=True, kw_only=True):
-    """Settings for signing in with OpenID Connect."""
-
-    issuer: str = ""
-    """The issuer URL of the OpenID Connect provider; see
-    docs/howto/administration/single-sign-on.md. Empty means no such sign-in.
-    """
-    client_id: str = ""
-    """The client id that the provider gave Accord."""
-    client_secret: str = ""
-    """The client's secret. Only judicators need it. Empty means a public client."""
-    scopes: tuple[str, ...] = ("email", "profile")
-    """The scopes to request besides ``openid``. Some providers send groups only for the scope ``groups``."""
-    trust_email: bool = False
-    """Count an email address as verified if the provider does not say whether it is. Set it only if users
-    cannot choose their address.
-    """
-    groups_claim: str = "groups"
-    """The claim that lists a user's groups."""
-    admin_groups: tuple[str, ...] = ()
-    """Members of these groups are administrators."""
-    teacher_groups: tuple[str, ...] = ()
-    """Members of these groups are teachers."""
-    submitter_groups: tuple[str, ...] = ()
-    """Members of these groups are submitters who also see the machines and the pages of batches."""
-    student_groups: tuple[str, ...] = ()
-    """Members of these groups are students, and users in no listed group cannot sign in. If the
-    list is empty, those users are students too.
-    """
-
-
-class PlatformSettings(msgspec.Struct, frozen=True, kw_only=True):
-    """One registration of Accord as an LTI 1.3 tool in a learning management system (LMS)."""
-
-    issuer: str
-    """The platform id."""
-    client_id: str
-    """The client id that the platform gave Accord."""
-    deployments: tuple[str, ...]
-    """The deployment ids from which launches are accepted."""
-    auth_url: str
-    """The URL for authentication requests."""
-    token_url: str
-    """The URL for access tokens."""
-    keys_url: str
-    """The URL of the platform's public key set."""
-    trust_email: bool = False
-    """Count the platform's email addresses as verified. Set it only if users cannot choose their
-    address.
-    """
-
-
-class LtiSettings(msgspec.Struct, frozen=True, kw_only=True):
-    """Settings for LTI 1.3."""
-
-    platforms: tuple[PlatformSettings, ...] = ()
-    """The learning management systems that may launch Accord; see docs/howto/teaching/lms.md."""
-
-
 class Settings(msgspec.Struct, frozen=True, kw_only=True):
     """All settings."""
 
@@ -626,15 +479,124 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     """Executor reputation: quotas, quarantine and spot checks."""
     audits: AuditPolicy = AuditPolicy()
     """Audits of executors that returned wrong results."""
-    scaling: ScalingSettings = ScalingSettings()
-    workspaces: WorkspaceSettings = WorkspaceSettings()
-    oidc: OidcSettings = OidcSettings()
-    lti: LtiSettings = LtiSettings()
+    apps: Mapping[str, Mapping[str, Any]] = {}
+    """The values in the tables of the apps, by table. An app reads its own with ``AppSettings.of``."""
 
     @property
     def has_single_sign_on(self) -> bool:
-        """True if people can sign in through an OpenID Connect provider or an LMS."""
-        return bool(self.oidc.issuer or self.lti.platforms)
+        """True if an app lets people sign in without a token."""
+        return any(app.signs_users_in for app in list_app_settings(self))
+
+    @property
+    def has_executor_pools(self) -> bool:
+        """True if an app starts and stops executors."""
+        return any(app.starts_executors for app in list_app_settings(self))
+
+
+class AppSettings(msgspec.Struct, frozen=True, kw_only=True):
+    """The base class of a table of settings that belongs to an app. Each field is one setting."""
+
+    TABLE: ClassVar[str]
+    """The name of the table in the configuration file."""
+    FORMER_TABLE: ClassVar[str] = ""
+    """The table that had these settings in the previous version. They are still accepted there."""
+    ROLES: ClassVar[tuple[str, ...]]
+    """The roles of the nodes that use the table, and so offer its settings as options."""
+    IN_BYTES: ClassVar[tuple[str, ...]] = ()
+    """The settings that accept a size such as ``256M``. One in a nested table is ``TABLE.NAME``."""
+    IN_SECONDS: ClassVar[tuple[str, ...]] = ()
+    """The settings that accept a duration such as ``30d``."""
+
+    @classmethod
+    def of(cls, settings: Settings) -> Self:
+        """Return this table of the settings, with defaults for what is not set."""
+        return msgspec.convert(settings.apps.get(cls.TABLE, {}), cls, strict=False)
+
+    def apply_to(self, settings: Settings) -> Settings:
+        """Return a copy of the settings in which this table has these values."""
+        values = msgspec.json.decode(msgspec.json.encode(self))
+        return msgspec.structs.replace(settings, apps={**settings.apps, self.TABLE: values})
+
+    def check(self, settings: Settings) -> None:
+        """Raise Invalid if the values contradict each other or the other settings."""
+
+    def check_single_machine(self, settings: Settings) -> None:
+        """Raise Invalid if the values cannot work under ``accord up``."""
+
+    @property
+    def starts_executors(self) -> bool:
+        """True if the app starts executors, which the judicator must stop before it exits."""
+        return False
+
+    @property
+    def signs_users_in(self) -> bool:
+        """True if the app lets people sign in, so that the server is usable before any token exists."""
+        return False
+
+    @property
+    def host_names(self) -> tuple[str, ...]:
+        """The host names that the app serves, which a self-signed certificate must cover."""
+        return ()
+
+
+_app_settings_names: list[str] = []
+
+
+def register_app_settings(names: Sequence[str]) -> None:
+    """Name the subclasses of ``AppSettings`` as ``module:class``. They are imported on first use."""
+    _app_settings_names[:] = names
+    app_tables.cache_clear()
+    settings_schema.cache_clear()
+
+
+@functools.cache
+def app_tables() -> dict[str, type[AppSettings]]:
+    """Return the registered classes of the apps' settings, by the name of their table."""
+    return {table.TABLE: table for table in map(pkgutil.resolve_name, _app_settings_names)}
+
+
+def list_app_settings(settings: Settings) -> list[AppSettings]:
+    """Return the values of each registered table."""
+    return [table.of(settings) for table in app_tables().values()]
+
+
+@functools.cache
+def settings_schema() -> type[msgspec.Struct]:
+    """Return the struct of a configuration file: ``Settings``, and a field per table of an app."""
+    fields = [(name, table, table()) for name, table in app_tables().items()]
+    return msgspec.defstruct("SettingsFile", fields, bases=(Settings,), kw_only=True)
+
+
+def find_size_unit(group: str, name: str) -> str | None:
+    """Return a setting's unit for ``units.parse_size``, or None if the setting is not a size."""
+    if table := app_tables().get(group):
+        return "" if name in table.IN_BYTES else None
+    return _SIZE_UNITS.get((group, name))
+
+
+def is_duration(group: str, name: str) -> bool:
+    """Return whether a setting is a number of seconds."""
+    table = app_tables().get(group)
+    return name in (table.IN_SECONDS if table else _SETTINGS_IN_SECONDS.get(group, ()))
+
+
+def _lift_app_tables(layer: Mapping[str, Any]) -> dict[str, Any]:
+    """Return a layer in which each registered app's settings are in its own top-level table.
+
+    ``dump`` writes them under ``apps``, so that a helper process that knows no apps can pass them on.
+    """
+    lifted = copy.deepcopy(dict(layer))
+    moved: dict[str, Any] = {}
+    for name, table in app_tables().items():
+        dumped = lifted.get("apps")
+        if isinstance(dumped, dict) and name in dumped:
+            moved[name] = dumped.pop(name)
+        former = lifted.get(table.FORMER_TABLE)
+        for field in table.__struct_fields__:
+            if isinstance(former, dict) and field in former:
+                _merge(moved, {name: {field: former.pop(field)}})
+    _merge(moved, lifted)
+    return moved
 
 
 def load(path: Path | None, env: Mapping[str, str], overrides: Mapping[str, Any]) -> Settings:
@@ -644,9 +606,13 @@ def load(path: Path | None, env: Mapping[str, str], overrides: Mapping[str, Any]
         layers.insert(0, (str(path), _read_file(path)))
     values: dict[str, Any] = {}
     for source, given in layers:
-        layer = _parse_quantities(source, given)
+        layer = _parse_quantities(source, _lift_app_tables(given))
         _check_layer(source, layer)
         _merge(values, layer)
+    for name, table in app_tables().items():
+        app_values = values.pop(name, {})
+        if msgspec.convert(app_values, table, strict=False) != table():
+            values.setdefault("apps", {})[name] = app_values
     if "caps" in values:  # unset caps must default to DEFAULT_MAX_LIMITS, not to those of Limits
         values["caps"] = msgspec.structs.asdict(DEFAULT_MAX_LIMITS) | values["caps"]
     if "policy" in values:  # an unset jitter must default to DEFAULT_POLICY's
@@ -695,8 +661,8 @@ def load(path: Path | None, env: Mapping[str, str], overrides: Mapping[str, Any]
     _check_node(settings.node)
     _check_etcd(settings.etcd)
     _check_toolchains(settings.executor.languages)
-    _check_pools(settings)
-    _check_single_sign_on(settings)
+    for app in list_app_settings(settings):
+        app.check(settings)
     return settings
 
 
@@ -715,105 +681,14 @@ def _derive(settings: Settings, given: Mapping[str, Any]) -> Settings:
     return replace(settings, judicator=judicator, executor=executor, caps=caps, policy=policy)
 
 
-SCALER_MODULES = {
-    "local": "",
-    "kubernetes": "kubernetes",
-    "swarm": "docker",
-    "slurm": "",
-    "none": "",
-}
-"""Maps each scaler to the Python module that it requires, if any."""
-SLURM_STOP_SECONDS = 30.0
-"""The time that a Slurm job needs after ``executor.drain`` to deliver its results and exit."""
-_SLURM_SIGNAL_LEAD_SECONDS = 60.0
-"""Slurm may signal a job this much earlier than it was asked to; see --signal in sbatch(1)."""
-_MAX_SLURM_WARNING_SECONDS = 65_535
-
-
-def _check_pools(settings: Settings) -> None:
-    names = [pool.name for pool in settings.scaling.pools]
-    for pool in settings.scaling.pools:
-        problem = _pool_problem(pool, in_cluster=bool(settings.node.role))
-        problem = problem or _slurm_problem(pool, settings.executor.drain)
-        if names.count(pool.name) > 1:
-            problem = "there are two of that name"
-        if problem:
-            raise config_error(f"scaling.pools, {pool.name!r}: {problem}.")
-
-
-def _pool_problem(pool: PoolSettings, *, in_cluster: bool) -> str:
-    """Describe what is wrong with a pool's settings, or return an empty string."""
-    if not _POOL_NAME_PATTERN.fullmatch(pool.name):
-        return "name must be at most 40 lowercase letters, digits and -, and begin with a letter"
-    if pool.scaler not in SCALER_MODULES:
-        return f"scaler must be one of {', '.join(SCALER_MODULES)}"
-    if not 0 <= pool.minimum <= pool.maximum:
-        return "minimum must lie between 0 and maximum"
-    if pool.cooldown < 0 or pool.startup_timeout < 0 or pool.slots < 0:
-        return "cooldown, startup_timeout and slots must not be negative"
-    if pool.tasks_per_slot < 1:
-        return "tasks_per_slot must be at least 1"
-    if pool.target and not (
-        pool.scaler in _ORCHESTRATOR_SCALERS and _SCALER_TARGET_PATTERN.fullmatch(pool.target)
-    ):
-        return (
-            "target is a Deployment or service, as NAME or NAMESPACE/NAME, for kubernetes or swarm"
-        )
-    if in_cluster and pool.scaler == "local":
-        return (
-            "the scaler local is for a single-machine server (accord up). In a cluster, start more "
-            "nodes or choose another scaler"
-        )
-    if (
-        SCALER_MODULES[pool.scaler]
-        and importlib.util.find_spec(SCALER_MODULES[pool.scaler]) is None
-    ):
-        return f"its scaler needs a client. Install it: pip install 'accord[{pool.scaler}]'"
-    return ""
-
-
-def _slurm_problem(pool: PoolSettings, drain: float) -> str:
-    """Describe what is wrong with a pool's Slurm settings, or return an empty string."""
-    if pool.scaler != "slurm":
-        defaults = PoolSettings(name=pool.name)
-        fields = ("partition", "account", "time_limit", "sbatch_options")
-        changed = [name for name in fields if getattr(pool, name) != getattr(defaults, name)]
-        return f'{changed[0]} is for scaler = "slurm"' if changed else ""
-    if not all(option.startswith("-") for option in pool.sbatch_options):
-        return 'each of sbatch_options must be one option with its value, such as "--mem=16G"'
-    if drain + SLURM_STOP_SECONDS > _MAX_SLURM_WARNING_SECONDS:
-        return "Slurm warns a job at most 18 hours before its end. Lower executor.drain"
-    stop_seconds = drain + SLURM_STOP_SECONDS + _SLURM_SIGNAL_LEAD_SECONDS
-    if not stop_seconds < pool.time_limit < math.inf:
-        return (
-            f"time_limit is in seconds, and must exceed {stop_seconds:g}, because a job starts to drain up "
-            "to that long before its end. Raise it, or lower executor.drain"
-        )
-    return ""
-
-
 def check_single_machine(settings: Settings) -> None:
     """Raise Invalid if a single-machine server's executors could not reach it, or it could have none."""
-    if not (settings.executor.embedded or settings.judicator.join or settings.scaling.pools):
+    if not (settings.executor.embedded or settings.judicator.join or settings.has_executor_pools):
         raise config_error(
             "Without an executor of its own, this server could run nothing. Add --join or a pool."
         )
-    for pool in settings.scaling.pools:
-        if pool.scaler == "slurm" and not settings.judicator.join:
-            raise config_error(
-                f"scaling.pools, {pool.name!r}: Slurm jobs join this server from other machines. Start "
-                "it with accord up --join."
-            )
-        if pool.scaler in _ORCHESTRATOR_SCALERS:
-            raise config_error(
-                f"scaling.pools, {pool.name!r}: the scaler {pool.scaler} is for a cluster: no other machine "
-                "reaches the judicator of accord up. Start judicators with accord node, or choose the scaler "
-                "local."
-            )
-
-
-_ORCHESTRATOR_SCALERS = ("kubernetes", "swarm")
-"""The scalers that take a ``target``."""
+    for app in list_app_settings(settings):
+        app.check_single_machine(settings)
 
 
 def _check_toolchains(toolchains: Sequence[ToolchainSettings]) -> None:
@@ -852,44 +727,6 @@ def _check_etcd(etcd: EtcdSettings) -> None:
         )
     if etcd.initial_size and not etcd.discover:
         raise config_error("etcd.initial_size needs etcd.discover.")
-
-
-def _check_single_sign_on(settings: Settings) -> None:
-    oidc = settings.oidc
-    platforms = settings.lti.platforms
-    if oidc != OidcSettings() and not (oidc.issuer and oidc.client_id):
-        raise config_error("The settings of oidc need both oidc.issuer and oidc.client_id.")
-    if len({(platform.issuer, platform.client_id) for platform in platforms}) < len(platforms):
-        raise config_error(
-            "lti.platforms has an issuer and client_id twice. Merge the deployments."
-        )
-    urls = [("oidc.issuer", oidc.issuer)] if oidc.issuer else []
-    for platform in platforms:
-        fields = ("auth_url", "token_url", "keys_url")
-        urls += [(f"lti.platforms.{field}", getattr(platform, field)) for field in fields]
-    if urls and settings.node.role in ("", "gateway"):
-        urls.append(("gateway.external_url", settings.gateway.external_url))
-    for name, url in urls:
-        if not is_secure_url(url):
-            raise config_error(
-                f"For single sign-on, {name} must be a URL that starts with https://."
-            )
-
-
-def is_secure_url(url: str) -> bool:
-    """Return whether a URL uses HTTPS, or HTTP without leaving this machine.
-
-    >>> [is_secure_url(u) for u in ("https://a.org", "http://localhost:1", "http://a.org", "javascript:x")]
-    [True, True, False, False]
-    """
-    try:
-        parts = urlsplit(url)
-    except ValueError:
-        return False
-    host = parts.hostname or ""
-    return bool(host) and (
-        parts.scheme == "https" or (parts.scheme == "http" and is_loopback(host))
-    )
 
 
 @functools.lru_cache(maxsize=64)  # called for every HTTP request
@@ -1021,12 +858,13 @@ def _parse_quantities(source: str, value: Any, path: tuple[str, ...] = ()) -> An
         return [_parse_quantities(source, item, path) for item in value]
     if not isinstance(value, str) or len(path) < 2:
         return value
-    setting = (path[-2], path[-1])
+    group = path[0]
+    name = ".".join(path[1:])
     try:
-        if setting in SIZE_UNITS:
-            return units.parse_size(value, SIZE_UNITS[setting])
-        if setting in DURATION_UNITS:
-            return units.parse_duration(value, DURATION_UNITS[setting])
+        if (unit := find_size_unit(group, name)) is not None:
+            return units.parse_size(value, unit)
+        if is_duration(group, name):
+            return units.parse_duration(value, "s")
     except ValueError as error:
         raise config_error(f"{'.'.join(path)} in {source}: {error}") from error
     return value
@@ -1034,12 +872,12 @@ def _parse_quantities(source: str, value: Any, path: tuple[str, ...] = ()) -> An
 
 def _check_layer(source: str, layer: Mapping[str, Any]) -> None:
     """Raise Invalid if a setting is unknown or has an invalid value. All settings are optional."""
-    unknown = _find_unknown_setting(layer, Settings)
+    unknown = _find_unknown_setting(layer, settings_schema())
     if unknown:
         advice = "Remove it, or find the right name in docs/reference/configuration.md."
         raise config_error(f"There is no setting {unknown}, which is in {source}. {advice}")
     try:
-        msgspec.convert(layer, Settings, strict=False)
+        msgspec.convert(layer, settings_schema(), strict=False)
     except msgspec.ValidationError as error:
         raise config_error(f"The configuration in {source} is not valid: {error}.") from error
 
@@ -1071,7 +909,7 @@ def _is_group(type_: Any) -> bool:
 
 def _from_env(env: Mapping[str, str]) -> dict[str, Any]:
     values: dict[str, Any] = {}
-    for field in msgspec.structs.fields(Settings):
+    for field in msgspec.structs.fields(settings_schema()):
         prefix = f"ACCORD_{field.name.upper()}"
         if not _is_group(field.type):
             if prefix in env:

@@ -7,9 +7,10 @@ from functools import partial
 
 from accord.apps.autoscale import judicator_extension as autoscale
 from accord.apps.autoscale.interface import Scaler
+from accord.apps.autoscale.settings import PoolSettings
 from accord.apps.problems import judicator_extension as problems
 from accord.apps.workspaces.judicator import extension as workspaces
-from accord.config import PoolSettings, Settings
+from accord.config import Settings
 from accord.judicator.extension import ExtensionFactory
 
 

@@ -6,7 +6,8 @@ from pathlib import Path
 from typing import Any
 
 from accord.apps.autoscale.interface import Scaler
-from accord.config import JudicatorSettings, PoolSettings
+from accord.apps.autoscale.settings import PoolSettings
+from accord.config import JudicatorSettings
 from accord.core.lifecycle.status import Status
 from accord.core.model.ids import ExecutorName
 from accord.core.model.policy import Policy

@@ -28,7 +28,7 @@ from lti1p3platform.score import UpdateScoreStatus
 from lti1p3platform.service_connector import AssignmentsGradesService, NamesRoleProvisioningService
 from werkzeug.serving import WSGIRequestHandler, make_server
 
-from accord.config import PlatformSettings
+from accord.apps.sign_in.settings import PlatformSettings
 
 ROLE = "http://purl.imsglobal.org/vocab/lis/v2/membership#"
 CLIENT_ID, DEPLOYMENT = "accord-tool", "7"

@@ -17,10 +17,11 @@ from werkzeug.routing import Rule
 from werkzeug.test import TestResponse
 from werkzeug.wsgi import ClosingIterator
 
+from accord.apps.autoscale.settings import PoolSettings
 from accord.apps.problems.client import ProblemStub
 from accord.apps.problems.model.course import CourseChange
 from accord.clock import SystemClock, SystemIds
-from accord.config import GatewaySettings, PoolSettings, SandboxSettings, Settings
+from accord.config import GatewaySettings, SandboxSettings, Settings
 from accord.core.model.ids import ExecutorName, RegistrationId, TaskId, TokenId, UserName
 from accord.core.model.replica import Phase
 from accord.core.model.result import Failure, Result

@@ -7,14 +7,17 @@ import re
 import msgspec
 import pytest
 
+from accord.apps.autoscale.settings import ScalingSettings
+from accord.apps.problems.settings import CourseSettings
+from accord.apps.workspaces.settings import WorkspaceSettings
 from accord.cli.settings import iter_settings
 from accord.config import (
     DEFAULT_POLICY,
-    DURATION_UNITS,
     INTERNAL_FIELDS,
-    SIZE_UNITS,
     check_single_machine,
     dump,
+    find_size_unit,
+    is_duration,
     load,
 )
 from accord.core.model.errors import Invalid
@@ -248,7 +251,10 @@ def test_sizes_and_times_take_units_in_every_source(file):
     path = file('[policy]\ndelete_delay = "7d"\n[[scaling.pools]]\nname = "a"\ncooldown = "2m"')
     env = {"ACCORD_MONGODB_CACHE": "512M", "ACCORD_EXECUTOR_DRAIN": "12h"}
     settings = load(path, env, {"caps": {"memory": "256M", "disk": "8192", "wall": "1.5h"}})
-    assert (settings.policy.delete_delay, settings.scaling.pools[0].cooldown) == (7 * 86400, 120)
+    assert (settings.policy.delete_delay, ScalingSettings.of(settings).pools[0].cooldown) == (
+        7 * 86400,
+        120,
+    )
     assert (settings.mongodb.cache, settings.executor.drain) == (0.5, 12 * 3600)
     assert (settings.caps.memory, settings.caps.disk, settings.caps.wall) == (256 << 20, 8192, 5400)
 
@@ -272,7 +278,8 @@ def test_every_setting_that_is_a_size_or_a_time_takes_units():
         if setting.value_type in (int, float)
         and re.search(r"(?i)\b(bytes|GiB|seconds|days|this (time|long))\b", setting.description)
     }
-    declared = {key for key in SIZE_UNITS | DURATION_UNITS if key[0] != "pools"}
+    keys = [(setting.group, setting.name) for setting in iter_settings()]
+    declared = {key for key in keys if is_duration(*key) or find_size_unit(*key) is not None}
     assert described == declared
 
 
@@ -282,3 +289,15 @@ def test_webhooks_need_a_valid_secret(secret):
     with pytest.raises(Invalid, match="webhook_secret"):
         load(None, {}, {"judicator": judicator})
     load(None, {}, {"judicator": judicator | {"webhook_secret": "whsec_" + "A" * 43 + "="}})
+
+
+def test_the_settings_of_an_app_survive_a_dump_and_can_be_overridden(tmp_path):
+    path = tmp_path / "node.json"
+    path.write_text(dump(load(None, {"ACCORD_WORKSPACES_DISK_BYTES": "1G"}, {})))
+    settings = WorkspaceSettings.of(load(path, {}, {"workspaces": {"idle_seconds": "2m"}}))
+    assert (settings.disk_bytes, settings.idle_seconds) == (1 << 30, 120)
+
+
+def test_a_setting_that_moved_to_an_app_is_accepted_in_its_former_table():
+    settings = load(None, {}, {"judicator": {"max_users_per_teacher": 7}})
+    assert CourseSettings.of(settings).max_users_per_teacher == 7

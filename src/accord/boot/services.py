@@ -201,7 +201,7 @@ def embedded_services(
     """Return the judicator, executor and gateway services in start order. Raises Invalid for bad settings."""
     check_single_machine(settings)
     judicator_spec = judicator_service(layout, judicator)
-    if settings.scaling.pools:  # the judicator first stops the pools' executors
+    if settings.has_executor_pools:  # the judicator first stops the pools' executors
         stop_timeout = (
             judicator_spec.stop_timeout + settings.executor.drain + 2 * POOL_SHUTDOWN_GRACE_SECONDS
         )

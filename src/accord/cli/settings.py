@@ -47,16 +47,16 @@ class Setting(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def setting_groups() -> dict[str, type[msgspec.Struct]]:
-    fields = msgspec.structs.fields(config.Settings)
+    fields = msgspec.structs.fields(config.settings_schema())
     return {f.name: f.type for f in fields if isinstance(f.default, msgspec.Struct)}
 
 
 def iter_settings(group_names: Sequence[str] | None = None) -> Iterator[Setting]:
     """Yield the settings of the given groups, or all settings, top-level ones first."""
     all_groups = setting_groups()
-    defaults = config.Settings()
+    defaults = config.settings_schema()()
     if group_names is None:
-        yield from _settings_in_group("", defaults, exclude=all_groups)
+        yield from _settings_in_group("", config.Settings(), exclude={*all_groups, "apps"})
     for group in all_groups if group_names is None else group_names:
         internal = config.INTERNAL_FIELDS.get(group, ())
         yield from _settings_in_group(group, getattr(defaults, group), exclude=internal)
@@ -92,9 +92,13 @@ def run_with_setting_options(
     has one section per group. The options are built on demand, so that other commands start faster.
     If ``common`` names options, ``--help`` describes only those.
     """
+    # A role has the name of its main group, so the apps that extend the role follow from the groups.
+    app_groups = [
+        name for name, table in config.app_tables().items() if set(table.ROLES) & set(group_names)
+    ]
     exposed = [
         setting
-        for setting in iter_settings(group_names)
+        for setting in iter_settings([*group_names, *app_groups])
         if (setting.group, setting.name) != ("node", "role")
     ]
     by_parameter = {f"{setting.group}__{setting.name}": setting for setting in exposed}
@@ -148,9 +152,9 @@ def _option_parameter(name: str, setting: Setting) -> inspect.Parameter:
 
 
 def _metavar_of(setting: Setting) -> str:
-    if (setting.group, setting.name) in config.SIZE_UNITS:
+    if config.find_size_unit(setting.group, setting.name) is not None:
         return "SIZE"
-    if (setting.group, setting.name) in config.DURATION_UNITS:
+    if config.is_duration(setting.group, setting.name):
         return "TIME"
     return _METAVARS.get(setting.value_type, "LIST")
 

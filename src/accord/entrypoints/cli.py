@@ -18,6 +18,7 @@ from accord.cli.flags import PlainFlagsCommand, PlainFlagsGroup
 from accord.cli.server_extra import has_server_extra, server_extra_hint
 from accord.cli.settings import ALLOW_EXTRA_OPTIONS, ALLOW_EXTRA_OPTIONS_NO_HELP
 from accord.cli.short_help import with_short_help
+from accord.entrypoints import settings as app_settings
 
 
 class Command(NamedTuple):
@@ -156,6 +157,7 @@ def build_app(only: str | None = None) -> typer.Typer:
     """Build the Typer app with just the command ``only``, or with all commands if there is no such
     command.
     """
+    app_settings.register()
     app = typer.Typer(
         name="accord",
         help="Accord compiles and runs programs in sandboxes, on one machine or on many.",

@@ -38,6 +38,7 @@ def application() -> Any:
     from accord import logs, syscalls
     from accord.clock import BackgroundLoop, SystemClock, SystemIds
     from accord.config import debug_service_settings, load
+    from accord.entrypoints import settings as app_settings
     from accord.entrypoints.gateway_apps import APPS
     from accord.gateway.app import PortRouter, make_app
     from accord.gateway.http.auth import needs_tokens
@@ -56,6 +57,7 @@ def application() -> Any:
 
     syscalls.keep_freed_buffers()
     sys.setswitchinterval(_GIL_SWITCH_INTERVAL_SECONDS)
+    app_settings.register()
     settings = load(Path(os.environ[CONFIG_ENV_VAR]), {}, {})
     logs.configure("gateway", settings.log_level)
     threading.excepthook = logs.exit_on_thread_error  # uWSGI starts a new worker

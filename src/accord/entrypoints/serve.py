@@ -24,6 +24,7 @@ from accord.boot.services import SERVICE_NAMES
 from accord.boot.signals import ShutdownSignalHandler
 from accord.config import GatewaySettings, Settings, load
 from accord.core.model.errors import AccordError, Unavailable
+from accord.entrypoints import settings as app_settings
 
 EXIT_CANNOT_START = 78
 """EX_CONFIG in sysexits.h: the configuration or the machine is at fault."""
@@ -40,6 +41,7 @@ _FDS_PER_CONNECTION = 4
 
 def serve(argv: list[str]) -> int:
     """Run one service until SIGTERM, and return its exit code."""
+    app_settings.register()
     parser = argparse.ArgumentParser(prog="accord serve")
     parser.add_argument("service", choices=(*SERVICE_NAMES, "proxy", "node"))
     parser.add_argument("--config", type=Path, required=True)

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import psutil
 
-from accord.config import Settings, config_error
+from accord.config import Settings, config_error, list_app_settings
 from accord.tls.authority import browser_fingerprint, generate_website_certificate, validity_period
 from accord.tls.credentials import Credentials, website_files
 
@@ -23,9 +23,9 @@ def ensure_certificate(settings: Settings, now: float) -> None:
     """
     certificate, key = website_files(settings)
     if not settings.gateway.certificate and not _is_fresh(certificate, now):
-        wildcards = [f"*.{domain}" for domain in (settings.workspaces.domain,) if domain]
+        app_hosts = [name for app in list_app_settings(settings) for name in app.host_names]
         pem = generate_website_certificate(
-            [platform.node(), *wildcards, *_local_ip_addresses()], now
+            [platform.node(), *app_hosts, *_local_ip_addresses()], now
         )
         Credentials(certificate.parent).install({certificate: pem})
     try:

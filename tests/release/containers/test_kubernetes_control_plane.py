@@ -14,8 +14,8 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from kubernetes import client
 
 from accord.apps.autoscale.scalers.kubernetes import KubernetesScaler
+from accord.apps.autoscale.settings import PoolSettings
 from accord.cli.admin.launcher import find_free_ports
-from accord.config import PoolSettings
 from accord.core.model.errors import Invalid
 from accord.core.model.ids import ExecutorName
 from tests.support.conda_programs import install_for_tests

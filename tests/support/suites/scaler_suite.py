@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from accord.apps.autoscale.interface import Scaler
-from accord.config import PoolSettings
+from accord.apps.autoscale.settings import PoolSettings
 from accord.core.model.ids import ExecutorName
 
 POOL = PoolSettings(name="lab", maximum=8)

@@ -21,10 +21,12 @@ from thrift.Thrift import TType
 
 from accord.apps.autoscale.handler import PoolHandler
 from accord.apps.autoscale.planner import PoolRecord
+from accord.apps.autoscale.settings import PoolSettings
 from accord.apps.lti import judicator_extension as lti
 from accord.apps.oidc import judicator_extension as oidc
+from accord.apps.sign_in.settings import LtiSettings, OidcSettings, PlatformSettings
 from accord.clock import SystemClock, SystemIds
-from accord.config import LtiSettings, OidcSettings, PlatformSettings, PoolSettings, Settings
+from accord.config import Settings
 from accord.core.cluster.join_token import JoinToken
 from accord.core.model.errors import NameTaken
 from accord.judicator.service import JudicatorService
@@ -69,19 +71,23 @@ TASK = {
 LAB = PoolSettings(name="lab", scaler="none", maximum=4)
 NOWHERE = "http://127.0.0.1:1"
 SIGN_IN = Settings(
-    oidc=OidcSettings(issuer=NOWHERE, client_id="accord"),
-    lti=LtiSettings(
-        platforms=(
-            PlatformSettings(
-                issuer=NOWHERE,
-                client_id="accord",
-                deployments=("1",),
-                auth_url=NOWHERE,
-                token_url=NOWHERE,
-                keys_url=NOWHERE,
+    apps=msgspec.to_builtins(
+        {
+            "oidc": OidcSettings(issuer=NOWHERE, client_id="accord"),
+            "lti": LtiSettings(
+                platforms=(
+                    PlatformSettings(
+                        issuer=NOWHERE,
+                        client_id="accord",
+                        deployments=("1",),
+                        auth_url=NOWHERE,
+                        token_url=NOWHERE,
+                        keys_url=NOWHERE,
+                    ),
+                )
             ),
-        )
-    ),
+        }
+    )
 )
 _numbers = itertools.count()
 

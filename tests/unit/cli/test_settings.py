@@ -11,7 +11,7 @@ from accord.boot.services import with_node_defaults
 from accord.cli import settings
 from accord.cli.admin.node import _SETTING_GROUPS_BY_ROLE
 from accord.cli.admin.up import _apply_join_settings
-from accord.config import JudicatorSettings, NodeSettings, Settings, load
+from accord.config import JudicatorSettings, NodeSettings, Settings, app_tables, load
 from accord.core.model.errors import Invalid
 from tests.support.paths import ROOT
 
@@ -38,9 +38,9 @@ def test_every_setting_has_a_meaning():
 
 
 def test_every_setting_of_a_service_is_an_option_of_some_role():
-    assert {group for groups in _SETTING_GROUPS_BY_ROLE.values() for group in groups} == {
-        setting.group for setting in settings.iter_settings() if setting.group
-    }
+    offered = {group for groups in _SETTING_GROUPS_BY_ROLE.values() for group in groups}
+    offered |= {name for name, table in app_tables().items() if offered & set(table.ROLES)}
+    assert offered == {setting.group for setting in settings.iter_settings() if setting.group}
 
 
 def test_options_and_variables_say_the_same():

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from accord.config import PoolSettings
+from accord.apps.autoscale.settings import PoolSettings
 from accord.core.model.result import ErrorClass, Failure, inline_content
 from accord.core.model.user import Role
 from tests.support.builders import make_result

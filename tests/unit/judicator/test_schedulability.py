@@ -4,7 +4,7 @@ import pytest
 
 from accord.apps.autoscale.handler import PoolHandler
 from accord.apps.autoscale.planner import PoolRecord
-from accord.config import PoolSettings
+from accord.apps.autoscale.settings import PoolSettings
 from accord.core.model.spec import Dependency, Redundancy, Requirements
 from accord.core.scheduling.executor import update_languages
 from accord.judicator.handlers.schedulability import (

@@ -8,7 +8,7 @@ from pydantic import BaseModel, Field
 
 from accord.apps.autoscale.client import pool_client
 from accord.apps.autoscale.planner import PoolRecord, ScalingDecision
-from accord.config import PoolSettings
+from accord.apps.autoscale.settings import PoolSettings
 from accord.core.model.errors import NotFound
 from accord.core.model.user import Role
 from accord.gateway.api.cluster import redact_requirements

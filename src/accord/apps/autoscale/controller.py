@@ -21,7 +21,7 @@ from accord.apps.autoscale.planner import (
     ScalingTimers,
     plan_pool,
 )
-from accord.config import PoolSettings
+from accord.apps.autoscale.settings import PoolSettings
 from accord.core.model.errors import AccordError
 from accord.core.model.ids import ExecutorName, id_prefix_at
 from accord.core.model.replica import ComparisonState, ReplicaState

@@ -8,7 +8,7 @@ import msgspec
 
 from accord.apps.autoscale.interface import PoolCalls
 from accord.apps.autoscale.planner import PoolRecord, Pools, forecast
-from accord.config import PoolSettings
+from accord.apps.autoscale.settings import PoolSettings
 from accord.core.model.errors import Invalid, NotFound
 from accord.core.model.serialization import Decoder, encode
 from accord.core.scheduling.matching import RequirementClass

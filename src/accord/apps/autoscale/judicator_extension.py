@@ -8,8 +8,9 @@ from functools import partial
 from accord.apps.autoscale.controller import AutoscaleJob
 from accord.apps.autoscale.handler import PoolHandler
 from accord.apps.autoscale.interface import Scaler
+from accord.apps.autoscale.settings import PoolSettings, ScalingSettings
 from accord.clock import SystemClock, SystemIds
-from accord.config import PoolSettings, Settings
+from accord.config import Settings
 from accord.judicator.extension import JudicatorExtension, Kernel
 from accord.judicator.handlers.executors import ExecutorAdminHandler
 
@@ -19,7 +20,7 @@ _root_helpers: dict[str, Scaler] = {}
 
 def start_root_helpers(settings: Settings) -> None:
     """Start a root process for each local pool. Call it before the judicator gives up root."""
-    for pool in settings.scaling.pools:
+    for pool in ScalingSettings.of(settings).pools:
         if pool.scaler == "local":
             from accord.apps.autoscale.scalers.root_helper import RootHelperScaler
 
@@ -28,7 +29,7 @@ def start_root_helpers(settings: Settings) -> None:
 
 def extend(settings: Settings, kernel: Kernel) -> JudicatorExtension:
     """Build the extension for the configured pools. Raises Invalid if a scaler is misconfigured."""
-    pools = settings.scaling.pools
+    pools = ScalingSettings.of(settings).pools
     scalers = {pool.name: scaler for pool in pools if (scaler := _create_scaler(pool, settings))}
     return extend_with_scalers(pools, scalers, kernel)
 

@@ -14,7 +14,7 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 
 import msgspec
 
-from accord.config import PoolSettings
+from accord.apps.autoscale.settings import PoolSettings
 from accord.core.model.ids import ExecutorName, RegistrationId
 from accord.core.scheduling.executor import Executor, ExecutorInfo, ExecutorState, Isolation
 from accord.core.scheduling.matching import (

@@ -13,7 +13,7 @@ import msgspec
 
 from accord.apps.lti.messages import GradeEndpoint, Launch
 from accord.apps.problems.public import CourseDirectory, CourseSummary, Grade
-from accord.config import PlatformSettings
+from accord.apps.sign_in.settings import PlatformSettings
 from accord.core.model.ids import UserName
 from accord.core.model.serialization import Decoder, encode
 from accord.core.model.user import hash_token

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from accord.apps.lti import connection_pages, launch_pages
+from accord.apps.sign_in.settings import LtiSettings
 from accord.core.model.user import Role
 from accord.gateway.extension import GatewayExtension, MenuItem
 
 LTI = GatewayExtension(
-    is_enabled=lambda settings: bool(settings.lti.platforms),
+    is_enabled=lambda settings: bool(LtiSettings.of(settings).platforms),
     pages=[connection_pages.blueprint],
     public_pages=[launch_pages.blueprint],
     menu=[

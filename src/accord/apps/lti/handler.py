@@ -37,8 +37,8 @@ from accord.apps.lti.platforms import Platforms
 from accord.apps.problems.public import AssignmentSummary, CourseDirectory
 from accord.apps.sign_in.id_tokens import IdTokenVerifier, limit_concurrency, refusal
 from accord.apps.sign_in.identities import STUDENT, TEACHER, Identities
+from accord.apps.sign_in.settings import PlatformSettings, is_secure_url
 from accord.apps.sign_in.single_use import SingleUseValues
-from accord.config import PlatformSettings, is_secure_url
 from accord.core.model.errors import Forbidden, NotFound
 from accord.core.model.ids import UserName
 from accord.core.model.serialization import Decoder, encode

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 from accord.apps.problems.public import CourseDirectory
+from accord.apps.sign_in.settings import LtiSettings
 from accord.config import Settings
 from accord.judicator.extension import JudicatorExtension, Kernel
 
 
 def extend(settings: Settings, kernel: Kernel) -> JudicatorExtension:
     """Build the extension. It is empty without platforms."""
-    if not settings.lti.platforms:
+    if not LtiSettings.of(settings).platforms:
         return JudicatorExtension()
     # Imported here because their libraries are slow to import.
     from accord.apps.lti.connections import ConnectionStore
@@ -20,8 +21,10 @@ def extend(settings: Settings, kernel: Kernel) -> JudicatorExtension:
 
     courses = CourseDirectory(settings, kernel)
     connections = ConnectionStore(kernel, courses)
-    platforms = Platforms(settings.lti.platforms, kernel.context.store)
-    handler = LtiHandler(settings.lti.platforms, kernel, courses, connections, platforms)
+    platforms = Platforms(LtiSettings.of(settings).platforms, kernel.context.store)
+    handler = LtiHandler(
+        LtiSettings.of(settings).platforms, kernel, courses, connections, platforms
+    )
     return JudicatorExtension(
         handlers=[handler],
         check_token=handler.instructors.check_token,

@@ -13,7 +13,7 @@ from werkzeug.wrappers import Response as BaseResponse
 
 from accord.apps.lti.client import lti_client
 from accord.apps.lti.interface import derive_nonce
-from accord.config import PlatformSettings
+from accord.apps.sign_in.settings import LtiSettings, PlatformSettings
 from accord.core.model.errors import AccordError, Forbidden, Invalid
 from accord.core.model.user import hash_token
 from accord.gateway.http.auth import current_services
@@ -129,7 +129,7 @@ def _render(template: str, **values: object) -> str:
 def _find_platform(issuer: str, client_id: str | None) -> PlatformSettings:
     matches = [
         platform
-        for platform in current_services().settings.lti.platforms
+        for platform in LtiSettings.of(current_services().settings).platforms
         if platform.issuer == issuer and client_id in (None, platform.client_id)
     ]
     if len(matches) != 1:

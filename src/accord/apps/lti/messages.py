@@ -10,7 +10,7 @@ import msgspec
 
 from accord.apps.sign_in.addresses import Person
 from accord.apps.sign_in.identities import STUDENT, TEACHER, Access
-from accord.config import PlatformSettings
+from accord.apps.sign_in.settings import PlatformSettings
 
 ASSIGNMENT_PARAMETER = "accord_assignment"
 """The custom parameter of a link that names its assignment."""

@@ -33,7 +33,7 @@ from accord.apps.lti.messages import (
 )
 from accord.apps.problems.public import AssignmentSummary
 from accord.apps.sign_in.http import open_session
-from accord.config import PlatformSettings
+from accord.apps.sign_in.settings import PlatformSettings
 from accord.core.model.errors import Invalid, Unavailable
 from accord.core.model.serialization import Decoder, encode
 from accord.judicator.state.versioned import update_value

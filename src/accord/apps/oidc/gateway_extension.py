@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from accord.apps.oidc import api, sign_in_pages, token_pages
+from accord.apps.sign_in.settings import OidcSettings
 from accord.gateway.extension import GatewayExtension, MenuItem
 
 OIDC = GatewayExtension(
-    is_enabled=lambda settings: bool(settings.oidc.issuer),
+    is_enabled=lambda settings: bool(OidcSettings.of(settings).issuer),
     public_pages=[sign_in_pages.blueprint],
     includes={"sign_in.html": "oidc_button.html"},
 )

@@ -18,8 +18,8 @@ from accord.apps.sign_in.addresses import Person
 from accord.apps.sign_in.http import SIGN_IN_TIMEOUT_SECONDS, fetch_json, open_session
 from accord.apps.sign_in.id_tokens import IdTokenVerifier, limit_concurrency, refusal
 from accord.apps.sign_in.identities import Access, Identities
+from accord.apps.sign_in.settings import OidcSettings, is_secure_url
 from accord.apps.sign_in.single_use import SingleUseValues
-from accord.config import OidcSettings, is_secure_url
 from accord.core.model.errors import Forbidden, Unavailable
 from accord.judicator.extension import Kernel
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from accord.apps.oidc.own_tokens import OwnTokenHandler
+from accord.apps.sign_in.settings import OidcSettings
 from accord.config import Settings
 from accord.judicator.extension import JudicatorExtension, Kernel
 
@@ -10,9 +11,9 @@ from accord.judicator.extension import JudicatorExtension, Kernel
 def extend(settings: Settings, kernel: Kernel) -> JudicatorExtension:
     """Build the extension."""
     own_tokens = OwnTokenHandler(kernel)
-    if not settings.oidc.issuer:
+    if not OidcSettings.of(settings).issuer:
         return JudicatorExtension(handlers=[own_tokens])
     from accord.apps.oidc.handler import SignInHandler  # its libraries are slow to import
 
-    sign_in = SignInHandler(settings.oidc, kernel, own_tokens)
+    sign_in = SignInHandler(OidcSettings.of(settings), kernel, own_tokens)
     return JudicatorExtension(handlers=[own_tokens, sign_in], leader_jobs=[sign_in.nonces])

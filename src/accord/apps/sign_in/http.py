@@ -9,7 +9,7 @@ import requests
 from requests.adapters import HTTPAdapter
 
 from accord import __version__
-from accord.config import is_secure_url
+from accord.apps.sign_in.settings import is_secure_url
 from accord.core.model.errors import Unavailable
 
 SIGN_IN_TIMEOUT_SECONDS = 4.0

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from accord.apps.workspaces.grants import Grant
 from accord.apps.workspaces.interface import GrantCalls
+from accord.apps.workspaces.settings import WorkspaceSettings
 from accord.core.model.errors import Forbidden
 from accord.core.model.user import Role, hash_token
 from accord.gateway.http.auth import (
@@ -28,7 +29,7 @@ def has_permission(services: Services, source: str) -> bool:
     if not token.student and not token.group:
         return True
     names = {"*", token.user, f"course:{token.group}" if token.group else token.user}
-    return not names.isdisjoint(services.settings.workspaces.students)
+    return not names.isdisjoint(WorkspaceSettings.of(services.settings).students)
 
 
 def get_request_source() -> str:

@@ -22,6 +22,7 @@ import msgspec
 import urllib3
 from werkzeug.datastructures import WWWAuthenticate
 
+from accord.apps.workspaces.settings import WorkspaceSettings
 from accord.config import is_loopback
 from accord.core.model.errors import Invalid
 from accord.core.model.ids import Digest, UserName
@@ -276,7 +277,9 @@ class Pull:
         self._user = user
         self._version = reference.version
         self._check_wanted = check_wanted
-        self._repository = _Repository(reference, services.settings.workspaces.registries)
+        self._repository = _Repository(
+            reference, WorkspaceSettings.of(services.settings).registries
+        )
         self._blobs: dict[str, Content] = {}
 
     def run(self, name: str, architecture: str) -> Image:

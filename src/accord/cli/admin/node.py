@@ -46,8 +46,8 @@ NODE_STOP_TIMEOUT_SECONDS = 120.0
 _DNS_POLL_INTERVAL_SECONDS = 0.5
 _SETTING_GROUPS_BY_ROLE = {
     "judicator": ("node", "etcd", "mongodb", *JUDICATOR_SETTING_GROUPS),
-    "executor": ("node", "executor", "sandbox", "workspaces"),
-    "gateway": ("node", "gateway", "oidc", "lti", "workspaces"),
+    "executor": ("node", "executor", "sandbox"),
+    "gateway": ("node", "gateway"),
 }
 _COMMON_OPTIONS_BY_ROLE = {
     "judicator": "--node-name --node-host --node-join --etcd-members --data --config",

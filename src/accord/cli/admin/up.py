@@ -32,16 +32,12 @@ JUDICATOR_SETTING_GROUPS = (
     "caps",
     "policy",
     "audits",
-    "scaling",
-    "oidc",
-    "lti",
 )
 STANDALONE_SETTING_GROUPS = (
     *JUDICATOR_SETTING_GROUPS,
     "executor",
     "sandbox",
     "gateway",
-    "workspaces",
 )
 
 

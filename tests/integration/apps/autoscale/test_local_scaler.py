@@ -10,9 +10,10 @@ import psutil
 import pytest
 
 from accord.apps.autoscale.scalers.local import LocalScaler
+from accord.apps.autoscale.settings import PoolSettings
 from accord.boot import pidfile
 from accord.clock import SystemClock, SystemIds
-from accord.config import PoolSettings, Settings
+from accord.config import Settings
 from tests.support.suites.scaler_suite import ScalerSuite
 
 

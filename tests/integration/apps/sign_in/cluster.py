@@ -12,6 +12,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
+import msgspec
 from joserfc import jws, jwt
 from joserfc.jwk import RSAKey
 from werkzeug.test import Client, TestResponse
@@ -50,7 +51,9 @@ class Cluster:
     def __init__(self, directory: Path, **groups: Any) -> None:
         self.clock = OffsetClock()
         self.store = MemoryStore(self.clock)
-        settings = Settings(gateway=GatewaySettings(external_url=URL), **groups)
+        settings = Settings(
+            gateway=GatewaySettings(external_url=URL), apps=msgspec.to_builtins(groups)
+        )
         blobs = MemoryBlobs(self.clock)
         self.sites = [
             Site(

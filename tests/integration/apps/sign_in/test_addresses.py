@@ -3,7 +3,7 @@
 import pytest
 
 from accord.apps.sign_in.addresses import Addresses
-from accord.config import LtiSettings, OidcSettings
+from accord.apps.sign_in.settings import LtiSettings, OidcSettings
 from tests.integration.apps.sign_in import test_lti, test_oidc
 from tests.integration.apps.sign_in.cluster import Cluster
 

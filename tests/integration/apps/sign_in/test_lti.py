@@ -17,7 +17,7 @@ from accord.apps.lti.instructors import ROLE_TTL_SECONDS
 from accord.apps.lti.passback import plan_deliveries, record_attempts
 from accord.apps.lti.rosters import SYNC_INTERVAL_SECONDS
 from accord.apps.problems.public import Grade
-from accord.config import LtiSettings
+from accord.apps.sign_in.settings import LtiSettings
 from accord.core.model.user import Role
 from tests.integration.apps.sign_in.cluster import BAD_TOKENS, URL, Browser, Cluster, login_of, sign
 from tests.integration.apps.sign_in.test_oidc import create_token

@@ -16,7 +16,7 @@ from werkzeug.test import TestResponse
 from accord.apps.oidc.interface import join_token_hash, split_token_hash
 from accord.apps.oidc.own_tokens import MAX_TOKENS_PER_USER
 from accord.apps.sign_in.identities import LOGIN_TTL_SECONDS
-from accord.config import OidcSettings
+from accord.apps.sign_in.settings import OidcSettings
 from accord.core.model.user import Role, hash_token
 from tests.integration.apps.sign_in.cluster import BAD_TOKENS, Browser, Cluster, login_of, sign
 from tests.support.lms import rsa_key, serve

@@ -18,8 +18,8 @@ from accord.apps.autoscale.scalers.kubernetes import (
     KubernetesScaler,
 )
 from accord.apps.autoscale.scalers.swarm import SwarmScaler
+from accord.apps.autoscale.settings import PoolSettings
 from accord.clock import SystemIds
-from accord.config import PoolSettings
 from accord.core.model.errors import Invalid, Unavailable
 from tests.release.containers.test_deploy import DEPLOY
 from tests.release.published import DOCKER, KUBERNETES, FakeApiServer, Operation, Response

@@ -12,10 +12,11 @@ import msgspec
 import pytest
 
 from accord.apps.autoscale.scalers.slurm import QUEUE_CACHE_SECONDS, SlurmScaler
+from accord.apps.autoscale.settings import PoolSettings
 from accord.cli.admin.launcher import find_free_ports
 from accord.client import Client
 from accord.clock import SystemIds
-from accord.config import NodeSettings, PoolSettings, Settings
+from accord.config import NodeSettings, Settings
 from accord.core.model.errors import Unavailable
 from tests.release.apps.autoscale.slurm import run_slurm
 from tests.support import images, unprivileged

@@ -10,7 +10,7 @@ import pytest
 from accord.apps.autoscale.client import PoolStub
 from accord.apps.autoscale.handler import PoolHandler
 from accord.apps.autoscale.planner import PoolRecord, RemovalPhase, ScalingDecision
-from accord.config import PoolSettings
+from accord.apps.autoscale.settings import PoolSettings
 from accord.core.model.ids import ExecutorName
 from accord.core.model.user import Role
 from tests.support.site import Site, open_site

@@ -13,7 +13,7 @@ from accord.apps.autoscale.client import PoolStub
 from accord.apps.autoscale.controller import MAX_COUNTED_QUEUES
 from accord.apps.autoscale.handler import PoolHandler
 from accord.apps.autoscale.planner import PoolRecord, ScalingDecision
-from accord.config import PoolSettings
+from accord.apps.autoscale.settings import PoolSettings
 from accord.core.model.errors import Invalid, NotFound, Unavailable
 from accord.core.model.ids import ExecutorName
 from accord.core.model.spec import Redundancy, Requirements

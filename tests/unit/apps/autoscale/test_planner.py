@@ -18,7 +18,7 @@ from accord.apps.autoscale.planner import (
     forecast,
     plan_pool,
 )
-from accord.config import PoolSettings
+from accord.apps.autoscale.settings import PoolSettings
 from accord.core.model.ids import ExecutorName, RegistrationId
 from accord.core.model.limits import MIB
 from accord.core.scheduling.executor import Executor, ExecutorInfo, ExecutorState, Isolation

@@ -10,8 +10,8 @@ from prometheus_client import generate_latest, values
 from prometheus_client.parser import text_string_to_metric_families
 
 from accord.apps.autoscale.planner import PoolRecord, Pools
+from accord.apps.autoscale.settings import PoolSettings
 from accord.apps.workspaces.model import Workspaces
-from accord.config import PoolSettings
 from accord.core.model.errors import Unavailable
 from accord.core.model.health import HealthProblem
 from accord.core.model.user import Role

@@ -14,7 +14,7 @@ from typing import Any
 import urllib3
 from kubernetes import client, config
 
-from accord.config import PoolSettings
+from accord.apps.autoscale.settings import PoolSettings
 from accord.core.model.errors import Invalid, Unavailable
 from accord.core.model.ids import ExecutorName
 

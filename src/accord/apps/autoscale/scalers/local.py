@@ -18,6 +18,7 @@ from pathlib import Path
 import msgspec
 
 from accord import logs
+from accord.apps.autoscale.settings import PoolSettings, ScalingSettings
 from accord.boot import pidfile, services
 from accord.boot.data_dir import DataLayout
 from accord.boot.errors import BootError
@@ -25,14 +26,7 @@ from accord.boot.signals import ShutdownSignalHandler
 from accord.boot.startup import read_failure_cause
 from accord.boot.supervisor import Supervisor
 from accord.clock import SystemClock
-from accord.config import (
-    PoolSettings,
-    ScalingSettings,
-    Settings,
-    dump,
-    load,
-    local_judicator_address,
-)
+from accord.config import Settings, dump, load, local_judicator_address
 from accord.core.model.errors import Unavailable
 from accord.core.model.failures import exponential_delay
 from accord.core.model.ids import ExecutorName
@@ -136,12 +130,11 @@ class LocalScaler:
         )
         judicator = _replace(base.judicator, socket=local_judicator_address(base))
         return _replace(
-            base,
+            ScalingSettings().apply_to(base),
             data=str(layout.root),
             node=_replace(base.node, name=layout.root.name),
             judicator=judicator,
             executor=executor,
-            scaling=ScalingSettings(),
         )
 
     def remove(self, names: Collection[ExecutorName]) -> None:

@@ -16,9 +16,10 @@ import msgspec
 
 from accord import logs
 from accord.apps.autoscale.scalers.local import LocalScaler
+from accord.apps.autoscale.settings import PoolSettings, ScalingSettings
 from accord.boot.data_dir import DataLayout
 from accord.clock import SystemClock, SystemIds
-from accord.config import PoolSettings, Settings, load
+from accord.config import Settings, load
 from accord.core.model.errors import Unavailable
 from accord.core.model.ids import ExecutorName
 
@@ -89,7 +90,7 @@ the executors: they outlive a judicator that crashes.
 
 def _serve(settings: Settings, pool_name: str) -> None:
     logs.configure("judicator", settings.log_level)
-    pool = next(pool for pool in settings.scaling.pools if pool.name == pool_name)
+    pool = next(pool for pool in ScalingSettings.of(settings).pools if pool.name == pool_name)
     scaler = LocalScaler(pool, settings, SystemClock(), SystemIds())
     for line in sys.stdin.buffer:
         if line == _CLOSE_LINE:

@@ -19,7 +19,8 @@ from typing import NamedTuple
 import msgspec
 
 from accord import logs
-from accord.config import SLURM_STOP_SECONDS, NodeSettings, PoolSettings, Settings, dump
+from accord.apps.autoscale.settings import SLURM_STOP_SECONDS, PoolSettings
+from accord.config import NodeSettings, Settings, dump
 from accord.core.model.errors import Unavailable
 from accord.core.model.failures import exponential_delay
 from accord.core.model.ids import ExecutorName

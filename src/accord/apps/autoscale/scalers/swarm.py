@@ -8,7 +8,7 @@ from typing import Any
 
 import docker
 
-from accord.config import PoolSettings
+from accord.apps.autoscale.settings import PoolSettings
 from accord.core.model.errors import Invalid, Unavailable
 from accord.core.model.ids import ExecutorName
 from accord.ports.clock import IdGenerator

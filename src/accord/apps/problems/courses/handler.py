@@ -35,6 +35,8 @@ from accord.apps.problems.model.roster import (
     merge_rosters,
     update_profile,
 )
+from accord.apps.problems.settings import CourseSettings
+from accord.apps.sign_in.settings import verifies_addresses
 from accord.config import Settings
 from accord.core.model import ids
 from accord.core.model.errors import AccordError, Invalid, NameTaken, NotFound
@@ -445,7 +447,7 @@ class CourseHandler(CourseCalls):
             if count > 0 and total > self._max_users_per_teacher:
                 raise Invalid(
                     f"The courses of {owner} can create {self._max_users_per_teacher:,} users, and this "
-                    f"would make {total:,}. Ask an administrator to raise judicator.max_users_per_teacher.",
+                    f"would make {total:,}. Ask an administrator to raise courses.max_users_per_teacher.",
                     field="students",
                 )
             return str(total).encode(), None
@@ -498,10 +500,9 @@ def make_course_handler(settings: Settings, kernel: Kernel) -> CourseHandler:
     return CourseHandler(
         kernel.context.store,
         kernel.ids,
-        settings.judicator.max_users_per_teacher,
+        CourseSettings.of(settings).max_users_per_teacher,
         kernel.context.storage.charge,
-        verifies_addresses=bool(settings.oidc.issuer)
-        or any(platform.trust_email for platform in settings.lti.platforms),
+        verifies_addresses=verifies_addresses(settings),
     )
 
 

@@ -37,6 +37,7 @@ from accord.apps.workspaces.model import (
 )
 from accord.apps.workspaces.protocol import Measure, Usage
 from accord.apps.workspaces.session import Session
+from accord.apps.workspaces.settings import WorkspaceSettings
 from accord.core.model.errors import AccordError, Invalid, NotDone, NotFound, NotSupported
 from accord.core.model.limits import MIB
 from accord.core.model.network import ALL_ADDRESSES, NetworkRules
@@ -136,7 +137,7 @@ def _describe(workspace: Workspace) -> dict[str, Any]:
 
 def _summarize(workspace: Workspace) -> dict[str, Any]:
     context = current_services()
-    domain, port = context.settings.workspaces.domain, request.host.partition(":")[2]
+    domain, port = WorkspaceSettings.of(context.settings).domain, request.host.partition(":")[2]
     restarts = {RESTARTS_KEY: str(workspace.restart_count)} if workspace.restart_count else {}
     return {
         "sandboxID": workspace.id,
@@ -151,7 +152,7 @@ def _summarize(workspace: Workspace) -> dict[str, Any]:
         "state": "paused" if workspace.is_paused(context.clock.now()) else "running",
         "cpuCount": workspace.setup.cpus,
         "memoryMB": workspace.setup.memory // MIB,
-        "diskSizeMB": context.settings.workspaces.disk_bytes // MIB,
+        "diskSizeMB": WorkspaceSettings.of(context.settings).disk_bytes // MIB,
         "metadata": {**workspace.metadata, **restarts},
         "lifecycle": {
             "onTimeout": "kill" if workspace.on_timeout is Expiry.KILL else "pause",
@@ -460,7 +461,7 @@ def create_template() -> Response:
     body, context = parse_body(_NewTemplate), current_services()
     name, tags = services.parse_name(body.name or body.alias)
     tags += tuple(services.parse_name(f"{name}:{tag}")[1][0] for tag in body.tags)
-    if body.min_free_disk_mb * MIB > context.settings.workspaces.disk_bytes:
+    if body.min_free_disk_mb * MIB > WorkspaceSettings.of(context.settings).disk_bytes:
         raise Invalid(
             "A sandbox gets less disk here. An administrator can raise workspaces.disk_bytes."
         )

@@ -31,6 +31,7 @@ from accord.apps.workspaces.grants import Grant, SignedAddress, is_same_secret
 from accord.apps.workspaces.interface import GrantCalls, WorkspaceCalls
 from accord.apps.workspaces.model import Setup
 from accord.apps.workspaces.session import Session
+from accord.apps.workspaces.settings import WorkspaceSettings
 from accord.core.model.errors import AccordError, NotDone, NotFound, Unauthenticated, Unavailable
 from accord.core.model.ids import UserName
 from accord.gateway.api.blobs import BlobUpload
@@ -59,7 +60,7 @@ def wrap(website: WsgiApp, services: Services) -> WsgiApp:
     sandboxes = RequestMiddleware(
         _make_app(services), uwsgi_chunk_reader(), _MAX_UPLOAD_BYTES, services.clock, _AllPaths()
     )
-    domain = services.settings.workspaces.domain.lower()
+    domain = WorkspaceSettings.of(services.settings).domain.lower()
     host_pattern = re.compile(rf"(\d{{1,5}})-([^.]*)\.{re.escape(domain)}\.?(:\d+)?")
 
     def route(environ: Environ, start_response: StartResponse) -> Iterable[bytes]:

@@ -12,6 +12,7 @@ from accord.apps.workspaces.executor.judicators import Judicators
 from accord.apps.workspaces.executor.sandbox import AgentLauncher, delete_tree
 from accord.apps.workspaces.executor.self_test import run_self_test
 from accord.apps.workspaces.interface import SERVICE
+from accord.apps.workspaces.settings import WorkspaceSettings
 from accord.clock import SystemClock, SystemIds
 from accord.config import Settings
 from accord.core.scheduling.executor import SETUP_SLOT
@@ -34,7 +35,11 @@ def serve(
         provider.namespace_launcher,
         Path(settings.data, "executor/workspaces/sandboxes"),
     )
-    if bwrap is None or not kernel.info.image_architecture or settings.workspaces.memory_share <= 0:
+    if (
+        bwrap is None
+        or not kernel.info.image_architecture
+        or WorkspaceSettings.of(settings).memory_share <= 0
+    ):
         yield
         return
     if directory.exists():

@@ -25,6 +25,7 @@ from accord.apps.workspaces.executor.sandbox import AgentLauncher
 from accord.apps.workspaces.executor.tenant import HostParts, Tenant
 from accord.apps.workspaces.model import Workspace
 from accord.apps.workspaces.protocol import Call, Host, Outcome, Reply
+from accord.apps.workspaces.settings import WorkspaceSettings
 from accord.clock import BackgroundLoop
 from accord.config import Settings
 from accord.core.model.errors import (
@@ -65,7 +66,7 @@ class WorkspaceHost:
         create_launcher: Callable[[], AgentLauncher],
     ) -> None:
         self._kernel, self._judicators, self._clock = kernel, judicators, clock
-        self._settings, self._directory = settings.workspaces, directory
+        self._settings, self._directory = WorkspaceSettings.of(settings), directory
         self._create_launcher, self._launcher_lock = create_launcher, threading.Lock()
         self._launcher: AgentLauncher | None = None
         self._parts = HostParts(

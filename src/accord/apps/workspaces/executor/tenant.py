@@ -23,6 +23,7 @@ from accord.apps.workspaces.executor.sandbox import AgentLauncher, Sandbox, Sand
 from accord.apps.workspaces.guest.root import HOST_BIN_DIR
 from accord.apps.workspaces.model import Expiry, Workspace
 from accord.apps.workspaces.protocol import Lease, Update
+from accord.apps.workspaces.settings import WorkspaceSettings
 from accord.config import Settings
 from accord.core.grading.exposure import Exposure
 from accord.core.model.errors import AccordError, Corrupt, NoSpace, NotFound, Unavailable
@@ -118,7 +119,9 @@ class Tenant:
             *parts.settings.sandbox.mounts,
             *([unpacked] if isinstance(unpacked, Mount) else []),
         ]
-        limits = SandboxLimits(memory=setup.memory, disk=parts.settings.workspaces.disk_bytes)
+        limits = SandboxLimits(
+            memory=setup.memory, disk=WorkspaceSettings.of(parts.settings).disk_bytes
+        )
         sandbox = stack.enter_context(contextlib.closing(Sandbox(launcher, image, mounts, limits)))
         os.sched_setaffinity(sandbox.pid, parts.choose_cpus(setup.cpus))
         self._load_layers(sandbox, workspace)

@@ -1,0 +1,37 @@
+"""The settings of workspaces: the table ``workspaces``."""
+
+from __future__ import annotations
+
+from accord.config import AppSettings
+
+
+class WorkspaceSettings(AppSettings, frozen=True, kw_only=True):
+    """Settings of workspaces; see docs/howto/training/workspaces.md."""
+
+    TABLE = "workspaces"
+    ROLES = ("executor", "gateway")
+    IN_BYTES = ("disk_bytes",)
+    IN_SECONDS = ("idle_seconds",)
+
+    memory_share: float = 0.5
+    """The share of an executor's memory that workspaces may reserve. 0: it runs none."""
+    disk_bytes: int = 10 << 30
+    """The maximum size of the files that one workspace adds to its image, in bytes."""
+    idle_seconds: float = 600.0
+    """After this long without requests, a workspace that is paused or has no processes frees its memory."""
+    domain: str = ""
+    """The gateway serves a workspace's ports at ``PORT-ID.DOMAIN``, and E2B's API at ``api.DOMAIN``. Use a
+    domain that the website does not share. Empty: ports can be reached only with E2B's headers.
+    """
+    students: tuple[str, ...] = ()
+    """The students who may use workspaces: user names, ``course:NAME`` for the tokens that a course has
+    issued, or ``*`` for all. Other submitters always may.
+    """
+    registries: tuple[str, ...] = ()
+    """The registries from which the gateway pulls images for template builds, such as ``docker.io``, or
+    ``docker.io=mirror.example:5000`` for a mirror.
+    """
+
+    @property
+    def host_names(self) -> tuple[str, ...]:
+        return (f"*.{self.domain}",) if self.domain else ()
