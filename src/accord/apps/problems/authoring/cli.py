@@ -95,7 +95,7 @@ def _print_trials(trials: Sequence[Trial]) -> None:
     columns.append("slowest test")
     rows = []
     for trial in trials:
-        row = ["✓" if trial.passed else "✗", trial.name, trial.expected, trial.actual]
+        row = [trial.mark, trial.name, trial.expected, trial.actual]
         if has_scores:
             row.append("" if trial.score is None else f"{trial.score:g}")
         row.append(format_seconds(trial.max_cpu_seconds))

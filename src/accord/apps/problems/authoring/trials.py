@@ -38,6 +38,13 @@ class Trial(msgspec.Struct, frozen=True):
     was_tried: bool = True
     """False if the submission could not run, for example because no executor has its language."""
 
+    @property
+    def mark(self) -> str:
+        """The symbol that stands for the outcome in a table."""
+        if not self.was_tried:
+            return "?"
+        return "✓" if self.passed else "✗"
+
 
 class TrialRun(msgspec.Struct, frozen=True):
     """The results of an example submission under one time limit."""
