@@ -84,7 +84,8 @@ class MembershipLog:
         self._is_up = {name: up for name, up in is_up.items() if up or name in previous}
         for name, up in sorted(self._is_up.items()):
             if up != previous.get(name, up):
-                change, action = ("back", "member_returned") if up else ("down", "member_lost")
+                change = "back" if up else "down"
+                action = "member_returned" if up else "member_lost"
                 extra = {"action": action, "member": name}
                 self._log.warning("%s %s is %s", self._member_title, name, change, extra=extra)
         self._record_leader(leader)

@@ -124,7 +124,8 @@ class _Walk:
         is_code = isinstance(value, ModuleType) or (
             is_definition and (is_importable(value) or not has_state)
         )
-        (self._code if is_code else self._data).add((name, self._hash(value)))
+        parts = self._code if is_code else self._data
+        parts.add((name, self._hash(value)))
 
 
 class _Pickler(SharedReducers):

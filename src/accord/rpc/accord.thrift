@@ -62,7 +62,7 @@ struct FieldValue {
 
 /** The one error that every call may raise. */
 exception Fault {
-  /** Stable; docs/reference/errors.md lists them all. */
+  /** The error's stable code; docs/reference/errors.md lists them all. */
   1: required string code
   /** A human-readable message: what went wrong and what to do next. */
   2: required string message
@@ -76,25 +76,25 @@ struct JudicatorStatus {
   3: required double now
   4: required bool leader
   5: optional string address
-  /** The term number, if it is the leader. */
+  /** The term number, if the judicator is the leader. */
   6: optional i64 term
   /** How far the host's clock is ahead of the store's clock, in seconds. */
   7: optional double clock_offset
-  /** Why it is unreachable. The other fields then come from the registry. */
+  /** Why the judicator is unreachable. The other fields then come from the registry. */
   8: optional string error
-  /** Free bytes on its data disk. */
+  /** Free bytes on the judicator's data disk. */
   10: optional i64 disk_free
-  /** Total bytes on its data disk. */
+  /** Total bytes on the judicator's data disk. */
   11: optional i64 disk_size
 }
 
 /** Cluster-wide counts. */
 struct ClusterStats {
-  /** By status. */
+  /** The number of tasks by status. */
   1: optional map<string, i64> tasks
   /** Dispatchable tasks, by requirements. */
   2: optional map<string, i64> pending
-  /** By state. */
+  /** The number of executors by state. */
   3: optional map<string, i64> executors
   /** Total slots of the online executors. */
   4: optional i64 slots
@@ -102,19 +102,19 @@ struct ClusterStats {
 
 /** Something that affects users now. */
 struct HealthProblem {
-  /** Such as no_majority, disk_full or no_executor. */
+  /** The kind of problem, such as no_majority, disk_full or no_executor. */
   1: required string code
   2: optional string detail
 }
 
 /** An etcd or MongoDB member. */
 struct ServerStatus {
-  /** etcd or mongodb. */
+  /** The kind of server: etcd or mongodb. */
   1: required string kind
-  /** Its node's name. */
+  /** The name of the member's node. */
   2: required string name
   3: required string address
-  /** leader, primary, secondary, unreachable and so on. */
+  /** The member's state: leader, primary, secondary, unreachable and so on. */
   4: required string state
   5: required bool healthy
   6: required bool voting
@@ -127,7 +127,7 @@ struct ServerStatus {
 /** A registered judicator. */
 struct RegisteredJudicator {
   1: required string name
-  /** host:port of its Thrift service. */
+  /** The host:port of the judicator's Thrift service. */
   2: required string address
   /** The version of Accord that the judicator runs. */
   3: optional string version
@@ -135,7 +135,7 @@ struct RegisteredJudicator {
 
 /** A node's request for a TLS certificate. */
 struct CertificateRequest {
-  /** judicator, executor or gateway. */
+  /** The node's role: judicator, executor or gateway. */
   1: required string role
   2: required string name
   /** A certificate signing request (PKCS #10, PEM). */
@@ -182,7 +182,7 @@ struct StepResult {
   11: optional bool stderr_truncated
   /** For a compile step: reused from the same user's earlier identical compilation. */
   12: optional bool cached
-  /** Total bytes written by its processes. */
+  /** Total bytes written by the step's processes. */
   13: optional i64 bytes_written
   /** The exception that ended a Python program: a msgpack ExceptionInfo of accord.core. */
   14: optional binary exception_info
@@ -201,7 +201,7 @@ struct Feedback {
 /** Whether a function test ran apart from the program. */
 struct TestIsolation {
   1: required bool isolated
-  /** Why it did not. */
+  /** Why the test was not isolated. */
   2: optional string reason
   /** Those with which the program has passed it. */
   3: optional list<string> capabilities
@@ -251,7 +251,7 @@ struct ReplicaRef {
 struct FinishedReplica {
   1: required string task
   2: required i32 number
-  /** The registration of its assignment. */
+  /** The registration under which the replica was assigned. */
   3: required string registration
   4: optional Result result
   5: optional Failure failure
@@ -303,13 +303,13 @@ struct ExecutorInfo {
   14: optional string version
   /** Relative speed of one core; a typical core is 1. */
   15: optional double benchmark
-  /** Whether it can give tasks network access. */
+  /** Whether the executor can give tasks network access. */
   16: optional bool network
-  /** Whether it belongs to a volunteer. The judicator sets this and ignores the executor's value. */
+  /** Whether the executor is a volunteer's. The judicator sets this and ignores what was sent. */
   17: optional bool is_public
   /** The CPU architecture of the images that it can run, as OCI names it. Empty if it can run none. */
   30: optional string image_architecture
-  /** Why it can run no images. */
+  /** Why the executor can run no images. */
   31: optional string no_images_reason
   /** Former entries of `languages` whose probe has begun to fail since the executor started. */
   39: optional map<string, string> lost_languages
@@ -324,7 +324,7 @@ struct Reputation {
   5: optional double error_rate
   /** Mean seconds from sending to the report. */
   6: optional double turnaround
-  /** Replicas that it may start today, across all slots. */
+  /** The number of replicas that the executor may start today, across all slots. */
   7: optional i64 quota
   8: optional i64 sent_today
   /** Consecutive infrastructure failures. */
@@ -333,7 +333,7 @@ struct Reputation {
   11: optional double suspended_until
   12: optional bool trusted
   13: optional double credit
-  /** Why it is restricted for this class, if it is. */
+  /** Why the executor is restricted for this class, if it is. */
   14: optional string note
 }
 
@@ -352,9 +352,9 @@ struct Executor {
   /** Quarantined by an administrator. This survives a restart. */
   5: optional bool manually_quarantined
   8: optional list<Reputation> reputations
-  /** It was drained and then stopped. Listings omit it. */
+  /** True if the executor was drained and then stopped. Listings omit it. */
   10: optional bool departed
-  /** Its disk is too full to start tasks. */
+  /** True if the executor's disk is too full to start tasks. */
   11: optional bool disk_full
 }
 
@@ -378,7 +378,7 @@ struct Report {
   13: optional i64 memory
   /** In a poll: runnable threads per CPU of the machine, rounded up. It extends report deadlines. */
   14: optional i32 load
-  /** In a poll: its disk is too full to start tasks. */
+  /** In a poll: the executor's disk is too full to start tasks. */
   15: optional bool disk_full
 }
 
@@ -407,7 +407,7 @@ struct ReportResponse {
 
 /** A chunk of a program's live input. */
 struct LiveInput {
-  /** Unset if there is no new input. */
+  /** The new input; unset if there is none. */
   1: optional binary data
   /** End of input. */
   2: optional bool ended
@@ -491,7 +491,7 @@ service Judicator {
   /** A DeadLetterGroups document: dead letters grouped by cause, for one user. */
   binary dead_letters(1: string user) throws (1: Fault fault)
 
-  /** The same, of all users. */
+  /** A DeadLetterGroups document: the dead letters of all users, grouped by cause. */
   binary all_dead_letters() throws (1: Fault fault)
 
   /** Store an Environment document. */
@@ -539,7 +539,7 @@ service Judicator {
   /** A Storage document: the storage usage of one user. */
   binary storage(1: string user) throws (1: Fault fault)
 
-  /** The same, of all users. */
+  /** A Storage document: the storage usage of all users. */
   binary all_storage() throws (1: Fault fault)
 
   /** Waits up to `wait` seconds for the task to finish. */
@@ -596,13 +596,13 @@ service Judicator {
   /** The etcd and MongoDB members; empty on a single-machine server. */
   list<ServerStatus> servers() throws (1: Fault fault)
 
-  /** Why users are not served; empty if they are. Responds within about two seconds. */
+  /** The cluster's health problems, if any. Responds within about two seconds. */
   list<HealthProblem> problems() throws (1: Fault fault)
 
   /** The token with this hash, unless it has expired or been revoked. */
   MaybeToken authenticate(1: string token_hash) throws (1: Fault fault)
 
-  /** Lets a second secret stand for a token. False if there is no such valid token. */
+  /** Registers a login's secret for a token. False if there is no such valid token. */
   bool start_login(1: string token_hash, 2: string login_hash) throws (1: Fault fault)
 
   void end_login(1: string login_hash) throws (1: Fault fault)

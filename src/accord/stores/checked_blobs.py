@@ -103,7 +103,9 @@ class CheckedBlobStore(BlobStore):
         return info
 
     def _read_range(self, digest: Digest, info: BlobInfo, start: int, stop: int) -> Iterator[bytes]:
-        indexes = range(start // BLOCK_BYTES, -(-stop // BLOCK_BYTES) if start < stop else 0)
+        indexes = range(
+            start // BLOCK_BYTES, (stop + BLOCK_BYTES - 1) // BLOCK_BYTES if start < stop else 0
+        )
         for index, block in zip(indexes, self._read_blocks(digest, indexes), strict=True):
             if not self._matches(info, index, block):
                 info = self._check_digest(digest)

@@ -84,7 +84,7 @@ class BucketLocation(msgspec.Struct, frozen=True, kw_only=True):
         if endpoint and (not endpoint.startswith(("http://", "https://")) or "@" in endpoint):
             raise Invalid("The endpoint must look like https://s3.example.org, without a password.")
         prefix = prefix.strip("/")
-        return cls(bucket=bucket, prefix=prefix and f"{prefix}/", endpoint=endpoint)
+        return cls(bucket=bucket, prefix=f"{prefix}/" if prefix else "", endpoint=endpoint)
 
     def __str__(self) -> str:
         return f"s3://{self.bucket}/{self.prefix}"

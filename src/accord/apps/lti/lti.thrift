@@ -17,7 +17,7 @@ service Lti {
   /** Reads the class list again, and sends all grades again. `user` must teach the course. */
   void resync_connection(1: string connection_id, 2: string user) throws (1: accord.Fault fault)
 
-  /** `user` must teach the course. */
+  /** Disconnects an LMS course. `user` must teach the course. */
   void delete_connection(1: string connection_id, 2: string user) throws (1: accord.Fault fault)
 
   /** Accord's public keys, as a JSON Web Key Set. */

@@ -15,7 +15,7 @@ service Problems {
   /** A ProblemPage document for a ProblemQuery document, with what `user` may see. */
   binary list_problems(1: binary query, 2: string user) throws (1: accord.Fault fault)
 
-  /** The same, whoever may see them. */
+  /** A ProblemPage document with all matching problems, regardless of who may see them. */
   binary list_all_problems(1: binary query) throws (1: accord.Fault fault)
 
   /** A ProblemEntry document. */
@@ -26,13 +26,13 @@ service Problems {
   /** A Targets document: what PROBLEM or COURSE/ASSIGNMENT may mean to `user`. */
   binary find_targets(1: string reference, 2: string user) throws (1: accord.Fault fault)
 
-  /** A Target document, whoever may see it. */
+  /** A Target document (an assignment or a problem), regardless of who may see it. */
   binary get_any_target(1: string reference, 2: string user) throws (1: accord.Fault fault)
 
   /** A Targets document: the assignments of a course that `user` may see. */
   binary list_assignments(1: string course, 2: string user) throws (1: accord.Fault fault)
 
-  /** The same, whoever may see them. */
+  /** A Targets document: all assignments of a course, regardless of who may see them. */
   binary list_all_assignments(1: string course) throws (1: accord.Fault fault)
 
   /** A Targets document: the assignments of a problem in all courses. */
@@ -41,7 +41,7 @@ service Problems {
   /** Applies an AssignmentChange document and returns the Target document. */
   binary put_assignment(1: string course, 2: binary change) throws (1: accord.Fault fault)
 
-  /** Keeps its submissions. */
+  /** Removes an assignment, but keeps its submissions. */
   void delete_assignment(1: string course, 2: string name) throws (1: accord.Fault fault)
 
   /** Applies a CourseCopy document and returns the new Course document. */
@@ -56,7 +56,7 @@ service Problems {
   /** A ContestBoard document, as a participant sees it. */
   binary contest_board(1: string name, 2: string user) throws (1: accord.Fault fault)
 
-  /** The same, without the freeze. */
+  /** A ContestBoard document that includes the verdicts hidden by the freeze. */
   binary jury_board(1: string name) throws (1: accord.Fault fault)
 
   /** An Adjustments document: those of all students in an assignment. */

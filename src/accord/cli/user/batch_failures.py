@@ -36,7 +36,8 @@ def describe_failures(client: Client, batch: Batch) -> Iterator[str]:
         for group in sorted(groups.values(), key=len, reverse=True)[:MAX_CAUSES]:
             task, message = group[-1]
             cause = ", ".join(filter(None, (status.replace("_", " "), _describe_ending(task))))
-            yield f"{len(group)}{sample_note} {cause} (such as {task.id}){message and ': '}{message}"
+            detail = f": {message}" if message else ""
+            yield f"{len(group)}{sample_note} {cause} (such as {task.id}){detail}"
 
 
 def _describe_ending(task: Task) -> str:

@@ -86,7 +86,8 @@ def make_feedback(
         f"{'got' if name == 'actual' else name} {text if omit_quotes else f'“{text}”'}"
         for name, text in parts.items()
     )
-    return {"message": f"{message}{details and ': '}{details}.", "location": location, **parts}
+    sentence = f"{message}: {details}." if details else f"{message}."
+    return {"message": sentence, "location": location, **parts}
 
 
 def excerpt(text: bytes | str) -> str:

@@ -177,7 +177,7 @@ def _round_time(seconds: float) -> float:
 
 def _round_up_to_mib(size: int) -> int:
     """Round a size up to whole MiB, because a program could encode data in a precise memory peak."""
-    return -(-size // MIB) * MIB
+    return (size + MIB - 1) // MIB * MIB
 
 
 def has_hidden_cases(task: Task) -> bool:

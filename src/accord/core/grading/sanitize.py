@@ -75,7 +75,7 @@ def sanitize_result(result: Result, spec: Spec, cores: int, elapsed: float) -> R
         compiled = _truncate_exception(_clamp_times(result.compile, limits, cores, compile_elapsed))
     # Test cases run in parallel, but their times add up.
     concurrency = min(run_count, max(1, cores))
-    cores_per_run = -(-cores // concurrency)  # rounded up
+    cores_per_run = (cores + concurrency - 1) // concurrency  # rounded up
     executed = _truncate_exception(
         _clamp_times(result.execute, runs, cores_per_run, elapsed * concurrency)
     )

@@ -212,7 +212,7 @@ def reserved_memory(spec: Spec) -> int:
     if required <= 512 * MIB:
         return 512 * MIB
     step = 1 << (required.bit_length() - 3)
-    return -(-required // step) * step
+    return (required + step - 1) // step * step
 
 
 def _concurrent_memory(spec: Spec) -> int:
@@ -550,7 +550,7 @@ def compute_resources(
     """
     slots = max(1, slots)
     cores = max(1, cores)
-    slots_needed = 1 if cpus <= 1 else min(slots, -(-cpus * slots // cores))
+    slots_needed = 1 if cpus <= 1 else min(slots, (cpus * slots + cores - 1) // cores)
     return Resources(
         slots_needed,
         reserved_bytes
@@ -681,7 +681,7 @@ def plan_fair_turns(
         for user, candidates in by_user.items()
     ]
     heapq.heapify(heap)
-    tasks_per_turn = -(-free.slots // MAX_USERS_PER_CLAIM)
+    tasks_per_turn = (free.slots + MAX_USERS_PER_CLAIM - 1) // MAX_USERS_PER_CLAIM
     planned: dict[tuple[str, ...], Turn] = {}
     while heap and free.slots > 0:
         best_score, user = heapq.heappop(heap)

@@ -226,7 +226,8 @@ class Evaluator:
             size = self._cached_task_size(executor, executor_class, queue)
             if size is not None:
                 has_exclusions = queue.needs.executors or queue.needs.owners
-                (restricted if has_exclusions else matches).append(_MatchedQueue(key, queue, size))
+                destination = restricted if has_exclusions else matches
+                destination.append(_MatchedQueue(key, queue, size))
         executor_class.queues = queues
         executor_class.eligible = EligibleQueues(matches)
         executor_class.restricted = restricted

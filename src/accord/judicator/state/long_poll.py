@@ -379,7 +379,8 @@ class ChangeFeedListener:
         has_missed = False
         for notice in notices:
             if notice.task is not None:
-                (open_ids if notice.is_open else changed_ids).append(notice.task)
+                destination = open_ids if notice.is_open else changed_ids
+                destination.append(notice.task)
             if notice.batch is not None:
                 has_batch = True
                 changed_ids.append(notice.batch)

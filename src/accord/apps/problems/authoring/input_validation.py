@@ -62,7 +62,7 @@ def validate_inputs(
     if invalid_names and has_run_all:
         first = min(unrejected, default="")
         actual = f"{len(unrejected)} of {len(invalid_names)} pass" if first else "rejected"
-        warning = first and f"no input validator rejects {first}"
+        warning = f"no input validator rejects {first}" if first else ""
         yield _build_trial("the invalid inputs", "rejected", actual, warning)
 
 

@@ -105,9 +105,8 @@ def assess(
         warnings = [*warnings, "it gets the expected verdict only with extra time"]
     elif not errors and margin_run and time_limit and _misses_margin(rules, margin_run):
         seconds = time_limit * timing.safety_margin
-        (errors if timing.strict_margin else warnings).append(
-            f"it needs less than {seconds:g} s, which is too close to the time limit"
-        )
+        messages = errors if timing.strict_margin else warnings
+        messages.append(f"it needs less than {seconds:g} s, which is too close to the time limit")
     slowest = slowest_bounding_seconds(example, run) or 0.0
     if timing.strict_multiplier and time_limit and slowest * timing.multiplier > time_limit:
         errors.append(

@@ -1,5 +1,5 @@
 // Compiles every .java file below the work directory, whatever it is called, and writes the name of the class
-// to run to main.class.txt. javac wants a public class in a file of its name, and nobody to ask for main.
+// to run to main.class.txt. Plain javac requires a public class to match its file name, and finds no main.
 // Jars there are on the class path, which it writes to class.path.txt as an option of java.
 // Its arguments are options of javac.
 

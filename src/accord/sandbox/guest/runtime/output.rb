@@ -1,4 +1,4 @@
-# Writes what Ruby holds back: at once in a live run, and else at a time limit (see usercustomize.py). This file
+# Flushes Ruby's output: at once in a live run, and otherwise at a time limit (see usercustomize.py). This file
 # is required before each program.
 STDOUT.sync = true if ENV["_STDBUF_O"]
 [63, "XCPU"].each do |signal|
