@@ -396,8 +396,8 @@ class NodeSettings(msgspec.Struct, frozen=True, kw_only=True):
     """A node's identity and membership in a cluster."""
 
     role: str = ""
-    """The node's role: ``judicator``, ``executor`` or ``gateway``. ``accord node`` sets it. Empty:
-    a single-machine server.
+    """The node's role: ``judicator``, ``executor`` or ``gateway``. ``accord node`` sets it. Empty
+    means a single-machine server.
     """
     name: str = ""
     """The name of the node and its executor. It must be unique in the cluster. Empty means the name

@@ -66,7 +66,7 @@ class DataLayout(msgspec.Struct, frozen=True):
 
     @property
     def log_dir(self) -> Path:
-        """The directory for one log for each service, and Boot's own."""
+        """The directory with each service's log, and Boot's own."""
         return self.root / "logs"
 
     def check_format(self) -> None:

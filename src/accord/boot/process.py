@@ -163,7 +163,7 @@ def copy_output(
 
 BOOT_PID_ENV_VAR = "ACCORD_BOOT_PID"
 """The environment variable that passes Boot's pid to a child, which exits when Boot does (see
-cli.serve).
+``entrypoints.serve``).
 """
 
 

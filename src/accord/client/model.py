@@ -439,7 +439,7 @@ class Judicator(_ApiModel):
     """The leadership term, if the judicator is the leader."""
     address: str = ""
     clock_offset: float = 0.0
-    """Seconds by which the judicator's machine's clock is ahead of the store's time."""
+    """Seconds by which the clock of the judicator's machine is ahead of the store's time."""
     disk_free: int | None = None
     """Free bytes on the judicator's data disk."""
     disk_size: int | None = None

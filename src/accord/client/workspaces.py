@@ -12,13 +12,13 @@ from accord.client.api import Client
 from accord.client.errors import Unavailable, Unreachable
 
 _START_SECONDS = 3600.0
-"""The first workspace on an executor waits for its image."""
+"""The timeout for starting a workspace. The first workspace on an executor waits for its image."""
 _CALL_SECONDS = 60.0
 _RETRY_DELAYS_SECONDS = (0.5,) * 60
 
 
 class WorkspaceClient:
-    """All methods raise AccordClientError.
+    """A client of the workspace API. All methods raise AccordClientError.
 
     After a restart, that is Unavailable with the field ``restarts``.
     """

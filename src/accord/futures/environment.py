@@ -174,7 +174,7 @@ def _add_packages(
         else:
             requirements.append(requirement.partition("  #")[0])
     if requirements and not _try_install(requirements, directory, cross_target):
-        # Some exist only for the caller's system. Most likely the functions do not need those.
+        # Some packages exist only for the caller's system. Most likely the functions do not need those.
         missing = [r for r in requirements if not _try_install([r], directory, cross_target)]
         if len(missing) == len(requirements) > 2:
             raise AccordClientError("The packages could not be installed. The reason is above.")

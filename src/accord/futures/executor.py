@@ -166,7 +166,7 @@ class Executor(futures.Executor):
             self._client.close()
             raise
         self._max_workers = max_workers or max(self._templates.slots, _MIN_DEFAULT_WORKERS)
-        """Dask and others read it under this name, which the standard executors use."""
+        """Dask and others read the number of workers under this name, which the standard executors use."""
         self._progress_bar = ProgressBar(name) if progress else None
         self._refresher = ProjectRefresher(self._templates)
         self._grouper = Grouper(
@@ -433,7 +433,8 @@ def _join_or_interrupt(dispatcher: Dispatcher) -> None:
 
 
 def _interrupt(dispatcher: Dispatcher) -> None:
-    if dispatcher.has_calls and dispatcher.batch_ids:  # first, in case the server does not respond
+    # Print the batch's id first, in case the server does not respond.
+    if dispatcher.has_calls and dispatcher.batch_ids:
         print_notice(f"Interrupted. Cancelling batch {' and '.join(dispatcher.batch_ids)}.")
     dispatcher.abort()
 

@@ -56,7 +56,7 @@ class JudicatorStatus(msgspec.Struct, frozen=True, kw_only=True):
     term: int | None = None
     """The leadership term, if the judicator is the leader."""
     clock_offset: float = 0.0
-    """Seconds by which the judicator's machine's clock is ahead of the store's time."""
+    """Seconds by which the clock of the judicator's machine is ahead of the store's time."""
     error: str = ""
     """Why the judicator could not be queried. The other fields then hold what other judicators know
     about it.

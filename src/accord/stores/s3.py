@@ -55,8 +55,8 @@ _BLOCKS_PER_REQUEST = 16
 _CONNECT_TIMEOUT_SECONDS = 2
 _READ_TIMEOUT_SECONDS = 10
 _MAX_ATTEMPTS = 2
-"""The timeouts and attempts of an S3 request. They are short, because callers retry, and a waiting
-call holds a thread.
+"""The timeouts and attempts of an S3 request. They are kept low, because callers retry, and a
+waiting call holds a thread.
 """
 _OUTAGE_MEMORY_SECONDS = 60.0
 """How long a failed request counts as an outage. This is longer than an executor waits between two

@@ -57,7 +57,11 @@ def extend_with_scalers(
 
 
 def _create_scaler(pool: PoolSettings, settings: Settings) -> Scaler | None:
-    """Import only the scaler in use: the clients of Kubernetes and Docker are optional dependencies."""
+    """Create a pool's scaler.
+
+    Only the one in use is imported, because the clients of Kubernetes and Docker are optional
+    dependencies.
+    """
     if pool.name in _root_helpers:
         return _root_helpers[pool.name]
     if pool.scaler == "local":

@@ -112,7 +112,7 @@ class PoolMachine(msgspec.Struct, frozen=True):
     """The current state of one machine in a pool."""
 
     name: ExecutorName
-    """The machine's executor's name; empty if the machine was requested but does not exist yet."""
+    """The name of the machine's executor; empty if the machine was requested but does not exist yet."""
     executor: Executor | None = None
     """The stored executor record; None until its first report."""
     running: tuple[RequirementClass, ...] = ()

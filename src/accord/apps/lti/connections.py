@@ -29,7 +29,7 @@ class list.
 
 
 class Column(msgspec.Struct, frozen=True, kw_only=True):
-    """A line item of the LMS, and the assignment whose grades it gets."""
+    """A gradebook column (line item) of the LMS, and the assignment whose grades it gets."""
 
     url: str
     assignment: str
@@ -158,7 +158,7 @@ class ConnectionStore:
         self._update(_CONNECTION_PREFIX + connection_id, lambda _: None)
 
     def read_deliveries(self, connection: Connection, column: str) -> dict[str, Delivery]:
-        """Return the deliveries to a column, by the student's subject."""
+        """Return the deliveries to a column, by each student's id in the LMS."""
         stored = self._store.get_value(_deliveries_key(connection, column))
         return _read_deliveries(stored).by_subject if stored else {}
 

@@ -1,7 +1,6 @@
 """The RPC interface of problems and courses; see ``ports.calls``.
 
-A call that shows what one user may see does so for every value of ``user``. To see everything takes a
-separate call.
+No value of a ``user`` argument bypasses the visibility rules. Unfiltered data has separate calls.
 """
 
 from __future__ import annotations
@@ -121,7 +120,9 @@ class AssignmentCalls(Protocol):
 
     @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
     def find_targets(self, reference: str, user: str) -> Targets:
-        """Return what a reference may mean to ``user``. Raises NotFound if they may see nothing of it.
+        """Return the assignments and problems that a name may refer to for ``user``.
+
+        Raises NotFound if they may see none.
 
         A plain name is their own problem, or else their assignments of that name or problem, and a problem
         that is shared with them.
@@ -176,8 +177,9 @@ class SubmissionCalls(Protocol):
 
     @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
     def rejudge(self, keys: Sequence[str], user: str, batch: str, after: str) -> RejudgeProgress:
-        """Rejudge up to 1000 submissions of ``user`` ("": all users) to targets of one version,
-        which that version has not judged.
+        """Rejudge up to 1000 submissions of ``user`` ("" for all users) that the current version
+        has not judged. ``keys`` name the assignments or problems, which must all use the same
+        problem version.
 
         ``batch`` and ``after`` come from the previous response, and are "" in the first call. Raises
         NotFound.
@@ -190,7 +192,10 @@ class ScoreCalls(Protocol):
 
     @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
     def scores(self, query: ScoresQuery) -> ScoreList:
-        """Return the effective scores by user. The query names keys. For all users, only students count."""
+        """Return the effective scores in the queried assignments or problems, by user.
+
+        If the query names no user, only students are included.
+        """
 
     @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
     def submissions(self, key: str) -> SubmissionList:
@@ -205,7 +210,7 @@ class ScoreCalls(Protocol):
 
     @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
     def jury_board(self, name: str) -> ContestBoard:
-        """Return a contest's scoreboard without the freeze. Raises NotFound."""
+        """Return a contest's scoreboard including the verdicts that the freeze hides. Raises NotFound."""
 
     @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
     def all_adjustments(self, key: str) -> Adjustments:

@@ -37,8 +37,8 @@ _REGISTRY = jws.JWSRegistry(
     algorithms=[f"{family}{bits}" for family in ("RS", "PS", "ES") for bits in (256, 384, 512)],
     strict_check_header=False,  # providers add their own parameters
 )
-"""The accepted algorithms are only public-key signatures: neither ``none`` nor an HMAC with a
-public key as its secret.
+"""Only public-key signature algorithms are accepted: neither ``none`` nor an HMAC with a public key
+as its secret.
 """
 _call_slots = threading.BoundedSemaphore(_MAX_CONCURRENT_CALLS)
 

@@ -47,5 +47,7 @@ def describe_health_problem(problem: HealthProblem, *, with_detail: bool = True)
 
 
 def is_outage(problems: Iterable[HealthProblem]) -> bool:
-    """Return whether not even reading works, so that requests would wait for their timeouts."""
+    """Return whether the cluster cannot even serve reads, so that requests would wait for their
+    timeouts.
+    """
     return any(problem.code in _OUTAGE_CODES for problem in problems)

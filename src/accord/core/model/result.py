@@ -199,8 +199,8 @@ class CaseResult(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     the list of results.
     """
     runs: int = 1
-    """How often the test case ran because it ended just over a time limit. The other fields
-    describe the fastest run.
+    """How often the test case ran: more than once if it ended just over a time limit. The other
+    fields describe the fastest run.
     """
     test_isolation: TestIsolation | None = None
     """Whether the function test was isolated from the program. None for other kinds of test case."""

@@ -71,7 +71,7 @@ class Task(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     batch: BatchId | None = None
     """The batch that this task belongs to."""
     parameters: Mapping[str, Scalar] = {}
-    """The values with which the task's batch's template was filled."""
+    """The parameter values that were substituted into the batch's template to create this task."""
     reduces: BatchId | None = None
     """The batch for which this task is the reduce task. A reduce task is not a member of that batch."""
     retried_by: TaskId | None = None

@@ -75,7 +75,9 @@ class Token(msgspec.Struct, frozen=True, kw_only=True):
     see the machines.
     """
     student: bool = False
-    """True if the token cannot see the machines although no group issued it."""
+    """True if the token cannot see information about the cluster's machines, although no group
+    issued it.
+    """
     issuer: str = ""
     """For a single sign-on login, the identity provider or LMS that authenticated the user."""
     parent: TokenId | None = None

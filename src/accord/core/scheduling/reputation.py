@@ -32,8 +32,8 @@ LOSS_WINDOW_SECONDS = 30.0
 replace = msgspec.structs.replace
 
 MAX_PROBATION_DOUBLINGS = 6
-"""The most times that an executor's probation doubles. This caps the probation, so that an executor
-can always regain trust.
+"""The most times that an executor's probation doubles. The cap ensures that an executor can always
+regain trust.
 """
 INITIAL_QUARANTINE_SECONDS = 60.0
 """The time until a quarantined executor gets one task as a probe. Doubles after each failed probe."""

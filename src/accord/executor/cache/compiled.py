@@ -30,7 +30,9 @@ from accord.ports.sandbox import Sandbox
 MAX_WORKDIR_FILES = 10_000
 MAX_WORKDIR_BYTES = 64 << 20
 _MAX_UNCACHEABLE_KEYS = 1_000
-"""Steps with an oversized work directory are remembered, so that no run waits for them again."""
+"""The number of uncacheable compile steps that are remembered. Steps with an oversized work
+directory are remembered, so that no run waits for them again.
+"""
 
 FIELDS_NOT_IN_KEY = frozenset(
     {

@@ -225,7 +225,7 @@ class EnvironmentCache:
         if (layer := self._hold(key, unchecked=True)) is None:
             return None
         digest, trusted_until = self._hash_layer(layer.path)
-        with suppress(OSError):  # without the layer's checksum, it counts as damaged
+        with suppress(OSError):  # a layer without its checksum counts as damaged
             if (self._checksums_dir / key).read_bytes() == digest:
                 layer.trusted_until = trusted_until
                 return layer

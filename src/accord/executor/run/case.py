@@ -102,7 +102,7 @@ class CaseOutcome(msgspec.Struct, frozen=True, kw_only=True):
     index: int
     result: Result
     share: float
-    """The fraction of the test case's points that it earned."""
+    """The fraction of its points that the test case earned."""
     points: float | None = None
     """The absolute score, if a Kattis output validator gave one."""
     streams: tuple[bytes | SpilledStream, ...] = (b"", b"")

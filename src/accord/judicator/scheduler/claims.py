@@ -474,7 +474,7 @@ class ClaimQuotas:
         self._now = now
         self._by_class: dict[str, ClassQuota] = {}
         self._unrestricted: dict[str, ClassQuota] = {}
-        """The quotas by class, for the tasks of users who are not to blame for its failures."""
+        """The quota of each task class for users who are not to blame for the executor's failures."""
 
     def for_task(self, task: Task) -> ClassQuota:
         class_name = task_class(task)

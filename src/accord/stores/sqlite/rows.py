@@ -74,9 +74,10 @@ def _inline_bytes(spec: Spec) -> int:
 
 
 def encode_document(task: Task) -> tuple[bytes, Spec | None]:
-    """Return a task's document and None, or else its beginning and the large spec that completes it.
+    """Return a task's encoded document, and its spec if that is large enough to be stored
+    separately (otherwise None).
 
-    The beginning is a MessagePack map that lacks only its last value.
+    Without its spec, the document is a MessagePack map that lacks only its last value.
     """
     if _inline_bytes(task.spec) <= _LARGE_SPEC_BYTES:
         return encode(task), None

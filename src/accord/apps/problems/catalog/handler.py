@@ -299,6 +299,6 @@ def problem_bytes(store: KeyValueStore) -> Counter[UserName]:
 
 
 def problem_blobs(store: KeyValueStore) -> Iterator[BlobUser]:
-    """Yield each problem with the blobs of all its versions, which the sweep must not delete."""
+    """Yield each problem with the blobs of all its versions, which garbage collection must not delete."""
     for _, entry in _scan_entries(store):
         yield BlobUser(f"problem {entry.name}", entry.blobs)

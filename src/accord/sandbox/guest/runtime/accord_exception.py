@@ -16,13 +16,15 @@ if TYPE_CHECKING:
     from typing import Any
 
 _MAX_RECORD_BYTES = 60_000
-"""The record must fit into a pipe that is read only after the program exits."""
+"""The maximum size of an exception's record. The record must fit into a pipe that is read only
+after the program exits.
+"""
 _MAX_LOCALS_BYTES = 16_000
-"""For all frames together."""
+"""The size limit for the local variables of all frames together."""
 _MAX_MESSAGE_CHARS = 2_000
 _MAX_REPR_CHARS = 80
 _MAX_ITEMS = 5
-"""Per container, or attributes per object."""
+"""The most items of a container, or attributes of an object, that are shown."""
 _MAX_LOCALS_PER_FRAME = 12
 _OUTER_FRAMES, _INNER_FRAMES = 5, 15
 """How many frames are kept at each end of a long traceback."""
@@ -31,9 +33,11 @@ _MAX_CAPTURED_WRITES = 64
 _BRACKETS = {list: "[]", tuple: "()", set: "{}", frozenset: "{}", dict: "{}"}
 _SCALAR_TYPES = (int, float, complex, bool, type(None), range)
 _SAFE_REPR_TYPE_NAMES = ("datetime.date", "datetime.timedelta", "decimal.Decimal")
-"""Their repr is short and runs no program code, unless the program defined a class of the same name."""
+"""The types whose own repr is used. Their repr is short and runs no program code, unless the
+program defined a class of the same name.
+"""
 _TPFLAGS_HEAPTYPE = 1 << 9
-"""Set on every class that Python code defines."""
+"""The type flag that is set on every class that Python code defines."""
 _OMITTED_LOCAL_TYPES = (type, types.ModuleType, types.FunctionType, types.BuiltinFunctionType)
 
 
