@@ -252,7 +252,7 @@ def with_task_options(
             [parameter.replace(kind=inspect.Parameter.KEYWORD_ONLY) for parameter in parameters]
         )
         run.__annotations__ = {}
-        del run.__wrapped__  # or inspect would use the original signature
+        del run.__wrapped__  # otherwise inspect would use the original signature
         return run
 
     return decorate

@@ -38,7 +38,7 @@ class BatchWatcher:
         """
 
     def poll(self) -> Iterator[dict[str, Any]]:
-        """Yield results like ``Client.batch_results``, including those of unfinished tasks.
+        """Yield the result of each task after the cursor, including those of unfinished tasks.
 
         A finished task is yielded again by each poll until all tasks before it are done.
         """

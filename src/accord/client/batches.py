@@ -185,7 +185,10 @@ class BatchMethods:
         return self._request_batch("DELETE", _batch_path(batch_id))
 
     def retry_batch(self, batch_id: str, **changes: Any) -> Batch:
-        """Retry the unsuccessful tasks within the same batch, with ``changes`` as in ``Client.retry``."""
+        """Retry the unsuccessful tasks within the same batch.
+
+        ``changes`` override task fields such as ``source`` or ``limits``.
+        """
         if not (body := encode_changes(changes)):
             return self._request_batch("POST", _batch_path(batch_id) + "/retry")
         batch_id = self.batch(batch_id).id  # resolve the alias "last" once: it can change

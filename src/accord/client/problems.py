@@ -80,8 +80,8 @@ class ProblemMethods(BatchMethods):
     ) -> Batch:
         """Submit any number of programs to a problem as one batch.
 
-        Each program is ``{"language": …, "source": …}``. A broken connection is retried as in
-        ``stream_batch``.
+        Each program is ``{"language": …, "source": …}``. If the connection breaks, a list of
+        programs is sent again, but a one-shot iterator raises Unreachable.
         """
         headers = {"Idempotency-Key": key or new_idempotency_key()}
         return self._post_task_stream(f"{target_path(problem)}/submissions", programs, {}, headers)

@@ -235,7 +235,8 @@ class S3BlobStore(CheckedBlobStore):
     ) -> tuple[Digest, int]:
         with spool_blob(chunks, expected, compute_sha256) as (digest, info, spool):
             name = self._reserve(digest)
-            self._bucket.upload(name, spool)  # also if it exists, because that repairs any damage
+            # Upload the object even if it exists, because that repairs any damage.
+            self._bucket.upload(name, spool)
 
         def publish(entry: _Entry | None) -> _Entry | None:
             if not entry or entry.name != name or entry.state == "deleting":

@@ -36,7 +36,8 @@ class TieredBlobStore(BlobStore):
     def _find_remote(self) -> S3BlobStore | None:
         if self._remote is None and (document := self._store.get_value(LOCATION_KEY)):
             bucket = Bucket(_read_location(document))
-            bucket.load_client()  # or the first status check would mistake the delay for an outage
+            # otherwise the first status check would mistake the delay for an outage.
+            bucket.load_client()
             self._remote = S3BlobStore(bucket, self._store, self._store.now)
         return self._remote
 

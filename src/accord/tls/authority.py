@@ -276,7 +276,7 @@ def certificate_peer(certificate: bytes) -> Peer | None:
 
 
 def serial_of(certificate: bytes) -> str:
-    """Return a PEM certificate's serial number, formatted as in ``Peer``."""
+    """Return a PEM certificate's serial number, in uppercase hexadecimal."""
     return _format_serial(x509.load_pem_x509_certificate(certificate).serial_number)
 
 

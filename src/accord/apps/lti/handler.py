@@ -66,7 +66,7 @@ _read_pending_choice = Decoder(_PendingChoice)
 
 
 class LtiHandler(LtiCalls):
-    """Implements ``LtiCalls``."""
+    """Handles the remote calls for LTI launches, course connections and signing keys."""
 
     def __init__(
         self,

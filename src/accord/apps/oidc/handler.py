@@ -41,7 +41,7 @@ _metadata_decoder = msgspec.json.Decoder(ProviderMetadata)
 
 
 class SignInHandler(SignInCalls):
-    """Implements ``SignInCalls``."""
+    """Handles the remote calls that begin and finish an OpenID Connect sign-in."""
 
     def __init__(self, settings: OidcSettings, kernel: Kernel, own_tokens: OwnTokenHandler) -> None:
         clock = kernel.context.clock

@@ -23,7 +23,7 @@ _SECONDS_PER_DAY = 86400
 
 
 class OwnTokenHandler(OwnTokenCalls):
-    """Implements ``OwnTokenCalls``."""
+    """Handles the remote calls with which users list and create their own tokens."""
 
     def __init__(self, kernel: Kernel) -> None:
         self._store = kernel.context.store

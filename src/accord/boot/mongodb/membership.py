@@ -183,7 +183,8 @@ class MembershipReconciler:
         if not self._registered:
             self._register()
             self._registered = True
-        self._log_membership()  # first, because etcd may have lost its majority too
+        # Log the membership before using etcd, which may have lost its majority too.
+        self._log_membership()
         entries = self._etcd.list(ETCD_PREFIX)
         status = self._mongod.status()
         if status.state is MemberState.NEW:

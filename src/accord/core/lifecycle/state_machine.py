@@ -628,7 +628,7 @@ def _request_late_validation(task: Task, _now: float, _policy: Policy) -> Task:
 
 
 def _skip_validation_if_failed(task: Task, _now: float, _policy: Policy) -> Task:
-    """A failed task is not validated, because its outcome is final (rule T10)."""
+    """Cancel the validation of a failed task, because its outcome is final (rule T10)."""
     return replace(task, need_validate=False) if task.error_mask and task.need_validate else task
 
 

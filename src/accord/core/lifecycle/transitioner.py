@@ -214,7 +214,7 @@ _NO_REPLY_FIELDS = {
 
 
 def reject_late_results(task: Task, _now: float, _policy: Policy) -> Task:
-    """A success is too_late once the canonical files are deleted (rule T3).
+    """Mark a successful replica as ``too_late`` once the canonical files are deleted (rule T3).
 
     Its executor is not penalized.
     """
@@ -340,7 +340,9 @@ def mark_done(task: Task, now: float, _policy: Policy) -> Task:
 
 
 def resume_assimilation(task: Task, _now: float, _policy: Policy) -> Task:
-    """An assimilation that its handler deferred is due again once all replicas are finished (rule T13)."""
+    """Make an assimilation that its handler deferred due again once all replicas are finished (rule
+    T13).
+    """
     deferred = task.canonical is not None and task.assimilate_state is Stage.INIT
     if not deferred or not all_replicas_checked(task):
         return task

@@ -226,7 +226,7 @@ def _choose_canonical(
 
 
 def _mark_unreadable(task: Task, replicas: Iterable[Replica]) -> Task:
-    """An unreadable result is a validate error (rule V3). The result is kept for diagnosis."""
+    """Mark each unreadable result as a validation error (rule V3). The result is kept for diagnosis."""
     return replace_replicas(task, [replace(r, **_UNREADABLE_FIELDS) for r in replicas])
 
 

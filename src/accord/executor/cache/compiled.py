@@ -116,7 +116,7 @@ class CompileCache:
     def key(self, task: Task, disk_bytes: int, *, fresh: bool = False) -> str | None:
         """Return the cache key of the task's compile step, or None if it must not be cached.
 
-        ``fresh`` is that of ``Toolchains.identify_files``.
+        Unless ``fresh`` is set, the fingerprint of the toolchain's files may be a second old.
         """
         spec = task.spec
         shared_mounts = self._toolchains.shared_mounts

@@ -202,7 +202,10 @@ class Run(msgspec.Struct, kw_only=True):
         self.started_at = self.context.clock.now()
 
     def read(self, content: Content) -> Iterator[bytes]:
-        """Yield the bytes of an input. Raises the errors of ``InputFetcher.chunks``."""
+        """Yield the bytes of an input.
+
+        Raises NotFound if its blob is gone, Corrupt if it is damaged, or Stopped if the run is stopped.
+        """
         return self.context.inputs.chunks(content, self.control.stop, self.pack)
 
     def enter_phase(self, phase: Phase) -> None:

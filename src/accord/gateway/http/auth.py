@@ -240,7 +240,8 @@ def _compat_api_secret(request: Request) -> str | None:
     Authorization without a scheme.
     """
     if secret := request.headers.get("X-Auth-Token") or request.args.get("X-Auth-Token"):
-        return secret  # first: Basic credentials beside it are for a reverse proxy
+        # This header takes precedence: Basic credentials beside it are for a reverse proxy.
+        return secret
     credentials = request.authorization
     if credentials is not None and credentials.type == "basic":
         return credentials.password or credentials.username

@@ -472,7 +472,7 @@ def _exec_child(
             resource.setrlimit(number, (soft, hard))
         os.fchdir(work_dir.fd)  # fails if an earlier step made the directory inaccessible
         os.write(start_time_fd, b"%f" % _now())
-        if request.recorded:  # last, because descriptor 3 may have been in use until now
+        if request.recorded:  # this comes last, because descriptor 3 may have been in use until now
             os.set_inheritable(os.dup2(request.fds[-1], 3), True)
         code = _exec_program(request, env)
     except BaseException as error:  # noqa: BLE001 - a forked child must never return

@@ -63,7 +63,7 @@ class MongoOutputStore(OutputStore):
 
     def append_output(self, chunks: Sequence[Chunk]) -> None:
         if any(self._progress.is_dropped(chunk.task, chunk.number) for chunk in chunks):
-            self._progress.flush()  # or the pending delete would remove the new output too
+            self._progress.flush()  # otherwise the pending delete would remove the new output too
         stream_sizes: dict[tuple[TaskId, int, str], int] = {}
         for chunk in chunks:
             stream = (chunk.task, chunk.number, chunk.stream)

@@ -143,7 +143,8 @@ class LocalScaler:
             running = layout.pid_file("boot").read_if_alive()
             if layout.root.name in names and running:
                 pidfile.send_signal(running, signal.SIGTERM)
-                _stop_marker(layout).touch()  # last, so that an interrupted removal is retried
+                # The marker is written last, so that an interrupted removal is retried.
+                _stop_marker(layout).touch()
 
     def close(self) -> None:
         """Stop all machines, and wait until they have exited."""

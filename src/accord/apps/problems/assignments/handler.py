@@ -44,7 +44,7 @@ replace = msgspec.structs.replace
 
 
 class AssignmentHandler(AssignmentCalls):
-    """Implements ``AssignmentCalls``."""
+    """Handles the remote calls that find, change and copy assignments."""
 
     def __init__(self, store: Store, courses: CourseHandler) -> None:
         self._store = store

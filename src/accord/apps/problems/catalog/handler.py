@@ -67,7 +67,7 @@ def _read_entry(stored: bytes) -> ProblemEntry:
 
 
 class ProblemHandler(ProblemCalls):
-    """Implements ``ProblemCalls`` on the key-value store."""
+    """Handles the remote calls for problems and their versions, which are in the key-value store."""
 
     def __init__(self, context: JudicatorContext, courses: CourseHandler) -> None:
         self._courses = courses

@@ -94,7 +94,7 @@ def find_adjustments(store: KeyValueStore, key: str) -> Adjustments:
 
 
 class CourseHandler(CourseCalls):
-    """Implements ``CourseCalls`` on the key-value store."""
+    """Handles the remote calls for courses and their members, which are in the key-value store."""
 
     def __init__(
         self,

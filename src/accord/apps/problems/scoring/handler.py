@@ -80,7 +80,7 @@ replace = msgspec.structs.replace
 
 
 class ScoreHandler(ScoreCalls):
-    """Implements ``ScoreCalls``."""
+    """Handles the remote calls for scores, scoreboards and adjustments."""
 
     def __init__(
         self, context: JudicatorContext, courses: CourseHandler, assignments: AssignmentHandler

@@ -28,7 +28,7 @@ replace = msgspec.structs.replace
 
 
 class SubmissionHandler(SubmissionCalls):
-    """Implements ``SubmissionCalls``."""
+    """Handles the remote calls that read submissions' verdicts and rejudge them."""
 
     def __init__(
         self, context: JudicatorContext, batches: BatchHandler, scores: ScoreHandler

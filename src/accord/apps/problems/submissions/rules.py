@@ -58,7 +58,7 @@ _reservations_decoder = Decoder(_Reservations)
 
 
 class ProblemRules(SubmissionRules):
-    """Implements ``SubmissionRules`` for the problems in the store."""
+    """Decides whether a user may add or change a submission to a stored problem."""
 
     def __init__(
         self, store: Store, courses: CourseHandler, assignments: AssignmentHandler
