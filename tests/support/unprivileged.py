@@ -19,7 +19,7 @@ from tests.support.requirements import skip_missing_dependency
 
 UID = 65534
 PACKAGES = (
-    *("accord", "tests", "msgspec"),
+    *("accord", "tests", "msgspec", "system_calls"),
     *("pytest", "_pytest", "pluggy", "iniconfig", "packaging", "pygments", "py"),
 )
 
