@@ -21,14 +21,16 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-_IOCTL_NOTIF_RECV, _IOCTL_NOTIF_SEND = 0xC050_2100, 0xC018_2101
+_IOCTL_NOTIF_RECV = 0xC050_2100
+_IOCTL_NOTIF_SEND = 0xC018_2101
 _SECCOMP_NOTIF = struct.Struct("=QIIiIQ6Q")
 _SECCOMP_NOTIF_RESP = struct.Struct("=QqiI")
 _NOTIF_FLAG_CONTINUE = 1
 """Lets the kernel run the call. Safe only if the decision ignores pointer arguments, whose targets a
 program can change after the check.
 """
-_AT_FDCWD, _AT_SYMLINK_NOFOLLOW = -100, 0x100
+_AT_FDCWD = -100
+_AT_SYMLINK_NOFOLLOW = 0x100
 _PATH_MAX = 4096
 _TIMESPEC_PAIR_BYTES = 32
 RLIMIT_SANDBOX_PROCESSES = 10
@@ -47,7 +49,8 @@ class CallSupervisor:
         self.listener = listener
         self._init_pid = init_pid
         self._count_threads = count_threads
-        self._process_limit = self._forks_remaining = 0
+        self._process_limit = 0
+        self._forks_remaining = 0
         """How many forks can be allowed before the next recount. Counting on every fork would be too slow."""
         self._path_prefix = sandbox_dir + b"/"
         self._calls = {
@@ -62,7 +65,8 @@ class CallSupervisor:
         except OSError:  # the caller has been killed
             return
         notification_id, pid, _, call, _, _, *arguments = _SECCOMP_NOTIF.unpack(notification)
-        error = flags = 0
+        error = 0
+        flags = 0
         try:
             flags = self._handle_call(self._calls[call], pid, arguments)
         except OSError as failure:
@@ -83,7 +87,8 @@ class CallSupervisor:
         limit = resource.prlimit(pid, RLIMIT_SANDBOX_PROCESSES)[1]
         if limit != resource.RLIM_INFINITY:  # only the init has no limit
             if self._forks_remaining <= 0 or limit != self._process_limit:
-                self._process_limit, self._forks_remaining = limit, limit - self._count_threads()
+                self._forks_remaining = limit - self._count_threads()
+                self._process_limit = limit
             if self._forks_remaining <= 0:
                 raise BlockingIOError(errno.EAGAIN, "the sandbox has reached its process limit")
             self._forks_remaining -= 1

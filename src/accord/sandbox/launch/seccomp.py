@@ -15,24 +15,33 @@ import msgspec
 from accord.sandbox.launch import syscalls
 from accord.syscall_numbers import load_syscall_numbers
 
-_BPF_LOAD, _BPF_JEQ, _BPF_JGE, _BPF_JSET, _BPF_RET = 0x20, 0x15, 0x35, 0x45, 0x06
+_BPF_LOAD = 0x20
+_BPF_JEQ = 0x15
+_BPF_JGE = 0x35
+_BPF_JSET = 0x45
+_BPF_RET = 0x06
 _BPF_AND = 0x54
-_OFFSET_NR, _OFFSET_ARCH = 0, 4
-_OFFSET_ARG0, _OFFSET_ARG1, _OFFSET_ARG2, _OFFSET_ARG3, _OFFSET_ARG5 = 16, 24, 32, 40, 56
+_OFFSET_NR = 0
+_OFFSET_ARCH = 4
+_OFFSET_ARG0 = 16
+_OFFSET_ARG1 = 24
+_OFFSET_ARG2 = 32
+_OFFSET_ARG3 = 40
+_OFFSET_ARG5 = 56
 """Offsets in struct seccomp_data; the low words of arguments on little-endian machines."""
-_RET_KILL_PROCESS, _RET_ERRNO, _RET_USER_NOTIF, _RET_ALLOW = (
-    0x8000_0000,
-    0x0005_0000,
-    0x7FC0_0000,
-    0x7FFF_0000,
-)
+_RET_KILL_PROCESS = 0x8000_0000
+_RET_ERRNO = 0x0005_0000
+_RET_USER_NOTIF = 0x7FC0_0000
+_RET_ALLOW = 0x7FFF_0000
 
 _X32_SYSCALL_BIT = 0x4000_0000
 _CLONE_NAMESPACE_FLAGS = 0x7E02_0080
 """CLONE_NEWTIME, NEWNS, NEWCGROUP, NEWUTS, NEWIPC, NEWUSER, NEWPID, NEWNET."""
-_AF_UNIX, _INET_FAMILIES = 1, (2, 10)
-"""AF_UNIX, and (AF_INET, AF_INET6)."""
-_AF_NETLINK, _NETLINK_ROUTE = 16, 0
+_AF_UNIX = 1
+_INET_FAMILIES = (2, 10)
+"""The address families AF_INET and AF_INET6."""
+_AF_NETLINK = 16
+_NETLINK_ROUTE = 0
 """``getifaddrs`` needs this protocol. Changing anything through it needs a capability."""
 _SOCK_DGRAM_BIT = 2
 """Set in SOCK_DGRAM and SOCK_RAW, but not in SOCK_STREAM or SOCK_SEQPACKET."""
@@ -52,7 +61,8 @@ _CONFIDENTIAL_LABELS = {
     **dict.fromkeys(("sendfile", "splice", "vmsplice"), "einval"),  # libraries then copy
 }
 """The calls that can keep a page from being evicted, and where the filter sends them."""
-_MAP_LOCKED, _SO_ZEROCOPY = 0x2000, 60
+_MAP_LOCKED = 0x2000
+_SO_ZEROCOPY = 60
 _PAGE_CACHE_ADVICE = (3, 20, 21)
 """MADV_WILLNEED, MADV_COLD and MADV_PAGEOUT."""
 _RWF_NOWAIT = 8
