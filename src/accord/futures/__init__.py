@@ -5,8 +5,15 @@ put into a task with others (``grouping``, ``dispatcher``), run (``worker``) and
 ``task_template`` adds the caller's own files (``project``) and packages (``environment``).
 """
 
-from accord.futures.calls import RemoteError, RemoteFuture, TaskFailed
+from accord.futures.calls import FileNotShared, RemoteError, RemoteFuture, TaskFailed
 from accord.futures.executor import Executor
 from accord.futures.project import ProjectTooLarge
 
-__all__ = ["Executor", "ProjectTooLarge", "RemoteError", "RemoteFuture", "TaskFailed"]
+__all__ = [
+    "Executor",
+    "FileNotShared",
+    "ProjectTooLarge",
+    "RemoteError",
+    "RemoteFuture",
+    "TaskFailed",
+]

@@ -19,6 +19,10 @@ class TaskFailed(RuntimeError):
     """The call ended without a result: its process was killed, or reached a limit of its task."""
 
 
+class FileNotShared(RuntimeError):
+    """The call relied on a shared file system: it missed a file, or changed an outdated version of one."""
+
+
 class RemoteError(Exception):
     """Stands in for an exception that is not unpickled. It has the name and message of that exception."""
 
@@ -92,8 +96,8 @@ class Call:
     needs: Needs
     min_group_size: int = 1
     submitted_ns: int = 0
-    """When the call was submitted, by the clock of file timestamps. The call must see all files
-    written before then. This is 0 once the call has been rerun with newer files.
-    """
+    """The time of submission, by the clock of files. The call must see what was written before."""
+    has_run_again: bool = False
+    """True once the call has been sent again with a newer project."""
     has_old_code: bool = False
     """True while the call is attached to a run from before an edit, whose exception would prove nothing."""

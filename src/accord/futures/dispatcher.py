@@ -441,10 +441,7 @@ class Dispatcher:
                 call.future.fail(TaskFailed(reason))
         self._measure(group, result, records, has_died=footer is None)
         ran = self._drop_outdated(group, ran)
-        for call, record in ran.items():  # all files first: one may be recorded with a later call
-            self.deliverer.save_files(call, record, task_id)
-        for call, record in ran.items():
-            self.deliverer.resolve(call, record, task_id)
+        self.deliverer.deliver(ran, task_id)
         settled = {*ran, *failed}
         self._release(group, [call for call in group.calls.values() if call not in settled])
 
@@ -459,7 +456,7 @@ class Dispatcher:
                 for call in (*self._grouper.list_calls(), *group.calls.values()):
                     call.template = replacements.get(call.template, call.template)
         for call in newer:
-            call.submitted_ns = 0
+            call.has_run_again = True
         return {call: record for call, record in ran.items() if call not in newer}
 
     def _measure(

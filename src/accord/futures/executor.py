@@ -32,7 +32,7 @@ from accord.futures.calls import Call, RemoteFuture
 from accord.futures.dispatcher import Dispatcher
 from accord.futures.fingerprint import fingerprint, hash_parts
 from accord.futures.grouping import Grouper
-from accord.futures.outcomes import Deliverer, print_notice
+from accord.futures.outcomes import Deliverer, is_reusable, print_notice
 from accord.futures.pickling import BlobStore, wrap_large_bytes
 from accord.futures.progress import ProgressBar
 from accord.futures.refresh import ProjectRefresher
@@ -270,8 +270,9 @@ class Executor(futures.Executor):
             if newer := self._refresher.find_outdated({call: record}):
                 call.template = newer[call]
                 return False
-        self._dispatcher.deliverer.save_files(call, record, earlier.task.id, is_cached=True)
-        self._dispatcher.deliverer.resolve(call, record, earlier.task.id)
+        if not is_reusable(call, record):
+            return False
+        self._dispatcher.deliverer.deliver({call: record}, earlier.task.id, is_cached=True)
         return True
 
     def map(

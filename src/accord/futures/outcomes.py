@@ -11,17 +11,24 @@ import re
 import sys
 import threading
 import warnings
-from collections.abc import Callable, Iterable, Iterator
+import zlib
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 from accord.client import AccordClientError, Client, NotFound
-from accord.futures.calls import Call, RemoteError, RemoteTraceback, TaskFailed
+from accord.futures.calls import Call, FileNotShared, RemoteError, RemoteTraceback, TaskFailed
+from accord.futures.missed_files import explain_missed_files
 from accord.futures.project import Project, to_local
 from accord.futures.worker import wire
 
 _FRAME_WITHOUT_SOURCE = re.compile(r'^  File "(.+)", line (\d+), in .+\n(?!    )', re.MULTILINE)
+_CONFLICT_ADVICE = (
+    "Calls do not share a file system. Return the data and write it in your script, give each call a "
+    "new file of its own, or use a database server."
+)
 
 
 def print_notice(text: str) -> None:
@@ -106,8 +113,8 @@ class Deliverer:
         self._lock = threading.Lock()
         self._warning_registry: dict[Any, Any] = {}
         self._printed_notices: set[str] = set()
-        self._written: dict[Path, tuple[int, int]] = {}
-        """The size and modification time of the files that calls have sent back."""
+        self._written: set[Path] = set()
+        """The files that calls have sent back."""
 
     def escape(self, text: str) -> str:
         """Return text from a call as it may be shown."""
@@ -118,55 +125,75 @@ class Deliverer:
     ) -> tuple[list[wire.Record], wire.Footer | None]:
         return fetch_records(client, task_id)
 
-    def save_files(
-        self, call: Call, record: wire.Record, task_id: str, *, is_cached: bool = False
+    def deliver(
+        self, records: Mapping[Call, wire.Record], task_id: str, *, is_cached: bool = False
     ) -> None:
-        """Write the files that a call wrote. Those of a cached call are only restored if they are missing."""
+        """Save the files of a task's calls, which are in the order of their runs, and complete the futures.
+
+        The files of a cached call are only restored if they are missing.
+        """
+        problems = {call: explain_missed_files(call, record) for call, record in records.items()}
+        writers: list[Call] = []
+        for call, record in records.items():
+            # What C code writes is found by the next scan, so any call since the last may have written it.
+            writers.append(call)
+            if conflict := self._save_files(call, record, task_id, is_cached=is_cached):
+                problems |= dict.fromkeys(writers, conflict)
+            if "files" in record:
+                writers.clear()
+        for call, record in records.items():
+            call.future.task = task_id
+            call.future.resolve(partial(self._choose_outcome, call, record, problems[call]))
+
+    def _save_files(self, call: Call, record: wire.Record, task_id: str, *, is_cached: bool) -> str:
+        """Write the files that a call wrote. Return a description of their conflicts, if there are any."""
+        conflicts = []
         with self._lock:
             notices = list(record.get("notices", ()))
             for portable, how, data in record.get("files", ()):
                 path = Path(to_local(portable))
-                if is_cached and path.exists() and path not in self._written:
+                if is_cached and path.exists() and (how == "modify" or path not in self._written):
                     continue
+                if not _may_come_back(path, call.template.project):
+                    notices.append(
+                        f"wrote {path}, which stays in the sandbox: it is hidden or outside the project"
+                    )
+                    continue
+                base_checksum = record.get("base_checksums", {}).get(portable)
                 try:
-                    notices += self._save_file(call.template.project, path, how, data, task_id)
+                    if (
+                        how == "modify"
+                        and path.exists()
+                        and wire.read_checksum(path) != base_checksum
+                    ):
+                        copy = path.with_name(f"{path.stem}.{task_id}{path.suffix}")
+                        conflicts.append(
+                            f"The call changed {path} without having seen its current version. That "
+                            f"version is kept, and the call's is {copy.name}."
+                        )
+                        path = copy
+                    _write_file(path, how, data)
+                    self._written.add(path)
                 except OSError as error:
                     notices.append(f"wrote {path}, which cannot be saved here: {error.strerror}")
             for notice in notices:
                 if notice not in self._printed_notices:
                     self._printed_notices.add(notice)
                     print_notice(f"{call.summary['call']} {notice}.")
+        return " ".join([*conflicts, _CONFLICT_ADVICE]) if conflicts else ""
 
-    def _save_file(
-        self, project: Project, path: Path, how: str, data: bytes, task_id: str
-    ) -> list[str]:
-        """Return a notice if the file does not end up where the call wrote it."""
-        root = next((r for r in (project.cwd, *project.roots) if path.is_relative_to(r)), None)
-        if root is None or any(part.startswith(".") for part in path.relative_to(root).parts):
-            return [
-                f"wrote {path}, which stays in the sandbox: it is hidden or outside the project"
-            ]
-        if how == "mkdir":
-            path.mkdir(parents=True, exist_ok=True)
-            return []
-        notices = []
-        # The call never saw what is in the file now, and did not mean to replace all of it.
-        if how == "modify" and path.exists() and _read_state(path) != project.files.get(path):
-            copy = path.with_name(f"{path.stem}.{task_id}{path.suffix}")
-            notices.append(
-                f"changed {path}, which has other content here. Its version is {copy.name}"
-            )
-            path = copy
-        path.parent.mkdir(parents=True, exist_ok=True)
-        with path.open("ab" if how == "append" else "wb") as file:
-            file.write(data)
-        self._written[path] = _read_state(path)
-        return notices
-
-    def resolve(self, call: Call, record: wire.Record, task_id: str) -> None:
-        """Issue a call's warnings, and complete its future."""
-        call.future.task = task_id
-        call.future.resolve(lambda: self._load_outcome(record, call.template.project))
+    def _choose_outcome(
+        self, call: Call, record: wire.Record, file_problem: str
+    ) -> tuple[Any, BaseException | None]:
+        """Return a call's result or exception. A problem with its files replaces the result."""
+        result, error = self._load_outcome(record, call.template.project)
+        if not file_problem:
+            return result, error
+        if error is None:
+            return None, FileNotShared(f"{call.summary['call']}: {file_problem}")
+        if file_problem not in getattr(error, "__notes__", ()):
+            error.add_note(file_problem)
+        return None, error
 
     def _load_outcome(
         self, record: wire.Record, project: Project
@@ -191,9 +218,31 @@ class Deliverer:
         )
 
 
-def _read_state(path: Path) -> tuple[int, int]:
-    info = path.stat()
-    return info.st_size, info.st_mtime_ns
+def is_reusable(call: Call, record: wire.Record) -> bool:
+    """Return whether a cached call has missed no file, and has lost no write to a conflict."""
+    for portable, how, data in record.get("files", ()):
+        path = Path(to_local(portable))
+        if how == "modify" and _may_come_back(path, call.template.project):
+            with suppress(OSError):  # a missing file is restored
+                if wire.read_checksum(path) != zlib.crc32(data):
+                    return False
+    return not explain_missed_files(call, record)
+
+
+def _may_come_back(path: Path, project: Project) -> bool:
+    for root in (project.cwd, *project.roots):
+        if path.is_relative_to(root):
+            return not any(part.startswith(".") for part in path.relative_to(root).parts)
+    return False
+
+
+def _write_file(path: Path, how: str, data: bytes) -> None:
+    if how == "mkdir":
+        path.mkdir(parents=True, exist_ok=True)
+        return
+    path.parent.mkdir(parents=True, exist_ok=True)
+    with path.open("ab" if how == "append" else "wb") as file:
+        file.write(data)
 
 
 def _decode(record: wire.Record, project: Project) -> tuple[Any, BaseException | None]:
@@ -223,11 +272,6 @@ def _add_source_line(frame: re.Match[str]) -> str:
 def _explain_missing_file(error: BaseException, project: Project) -> str:
     candidates = []
     if isinstance(error, FileNotFoundError) and isinstance(error.filename, str | Path):
-        if Path(error.filename).is_absolute() and Path(error.filename) in project.files:
-            return (
-                f"Accord sent {error.filename}, but to another path. Pass the path as an argument, or "
-                "make it relative to __file__ or to the working directory."
-            )
         candidates = [project.cwd / error.filename]
     elif isinstance(error, ModuleNotFoundError) and error.name:
         paths = [entry.joinpath(*error.name.split(".")) for entry in project.sys_path]

@@ -61,6 +61,8 @@ _CREDENTIAL_CONTENT = re.compile(
 )
 _CREDENTIAL_SEARCH_BYTES = 16 << 10
 _IGNORED_REASON = " excludes it"
+_TOOL_REASON = "it belongs to a tool"
+_OUTPUT_REASON = "files= replaces it, or this program's output goes there"
 
 _IgnoreRules = tuple[tuple[Path, Path, "GitIgnoreSpec"], ...]
 """The directory, file and patterns of each .gitignore that applies to a directory, outermost first."""
@@ -301,19 +303,12 @@ class Project:
         return any(
             (self.files[path][1] if path in self.files else self.directories[path]) <= before_ns
             for path in added
-            if path.parent in paths
+            if path in paths or path.parent in paths
         )
 
-    def explain_listing(self, directory: Path) -> str:
-        """Return why a directory in the sandbox lacks a file that Git ignores; empty if it lacks none."""
-        if directory not in self.directories and directory not in self.ignored_directories:
-            return ""
-        with suppress(OSError):  # the directory is gone
-            for path in directory.iterdir():
-                is_ignored = self._find_skip_reason(path).endswith(_IGNORED_REASON)
-                if is_ignored and path not in self.ignored_directories:
-                    return self.explain_missing(path)
-        return ""
+    def is_clutter(self, path: Path) -> bool:
+        """Return whether a listing may lack a path: it is hidden, a tool's, or this program's own output."""
+        return path.name.startswith(".") or self.skipped.get(path) in (_TOOL_REASON, _OUTPUT_REASON)
 
     def explain_missing(self, path: Path) -> str:
         """Return why a file that the caller has was not in the sandbox; empty if it was, or is not here."""
@@ -323,16 +318,18 @@ class Project:
         reason = self._find_skip_reason(path) or (
             "it was created after the project was sent"
             if self.contains(path)
-            else "it is outside the project. Pass its content as an argument or as files=, or choose "
-            "a directory that has it with Executor(project=...)"
+            else "it is outside the project, which Executor(project=...) chooses"
         )
-        return f"Accord did not send {path}: {reason}."
+        return (
+            f"Accord did not send {path}: {reason}. Read it in your script, and pass its content as "
+            "an argument or with Executor(files=...)."
+        )
 
     def pack(self, excluded: Iterable[Path], secrets: Iterable[str]) -> Archive:
         """Return the archive, without the ``excluded`` files and those that contain credentials."""
         for path in excluded:
             if self.files.pop(path, None):
-                self.skipped[path] = "files= replaces it, or this program's output goes there"
+                self.skipped[path] = _OUTPUT_REASON
         archive = _pack(
             tuple(self.files.items()),
             tuple(secret.encode() for secret in secrets),
@@ -359,9 +356,8 @@ def _find_reason_to_skip(path: Path, rules: _IgnoreRules, *, is_dir: bool) -> st
         path.name in _TOOL_DIRECTORY_NAMES
         or any((path / marker).exists() for marker in _TOOL_DIRECTORY_MARKERS)
     ):
-        return "it belongs to a tool"
-    # Compiled extensions are the project's own code, although Git usually ignores them.
-    if path.name.endswith(EXTENSION_SUFFIXES[0]):
+        return _TOOL_REASON
+    if path.name.endswith(EXTENSION_SUFFIXES[0]):  # own code, though Git rarely has it
         return ""
     ignoring = _find_ignoring(path, rules, is_dir=is_dir)
     return f"{ignoring}{_IGNORED_REASON}" if ignoring else ""

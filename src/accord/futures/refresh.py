@@ -25,7 +25,6 @@ class ProjectRefresher:
         self._templates = templates
         self._watched: set[Path] = set()
         """Files that earlier calls have read, so that later ones probably do."""
-        self._explained: set[Path] = set()
         self._has_reported_rerun = False
         self._has_reported_failure = False
 
@@ -38,24 +37,18 @@ class ProjectRefresher:
         """Return a newer template for each call that has missed a file or read its old content."""
         outdated = {}
         for call, record in records.items():
-            if not (call.submitted_ns and "reads" in record):
+            missed = [path for path, is_mirrored in record.get("missed", ()) if is_mirrored]
+            paths = {Path(to_local(path)) for path in (*record.get("reads", ()), *missed)}
+            if call.has_run_again or not paths:
                 continue
             project = call.template.project
-            paths = {Path(to_local(p)) for p in record["reads"]}
             with self._templates.lock:
-                self._report_incomplete_listings(call, paths)
                 files = sorted(path for path in paths if path in project.files)
                 self._watched.update(files[: _MAX_WATCHED_FILES - len(self._watched)])
                 if template := self._refresh(call.template, paths, call.submitted_ns):
                     outdated[call] = template
                     self._report_rerun(call)
         return outdated
-
-    def _report_incomplete_listings(self, call: Call, paths: set[Path]) -> None:
-        for path in sorted(paths - self._explained):
-            self._explained.add(path)
-            if reason := call.template.project.explain_listing(path):
-                print_notice(f"{call.summary['call']} saw only part of a directory. {reason}")
 
     def _report_rerun(self, call: Call) -> None:
         if not self._has_reported_rerun:

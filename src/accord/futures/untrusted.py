@@ -44,14 +44,14 @@ class UntrustedDeliverer(Deliverer):
             else ([_parse_record(bytes(data))], wire.Footer(initializer_error=""))
         )
 
-    def save_files(
+    def _save_files(
         self,
         call: Call,
         record: wire.Record,
         task_id: str,
         *,
-        is_cached: bool = False,  # noqa: ARG002  # there is no cache
-    ) -> None:
+        is_cached: bool,  # noqa: ARG002  # there is no cache
+    ) -> str:
         cwd = to_portable(call.template.project.cwd).rstrip("/") + "/"
         files = record.get("files", [])
         notices = record.get("notices", [])
@@ -62,6 +62,7 @@ class UntrustedDeliverer(Deliverer):
                 notices.append(f"wrote {path}, which stays in the sandbox: {problem}")
         for notice in notices[:_MAX_NOTICES]:
             print_notice(f"{call.summary['call']} {wire.shorten(notice)}.")
+        return ""  # each call has its own directory, so there are no conflicts
 
     def _save(self, task_id: str, name: str, data: bytes) -> str:
         """Create a file. Return the reason if it could not be created."""

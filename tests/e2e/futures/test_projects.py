@@ -88,7 +88,7 @@ def test_prints_warnings_and_files_reach_the_caller(lab: Lab) -> None:
         with Executor() as executor:
             list(executor.map(work, range(3)))
             assert sorted(os.listdir("out")) == ["0.txt", "1.txt", "2.txt"]
-            executor.submit(stray).result()
+            assert "local.db without having seen" in str(executor.submit(stray).exception())
     """)
     assert sorted(stdout.splitlines()) == ["step 0", "step 1", "step 2", "step C"]
     assert "a log record" in stderr
@@ -117,12 +117,74 @@ def test_calls_see_the_files_that_were_written_before_their_submission(lab: Lab)
                 print(executor.submit(read, name).result())
             executor.submit(read, "a").result()
             pathlib.Path("c").touch()
-            print(executor.submit(glob.glob, "c*").result())
+            print(executor.submit(glob.glob, "[c]").result())
     """)
     assert stdout == "1\n2\n3\n['c']\n"
     assert "read('b') needs files that have changed" in stderr
-    assert f"saw only part of a directory. Accord did not send {lab.path}/c.csv" in stderr
     assert (lab.path / "log").read_text() == 4 * "x\n"
+
+
+def test_write_that_rests_on_an_outdated_version_fails_and_both_are_kept(lab: Lab) -> None:
+    stdout, _ = lab.run("""
+        import glob, os, pathlib, sqlite3
+        def journal(name):
+            with open(name, "a+") as file:
+                file.write(f"{file.tell()}")
+        def counter(name):
+            path = pathlib.Path(name)
+            path.write_text(path.read_text() + "x" if path.exists() else "x")
+        def database(name):
+            sqlite3.connect(name).execute("create table if not exists t (x)")
+        def shell(name):
+            os.system(f"echo x >> {name}")
+        def scratch(name):
+            pathlib.Path(name).write_text("x"), pathlib.Path(name).read_text()
+        functions = [journal, counter, database, shell, scratch]
+        with Executor(max_tasks_per_child=1) as executor:
+            futures = executor.submit_all([(f, [f.__name__], {}) for f in 2 * functions])
+        for n, function in enumerate(functions):
+            errors = [type(f.exception()).__name__ for f in futures[n::5] if f.exception()]
+            print(*errors, len(glob.glob(function.__name__ + "*")))
+        with Executor() as executor:
+            for _ in range(2):
+                executor.submit(counter, "counter").result()
+    """)
+    assert stdout.splitlines() == [*4 * ["FileNotShared 2"], "1"]
+    assert (lab.path / "counter").read_text() == "xxx"
+
+
+def test_call_that_misses_a_file_of_the_caller_fails_also_from_the_cache(lab: Lab) -> None:
+    lab.write({".gitignore": "data", "data/a.csv": "", "data/out": "", "../far/a.csv": ""})
+    lab.write(
+        {"early.py": "import glob\nALL = glob.glob('../far/*')\ndef count(): return len(ALL)"}
+    )
+    lab.env["HOME"] = str(lab.path.parent)
+    script = """
+        import early, glob, os, pathlib, shutil
+        far = os.path.abspath("../far")
+        harmless = [
+            lambda: glob.glob("data/*.txt"),
+            lambda: os.path.exists(far + "/b.csv"),
+            lambda: os.path.exists("/etc/shadow"),
+            lambda: shutil.copy("early.py", "data/out"),
+        ]
+        wrong = [
+            lambda: glob.glob(far + "/*.csv"),
+            lambda: glob.glob(far + "/a.csv"),
+            lambda: glob.glob(os.path.expanduser("~/far/*")),
+            lambda: list(pathlib.Path(far).glob("*")),
+            lambda: list(pathlib.Path().rglob("*.csv")),
+            lambda: list(os.walk("../far")),
+            lambda: os.listdir("data"),
+            lambda: pathlib.Path("data/a.csv").exists(),
+            *3 * [early.count],
+        ]
+        with Executor(1, cache="missed") as executor:
+            for function in harmless:
+                executor.submit(function).result()
+            print([n for n, f in enumerate(wrong) if "not send" not in str(executor.submit(f).exception())])
+    """
+    assert [lab.run(script)[0] for _ in range(2)] == ["[]\n", "[]\n"]
 
 
 EDITABLE = {

@@ -41,7 +41,9 @@ def test_files_stay_in_the_directory_of_their_task(tmp_path: Path) -> None:
     call: Any = SimpleNamespace(template=SimpleNamespace(project=project), summary={"call": "f()"})
     names = ["../x", "a/../../x", f"/{tmp_path}/x", ".git/config", "a\0", "", "a/" * 2000, "d/kept"]
     files = [(f"{tmp_path}/{name}", "replace", b"") for name in names]
-    UntrustedDeliverer(None).save_files(call, {"files": files}, "T")
+    UntrustedDeliverer(None)._save_files(call, {"files": files}, "T", is_cached=False)
     for task_id in ("T", "..", str(tmp_path)):
-        UntrustedDeliverer(tmp_path / "out").save_files(call, {"files": files}, task_id)
+        UntrustedDeliverer(tmp_path / "out")._save_files(
+            call, {"files": files}, task_id, is_cached=False
+        )
     assert [path for path in tmp_path.rglob("*") if path.is_file()] == [tmp_path / "out/T/d/kept"]

@@ -17,6 +17,7 @@ from types import FunctionType
 from typing import IO, Any
 
 from . import plain, wire
+from .read_files import ReadFiles
 from .serialization import Serializer
 from .written_files import WrittenFiles
 
@@ -106,6 +107,7 @@ class Worker:
         if not self._setup["is_untrusted"]:
             warnings.showwarning = self._record_warning
         self._written_files = WrittenFiles(self._root, str(work_dir / ".accord"))
+        self._read_files = ReadFiles(self._root, self._written_files)
         self._function: tuple[wire.Payload | None, Any] = None, None
         self._initialized_globals: dict[str, Any] = {}
         """The names in ``__main__`` that the initializer uses. The caller's values must not replace them."""
@@ -152,12 +154,14 @@ class Worker:
         for call, summary in zip(group["calls"], summaries, strict=True):
             if self._initializer_error:
                 break
+            self._read_files.is_paused = False
             record = self._run_call(*call, summary)
+            self._read_files.is_paused = True
             self._calls_left -= 1
             if self._setup["is_replicated"]:
                 del record["seconds"]
-            elif reads := self._written_files.pop_reads():
-                record["reads"] = reads
+            elif not self._setup["is_untrusted"]:
+                self._read_files.collect(record)
             seconds += record.get("seconds", 0.0)
             is_last = (
                 summary is summaries[-1]
@@ -181,7 +185,8 @@ class Worker:
         record: wire.Record
         try:
             function, args, kwargs = self._load_call(payload, arguments)
-            started_at = _read_clock()  # imports are not part of the call's duration
+            self._read_files.keep_for_later_calls()
+            started_at = _read_clock()  # imports are no part of the call's duration
             result = function(*args, **kwargs)
             record = {"value": self._dump_result(result)}
             summary["result"] = wire.summarize(result).replace(self._root, "")

@@ -6,6 +6,7 @@ import dataclasses
 import enum
 import numbers
 import reprlib
+import zlib
 from pathlib import PurePath
 from typing import Any, TypedDict
 
@@ -28,11 +29,16 @@ by its length.
 """
 LENGTH_BYTES = 8
 _MAX_SUMMARY_CHARS = 160
+_CHUNK_BYTES = 1 << 20
 
 Payload = tuple[bytes | str, tuple[str, ...]]
 """A pickle or the digest of the blob that holds it, and the digests of its out-of-band buffers."""
 Arguments = tuple[tuple[str | None, ...] | None, tuple[Payload, ...]]
 """``(None, one payload of (args, kwargs))``, or the keyword (None if positional) and payload of each."""
+SandboxPath = tuple[str, bool]
+"""A path as the caller would name it, and whether the call looked for it in ``PROJECT_DIR``."""
+Listing = tuple[SandboxPath, list[str], list[str]]
+"""A directory, the patterns that were looked for, and its entries. Patterns of directories end in a slash."""
 
 
 class Setup(TypedDict):
@@ -86,6 +92,10 @@ class Record(TypedDict, total=False):
     """The pickled category, the message, the file and the line."""
     files: list[tuple[str, str, bytes]]
     """The path, how it was written (replace, append, modify or mkdir), and the data."""
+    base_checksums: dict[str, int]
+    """The checksum that each modified file had before the call. A file that did not exist has no entry."""
+    missed: list[SandboxPath]
+    listings: list[Listing]
     reads: list[str]
     """The files that the call has read or missed, and the directories that it has listed."""
     notices: list[str]
@@ -96,6 +106,15 @@ class Footer(TypedDict):
     """The last record of a task. It shows that the worker ended the task by itself."""
 
     initializer_error: str
+
+
+def read_checksum(path: str | PurePath) -> int:
+    """Return the CRC-32 of a file, which identifies its version. Raises OSError."""
+    checksum = 0
+    with open(path, "rb") as file:  # noqa: PTH123  # the worker avoids pathlib for speed
+        while chunk := file.read(_CHUNK_BYTES):
+            checksum = zlib.crc32(chunk, checksum)
+    return checksum
 
 
 class _ShortRepr(reprlib.Repr):

@@ -1,4 +1,4 @@
-"""Finds the files that calls write, so that they come back or are reported, and those that they read."""
+"""Finds the files that calls write, so that they come back or are reported."""
 
 # ruff: noqa: PTH100, PTH110, PTH112, PTH113, PTH116, PTH123  # os.path, because pathlib is too slow for a scan after every call
 
@@ -6,25 +6,15 @@ from __future__ import annotations
 
 import os
 import sys
+import zlib
 from collections.abc import Iterator
 from contextlib import suppress
 from typing import Any
 
-from .wire import Record
+from .wire import Record, read_checksum
 
 _WRITE_FLAGS = os.O_WRONLY | os.O_RDWR
 _MAX_NOTICES = 20
-_MAX_READS_PER_CALL = 1000
-_IMPORT_MODULES = (
-    "importlib._bootstrap",
-    "importlib.metadata",
-    "importlib_metadata",
-    "_frozen_imp",
-)
-_IMPORT_FRAMES = 4
-"""How many stack frames are searched for the import system: three of this module, and the one that
-opens or lists a path.
-"""
 
 
 class WrittenFiles:
@@ -38,7 +28,10 @@ class WrittenFiles:
         """How each path was written since the last ``collect``."""
         self._appended: set[str] = set()
         """The paths that were last opened for appending. They may stay open, as logs do."""
-        self._reads: set[str] = set()
+        self._read_paths: set[str] = set()
+        """The files that any call has read. The process may remember their content."""
+        self._checksums = {path: read_checksum(path) for path in self._known}
+        """The checksum of each file's version that was last received from the caller or sent to it."""
         self.written_bytes = 0
         """The total size of the files that calls have created or changed."""
         sys.addaudithook(self._audit)
@@ -64,9 +57,6 @@ class WrittenFiles:
         elif event == "os.mkdir":
             path = args[0]
             how = "mkdir"
-        elif event in ("open", "os.listdir", "os.scandir"):
-            path = "." if args[0] is None else args[0]
-            how = "read"
         else:
             return
         if not isinstance(path, int):
@@ -74,15 +64,7 @@ class WrittenFiles:
                 self._note(os.path.abspath(os.fsdecode(path)), how)
 
     def _note(self, path: str, how: str) -> None:
-        if how == "read":
-            if (
-                path.startswith(self._root + "/")
-                and len(self._reads) < _MAX_READS_PER_CALL
-                and not path.endswith((".py", ".pyc"))
-                and not (_is_importing() or self._is_just_written(path))
-            ):
-                self._reads.add(path)
-        elif how == "mkdir":
+        if how == "mkdir":
             if path.startswith(self._root + "/") and not os.path.exists(path):
                 self._opened[path] = how
         elif not path.startswith(self._own_dir) and self._opened.get(path) != "replace":
@@ -92,16 +74,17 @@ class WrittenFiles:
             else:
                 self._appended.discard(path)
 
-    def _is_just_written(self, path: str) -> bool:
+    def is_just_written(self, path: str) -> bool:
+        """Return whether a file has changed since the last ``collect``."""
         if not os.path.isfile(path):
             return False
         info = os.stat(path)
         return self._known.get(path) != (info.st_size, info.st_mtime_ns)
 
-    def pop_reads(self) -> list[str]:
-        """Return what Python code has read or listed since the last time, but not what it wrote itself."""
-        reads, self._reads = self._reads, set()
-        return sorted(path.removeprefix(self._root) for path in reads)
+    def note_read(self, path: str) -> None:
+        """Record that later writes of a file may rest on its content, or on its absence."""
+        if self._opened.get(path) != "replace":
+            self._read_paths.add(path)
 
     def _scan(self, directory: str) -> Iterator[tuple[str, tuple[int, int]]]:
         """Yield the path, size and modification time of each file."""
@@ -138,9 +121,10 @@ class WrittenFiles:
         for path, state in sorted(self._known.items()):
             if before.get(path) == state and opened.get(path) != "replace":
                 continue
-            how = opened.get(path, "append" if path in self._appended else "modify")
-            self.written_bytes += state[0] - before.get(path, (0, 0))[0]
-            start = before[path][0] if how == "append" and path in before else 0
+            old_size = before[path][0] if path in before else 0
+            how = self._classify_write(path, opened, old_size)
+            self.written_bytes += state[0] - old_size
+            start = old_size if how == "append" else 0
             if state[0] - start > max_bytes:
                 notices.append(
                     f"wrote {os.path.relpath(path)}, which does not come back: its {state[0]:,} bytes "
@@ -149,20 +133,25 @@ class WrittenFiles:
                 continue
             with open(path, "rb") as file:
                 file.seek(start)
-                files.append((path.removeprefix(self._root), how, file.read()))
+                data = file.read()
+            name = path.removeprefix(self._root)
+            files.append((name, how, data))
+            if how == "modify" and path in self._checksums:
+                record.setdefault("base_checksums", {})[name] = self._checksums[path]
+            prefix_checksum = self._checksums.get(path, 0) if start else 0
+            self._checksums[path] = zlib.crc32(data, prefix_checksum)
             max_bytes -= state[0] - start
         if len(notices) > _MAX_NOTICES:
             notices[_MAX_NOTICES:] = [f"changed {len(notices) - _MAX_NOTICES} more files in vain"]
         record["files"] = files
         record["notices"] = notices
-        self._reads.clear()  # forget the reads of this scan itself
 
-
-def _is_importing() -> bool:
-    """Return whether the audited operation is Python's search for modules or their metadata."""
-    frame = sys._getframe()  # inspect is slow to import
-    for _ in range(_IMPORT_FRAMES):
-        if frame.f_globals.get("__name__", "").startswith(_IMPORT_MODULES):
-            return True
-        frame = frame.f_back or frame
-    return False
+    def _classify_write(self, path: str, opened: dict[str, str], old_size: int) -> str:
+        """Return ``modify`` unless a write is known not to depend on the file's earlier version."""
+        how = opened.get(path, "append" if path in self._appended else "modify")
+        size = self._known[path][0]
+        if path in self._read_paths or (how == "append" and size < old_size):
+            return "modify"
+        if how == "modify" and size == old_size == 0:  # the file was only touched
+            return "append"
+        return how

@@ -1,0 +1,198 @@
+"""Records which paths a call's Python code reads, lists or misses.
+
+The caller compares them with its own files (``accord.futures.missed_files``). What C libraries and other
+programs read is not seen, except for SQLite databases.
+"""
+
+# ruff: noqa: PTH100, PTH208  # os.path, because pathlib is too slow for every open()
+
+from __future__ import annotations
+
+import functools
+import os
+import sys
+from collections.abc import Callable
+from contextlib import suppress
+from types import FrameType
+from typing import Any
+
+from .wire import Listing, Record, SandboxPath
+from .written_files import WrittenFiles
+
+_MAX_PATHS_PER_CALL = 1000
+_SYSTEM_DIRS = (
+    *("/bin/", "/dev/", "/etc/", "/lib/", "/lib64/", "/proc/", "/run/", "/sbin/", "/sys/", "/usr/"),
+    *("/var/cache/", "/var/run/"),
+)
+"""Libraries search these directories to learn about the machine, so they are expected to differ."""
+_PATH_MODULES = frozenset(
+    {"genericpath", "glob", "os", "pathlib", "posixpath", __name__.partition(".")[0]}
+)
+"""These modules access files on behalf of the code that calls them."""
+_IMPORT_MODULES = (
+    "importlib._bootstrap",
+    "importlib.metadata",
+    "importlib_metadata",
+    "_frozen_importlib",
+    "zipimport",
+)
+
+
+class _ObservedCheck:
+    """Wraps a function such as ``os.stat``, which has no audit event, to report the paths that it misses."""
+
+    def __init__(self, check: Callable[..., Any], on_miss: Callable[[Any], None]) -> None:
+        functools.update_wrapper(self, check)
+        self._check = check
+        self._on_miss = on_miss
+
+    def __call__(self, path: Any, *args: Any, **kwargs: Any) -> Any:
+        result = None
+        try:
+            result = self._check(path, *args, **kwargs)
+        finally:
+            if not result and kwargs.get("dir_fd") is None:
+                self._on_miss(path)
+        return result
+
+
+class ReadFiles:
+    """Observes this process. ``root`` is the directory that mirrors the caller's file system."""
+
+    def __init__(self, root: str, written_files: WrittenFiles) -> None:
+        self._root = root
+        self._home = os.environ.get("HOME", root)
+        self._written_files = written_files
+        self._reads: set[str] = set()
+        self._missed: set[str] = set()
+        self._probed: set[str] = set()
+        """The missing paths that libraries have checked, which they often do just before a write."""
+        self._glob_patterns: set[str] = set()
+        self._listed: dict[str, set[str]] = {}
+        """The patterns of the names that were looked for, by directory."""
+        self._startup_missed: set[str] = set()
+        self._startup_listed: dict[str, set[str]] = {}
+        self._access = os.access
+        self.is_paused = False
+        """True while the worker itself accesses files."""
+        sys.addaudithook(self._audit)
+        for module, name in ((os, "stat"), (os, "access"), (os.path, "lexists")):
+            self._observe_check(module, name)
+
+    def _observe_check(self, module: object, name: str) -> None:
+        check = getattr(module, name)
+        observed = _ObservedCheck(check, functools.partial(self._note, access="check"))
+        setattr(module, name, observed)
+        for functions in (
+            os.supports_dir_fd,
+            os.supports_effective_ids,
+            os.supports_fd,
+            os.supports_follow_symlinks,
+        ):
+            if check in functions:
+                functions.add(observed)
+
+    def _audit(self, event: str, args: tuple[Any, ...]) -> None:
+        if event == "open":
+            if not args[2] & (os.O_WRONLY | os.O_TRUNC):
+                self._note(args[0], "read")
+        elif event == "sqlite3.connect":
+            self._note(args[0], "read")
+        elif event in ("os.listdir", "os.scandir"):
+            self._note(args[0] or ".", "list")
+        elif event == "glob.glob":
+            self._note_glob(args[0])
+        elif event in ("pathlib.Path.glob", "pathlib.Path.rglob"):
+            self._note_glob(args[1])
+            if event.endswith("rglob"):
+                self._note_glob("**/")
+
+    def _note_glob(self, pattern: Any) -> None:
+        *directories, name = os.fsdecode(pattern).split("/")
+        self._glob_patterns.update([name], (f"{directory}/" for directory in directories))
+
+    def _note(self, argument: Any, access: str) -> None:
+        if self.is_paused:
+            return
+        # The argument is a descriptor or no valid path, or the working directory is gone.
+        with suppress(TypeError, ValueError, FileNotFoundError):
+            path = os.path.abspath(os.fsdecode(argument))
+            is_system = f"{path}/".startswith(_SYSTEM_DIRS) and not path.startswith(self._root)
+            if not is_system and not path.endswith((".py", ".pyc")):
+                self._note_path(path, access)
+
+    def _note_path(self, path: str, access: str) -> None:
+        frame, is_glob = _find_accessing_frame()
+        module = frame.f_globals.get("__name__") or ""
+        if module.startswith(_IMPORT_MODULES):
+            return
+        exists = self._access(path, os.F_OK)
+        is_own_code = module == "__main__" or frame.f_code.co_filename.startswith(self._root)
+        if access == "check" and not is_own_code:
+            if not exists:
+                _add_bounded(self._probed, path)
+            return
+        if not exists:
+            _add_bounded(self._missed, path)
+        elif access == "list" and len(self._listed) < _MAX_PATHS_PER_CALL:
+            self._listed.setdefault(path, set()).update(self._glob_patterns if is_glob else {"*"})
+        if path.startswith(self._root + "/"):
+            self._written_files.note_read(path)
+            if access != "check" and not (exists and self._written_files.is_just_written(path)):
+                _add_bounded(self._reads, path)
+
+    def keep_for_later_calls(self) -> None:
+        """Repeat what was missed so far in every record, as imports and initializers affect all calls."""
+        self._startup_missed |= self._list_missed()
+        self._startup_listed |= self._listed
+
+    def _list_missed(self) -> set[str]:
+        """Return the missed paths, without the directories and libraries' outputs that exist by now."""
+        missed = {path for path in self._missed.copy() if not self._access(f"{path}/", os.F_OK)}
+        return missed | {path for path in self._probed.copy() if not self._access(path, os.F_OK)}
+
+    def collect(self, record: Record) -> None:
+        """Add what was read, listed and missed since the last time to a record. Pause first."""
+        if self._reads:
+            record["reads"] = sorted(path.removeprefix(self._root) for path in self._reads.copy())
+        if missed := self._startup_missed | self._list_missed():
+            record["missed"] = sorted(map(self._translate, missed))
+        for path, patterns in (self._startup_listed | self._listed).items():
+            with suppress(OSError):  # the call has removed the directory
+                listing: Listing = self._translate(path), sorted(patterns), os.listdir(path)
+                record.setdefault("listings", []).append(listing)
+        self._reads = set()
+        self._missed = set()
+        self._probed = set()
+        self._glob_patterns = set()
+        self._listed = {}
+
+    def _translate(self, path: str) -> SandboxPath:
+        if path.startswith(self._root + "/"):
+            return path.removeprefix(self._root), True
+        # Libraries keep their settings and caches in hidden directories of the home directory.
+        if path.startswith(self._home + "/") and not path.startswith(self._home + "/."):
+            return "~" + path.removeprefix(self._home), False
+        return path, False
+
+
+def _add_bounded(paths: set[str], path: str) -> None:
+    if len(paths) < _MAX_PATHS_PER_CALL:
+        paths.add(path)
+
+
+def _find_accessing_frame() -> tuple[FrameType, bool]:
+    """Return the frame of the code that accesses a path right now, and whether it does so by a glob."""
+    frame = sys._getframe()  # inspect is slow to import
+    is_glob = False
+    while frame.f_back:
+        module = frame.f_globals.get("__name__") or ""
+        function = frame.f_code.co_name
+        if module.partition(".")[0] not in _PATH_MODULES:
+            break
+        if function == "resolve":  # its result does not depend on whether the path exists
+            break
+        if module == "glob" or function in ("glob", "rglob"):
+            is_glob = True
+        frame = frame.f_back
+    return frame, is_glob
