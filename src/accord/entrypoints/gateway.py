@@ -45,6 +45,7 @@ def application() -> Any:
     from accord.gateway.http.fairness import admission
     from accord.gateway.http.slow_clients import (
         IS_DISCONNECTED_KEY,
+        IS_EVICTED_KEY,
         MARK_AUTHENTICATED_KEY,
         MARK_STREAM_KEY,
         SlowClientReaper,
@@ -99,6 +100,7 @@ def application() -> Any:
             MARK_AUTHENTICATED_KEY: on_authenticated,
             MARK_STREAM_KEY: partial(reaper.mark_stream, fd),
             IS_DISCONNECTED_KEY: partial(is_disconnected, fd),
+            IS_EVICTED_KEY: partial(reaper.is_evicted, fd),
         }
         return app(environ | connection, start_response)
 

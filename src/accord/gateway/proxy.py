@@ -8,7 +8,7 @@ their requests (``retried_paths``) and retries them until there is a result. It 
 the gateway has authenticated and that is still connected, and it shares its capacity between users.
 
 Each such request gets an idempotency key, so that its retries join one task. A new request gets a new key
-and runs again, unless it repeats one whose client left before the response.
+and runs again. If the client leaves, the proxy disconnects from the gateway, which cancels the task.
 
 Clients also give up after a silence. So a response that is late starts before its result is known, with
 spaces in front of its JSON. Every client reads those, whereas some fail on "100 Continue".
@@ -50,6 +50,7 @@ from accord.gateway.proxy_messages import (
 )
 from accord.tls.credentials import (
     GATEWAY_SOCKET_NAME,
+    PROXY_KEY_PREFIX,
     PROXY_LOAD_HEADER,
     PROXY_PEER_PREFIX,
     PROXY_USER_HEADER,
@@ -217,8 +218,6 @@ class Proxy:
         self._users: LRUCache[bytes, str] = LRUCache(_MAX_TRACKED_REQUESTS)
         """The authenticated user, by the SHA-256 of a request's headers."""
         self._probe_locks: WeakValueDictionary[bytes, BoundedSemaphore] = WeakValueDictionary()
-        self._unanswered: LRUCache[bytes, str] = LRUCache(_MAX_TRACKED_REQUESTS)
-        """The idempotency key of each request whose client left without a response, by its SHA-256."""
 
     def serve(self, hosts: Sequence[str]) -> None:
         """Serve forever. Raises OSError if the TLS certificate cannot be loaded."""
@@ -377,8 +376,7 @@ class Proxy:
         After ``timeout`` seconds, the response is started. Raises ConnectionError as soon as the client
         disconnects.
         """
-        digest = _digest(request)
-        key = self._unanswered.pop(digest, None) or _ids.random_string()
+        key = PROXY_KEY_PREFIX + _ids.random_string()
         # older clients do not support chunked responses.
         can_start_early = request.version == b"1.1"
         retrier = gevent.spawn(self._retry_until_result, request, key, host)
@@ -393,9 +391,6 @@ class Proxy:
             if not isinstance(retrier.value, bytes):
                 raise ConnectionError("The client has disconnected.")  # as sendall would
             return _finish_late_response(retrier.value) if is_late else retrier.value
-        except OSError:
-            self._unanswered[digest] = key
-            raise
         finally:
             gevent.killall([retrier, watcher])
 

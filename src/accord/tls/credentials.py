@@ -21,6 +21,8 @@ GATEWAY_SOCKET_NAME = "gateway.d/socket"
 """Where the gateway listens behind ``gateway.proxy``, relative to their shared working directory."""
 PROXY_PEER_PREFIX = b"\0accord/"
 """The prefix of the socket name of each proxy connection to the gateway. The client's address follows it."""
+PROXY_KEY_PREFIX = "accord_proxy_"
+"""The prefix of the idempotency keys that the proxy adds, which no client can send again."""
 PROXY_LOAD_HEADER = "Accord-Proxy-Load"
 PROXY_USER_HEADER = "Accord-User"
 """The proxy adds ``PROXY_LOAD_HEADER`` to a health check. The gateway's response then names the

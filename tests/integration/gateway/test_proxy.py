@@ -181,7 +181,7 @@ def test_hostile_header_is_rejected_quickly(header: bytes) -> None:
     assert parse_request(b"GET / HTTP/1.1\r\nHost: lab\r\n" + header + b"\r\n\r\n") is None
 
 
-def test_only_the_retry_of_an_unanswered_request_has_its_key(
+def test_repeated_request_does_not_join_the_task_of_an_abandoned_one(
     gateway: Gateway, compat_proxy: proxy.Proxy, ends: Ends
 ) -> None:
     def hang_up() -> None:
@@ -199,7 +199,7 @@ def test_only_the_retry_of_an_unanswered_request_has_its_key(
     for _ in range(2):
         compat_proxy.fetch_response(REQUEST, 60.0, ends[0], "lab")
     unanswered, retried, new = (KEY_PATTERN.findall(sent) for sent in gateway.requests[1:])
-    assert unanswered == retried != new
+    assert unanswered != retried != new
 
 
 @pytest.mark.parametrize(

@@ -4,15 +4,14 @@ from __future__ import annotations
 
 import shlex
 from collections.abc import Iterator, Mapping
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from typing import Any
 
 import msgspec
 from flask import g, request
-from werkzeug.exceptions import GatewayTimeout
 
 from accord.core.lifecycle.status import Reason, Status, reason_of, result_of, status_of
-from accord.core.model.errors import AlreadyDone, TooLarge, Unschedulable
+from accord.core.model.errors import TooLarge, Unschedulable
 from accord.core.model.images import languages_in
 from accord.core.model.languages import PRESETS
 from accord.core.model.limits import MIB, MIN_LIMITS
@@ -26,9 +25,15 @@ from accord.core.scheduling.executor import (
     own_executors,
     toolchain_language,
 )
+from accord.gateway.api.abandoned import (
+    DISCONNECT_CHECK_SECONDS,
+    cancel_unless_done,
+    check_client_connected,
+)
 from accord.gateway.api.intake.uploads import idempotency_key, new_pending_blobs
 from accord.gateway.api.responses import read_content
 from accord.gateway.api.tasks import (
+    MAX_WAIT_SECONDS,
     explain_task,
     submit_deduplicated,
     submit_task,
@@ -39,7 +44,6 @@ from accord.gateway.http.auth import (
     current_services,
     release_upload_slot,
 )
-from accord.gateway.http.slow_clients import IS_DISCONNECTED_KEY
 from accord.ports.judicator import TaskView
 
 MAX_OUTPUT_BYTES = 32 * MIB
@@ -49,7 +53,8 @@ _MAX_WAITING_BODY_BYTES = 512 * MIB
 """The most bytes of request bodies that may wait for results in one process. Further requests keep
 their upload slots while they wait, which holds back the next ones.
 """
-_POLL_SECONDS = 10.0
+_MAX_POLLS_PER_SECOND = 100
+"""Many waiting requests check their clients less often, because each check costs a remote call."""
 TASK_TTL_SECONDS = 3600.0
 
 _waiting_body_sizes: list[int] = []
@@ -123,28 +128,23 @@ def wait_for_result(task: Task) -> Task:
     return view.task
 
 
-def cancel_unless_done(task: Task) -> None:
-    """Cancel a task in the caller's name. A task that has just ended is left as it is."""
-    with suppress(AlreadyDone):
-        current_services().judicator.cancel(task.id, current_caller().user)
-
-
 def wait_with_retries(task: Task) -> TaskView:
     """Wait until the task is done or unschedulable. It is retried after infrastructure failures.
 
-    Raises GatewayTimeout once the client has disconnected.
+    Raises GatewayTimeout once the client has disconnected, which cancels the task.
     """
     judicator = current_services().judicator
-    is_disconnected = request.environ.get(IS_DISCONNECTED_KEY, lambda: False)
     with _waiting():
         while True:
-            view = judicator.get(task.id, _POLL_SECONDS)
+            seconds = max(
+                DISCONNECT_CHECK_SECONDS, len(_waiting_body_sizes) / _MAX_POLLS_PER_SECOND
+            )
+            view = judicator.get(task.id, min(seconds, MAX_WAIT_SECONDS))
             if view.status is Status.FAILED and reason_of(view.task) is not Reason.BAD_INPUT:
                 task = _retry(view.task)
             elif view.status.done or view.unschedulable:
                 return view
-            if is_disconnected():
-                raise GatewayTimeout("The client disconnected before the program was done.")
+            check_client_connected(task)
 
 
 @contextmanager

@@ -251,7 +251,7 @@ def _run_program(name: str, arguments: Mapping[str, Any], wait: float) -> TaskVi
         document["outputs"] = ["**"]
     task = submit_compat_task("mcp", document, idempotency_key(request))
     release_upload_slot()
-    return wait_until_done(TaskView(task=task, status=status_of(task)), wait)
+    return wait_until_done(TaskView(task=task, status=status_of(task)), wait, is_synchronous=True)
 
 
 def _text_result(text: str, *, failed: bool = False, **extra: Any) -> dict[str, Any]:

@@ -194,7 +194,9 @@ def _execute(fields: ExecuteFields) -> Response:
     }
     task = submit_task(caller, document, idempotency_key(request))
     release_upload_slot()
-    view = wait_until_done(TaskView(task=task, status=status_of(task)), fields.wait)
+    view = wait_until_done(
+        TaskView(task=task, status=status_of(task)), fields.wait, is_synchronous=True
+    )
     check_schedulable(view)
     response = _result_response(view, as_json=_wants_json(fields))
     response.headers["X-Accord-Task"] = task.id

@@ -22,6 +22,7 @@ from accord.core.model.serialization import encode
 from accord.core.model.spec import secrets_of
 from accord.core.model.task import NewTask, Task
 from accord.core.model.user import Role
+from accord.gateway.api.abandoned import DISCONNECT_CHECK_SECONDS, check_client_connected
 from accord.gateway.api.intake.task import SECRET_SAFE_FIELDS, TaskParser
 from accord.gateway.api.intake.uploads import (
     idempotency_key,
@@ -242,12 +243,15 @@ def task_created_response(task: Task, query: ReadQuery = ReadQuery()) -> Respons
     return response
 
 
-def wait_until_done(view: TaskView, wait: float) -> TaskView:
+def wait_until_done(view: TaskView, wait: float, *, is_synchronous: bool = False) -> TaskView:
     """Wait up to ``wait`` seconds for a newly submitted task to finish, and return its latest state.
 
     Returns early if the task is unschedulable, the user has no free request slot or no judicator is
     reachable. The task is already stored, so the caller must get its URL in any case.
+
+    If the client of a synchronous request disconnects, this cancels the task and raises GatewayTimeout.
     """
+    poll_seconds = DISCONNECT_CHECK_SECONDS if is_synchronous else MAX_WAIT_SECONDS
     services = current_services()
     try:
         slot = services.acquire_request_slot(view.task.user)
@@ -258,7 +262,9 @@ def wait_until_done(view: TaskView, wait: float) -> TaskView:
     with slot:
         while remaining > 0 and not view.status.done and not view.unschedulable:
             try:
-                view = services.judicator.get(view.task.id, min(remaining, MAX_WAIT_SECONDS))
+                view = services.judicator.get(view.task.id, min(remaining, poll_seconds))
+                if is_synchronous and not view.status.done:
+                    check_client_connected(view.task)
             except Unavailable:
                 break
             remaining = deadline - services.clock.monotonic()

@@ -29,6 +29,8 @@ caller must keep to ``config.MAX_STREAMS_PER_PROCESS``.
 """
 IS_DISCONNECTED_KEY = "accord.is_disconnected"
 """The WSGI environ key of a function that returns whether the client has disconnected."""
+IS_EVICTED_KEY = "accord.is_evicted"
+"""The WSGI environ key of a function that returns whether this process has closed the connection."""
 AUTH_TIMEOUT_SECONDS = 15.0
 """A connection that has not authenticated within this time is closed."""
 _POLL_SECONDS = 0.4
@@ -105,6 +107,7 @@ class SlowClientReaper:
         self._connections: dict[int, _Connection | None] = {}
         """This process's sockets, by inode. None for sockets that are not client connections."""
         self._users: dict[int, str] = {}
+        self._evicted: set[_Connection] = set()
 
     def mark_authenticated(self, fd: int, user: str) -> None:
         """Record the connection's user. An empty name exempts the connection from the limit."""
@@ -113,6 +116,10 @@ class SlowClientReaper:
     def mark_stream(self, fd: int) -> None:
         """Exempt a connection from the limit on client connections, and from their count."""
         self._connections[os.fstat(fd).st_ino] = None
+
+    def is_evicted(self, fd: int) -> bool:
+        """Return whether ``reap`` has closed a connection, whose client may therefore try again."""
+        return self._connections.get(os.fstat(fd).st_ino) in self._evicted
 
     def step(self) -> float:
         """Close expired and excess connections once, and return the seconds until the next check."""
@@ -146,6 +153,7 @@ class SlowClientReaper:
                 evictable, len(connections) - len(expired) - self._max_connections
             ),
         ]
+        self._evicted = self._evicted.intersection(connections.values()).union(to_close)
         for conn in to_close:
             _shut_down(conn.fd)
         if to_close:

@@ -29,6 +29,7 @@ class SilentServer:
         self._server = stack.enter_context(socket.create_server(("127.0.0.1", 0)))
         port = self._server.getsockname()[1]
         self.clock = FakeClock()
+        self.accepted_fds: list[int] = []
         self.reaper = SlowClientReaper([port], 6, self.clock)
 
     def connect(self, count: int, user: str | None = None) -> list[socket.socket]:
@@ -38,6 +39,7 @@ class SilentServer:
     def _client(self, user: str | None) -> socket.socket:
         client = self._stack.enter_context(socket.create_connection(self._server.getsockname()))
         accepted = self._stack.enter_context(self._server.accept()[0])
+        self.accepted_fds.append(accepted.fileno())
         if user is not None:
             self.reaper.mark_authenticated(accepted.fileno(), user)
         self.reaper.reap()
@@ -67,6 +69,9 @@ def _is_closed(client: socket.socket) -> bool:
 def test_oldest_idle_connection_is_evicted(silent_server: SilentServer) -> None:
     silent = silent_server.connect(7)
     assert closed_flags(silent) == [True] + [False] * 6
+    assert [*map(silent_server.reaper.is_evicted, silent_server.accepted_fds)] == closed_flags(
+        silent
+    )
     assert closed_flags(silent_server.connect(1, "bob")) == [False]
 
 

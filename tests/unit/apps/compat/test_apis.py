@@ -17,8 +17,9 @@ from accord.client import Unauthenticated
 from accord.config import COMPAT_APIS
 from accord.core.model.result import ErrorClass, Failure, Verdict
 from accord.core.model.user import Role
-from accord.gateway.http.slow_clients import IS_DISCONNECTED_KEY
+from accord.gateway.http.slow_clients import IS_DISCONNECTED_KEY, IS_EVICTED_KEY
 from accord.ports.reports import AssignedReplica
+from accord.tls.credentials import PROXY_KEY_PREFIX
 from tests.support.builders import make_result, make_step_result
 from tests.support.site import Site, open_site
 from tests.unit.apps.problems.catalog.test_api import (
@@ -42,7 +43,8 @@ def opened(tmp_path: Path) -> Iterator[Site]:
 @pytest.fixture
 def impatient(monkeypatch: pytest.MonkeyPatch) -> dict[str, Any]:
     """The options for a request whose client disconnects while it waits."""
-    monkeypatch.setattr(common, "_POLL_SECONDS", 0.01)
+    monkeypatch.setattr(common, "DISCONNECT_CHECK_SECONDS", 0.01)
+    monkeypatch.setattr("accord.gateway.api.tasks.DISCONNECT_CHECK_SECONDS", 0.01)
     return {"environ_overrides": {IS_DISCONNECTED_KEY: lambda: True}}
 
 
@@ -79,6 +81,45 @@ def test_retry_with_the_same_key_joins_the_task(opened: Site, impatient: dict[st
             "/run_code", json=CODE, token=token, headers={"Idempotency-Key": key}, **impatient
         )
     assert len((opened.get("/api/v1/tasks", token=token).json or {})["items"]) == 2
+
+
+def test_every_synchronous_api_cancels_the_task_of_a_client_that_left(
+    opened: Site, impatient: dict[str, Any]
+) -> None:
+    token = opened.token("ann", Role.SUBMITTER)
+    opened.executor.register()
+    tests = {"type": "stdin_stdout", "input": ["1"], "output": ["1"]}
+    config = {"language": "python", "provided_data": {"test_cases": tests}}
+    call = {"name": "run_code", "arguments": CODE}
+    bodies = {
+        "/run_code": CODE,
+        "/common_evaluate_batch": {"completion": "```python\n1\n```", "config": config},
+        "/api/v2/execute": {"language": "python", "version": "*", "files": [{"content": "1"}]},
+        "/submissions?wait=true": {"language_id": 71, "source_code": "1"},
+        "/mcp": {"jsonrpc": "2.0", "id": 1, "method": "tools/call", "params": call},
+        "/execute?code=1": None,
+    }
+    for path, body in bodies.items():
+        opened.post(path, json=body, token=token, **impatient)
+    tasks = opened.get("/api/v1/tasks", token=token).get_json()["items"]
+    assert [task["status"] for task in tasks] == len(bodies) * ["cancelled"]
+
+
+@pytest.mark.parametrize(
+    ("key", "is_evicted", "status"),
+    [
+        ("own", False, "pending"),
+        (PROXY_KEY_PREFIX, True, "pending"),
+        (PROXY_KEY_PREFIX, False, "cancelled"),
+    ],
+)
+def test_abandoned_task_continues_only_if_a_retry_may_join_it(
+    opened: Site, impatient: dict[str, Any], key: str, is_evicted: bool, status: str
+) -> None:
+    token = opened.token("ann", Role.SUBMITTER)
+    impatient["environ_overrides"][IS_EVICTED_KEY] = lambda: is_evicted
+    opened.post("/run_code", json=CODE, token=token, headers={"Idempotency-Key": key}, **impatient)
+    assert opened.get("/api/v1/tasks/last", token=token).get_json()["status"] == status
 
 
 def test_language_that_no_executor_has_is_rejected(opened: Site) -> None:

@@ -13,7 +13,6 @@ from typing import Any
 from flask import Blueprint, Response, abort, request
 
 from accord.apps.compat.common import (
-    cancel_unless_done,
     installed_versions,
     require_authentication,
     wait_with_retries,
@@ -38,6 +37,7 @@ from accord.apps.compat.judge0.submissions import API_NAME, KIB, SubmissionInval
 from accord.core.model.errors import NotFound
 from accord.core.model.limits import DEFAULT_EXECUTE_LIMITS
 from accord.core.model.task import Task
+from accord.gateway.api.abandoned import cancel_unless_done
 from accord.gateway.api.responses import plain_json_response
 from accord.gateway.api.tasks import get_task, get_task_for_update
 from accord.gateway.http.auth import current_caller, current_services

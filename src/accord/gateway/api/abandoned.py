@@ -1,0 +1,41 @@
+"""Cancels the task of a synchronous request whose client has left, so that it frees its slot."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+
+from flask import request
+from werkzeug.exceptions import GatewayTimeout
+
+from accord.core.model.errors import AlreadyDone
+from accord.core.model.task import Task
+from accord.gateway.api.intake.uploads import idempotency_key
+from accord.gateway.http.auth import current_caller, current_services
+from accord.gateway.http.slow_clients import IS_DISCONNECTED_KEY, IS_EVICTED_KEY
+from accord.tls.credentials import PROXY_KEY_PREFIX
+
+DISCONNECT_CHECK_SECONDS = 2.0
+
+
+def cancel_unless_done(task: Task) -> None:
+    """Cancel a task in the caller's name. A task that has just ended is left as it is."""
+    with suppress(AlreadyDone):
+        current_services().judicator.cancel(task.id, current_caller().user)
+
+
+def check_client_connected(task: Task) -> None:
+    """Raise GatewayTimeout if the client has disconnected. Cancel its task, unless a retry may join it."""
+    if not request.environ.get(IS_DISCONNECTED_KEY, lambda: False)():
+        return
+    if not _may_be_retried(task):
+        cancel_unless_done(task)
+    raise GatewayTimeout("The client disconnected before the program was done.")
+
+
+def _may_be_retried(task: Task) -> bool:
+    key = idempotency_key(request)
+    if key is None or not (task.key or task.retry_of):  # Judge0's API uses no keys
+        return False
+    if key.startswith(PROXY_KEY_PREFIX):  # the proxy hangs up only after its own client has
+        return bool(request.environ.get(IS_EVICTED_KEY, lambda: False)())
+    return True
