@@ -12,6 +12,7 @@ from typing import Any, Protocol
 
 import msgspec
 
+from accord.core.model.replica import Stage
 from accord.core.model.result import Content
 from accord.core.model.task import Task
 
@@ -50,3 +51,9 @@ class Assimilator(Protocol):
         Delivery is at least once: the call is repeated if the judicator crashed before recording its
         return, and with backoff for as long as it raises any exception.
         """
+
+
+def awaits_delivery(task: Task) -> bool:
+    """Return whether the result of a task has yet to reach its webhook or other assimilator."""
+    has_assimilator = task.spec.assimilate.handler != DEFAULT_ASSIMILATOR
+    return has_assimilator and task.assimilate_state is not Stage.DONE

@@ -285,11 +285,12 @@ def next_step(batch: Batch, counters: BatchCounters, *, reduce_done: bool) -> Ba
     """Return the next action. ``reduce_done`` is true if the reduce task, if any, is done or deleted."""
     if batch.done is not None and batch.has_dependents:
         return BatchStep.NOTIFY_DEPENDENTS
+    if batch.done is not None and batch.on_finish is not None and not batch.on_finish_notified:
+        return BatchStep.CALL_ASSIMILATOR
     if batch.purging:
         return BatchStep.PURGE
     if batch.done is not None:
-        needs_assimilator_call = batch.on_finish is not None and not batch.on_finish_notified
-        return BatchStep.CALL_ASSIMILATOR if needs_assimilator_call else BatchStep.NOTHING
+        return BatchStep.NOTHING
     if batch.cancel_requested_at is not None:
         running = counters.open > 0 or (batch.reduce_task is not None and not reduce_done)
         return BatchStep.CANCEL if running else BatchStep.MARK_DONE

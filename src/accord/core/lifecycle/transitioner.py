@@ -540,11 +540,10 @@ def complete_file_deletion(task: Task, _now: float, _policy: Policy) -> Task:
 
 
 def is_purgeable(task: Task, now: float, after: float) -> bool:
-    """Return whether the task may be purged: its inputs are deleted and it ended ``after`` seconds
-    ago (rule D2).
-    """
-    ended = task.file_delete_state is Stage.DONE and task.done_time is not None
-    return ended and now >= (task.done_time or 0.0) + after
+    """Return whether the task ended ``after`` seconds ago, and nothing needs it any more (rule D2)."""
+    if task.done_time is None or now < task.done_time + after:
+        return False
+    return task.assimilate_state is Stage.DONE and not task.has_dependents and is_settled(task, now)
 
 
 def _mark_outputs(task: Task, except_number: int | None) -> Task:

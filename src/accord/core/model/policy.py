@@ -28,8 +28,8 @@ class Policy(msgspec.Struct, frozen=True, kw_only=True):
     delete_delay: float = 30 * 86400.0
     """The files of a done task are deleted after this time."""
     purge_after: float = 0.0
-    """A done task is deleted after this time, once its files are deleted (rule D2). 0 means never.
-    Tasks in a batch are deleted with the batch.
+    """A done task is deleted with its files after this time. 0 means never. Tasks in a batch are deleted
+    only with the batch.
     """
     priority_on_over: int = 0
     """The priority boost for a replica that replaces another one (rule T11)."""

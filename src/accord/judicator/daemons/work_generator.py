@@ -44,7 +44,7 @@ from accord.judicator.daemons.webhook import WebhookAssimilator
 from accord.judicator.handlers.result_export import ResultsArchive
 from accord.judicator.handlers.tasks import TaskFactory, copy_for_retry
 from accord.judicator.state.dependencies import DependencyTracker
-from accord.ports.assimilator import Assimilator
+from accord.ports.assimilator import Assimilator, awaits_delivery
 from accord.ports.blobs import BlobStore
 from accord.ports.store import TaskStore
 
@@ -241,8 +241,10 @@ class AdvanceBatches:
             batch.id, (), None, MAX_TASKS_PER_STEP
         ) or self._uncounted_tasks(batch)
         if tasks:
-            # A task with dependents stays until they have been notified.
-            purgeable = [task for task in tasks if not task.has_dependents]
+            # A task stays until its dependents and its assimilator have been notified.
+            purgeable = [
+                task for task in tasks if not (task.has_dependents or awaits_delivery(task))
+            ]
             self._storage.release_blobs(purgeable)
             return self._store.purge([task.id for task in purgeable])
         files = dict.fromkeys(batch_blobs(batch), batch.created)

@@ -37,7 +37,7 @@ from accord.judicator.handlers.task_reader import TaskReader
 from accord.judicator.scheduler.evaluator import Evaluator
 from accord.judicator.state.dependencies import DependencyTracker
 from accord.judicator.state.submissions import Change, SubmissionGate
-from accord.ports.assimilator import DEFAULT_ASSIMILATOR, Assimilator
+from accord.ports.assimilator import DEFAULT_ASSIMILATOR, Assimilator, awaits_delivery
 from accord.ports.blobs import BlobStore
 from accord.ports.clock import IdGenerator
 from accord.ports.judicator import TaskCalls, TaskView
@@ -297,6 +297,12 @@ class TaskHandler(TaskCalls):
     def purge(self, task_id: TaskId, actor: str = "") -> None:
         task = self._load_done_task(task_id)
         self._submissions.check_task(Change.PURGE, task, actor)
+        if awaits_delivery(task):
+            raise NotDone(
+                f"The result has not reached its assimilator ({task.spec.assimilate.handler}) yet, and "
+                "would be lost. Try again later. If the delivery fails, the judicator's log says why.",
+                id=task_id,
+            )
         self._dependencies.notify_all_dependents(task)
         self._storage.release_blobs([task])
         self._store.purge([task_id])

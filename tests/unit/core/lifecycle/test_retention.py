@@ -143,10 +143,10 @@ def test_d1_files_marked_ready_become_deleted() -> None:
     assert delete_states(transitioner.complete_file_deletion(task, NOW, EAGER)) == ("d", "dd")
 
 
-def test_d2_task_is_purgeable_once_old_enough_and_its_files_are_deleted() -> None:
+def test_d2_task_is_purgeable_once_old_enough_and_no_longer_needed() -> None:
     task = finished_task("SV SV", done_time=NOW)
-    assert not transitioner.is_purgeable(task, NOW + 1e9, 10.0)
-    task = replace(task, file_delete_state=Stage.DONE)
+    for needed in (replace(task, assimilate_state=Stage.READY), replace(task, has_dependents=True)):
+        assert not transitioner.is_purgeable(needed, NOW + 1e9, 10.0)
     assert not transitioner.is_purgeable(task, NOW + 9, 10.0)
     assert transitioner.is_purgeable(task, NOW + 10, 10.0)
     assert not transitioner.is_purgeable(replace(task, done_time=None), NOW + 10, 10.0)

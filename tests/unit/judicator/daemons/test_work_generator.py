@@ -632,6 +632,27 @@ def test_a_handler_that_raises_is_called_again_with_the_same_token(world: Judica
     assert world.judicator.get(other.id).task.assimilate_state is Stage.DONE
 
 
+def test_purging_loses_no_result_that_is_still_to_be_delivered(world: JudicatorHarness) -> None:
+    notes = world.handlers["notes"] = RecordingAssimilator()
+    world.new_judicator()
+    notes.raises = 1000
+    request = make_task_request(assimilate=Assimilation(handler="notes"))
+    (task,) = world.judicator.add([request])
+    batch = world.judicator.create_batch(make_sweep(1, template=request))
+    run_all(world, world.machine())
+    with pytest.raises(NotDone, match="would be lost"):
+        world.judicator.purge(task.id)
+    world.judicator.purge_batch(batch.id)
+    world.pass_time(3)
+    notes.raises = 0
+    notes.completions.clear()
+    world.pass_time(60)
+    assert len(notes.completions) == 2
+    world.judicator.purge(task.id)
+    with pytest.raises(NotFound):
+        world.judicator.batch(batch.id)
+
+
 def test_tasks_whose_handlers_keep_raising_keep_no_others_waiting(
     world: JudicatorHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
