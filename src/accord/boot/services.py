@@ -50,6 +50,7 @@ HEARTBEAT_TIMEOUT_SECONDS = 15.0
 def write_configuration(settings: Settings, layout: DataLayout, names: Sequence[str]) -> None:
     """Write each service's settings, as merged from file, environment and options."""
     for name in names:
+        layout.former_config_file(name).unlink(missing_ok=True)
         replace_file(layout.config_file(name), dump(settings).encode())
 
 

@@ -165,9 +165,9 @@ def load_server_settings(
         raise CliError("This node is not a judicator. Run the command on a judicator node.")
     if create and settings.node.authority:
         _wait_for_node(layout)
-    judicator_config = layout.config_file("judicator")
-    if judicator_config.exists() and (node_settings := load(judicator_config, {}, {})).node.role:
-        settings = node_settings
+    judicator_config = layout.last_config_file("judicator")
+    if _is_cluster_node(judicator_config):
+        settings = load(judicator_config, {}, {})
     elif not store_path(settings).exists():
         missing = f"There is no Accord server in {settings.data}"
         if not create:
@@ -183,6 +183,16 @@ def load_server_settings(
             )
     layout.create_dirs()
     return settings
+
+
+def _is_cluster_node(service_config: Path) -> bool:
+    """Read only the role from a service's settings, because a newer version may have written the others."""
+    try:
+        return bool(msgspec.json.decode(service_config.read_bytes()).get("node", {}).get("role"))
+    except FileNotFoundError:
+        return False
+    except msgspec.DecodeError as error:
+        raise CliError(f"{service_config} is damaged. Start Accord to write it again.") from error
 
 
 def _wait_for_node(layout: DataLayout) -> None:

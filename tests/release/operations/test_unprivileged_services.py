@@ -91,7 +91,7 @@ def test_service_sees_only_its_own_files(
     data = root / running.data.resolve().relative_to("/")
     assert {path.name for path in data.iterdir()} == visible
     assert not (data.parent / "site.pem").exists()
-    assert not (data / "run" / "executor.json").exists()
+    assert not (data / "run" / "executor.settings.json").exists()
     assert (data / "run" / "proxy.d").exists() == (service == "proxy")
 
 
