@@ -40,7 +40,9 @@ def listen(address: str, backlog: int) -> socket.socket:
     if not address.startswith("/"):
         host, port = _split_address(address)
         family = socket.AF_INET6 if ":" in host else socket.AF_INET
-        return socket.create_server((host, port), family=family, backlog=backlog)
+        return socket.create_server(
+            (host, port), family=family, backlog=backlog, dualstack_ipv6=host == "::"
+        )
     with contextlib.ExitStack() as close_on_error:
         sock = close_on_error.enter_context(socket.socket(socket.AF_UNIX))
         # The socket file gets this mode, so that it is never open to others.

@@ -148,13 +148,13 @@ def _judicator_addresses(settings: Settings) -> tuple[str, ...]:
         )
     except Unavailable:
         addresses = KnownNodes.read(node_directory(settings)).judicators
-    return addresses or (f"{settings.node.host}:{settings.judicator.port}",)
+    return addresses or (format_address(settings.node.host, settings.judicator.port),)
 
 
 def _local_addresses(settings: Settings) -> tuple[str, ...]:
     """Return this machine's network addresses, the default route's first."""
     configured_host = settings.node.host or settings.judicator.host
-    if configured_host != "0.0.0.0":  # noqa: S104  # compared, not bound
+    if configured_host not in ("0.0.0.0", "::"):  # noqa: S104  # compared, not bound
         return (format_address(configured_host, settings.judicator.port),)
     interfaces = psutil.net_if_addrs().values()
     ipv4_hosts = [
@@ -164,7 +164,8 @@ def _local_addresses(settings: Settings) -> tuple[str, ...]:
         if entry.family == socket.AF_INET
     ]
     routable = [host for host in ipv4_hosts if not host.startswith(("127.", "169.254."))]
-    hosts = dict.fromkeys(filter(None, (outbound_ip_address(), *routable)))
+    ipv6_host = outbound_ip_address(ipv6=True) if configured_host == "::" else ""
+    hosts = dict.fromkeys(filter(None, (outbound_ip_address(), *routable, ipv6_host)))
     return tuple(
         format_address(host, settings.judicator.port) for host in [*hosts][:_MAX_TOKEN_ADDRESSES]
     )

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json as json_
 import shlex
+import socket
 import subprocess
 import threading
 from pathlib import Path
@@ -149,9 +150,11 @@ def _apply_join_settings(settings: Settings, address: str | None, *, join: bool 
     if address and not allow_join:
         raise CliError("--address is for machines that join. Add --join, or remove --address.")
     judicator = replace(settings.judicator, join=allow_join)
+    node = replace(settings.node, host=(address or settings.node.host).strip("[]"))
     if allow_join and not judicator.host:
-        judicator = replace(judicator, host="0.0.0.0")  # noqa: S104  # protected by mutual TLS
-    node = replace(settings.node, host=address or settings.node.host)
+        may_be_ipv6 = bool(node.host) and not node.host.replace(".", "").isdecimal()
+        wildcard = "::" if may_be_ipv6 and socket.has_dualstack_ipv6() else "0.0.0.0"  # noqa: S104  # protected by mutual TLS
+        judicator = replace(judicator, host=wildcard)
     return replace(settings, judicator=judicator, node=node)
 
 
