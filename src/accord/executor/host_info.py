@@ -71,6 +71,16 @@ def load_instance_key(directory: Path, ids: IdGenerator) -> str:
     return key
 
 
+def identify_directory(directory: Path) -> str:
+    """Return an id that differs for each copy of a directory, and after each reboot.
+
+    ``DirectoryLock`` therefore guarantees that no two running executors have the same id.
+    """
+    status = directory.stat()
+    boot_id = _read_text_or_empty("/proc/sys/kernel/random/boot_id")
+    return f"{boot_id}:{status.st_dev}:{status.st_ino}"
+
+
 def executor_name(settings: ExecutorSettings) -> ExecutorName:
     """Return the configured name, or else the host name. Raises Invalid if the configured name is invalid."""
     if settings.name:
@@ -111,6 +121,7 @@ def executor_info(
     registration: RegistrationId,
     languages: Mapping[str, str],
     isolation: Isolation,
+    directory_id: str = "",
     network: bool = False,
     no_images_reason: str = "",
 ) -> ExecutorInfo:
@@ -118,6 +129,7 @@ def executor_info(
     return ExecutorInfo(
         name=executor_name(settings),
         instance_key=key,
+        directory_id=directory_id,
         registration=registration,
         owner=settings.owner,
         address=socket.gethostname(),

@@ -335,6 +335,7 @@ class ExecutorService:
         info = host_info.executor_info(
             self._settings.executor,
             key=host_info.load_instance_key(self._data, self._ids),
+            directory_id=host_info.identify_directory(self._data),
             registration=RegistrationId(self._ids.random_string()),
             languages=self._toolchains.versions,
             isolation=isolation,

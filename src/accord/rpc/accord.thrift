@@ -313,6 +313,8 @@ struct ExecutorInfo {
   31: optional string no_images_reason
   /** Former entries of `languages` whose probe has begun to fail since the executor started. */
   39: optional map<string, string> lost_languages
+  /** Identifies the data directory until its machine reboots. A copy has another id. */
+  50: optional string directory_id
 }
 
 /** An executor's reputation for one task class. */

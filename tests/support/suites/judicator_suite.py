@@ -38,6 +38,7 @@ from accord.core.model.errors import (
     NotRegistered,
     Superseded,
     TooLarge,
+    Unavailable,
 )
 from accord.core.model.ids import (
     BatchId,
@@ -950,6 +951,23 @@ class _Fencing:
                 other.hello()
                 break
         assert [e.info.instance_key for e in judicator.executors()] == ["another"]
+
+    def test_clone_is_refused_while_its_twin_reports(
+        self, judicator: Judicator, clock: FakeClock
+    ) -> None:
+        FakeExecutor(judicator, directory_id="original").hello()
+        restarted = FakeExecutor(judicator, registration="s2", directory_id="original")
+        restarted.hello()
+        clone = FakeExecutor(judicator, registration="s3", directory_id="copy")
+        with pytest.raises(Unavailable):  # the machine may have rebooted
+            clone.hello()
+        clock.advance(1)
+        restarted.poll()
+        with pytest.raises(NameTaken, match="is a copy"):
+            clone.hello()
+        restarted.poll()
+        clock.advance(200)
+        clone.hello()
 
     def test_the_same_instance_replaces_its_own_registration_at_once(
         self, judicator: Judicator, clock: FakeClock

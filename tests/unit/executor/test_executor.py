@@ -355,7 +355,8 @@ def test_a_result_with_long_output_is_delivered_by_the_next_process(cluster):
     assert runs_of(second, "slow") == 0
 
 
-def test_a_restarted_executor_s_lost_runs_are_lost_at_once(cluster):
+def test_a_restarted_executor_s_lost_runs_are_lost_at_once(cluster, monkeypatch):
+    monkeypatch.setattr("accord.executor.host_info.identify_directory", lambda _: "the same")
     act, release = blocking_act()
     polls, pushes = cluster.line(), cluster.line()
     _, provider = cluster.executor({"slow": act}, polls=polls, pushes=pushes, delivery=0.0)
@@ -665,7 +666,8 @@ def test_live_output_is_exact_while_the_program_runs(cluster, drops):
     cluster.done(task_id)
 
 
-def test_live_output_that_was_stored_outlives_its_executor(cluster):
+def test_live_output_that_was_stored_outlives_its_executor(cluster, monkeypatch):
+    monkeypatch.setattr("accord.executor.host_info.identify_directory", lambda _: "the same")
     polls, pushes = cluster.line(), cluster.line()
     release = threading.Event()
     acts = {"talk": ScriptedProgram(stdout=b"lost \xff\n", until=release)}

@@ -351,6 +351,7 @@ def _strip_identity(info: ExecutorInfo) -> ExecutorInfo:
         "name": ExecutorName(""),
         "registration": RegistrationId(""),
         "instance_key": "",
+        "directory_id": "",
         "address": "",
     }
     return _replace(info, **blank_identity, isolation=isolation)

@@ -51,10 +51,10 @@ class ExecutorInfo(msgspec.Struct, frozen=True, kw_only=True):
 
     name: ExecutorName
     instance_key: str
-    """A key that proves that two registrations with the same name are the same installation, which
-    fences off clones.
-    """
+    """A key that proves that two registrations with the same name are the same installation."""
     registration: RegistrationId
+    directory_id: str = ""
+    """Identifies the data directory until its machine reboots. A copy has another id. Empty if unknown."""
     owner: str = ""
     address: str = ""
     tags: tuple[str, ...] = ()

@@ -50,6 +50,7 @@ is cleared.
 _NEUTRAL_IDENTITY_FIELDS = {
     "name": "",
     "instance_key": "",
+    "directory_id": "",
     "registration": "",
     "address": "",
     "version": "",

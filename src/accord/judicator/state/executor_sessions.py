@@ -14,6 +14,7 @@ from collections.abc import Callable
 from contextlib import suppress
 
 import msgspec
+from cachetools import LRUCache
 
 from accord import logs
 from accord.core.model.errors import (
@@ -24,6 +25,7 @@ from accord.core.model.errors import (
     NameTaken,
     NotRegistered,
     Superseded,
+    Unavailable,
 )
 from accord.core.model.ids import ExecutorName, RegistrationId, TaskId, validate_name
 from accord.core.model.serialization import encode
@@ -58,6 +60,7 @@ MAX_HELLO_BYTES = 32 << 10
 must fit into one response.
 """
 MAX_EXECUTORS_PER_VOLUNTEER = 100
+_MAX_DEFERRED_REGISTRATIONS = 1000
 CACHE_MAX_AGE_SECONDS = 0.5
 """How long the list of executors is cached. This is shorter than the interval of the periodic jobs,
 so that the jobs of one pass share one read.
@@ -113,6 +116,8 @@ class SessionRegistry(ConnectionListener):
         self._sessions: dict[ExecutorName, ExecutorSession] = {}
         self._connections: dict[tuple[ExecutorName, RegistrationId], _ConnectionState] = {}
         self._unflushed_report_times: dict[ExecutorName, float] = {}
+        self._deferred_at: LRUCache[RegistrationId, float] = LRUCache(_MAX_DEFERRED_REGISTRATIONS)
+        """When each registration that may be a clone's was first told to wait."""
         self._needs_cleanup = False
         """True if a registration or its last connection ended since the last clean-up."""
         self.up_since = store.now()
@@ -243,6 +248,7 @@ class SessionRegistry(ConnectionListener):
                 last_report=now,
                 manually_quarantined=stored.manually_quarantined,
             )
+        self._check_not_a_clone(stored, info, now)
         if stored.info == info and stored.state is not ExecutorState.LOST:
             return stored
         if stored.manually_quarantined:
@@ -252,6 +258,30 @@ class SessionRegistry(ConnectionListener):
         ):
             state = ExecutorState.DRAINING
         return _replace(stored, info=info, state=state, last_report=now, departed=False)
+
+    def _check_not_a_clone(self, stored: Executor, info: ExecutorInfo, now: float) -> None:
+        """Raise NameTaken if the stored executor still runs on another copy of the data directory.
+
+        A reboot looks the same at first. So this raises Unavailable until the stored executor has either
+        reported again or missed its lease.
+        """
+        if not info.directory_id or stored.info.directory_id in ("", info.directory_id):
+            return
+        last_report = self.last_report(stored)
+        if stored.state is ExecutorState.LOST or now - last_report >= self._lease:
+            return
+        with self._lock:
+            deferred_at = self._deferred_at.setdefault(info.registration, now)
+        if last_report <= deferred_at:
+            raise Unavailable(f"Waiting to see whether another {info.name} is still running.")
+        extra = {"action": "clone_refused", "executor": info.name, "address": info.address}
+        _log.warning("A clone of executor %s was refused", info.name, extra=extra)
+        raise NameTaken(
+            f"This data directory is a copy of that of {info.name}, which is running on "
+            f"{stored.info.address}. Join this machine with an empty data directory, a new token and "
+            "another name.",
+            executor=info.name,
+        )
 
     def _is_alive(self, executor: Executor, now: float) -> bool:
         """Return whether the executor's lease is current.
