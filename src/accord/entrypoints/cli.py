@@ -81,6 +81,7 @@ KERNEL_COMMANDS = (
         _SERVER, "verify-store", "accord.cli.admin.backup:verify_store", {"obj": APP_BLOB_ROOTS}
     ),
     Command(_SERVER, "move-blobs", "accord.cli.admin.backup:move_blobs"),
+    Command(_SERVER, "claim-bucket", "accord.cli.admin.backup:claim_bucket"),
     Command(_SERVER, "maintain", "accord.cli.admin.up:maintain"),
     Command(_SERVER, "token", "accord.cli.admin.users:tokens_app"),
     Command(_SERVER, "user", "accord.cli.admin.users:users_app"),

@@ -243,7 +243,7 @@ def _open_cluster_backends(settings: Settings, stop: threading.Event) -> _Backen
                 cleanup.callback(client.close)
                 store = MongoStore(client, SystemClock())
                 cleanup.callback(store.close)
-                blobs = open_cluster_blobs(client, store)
+                blobs = open_cluster_blobs(settings, client, store)
                 etcd = etcd_client(settings)
                 cleanup.callback(etcd.close)
                 health = ServerHealth(etcd, client, load_shared_key(etcd, settings.mongodb.key))

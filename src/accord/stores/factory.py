@@ -17,6 +17,7 @@ from accord.core.model.errors import Corrupt, Invalid, Unavailable
 from accord.ports.blobs import BlobStore
 from accord.ports.registry import RegisteredJudicator, Registry
 from accord.ports.store import KeyValue, Store
+from accord.stores.bucket_owner import identify_place
 from accord.stores.s3 import scan_values
 from accord.stores.sqlite.blobs import FileBlobStore
 from accord.stores.sqlite.registry import StaticRegistry
@@ -44,13 +45,14 @@ def open_store(settings: Settings) -> Store:
 def open_local_blobs(settings: Settings, store: Store) -> TieredBlobStore:
     """Open the blobs of a single machine."""
     files = FileBlobStore(store_path(settings).parent / "blobs", SystemClock())
-    return TieredBlobStore(files, store)
+    return TieredBlobStore(files, store, identify_place("", store_path(settings).parent))
 
 
-def open_cluster_blobs(client: Client, store: Store) -> TieredBlobStore:
+def open_cluster_blobs(settings: Settings, client: Client, store: Store) -> TieredBlobStore:
     from accord.stores.mongodb.blobs import GridFsBlobStore
 
-    return TieredBlobStore(GridFsBlobStore(client, SystemClock()), store)
+    place = identify_place(settings.node.name, Path(settings.data) / "mongodb")
+    return TieredBlobStore(GridFsBlobStore(client, SystemClock()), store, place)
 
 
 @contextmanager
@@ -63,7 +65,7 @@ def open_storage(settings: Settings) -> Iterator[tuple[Store, TieredBlobStore]]:
             client = mongo_client(settings)
             stack.callback(client.close)
             store: Store = MongoStore(client, SystemClock())
-            blobs = open_cluster_blobs(client, store)
+            blobs = open_cluster_blobs(settings, client, store)
         else:
             store = open_store(settings)
             blobs = open_local_blobs(settings, store)
@@ -205,7 +207,7 @@ def _cluster_restore_target(settings: Settings, *, force: bool) -> Iterator[Rest
         marker.check_ownership()
         marker.clear_database()
         with closing(MongoStore(client, SystemClock(), restoring=True)) as store:
-            yield store, open_cluster_blobs(client, store), marker.check_ownership
+            yield store, open_cluster_blobs(settings, client, store), marker.check_ownership
             marker.check_ownership()
         marker.release()
 

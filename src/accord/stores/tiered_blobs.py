@@ -13,22 +13,30 @@ from collections.abc import Iterable, Iterator, Mapping
 from heapq import merge
 from io import BytesIO
 
+from accord import logs
 from accord.clock import SystemIds
 from accord.core.model.errors import Corrupt, Invalid, NotFound, Unavailable
 from accord.core.model.ids import Digest, UserName
 from accord.core.model.serialization import Decoder, encode
 from accord.ports.blobs import BlobStore
 from accord.ports.store import Store
+from accord.stores.bucket_owner import BucketOwnership, Place
 from accord.stores.checked_blobs import CheckedBlobStore
 from accord.stores.s3 import LOCATION_KEY, Bucket, BucketLocation, S3BlobStore
 
+_WARNING_INTERVAL_SECONDS = 3600.0
+
+_log = logs.get_logger("store")
 _read_location = Decoder(BucketLocation)
 
 
 class TieredBlobStore(BlobStore):
     """Writes to the bucket if ``store`` names one, else to ``local``. Reads from both."""
 
-    def __init__(self, local: CheckedBlobStore, store: Store) -> None:
+    def __init__(self, local: CheckedBlobStore, store: Store, place: Place) -> None:
+        self._place = place
+        self._ownership: BucketOwnership | None = None
+        self._next_warning_at = -math.inf
         self._local = local
         self._store = store
         self._remote: S3BlobStore | None = None
@@ -36,8 +44,9 @@ class TieredBlobStore(BlobStore):
     def _find_remote(self) -> S3BlobStore | None:
         if self._remote is None and (document := self._store.get_value(LOCATION_KEY)):
             bucket = Bucket(_read_location(document))
-            # otherwise the first status check would mistake the delay for an outage.
-            bucket.load_client()
+            bucket.load_client()  # or the first status check would mistake the delay for an outage
+            self._ownership = BucketOwnership(bucket, self._store, self._place)
+            self._ownership.register()
             self._remote = S3BlobStore(bucket, self._store, self._store.now)
         return self._remote
 
@@ -56,6 +65,8 @@ class TieredBlobStore(BlobStore):
         # Without the right to list the bucket, this read raises, and a lost object looks like an outage.
         if (content, bucket.read(name, 1, 3)) != (b"ro", b""):
             raise Unavailable(f"{location} does not return what was written. Use another server.")
+        if self._store.get_value(LOCATION_KEY) is None:
+            BucketOwnership(bucket, self._store, self._place).claim()
         current = _read_location(self._store.put_if_absent(LOCATION_KEY, encode(location)))
         if current != location:
             raise Invalid(
@@ -63,6 +74,25 @@ class TieredBlobStore(BlobStore):
                 f"{current.endpoint or 'the default endpoint'}. To change that, restore a backup into a "
                 "new server."
             )
+
+    def claim_bucket(self) -> None:
+        """Become the only server that deletes objects. Raises Unavailable, or Invalid without a bucket."""
+        self._find_remote()
+        if self._ownership is None:
+            raise Invalid("This server uses no bucket. To use one, run: accord move-blobs")
+        self._ownership.claim()
+
+    def _may_delete_objects(self, now: float) -> bool:
+        reason = self._ownership.renew() if self._ownership else ""
+        if reason and now >= self._next_warning_at:
+            self._next_warning_at = now + _WARNING_INTERVAL_SECONDS
+            _log.warning(
+                "This server deletes nothing from its bucket, because %s. If no other server needs its "
+                "files, run: accord claim-bucket",
+                reason,
+                extra={"action": "bucket_not_owned"},
+            )
+        return not reason
 
     def move_to_bucket(self) -> Iterator[tuple[Digest, int | None]]:
         """Move each local blob, and yield its digest and size. A damaged one stays, and its size is None.
@@ -158,9 +188,14 @@ class TieredBlobStore(BlobStore):
         return (d for d, _ in itertools.groupby(merge(local, remote.digests() if remote else ())))
 
     def sweep(self, marked: Iterable[Digest], now: float, grace: float) -> int:
-        tiers = list(self._tiers())
-        marks = itertools.tee(marked, len(tiers))
-        return sum(tier.sweep(m, now, grace) for tier, m in zip(tiers, marks, strict=True))
+        remote = self._find_remote()
+        if remote is None:
+            return self._local.sweep(marked, now, grace)
+        local_marks, remote_marks = itertools.tee(marked)
+        removed_count = self._local.sweep(local_marks, now, grace)
+        if self._may_delete_objects(now):
+            removed_count += remote.sweep(remote_marks, now, grace)
+        return removed_count
 
 
 def _is_intact(blobs: BlobStore, digest: Digest) -> bool:

@@ -17,6 +17,7 @@ import pytest
 from accord.core.model.errors import Corrupt, Invalid, Unavailable
 from accord.core.model.ids import Digest
 from accord.stores import s3
+from accord.stores.bucket_owner import RENEW_OWNER_SECONDS, identify_place
 from accord.stores.checked_blobs import compute_crc, hash_blob
 from accord.stores.mongodb.blobs import GridFsBlobStore
 from accord.stores.sqlite import FileBlobStore
@@ -329,7 +330,7 @@ class TestBucketBlobs(DamageSuite):
         self.location = s3.BucketLocation.parse(
             f"s3://accord/{self.directory.name}", self.server.url
         )
-        blobs = TieredBlobStore(self.files, self.store)
+        blobs = TieredBlobStore(self.files, self.store, identify_place("", self.directory))
         blobs.use_bucket(self.location)
         return blobs
 
@@ -337,7 +338,8 @@ class TestBucketBlobs(DamageSuite):
         shutil.rmtree(self.directory)
 
     def objects(self):
-        return self.server.list_objects(self.location.prefix)
+        names = self.server.list_objects(self.location.prefix)
+        return [name for name in names if not name.startswith("owner.")]
 
     def overwrite_end(self, digest, data):
         (name,) = (name for name in self.objects() if name.startswith(digest))
@@ -381,7 +383,14 @@ class TestBucketBlobs(DamageSuite):
         with self.server.outage():
             with pytest.raises(Unavailable):
                 self.blobs.check_service()
-            for call in (partial(self.blobs.verify, kept), partial(self.put, b"new"), sweep):
+            remote = s3.S3BlobStore(s3.Bucket(self.location), self.store, self.clock.now)
+            remove = partial(remote.remove, garbage, self.clock.now())
+            for call in (
+                partial(self.blobs.verify, kept),
+                partial(self.put, b"new"),
+                sweep,
+                remove,
+            ):
                 with pytest.raises(Unavailable):
                     call()
             assert self.blobs.has_outage()
@@ -421,6 +430,29 @@ class TestBucketBlobs(DamageSuite):
                 list(self.blobs.move_to_bucket())
         assert list(self.blobs.move_to_bucket()) == [(digest, 5)]
         assert b"".join(self.blobs.read(digest)) == b"hello"
+
+    @pytest.mark.parametrize("kind", ["other directory", "machine image", "version 0.2"])
+    def test_a_copy_deletes_nothing_until_it_claims_the_bucket(self, kind, tmp_path):
+        def sweep(blobs, *kept):
+            self.clock.advance(GRACE_SECONDS + RENEW_OWNER_SECONDS + 1)
+            return blobs.sweep(kept, self.clock.now(), GRACE_SECONDS)
+
+        digest = self.put(b"hello")
+        store = MemoryStore(self.clock)
+        for pair in s3.scan_values(self.store):
+            if (kind, pair.name) != ("version 0.2", "blobs/owner"):
+                store.put_if_absent(pair.name, pair.value)
+        place = identify_place("", tmp_path if kind == "other directory" else self.directory)
+        copy = TieredBlobStore(self.files, store, place)
+        if kind == "machine image":
+            sweep(self.blobs, digest)
+        copy.use_bucket(self.location)
+        assert sweep(copy) == 0
+        self.blobs.verify(digest)
+        copy.claim_bucket()
+        if kind != "version 0.2":
+            assert sweep(self.blobs) == 0
+        assert sweep(copy) == 1
 
     def test_a_second_bucket_is_refused(self):
         with pytest.raises(Invalid, match="already stores"):

@@ -46,7 +46,7 @@ def test_files_are_moved_and_an_outage_only_delays_tasks(s3, tmp_path, kind):
             assert [(task.verdict, len(task.raw["replicas"])) for task in tasks] == [("ok", 1)] * 2
             assert tasks[0].stdout == f"{SIZE}\n"
         objects = s3.list_objects(f"{kind}/")
-        assert len(objects) == 2
+        assert len(objects) == 3  # one names the owner
         assert "2 files" in accord("verify-store")
         assert "2 files" in accord("backup", backup)
 
@@ -58,6 +58,7 @@ def test_files_are_moved_and_an_outage_only_delays_tasks(s3, tmp_path, kind):
             client.tolerate_outages(120)
             assert client.file(reader.id, "stdin") == content
         assert s3.list_objects(f"{kind}/") == objects
+        assert "bucket_not_owned" not in log.read_text()
         assert list(data.glob("store/blobs/*/*/*")) == []
     finally:
         server.stop()

@@ -134,6 +134,21 @@ def move_blobs(
         raise CliError(f"The store is damaged. {_REPAIR_ADVICE}")
 
 
+def claim_bucket(data: Data = None, config: Config = None) -> None:
+    """Confirm that this server may delete its unused files from its S3 bucket.
+
+    A server whose data directory was copied or moved deletes nothing there until you run this. Never run
+    it on a copy whose original you still need: the copy would delete the original's files.
+
+    The server keeps running. In a cluster, run this on the machine of one judicator.
+    """
+    from accord.stores.factory import open_storage
+
+    with open_storage(load_server_settings(config, data)) as (_, blobs):
+        blobs.claim_bucket()
+    print("This server now owns its files in the bucket, and deletes those that it does not use")
+
+
 def backup(
     context: typer.Context,
     file: Annotated[str, Argument(metavar="FILE", help="The file to write, or - for stdout.")],
