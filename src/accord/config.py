@@ -379,7 +379,7 @@ class GatewaySettings(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def uses_proxy(self) -> bool:
-        """True if a proxy process accepts the connections (``gateway.proxy``)."""
+        """True if a proxy process accepts the connections (``accord.gateway.proxy``)."""
         return self.uses_https or bool(self.compat_apis)
 
     @property

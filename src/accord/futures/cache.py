@@ -127,7 +127,7 @@ class ResultCache:
             )
             if not (task := candidates[0].task).is_done:
                 print_notice(
-                    f"The earlier calls still run. To stop them: accord batch cancel {task.batch}"
+                    f"The earlier calls still run. To stop them: accord cancel {task.batch}"
                 )
         return max(valid, key=lambda c: c.task.is_done, default=None)
 

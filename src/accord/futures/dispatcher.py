@@ -212,7 +212,7 @@ class Dispatcher:
                 self._client.cancel_batch(batch_id)
                 self._client.wait_batch(batch_id, _CANCEL_TIMEOUT_SECONDS)
         except (AccordClientError, TimeoutError) as error:
-            print_notice(f"Calls may still run: {error} Check with: accord batch show {batch_id}")
+            print_notice(f"Calls may still run: {error} Check with: accord show {batch_id}")
 
     def _run_guarded(self, work: Callable[[], None]) -> None:
         try:

@@ -328,11 +328,12 @@ def check_caps(limits: Limits, caps: Limits, field_prefix: str = "") -> None:
         low = getattr(MIN_LIMITS, name)
         high = getattr(caps, name)
         field = f"{field_prefix}limits.{name}"
-        raise Invalid(
-            f"{field} must lie between {low} and {high}. Use a lower value, or ask the administrator "
-            f"to raise caps.{name}.",
-            field=field,
-        )
+        advice = "Use a lower value"
+        if name != "open_files":  # no setting changes that cap
+            advice += (
+                f", or ask the administrator to raise caps.{'disk' if name == 'file' else name}"
+            )
+        raise Invalid(f"{field} must lie between {low} and {high}. {advice}.", field=field)
 
 
 @functools.lru_cache(maxsize=1024)
