@@ -1,0 +1,212 @@
+"""Bounds the directories that sandboxes write to on an executor's disk: each one, each user's, and all.
+
+File system quotas need root and a prepared disk, so the directories are measured from outside their
+sandboxes instead (``guest.file_trees``). A measurement visits every file. It is therefore rare, unless the
+disk's free space, which is cheap to read, falls by enough that a limit may have been crossed.
+"""
+
+from __future__ import annotations
+
+import math
+import threading
+from collections import Counter
+from collections.abc import Callable, Sequence
+from functools import partial
+from pathlib import Path
+
+import msgspec
+
+from accord import disk
+from accord.clock import call_in_thread
+from accord.core.model.errors import SandboxError
+from accord.core.model.units import format_size
+from accord.core.model.user import RESERVE_INODES, DiskSpace
+from accord.ports.clock import Clock
+
+_MIN_ROUTINE_INTERVAL_SECONDS = 5.0
+_ROUTINE_BACKOFF_FACTOR = 100.0
+"""The pause between two routine measurements of a directory, as a multiple of one's duration."""
+_MAX_ROUTINE_INTERVAL_SECONDS = 60.0
+_MAX_MEASURE_WAIT_SECONDS = 1.0
+"""While the disk is short of space, a directory that takes longer to measure counts with its upper bound."""
+_RESERVE_FACTOR = 3
+"""Sandboxes must leave this multiple of the disk's reserve free, so that they give way before tasks do."""
+_MIN_PENALIZED_BYTES = 1 << 20
+"""Ending a sandbox with fewer bytes would not relieve the disk."""
+
+
+class Measurement(msgspec.Struct, frozen=True):
+    """What a directory and the deleted files of its sandbox take on the disk."""
+
+    used_bytes: int
+    is_incomplete: bool = False
+    """True if the sandbox may hold deleted files whose size cannot be read."""
+
+
+class BoundedDirectory(msgspec.Struct, kw_only=True, eq=False):
+    """A directory under a ``DiskBudget``. Its owner sets ``may_have_changed`` while programs run."""
+
+    user: str
+    max_bytes: int
+    measure: Callable[[], Measurement]
+    """Is called in a thread of its own. If it raises SandboxError, the directory is evicted."""
+    evict: Callable[[str], None]
+    """Kills the sandbox, deletes the directory and removes it from the budget. It receives the reason as a
+    sentence, in a thread of its own.
+    """
+    max_user_bytes: float = math.inf
+    """The limit for all directories of the user together."""
+    may_have_changed: bool = False
+    used_bytes: int = 0
+    possible_growth_bytes: int = 0
+    """How far the disk's free space has fallen since the last measurement, while programs ran."""
+    possibly_hidden_bytes: int = 0
+    """The sum of that growth over the latest incomplete measurements."""
+    is_measuring: bool = False
+    next_routine_at: float = 0.0
+    is_evicted: bool = False
+
+    @property
+    def upper_bound_bytes(self) -> int:
+        return self.used_bytes + self.possible_growth_bytes + self.possibly_hidden_bytes
+
+
+def count_spare_bytes(space: DiskSpace) -> float:
+    """Return how much more sandboxes may write to a disk. The result is negative if they must give way."""
+    if not space.size:  # some FUSE file systems report no size
+        return math.inf
+    if space.lacks_inodes(10 * RESERVE_INODES):
+        return -1
+    return space.free - _RESERVE_FACTOR * space.reserve()
+
+
+class DiskBudget:
+    """Watches the directories on the disk of ``path``.
+
+    Call ``enforce`` several times a second. Thread-safe.
+    """
+
+    def __init__(self, path: Path, clock: Clock) -> None:
+        self._path = path
+        self._clock = clock
+        self._lock = threading.Lock()
+        self._directories: list[BoundedDirectory] = []
+        self._free_bytes = 0
+        self._short_since = math.inf
+
+    def add(self, directory: BoundedDirectory) -> None:
+        with self._lock:
+            self._directories.append(directory)
+
+    def remove(self, directory: BoundedDirectory) -> None:
+        with self._lock:
+            self._directories.remove(directory)
+
+    def count_user_bytes(self, user: str) -> int:
+        with self._lock:
+            return sum(item.used_bytes for item in self._directories if item.user == user)
+
+    def enforce(self) -> None:
+        """Start the measurements that are due, and evict what exceeds a limit. This waits for neither."""
+        with self._lock:
+            space = disk.measure(self._path)
+            is_short = count_spare_bytes(space) < 0
+            now = self._clock.monotonic()
+            self._short_since = min(self._short_since, now) if is_short else math.inf
+            by_user: dict[str, list[BoundedDirectory]] = {}
+            for directory in self._directories:
+                if directory.may_have_changed:
+                    directory.possible_growth_bytes += max(0, self._free_bytes - space.free)
+                if not directory.is_evicted:
+                    by_user.setdefault(directory.user, []).append(directory)
+            self._free_bytes = space.free
+            for directories in by_user.values():
+                _enforce_limits(directories)
+                self._start_measurements(directories, now, is_short=is_short)
+            if is_short:
+                self._relieve_disk(now)
+
+    def _start_measurements(
+        self, directories: Sequence[BoundedDirectory], now: float, *, is_short: bool
+    ) -> None:
+        """Measure one of a user's directories at a time, so that their number does not add to the load."""
+        if any(item.is_measuring for item in directories):
+            return
+        user_bytes = sum(item.used_bytes for item in directories)
+        due = []
+        for item in directories:
+            room = min(item.max_bytes - item.used_bytes, item.max_user_bytes - user_bytes)
+            is_urgent = item.possible_growth_bytes > (0 if is_short else room)
+            if is_urgent or (item.may_have_changed and now >= item.next_routine_at):
+                item.is_measuring = True
+                due.append(item)
+        if due:
+            call_in_thread(partial(self._measure_all, due))
+
+    def _measure_all(self, directories: Sequence[BoundedDirectory]) -> None:
+        for directory in directories:
+            try:
+                self._measure(directory)
+            except (SandboxError, OSError) as error:
+                with self._lock:
+                    _evict(directory, f"Its files could not be measured. {error}")
+            finally:
+                directory.is_measuring = False
+
+    def _measure(self, directory: BoundedDirectory) -> None:
+        started_at = self._clock.monotonic()
+        growth = directory.possible_growth_bytes
+        directory.may_have_changed = False
+        measurement = directory.measure()
+        now = self._clock.monotonic()
+        pause = max(_MIN_ROUTINE_INTERVAL_SECONDS, _ROUTINE_BACKOFF_FACTOR * (now - started_at))
+        with self._lock:
+            directory.next_routine_at = now + min(pause, _MAX_ROUTINE_INTERVAL_SECONDS)
+            directory.used_bytes = measurement.used_bytes
+            directory.possible_growth_bytes -= growth
+            if measurement.is_incomplete:
+                directory.possibly_hidden_bytes += growth
+            else:
+                directory.possibly_hidden_bytes = 0
+
+    def _relieve_disk(self, now: float) -> None:
+        """Evict the largest directory of the user who has the most."""
+        directories = self._directories
+        is_measuring = any(item.is_measuring for item in directories)
+        if is_measuring and now < self._short_since + _MAX_MEASURE_WAIT_SECONDS:
+            return
+        totals: Counter[str] = Counter()
+        for item in directories:
+            totals[item.user] += item.upper_bound_bytes
+        for user, total in totals.most_common(1):
+            own = [item for item in directories if item.user == user]
+            # While a directory is being deleted, only those that may still grow have to go as well.
+            if any(item.is_evicted for item in own):
+                own = [item for item in own if item.possible_growth_bytes and not item.is_evicted]
+            if own and total >= _MIN_PENALIZED_BYTES:
+                largest = max(own, key=lambda item: item.upper_bound_bytes)
+                _evict(largest, "Its executor's disk was almost full, and its owner used the most.")
+
+
+def _enforce_limits(directories: Sequence[BoundedDirectory]) -> None:
+    """Evict a user's directories that exceed their own limit, and the largest ones beyond the user's."""
+    total = 0
+    for directory in sorted(directories, key=lambda item: item.used_bytes):
+        if directory.used_bytes > directory.max_bytes:
+            _evict(
+                directory, f"Its files exceeded the limit of {format_size(directory.max_bytes)}."
+            )
+            continue
+        total += directory.used_bytes
+        if total > directory.max_user_bytes:
+            quota = format_size(int(directory.max_user_bytes))
+            _evict(
+                directory,
+                f"Its owner's files on the executor exceeded the storage quota of {quota}.",
+            )
+
+
+def _evict(directory: BoundedDirectory, reason: str) -> None:
+    if not directory.is_evicted:
+        directory.is_evicted = True
+        call_in_thread(partial(directory.evict, reason))

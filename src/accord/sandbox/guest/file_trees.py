@@ -1,0 +1,139 @@
+"""Measures and hashes files that untrusted code has created. No function follows a symbolic link.
+
+The caller must be able to read every directory: as root, or with capabilities in the owner's user namespace.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import hashlib
+import os
+import re
+import stat
+
+MIN_ENTRY_BYTES = 4096
+"""Each name counts as at least this much, so that a limit on bytes also bounds inodes."""
+MAX_DIRECTORY_DEPTH = 3000
+_STAT_BLOCK_BYTES = 512
+_CHUNK_BYTES = 1 << 20
+_DIRECTORY_FLAGS = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW
+_DELETED_MAPPING_PATTERN = re.compile(rb" /(?!dev/|memfd:|SYSV|\[aio\]).* \(deleted\)$")
+_QUEUED_DESCRIPTORS_PATTERN = re.compile(rb"^scm_fds: [1-9]")
+
+
+def measure_tree(path: str, max_bytes: int) -> int:
+    """Return the bytes that a directory takes on the disk. Counting stops soon after ``max_bytes``.
+
+    Raises OSError, also if the tree is deeper than ``MAX_DIRECTORY_DEPTH``.
+    """
+    total = 0
+    # Each item is an open directory, and the names of its subdirectories that are still to be visited.
+    stack = [(os.open(path, _DIRECTORY_FLAGS), ["."])]
+    try:
+        while stack and total <= max_bytes:
+            parent_fd, names = stack[-1]
+            if not names:
+                os.close(stack.pop()[0])
+                continue
+            if len(stack) > MAX_DIRECTORY_DEPTH:
+                raise OSError(
+                    errno.ELOOP, f"Directories are nested over {MAX_DIRECTORY_DEPTH} deep"
+                )
+            with contextlib.suppress(FileNotFoundError, NotADirectoryError):  # just replaced
+                stack.append((os.open(names.pop(), _DIRECTORY_FLAGS, dir_fd=parent_fd), []))
+                total += _measure_entries(*stack[-1])
+    finally:
+        for fd, _ in stack:
+            os.close(fd)
+    return total
+
+
+def _measure_entries(directory_fd: int, subdirectories: list[str]) -> int:
+    """Return the bytes of a directory's own entries, and append the directories among them to the list."""
+    total = 0
+    with os.scandir(directory_fd) as entries:
+        for entry in entries:
+            try:
+                status = entry.stat(follow_symlinks=False)
+            except FileNotFoundError:
+                continue
+            size = status.st_blocks * _STAT_BLOCK_BYTES
+            if stat.S_ISDIR(status.st_mode):
+                subdirectories.append(entry.name)
+            else:
+                size //= max(1, status.st_nlink)  # each hard link counts for its share
+            total += max(MIN_ENTRY_BYTES, size)
+    return total
+
+
+class DeletedFiles:
+    """The files that exist only because a process holds them. ``proc_dir`` is a sandbox's own /proc."""
+
+    def __init__(self, proc_dir: str) -> None:
+        self.disk_bytes = 0
+        self.memfd_bytes = 0
+        self.is_incomplete = False
+        """True if a process may hold a file whose size cannot be read: in a mapping, or in a socket."""
+        self._seen: set[tuple[int, int]] = set()
+        for name in os.listdir(proc_dir):
+            if name.isdigit() and name != "1":
+                with contextlib.suppress(OSError):  # the process has ended, or is Accord's helper
+                    self._add_process(f"{proc_dir}/{name}")
+
+    def _add_process(self, process_dir: str) -> None:
+        for fd in os.listdir(f"{process_dir}/fd"):
+            with contextlib.suppress(FileNotFoundError):  # it has just been closed
+                self._add_descriptor(process_dir, fd)
+        self._check_for(_DELETED_MAPPING_PATTERN, f"{process_dir}/maps")
+
+    def _add_descriptor(self, process_dir: str, fd: str) -> None:
+        link = f"{process_dir}/fd/{fd}"
+        status = os.stat(link)
+        identity = status.st_dev, status.st_ino
+        if identity in self._seen:
+            return
+        self._seen.add(identity)
+        if stat.S_ISSOCK(status.st_mode):
+            self._check_for(_QUEUED_DESCRIPTORS_PATTERN, f"{process_dir}/fdinfo/{fd}")
+        elif stat.S_ISREG(status.st_mode) and not status.st_nlink:
+            size = max(MIN_ENTRY_BYTES, status.st_blocks * _STAT_BLOCK_BYTES)
+            if not os.statvfs(link).f_blocks:  # the file system of memfds reports no size
+                self.memfd_bytes += size
+            else:
+                self.disk_bytes += size
+
+    def _check_for(self, pattern: re.Pattern[bytes], path: str) -> None:
+        with open(path, "rb") as file:
+            if any(map(pattern.search, file)):
+                self.is_incomplete = True
+
+
+def hash_tree(root: bytes) -> bytes:
+    """Return a digest of all names, modes, link targets and contents."""
+    tree = hashlib.sha256()
+    pending = [root]
+    while pending:
+        path = pending.pop()
+        content = b""
+        try:
+            mode = os.lstat(path).st_mode
+            if stat.S_ISDIR(mode):
+                pending += sorted(path + b"/" + name for name in os.listdir(path))
+            elif stat.S_ISLNK(mode):
+                content = os.readlink(path)
+            elif stat.S_ISREG(mode):
+                content = _hash_file(path)
+        except OSError as error:  # an image may have unreadable files, and paths that are too long
+            mode = 0
+            content = str(error.errno).encode()
+        tree.update(b"%b\0%d\0%b\0" % (path[len(root) :], mode, content))
+    return tree.digest()
+
+
+def _hash_file(path: bytes) -> bytes:
+    digest = hashlib.sha256()
+    with open(path, "rb", buffering=0) as file:
+        while chunk := file.read(_CHUNK_BYTES):
+            digest.update(chunk)
+    return digest.digest()

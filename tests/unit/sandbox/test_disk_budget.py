@@ -1,0 +1,83 @@
+"""Whose directories are evicted when sandboxes write too much."""
+
+import threading
+
+import pytest
+
+from accord import disk
+from accord.core.model.limits import MIB
+from accord.core.model.user import DiskSpace
+from accord.sandbox.disk_budget import BoundedDirectory, DiskBudget, Measurement
+from tests.support.clock import FakeClock
+from tests.support.waiting import poll_until
+
+
+class Disk:
+    """A disk of 1,000 MiB, of which sandboxes must leave 150 free."""
+
+    def __init__(self, path):
+        self.free_mib = 1000
+        self.clock = FakeClock()
+        self.budget = DiskBudget(path, self.clock)
+
+    def write(self, user, mib, measure=None, **limits):
+        self.budget.enforce()
+        directory = BoundedDirectory(
+            user=user,
+            measure=measure or (lambda: Measurement(mib * MIB)),
+            evict=lambda _: None,
+            may_have_changed=True,
+            **{"max_bytes": 500 * MIB, **limits},
+        )
+        self.budget.add(directory)
+        self.free_mib -= mib
+        self.budget.enforce()
+        if measure is None:
+            poll_until(lambda: not directory.is_measuring)
+            self.budget.enforce()
+        return directory
+
+
+@pytest.fixture
+def shared(tmp_path, monkeypatch):
+    created = Disk(tmp_path)
+    monkeypatch.setattr(
+        disk, "measure", lambda _: DiskSpace(free=created.free_mib * MIB, size=1000 * MIB)
+    )
+    return created
+
+
+def test_a_directory_has_a_limit(shared):
+    assert [shared.write("ann", mib).is_evicted for mib in (200, 501)] == [False, True]
+
+
+def test_the_directories_of_a_user_share_one_quota(shared):
+    directories = [
+        shared.write(user, mib, max_user_bytes=100 * MIB)
+        for user, mib in (("bob", 90), ("ann", 60), ("ann", 50))
+    ]
+    assert [directory.is_evicted for directory in directories] == [False, True, False]
+
+
+def test_a_full_disk_costs_only_the_user_who_has_the_most(shared):
+    directories = [
+        shared.write(user, mib) for user, mib in (("ann", 250), ("ann", 260), ("bob", 400))
+    ]
+    shared.budget.enforce()
+    assert [directory.is_evicted for directory in directories] == [False, True, False]
+
+
+@pytest.mark.parametrize("evasion", ["hides files", "delays the measurement"])
+def test_evading_the_measurement_does_not_shift_the_penalty(shared, evasion):
+    may_finish = threading.Event()
+    honest = shared.write("bob", 200)
+    evader = shared.write(
+        "ann", 700, lambda: may_finish.wait() and Measurement(0, is_incomplete=True)
+    )
+    if evasion == "hides files":
+        may_finish.set()
+        poll_until(lambda: not evader.is_measuring)
+    shared.clock.advance(1)
+    shared.budget.enforce()
+    may_finish.set()
+    assert (honest.is_evicted, evader.is_evicted) == (False, True)
