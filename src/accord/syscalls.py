@@ -16,19 +16,22 @@ import struct
 
 from accord.syscall_numbers import SYSCALL_NUMBERS
 
-# From linux/memfd.h, linux/fcntl.h and linux/mount.h; the same on x86-64 and AArch64.
+# These constants from linux/memfd.h, linux/fcntl.h and linux/mount.h are the same on x86-64 and AArch64.
 _MFD_CLOEXEC = 1
 _MFD_ALLOW_SEALING = 2
 _F_ADD_SEALS = 1033
 _F_GET_SEALS = 1034
 _IMMUTABLE_SEALS = 0b1111
-"""F_SEAL_SEAL, F_SEAL_SHRINK, F_SEAL_GROW and F_SEAL_WRITE."""
+"""The seals that make a memfd immutable: F_SEAL_SEAL, F_SEAL_SHRINK, F_SEAL_GROW and F_SEAL_WRITE."""
 _AT_FDCWD = -100
 _AT_EMPTY_PATH = 0x1000
 _OPEN_TREE_CLONE = 1
 _MOVE_MOUNT_FROM_FD = 4
 _MOUNT_ATTR_RDONLY = 1
 _MOUNT_ATTR_IDMAP = 0x10_0000
+_MOUNT_ATTR_NOSUID = 2
+_MOUNT_ATTR_NODEV = 4
+_AT_RECURSIVE = 0x8000
 
 _libc = ctypes.CDLL(None, use_errno=True)
 
@@ -92,6 +95,17 @@ def bind_with_owner(source: bytes, target: bytes, userns_fd: int) -> None:
         )
     finally:
         os.close(tree)
+
+
+def restrict_mounts(path: str, *, is_read_only: bool) -> None:
+    """Forbid setuid programs and devices, and possibly writing, on a mount and all below it (Linux 5.12)."""
+    flags = _MOUNT_ATTR_NOSUID | _MOUNT_ATTR_NODEV
+    if is_read_only:
+        flags |= _MOUNT_ATTR_RDONLY
+    attributes = struct.pack("4Q", flags, 0, 0, 0)
+    size = ctypes.c_size_t(len(attributes))
+    number = SYSCALL_NUMBERS["mount_setattr"]
+    _check(_libc.syscall(number, _AT_FDCWD, os.fsencode(path), _AT_RECURSIVE, attributes, size))
 
 
 def keep_freed_buffers() -> None:

@@ -23,6 +23,7 @@ import msgspec
 
 from accord import logs
 from accord.clock import SystemClock
+from accord.core.model.errors import Unavailable
 from accord.core.model.network import HostRules, NetworkRules
 
 PROXY_PORT = 3128
@@ -66,8 +67,16 @@ class EgressProxy:
     """Serves one sandbox until ``close``. It takes over the descriptor of a listening socket."""
 
     def __init__(
-        self, listener_fd: int, host_rules: HostRules, own_rules: NetworkRules = _NO_RULES
+        self,
+        listener_fd: int,
+        host_rules: HostRules,
+        own_rules: NetworkRules = _NO_RULES,
+        reserve_connection: Callable[
+            [], contextlib.AbstractContextManager[None]
+        ] = contextlib.nullcontext,
     ) -> None:
+        self._reserve_connection = reserve_connection
+        """Its context lasts for one connection. It raises Unavailable to refuse the connection."""
         self._listener = socket.socket(fileno=listener_fd)
         self._host_rules = host_rules
         self.own_rules = own_rules
@@ -129,8 +138,9 @@ class EgressProxy:
             with client, contextlib.suppress(OSError, h11.ProtocolError):
                 client.settimeout(_SETUP_TIMEOUT_SECONDS)
                 try:
-                    self._serve_request(client)
-                except _Refused as error:
+                    with self._reserve_connection():
+                        self._serve_request(client)
+                except (_Refused, Unavailable) as error:
                     body = f"{error}\n".encode()
                     head = (
                         b"HTTP/1.1 403 Forbidden\r\nConnection: close\r\nContent-Length: %d\r\n\r\n"

@@ -27,7 +27,7 @@ def reserve_uids(first_uid: int, count: int) -> Iterator[int]:
     # services.
     for first in range(first_uid + MAX_SLOTS - 1 - count, first_uid - 1, -1):
         with ExitStack() as held:
-            if all(_try_lock(uid, held) for uid in range(first, first + count)):
+            if all(try_lock_uid(uid, held) for uid in range(first, first + count)):
                 yield first
                 return
     raise SandboxError(
@@ -35,7 +35,7 @@ def reserve_uids(first_uid: int, count: int) -> Iterator[int]:
     )
 
 
-def _try_lock(uid: int, held: ExitStack) -> bool:
+def try_lock_uid(uid: int, held: ExitStack) -> bool:
     """Try to lock a uid by binding an abstract socket, and return whether that worked.
 
     An abstract socket needs no directory, and the kernel frees its name when the process dies.

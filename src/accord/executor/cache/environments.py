@@ -17,7 +17,6 @@ import math
 import os
 import re
 import shutil
-import stat
 import tempfile
 import threading
 from collections import OrderedDict
@@ -49,6 +48,7 @@ from accord.executor.cache.unpacking import (
 )
 from accord.ports.clock import Clock
 from accord.ports.sandbox import ImageRoot, Mount, SandboxProvider
+from accord.sandbox.guest.file_trees import hash_tree
 
 _LAYER_NAME_PATTERN = re.compile(r"(?P<key>[0-9a-f]{64})-(?P<size>\d+)-\w+")
 _MAX_DISK_RESERVE_BYTES = 1024 * MIB
@@ -88,6 +88,34 @@ class _Layer(msgspec.Struct):
     """When (monotonic) the layer's files must be checked again."""
 
 
+class LayerFiles:
+    """Writes, hashes and deletes the files of layers, which all belong to one uid.
+
+    A subclass can give them several owners.
+    """
+
+    key_prefix = ""
+    """Is part of each layer's key, so that layers with other owners are never reused."""
+
+    def unpack(
+        self,
+        unpacker: Unpacker,
+        staging: Path,
+        max_bytes: int,
+        lower: Sequence[Path],
+        free_bytes: int,
+    ) -> int:
+        """Unpack an image's layer above the ``lower`` ones, and return its size in bytes."""
+        return unpacker.unpack_layer(staging, max_bytes, lower, free_bytes).size
+
+    def hash(self, path: Path) -> bytes:
+        return hash_tree(bytes(path))
+
+    def delete(self, path: Path) -> None:
+        """Delete a tree as far as possible."""
+        shutil.rmtree(path, ignore_errors=True)
+
+
 class EnvironmentCache:
     """Keeps up to ``max_bytes`` of layers, and more only while they are all in use. Thread-safe.
 
@@ -102,7 +130,9 @@ class EnvironmentCache:
         inputs: InputFetcher,
         clock: Clock,
         first_uid: int = 0,
+        files: LayerFiles | None = None,
     ) -> None:
+        self._files = files or LayerFiles()
         self._layers_dir = directory / "layers"
         self._staging_dir = directory / "staging"
         self._checksums_dir = directory / "checksums"
@@ -124,7 +154,7 @@ class EnvironmentCache:
         self._restore()
 
     def _restore(self) -> None:
-        shutil.rmtree(self._staging_dir, ignore_errors=True)
+        self._files.delete(self._staging_dir)
         self._staging_dir.mkdir(mode=0o700, exist_ok=True)
         self._checksums_dir.mkdir(mode=0o700, exist_ok=True)
         self._layers_dir.mkdir(exist_ok=True)
@@ -146,7 +176,7 @@ class EnvironmentCache:
         cpu_seconds = requested.max_fetch_seconds / 2  # the rest is for the download
         unpacker = Unpacker(requested.name, self._provider, cpu_seconds, stop)
         layers: list[_Layer] = []
-        key = f"{'image' if requested.image else 'packages'} {self._owner}"
+        key = f"{self._files.key_prefix}{'image' if requested.image else 'packages'} {self._owner}"
         try:
             for archive in requested.layers:
                 key = hashlib.sha256(f"{key} {archive.digest}".encode()).hexdigest()
@@ -241,7 +271,7 @@ class EnvironmentCache:
     def _hash_layer(self, path: Path) -> tuple[bytes, float]:
         """Return the digest of a layer's files, and when (monotonic) to check it again."""
         started_at = self._clock.monotonic()
-        digest = _hash_tree(path)
+        digest = self._files.hash(path)
         now = self._clock.monotonic()
         return digest, now + _RECHECK_BACKOFF_FACTOR * (now - started_at)
 
@@ -274,7 +304,7 @@ class EnvironmentCache:
                 else:
                     lower_dirs = [layer.path for layer in lower]
                     free_bytes = need.size + max(0, -self._measure_lacking_bytes())
-                    size = unpacker.unpack_layer(staging, max_bytes, lower_dirs, free_bytes).size
+                    size = self._files.unpack(unpacker, staging, max_bytes, lower_dirs, free_bytes)
             (staging / ARCHIVE_NAME).unlink()
             syscalls.sync_file_system(str(staging))
             path = self._layers_dir / f"{key}-{size}-{staging.name}"
@@ -306,7 +336,7 @@ class EnvironmentCache:
             staging.chmod(0o777)  # for the sandbox's uid. Others cannot enter the cache's directory
             yield staging
         finally:
-            shutil.rmtree(staging, ignore_errors=True)
+            self._files.delete(staging)
 
     # -- making room ---------------------------------------------------------------------
 
@@ -370,28 +400,4 @@ class EnvironmentCache:
     def _delete_layer(self, path: Path) -> None:
         with suppress(FileNotFoundError):  # someone may have cleaned up the disk
             # The layer is renamed first, so that a crash cannot leave half a layer.
-            shutil.rmtree(path.rename(self._staging_dir / path.name), ignore_errors=True)
-
-
-def _hash_tree(root: Path) -> bytes:
-    """Return a digest of all names, modes, link targets and contents. It follows no link."""
-    tree = hashlib.sha256()
-    pending = [bytes(root)]
-    prefix_length = len(bytes(root))
-    while pending:
-        path = pending.pop()
-        try:
-            mode = os.lstat(path).st_mode
-            content = b""
-            if stat.S_ISDIR(mode):
-                pending += sorted(path + b"/" + name for name in os.listdir(path))  # noqa: PTH208  # bytes
-            elif stat.S_ISLNK(mode):
-                content = os.readlink(path)  # noqa: PTH115  # bytes
-            elif stat.S_ISREG(mode):
-                with open(path, "rb", buffering=0) as file:  # noqa: PTH123  # bytes
-                    content = hashlib.file_digest(file, "sha256").digest()
-        except OSError as error:  # an image may have unreadable files, and paths that are too long
-            mode = 0
-            content = str(error.errno).encode()
-        tree.update(b"%b\0%d\0%b\0" % (path[prefix_length:], mode, content))
-    return tree.digest()
+            self._files.delete(path.rename(self._staging_dir / path.name))

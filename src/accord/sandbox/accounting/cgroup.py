@@ -128,17 +128,19 @@ class CgroupManager:
 
     def __init__(self, clock: Clock, bases: Sequence[Path]) -> None:
         self._clock = clock
-        self._bases = bases
+        self.bases = bases
         self._retry_condition = threading.Condition()
         self.remove_stale()
 
     def remove_stale(self) -> None:
         for group in self._stale_groups():
-            _kill_all(group)
-            self._remove_dir(group)
+            # The cgroup of a user contains those of the user's containers.
+            for path in (*group.glob("*/"), group):
+                _kill_all(path)
+                self.remove_dir(path)
 
     def _stale_groups(self) -> Iterator[Path]:
-        for base in self._bases:
+        for base in self.bases:
             for group in base.glob(f"{CGROUP_PREFIX}{pid_namespace()}-*-*-*"):
                 pid, started = group.name.split("-")[2:4]
                 # Comparing start times also detects a reused pid.
@@ -149,7 +151,7 @@ class CgroupManager:
         created: list[_Cgroup] = []
         owner = unique_process_name()  # not cached: slot workers inherit this object
         try:
-            for base in self._bases:
+            for base in self.bases:
                 created.append(_Cgroup(base / f"{CGROUP_PREFIX}{owner}-{name}"))
         except OSError as error:
             self.remove_groups(created)
@@ -160,9 +162,9 @@ class CgroupManager:
         """Remove the cgroups, retrying briefly: the kernel may take a moment to see them as empty."""
         for group in groups:
             group.close()
-            self._remove_dir(group.path)
+            self.remove_dir(group.path)
 
-    def _remove_dir(self, path: Path) -> None:
+    def remove_dir(self, path: Path) -> None:
         for _ in range(_MAX_REMOVE_ATTEMPTS):
             try:
                 path.rmdir()
@@ -512,5 +514,7 @@ def _kill_all(group: Path) -> None:
             return
         for pid in (group / "cgroup.procs").read_text().split():
             os.kill(int(pid), 9)
+        if (group / "freezer.state").exists():  # with v1, a frozen process cannot die
+            (group / "freezer.state").write_text("THAWED")
     except OSError:  # the cgroup or a process has disappeared
         return

@@ -105,10 +105,7 @@ class _ProcMeter:
             for process, seconds in cpu_by_process.items()
         )
         self._cpu_by_process = cpu_by_process
-        memory = _total_memory(pids, _read_rss, file_bytes, shm_bytes)
-        if memory > self._limits.memory:
-            # RSS overcounts shared pages. PSS is slower to read, so use it only to confirm.
-            memory = _total_memory(pids, _read_pss, file_bytes, shm_bytes)
+        memory = measure_memory(pids, self._limits.memory, file_bytes, shm_bytes)
         if threads > 1:
             self._balancer.rebalance(pids)
         self._peak_memory = max(self._peak_memory, memory)
@@ -218,6 +215,22 @@ def _read_process_stats(pid: int) -> _ProcessStats | None:
         sum(reaped) / _TICKS_PER_SECOND,
         int(fields[17]),
         int(fields[19]),
+    )
+
+
+def measure_memory(pids: Sequence[int], max_bytes: int, file_bytes: int, shm_bytes: int) -> int:
+    """Return the processes' memory in bytes. Up to ``max_bytes``, shared pages may count repeatedly."""
+    memory = _total_memory(pids, _read_rss, file_bytes, shm_bytes)
+    if memory > max_bytes:
+        # RSS overcounts shared pages. PSS is slower to read, so use it only to confirm.
+        return _total_memory(pids, _read_pss, file_bytes, shm_bytes)
+    return memory
+
+
+def measure_cpu_seconds(pids: Iterable[int]) -> float:
+    """Return the CPU time of the processes and of the children that they have reaped."""
+    return sum(
+        stats.own_cpu + stats.reaped_cpu for stats in map(_read_process_stats, pids) if stats
     )
 
 

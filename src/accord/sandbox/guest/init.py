@@ -57,7 +57,7 @@ _PR_SET_DUMPABLE = 4
 _PR_GET_DUMPABLE = 3
 _MAX_ETXTBSY_ATTEMPTS = 50
 WRITABLE_DIRS = (b"/box", b"/tmp", b"/dev/shm")
-"""The work directory comes first."""
+"""The directories that programs may write to. The work directory comes first."""
 _NSIG = 65
 _NEEDS_INTERPRETER, _NEEDS_FORK, _IS_FORK = range(3)
 """Why the native library's ``serve`` has returned."""
@@ -341,7 +341,7 @@ class _ProgramRunner:
             _exec_child(request, self._work_dir, self._confinement, start_time_write)
         os.close(start_time_write)
         frame.close()
-        # Not in Python 3.8's os.
+        # Python 3.8 has no os.pidfd_open.
         pidfd = _ctypes.call_function(self._syscall, (SYSCALL_NUMBERS["pidfd_open"], pid, 0))
         self._connection.send(b"ready", fds=[pidfd])
         os.close(pidfd)

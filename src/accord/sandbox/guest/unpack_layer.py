@@ -2,12 +2,13 @@
 
 This file runs in a sandbox as a script under ``python3 -I -S``:
 
-    unpack_layer.py measure|image|packages ARCHIVE MAX_BYTES FREE_BYTES [DIRECTORY [LOWER_DIRECTORY...]]
+    unpack_layer.py measure|image|container|packages ARCHIVE MAX_BYTES FREE_BYTES [DIR [LOWER_DIR...]]
 
 It prints the bytes and inodes that the files take, or the reason for its exit code. ``measure`` only reads
 the archive. ``image`` applies it as the OCI image specification says (layer.md), over the lower layers, top
 one first. Deletions become overlayfs whiteouts. An opaque directory becomes one whiteout per hidden entry,
-so that the file system needs no extended attributes.
+so that the file system needs no extended attributes. ``container`` is like ``image``, but keeps owners, exact
+modes and extended attributes, which needs capabilities in a user namespace.
 
 ``TarFile.extract`` knows neither whiteouts nor links that are relative to the image's root.
 """
@@ -17,6 +18,7 @@ from __future__ import annotations
 import errno
 import gzip
 import os
+import re
 import shutil
 import stat
 import sys
@@ -37,6 +39,11 @@ _MAX_SYMLINKS = 40
 """The most symbolic links that are followed in one path, as in Linux."""
 _MAX_MTIME = 1 << 33
 _MAX_OUTPUT_CHARS = 1000
+ID_COUNT = 65_536
+"""How many uids, and how many gids, a container has."""
+_XATTR_PREFIX = "SCHILY.xattr."
+MTIME_HEADER = "ACCORD.mtime_ns"
+"""The exact modification time of an entry. tarfile rounds times, but build tools compare them exactly."""
 _WHITEOUT_PREFIX = ".wh."
 _OPAQUE_MARKER = ".wh..wh..opq"
 _MACHINE_ERRNOS = (
@@ -290,6 +297,8 @@ class _Layer:
             self._usage.add_file()
             self._remove(path)
             os.mkdir(path, self._directory_mode(mode))
+            if len(stack) > 1:
+                self._copy_attributes(stack[1], path)
             if existing is not None:  # what it replaces had hidden the lower directories
                 self._hide_all(stack)
         return stack
@@ -298,7 +307,14 @@ class _Layer:
         path = self._make_directory(parent, name, entry.mode)[0]
         if self._is_image:
             os.chmod(path, self._directory_mode(entry.mode))
+            self._set_attributes(path, entry)
             self._directory_mtimes[path] = entry.mtime
+
+    def _set_attributes(self, path: str, entry: tarfile.TarInfo) -> None:
+        self._set_mtime(path, entry.mtime)
+
+    def _copy_attributes(self, source: str, target: str) -> None:
+        """Complete the copy of a lower layer's entry. With a single owner, nothing is missing."""
 
     def _directory_mode(self, mode: int) -> int:
         """Return the mode for an unpacked directory.
@@ -336,7 +352,7 @@ class _Layer:
             with open(os.open(path, flags, self._file_mode(entry.mode, start)), "wb") as file:
                 file.write(start)
                 shutil.copyfileobj(source, file, _CHUNK_BYTES)
-        self._set_mtime(path, entry.mtime)
+        self._set_attributes(path, entry)
 
     def _add_hard_link(self, path: str, entry: tarfile.TarInfo) -> None:
         parts = _split_name(entry.linkname)
@@ -352,6 +368,7 @@ class _Layer:
                 os.mkfifo(target, stat.S_IMODE(status.st_mode))
             else:
                 shutil.copy2(source, target, follow_symlinks=False)
+            self._copy_attributes(source, target)
         if target != path:
             self._remove(path)
             os.link(target, path, follow_symlinks=False)
@@ -395,11 +412,61 @@ class _Layer:
             self._hide(stack, name)
 
 
-def unpack(archive: str, usage: _Usage, root_stack: Sequence[str], *, is_image: bool) -> None:
+class _ContainerLayer(_Layer):
+    """Writes a layer with the owners, modes and extended attributes that the archive names."""
+
+    def _set_attributes(self, path: str, entry: tarfile.TarInfo) -> None:
+        if not (0 <= entry.uid < ID_COUNT and 0 <= entry.gid < ID_COUNT):
+            raise BadArchive(f"the owner or group of {_quote(entry.name)} is above {ID_COUNT - 1}")
+        restore_attributes(path, entry)
+
+    def _copy_attributes(self, source: str, target: str) -> None:
+        status = os.lstat(source)
+        os.lchown(target, status.st_uid, status.st_gid)
+        shutil.copystat(source, target, follow_symlinks=False)
+
+
+def is_portable_xattr(name: str) -> bool:
+    """Return whether an extended attribute belongs to its file, and not to the host or to overlayfs."""
+    if name.startswith("user."):
+        return not name.startswith("user.overlay.")
+    return name in ("security.capability", "system.posix_acl_access", "system.posix_acl_default")
+
+
+def encode_xattr_name(name: str) -> str:
+    """Return the key of an extended attribute's tar header, escaped as GNU tar does it."""
+    escaped = re.sub(rb"[%=\x80-\xff]", lambda match: b"%%%02X" % match[0][0], os.fsencode(name))
+    return _XATTR_PREFIX + escaped.decode()
+
+
+def _decode_xattr_name(key: str) -> str:
+    escaped = os.fsencode(key[len(_XATTR_PREFIX) :])
+    return os.fsdecode(
+        re.sub(rb"%([0-9A-F]{2})", lambda match: bytes([int(match[1], 16)]), escaped)
+    )
+
+
+def restore_attributes(path: str, entry: tarfile.TarInfo) -> None:
+    """Give a file the owner, mode, extended attributes and time of an archive's entry. Raises OSError."""
+    os.lchown(path, entry.uid, entry.gid)  # first, because it clears setuid bits and capabilities
+    if not entry.issym():
+        # It may have attributes from an earlier layer, or from its directory's default ACL.
+        for name in filter(is_portable_xattr, os.listxattr(path)):
+            os.removexattr(path, name)
+        for key, value in entry.pax_headers.items():
+            if key.startswith(_XATTR_PREFIX) and is_portable_xattr(name := _decode_xattr_name(key)):
+                os.setxattr(path, name, os.fsencode(value))
+        os.chmod(path, entry.mode & 0o7777)
+    mtime_ns = int(entry.pax_headers.get(MTIME_HEADER, 1e9 * max(0, min(entry.mtime, _MAX_MTIME))))
+    os.utime(path, ns=(mtime_ns, mtime_ns), follow_symlinks=False)
+
+
+def unpack(archive: str, usage: _Usage, root_stack: Sequence[str], action: str) -> None:
     """Unpack the archive into ``root_stack[0]``. Raises BadArchive or OSError."""
     os.umask(0)
     os.makedirs(root_stack[0], 0o755, exist_ok=True)
-    layer = _Layer([*map(os.path.realpath, root_stack)], usage, is_image=is_image)
+    layer_type = _ContainerLayer if action == "container" else _Layer
+    layer = layer_type([*map(os.path.realpath, root_stack)], usage, is_image=action != "packages")
     for entry, tar in _read_entries(archive):
         layer.apply(entry, tar)
     layer.finish()
@@ -414,7 +481,7 @@ def main(
         if action == "measure":
             measure(archive, usage)
         else:
-            unpack(archive, usage, root_stack, is_image=action == "image")
+            unpack(archive, usage, root_stack, action)
     except BadArchive as error:
         return EXIT_BAD_ARCHIVE, str(error)
     except OSError as error:

@@ -138,7 +138,15 @@ class Spawner:
         if os.geteuid() != 0:
             return real
         layer = Path(real, image.layers[0]).stat()
-        return self._stage(real, b"map", {real: real}, (layer.st_uid, layer.st_gid, uid))
+        return self._stage(real, b"map", {real: real}, (layer.st_uid, layer.st_gid, uid, 1))
+
+    def stage_shifted(self, directory: str, first_owner: int, first_uid: int, count: int) -> str:
+        """Return a read-only view of a directory in which ``count`` owners start at ``first_uid``.
+
+        Groups are shifted in the same way. Only root can call this.
+        """
+        real = os.path.realpath(directory)
+        return self._stage(real, b"map", {real: real}, (first_owner, first_owner, first_uid, count))
 
     def _stage(
         self, real: str, verb: bytes, targets: Mapping[str, str], ids: tuple[int, ...] = ()

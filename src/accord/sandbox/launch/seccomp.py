@@ -39,7 +39,7 @@ _CLONE_NAMESPACE_FLAGS = 0x7E02_0080
 """CLONE_NEWTIME, NEWNS, NEWCGROUP, NEWUTS, NEWIPC, NEWUSER, NEWPID, NEWNET."""
 _AF_UNIX = 1
 _INET_FAMILIES = (2, 10)
-"""The address families AF_INET and AF_INET6."""
+"""The numbers of AF_INET and AF_INET6."""
 _AF_NETLINK = 16
 _NETLINK_ROUTE = 0
 """``getifaddrs`` needs this protocol. Changing anything through it needs a capability."""
@@ -65,6 +65,8 @@ _MAP_LOCKED = 0x2000
 _SO_ZEROCOPY = 60
 _PAGE_CACHE_ADVICE = (3, 20, 21)
 """MADV_WILLNEED, MADV_COLD and MADV_PAGEOUT."""
+_FADV_DONTNEED = 4
+_FALLOC_FL_PUNCH_HOLE = 2
 _RWF_NOWAIT = 8
 """A read with this flag tells whether a page is cached."""
 _FUTEX_FLAGS = 128 | 256
@@ -154,10 +156,41 @@ def build_filter(
     labels |= dict(overrides)
     # AArch64 lacks the older calls, such as open and fork.
     _emit_dispatch(asm, {numbers[name]: label for name, label in labels.items() if name in numbers})
+    _emit_container_checks(asm)
     _emit_argument_checks(
         asm, _allowed_socket_families(has_namespaces=has_namespaces, network=network)
     )
     return asm.assemble()
+
+
+def build_container_filter(
+    arch: Architecture, *, is_single_user: bool, allow_inotify: bool
+) -> bytes:
+    """Return the filter of a long-lived container, which follows Docker's default profile."""
+    labels = dict.fromkeys(syscalls.CONTAINER_CALLS, "allow")
+    labels["prlimit64"] = "prlimit_except_init"
+    labels["fadvise64"] = "fadvise"
+    labels["fallocate"] = "fallocate"
+    if allow_inotify:
+        labels |= dict.fromkeys(syscalls.INOTIFY_CALLS, "allow")
+    if is_single_user:
+        labels |= dict.fromkeys(syscalls.OWNERSHIP_CALLS, "skip")
+    return build_filter(arch, overrides=tuple(labels.items()))
+
+
+def _emit_container_checks(asm: _Assembler) -> None:
+    asm.label("prlimit_except_init")
+    asm.load(_OFFSET_ARG0)
+    asm.jump_if_equal(1, "eperm")
+    asm.ret(_RET_ALLOW)
+    asm.label("fadvise")  # evicting shared pages could leave a message for another sandbox
+    asm.load(_OFFSET_ARG3)
+    asm.jump_if_equal(_FADV_DONTNEED, "skip")
+    asm.ret(_RET_ALLOW)
+    asm.label("fallocate")  # reserving space could fill the disk between two measurements
+    asm.load(_OFFSET_ARG1)
+    asm.jump(_BPF_JSET, _FALLOC_FL_PUNCH_HOLE, "allow")
+    asm.ret(_RET_ERRNO | errno.EOPNOTSUPP)
 
 
 def _emit_dispatch(asm: _Assembler, labels: Mapping[int, str]) -> None:

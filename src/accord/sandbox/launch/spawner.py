@@ -7,7 +7,7 @@ reach.
 Requests and responses (any request can also get ``fail reason``):
 
 - ``bind name path`` or ``copy name path`` → ``ok staged_path``
-- ``map name path owner group uid`` → the same, for a bind on which the owner's files are the uid's
+- ``map name path owner group uid count`` → the same, with ``count`` owners shifted to the uid
 - ``spawn uid gid argv…`` with descriptors → ``ok pid`` with a pidfd. In argv, ``@N`` is descriptor N.
 """
 
@@ -35,8 +35,11 @@ MAX_STACK_BYTES = 256 << 20
 """Set before the init starts: the address space layout is fixed at exec, and programs may be forks of the
 init.
 """
-_STAGING_DIR_CANDIDATES = (b"/sys/fs", b"/mnt", b"/media", b"/srv")
-"""The first that exists is covered with a tmpfs for staged paths, in this process's mount namespace only."""
+_STAGING_DIR_CANDIDATES = (b"/sys/fs/cgroup", b"/mnt", b"/media", b"/srv")
+"""The first that exists is covered with a tmpfs for staged paths, in this process's mount namespace only.
+
+Covering any other part of /sys would keep containers from mounting their own.
+"""
 
 
 class _SpawnServer:
@@ -82,11 +85,11 @@ class _SpawnServer:
         self.connection.send(b"ok", target)
 
     def _map(self, frame: SandboxFrame) -> None:
-        name, path, owner, group, uid = frame.fields
+        name, path, owner, group, uid, count = frame.fields
         target = self._staging_path(name)
         os.mkdir(target, 0o755)  # noqa: PTH102
         userns_fd = self._create_user_namespace(
-            b"%s %s 1" % (owner, uid), b"%s %s 1" % (group, uid)
+            b" ".join((owner, uid, count)), b" ".join((group, uid, count))
         )
         try:
             bind_with_owner(path, target, userns_fd)

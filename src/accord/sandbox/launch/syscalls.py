@@ -102,3 +102,17 @@ METADATA_CALLS = _split_names("""
     removexattrat setxattr setxattrat utime utimes
 """)
 """The calls that change file owners, attributes and times, which Landlock does not restrict."""
+
+CONTAINER_CALLS = _split_names("""
+    adjtimex chroot clock_adjtime getxattrat io_cancel io_destroy io_getevents io_pgetevents
+    io_setup io_submit ioprio_set listmount listxattrat mseal name_to_handle_at process_mrelease
+    process_vm_readv process_vm_writev ptrace remap_file_pages removexattrat sched_setaffinity
+    sched_setattr sched_setparam sched_setscheduler setpriority setxattrat statmount
+""")
+"""The calls of Docker's default profile that a container may use in addition to ``ALLOWED_CALLS``.
+
+docs/reference/workspace-container.md lists those that are left out.
+"""
+INOTIFY_CALLS = _split_names("inotify_add_watch inotify_init inotify_init1 inotify_rm_watch")
+OWNERSHIP_CALLS = _split_names("chown fchown fchownat lchown setgroups")
+"""The calls that must seem to succeed for package managers to work with a single uid."""

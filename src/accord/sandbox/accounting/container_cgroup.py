@@ -1,0 +1,145 @@
+"""The cgroups of long-lived containers. The kernel enforces their limits without being sampled.
+
+Each user has one cgroup, which contains those of the user's containers. Together they therefore get the CPU
+share of one task, however many they are.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+from collections.abc import Sequence
+from pathlib import Path
+
+from accord.core.model.limits import MIB
+from accord.ports.clock import Clock
+from accord.sandbox.accounting.base import Accounting
+from accord.sandbox.accounting.cgroup import CgroupManager, CgroupV1
+from accord.sandbox.accounting.hierarchy import CgroupUnavailable, find_v1_base
+
+_CPU_PERIOD_MICROSECONDS = 100_000
+
+
+def open_container_cgroups(accounting: Accounting, clock: Clock) -> CgroupManager | None:
+    """Return the hierarchies that tasks use, plus a freezer if there is one.
+
+    None if tasks have no cgroups.
+    """
+    if isinstance(accounting, CgroupV1):
+        mounts = Path("/proc/self/mounts").read_text()
+        with contextlib.suppress(CgroupUnavailable):  # containers then cannot be frozen
+            freezer = find_v1_base("freezer", mounts, Path("/proc/self/cgroup").read_text())
+            return CgroupManager(clock, [freezer, *accounting.bases])
+    return accounting if isinstance(accounting, CgroupManager) else None
+
+
+class ContainerCgroup:
+    """One cgroup of version 2, or one directory in each hierarchy of version 1. Methods raise OSError."""
+
+    def __init__(self, manager: CgroupManager, paths: Sequence[Path]) -> None:
+        self._manager = manager
+        self._paths = paths
+        self._is_v2 = len(paths) == 1
+
+    @classmethod
+    def create_parent(cls, manager: CgroupManager, name: str) -> ContainerCgroup:
+        """Create a cgroup that holds only other cgroups. Raises SandboxError too."""
+        parent = cls(manager, [group.path for group in manager.create_groups(name)])
+        controllers = parent._read("cgroup.controllers").split()
+        parent._write("cgroup.subtree_control", " ".join(f"+{name}" for name in controllers))
+        return parent
+
+    def create_child(self, name: str) -> ContainerCgroup:
+        for path in self._paths:
+            (path / name).mkdir()
+            (path / name).chmod(0o755)  # runtimes such as Java's read their limits from it
+        return ContainerCgroup(self._manager, [path / name for path in self._paths])
+
+    def remove(self) -> None:
+        for path in self._paths:
+            self._manager.remove_dir(path)
+
+    def open_entry_files(self) -> list[int]:
+        """Return descriptors to which a single-threaded process writes "0" to join.
+
+        The caller closes them.
+        """
+        # Unlike cgroup.procs, the file "tasks" needs no global lock, which can take 20 ms.
+        name = "cgroup.procs" if self._is_v2 else "tasks"
+        return [os.open(path / name, os.O_WRONLY) for path in self._paths]
+
+    def set_limits(self, *, memory_bytes: int, processes: int) -> None:
+        self._write("pids.max", processes)
+        if self._is_v2:
+            self._write("memory.max", memory_bytes)
+            self._write("memory.swap.max", 0)
+        else:
+            self._write("memory.limit_in_bytes", memory_bytes)
+            self._write("memory.memsw.limit_in_bytes", memory_bytes)
+            self._write("memory.kmem.tcp.limit_in_bytes", memory_bytes)
+
+    def limit_cpus(self, count: int) -> None:
+        """Allow as much CPU time as this many cores have. 0 removes the limit."""
+        quota = count * _CPU_PERIOD_MICROSECONDS
+        if self._is_v2:
+            self._write("cpu.max", quota or "max")
+        else:
+            with contextlib.suppress(OSError):  # a parent has a lower limit, which applies instead
+                self._write("cpu.cfs_quota_us", quota or -1)
+
+    @property
+    def can_freeze(self) -> bool:
+        return self._is_v2 or bool(self._read("freezer.state"))
+
+    def freeze(self) -> None:
+        """Start to suspend all processes. ``is_frozen`` tells when that is complete."""
+        self._write("cgroup.freeze", 1)
+        self._write("freezer.state", "FROZEN")
+
+    def thaw(self) -> None:
+        self._write("cgroup.freeze", 0)
+        self._write("freezer.state", "THAWED")
+
+    def is_frozen(self) -> bool:
+        if self._is_v2:
+            return bool(self._read_fields("cgroup.events")["frozen"])
+        return self._read("freezer.state") == "FROZEN"
+
+    def read_memory_bytes(self) -> int:
+        """Return the private and shared memory in use, without the page cache."""
+        fields = self._read_fields("memory.stat")
+        return fields["anon" if self._is_v2 else "rss"] + fields["shmem"]
+
+    def read_cpu_seconds(self) -> float:
+        if self._is_v2:
+            return self._read_fields("cpu.stat")["usage_usec"] / 1e6
+        return int(self._read("cpuacct.usage")) / 1e9
+
+    def count_oom_kills(self) -> int:
+        """Return how many of its processes the kernel has killed for lack of memory."""
+        return self._read_fields("memory.events" if self._is_v2 else "memory.oom_control")[
+            "oom_kill"
+        ]
+
+    def has_reached_memory_limit(self) -> bool:
+        """Return whether its own limit has ever been reached. If not, a kill was the machine's fault."""
+        if self._is_v2:
+            return self._read_fields("memory.events")["oom"] > 0
+        peak = int(self._read("memory.max_usage_in_bytes"))
+        return peak > int(self._read("memory.limit_in_bytes")) - MIB
+
+    def _write(self, name: str, value: object) -> None:
+        """Write a control file. Nothing happens if this kernel or cgroup version lacks it."""
+        for path in self._paths:
+            if (path / name).exists():
+                (path / name).write_text(str(value))
+
+    def _read(self, name: str) -> str:
+        """Return the text of a control file, or an empty string if no hierarchy has it."""
+        for path in self._paths:
+            with contextlib.suppress(FileNotFoundError):  # it belongs to another hierarchy
+                return (path / name).read_text().strip()
+        return ""
+
+    def _read_fields(self, name: str) -> dict[str, int]:
+        return {key: int(value) for key, value in map(str.split, self._read(name).splitlines())}
