@@ -36,6 +36,8 @@ class Kernel(msgspec.Struct, frozen=True, kw_only=True):
     charge_usage: Callable[[UserName, float], None]
     """Adds slot-seconds to a user's fair share."""
     accounts: AccountHandler
+    list_running: Callable[[], Iterable[tuple[ExecutorName, RequirementClass]]] = tuple
+    """Returns what all apps run on executors, other than tasks. Call it only after the factories return."""
 
 
 class JudicatorExtension(msgspec.Struct, frozen=True, kw_only=True):
@@ -57,6 +59,8 @@ class JudicatorExtension(msgspec.Struct, frozen=True, kw_only=True):
     """Takes a valid token. Returns it with its current restrictions, or None to reject it."""
     submission_rules: SubmissionRules | None = None
     """Decides who may add or change submissions to problems. Only one app may have them."""
+    list_running: Callable[[], Iterable[tuple[ExecutorName, RequirementClass]]] = tuple
+    """Returns the app's work on executors, other than tasks. Such executors must not be scaled away."""
     forecast: Forecast | None = None
     """Reports the requirement classes for which the app will start an executor."""
     close: Callable[[], None] = lambda: None
@@ -92,6 +96,11 @@ class CompositeExtension:
         return sum(
             (Counter(extension.storage_usage()) for extension in self._extensions), Counter()
         )
+
+    def list_running(self) -> Iterator[tuple[ExecutorName, RequirementClass]]:
+        """Yield the executor and the requirements of everything that apps run, other than tasks."""
+        for extension in self._extensions:
+            yield from extension.list_running()
 
     def may_read_blob(self, executor: ExecutorName, digest: Digest) -> bool:
         """Return whether any app lets an executor read a blob."""

@@ -197,6 +197,7 @@ class JudicatorService(JudicatorStub):
             ],
             charge_usage=lambda user, usage: evaluator.shares.charge(user, usage, store.now()),
             accounts=accounts,
+            list_running=lambda: self.extensions.list_running(),
         )
         self.extensions: CompositeExtension
         self.extensions = extensions = CompositeExtension(

@@ -5,7 +5,7 @@ The plan is stored before it is carried out, so the next pass completes an inter
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
 
 import msgspec
@@ -67,7 +67,10 @@ class AutoscaleJob:
         pool_handler: PoolHandler,
         pools: Sequence[PoolSettings],
         scalers: Mapping[str, Scaler],
+        list_other_work: Callable[[], Iterable[tuple[ExecutorName, RequirementClass]]] = tuple,
     ) -> None:
+        self._list_other_work = list_other_work
+        """Returns what runs on executors besides tasks, such as workspaces."""
         self._store = context.store
         self._executors = context.executors
         self._executor_admin = executor_admin
@@ -151,9 +154,12 @@ class AutoscaleJob:
     ) -> ScalingPlan:
         self._executors.refresh_if_stale()
         now = self._store.now()  # read again: earlier pools may have taken long
+        running = {name: [*self._running_requirements(name)] for name in names}
+        for name, needs in self._list_other_work() if names else ():
+            if name in running:
+                running[name].append(needs)
         machines = [
-            PoolMachine(name, self._executors.get(name), self._running_requirements(name))
-            for name in names
+            PoolMachine(name, self._executors.get(name), tuple(running[name])) for name in names
         ]
         snapshot = PoolSnapshot(
             now=now,

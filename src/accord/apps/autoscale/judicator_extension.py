@@ -40,7 +40,9 @@ def extend_with_scalers(
     """Build the extension. ``scalers`` is keyed by pool name; another program scales a pool without one."""
     context = kernel.context
     records = PoolHandler(context.store, [pool.name for pool in pools])
-    job = AutoscaleJob(context, ExecutorAdminHandler(context), records, pools, scalers)
+    job = AutoscaleJob(
+        context, ExecutorAdminHandler(context), records, pools, scalers, kernel.list_running
+    )
 
     def close() -> None:
         for scaler in scalers.values():

@@ -263,6 +263,10 @@ class StorageQuota(StorageCalls):
         """True if leftovers, which are normally kept for a while, should be deleted now."""
         return bool(self.disk_problem) or self._clock.monotonic() < self._short_until
 
+    def get_limit(self, user: UserName) -> int:
+        """Return a user's quota in bytes, or 0 if it is not known yet."""
+        return self._usage_of(user, {}).limit
+
     def has_capacity(self, user: UserName) -> bool:
         try:
             self.check_capacity(user, 1)
