@@ -52,7 +52,10 @@ def measure_idle_load() -> float:
 def main() -> None:
     idle_count = int(sys.argv[1]) if sys.argv[1:] else 500
     adopt_orphans()
-    with start_server("--workspaces-memory-share", "0.9") as url, Client(url) as client:
+    with (
+        start_server("--workspaces-memory-share", "0.9", "--workspaces-user-share", "1") as url,
+        Client(url) as client,
+    ):
         api = WorkspaceClient(client)
 
         def create() -> str:
@@ -72,7 +75,15 @@ def main() -> None:
         report("create, to the end of the first command", lambda: run(create()))
         report("a command that changes nothing", lambda: run(first))
         report("a command that writes a file", lambda: run(first, "date > file"))
-        report("fork", lambda: api.call("POST", "workspaces", first, "fork"))
+
+        def change_and_fork() -> None:
+            run(first, "date > file")
+            api.call("POST", "workspaces", first, "fork")
+
+        report("a small change, and a fork", change_and_fork)
+        full = api.call("POST", "workspaces")["id"]
+        run(full, "seq 50000 | xargs touch")
+        report("a command after 50,000 files", lambda: run(full))
         for _ in range(idle_count - len(api.call("GET", "workspaces")["items"])):
             create()
         count = len(api.call("GET", "workspaces")["items"])

@@ -6,6 +6,7 @@ A test declares it with ``@pytest.mark.requires("gcc", "root")``. A fixture, whi
 
 from __future__ import annotations
 
+import getpass
 import os
 import platform
 import shutil
@@ -34,10 +35,19 @@ def _has_ipv6() -> bool:
     return True
 
 
+def _has_uid_range() -> bool:
+    if os.geteuid() == 0:
+        return can_mount()
+    subuid = Path("/etc/subuid")
+    has_range = subuid.exists() and f"{getpass.getuser()}:" in subuid.read_text()
+    return has_range and bool(shutil.which("newuidmap"))
+
+
 _MACHINE_FEATURES: Mapping[str, tuple[Callable[[], bool], str]] = {
     "root": (lambda: os.geteuid() == 0, "root"),
     "mounts": (can_mount, "root with permission to mount"),
     "landlock": (lambda: landlock_version() >= MIN_LANDLOCK_VERSION, "Landlock of Linux 6.12"),
+    "uid range": (_has_uid_range, "root, or a range in /etc/subuid and newuidmap"),
     "ipv6": (_has_ipv6, "an IPv6 loopback address"),
     "two CPUs": (lambda: len(os.sched_getaffinity(0)) >= 2, "two CPUs"),
     "x86-64": (lambda: platform.machine() == "x86_64", "an x86-64 processor"),

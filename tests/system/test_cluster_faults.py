@@ -54,4 +54,8 @@ def check_fault(campaign: Campaign, description: str) -> None:
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("description", COMMON_FAULTS)
 def test_nothing_is_lost(campaign, description):
-    check_fault(campaign, description)
+    with campaign.use_workspaces(6, pause_seconds=1.0) as workspaces:
+        check_fault(campaign, description)
+    assert workspaces.find_violations() == []
+    if description == "an executor is killed":
+        assert workspaces.summarize().restarts > 0

@@ -117,13 +117,13 @@ POOL_FAILING = _gateway_metric(
     "pool",
 )
 WORKSPACES = _gateway_metric(
-    "accord_workspaces", "Workspaces that are running, idle or paused.", "state"
+    "accord_workspaces", "Workspaces that are running, idle, paused or lost.", "state"
 )
 WORKSPACE_MEMORY = _gateway_metric(
     "accord_workspace_memory_bytes", "Memory that the running workspaces reserve."
 )
 WORKSPACES_RESTARTED = _gateway_metric(
-    "accord_workspaces_restarted", "Existing workspaces that have been restarted at least once."
+    "accord_workspaces_restarted", "Existing workspaces that have lost a sandbox at least once."
 )
 SLOTS = _gateway_metric("accord_slots", "Slots of all online executors.")
 JUDICATORS = _gateway_metric(

@@ -104,8 +104,7 @@ class Campaign:
 
         Stop at the first violation. Finally, read every task again to check that its status has not changed.
         """
-        ledgers = self._create_ledger("workspaces"), LEDGER_MOUNT / "workspaces"
-        with WorkspaceWorkload(self.machines.client.url, workspaces, *ledgers) as agents:
+        with self.use_workspaces(workspaces) as agents:
             deadline = self.elapsed_seconds + seconds
             for fault, pick in shuffle_forever(faults, seed):
                 judged = sum(result.programs for result in self.results)
@@ -125,6 +124,14 @@ class Campaign:
         if not self.violations:
             self.history.update_statuses({t.id: t.status for t in self.machines.client.list()})
             self.violations += find_violations(self.history)
+
+    def use_workspaces(self, count: int, pause_seconds: float = 0.0) -> WorkspaceWorkload:
+        """Return a context during which commands run in this many new workspaces."""
+        name = f"workspaces-{len(self.results)}"
+        url = self.machines.client.url
+        return WorkspaceWorkload(
+            url, count, self._create_ledger(name), LEDGER_MOUNT / name, pause_seconds=pause_seconds
+        )
 
     def run_fault(self, fault: Fault, pick: int = 0, min_programs: int = 0) -> FaultResult:
         """Inject one fault. The load continues until all nodes are back and ``min_programs`` are judged."""

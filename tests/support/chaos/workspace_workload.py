@@ -1,7 +1,8 @@
-"""A workload of workspaces. No acknowledged write may be lost, no command run twice, no restart hidden."""
+"""A workload of workspaces. No command may run twice, no checkpoint be lost, and no loss be silent."""
 
 from __future__ import annotations
 
+import contextlib
 import itertools
 import queue
 import statistics
@@ -20,27 +21,28 @@ from accord.ports.clock import Clock
 COMMANDS_PER_WORKSPACE = 50
 _COMMANDS_IN_FLIGHT = 32
 _MEMORY_BYTES = 16 << 20
-_BALLAST_BYTES = (12_000, 0, 0, 0)
-"""By workspace, in turn. That is too much for the document, so each merge of the layers becomes a blob."""
+_COMMANDS_PER_CHECKPOINT = 3
 _OUTAGE_TIMEOUT_SECONDS = 240.0
 _RETRY_SECONDS = 0.2
 _SCRIPT = """
 echo $ACCORD_WORKSPACE {number} >> {ledger}
 echo {number} >> log
-[ -e ballast ] || head -c {ballast_bytes} /dev/urandom > ballast
-[ -e /dev/shm/started ] || {{ sleep 1d & : > /dev/shm/started; }}
-echo $ACCORD_RESTARTS $(< /proc/sys/kernel/random/boot_id) $(< log)
+[ {has_daemon} = False -o -e /dev/shm/started ] || {{ sleep 1d &> /dev/null & : > /dev/shm/started; }}
+echo $(< /proc/sys/kernel/random/boot_id) $(< log)
 """
-"""Each sandbox keeps a process, so that losing it is a restart. The ledger is outside the workspace."""
+"""The ledger is outside the workspace. Most workspaces keep a process, and so can never move."""
 
 
-class Observation(msgspec.Struct, frozen=True):
+class Observation(msgspec.Struct):
     """What an acknowledged command has printed."""
 
     number: int
-    restart_count: int
+    loss_count: int
+    """How often the client had been told that the workspace was lost."""
     boot_id: str
     log: Sequence[int]
+    is_checkpointed: bool = False
+    """True if a checkpoint was acknowledged after this command."""
 
 
 class WorkspaceTotals(msgspec.Struct, frozen=True, kw_only=True):
@@ -55,17 +57,28 @@ class WorkspaceTotals(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class WorkspaceWorkload:
-    """Visits ``count`` workspaces in turn, until each has acknowledged its commands."""
+    """Visits ``count`` workspaces in turn, until each has acknowledged its commands.
+
+    With ``pause_seconds`` between commands, it goes on until the block ends. Each is then visited once more.
+    """
 
     def __init__(
-        self, url: str, count: int, ledger: Path, sandbox_ledger: Path, clock: Clock = SystemClock()
+        self,
+        url: str,
+        count: int,
+        ledger: Path,
+        sandbox_ledger: Path,
+        clock: Clock = SystemClock(),
+        pause_seconds: float = 0.0,
     ) -> None:
         self._client, self._clock = Client(url, timeout=60), clock
         self._workspaces = WorkspaceClient(self._client)
         self._ledger, self._sandbox_ledger = ledger, sandbox_ledger
         self._numbers, self._stop = itertools.count(), threading.Event()
         self._observations: dict[str, list[Observation]] = {}
-        self._ballast_bytes: dict[str, int] = {}
+        self._has_daemon: dict[str, bool] = {}
+        self._loss_counts: Counter[str] = Counter()
+        self._pause_seconds = pause_seconds
         self._turns: queue.SimpleQueue[str] = queue.SimpleQueue()
         self.waits: list[float] = []
         """The seconds until each acknowledgment, in the order of their arrival."""
@@ -78,12 +91,13 @@ class WorkspaceWorkload:
 
     def __enter__(self) -> WorkspaceWorkload:
         """Raises AccordClientError."""
-        for size in itertools.islice(itertools.cycle(_BALLAST_BYTES), self._count):
+        for number in range(self._count):
             created = self._workspaces.call(
                 "POST", "workspaces", memory=_MEMORY_BYTES, timeout=86400
             )
             self._observations[created["id"]] = []
-            self._ballast_bytes[created["id"]] = size
+            self._has_daemon[created["id"]] = number < self._count * 2 / 3
+            self._visit(created["id"])
             self._turns.put(created["id"])
         for thread in self._threads:
             thread.start()
@@ -94,6 +108,10 @@ class WorkspaceWorkload:
         if error is None:  # otherwise a request may hang until the cluster stops
             for thread in self._threads:
                 thread.join()
+            self._stop.clear()
+            for workspace in self._observations:
+                self._visit(workspace)
+                self._workspaces.call("DELETE", "workspaces", workspace)
             self._client.close()
 
     @property
@@ -105,7 +123,7 @@ class WorkspaceWorkload:
         return WorkspaceTotals(
             workspaces=len(histories),
             commands=sum(map(len, histories)),
-            restarts=sum(history[-1].restart_count for history in histories),
+            restarts=sum(history[-1].loss_count for history in histories),
             max_outage_seconds=max(self.waits, default=0.0),
             median_wait_seconds=statistics.median_high(self.waits or [0.0]),
         )
@@ -115,7 +133,8 @@ class WorkspaceWorkload:
         messages = [f"run twice: the command {line}" for line, count in runs.items() if count > 1]
         for workspace, history in self._observations.items():
             messages += [
-                f"{problem} in the workspace {workspace}" for problem in check_history(history)
+                f"{problem} in the workspace {workspace}"
+                for problem in check_history(history, has_daemon=self._has_daemon[workspace])
             ]
         return [*self._failures, *messages]
 
@@ -126,8 +145,20 @@ class WorkspaceWorkload:
             except queue.Empty:  # the other threads have the rest
                 return
             self._visit(workspace)
-            if len(self._observations[workspace]) < COMMANDS_PER_WORKSPACE:
+            self._clock.wait_event(self._stop, self._pause_seconds)
+            if self._pause_seconds or len(self._observations[workspace]) < COMMANDS_PER_WORKSPACE:
                 self._turns.put(workspace)
+
+    def _take_checkpoint(self, workspace: str, latest: Observation) -> None:
+        with contextlib.suppress(AccordClientError):  # the next command finds out about a loss
+            self._workspaces.call("POST", "workspaces", workspace, "snapshots", name=workspace)
+            latest.is_checkpointed = True
+            self._workspaces.call("DELETE", "snapshots", workspace)
+
+    def _restore(self, workspace: str) -> None:
+        self._loss_counts[workspace] += 1
+        with contextlib.suppress(AccordClientError):  # the next command then fails again
+            self._workspaces.call("POST", "workspaces", workspace, "restore")
 
     def _visit(self, workspace: str) -> None:
         """Send new commands until one is acknowledged."""
@@ -137,9 +168,13 @@ class WorkspaceWorkload:
                 observation = self._run_command(workspace)
             except AccordClientError as error:
                 observation, failure = None, str(error)
+                if error.document.get("lost"):
+                    self._restore(workspace)
             if observation is not None:
                 self._observations[workspace].append(observation)
                 self.waits.append(round(self._clock.monotonic() - started_at, 3))
+                if observation.number % _COMMANDS_PER_CHECKPOINT == 0:
+                    self._take_checkpoint(workspace, observation)
                 return
             if self._clock.wait_event(self._stop, _RETRY_SECONDS):
                 return
@@ -149,30 +184,39 @@ class WorkspaceWorkload:
         """Return None if the fault has killed one of its processes, as any user can."""
         number, output = next(self._numbers), bytearray()
         command = _SCRIPT.format(
-            number=number, ledger=self._sandbox_ledger, ballast_bytes=self._ballast_bytes[workspace]
+            number=number, ledger=self._sandbox_ledger, has_daemon=self._has_daemon[workspace]
         )
         process = self._workspaces.start(workspace, command)
         end = self._workspaces.wait(workspace, process, lambda _, data: output.extend(data))
         match output.decode().split():
-            case [restarts, boot_id, *log] if (
+            case [boot_id, *log] if (
                 end["exit_code"] == 0 and log[-1:] == [str(number)] and "-" in boot_id
             ):
-                return Observation(number, int(restarts), boot_id, [*map(int, log)])
+                return Observation(number, self._loss_counts[workspace], boot_id, [*map(int, log)])
         return None
 
 
-def check_history(history: Sequence[Observation]) -> list[str]:
+def check_history(history: Sequence[Observation], *, has_daemon: bool = False) -> list[str]:
     """Return what is wrong with one workspace's acknowledged commands.
 
-    >>> check_history([Observation(1, 0, "a", [1]), Observation(3, 1, "b", [1, 2, 3])])
+    >>> check_history([Observation(1, 0, "a", [1]), Observation(2, 1, "b", [2])])
     []
-    >>> check_history([Observation(1, 0, "a", [1]), Observation(2, 0, "b", [2])])
-    ['lost: a write before the command 2', 'unreported restart: before the command 2']
+    >>> check_history([Observation(1, 0, "a", [1], True), Observation(2, 1, "b", [2])])
+    ['lost: a checkpoint before the command 2']
+    >>> check_history([Observation(1, 0, "a", [1]), Observation(2, 0, "b", [2])], has_daemon=True)
+    ['silent loss: a write before the command 2', 'silent loss: a process before the command 2']
     """
     problems = []
+    checkpoint: Sequence[int] = []
     for earlier, later in itertools.pairwise(history):
+        if earlier.is_checkpointed:
+            checkpoint = earlier.log
+        if later.log[: len(checkpoint)] != checkpoint:
+            problems.append(f"lost: a checkpoint before the command {later.number}")
+        if later.loss_count > earlier.loss_count:
+            continue
         if later.log[: len(earlier.log)] != earlier.log:
-            problems.append(f"lost: a write before the command {later.number}")
-        if later.boot_id != earlier.boot_id and later.restart_count <= earlier.restart_count:
-            problems.append(f"unreported restart: before the command {later.number}")
+            problems.append(f"silent loss: a write before the command {later.number}")
+        if has_daemon and later.boot_id != earlier.boot_id:
+            problems.append(f"silent loss: a process before the command {later.number}")
     return problems

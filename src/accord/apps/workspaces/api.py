@@ -7,6 +7,7 @@ import contextlib
 from typing import Annotated, Literal
 
 from flask import Response, request
+from msgspec.structs import asdict
 from pydantic import Base64Bytes, BaseModel, ConfigDict, Field
 
 from accord.apps.workspaces import access, services
@@ -17,6 +18,7 @@ from accord.apps.workspaces.model import (
     Expiry,
     Workspace,
 )
+from accord.apps.workspaces.protocol import End
 from accord.apps.workspaces.session import Session, shell_argv
 from accord.core.model.errors import NotFound
 from accord.core.model.user import Role
@@ -70,8 +72,8 @@ class WorkspaceIn(_Body):
     )
 
 
-class RestartOut(BaseModel):
-    """A loss of all processes. Acknowledged files are kept."""
+class LossOut(BaseModel):
+    """A loss of the processes, and of the file changes since the last checkpoint."""
 
     at: str | None
     reason: str
@@ -87,13 +89,13 @@ class CommandOut(BaseModel):
 
 
 class WorkspaceOut(BaseModel):
-    """A workspace. In a list, restarts and commands are empty."""
+    """A workspace. In a list it has no commands, and only its latest loss."""
 
     id: str
     user: str
     template: str
-    state: Literal["running", "idle", "paused"] = Field(
-        description="idle: the next request starts it."
+    state: Literal["running", "idle", "paused", "lost"] = Field(
+        description="idle: the next request starts it. lost: requests fail until it is restored."
     )
     created: str | None
     expires: str | None = Field(description="When it is killed or paused, or when it was paused.")
@@ -102,8 +104,13 @@ class WorkspaceOut(BaseModel):
     executor: str | None = Field(
         description="Null without a sandbox, and for teachers and students."
     )
-    restart_count: int
-    restarts: list[RestartOut] = Field(description="The latest ones.")
+    single_user: bool = Field(description="Whether root is its only user.")
+    checkpoint: str | None = Field(description="When its files were last stored.")
+    checkpoint_current: bool = Field(
+        description="Whether it would survive the loss of its executor."
+    )
+    restart_count: int = Field(description="How often it has been lost.")
+    restarts: list[LossOut] = Field(description="The latest losses.")
     commands: list[CommandOut] = Field(description="The latest ones.")
 
 
@@ -151,6 +158,9 @@ class ProcessIn(_Body):
     """A command to start."""
 
     command: str = Field(max_length=100_000, description="For bash, or for sh if there is no bash.")
+    user: str = Field(
+        "", description="USER or USER:GROUP, as names or numbers. Default: the template's."
+    )
     cwd: str = ""
     env: dict[str, str] = {}
     timeout: Timeout = Field(0, description="The seconds after which it is killed, or 0.")
@@ -180,7 +190,7 @@ class ChunkOut(BaseModel):
 
 
 class OutputOut(BaseModel):
-    """A process's output. Once it is done, its file changes are stored."""
+    """A part of a process's output, and its end once it is done."""
 
     chunks: list[ChunkOut]
     next_offset: int
@@ -188,6 +198,9 @@ class OutputOut(BaseModel):
     exit_code: int | None
     signal: int | None
     timed_out: bool
+    out_of_memory: bool = Field(
+        description="Whether a process was killed at the memory limit meanwhile."
+    )
 
 
 class InputIn(_Body):
@@ -226,10 +239,12 @@ def workspace_out(workspace: Workspace) -> WorkspaceOut:
         memory=workspace.setup.memory,
         metadata=dict(workspace.metadata),
         executor=workspace.executor or None if current_caller().sees_machines else None,
-        restart_count=workspace.restart_count,
+        single_user=bool(workspace.is_single_user),
+        checkpoint=format_timestamp(workspace.checkpoint_at),
+        checkpoint_current=workspace.is_checkpoint_current,
+        restart_count=workspace.loss_count,
         restarts=[
-            RestartOut(at=format_timestamp(restart.at), reason=restart.reason)
-            for restart in workspace.restarts
+            LossOut(at=format_timestamp(loss.at), reason=loss.reason) for loss in workspace.losses
         ],
         commands=commands,
     )
@@ -248,7 +263,8 @@ def _open_process(path: ProcessPath) -> tuple[Session, str]:
 def create(body: WorkspaceIn) -> Response:
     """Create a workspace, and return once it runs."""
     access.require_permission()
-    context, user = current_services(), current_caller().user
+    context = current_services()
+    user = current_caller().user
     setup = services.customize(
         services.find_setup(context, user, body.template), body.env, body.memory, None
     )
@@ -269,7 +285,7 @@ def index(query: NoQuery) -> Response:  # noqa: ARG001  # refuses parameters
 
 @api.get("/workspaces/<workspace_id>", responses={200: WorkspaceOut}, operation_id="get_workspace")
 def show(path: WorkspacePath, query: NoQuery) -> Response:  # noqa: ARG001  # refuses parameters
-    """Return a workspace, with its latest commands and restarts."""
+    """Return a workspace, with its latest commands and losses."""
     return json_response(
         workspace_out(services.open_session(path.workspace_id, is_reading=True).workspace)
     )
@@ -290,6 +306,7 @@ def delete(path: WorkspacePath, query: NoQuery) -> Response:  # noqa: ARG001  # 
 def pause(path: WorkspacePath, body: PauseIn) -> Response:
     """Store the files and free the memory. A paused workspace is kept for 30 days."""
     session = services.open_session(path.workspace_id)
+    session.check_not_lost()
     if not session.workspace.is_paused(current_services().clock.now()):
         services.pause(session, keeps_processes=body.keep_processes)
     return json_response(workspace_out(session.workspace))
@@ -306,6 +323,19 @@ def resume(path: WorkspacePath, body: TimeoutIn) -> Response:
     session.move_deadline(
         Deadline(seconds=session.workspace.timeout if body.timeout is None else body.timeout)
     )
+    return json_response(workspace_out(session.workspace))
+
+
+@api.post(
+    "/workspaces/<workspace_id>/restore",
+    responses={200: WorkspaceOut},
+    operation_id="restore_workspace",
+)
+def restore(path: WorkspacePath, query: NoQuery) -> Response:  # noqa: ARG001  # refuses parameters
+    """Let a lost workspace continue from its last checkpoint, without its processes."""
+    session = services.open_session(path.workspace_id)
+    with services.hold_session(session):
+        services.restore(session)
     return json_response(workspace_out(session.workspace))
 
 
@@ -368,7 +398,7 @@ def delete_snapshot(path: SnapshotPath, query: NoQuery) -> Response:  # noqa: AR
 def start_process(path: WorkspacePath, body: ProcessIn) -> Response:
     """Start a command. Accord never repeats it. After a 503, it may or may not have run."""
     session = services.open_session(path.workspace_id)
-    options = body.model_dump(include={"cwd", "env", "timeout", "terminal"})
+    options = body.model_dump(include={"user", "cwd", "env", "timeout", "terminal"})
     with services.hold_session(session):
         process = session.start(
             shell_argv(body.command), text=body.command, has_stdin=body.stdin, **options
@@ -384,7 +414,8 @@ def start_process(path: WorkspacePath, body: ProcessIn) -> Response:
 def read_process(path: ProcessPath, query: OutputQuery) -> Response:
     """Return a process's output, after waiting up to three seconds for some.
 
-    If the workspace was restarted, the status is 503 and the error has the field ``restarts``.
+    If the process's sandbox has ended, the status is 503 and the error has the field ``restarts``. It also
+    has ``lost`` if the workspace has to be restored.
     """
     session, process_id = _open_process(path)
     with services.hold_session(session):
@@ -393,16 +424,8 @@ def read_process(path: ProcessPath, query: OutputQuery) -> Response:
         {"stream": stream, "data": base64.b64encode(data).decode()}
         for stream, data in output.chunks
     ]
-    end = {name: getattr(output.end, name, None) for name in ("exit_code", "signal")}
-    fields = {
-        "chunks": chunks,
-        "next_offset": output.next_offset,
-        "done": output.end is not None,
-        **end,
-    }
-    return json_response(
-        OutputOut.model_validate({**fields, "timed_out": bool(output.end and output.end.timed_out)})
-    )
+    fields = {"chunks": chunks, "next_offset": output.next_offset, "done": output.end is not None}
+    return json_response(OutputOut.model_validate(fields | asdict(output.end or End())))
 
 
 @api.post(
@@ -447,7 +470,7 @@ def read_file(path: WorkspacePath, query: FileQuery) -> Response:
     "/workspaces/<workspace_id>/files", responses={204: None}, operation_id="write_workspace_file"
 )
 def write_file(path: WorkspacePath, query: FileQuery) -> Response:
-    """Write the request's body to a file, creating its directory. The file is stored when this returns."""
+    """Write the request's body to a file, creating its directory."""
     session = services.open_session(path.workspace_id)
     body = iter(lambda: request.stream.read(64 << 10), b"")
     with services.hold_session(session):

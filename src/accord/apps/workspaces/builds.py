@@ -18,6 +18,7 @@ from msgspec.structs import replace
 from accord import logs
 from accord.apps.workspaces import access
 from accord.apps.workspaces.build_cache import BuildCache, derive_key
+from accord.apps.workspaces.guest.accounts import DEFAULT_USER
 from accord.apps.workspaces.interface import WorkspaceCalls
 from accord.apps.workspaces.model import Deadline, Setup, Snapshot
 from accord.apps.workspaces.pulls import Pull, Reference, parse_reference
@@ -41,7 +42,8 @@ LEASE_SECONDS = 60.0
 """A running build renews its document and its workspace well within this time."""
 FAILED_TTL_SECONDS = 3600.0
 _STEP_TIMEOUT_SECONDS = 3600.0
-_MAX_LOG_LINES, _MAX_STEP_OUTPUT_BYTES = 1000, 4000
+_MAX_LOG_LINES = 1000
+_MAX_STEP_OUTPUT_BYTES = 4000
 _CHUNK_BYTES = 512 << 10
 _MAX_LOG_CHARS = 64 << 10
 _BUILD_MEMORY = MemoryBudget(128 << 20)
@@ -51,19 +53,30 @@ _PULLED_PREFIX = "pulled-"
 _KEPT_BUILDS = 100
 """Some clients build their template again for each sample. This many builds of a tag are kept."""
 _MIN_BUILD_TTL_SECONDS = 600.0
-_COPY_SCRIPT = r"""
+_MAKE_DIRECTORY_FUNCTION = r"""
 set -e
+make_directory() {
+    [ -d "$1" ] || { make_directory "$(dirname -- "$1")"; mkdir -p -- "$1"; chown "$owner" -- "$1"; }
+}
+"""
+_WORKDIR_SCRIPT = _MAKE_DIRECTORY_FUNCTION + 'owner=$2; make_directory "$1"; cd -- "$1"; pwd'
+"""WORKDIR as in a Dockerfile. Its arguments are the directory, and the owner of what has to be created."""
+_COPY_SCRIPT = (
+    _MAKE_DIRECTORY_FUNCTION
+    + r"""
 copy_directory() (
-    for entry in "$1"/*; do  # cp does not follow a link such as /bin
+    for entry in "$1"/* "$1"/.[!.]* "$1"/..?*; do  # cp does not follow a link such as /bin
         if [ -d "$entry" ] && [ ! -L "$entry" ] && [ -d "$2/${entry##*/}" ]; then
-            copy_directory "$entry" "$2/${entry##*/}"; rm -rf -- "$entry"
+            copy_directory "$entry" "$2/${entry##*/}"
+        elif [ -e "$entry" ] || [ -L "$entry" ]; then cp -a -- "$entry" "$2/"
         fi
+        rm -rf -- "$entry"
     done
-    cp -a -- "$1/." "$2/"
 )
-archive=$1 files=$(mktemp -d)
+archive=$1 owner=$5 files=$(mktemp -d)
 trap 'rm -rf "$files" "$archive"' EXIT
 tar -xzf "$1" -C "$files" --no-same-owner 2>/dev/null || tar -xf "$1" -C "$files" --no-same-owner
+chown -hR "$owner" "$files"
 [ -z "$4" ] || chmod -R "$4" "$files"/* "$files"/.[!.]* 2>/dev/null || true
 target=$3
 case $target in /*) ;; *) target=$PWD/$target ;; esac
@@ -72,17 +85,19 @@ shopt -s dotglob 2>/dev/null || true
 [ -e "$2" ] || [ -L "$2" ] && set -- "$2" || { IFS='
 '; set -- $2; }
 for source; do
-    if [ -d "$source" ] && [ ! -L "$source" ]; then mkdir -p "$target"; copy_directory "$source" "$target"
+    if [ -d "$source" ] && [ ! -L "$source" ]; then
+        make_directory "$target"; copy_directory "$source" "$target"
     else
         case $target in
-            */ | */.) mkdir -p "$target" ;;
-            *) [ $# = 1 ] && mkdir -p "${target%/*}/" || mkdir -p "$target" ;;
+            */ | */.) make_directory "$target" ;;
+            *) [ $# = 1 ] && make_directory "${target%/*}/" || make_directory "$target" ;;
         esac
         cp -a -- "$source" "$target"
     fi
 done
 """
-"""COPY as in a Dockerfile. Its arguments are the archive, the source pattern, the target and the mode."""
+)
+"""COPY as in a Dockerfile. Its arguments are the archive, the source pattern, the target, mode and owner."""
 
 _log = logs.get_logger("workspaces")
 _turns: WeakValueDictionary[tuple[str, str], threading.Semaphore] = WeakValueDictionary()
@@ -244,11 +259,11 @@ class Build:
             self._current_step = self._describe_step(number)
             self._say(self._current_step)
             setup = self._apply(session, setup, step)
-            session.commit()
+            session.checkpoint()
             setup = replace(setup, layers=session.workspace.setup.layers)
             self._cache.put(_derive_step_key(key, step), setup)
             key = derive_key(_derive_step_key(key, step), setup)
-        session.commit(merges_all=True)
+        session.checkpoint(merges_all=True)
         merged = _share_layers(replace(setup, layers=session.workspace.setup.layers))
         self._cache.put(key, merged)
         return merged
@@ -272,15 +287,19 @@ class Build:
     # -- steps -------------------------------------------------------------------------------
 
     def _apply(self, session: Session, setup: Setup, step: Step) -> Setup:
-        first, second, _, mode = (*step.args, "", "", "", "")[:4]
+        first, second, owner, mode = (*step.args, "", "", "", "")[:4]
         if step.kind == "USER":
-            name = first.partition(":")[0]
-            self._run_command(session, replace(setup, cwd="/"), 'mkdir -p "$HOME"', name)
-            return replace(setup, user=name)
+            setup = replace(setup, user=self._expand(session, setup, first))
+            self._run_command(session, setup, "true")  # fails if there is no such user
+            return setup
         if step.kind == "WORKDIR":
-            directory = shlex.quote(self._expand(session, setup, first))
-            script = f"mkdir -p -- {directory} && cd -- {directory} && pwd"
-            return replace(setup, cwd=self._run_command(session, setup, script).strip())
+            arguments = shlex.join(
+                [self._expand(session, setup, first), self._find_ids(session, setup, setup.user)]
+            )
+            output = self._run_command(
+                session, setup, f"set -- {arguments}\n{_WORKDIR_SCRIPT}", "root"
+            )
+            return replace(setup, cwd=output.strip())
         if step.kind == "ENV":
             pairs = zip(step.args[::2], step.args[1::2], strict=False)
             added = {name: self._expand(session, setup, value) for name, value in pairs}
@@ -288,11 +307,33 @@ class Build:
         if step.kind == "COPY" and step.archive is not None:
             session.run_helper("write", "/tmp/.accord-copy", stdin=self._read_blob(step.archive))  # noqa: S108 - the workspace's
             target = self._expand(session, setup, second)
-            arguments = shlex.join(["/tmp/.accord-copy", first, target, mode])  # noqa: S108
-            self._say(self._run_command(session, setup, f"set -- {arguments}\n{_COPY_SCRIPT}"))
+            # Docker gives copies to root. E2B's own templates expect them to belong to its default user.
+            default_owner = DEFAULT_USER if setup.user == DEFAULT_USER else "root"
+            ids = self._find_ids(
+                session, setup, self._expand(session, setup, owner) or default_owner
+            )
+            arguments = shlex.join(["/tmp/.accord-copy", first, target, mode, ids])  # noqa: S108
+            self._say(
+                self._run_command(session, setup, f"set -- {arguments}\n{_COPY_SCRIPT}", "root")
+            )
         else:
             self._say(self._run_command(session, setup, first, second))
+            # As in Docker, no process outlives its step. A step from the cache would have none either.
+            self._run_command(
+                session, replace(setup, cwd="/"), "kill -9 -1 2>/dev/null; true", "root"
+            )
         return setup
+
+    def _find_ids(self, session: Session, setup: Setup, user: str) -> str:
+        """Return ``UID:GID`` for ``USER`` or ``USER:GROUP``.
+
+        Raises Invalid if the workspace has no such user.
+        """
+        if user == "root":
+            return "0:0"
+        if user.isdigit():
+            return f"{user}:{user}"
+        return self._run_command(session, setup, 'printf %s "$(id -u):$(id -g)"', user)
 
     def _expand(self, session: Session, setup: Setup, value: str) -> str:
         """Replace the references to variables in a value, as a Dockerfile does. It runs no commands."""
@@ -303,9 +344,10 @@ class Build:
 
     def _run_command(self, session: Session, setup: Setup, command: str, user: str = "") -> str:
         options = {"cwd": setup.cwd or "/", "env": setup.env, "timeout": _STEP_TIMEOUT_SECONDS}
-        end, output = session.run(
-            command, _MAX_STEP_OUTPUT_BYTES, user=user or setup.user, commits=False, **options
-        )
+        user = user or setup.user
+        if user == DEFAULT_USER and session.workspace.is_single_user:
+            user = "root"  # E2B's client adds this user to every Dockerfile that names none
+        end, output = session.run(command, _MAX_STEP_OUTPUT_BYTES, user=user, **options)
         text = output.decode("utf-8", "replace")
         if end.exit_code != 0:
             raise Invalid(f"A step ended with {end.describe()}: {self._current_step}\n{text}")

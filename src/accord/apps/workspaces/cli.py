@@ -1,4 +1,4 @@
-"""``accord workspace``: long-lived sandboxes whose files are durable."""
+"""``accord workspace``: long-lived containers for many commands."""
 
 from __future__ import annotations
 
@@ -21,10 +21,11 @@ from accord.cli.output import print_fields, print_json, print_json_or_table
 from accord.client import AccordClientError
 from accord.client.workspaces import WorkspaceClient
 
-app = Typer(
-    help="Use workspaces: long-lived sandboxes whose files are durable.", no_args_is_help=True
-)
+app = Typer(help="Use workspaces: long-lived containers for many commands.", no_args_is_help=True)
 WorkspaceId = Annotated[str, Argument(metavar="ID", help="The workspace.")]
+User = Annotated[
+    str, Option("--user", "-u", help="The account to run as. Default: the template's.")
+]
 Timeout = Annotated[str, Option(metavar="DURATION", help="When it is paused, such as 30m.")]
 
 
@@ -72,19 +73,22 @@ def list_workspaces(json: Json = False, url: Url = None, token: Token = None) ->
     with _connect(url, token) as client:
         items = client.call("GET", "workspaces")["items"]
     rows = [(item["id"], item["state"], item["template"], item["restart_count"]) for item in items]
-    print_json_or_table(items, ("id", "state", "template", "restarts"), rows, json=json)
+    print_json_or_table(items, ("id", "state", "template", "losses"), rows, json=json)
 
 
 @app.command()
 def show(workspace: WorkspaceId, json: Json = False, url: Url = None, token: Token = None) -> None:
-    """Show a workspace, with its latest commands and restarts."""
+    """Show a workspace, with its latest commands and losses."""
     with _connect(url, token) as client:
         item = client.call("GET", "workspaces", workspace)
     if json:
         print_json(item)
         return
     fields = [(name, item[name]) for name in ("id", "state", "template", "created", "expires")]
-    fields += [("restart", f"{restart['at']}  {restart['reason']}") for restart in item["restarts"]]
+    fields.append(("users", "root only" if item["single_user"] else "any"))
+    currency = "current" if item["checkpoint_current"] else "not current"
+    fields.append(("checkpoint", f"{item['checkpoint'] or 'its template'} ({currency})"))
+    fields += [("loss", f"{loss['at']}  {loss['reason']}") for loss in item["restarts"]]
     print_fields(
         [*fields, *(("command", f"{c['command']}  ({c['outcome']})") for c in item["commands"])]
     )
@@ -96,6 +100,7 @@ def execute(
     command: Annotated[
         list[str], Argument(help="A program and its arguments, or one line for a shell.")
     ],
+    user: User = "",
     url: Url = None,
     token: Token = None,
 ) -> None:
@@ -108,17 +113,18 @@ def execute(
     """
     command = command[1:] if command[:1] == ["--"] else command
     with _connect(url, token) as client:
-        text, has_stdin = (
-            command[0] if len(command) == 1 else shlex.join(command),
-            not sys.stdin.isatty(),
-        )
+        text = command[0] if len(command) == 1 else shlex.join(command)
+        has_stdin = not sys.stdin.isatty()
         _attach(
-            client, workspace, client.start(workspace, text, stdin=has_stdin), has_stdin=has_stdin
+            client,
+            workspace,
+            client.start(workspace, text, stdin=has_stdin, user=user),
+            has_stdin=has_stdin,
         )
 
 
 @app.command()
-def shell(workspace: WorkspaceId, url: Url = None, token: Token = None) -> None:
+def shell(workspace: WorkspaceId, user: User = "", url: Url = None, token: Token = None) -> None:
     """Open an interactive shell."""
     if sys.platform == "win32" or not sys.stdin.isatty():
         raise CliError("A shell needs a Unix terminal. Use: accord workspace exec", EXIT_USAGE)
@@ -126,9 +132,10 @@ def shell(workspace: WorkspaceId, url: Url = None, token: Token = None) -> None:
     import tty
 
     with _connect(url, token) as client:
-        env, size = {"TERM": os.environ.get("TERM", "xterm")}, shutil.get_terminal_size()[::-1]
+        env = {"TERM": os.environ.get("TERM", "xterm")}
+        size = shutil.get_terminal_size()[::-1]
         process = client.start(
-            workspace, 'exec "$(command -v bash || echo sh)" -i', terminal=size, env=env
+            workspace, 'exec "$(command -v bash || echo sh)" -i', terminal=size, env=env, user=user
         )
 
         def resize(*_: object) -> None:
@@ -170,6 +177,11 @@ def _attach(client: WorkspaceClient, workspace: str, process: str, *, has_stdin:
     except KeyboardInterrupt:
         client.send(workspace, process, signal=signal.SIGINT)
         raise
+    if end["out_of_memory"]:
+        print(
+            "accord: A process was killed at the workspace's memory limit. Create one with more --memory.",
+            file=sys.stderr,
+        )
     raise Exit(end["exit_code"] if end["signal"] is None else 128 + end["signal"])
 
 
@@ -187,6 +199,13 @@ def resume(
     """Resume a workspace, or give a running one a new timeout."""
     with _connect(url, token) as client:
         client.call("POST", "workspaces", workspace, "resume", timeout=parse_duration(timeout))
+
+
+@app.command()
+def restore(workspace: WorkspaceId, url: Url = None, token: Token = None) -> None:
+    """Let a lost workspace continue from its last checkpoint, without its processes."""
+    with _connect(url, token) as client:
+        client.call("POST", "workspaces", workspace, "restore")
 
 
 @app.command()

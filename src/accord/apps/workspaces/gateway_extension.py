@@ -20,10 +20,10 @@ def _collect_metrics() -> list[Sample]:
     return [
         *(
             Sample(catalog.WORKSPACES, counts[state], (state,))
-            for state in ("running", "idle", "paused")
+            for state in ("running", "idle", "paused", "lost")
         ),
         Sample(catalog.WORKSPACE_MEMORY, sum(w.setup.memory for w in found.items if w.executor)),
-        Sample(catalog.WORKSPACES_RESTARTED, sum(bool(w.restart_count) for w in found.items)),
+        Sample(catalog.WORKSPACES_RESTARTED, sum(bool(w.loss_count) for w in found.items)),
     ]
 
 

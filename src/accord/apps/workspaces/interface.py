@@ -7,7 +7,16 @@ from typing import Protocol
 
 from accord.apps.workspaces.grants import Grant, Grants, SignedAddress
 from accord.apps.workspaces.model import Deadline, Snapshot, Snapshots, Workspace, Workspaces
-from accord.apps.workspaces.protocol import Call, Calls, Host, Hosts, Leases, Reply, Updates
+from accord.apps.workspaces.protocol import (
+    Call,
+    Calls,
+    Host,
+    Hosts,
+    Leases,
+    Placement,
+    Reply,
+    Updates,
+)
 from accord.core.model.ids import UserName
 from accord.core.model.network import NetworkRules
 from accord.ports.calls import (
@@ -26,6 +35,7 @@ from accord.ports.calls import (
 SERVICE = ThriftService(
     path=Path(__file__).with_name("workspaces.thrift"),
     name="Workspaces",
+    revision=2,
     request_documents=dict.fromkeys(
         (
             Workspace,
@@ -41,7 +51,7 @@ SERVICE = ThriftService(
         ),
         50_000,
     ),
-    response_documents=(Grants, Workspaces, Snapshots, Calls, Hosts, Leases),
+    response_documents=(Grants, Workspaces, Snapshots, Calls, Hosts, Leases, Placement),
 )
 _OWN_EXECUTORS = JUDICATORS | Callers.EXECUTOR
 """Volunteers run no workspaces, because nothing could check their results."""
@@ -49,7 +59,7 @@ _OWN_EXECUTORS = JUDICATORS | Callers.EXECUTOR
 
 @remote(SERVICE)
 class WorkspaceCalls(Protocol):
-    """The documents. The gateway checks who owns them."""
+    """The calls on the documents of workspaces and snapshots. The gateway checks who owns them."""
 
     @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
     def create_workspace(self, workspace: Workspace) -> Workspace:
@@ -60,7 +70,10 @@ class WorkspaceCalls(Protocol):
 
     @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
     def get_workspace(self, workspace_id: str) -> Workspace:
-        """Raises NotFound, also if it has timed out."""
+        """Return a workspace, after recording the loss of its executor.
+
+        Raises NotFound, also after a timeout.
+        """
 
     @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
     def list_workspaces(self, user: UserName) -> Workspaces:
@@ -72,7 +85,7 @@ class WorkspaceCalls(Protocol):
 
     @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
     def move_workspace_deadline(self, workspace_id: str, deadline: Deadline) -> Workspace:
-        """Extend, shorten, pause or resume. Raises NotFound."""
+        """Change a workspace's timeout, which can also pause or resume it. Raises NotFound."""
 
     @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
     def set_network_rules(self, workspace_id: str, rules: NetworkRules) -> None:
@@ -80,13 +93,20 @@ class WorkspaceCalls(Protocol):
 
     @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
     def delete_workspace(self, workspace_id: str) -> None:
-        """Delete it, if it exists."""
+        """Delete a workspace, if it exists."""
 
     @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
     def place_workspace(self, workspace_id: str) -> Workspace:
-        """Return it with an executor, if one has room. If its own is lost, that is recorded as a restart.
+        """Return the workspace, after giving it an executor if it needs one and one has room.
 
-        Raises NotFound, NotDone if it is paused, or Invalid if no executor could ever run it.
+        A paused or lost workspace gets none. Raises NotFound, or Invalid if no executor could ever run it.
+        """
+
+    @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
+    def restore_workspace(self, workspace_id: str, loss_count: int) -> Workspace:
+        """Let a lost workspace continue from its checkpoint. Raises NotFound.
+
+        Nothing changes if it has been lost again since the caller saw this ``loss_count``.
         """
 
     @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
@@ -106,11 +126,14 @@ class WorkspaceCalls(Protocol):
 
     @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
     def delete_snapshot(self, user: UserName, name: str, snapshot_id: str) -> None:
-        """Delete it, if it exists."""
+        """Delete a snapshot, if it exists."""
 
     @rpc(callers=_OWN_EXECUTORS, retry=always, visibility=HIDDEN)
-    def open_workspace(self, executor: str, workspace_id: str, generation: int) -> Workspace:
-        """Let the executor read its blobs. Raises NotFound unless this generation is the executor's."""
+    def open_workspace(self, executor: str, workspace_id: str, generation: int) -> Placement:
+        """Return a workspace, and let the executor read its blobs.
+
+        Raises NotFound unless this generation is the executor's.
+        """
 
     @rpc(callers=_OWN_EXECUTORS, retry=always, visibility=HIDDEN)
     def update_workspaces(self, executor: str, updates: Updates) -> Leases:

@@ -38,7 +38,7 @@ class _Write(_Target):
 
 
 def _open(target: _Target) -> Session:
-    """Each use extends its life, and resumes it."""
+    """Return a session for a workspace, after resuming it or extending its timeout."""
     session = services.open_session(target.workspace)
     session.move_deadline(Deadline(seconds=_IDLE_TIMEOUT_SECONDS, only_extends=True))
     return session
@@ -46,11 +46,11 @@ def _open(target: _Target) -> Session:
 
 def _create(arguments: _Create) -> str:
     access.require_permission()
-    context, user, template = current_services(), current_caller().user, arguments.template
-    setup, fields = (
-        services.find_setup(context, user, template),
-        {"on_timeout": Expiry.STOP, "network": True},
-    )
+    context = current_services()
+    user = current_caller().user
+    template = arguments.template
+    setup = services.find_setup(context, user, template)
+    fields = {"on_timeout": Expiry.STOP, "network": True}
     session = services.create_workspace(
         context, user, template, setup, timeout=_IDLE_TIMEOUT_SECONDS, **fields
     )
@@ -63,14 +63,9 @@ def _run(arguments: _Run) -> str:
     session = _open(arguments)
     with services.hold_session(session):
         end, output = session.run(arguments.command, _MAX_TEXT_BYTES, timeout=arguments.timeout)
-    notes = [
-        end.describe(),
-        *["only the end of the output is shown"] * (len(output) == _MAX_TEXT_BYTES),
-    ]
-    if count := session.workspace.restart_count:
-        notes.append(
-            f"restarts of the workspace so far, each of which ended all processes: {count}"
-        )
+    notes = [end.describe()]
+    if len(output) == _MAX_TEXT_BYTES:
+        notes.append("only the end of the output is shown")
     return f"{output.decode('utf-8', 'replace')}\n[{'; '.join(notes)}]"
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import enum
 import hashlib
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping
 
 import msgspec
 from msgspec.structs import replace
@@ -21,11 +21,8 @@ DEFAULT_TIMEOUT_SECONDS = 300.0
 MAX_TIMEOUT_SECONDS = 7 * 86400.0
 PAUSED_TTL_SECONDS = 30 * 86400.0
 MAX_HISTORY_ENTRIES = 50
-"""Of the commands and of the restarts that a workspace remembers."""
+"""How many commands, and how many losses, a workspace remembers."""
 _OWNER_KEY_CHARS = 8
-_MAX_LAYERS, _MAX_LOADED_LAYERS = 32, 16
-_MAX_SMALL_LAYERS, _SMALL_MERGE_BYTES = 4, 64 << 10
-"""Rewriting this much costs less than a restart's requests for the separate layers."""
 
 
 class Setup(msgspec.Struct, frozen=True, kw_only=True):
@@ -34,17 +31,17 @@ class Setup(msgspec.Struct, frozen=True, kw_only=True):
     environment: Environment | None = None
     """An image, or packages on the executor's toolchains. None for only those toolchains."""
     layers: tuple[Content, ...] = ()
-    """The changes to it, the oldest first. Those that are inline are compressed with zlib."""
+    """The checkpoint: the changes to the environment's files, the oldest first."""
     env: Mapping[str, str] = {}
     user: str = "user"
-    """Selects ``HOME``. All processes have the uid 0 of the sandbox."""
+    """The account under which a command runs unless it names another: ``USER`` or ``USER:GROUP``."""
     cwd: str = ""
-    """Empty for the user's home."""
+    """The directory in which commands start, or empty for the user's home."""
     start_commands: tuple[str, ...] = ()
-    """If given, one that a new workspace runs in the background, and one that succeeds once it is ready."""
+    """No commands, or two: one that a new workspace starts, and one that succeeds once it is ready."""
     memory: int = DEFAULT_MEMORY_BYTES
     cpus: int = 0
-    """0 for all of the executor's."""
+    """The number of cores, or 0 for all of the executor's."""
 
     @property
     def blobs(self) -> Iterator[Digest]:
@@ -57,13 +54,13 @@ class Expiry(enum.StrEnum):
 
     KILL = "kill"
     FREEZE = "freeze"
-    """It is paused. Its processes are suspended, for as long as an idle workspace keeps its sandbox."""
+    """The workspace is paused, and its processes are suspended for up to ``workspaces.idle_seconds``."""
     STOP = "stop"
-    """It is paused, and its processes are killed."""
+    """The workspace is paused, and its processes are killed."""
 
 
-class Restart(msgspec.Struct, frozen=True, kw_only=True):
-    """A loss of all processes, and of file changes that were not yet acknowledged, that nobody asked for."""
+class Loss(msgspec.Struct, frozen=True, kw_only=True):
+    """The end of a sandbox that had processes or unsaved files, when its owner had not asked for that."""
 
     at: float
     reason: str
@@ -90,7 +87,7 @@ class Workspace(msgspec.Struct, frozen=True, kw_only=True):
     setup: Setup
     metadata: Mapping[str, str] = {}
     network: bool = False
-    """Whether it may reach the hosts in ``sandbox.allowed_hosts``."""
+    """Whether the workspace may reach the hosts in ``sandbox.allowed_hosts``."""
     network_rules: NetworkRules = NetworkRules()
     has_private_ports: bool = False
     on_timeout: Expiry = Expiry.KILL
@@ -99,16 +96,25 @@ class Workspace(msgspec.Struct, frozen=True, kw_only=True):
     created_at: float = 0.0
     expires_at: float = 0.0
     on_expiry: Expiry = Expiry.KILL
-    """``on_timeout``, except after an explicit pause, which is an expiry at that moment."""
+    """What happens at ``expires_at``. It differs from ``on_timeout`` after an explicit pause."""
     generation: int = 0
-    """Counts its sandboxes. Only the latest one can commit."""
+    """The number of sandboxes that the workspace has had. Only the latest one can store a checkpoint."""
     executor: str = ""
-    """Empty while it has no sandbox."""
+    """The name of the executor that has its sandbox, or empty while it has none."""
     session: str = ""
-    """Identifies the executor's process."""
-    commit_count: int = 0
-    restart_count: int = 0
-    restarts: tuple[Restart, ...] = ()
+    """The registration of that executor, which changes when the executor restarts."""
+    is_single_user: bool | None = None
+    """True if root is its only user. The first executor decides that for good; None until then."""
+    is_checkpoint_current: bool = False
+    """True if its sandbox has nothing that the stored layers lack: no other files, and no processes."""
+    checkpoint_at: float | None = None
+    """When its files were last stored, or None if they never were."""
+    sequence: int = 0
+    """The number of the latest ``protocol.Update`` that changed its checkpoint or made it stale."""
+    is_lost: bool = False
+    """True from a loss until its owner restores the checkpoint. Meanwhile every call fails."""
+    loss_count: int = msgspec.field(default=0, name="restart_count")
+    losses: tuple[Loss, ...] = msgspec.field(default=(), name="restarts")
     commands: tuple[CommandRecord, ...] = ()
 
     @property
@@ -118,13 +124,17 @@ class Workspace(msgspec.Struct, frozen=True, kw_only=True):
     def is_paused(self, now: float) -> bool:
         return now >= self.expires_at
 
-    def release(self, now: float, restart_reason: str) -> Workspace:
-        """Return it without a sandbox. A reason makes that a restart."""
+    def release(self, now: float, reason: str) -> Workspace:
+        """Return the workspace without a sandbox.
+
+        Unless its checkpoint is current, it is lost for this reason.
+        """
         released = replace(self, executor="", session="")
-        if not restart_reason:
+        if self.is_checkpoint_current:
             return released
-        restarts = (*self.restarts, Restart(at=now, reason=restart_reason))[-MAX_HISTORY_ENTRIES:]
-        return replace(released, restarts=restarts, restart_count=self.restart_count + 1)
+        loss = Loss(at=now, reason=reason or "Its sandbox has ended.")
+        losses = (*self.losses, loss)[-MAX_HISTORY_ENTRIES:]
+        return replace(released, is_lost=True, losses=losses, loss_count=self.loss_count + 1)
 
 
 class Deadline(msgspec.Struct, frozen=True, kw_only=True):
@@ -132,7 +142,7 @@ class Deadline(msgspec.Struct, frozen=True, kw_only=True):
 
     seconds: float
     pause: Expiry | None = None
-    """Replaces ``on_timeout`` until it is resumed."""
+    """What happens at this deadline, or None for the workspace's ``on_timeout``."""
     only_extends: bool = False
 
 
@@ -155,10 +165,10 @@ class Snapshot(msgspec.Struct, frozen=True, kw_only=True):
     tags: tuple[str, ...] = ("default",)
     setup: Setup = Setup()
     source: str = ""
-    """The workspace that it was taken from."""
+    """The ID of the workspace that the snapshot was taken from, or empty for a build."""
     created_at: float = 0.0
     expires_at: float | None = None
-    """Set until its build has succeeded."""
+    """When the snapshot is deleted. A successful build sets this to None."""
     error: str = ""
     log: tuple[tuple[float, str], ...] = ()
     """The times and lines of its build."""
@@ -169,14 +179,14 @@ class Snapshot(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Workspaces(msgspec.Struct, frozen=True):
-    """Summaries, without layers, variables or history. The newest comes first."""
+    """Summaries of workspaces, without layers, variables or history. The newest comes first."""
 
     items: tuple[Workspace, ...]
     now: float
 
 
 class Snapshots(msgspec.Struct, frozen=True):
-    """The newest comes first."""
+    """A list of snapshots, the newest first."""
 
     items: tuple[Snapshot, ...]
 
@@ -186,31 +196,14 @@ def owner_key(user: UserName) -> str:
     return hashlib.sha256(user.encode()).hexdigest()[:_OWNER_KEY_CHARS]
 
 
-def count_inline_bytes(layers: Sequence[Content]) -> int:
-    return sum(len(layer.inline or b"") for layer in layers)
+def count_available(
+    capacity: int, user_share: float, reserved: Mapping[str, int], user: str
+) -> int:
+    """Return how much more of a resource a user may reserve. Each may hold a share of what the others leave.
 
-
-def choose_merge(sizes: Sequence[int], loaded_count: int, used_bytes: int) -> int:
-    """Return the first layer that the next commit replaces, or their number if it replaces none.
-
-    A sandbox can merge all layers, or those after the ``loaded_count`` that it started with. A large layer
-    is rewritten only once as much has been written after it.
-
-    >>> choose_merge([10, 10], 0, 20), choose_merge([900 * MIB, *[10] * 31], 0, 900 * MIB)
-    (2, 1)
-    >>> choose_merge([900 * MIB] * 3, 0, 900 * MIB), choose_merge([10] * 32, 20, 320)
-    (0, 0)
-    >>> choose_merge([10] * 4, 2, 40), choose_merge([MIB, *[10] * 4], 1, MIB)
-    (0, 1)
+    >>> count_available(100, 0.75, {"ann": 60}, "ann"), count_available(100, 0.75, {"ann": 60}, "bob")
+    (15, 30)
     """
-    is_mostly_garbage = sum(sizes) > 2 * used_bytes + 16 * MIB
-    if is_mostly_garbage or (len(sizes) >= _MAX_LAYERS and loaded_count >= _MAX_LOADED_LAYERS):
-        return 0
-    candidates = range(loaded_count, len(sizes))
-    first: int
-    for first in (0, *candidates):
-        if len(sizes) - first >= _MAX_SMALL_LAYERS and sum(sizes[first:]) <= _SMALL_MERGE_BYTES:
-            return first
-    if len(sizes) < _MAX_LAYERS:
-        return len(sizes)
-    return next((n for n in candidates if sizes[n] <= sum(sizes[n + 1 :]) + MIB), loaded_count)
+    own = reserved.get(user, 0)
+    left_by_others = capacity - (sum(reserved.values()) - own)
+    return int(min(1.0, user_share) * left_by_others) - own

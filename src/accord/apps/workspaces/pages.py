@@ -1,4 +1,4 @@
-"""The pages that list workspaces, and show one with its commands and restarts."""
+"""The pages that list workspaces, and show one with its commands and losses."""
 
 from __future__ import annotations
 
@@ -28,6 +28,15 @@ def show(workspace_id: str) -> str:
     """Show a workspace."""
     workspace = services.open_session(workspace_id, is_reading=True).workspace
     return render_template("workspace.html", workspace=workspace_out(workspace))
+
+
+@blueprint.post("/<workspace_id>/restore")
+def restore(workspace_id: str) -> Response:
+    """Let a lost workspace continue from its last checkpoint."""
+    session = services.open_session(workspace_id)
+    with services.hold_session(session):
+        services.restore(session)
+    return redirect(url_for(".show", workspace_id=workspace_id), 303)
 
 
 @blueprint.post("/<workspace_id>/delete")

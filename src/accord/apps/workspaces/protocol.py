@@ -11,13 +11,14 @@ from collections.abc import Mapping
 
 import msgspec
 
-from accord.apps.workspaces.model import CommandRecord, Expiry
+from accord.apps.workspaces.model import CommandRecord, Expiry, Workspace
 from accord.core.model.network import NetworkRules
 from accord.core.model.result import Content
 
 MAX_CHUNK_BYTES = 256 << 10
-"""Of a process's input or output in one call."""
+"""The most input or output of a process that one call carries."""
 READ_WAIT_SECONDS = 3.0
+OUT_OF_MEMORY_NOTE = "out of memory: a process was killed at the workspace's limit"
 
 
 class _Operation(msgspec.Struct, frozen=True, kw_only=True, tag=True):
@@ -28,25 +29,33 @@ class Start(_Operation, frozen=True, kw_only=True):
     """Start a process, and return its ``ProcessInfo``."""
 
     argv: tuple[str, ...]
-    """For a helper, its name and its arguments as a JSON list; see ``guest.helpers``."""
+    """The program and its arguments. For one of ``guest.helpers``, its name and a JSON list of arguments."""
     cwd: str
+    """An absolute path, or one that starts with ``~`` for the user's home."""
     env: Mapping[str, str] = {}
     is_helper: bool = False
-    commits: bool = True
-    """Whether the workspace's file changes are stored before its end is reported."""
+    user: str = ""
+    """The account to run as, or empty for the workspace's default.
+
+    A helper then has root's access to files.
+    """
+    is_read_only: bool = False
+    """True for a helper that changes nothing, and so leaves the checkpoint current."""
+    is_streamed: bool = False
+    """True if a client follows the output over an open connection, so that the process should wait for it."""
     has_stdin: bool = False
     terminal: tuple[int, int] | None = None
-    """Rows and columns."""
+    """The rows and columns of a terminal for the process, or None for pipes."""
     timeout: float = 0.0
-    """Seconds after which it is killed, or 0."""
+    """The seconds after which the process is killed, or 0 for no limit."""
     tag: str = ""
     """If a running process has the same tag, that one is returned instead."""
     is_internal: bool = False
-    """True if a gateway has started it for its own purposes."""
+    """True if a gateway has started the process for its own purposes."""
     is_visitor: bool = False
     """True if the process connects an anonymous client to a public port."""
     text: str = ""
-    """How it appears in the workspace's history. If empty, it does not."""
+    """The command as the workspace's history shows it, or empty to leave it out."""
 
 
 class Read(_Operation, frozen=True, kw_only=True):
@@ -66,35 +75,37 @@ class Control(_Operation, frozen=True, kw_only=True):
     """Act on a process, in the order of the fields."""
 
     process: str | int
-    """Its ID or its pid."""
+    """The process's ID, or its pid in the workspace."""
     terminal: tuple[int, int] | None = None
     data: bytes = b""
     closes_stdin: bool = False
     signal: int = 0
-    """For its process group."""
+    """A signal to send to the process group, or 0 for none."""
     detaches: bool = False
-    """Nobody reads its output any more, so it must not wait for that."""
+    """True if nobody reads the output any more, so that the process must not wait for a reader."""
 
 
 class ListProcesses(_Operation, frozen=True, kw_only=True):
     """Return the ``ProcessInfo`` of each running process, except for helpers."""
 
 
-class Commit(_Operation, frozen=True, kw_only=True):
-    """Store the file changes, and return ``Usage``."""
+class Checkpoint(_Operation, frozen=True, kw_only=True):
+    """Store the files durably. With ``merges_all``, the checkpoint consists of a single layer."""
 
     merges_all: bool = False
 
 
 class Measure(_Operation, frozen=True, kw_only=True):
-    """Return ``Usage``."""
+    """Return ``Usage``. Its disk usage is 0 without ``has_disk``, because measuring that takes time."""
+
+    has_disk: bool = False
 
 
 class Refresh(_Operation, frozen=True, kw_only=True):
     """Read the workspace's document again, and return once the sandbox is in line with it."""
 
 
-Operation = Start | Read | TakeLines | Control | ListProcesses | Commit | Measure | Refresh
+Operation = Start | Read | TakeLines | Control | ListProcesses | Checkpoint | Measure | Refresh
 
 
 class ProcessInfo(msgspec.Struct, frozen=True, kw_only=True):
@@ -112,18 +123,21 @@ class End(msgspec.Struct, frozen=True, kw_only=True):
     exit_code: int | None = None
     signal: int | None = None
     timed_out: bool = False
+    out_of_memory: bool = False
+    """True if a process of the workspace was killed at the memory limit while this one ran."""
 
     def describe(self) -> str:
         if self.timed_out:
             return "timed out"
-        return f"signal {self.signal}" if self.exit_code is None else f"exit code {self.exit_code}"
+        text = f"signal {self.signal}" if self.exit_code is None else f"exit code {self.exit_code}"
+        return f"{text} ({OUT_OF_MEMORY_NOTE})" if self.out_of_memory else text
 
 
 class Output(msgspec.Struct, frozen=True, kw_only=True):
     """A part of a process's output. ``end`` comes with the last part."""
 
     chunks: tuple[tuple[str, bytes], ...]
-    """Each with its stream: ``stdout``, ``stderr`` or ``terminal``."""
+    """The pieces of output, each after the name of its stream: ``stdout``, ``stderr`` or ``terminal``."""
     next_offset: int
     end: End | None = None
 
@@ -136,8 +150,10 @@ class Usage(msgspec.Struct, frozen=True, kw_only=True):
     max_disk: int
     cpus: int
     cpu_load: float
-    """The share of these CPUs that it has used recently."""
+    """The share of these CPUs that the workspace has used since the previous measurement."""
     has_processes: bool
+    can_freeze: bool
+    """True if the executor can suspend the processes."""
 
 
 class FileInfo(msgspec.Struct, frozen=True, kw_only=True):
@@ -145,6 +161,8 @@ class FileInfo(msgspec.Struct, frozen=True, kw_only=True):
 
     path: str
     mode: int
+    owner: str
+    group: str
     size: int
     modified_at: float
     link_target: str
@@ -178,7 +196,7 @@ class Outcome(enum.StrEnum):
     FAILED = "failed"
     """The operation raised an error."""
     PENDING = "pending"
-    """The executor may have it. Send it again for the result."""
+    """The executor may have received the call. Sending it again returns the result."""
     NOT_STARTED = "not_started"
     """This attempt has had no effect."""
     LOST = "lost"
@@ -193,6 +211,8 @@ class Reply(msgspec.Struct, frozen=True, kw_only=True):
     result: bytes = b""
     error_code: str = ""
     message: str = ""
+    is_moving: bool = False
+    """True if the sandbox is ending, and may still be storing its files. The gateway keeps waiting."""
 
 
 class Calls(msgspec.Struct, frozen=True):
@@ -206,13 +226,17 @@ class Host(msgspec.Struct, frozen=True, kw_only=True):
 
     name: str
     session: str
-    architecture: str
-    cores: int
+    """The executor's registration."""
+    refusal: str = ""
+    """Why the executor runs no workspaces, as whole sentences, or empty if it does."""
+    is_stopping: bool = False
+    is_single_user: bool = False
     max_memory: int
     """The bytes that all of its workspaces may reserve."""
-    free_memory: int
-    slots_by_user: Mapping[str, float] = {}
-    """The memory that users' workspaces reserve, in slots' shares of the machine."""
+    user_share: float = 1.0
+    """The share of the memory that other users leave which one user may reserve."""
+    memory_by_user: Mapping[str, int] = {}
+    """The bytes that each user's workspaces have reserved."""
 
 
 class Hosts(msgspec.Struct, frozen=True):
@@ -226,12 +250,16 @@ class Update(msgspec.Struct, frozen=True, kw_only=True):
 
     workspace: str
     generation: int
-    commit_count: int = 0
-    layers: tuple[Content, ...] = ()
-    """They count only with a higher ``commit_count`` than the stored one, so a late copy is harmless."""
+    sequence: int = 0
+    """The next two fields count only if this exceeds the stored number, so a late copy is harmless."""
+    layers: tuple[Content, ...] | None = None
+    """A new checkpoint, or None to keep the stored one."""
+    is_checkpoint_current: bool = False
     commands: tuple[CommandRecord, ...] = ()
     is_release: bool = False
-    restart_reason: str = ""
+    """True if the sandbox has ended."""
+    reason: str = ""
+    """Why the sandbox has ended. The owner sees this if the checkpoint is not current."""
 
 
 class Updates(msgspec.Struct, frozen=True):
@@ -246,9 +274,20 @@ class Lease(msgspec.Struct, frozen=True, kw_only=True):
     seconds_left: float
     on_expiry: Expiry
     network_rules: NetworkRules = NetworkRules()
+    storage_quota: int = 0
+    """The bytes that all of the owner's workspaces may have on the executor's disk, or 0 if unknown."""
+    is_draining: bool = False
+    """True if the executor should give the workspace up as soon as that loses nothing."""
+
+
+class Placement(msgspec.Struct, frozen=True):
+    """What an executor needs to start a workspace's sandbox."""
+
+    workspace: Workspace
+    lease: Lease
 
 
 class Leases(msgspec.Struct, frozen=True):
-    """By workspace. A sandbox without one must be destroyed."""
+    """The leases by workspace ID. A sandbox without one must be destroyed."""
 
     items: Mapping[str, Lease]

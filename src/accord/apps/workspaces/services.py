@@ -38,7 +38,7 @@ from accord.gateway.http.auth import Services, current_caller, current_services
 from accord.gateway.http.slow_clients import MARK_STREAM_KEY
 
 DEFAULT_TEMPLATES = ("base", "code-interpreter-v1")
-"""Unless a user has their own of these names, they are the executors' toolchains."""
+"""These names stand for the executors' toolchains, unless a user has a template of the same name."""
 NAME_PATTERN = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,127}")
 BUILD_CACHE_NAME = ".cache"
 """The name of the snapshots that hold results of build steps. No user can choose it."""
@@ -51,7 +51,8 @@ _streams_lock = threading.Lock()
 
 def open_session(workspace_id: str, *, is_reading: bool = False, generation: int = 0) -> Session:
     """Return a session for the caller's workspace. Raises NotFound for another user's, except to an admin."""
-    caller, services = current_caller(), current_services()
+    caller = current_caller()
+    services = current_services()
     if not is_reading:
         access.require_permission()
     workspace = fetch_workspace(services, workspace_id)
@@ -81,13 +82,17 @@ def _describe_missing(workspace_id: str) -> WorkspaceGone:
 
 
 def list_own_workspaces() -> Sequence[Workspace]:
-    """Return summaries, the newest first."""
+    """Return summaries of the caller's workspaces, the newest first."""
     channel = current_services().judicator.channel
     return channel.call(WorkspaceCalls.list_workspaces, current_caller().user).items
 
 
-def describe_state(workspace: Workspace, now: float) -> Literal["running", "idle", "paused"]:
-    """Return ``running``, ``paused``, or ``idle`` if it has no sandbox and the next request starts one."""
+def describe_state(
+    workspace: Workspace, now: float
+) -> Literal["running", "idle", "paused", "lost"]:
+    """Return a workspace's state. An ``idle`` one has no sandbox, and its next request starts one."""
+    if workspace.is_lost:
+        return "lost"
     if workspace.is_paused(now):
         return "paused"
     return "running" if workspace.executor else "idle"
@@ -126,7 +131,7 @@ def hold_session(session: Session) -> Iterator[None]:
 
 
 def check_timeout(seconds: float) -> float:
-    """Return the seconds. Raises Invalid."""
+    """Return a timeout unchanged. Raises Invalid if it is out of range."""
     if not 0 <= seconds <= MAX_TIMEOUT_SECONDS:
         raise Invalid(
             f"A timeout must be between 0 and {MAX_TIMEOUT_SECONDS:.0f} seconds.", field="timeout"
@@ -206,6 +211,8 @@ def find_setup(services: Services, user: UserName, template: str) -> Setup:
     names = [template, *([default_name] if default_name and template in DEFAULT_TEMPLATES else [])]
     for name in filter(NAME_PATTERN.fullmatch, names):
         for environment in services.judicator.find_environments(user, name, "").all:
+            if environment.image and template not in DEFAULT_TEMPLATES:
+                return Setup(environment=environment, user="root")  # the image may have no sudo
             return Setup(environment=environment)
     if template in DEFAULT_TEMPLATES and not default_name:
         return Setup()
@@ -240,12 +247,32 @@ def set_network_rules(session: Session, rules: NetworkRules) -> None:
 
 
 def pause(session: Session, *, keeps_processes: bool) -> None:
-    """Return once the files are stored."""
-    if session.workspace.executor:
-        session.commit()
+    """Pause a workspace, and return once its files are stored."""
+    if session.workspace.executor and keeps_processes:
+        usage = session.call(Measure(), Usage)
+        if usage.has_processes and not usage.can_freeze:
+            raise NotSupported(
+                "The workspace's executor has no cgroups, so it cannot suspend processes. End them first, "
+                "or pause without keeping the memory."
+            )
+    session.checkpoint()  # if the files cannot be stored, the workspace goes on running
     session.move_deadline(
         Deadline(seconds=0.0, pause=Expiry.FREEZE if keeps_processes else Expiry.STOP)
     )
+    session.checkpoint()
+
+
+def restore(session: Session) -> None:
+    """Let a lost workspace continue from its checkpoint, and run its template's start command again."""
+    workspace = session.workspace
+    if not workspace.is_lost:
+        raise Invalid("The workspace is not lost, so there is nothing to restore.")
+    channel = current_services().judicator.channel
+    session.workspace = channel.call(
+        WorkspaceCalls.restore_workspace, workspace.id, workspace.loss_count
+    )
+    session.move_deadline(Deadline(seconds=workspace.timeout, only_extends=True))
+    _run_start_commands(session)
 
 
 def capture_setup(session: Session, *, needs_processes: bool) -> Setup:
@@ -253,13 +280,13 @@ def capture_setup(session: Session, *, needs_processes: bool) -> Setup:
     state = describe_state(session.workspace, current_services().clock.now())
     if state == "paused" and session.workspace.executor and needs_processes:
         raise NotDone("The workspace is paused with its processes. Resume it first.")
-    has_processes = state == "running" and session.commit().has_processes
-    if needs_processes and has_processes:
+    if needs_processes and state == "running" and session.call(Measure(), Usage).has_processes:
         raise NotSupported(
             "Only files can be copied, and this workspace has running processes or code contexts. End them "
             "first, or take a snapshot without memory. If your client cannot ask for that, create the "
             "sandbox with the metadata accord.copies=files."
         )
+    session.checkpoint()
     return session.workspace.setup
 
 
@@ -309,7 +336,7 @@ def parse_name(text: str) -> tuple[str, tuple[str, ...]]:
 
 
 def list_snapshots(services: Services, user: UserName, name: str = "") -> Sequence[Snapshot]:
-    """See ``WorkspaceCalls.list_snapshots``."""
+    """Return summaries of the user's snapshots with this name, or of all if the name is empty."""
     return services.judicator.channel.call(WorkspaceCalls.list_snapshots, user, name).items
 
 
@@ -330,11 +357,9 @@ def delete_snapshots(template: str) -> None:
 
     Raises NotFound if there are none.
     """
-    services, user, (name, _, tag) = (
-        current_services(),
-        current_caller().user,
-        template.partition(":"),
-    )
+    services = current_services()
+    user = current_caller().user
+    (name, _, tag) = template.partition(":")
     found = list_snapshots(services, user, name) if NAME_PATTERN.fullmatch(name) else ()
     found = [snapshot for snapshot in found if not tag or tag in (*snapshot.tags, snapshot.id)]
     if not tag:

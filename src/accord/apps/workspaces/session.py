@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import errno
 import json
+import posixpath
 import signal
 import threading
 from collections.abc import Generator, Iterable, Mapping
@@ -26,12 +27,12 @@ from accord.apps.workspaces.protocol import (
     ProcessInfo,
     Reply,
     Start,
-    Usage,
 )
 from accord.core.model.errors import (
     AccordError,
     Invalid,
     NameTaken,
+    NotDone,
     NotFound,
     StorageFull,
     TooLarge,
@@ -57,7 +58,7 @@ _TRANSFER_MEMORY = MemoryBudget(16 << 20)
 _TRANSFER_POLL_SECONDS = 0.05
 _INPUT_TURN_TIMEOUT_SECONDS = 300.0
 _SIZE_DIGITS = 20
-_WRITING_HELPERS = ("write", "make_directory", "move", "remove")
+_READING_HELPERS = ("read", "stat", "list")
 _ERRORS_BY_ERRNO: dict[int, type[AccordError]] = {
     errno.ENOENT: NotFound,
     errno.EEXIST: NameTaken,
@@ -66,12 +67,20 @@ _ERRORS_BY_ERRNO: dict[int, type[AccordError]] = {
 }
 
 
-class Restarted(Unavailable):
-    """The workspace has lost its sandbox. What was running is not repeated."""
+class Interrupted(Unavailable):
+    """The sandbox that a request used has ended. What was running is not repeated."""
+
+
+class WorkspaceLost(Interrupted):
+    """The workspace has lost processes or files. Every call fails until its owner restores it."""
 
 
 class NoRoom(Unavailable):
     """No executor has room for the workspace. Try again, or delete or pause other workspaces."""
+
+
+class _Unplaceable(Unavailable):
+    """No executor can run the workspace any more, however long the request waits."""
 
 
 class WorkspaceGone(NotFound):
@@ -81,34 +90,42 @@ class WorkspaceGone(NotFound):
 class Session:
     """One request's use of a workspace, whose owner has been checked.
 
-    Calls raise WorkspaceGone, NotDone if it is paused, NoRoom, Restarted, or the operation's error. Once a
+    Calls raise WorkspaceGone, NotDone if it is paused, NoRoom, Interrupted, or the operation's error. Once a
     call may have reached a sandbox, all later ones are for that same sandbox.
     """
 
     def __init__(self, services: Services, workspace: Workspace, generation: int = 0) -> None:
         self.workspace = workspace
+        self._loss_count = workspace.loss_count
+        self.file_user = ""
+        """The account whose permissions apply to file operations. If it is empty, none do."""
         self.payer = workspace.user
         """The user toward whose limits the request's memory counts."""
-        self._channel, self._clock, self._ids = (
-            services.judicator.channel,
-            services.clock,
-            services.ids,
-        )
+        self._channel = services.judicator.channel
+        self._clock = services.clock
+        self._ids = services.ids
         self.generation = generation
-        """Of the sandbox that it is bound to, or 0."""
+        """The generation of the sandbox that this session uses, or 0 if it has none yet."""
         self._was_read_empty = False
 
     def call(self, operation: protocol.Operation, result_type: type[T]) -> T:
         """Perform an operation exactly once, or raise."""
-        call_id, encoded = self._ids.random_string(), msgspec.msgpack.encode(operation)
-        backoff, is_placed = Backoff(self._ids.jitter, 0.02, 0.5), self._is_ready()
-        deadline, failure = self._clock.monotonic() + _OUTAGE_TIMEOUT_SECONDS, None
+        call_id = self._ids.random_string()
+        encoded = msgspec.msgpack.encode(operation)
+        backoff = Backoff(self._ids.jitter, 0.02, 0.5)
+        is_checkpoint = isinstance(operation, protocol.Checkpoint)
+        is_placed = self._is_ready()
+        unsent = None
+        deadline = self._clock.monotonic() + _OUTAGE_TIMEOUT_SECONDS
+        failure = Unavailable()
         while self._clock.monotonic() < deadline:
             try:
                 if not is_placed:
-                    self._place()
+                    self._place(unsent, may_be_paused=is_checkpoint)
+                if not self.generation:
+                    unsent = self.workspace
                 reply = self._relay(call_id, encoded)
-            except (Restarted, StorageFull):
+            except (Interrupted, StorageFull, _Unplaceable):
                 raise
             except Unavailable as error:
                 failure = error
@@ -117,12 +134,12 @@ class Session:
                     return msgspec.msgpack.decode(reply.result, type=result_type)
                 if reply.outcome is Outcome.FAILED:
                     raise _rebuild_error(reply)
-                if reply.outcome is Outcome.PENDING:
+                if reply.outcome is Outcome.PENDING or reply.is_moving:
                     deadline = self._clock.monotonic() + _OUTAGE_TIMEOUT_SECONDS
                 failure = Unavailable(reply.message or "The workspace's executor does not respond.")
             is_placed = False
             self._clock.wait_event(threading.Event(), backoff.next())
-        raise failure or Unavailable()
+        raise failure
 
     def _is_ready(self) -> bool:
         workspace = self.workspace
@@ -131,23 +148,51 @@ class Session:
             bool(workspace.executor) and is_current and not workspace.is_paused(self._clock.now())
         )
 
-    def _place(self) -> None:
+    def _place(self, unsent: Workspace | None = None, *, may_be_paused: bool = False) -> None:
+        """Read the document again, and raise unless the session's next call can go to its executor.
+
+        ``unsent`` is the document from before the session's first call, while that call has no result.
+        """
+        is_paused = self.workspace.is_paused(self._clock.now())
         try:
-            if self.workspace.resumes_on_request and self.workspace.is_paused(self._clock.now()):
+            if is_paused and self.workspace.resumes_on_request and not may_be_paused:
                 self.move_deadline(Deadline(seconds=self.workspace.timeout, only_extends=True))
             self.workspace = self._channel.call(WorkspaceCalls.place_workspace, self.workspace.id)
         except NotFound as error:
             raise WorkspaceGone(error.message) from error
+        except Invalid as error:
+            if self.workspace.sequence:  # it has run before, so the request is not at fault
+                raise _Unplaceable(error.message) from error
+            raise
+        self.check_not_lost()
         workspace = self.workspace
+        if workspace.is_paused(self._clock.now()) and not (may_be_paused and workspace.executor):
+            raise NotDone(f"The workspace {workspace.id} is paused. Resume it first.")
         if self.generation and (workspace.generation != self.generation or not workspace.executor):
-            reason = workspace.restarts[-1].reason if workspace.restarts else "It was paused."
-            raise Restarted(
-                f"The workspace was restarted. {reason} Its processes are gone, and this request may or "
-                "may not have had an effect. Its acknowledged files are intact.",
-                restarts=workspace.restart_count,
-            )
+            # Before a call has any effect, it makes a current checkpoint stale, which raises the sequence.
+            if not (
+                unsent and unsent.is_checkpoint_current and unsent.sequence == workspace.sequence
+            ):
+                raise Interrupted(
+                    "The sandbox that this request used has ended, so its result is unknown. It may or may "
+                    "not have had an effect. The workspace can be used again.",
+                    restarts=workspace.loss_count,
+                )
+            self.generation = 0
         if not workspace.executor:
             raise NoRoom
+
+    def check_not_lost(self) -> None:
+        """Raise WorkspaceLost if the workspace is lost, or has been lost and restored during this session."""
+        workspace = self.workspace
+        if workspace.is_lost or workspace.loss_count > self._loss_count:
+            raise WorkspaceLost(
+                f"The workspace was lost. {workspace.losses[-1].reason} Its processes, and the file changes "
+                "since its last checkpoint, are gone. Create a new one, or continue from that checkpoint: "
+                f"accord workspace restore {workspace.id}",
+                restarts=workspace.loss_count,
+                lost=True,
+            )
 
     def _relay(self, call_id: str, operation: bytes) -> Reply:
         call = _address(self.workspace, call_id, operation)
@@ -164,7 +209,8 @@ class Session:
     # -- the document ------------------------------------------------------------------------
 
     def move_deadline(self, deadline: Deadline) -> None:
-        """Change the timeout, pause or resume."""
+        """Change the timeout, pause or resume. A lost workspace raises WorkspaceLost."""
+        self.check_not_lost()
         arguments = self.workspace.id, deadline
         self.workspace = self._channel.call(WorkspaceCalls.move_workspace_deadline, *arguments)
         self._notify_executor()
@@ -174,24 +220,25 @@ class Session:
         self._notify_executor()
 
     def _notify_executor(self) -> None:
-        """If this does not arrive, the executor notices within its lease interval."""
+        """Tell the executor that the document has changed. Otherwise it notices within ten seconds."""
         if self.workspace.executor:
             refresh = msgspec.msgpack.encode(protocol.Refresh())
             call = _address(self.workspace, self._ids.random_string(), refresh)
             with contextlib.suppress(Unavailable):
                 self._channel.call(RelayCalls.relay_call, call, _RELAY_WAIT_SECONDS)
 
-    def commit(self, *, merges_all: bool = False) -> Usage:
-        """Store the latest file changes, and read the document that has them."""
-        usage = self.call(protocol.Commit(merges_all=merges_all), Usage)
+    def checkpoint(self, *, merges_all: bool = False) -> None:
+        """Store the files, also those of a paused workspace, and read the document that has them."""
+        if self.workspace.executor or merges_all:
+            try:
+                self.call(protocol.Checkpoint(merges_all=merges_all), type(None))
+            except (Interrupted, NotDone):  # the sandbox has ended: it has stored them, or is lost
+                if merges_all:
+                    raise
         self.workspace = self._channel.call(WorkspaceCalls.get_workspace, self.workspace.id)
-        return usage
+        self.check_not_lost()
 
     # -- processes ---------------------------------------------------------------------------
-
-    def find_cwd(self, user: str = "") -> str:
-        """Return the directory in which a user's commands start."""
-        return self.workspace.setup.cwd or find_home(user or self.workspace.setup.user)
 
     def start(
         self,
@@ -203,26 +250,19 @@ class Session:
         **options: Any,
     ) -> ProcessInfo:
         """Start a command. ``options`` are fields of ``Start``."""
-        user = user or self.workspace.setup.user
-        variables = {"HOME": find_home(user), "USER": user, "LOGNAME": user, "SHELL": "/bin/bash"}
-        own = {
-            name: value for name, value in variables.items() if name not in self.workspace.setup.env
-        }
-        start = Start(
-            argv=(*argv,), cwd=self.resolve(cwd or ".", user), env={**own, **env}, **options
-        )
+        start = Start(argv=(*argv,), cwd=self.resolve(cwd or "."), env=env, user=user, **options)
         check_variables(start.env)
         if any("\0" in argument for argument in start.argv):
             raise Invalid("A command must not contain a NUL byte.", field="command")
         return self.call(start, ProcessInfo)
 
-    def resolve(self, path: str, user: str = "") -> str:
-        """Return the absolute form of a path that may be relative, or start with ``~``."""
+    def resolve(self, path: str) -> str:
+        """Return a path that is absolute, or starts with ``~``. Only the sandbox knows its users' homes."""
         if "\0" in path:
             raise Invalid("A path must not contain a NUL byte.", field="path")
-        if path == "~" or path.startswith("~/"):
-            return find_home(user or self.workspace.setup.user) + path[1:]
-        return path if path.startswith("/") else f"{self.find_cwd(user).rstrip('/')}/{path}"
+        if path == "~" or path.startswith(("~/", "/")):
+            return path
+        return posixpath.join(self.workspace.setup.cwd or "~", path)
 
     def control(self, process: str | int, **fields: Any) -> None:
         """Act on a process. ``fields`` are those of ``Control``."""
@@ -292,7 +332,8 @@ class Session:
     def abandon(self, process: ProcessInfo) -> None:
         """Say that nobody reads a process's output any more."""
         with contextlib.suppress(AccordError):  # it has ended, or will time out
-            self.control(process.id, detaches=True, signal=signal.SIGKILL * process.start.is_helper)
+            number = int(signal.SIGKILL) if process.start.is_helper else 0
+            self.control(process.id, detaches=True, signal=number)
 
     def run(self, command: str, max_bytes: int, **options: Any) -> tuple[End, bytes]:
         """Run a shell command. Return its end, and the last bytes of its output."""
@@ -305,8 +346,15 @@ class Session:
 
     def start_helper(self, name: str, *arguments: object, **options: Any) -> ProcessInfo:
         """Start one of ``guest.helpers``. ``options`` are fields of ``Start``."""
-        argv, commits = (name, json.dumps(arguments)), name in _WRITING_HELPERS
-        start = Start(argv=argv, cwd="/", is_helper=True, commits=commits, **options)
+        argv = name, json.dumps(arguments)
+        start = Start(
+            argv=argv,
+            cwd="/",
+            is_helper=True,
+            is_read_only=name in _READING_HELPERS,
+            user=self.file_user,
+            **options,
+        )
         return self.call(start, ProcessInfo)
 
     def stream_helper(self, helper: ProcessInfo) -> Generator[bytes]:
@@ -332,7 +380,7 @@ class Session:
         helper = self.start_helper(name, *arguments, has_stdin=stdin is not None)
         try:
             text = self._communicate(helper, stdin)
-        except Restarted:
+        except Interrupted:
             raise
         except BaseException:
             self.abandon(helper)
@@ -356,7 +404,8 @@ class Session:
 
         If the file cannot be opened, this raises at once. If it shrinks meanwhile, the content is short.
         """
-        chunks, head = self.stream_helper(self.start_helper("read", path)), b""
+        chunks = self.stream_helper(self.start_helper("read", path))
+        head = b""
         while len(head) < _SIZE_DIGITS:
             head += next(chunks, b" " * _SIZE_DIGITS)
 
@@ -391,15 +440,11 @@ def split_lines(chunks: Iterable[bytes], payer: str) -> Generator[bytes]:
 
 
 def check_variables(env: Mapping[str, str]) -> None:
-    """Raises Invalid unless a process can have them."""
+    """Raise Invalid unless a process can have these environment variables."""
     if any(not name or "=" in name or "\0" in name + value for name, value in env.items()):
         raise Invalid(
             "A variable needs a name without '=', and must not contain NUL bytes.", field="env"
         )
-
-
-def find_home(user: str) -> str:
-    return "/root" if user in ("root", "0") else f"/home/{user}"
 
 
 def shell_argv(command: str) -> tuple[str, ...]:

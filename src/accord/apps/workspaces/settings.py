@@ -11,12 +11,22 @@ class WorkspaceSettings(AppSettings, frozen=True, kw_only=True):
     TABLE = "workspaces"
     ROLES = ("executor", "gateway")
     IN_BYTES = ("disk_bytes",)
-    IN_SECONDS = ("idle_seconds",)
+    IN_SECONDS = ("checkpoint_seconds", "idle_seconds")
 
     memory_share: float = 0.5
     """The share of an executor's memory that workspaces may reserve. 0: it runs none."""
+    user_share: float = 0.75
+    """The share of an executor's memory and file descriptors for workspaces that one user may hold, of what
+    other users leave. Set it to 1 on a server with only one user.
+    """
+    single_user: bool = False
+    """Give workspaces only the user root, for an executor that has no range of uids. Changing a file's
+    owner then has no effect, and requests for other users are refused.
+    """
     disk_bytes: int = 10 << 30
     """The maximum size of the files that one workspace adds to its image, in bytes."""
+    checkpoint_seconds: float = 60.0
+    """After this long without requests or processes, a workspace's files are stored."""
     idle_seconds: float = 600.0
     """After this long without requests, a workspace that is paused or has no processes frees its memory."""
     domain: str = ""

@@ -1,4 +1,4 @@
-// Served beside Judicator, on the same port and without multiplexing. accord.thrift describes the protocol.
+// Served beside Judicator, on the same port. accord.thrift describes the protocol.
 // Each binary is a MessagePack document. interface.py has its type, and describes the calls.
 
 include "../../rpc/accord.thrift"
@@ -14,6 +14,7 @@ service Workspaces {
   void set_network_rules(1: string workspace_id, 2: binary rules) throws (1: accord.Fault fault)
   void delete_workspace(1: string workspace_id) throws (1: accord.Fault fault)
   binary place_workspace(1: string workspace_id) throws (1: accord.Fault fault)
+  binary restore_workspace(1: string workspace_id, 2: i64 loss_count) throws (1: accord.Fault fault)
   void put_snapshot(1: binary snapshot) throws (1: accord.Fault fault)
   binary list_snapshots(1: string user, 2: string name) throws (1: accord.Fault fault)
   binary get_snapshot(1: string user, 2: string name, 3: string snapshot_id) throws (1: accord.Fault fault)

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import _ctypes
 import encodings.cp437  # noqa: F401 - for zip files; see _forbid_imports
+import errno
 import os
 import stat
 import sys
@@ -52,6 +53,7 @@ _PR_SET_SECCOMP = 22
 _SECCOMP_MODE_FILTER = 2
 _PR_CAPBSET_DROP = 24
 _BPF_INSTRUCTION_BYTES = 8
+_MAX_CAPABILITIES = 64
 _CAPSET_HEADER = (0x2008_0522).to_bytes(4, "little") + bytes(4)
 
 
@@ -121,23 +123,23 @@ def _enter_image(
     account_files = [path for path in _ACCOUNT_FILES if not _is_inside(path + b"/", kept_paths)]
     targets = _choose_targets({*kept_paths, *account_files}, lower_dirs)
     mounts = [
-        path for path in targets if path in kept_paths and add_to_scaffold(path, targets[path])
+        path for path in targets if path in kept_paths and _add_to_scaffold(path, targets[path])
     ]
     for path in account_files:
         _add_accounts(path, targets[path], lower_dirs)
     overlay_dir = scratch_dir + b"/.overlay"
-    overlay_fds = mount_overlay([SCAFFOLD_DIR, *lower_dirs], overlay_dir)
+    overlay_fds = _mount_overlay([SCAFFOLD_DIR, *lower_dirs], overlay_dir)
     for path in mounts:
         call_libc("mount", path, NEW_ROOT + targets[path], None, MS_RECURSIVE_BIND, None)
     # Changing the upper directory behind the overlay's back is undefined.
     call_libc("mount", b"tmpfs", NEW_ROOT + overlay_dir, b"tmpfs", _MS_RDONLY, b"mode=555")
-    pivot_to_new_root()
+    pivot_root(NEW_ROOT)
     return overlay_fds
 
 
-def pivot_to_new_root() -> None:
-    """Make ``NEW_ROOT`` the root, and detach the old one."""
-    os.chdir(NEW_ROOT)
+def pivot_root(directory: bytes) -> None:
+    """Make a mount the root, and detach the old one."""
+    os.chdir(directory)
     call_libc("syscall", SYSCALL_NUMBERS["pivot_root"], b".", b".")
     call_libc("umount2", b".", MNT_DETACH)
     os.chdir(b"/")
@@ -207,7 +209,7 @@ def _look_up(name: bytes, directories: Sequence[bytes]) -> list[bytes]:
     return found
 
 
-def add_to_scaffold(path: bytes, target: bytes) -> bool:
+def _add_to_scaffold(path: bytes, target: bytes) -> bool:
     """Copy a link, or create a mount point and return True. Either replaces what the image has there."""
     copy = SCAFFOLD_DIR + target
     os.makedirs(os.path.dirname(copy), exist_ok=True)
@@ -238,7 +240,7 @@ def _add_accounts(path: bytes, target: bytes, lower_dirs: Sequence[bytes]) -> No
         file.write(b"\n".join(lines) + b"\n")
 
 
-def mount_overlay(lower_dirs: Sequence[bytes], overlay_dir: bytes) -> list[int]:
+def _mount_overlay(lower_dirs: Sequence[bytes], overlay_dir: bytes) -> list[int]:
     """Mount an overlay on ``NEW_ROOT``, the top layer first. Return its upper and its work directory."""
     upper = overlay_dir + b"/upper"
     work = overlay_dir + b"/work"
@@ -260,10 +262,20 @@ def mount_overlay(lower_dirs: Sequence[bytes], overlay_dir: bytes) -> list[int]:
 
 def drop_capabilities(kept: Sequence[int] = ()) -> None:
     """Give up all capabilities permanently, except for these numbers, which are below 32."""
-    with open("/proc/sys/kernel/cap_last_cap", "rb") as file:
-        for capability in range(int(file.read()) + 1):
-            if capability not in kept:
-                call_libc("prctl", _PR_CAPBSET_DROP, capability, 0, 0, 0)
+    for capability in range(_MAX_CAPABILITIES):
+        if capability in kept:
+            continue
+        try:
+            call_libc("prctl", _PR_CAPBSET_DROP, capability, 0, 0, 0)
+        except OSError as error:
+            if error.errno != errno.EINVAL:
+                raise
+            break  # this kernel has no more capabilities
+    set_capabilities(kept)
+
+
+def set_capabilities(kept: Sequence[int]) -> None:
+    """Make these numbers, which are below 32, the only effective and permitted capabilities."""
     mask = sum(1 << capability for capability in kept).to_bytes(4, "little")
     call_libc("capset", _CAPSET_HEADER, 2 * mask + bytes(16))  # this also empties the ambient set
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import http.server
 import os
 import threading
@@ -16,11 +17,14 @@ from accord.client.workspaces import WorkspaceClient
 from tests.support.browser import open_page
 from tests.support.command_line import accord
 from tests.support.images import MARKER, MARKER_PATH, build_image, entry
+from tests.support.other_user import public_directory
+from tests.support.requirements import require
 from tests.support.running_server import RunningServer
+from tests.support.unprivileged import UID, find_python, install_server
 from tests.support.waiting import poll_until
 
 LIST_TREE = (
-    "find /data /home -exec stat -c '%N %F %a %h' {} + | sort; "
+    "find /data -exec stat -c '%N %F %a %h %u' {} + | sort; "
     "find /data -type f -exec md5sum {} + | sort; stat -c %Y /data/old"
 )
 MOVE_FOREVER = """
@@ -55,6 +59,7 @@ def mirror_port() -> Iterator[int]:
 @pytest.fixture(scope="module")
 def server(tmp_path_factory: pytest.TempPathFactory, mirror_port: int) -> Iterator[RunningServer]:
     """Its own, because a test kills the executor."""
+    require("uid range")
     running = RunningServer(
         tmp_path_factory.mktemp("workspaces") / "data",
         ACCORD_WORKSPACES_DISK_BYTES=str(20 << 20),
@@ -98,35 +103,56 @@ def create(client: Client) -> Iterator[Any]:
         api.call("DELETE", "workspaces", item["id"])
 
 
-def test_acknowledged_files_survive_the_executor_and_the_running_command_fails(server, create):
-    workspace = create()
-    workspace.run("echo acknowledged > log")
-    process = workspace.api.start(workspace.id, "echo running >> log; echo started; sleep 600")
-    poll_until(lambda: workspace.call("GET", "processes", process)["chunks"])
+def test_after_the_loss_of_its_executor_a_workspace_continues_exactly_or_fails(
+    server, create, browser
+):
+    saved = create()
+    unsaved = create()
+    for workspace in (saved, unsaved):
+        workspace.run("echo stored > log")
+        workspace.call("POST", "snapshots", name="checkpoint")
+    process = unsaved.api.start(unsaved.id, "echo later >> log; sleep 600")
     server.kill("executor")
-    with pytest.raises(Unavailable, match="restarted") as raised:
-        workspace.wait(process)
-    assert raised.value.document["restarts"] == 1
-    assert workspace.run("cat log; echo $ACCORD_RESTARTS") == "acknowledged\n1\n"
-    assert [restart["reason"] for restart in workspace.call("GET")["restarts"]] == [
-        "Its executor was lost."
-    ]
+    assert saved.run("cat log") == "stored\n"
+    with pytest.raises(Unavailable, match="Its executor was lost"):
+        unsaved.wait(process)
+    for action, fields in {
+        "processes": {"command": "true"},
+        "pause": {},
+        "resume": {},
+        "fork": {},
+        "snapshots": {"name": "a"},
+    }.items():
+        with pytest.raises(Unavailable, match="workspace restore") as raised:
+            unsaved.call("POST", action, **fields)
+        assert raised.value.document["lost"]
+    for page in open_page(browser, server):
+        page.goto(f"/workspaces/{unsaved.id}")
+        page.get_by_role("button", name="Restore the checkpoint").click()
+        expect(page.get_by_role("button", name="Restore the checkpoint")).to_be_hidden()
+    assert unsaved.run("cat log") == "stored\n"
     server.restore()
 
 
-def test_every_kind_of_change_to_an_image_survives_pauses_forks_and_merges(
-    server, create, tmp_path
-):
+def test_every_kind_of_change_to_an_image_survives_pauses_and_forks(server, create, tmp_path):
     names = ("gone", "replaced/inner", "emptied/inner", "moved/inner", "edited", "old")
-    image = build_image(tmp_path, [entry(f"data/{name}", name) for name in names])
+    image = build_image(
+        tmp_path,
+        [entry(f"data/{name}", name) for name in names]
+        + [entry("data/owned/", uid=5, gid=6, mode=0o2770)],
+        [entry("data/owned/tool", uid=7, mode=0o4711)],
+    )
     assert accord(server, "env", "create", "box", "--image", image).returncode == 0
     workspace = create(template="box")
     assert workspace.run(f"cat {MARKER_PATH}; id -u") == f"{MARKER}0\n"
+    assert (
+        workspace.run("stat -c '%u %g %a' /data/owned /data/owned/tool") == "5 6 2770\n7 0 4711\n"
+    )
     changes = (
         "rm gone; rm -r replaced emptied; echo file > replaced; mkdir emptied; mv moved elsewhere",
         "echo more >> edited; ln edited twin; ln -s /nowhere link; mkfifo pipe; touch -t 200101010000 old",
         "mkdir -p locked/deep; echo x > locked/deep/.wh.real; chmod 0 locked/deep/.wh.real; chmod 500 locked",
-        "head -c 20000 /dev/urandom > too-large-for-the-document",
+        "chown -R 9 owned",
         "rm replaced; mkdir replaced; echo y > 'replaced/a\nb'; echo z >> twin; rm -r elsewhere",
     )
     for change in changes:
@@ -135,8 +161,6 @@ def test_every_kind_of_change_to_an_image_survives_pauses_forks_and_merges(
         assert workspace.call("POST", "pause")["state"] == "paused"
         workspace.call("POST", "resume")
         assert workspace.run(LIST_TREE) == tree
-    for number in range(34):  # more than a workspace keeps as separate layers
-        workspace.run(f"cd /data; rm -f file-{number - 2}; echo {number} > file-{number}")
     tree = workspace.run(LIST_TREE)
     fork = Workspace(workspace.api, workspace.call("POST", "fork")["id"])
     workspace.call("POST", "snapshots", name="changed")
@@ -145,17 +169,7 @@ def test_every_kind_of_change_to_an_image_survives_pauses_forks_and_merges(
     assert workspace.call("GET")["restart_count"] == 0
 
 
-def test_hard_links_exact_times_and_the_removal_of_a_deep_tree_survive_a_pause(create):
-    workspace = create()
-    workspace.run("mkdir -p d e $(printf 'a/%.0s' $(seq 1100)); echo x > d/f; ln d/f twin; : > e/f")
-    workspace.run("mv d moved; echo more >> e/f; rm -r a")
-    describe = "ls; stat -c '%n %h %y' twin moved/f e e/f"
-    before = workspace.run(describe)
-    workspace.call("POST", "pause")
-    workspace.call("POST", "resume")
-    assert workspace.run(describe) == before
-
-
+@pytest.mark.requires("root")  # for a freezer
 @pytest.mark.parametrize("seconds", [0, 0.002], ids=["busy", "mostly asleep"])
 def test_a_fork_has_all_files_while_a_process_moves_them(create, seconds):
     workspace = create()
@@ -167,26 +181,8 @@ def test_a_fork_has_all_files_while_a_process_moves_them(create, seconds):
         assert fork.run("find -name moved | wc -l") == "1\n"
 
 
-def test_commits_disturb_neither_job_control_nor_stopped_processes(create):
-    workspace = create()
-    # A process that waits for a child of vfork cannot be stopped.
-    spawn = "os.posix_spawn('/bin/true', ['true'], {}, file_actions=[(os.POSIX_SPAWN_OPEN, 0, 'pipe', 0, 0)])"
-    script = f"""
-        set -m; mkfifo pipe; python3 -c "import os; {spawn}" &
-        sleep 600 & kill -STOP $!; stopped=$!
-        sh -c 'until [ -e done ]; do : > busy; done'
-        echo $? $(grep State /proc/$stopped/status)
-    """
-    process = workspace.api.start(workspace.id, f"{{ {script} }} 2> /dev/null")
-    workspace.run("until [ -e busy ] && grep -q 'State:.D' /proc/*/status; do :; done 2> /dev/null")
-    for number in range(5):
-        workspace.run(f"echo {number} > file")
-    workspace.run("touch done")
-    assert workspace.wait(process)[0] == "0 State: T (stopped)\n"
-
-
 @pytest.mark.parametrize("work", [":", ": > changing"], ids=["computes", "changes files"])
-def test_commits_do_not_cut_a_blocked_write_short_while_another_process(create, work):
+def test_commands_do_not_cut_a_blocked_write_short_while_another_process(create, work):
     workspace = create()
     writer = "(echo $BASHPID > pid; exec python3 -c 'import os; os.write(1, bytes(1_000_000))')"
     reader = "(head -c1; : > /dev/shm/started; read < /dev/shm/go; cat)"
@@ -218,19 +214,10 @@ os.mkfifo('/dev/shm/go'); threading.Thread(target=write).start(); end(0)
 """
     workspace.api.start(workspace.id, f'python3 -c "{script}"')
     workspace.run("until [ -e /dev/shm/go ]; do :; done")
+    workspace.call("POST", "snapshots", name="earlier")
     workspace.run("echo > /dev/shm/go; until [ -e /dev/shm/done ]; do :; done")
     fork = Workspace(workspace.api, workspace.call("POST", "fork")["id"])
     assert fork.run("cat [fg]") == "new"
-
-
-def test_a_process_cannot_make_its_agent_the_first_to_be_killed_for_memory(create):
-    for directory in ("/proc/1", "/proc/1/task/1"):
-        assert "Read-only" in create().run(f"! echo 1000 > {directory}/oom_score_adj")
-
-
-def test_the_calls_of_package_managers_and_su_seem_to_succeed(create):
-    calls = "os.chown('.', 5, 5); os.setpriority(0, 0, 5); os.setuid(5); print(os.getuid())"
-    assert create().run(f'python3 -c "import os; {calls}"') == "0\n"
 
 
 def test_a_command_that_cannot_exist_is_refused_instead_of_given_an_exit_code(create):
@@ -246,10 +233,13 @@ def test_limits_bound_a_workspace(create):
     _, end = workspace.wait(workspace.api.start(workspace.id, "sleep 600", timeout=0.1))
     assert end["timed_out"]
     hog = "python3 -c 'import time; data = b\"x\" * (200 << 20); time.sleep(600)'"
-    assert workspace.wait(workspace.api.start(workspace.id, hog))[1]["signal"] == 9
+    _, end = workspace.wait(workspace.api.start(workspace.id, hog))
+    assert (end["signal"], end["out_of_memory"]) == (9, True)
     workspace.run("echo kept > small")
+    workspace.call("POST", "snapshots", name="small")
     with pytest.raises(Unavailable, match="exceeded the limit of 20"):
-        workspace.run("for n in 1 2 3; do head -c 10M /dev/zero > $n; done")
+        workspace.run("for n in 1 2 3; do head -c 10M /dev/zero > $n; done; sleep 600")
+    workspace.call("POST", "restore")
     assert workspace.run("ls") == "small\n"
     workspace.call("POST", "resume", timeout=0)
     with pytest.raises(NotFound):
@@ -288,3 +278,57 @@ def test_the_commands_and_pages(server, browser):
         page.get_by_text("Delete…").click()
         page.get_by_role("button", name="Delete with its files").click()
         expect(page.get_by_text("There are no workspaces")).to_be_visible()
+
+
+@pytest.mark.requires("root", "newuidmap")
+def test_the_executor_of_an_ordinary_user_has_real_users(tmp_path):
+    check_ordinary_user("range", tmp_path)
+
+
+def check_ordinary_user(mode, tmp_path):
+    """Use a server without root or cgroups. The mode is "range", "single user" or "neither"."""
+    with public_directory() as directory, contextlib.ExitStack() as stack:
+        os.chown(directory, UID, UID)
+        (directory / "subids").write_text(f"{UID}:3000000:65536\n" if mode == "range" else "")
+        server = RunningServer(
+            directory / "data",
+            HOME=str(directory),
+            ACCORD_WORKSPACES_SINGLE_USER=str(mode == "single user").lower(),
+            ACCORD_WORKSPACES_IDLE_SECONDS="1",
+            **install_server(directory),
+        )
+        script = (
+            f'for f in /etc/sub[ug]id; do mount --bind {directory}/subids $f; done; cd /; exec "$@"'
+        )
+        server.python = [
+            *("unshare", "-m", "sh", "-c", script, "-"),
+            *("setpriv", f"--reuid={UID}", f"--regid={UID}", "--clear-groups"),
+            find_python(),
+        ]
+        server.start()
+        stack.callback(server.stop)
+        api = WorkspaceClient(stack.enter_context(Client(server.url)))
+        if mode == "neither":
+            with pytest.raises(AccordClientError, match=r"/etc/subuid.*workspaces.single_user"):
+                api.call("POST", "workspaces")
+            return
+        image = build_image(
+            tmp_path, [entry("secret/", uid=5, mode=0o700), entry("secret/key", uid=5)]
+        )
+        assert accord(server, "env", "create", "box", "--image", image).returncode == 0
+        workspace = Workspace(
+            api, api.call("POST", "workspaces", template="box", memory=32 << 20)["id"]
+        )
+        workspace.run("touch /own; chown 7 /own")
+        assert workspace.wait(api.start(workspace.id, "dd if=/dev/zero of=/dev/null bs=99M"))[1][
+            "out_of_memory"
+        ]
+        poll_until(lambda: workspace.call("GET")["state"] == "idle")
+        poll_until(lambda: not any((server.data / "executor/workspaces/sandboxes").iterdir()))
+        assert workspace.call("GET")["single_user"] == (mode == "single user")
+        if mode == "range":
+            assert workspace.run("stat -c %u /secret/key /own") == "5\n7\n"
+            assert "denied" in workspace.wait(api.start(workspace.id, "ls /secret", user="7"))[0]
+        else:
+            with pytest.raises(AccordClientError, match="only the user root"):
+                api.start(workspace.id, "true", user="7")

@@ -22,7 +22,7 @@ from e2b_code_interpreter import Sandbox
 from accord.client import Client
 from tests.support.command_line import accord
 from tests.support.images import MARKER, MARKER_PATH, build_image, entry, push_image, run_registry
-from tests.support.requirements import NODE_MODULES
+from tests.support.requirements import NODE_MODULES, require
 from tests.support.running_server import RunningServer
 from tests.support.waiting import poll_until
 
@@ -80,6 +80,7 @@ def registry(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
 
 @pytest.fixture(scope="module")
 def server(tmp_path_factory: pytest.TempPathFactory, registry: str) -> Iterator[RunningServer]:
+    require("uid range")
     running = RunningServer(
         tmp_path_factory.mktemp("e2b"),
         ["--compat", "--tls", "--gateway-tokens"],
@@ -133,6 +134,21 @@ def test_commands_files_terminals_and_code_work():
         assert [info.metadata for info in Sandbox.list().next_items()] == [{"job": "a b"}]
 
 
+def test_a_named_user_has_only_its_own_permissions():
+    with Sandbox.create() as box:
+        box.files.write("/root/key", "answer", user="root")
+        box.files.write("/srv/own", "")
+        assert [box.files.get_info(path).owner for path in ("/root/key", "/srv/own")] == [
+            "root",
+            "user",
+        ]
+        with pytest.raises(e2b.SandboxException, match="Permission denied"):
+            box.files.read("/root/key", user="user")
+        with pytest.raises(e2b.CommandExitException, match="Permission denied"):
+            box.commands.run("cat /root/key")
+
+
+@pytest.mark.requires("root")  # for a freezer
 def test_memory_is_kept_or_the_request_is_refused():
     with Sandbox.create() as box:
         box.run_code("x = 42")
@@ -302,6 +318,23 @@ def test_hidden_test_cases_never_run_beside_a_process_of_their_user(server, toke
         box.commands.run("echo kept > file; sleep 600 >/dev/null 2>&1 &")
         assert (
             student.wait(student.submit_to("secret", "echo 1", language="bash").id).verdict == "ok"
+        )
+        for call in (
+            lambda: box.commands.run("true"),
+            lambda: box.files.exists("file"),
+            lambda: box.files.read("file"),
+            lambda: box.run_code("1"),
+            box.connect,
+            box.get_info,
+        ):
+            with pytest.raises(
+                e2b.SandboxException, match="Hidden test cases had to run"
+            ) as raised:
+                call()
+            assert raised.type is e2b.SandboxException, "a subclass would blame the command"
+        assert not box.is_running()
+        assert (
+            accord(server, "workspace", "restore", box.sandbox_id, "--token", token).returncode == 0
         )
         assert box.commands.run("cat file; pgrep -c sleep || true").stdout == "kept\n0\n"
         assert box.get_info().metadata == {"accord.restarts": "1"}

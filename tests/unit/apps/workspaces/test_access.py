@@ -16,6 +16,7 @@ from accord.core.model.errors import Invalid
 from accord.core.model.ids import UserName
 from accord.core.model.user import Role, hash_token
 from accord.gateway.buffers import OverBudget
+from tests.support.judicator_harness import FakeExecutor
 from tests.support.site import open_site
 
 ANN = UserName("ann")
@@ -27,9 +28,10 @@ MIB = 1 << 20
 def site(tmp_path):
     with open_site(tmp_path, compat_apis=("e2b",), tokens=True) as opened:
         workspace = Workspace(
-            id=BOX, user=ANN, secret="", template="base", setup=Setup(), executor="e"
+            id=BOX, user=ANN, secret="", template="base", setup=Setup(), executor="e", session="s"
         )
         opened.judicator.channel.call(WorkspaceCalls.create_workspace, workspace)
+        FakeExecutor(opened.judicator, "e", "s").hello()
         yield opened
 
 

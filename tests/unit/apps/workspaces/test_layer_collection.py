@@ -7,7 +7,7 @@ from accord.apps.workspaces.model import Setup, Snapshot, Workspace
 from accord.apps.workspaces.protocol import Update, Updates
 from accord.core.model.errors import StorageFull
 from accord.core.model.ids import UserName
-from accord.core.model.result import Content, inline_content
+from accord.core.model.result import Content
 from tests.support.judicator_harness import JudicatorHarness
 
 ANN = UserName("ann")
@@ -20,7 +20,9 @@ def put_layer(world, data):
 
 def create_workspace(world):
     setup = Setup(layers=(put_layer(world, b"first"),))
-    workspace = Workspace(id="w", user=ANN, secret="", template="", setup=setup, executor="e")
+    workspace = Workspace(
+        id="w", user=ANN, secret="", template="", setup=setup, executor="e", session="s"
+    )
     world.judicator.channel.call(WorkspaceCalls.create_workspace, workspace)
     return setup
 
@@ -54,16 +56,19 @@ def test_a_snapshot_keeps_its_layers_until_it_is_deleted(tmp_path):
 def test_old_layers_outlast_their_merge_so_that_a_running_backup_finds_them(tmp_path):
     create_workspace(world := JudicatorHarness(tmp_path, blob_grace=100.0))
     world.clock.advance(200)
+    world.machine("e", "s")
     layers = (put_layer(world, b"merged"),)
-    update = Update(workspace="w", generation=0, commit_count=1, layers=layers)
+    update = Update(workspace="w", generation=0, sequence=1, layers=layers)
     world.judicator.channel.call(WorkspaceCalls.update_workspaces, "e", Updates((update,)))
     assert count_lasting_blobs(world) == 2
 
 
-def test_an_inline_layer_counts_toward_the_quota(tmp_path):
+def test_a_checkpoint_counts_toward_the_quota(tmp_path):
     create_workspace(world := JudicatorHarness(tmp_path, user_storage=20_000))
+    world.machine("e", "s")
     world.work()
-    layers = (inline_content(bytes(20_000)),)
-    update = Update(workspace="w", generation=0, commit_count=1, layers=layers)
+    digest, size = world.blobs.put([bytes(20_000)], UserName(""))
+    layers = (Content(digest=digest, size=size),)
+    update = Update(workspace="w", generation=0, sequence=1, layers=layers)
     with pytest.raises(StorageFull):
         world.judicator.channel.call(WorkspaceCalls.update_workspaces, "e", Updates((update,)))

@@ -10,7 +10,7 @@ import pytest
 from accord.apps.workspaces.executor.judicators import Judicators
 from accord.clock import call_in_thread
 from accord.config import JudicatorSettings
-from accord.core.model.errors import Unavailable
+from accord.core.model.errors import SandboxError, Unavailable
 from accord.judicator.state.storage_quota import StorageQuota, UploadSpool
 from tests.support.clock import FakeClock, FakeIds
 from tests.support.memory.blobs import MemoryBlobs
@@ -58,5 +58,5 @@ def test_an_upload_outlasts_any_outage_and_leaves_no_attempt_behind(tmp_path):
 def test_an_upload_stops_waiting_when_its_workspace_ends(tmp_path):
     upload = WaitingUpload(tmp_path)
     upload.cancel.set()
-    with pytest.raises(Unavailable):
+    with pytest.raises(SandboxError):
         upload.retry()

@@ -1,97 +1,159 @@
-"""When a workspace loses its executor."""
+"""Where a workspace runs, and what the loss of its executor means."""
 
+from types import SimpleNamespace
+from typing import Any
+
+import msgspec
 import pytest
 
-from accord.apps.workspaces.interface import WorkspaceCalls
-from accord.apps.workspaces.judicator.handler import ABSENCE_SECONDS, WorkspaceHandler
-from accord.apps.workspaces.judicator.relay import Relay
-from accord.apps.workspaces.model import Setup, Workspace
-from accord.apps.workspaces.protocol import Host
-from accord.core.model.errors import Invalid, Unavailable
-from accord.core.model.ids import UserName
-from accord.core.scheduling.executor import ExecutorState
-from accord.judicator.extension import JudicatorExtension
-from accord.ports.calls import HandlerChannel
-from tests.support.judicator_harness import JudicatorHarness
-
-
-class Cluster:
-    """A workspace whose executor has lost the lease of its tasks, and can poll a second judicator."""
-
-    def __init__(self, directory):
-        world = JudicatorHarness(directory)
-        self.clock, self.is_registry_down = world.clock, False
-        self._peer = Relay(self.clock, dict, lambda _: None)
-        self.peers = {"peer": HandlerChannel([self._peer])}
-        world.new_judicator([self._extend])
-        world.machine("e", "s")
-        world.pass_time(20)
-        assert world.executor("e").state is ExecutorState.LOST
-        self._handler.create_workspace(
-            Workspace(
-                id="w",
-                user=UserName("ann"),
-                secret="",
-                template="",
-                setup=Setup(),
-                generation=1,
-                executor="e",
-                session="s",
-            )
-        )
-
-    def _extend(self, kernel):
-        relay = Relay(self.clock, self._list_peers, lambda _: None)
-        self._handler = WorkspaceHandler(kernel.context, relay)
-        return JudicatorExtension()
-
-    def _list_peers(self):
-        if self.is_registry_down:
-            raise Unavailable
-        return self.peers
-
-    def poll(self, session):
-        host = Host(
-            name="e", session=session, architecture="", cores=1, max_memory=1, free_memory=1
-        )
-        self._peer.poll_calls("e", host, 0.0)
-
-    def count_restarts(self, after_seconds=0.0):
-        self.clock.advance(after_seconds)
-        return self._handler.place_workspace("w").restart_count
+from accord.apps.workspaces.interface import RelayCalls, WorkspaceCalls
+from accord.apps.workspaces.protocol import Outcome, Reply, Start
+from accord.apps.workspaces.session import Interrupted, Session, WorkspaceLost
+from accord.core.model.errors import Invalid, NotFound, Unavailable
+from accord.core.model.user import LOCAL_USER
+from accord.core.scheduling.executor import Isolation
+from tests.support.clock import FakeIds
+from tests.support.workspaces import WorkspaceWorld
 
 
 @pytest.fixture
-def cluster(tmp_path):
-    return Cluster(tmp_path)
+def world(tmp_path):
+    placed = WorkspaceWorld(tmp_path)
+    placed.add_host()
+    assert placed.place().executor == "e"
+    return placed
 
 
-def test_an_executor_without_a_lease_keeps_its_workspaces_only_while_it_polls(cluster):
-    cluster.poll("s")
-    assert cluster.count_restarts() == 0
-    assert cluster.count_restarts(after_seconds=5) == 1
+def test_a_workspace_with_a_current_checkpoint_continues_elsewhere(world):
+    world.pass_time(20)
+    world.add_host("other")
+    assert (world.place().executor, world.read().loss_count) == ("other", 0)
 
 
-def test_an_executor_that_may_poll_a_failing_judicator_gets_time_to_move(cluster):
-    cluster.peers["peer"] = HandlerChannel([])
-    assert [cluster.count_restarts(ABSENCE_SECONDS / 2) for _ in range(3)] == [0, 0, 1]
+def test_any_other_is_lost_until_it_is_restored(world):
+    world.update(sequence=1)
+    world.add_host(session="next")
+    assert world.read().is_lost
+    assert not world.place().executor
+    assert world.restore(loss_count=0).is_lost, "a late request must not hide a newer loss"
+    assert not world.restore().is_lost
+    assert world.place().generation == 2
 
 
-def test_a_successor_is_noticed_at_once_even_while_the_registry_is_down(cluster):
-    cluster.poll("s")
-    assert cluster.count_restarts() == 0
-    cluster.is_registry_down = True
-    cluster.poll("next")
-    assert cluster.count_restarts(after_seconds=1) == 1
+def test_an_executor_without_a_lease_keeps_its_workspaces_only_while_it_polls(world):
+    world.update(sequence=1)
+    world.pass_time(20)
+    world.offer()
+    assert not world.read().is_lost
+    world.clock.advance(5)
+    assert world.read().is_lost
 
 
-def test_a_new_workspace_is_refused_if_no_known_executor_runs_images(tmp_path):
-    world = JudicatorHarness(tmp_path)
-    call = world.judicator.channel.call
-    workspace = Workspace(id="w", user=UserName("ann"), secret="", template="", setup=Setup())
-    call(WorkspaceCalls.create_workspace, workspace)
-    world.machine()
-    with pytest.raises(Invalid, match="No executor can run workspaces"):
-        call(WorkspaceCalls.place_workspace, "w")
-    world.machine("starting", image_architecture="amd64")
-    assert not call(WorkspaceCalls.place_workspace, "w").executor
+def test_an_earlier_sandbox_can_neither_start_nor_store_anything(world):
+    world.update(is_release=True)
+    world.place()
+    assert world.update(generation=2, sequence=1)
+    assert not world.update(generation=1, sequence=9, is_checkpoint_current=True)
+    assert not world.read().is_checkpoint_current
+    with pytest.raises(NotFound):
+        world.judicator.channel.call(WorkspaceCalls.open_workspace, "e", "w", 1)
+
+
+def test_a_late_checkpoint_does_not_hide_a_later_command(world):
+    world.update(sequence=3)
+    world.update(sequence=2, is_checkpoint_current=True)
+    assert not world.read().is_checkpoint_current
+
+
+def test_a_quarantined_executor_loses_its_workspaces_and_gets_no_others(world):
+    world.update(sequence=1)
+    world.judicator.quarantine_executor("e")
+    assert world.read().losses[0].reason == "Its executor is quarantined."
+    assert not world.update()
+    world.restore()
+    with pytest.raises(Invalid, match="quarantined"):
+        world.place()
+
+
+def test_the_minimum_isolation_applies(tmp_path):
+    world = WorkspaceWorld(tmp_path, min_isolation="bwrap+cgv1")
+    world.machine("e", "s", isolation=Isolation(level="bwrap+poll"))
+    world.offer()
+    with pytest.raises(Invalid, match="lacks isolation"):
+        world.place()
+
+
+def test_a_workspace_with_users_never_moves_to_an_executor_without_them(world):
+    world.add_host(session="next", is_single_user=True)
+    with pytest.raises(Invalid, match="single_user"):
+        world.place()
+
+
+@pytest.mark.parametrize(
+    ("offer", "reason"),
+    [({"refusal": "It has its reasons."}, "its reasons"), ({"user_share": 0.25}, "at most 256")],
+)
+def test_a_workspace_that_no_executor_would_take_is_refused_at_once(tmp_path, offer, reason):
+    world = WorkspaceWorld(tmp_path)
+    world.add_host(**offer)
+    with pytest.raises(Invalid, match=reason):
+        world.place()
+    world.machine("starting")
+    assert not world.place().executor
+
+
+@pytest.mark.parametrize(("holder", "executor"), [(LOCAL_USER, ""), ("bob", "e")])
+def test_only_the_user_who_holds_the_memory_has_to_wait(tmp_path, holder, executor):
+    world = WorkspaceWorld(tmp_path)
+    world.add_host(max_memory=4 << 30, user_share=0.75, memory_by_user={holder: 3 << 30})
+    assert world.place().executor == executor
+
+
+def send_through_a_loss(world, meanwhile, failure):
+    """Start a command whose first attempt gets no reply. Return the generation that has answered."""
+    channel = world.judicator.channel
+
+    def call(method, *arguments):
+        if method is not RelayCalls.relay_call:
+            return channel.call(method, *arguments)
+        if (generation := arguments[0].generation) > 1:
+            return Reply(id="", outcome=Outcome.DONE, result=msgspec.msgpack.encode(generation))
+        meanwhile()
+        world.add_host(session="next")
+        if failure == "connection":
+            raise Unavailable(done="unknown")
+        return Reply(id="", outcome=Outcome.PENDING)
+
+    clock = SimpleNamespace(
+        now=world.clock.now,
+        monotonic=world.clock.monotonic,
+        wait_event=lambda _, seconds: world.clock.advance(seconds),
+    )
+    services: Any = SimpleNamespace(
+        judicator=SimpleNamespace(channel=SimpleNamespace(call=call)), clock=clock, ids=FakeIds()
+    )
+    return Session(services, world.read()).call(Start(argv=("true",), cwd="/"), int)
+
+
+@pytest.mark.parametrize("failure", ["connection", "timeout"])
+class TestACallWithoutAReply:
+    def test_moves_on_if_it_cannot_have_started(self, world, failure):
+        assert send_through_a_loss(world, lambda: None, failure) == 2
+
+    def test_is_not_repeated_if_it_may_be_in_the_checkpoint(self, world, failure):
+        with pytest.raises(Interrupted, match="result is unknown"):
+            send_through_a_loss(
+                world, lambda: world.update(sequence=2, is_checkpoint_current=True), failure
+            )
+
+    def test_reports_the_loss(self, world, failure):
+        with pytest.raises(WorkspaceLost):
+            send_through_a_loss(world, lambda: world.update(sequence=1), failure)
+
+    def test_reports_a_loss_that_another_client_has_restored(self, world, failure):
+        def lose_and_restore():
+            world.update(sequence=1, is_release=True)
+            world.restore()
+
+        with pytest.raises(WorkspaceLost):
+            send_through_a_loss(world, lose_and_restore, failure)

@@ -9,7 +9,7 @@ from accord.core.model.errors import Unavailable
 from accord.ports.calls import HandlerChannel
 from tests.support.clock import FakeClock
 
-HOST = Host(name="e", session="s", architecture="", cores=1, max_memory=1, free_memory=1)
+HOST = Host(name="e", session="s", max_memory=1)
 CALL = Call(id="c", executor="e", session="s", workspace="w", generation=1, operation=b"")
 
 
@@ -43,9 +43,9 @@ def test_a_judicator_keeps_its_executors_if_one_answer_is_missing():
     assert relay.has_session("e", "s")
     peer.is_failing = True
     clock.advance(1.0)
-    assert (relay.has_session("e", "s"), relay.has_silent_peer) == (True, False)
+    assert relay.has_session("e", "s")
     clock.advance(2.0)
-    assert (relay.has_session("e", "s"), relay.has_silent_peer) == (False, True)
+    assert not relay.has_session("e", "s")
 
 
 def test_a_call_does_not_follow_an_old_route():

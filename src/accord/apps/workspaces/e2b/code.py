@@ -21,7 +21,8 @@ from accord.gateway.http.slow_clients import IS_DISCONNECTED_KEY
 from accord.sandbox.launch.code_bundle import read_source
 
 blueprint = Blueprint("code", __name__)
-_TAG_PREFIX, _DEFAULT_CONTEXT = "context/", "default"
+_TAG_PREFIX = "context/"
+_DEFAULT_CONTEXT = "default"
 _KERNEL_SOURCE = read_source("accord.apps.workspaces.guest.kernel")
 _EVENT_FIELDS = (
     *("execution_count", "name", "value", "traceback", "is_main_result", "text", "html"),
@@ -55,7 +56,6 @@ def _start_kernel(context_id: str, cwd: str = "") -> ProcessInfo:
         "has_stdin": True,
         "tag": _TAG_PREFIX + context_id,
         "is_internal": True,
-        "commits": False,
     }
     session: Session = g.session
     return session.start(("python3", "-u", "-c", _KERNEL_SOURCE), cwd=cwd, **options)
@@ -71,7 +71,7 @@ def _find_kernel(context_id: str) -> ProcessInfo:
         return _start_kernel(context_id)
     if (kernel := _list_kernels().get(context_id)) is None:
         raise NotFound(
-            f"The context {context_id[:100]} does not exist. It may have ended with a restart."
+            f"The context {context_id[:100]} does not exist. It may have ended with a pause or a loss."
         )
     return kernel
 
@@ -83,7 +83,8 @@ def _describe_context(context_id: str, kernel: ProcessInfo) -> dict[str, str]:
 @blueprint.post("/execute")
 def execute() -> Response:
     """Run a cell, and stream its events. A client that disconnects interrupts it."""
-    body, request_id = _parse_request(), g.services.ids.random_string()
+    body = _parse_request()
+    request_id = g.services.ids.random_string()
     session: Session = g.session
     kernel = _find_kernel(body.context_id or _DEFAULT_CONTEXT)
     line = json.dumps({"id": request_id, "code": body.code, "env": body.env_vars or {}})
@@ -116,10 +117,16 @@ def execute() -> Response:
 def _read_events(
     session: Session, kernel: ProcessInfo, request_id: str
 ) -> Iterator[dict[str, Any]]:
-    """Yield a cell's events as E2B has them, and {} while there are none. Then store the file changes."""
-    chunks = (b"".join(data for _, data in output.chunks) for output in session.follow(kernel))
+    """Yield a cell's events as E2B has them, and {} while there are none."""
+
+    def read_chunks() -> Iterator[bytes]:
+        for output in session.follow(kernel):
+            yield b"".join(data for _, data in output.chunks)
+            if output.end is not None and output.end.out_of_memory:
+                yield f"\nIt ended with {output.end.describe()}.\n".encode()
+
     last_text = b""
-    for line in split_lines(chunks, session.payer):
+    for line in split_lines(read_chunks(), session.payer):
         if not line.startswith(b'{"id": "%s"' % request_id.encode()):
             last_text = line[:500] if line and line[:1] != b"{" else last_text
             yield {}
@@ -138,7 +145,6 @@ def _read_events(
         value = "The context's process has ended, and its variables are lost. "
         value += last_text.decode("utf-8", "replace")
         yield {"type": "error", "name": "ContextEnded", "value": value.strip(), "traceback": ""}
-    session.commit()
 
 
 @blueprint.post("/contexts")

@@ -10,7 +10,7 @@ import msgspec
 from flask import Response, g, request
 from werkzeug.exceptions import HTTPException
 
-from accord.apps.workspaces.session import NoRoom
+from accord.apps.workspaces.session import Interrupted, NoRoom
 from accord.core.model.errors import AccordError, Invalid
 from accord.gateway.api.responses import plain_json_response
 from accord.gateway.buffers import REQUEST_MEMORY, Buffer, OverBudget
@@ -20,7 +20,8 @@ from accord.gateway.http.errors import STATUS_BY_CODE
 T = TypeVar("T")
 ENVD_VERSION = "0.6.13"
 """Clients choose features by it."""
-ENVD_PORT, CODE_PORT = 49983, 49999
+ENVD_PORT = 49983
+CODE_PORT = 49999
 UPLOAD_PATH = "/e2b-uploads/"
 UPLOADS_NAME = ".uploads"
 """The snapshots of this name, which no user can choose, each hold an archive for a build.
@@ -80,6 +81,8 @@ def describe_error(error: AccordError | HTTPException) -> tuple[int, str]:
         return error.code or 500, error.description or error.name
     if isinstance(error, NoRoom):  # Harbor waits for a slot if it finds these words
         return 429, f"You have reached the maximum number of concurrent sandboxes. {error.message}"
+    if isinstance(error, Interrupted):  # clients would report a 503 as a timeout of the command
+        return 500, error.message
     if isinstance(error, OverBudget):
         return 429, error.message
     status = STATUS_BY_CODE.get(error.code, 500)

@@ -46,8 +46,8 @@ from accord.gateway.http.auth import current_caller, current_services
 
 blueprint = Blueprint("e2b", __name__)
 blueprint.teardown_request(release_request)
-RESTARTS_KEY = "accord.restarts"
-"""In a sandbox's metadata, once it has been restarted."""
+_OWN_METADATA_KEYS = ("accord.lost", "accord.restarts", "accord.users")
+"""The keys that Accord adds to a sandbox's metadata."""
 _UPLOAD_TTL_SECONDS = 86400.0
 _Size = Annotated[int, msgspec.Meta(ge=0, le=1 << 30)]
 _memory_field: Any = msgspec.field(default=None, name="memoryMB")
@@ -120,6 +120,17 @@ class _Copy(Body):
         return self.memory and session.workspace.metadata.get("accord.copies") != "files"
 
 
+def _describe_metadata(workspace: Workspace) -> dict[str, str]:
+    metadata = dict(workspace.metadata)
+    if workspace.is_lost:
+        metadata["accord.lost"] = workspace.losses[-1].reason
+    if workspace.loss_count:
+        metadata["accord.restarts"] = str(workspace.loss_count)
+    if workspace.is_single_user:
+        metadata["accord.users"] = "root only"
+    return metadata
+
+
 def _describe(workspace: Workspace) -> dict[str, Any]:
     """Return a sandbox's details, with the caller's credentials for it."""
     details = {
@@ -137,8 +148,9 @@ def _describe(workspace: Workspace) -> dict[str, Any]:
 
 def _summarize(workspace: Workspace) -> dict[str, Any]:
     context = current_services()
-    domain, port = WorkspaceSettings.of(context.settings).domain, request.host.partition(":")[2]
-    restarts = {RESTARTS_KEY: str(workspace.restart_count)} if workspace.restart_count else {}
+    domain = WorkspaceSettings.of(context.settings).domain
+    port = request.host.partition(":")[2]
+
     return {
         "sandboxID": workspace.id,
         "templateID": workspace.template,
@@ -153,7 +165,7 @@ def _summarize(workspace: Workspace) -> dict[str, Any]:
         "cpuCount": workspace.setup.cpus,
         "memoryMB": workspace.setup.memory // MIB,
         "diskSizeMB": WorkspaceSettings.of(context.settings).disk_bytes // MIB,
-        "metadata": {**workspace.metadata, **restarts},
+        "metadata": _describe_metadata(workspace),
         "lifecycle": {
             "onTimeout": "kill" if workspace.on_timeout is Expiry.KILL else "pause",
             "autoResume": workspace.resumes_on_request,
@@ -166,10 +178,12 @@ def _summarize(workspace: Workspace) -> dict[str, Any]:
 def create() -> Response:
     """Create a sandbox. With internet access, it can reach only the hosts in ``sandbox.allowed_hosts``."""
     access.require_permission()
-    body, context, user = parse_body(_NewSandbox), current_services(), current_caller().user
+    body = parse_body(_NewSandbox)
+    context = current_services()
+    user = current_caller().user
     network = body.network or _Network()
-    if RESTARTS_KEY in body.metadata:
-        raise Invalid(f"Accord sets {RESTARTS_KEY} after a restart. Leave it out of the metadata.")
+    for key in body.metadata.keys() & _OWN_METADATA_KEYS:
+        raise Invalid(f"Accord sets {key} itself. Leave it out of the metadata.")
     setup = services.find_setup(context, user, body.template_id)
     on_pause = Expiry.FREEZE if body.auto_pause_memory else Expiry.STOP
     with services.hold_stream(user):
@@ -223,7 +237,8 @@ def _parse_time(text: str) -> float:
 
 def _paginate(items: Sequence[tuple[str, Any]], *, is_ascending: bool = False) -> Response:
     """Each item comes with the key by which it is sorted, which is also the token of its page."""
-    token, limit = request.args.get("nextToken"), max(1, request.args.get("limit", 100, type=int))
+    token = request.args.get("nextToken")
+    limit = max(1, request.args.get("limit", 100, type=int))
     ordered = sorted(items, key=lambda item: item[0], reverse=not is_ascending)
     rest = [
         item
@@ -238,10 +253,10 @@ def _paginate(items: Sequence[tuple[str, Any]], *, is_ascending: bool = False) -
 
 @blueprint.get("/sandboxes/<sandbox_id>")
 def show(sandbox_id: str) -> Response:
-    """Describe a sandbox."""
-    return plain_json_response(
-        _describe(services.open_session(sandbox_id, is_reading=True).workspace)
-    )
+    """Describe a sandbox. E2B has no state for one that is lost, so that raises an error."""
+    session = services.open_session(sandbox_id, is_reading=True)
+    session.check_not_lost()
+    return plain_json_response(_describe(session.workspace))
 
 
 @blueprint.delete("/sandboxes/<sandbox_id>")
@@ -256,7 +271,8 @@ def kill(sandbox_id: str) -> Response:
 @blueprint.post("/v2/sandboxes/<sandbox_id>/connect")
 def connect(sandbox_id: str) -> Response:
     """Resume a sandbox if it is paused. This never shortens its time."""
-    session, body = services.open_session(sandbox_id), parse_body(_Timeout)
+    session = services.open_session(sandbox_id)
+    body = parse_body(_Timeout)
     was_paused = session.workspace.is_paused(current_services().clock.now())
     if was_paused and body.memory is False:
         session.move_deadline(Deadline(seconds=0.0, pause=Expiry.STOP))
@@ -270,7 +286,8 @@ def connect(sandbox_id: str) -> Response:
 @blueprint.post("/sandboxes/<sandbox_id>/timeout")
 def set_timeout(sandbox_id: str) -> Response:
     """Set the seconds that a running sandbox has left."""
-    session, seconds = services.open_session(sandbox_id), parse_body(_Timeout).timeout
+    session = services.open_session(sandbox_id)
+    seconds = parse_body(_Timeout).timeout
     if seconds is None or session.workspace.is_paused(current_services().clock.now()):
         raise Invalid("Only a running sandbox can get a timeout, and the request must have one.")
     session.move_deadline(Deadline(seconds=services.check_timeout(seconds)))
@@ -291,7 +308,7 @@ def update_network(sandbox_id: str) -> Response:
 
 @blueprint.post("/sandboxes/<sandbox_id>/pause")
 def pause(sandbox_id: str) -> Response:
-    """Pause a sandbox. Its memory is kept only on its executor, and losing that counts as a restart."""
+    """Pause a sandbox. Its memory is kept only on its executor, and without it the sandbox is lost."""
     session = services.open_session(sandbox_id)
     if session.workspace.is_paused(current_services().clock.now()):
         raise NotDone("The sandbox is already paused.")
@@ -302,7 +319,9 @@ def pause(sandbox_id: str) -> Response:
 @blueprint.post("/sandboxes/<sandbox_id>/fork")
 def fork(sandbox_id: str) -> Response:
     """Create copies of a sandbox that has no processes."""
-    session, body, results = services.open_session(sandbox_id), parse_body(_Copy), []
+    session = services.open_session(sandbox_id)
+    body = parse_body(_Copy)
+    results = []
     with services.hold_session(session):
         setup = services.capture_setup(session, needs_processes=body.needs_processes(session))
         for _ in range(body.count):
@@ -320,14 +339,16 @@ def fork(sandbox_id: str) -> Response:
 @blueprint.get("/sandboxes/<sandbox_id>/metrics")
 def show_metrics(sandbox_id: str) -> Response:
     """Return the current usage, if that lies in the requested time. Accord keeps no history of it."""
-    session, now = services.open_session(sandbox_id), current_services().clock.now()
+    session = services.open_session(sandbox_id)
+    now = current_services().clock.now()
+    session.check_not_lost()
     start, end = (request.args.get(name, now, type=float) for name in ("start", "end"))
     if (
         not start - 5 <= now <= end + 5
         or services.describe_state(session.workspace, now) != "running"
     ):
         return plain_json_response([])
-    usage = session.call(Measure(), Usage)
+    usage = session.call(Measure(has_disk=True), Usage)
     sample = {"timestamp": format_time(now), "timestampUnix": int(now), "cpuCount": usage.cpus}
     sample |= {
         "cpuUsedPct": 100 * usage.cpu_load,
@@ -349,7 +370,8 @@ def _describe_snapshot(snapshot: Snapshot) -> dict[str, Any]:
 @blueprint.post("/sandboxes/<sandbox_id>/snapshots")
 def create_snapshot(sandbox_id: str) -> Response:
     """Store the files of a sandbox."""
-    session, body = services.open_session(sandbox_id), parse_body(_Copy)
+    session = services.open_session(sandbox_id)
+    body = parse_body(_Copy)
     snapshot = services.take_snapshot(
         session, body.name, needs_processes=body.needs_processes(session)
     )
@@ -458,14 +480,16 @@ def list_tags(name: str) -> Response:
 def create_template() -> Response:
     """Reserve a build. Its files and steps follow."""
     access.require_permission()
-    body, context = parse_body(_NewTemplate), current_services()
+    body = parse_body(_NewTemplate)
+    context = current_services()
     name, tags = services.parse_name(body.name or body.alias)
     tags += tuple(services.parse_name(f"{name}:{tag}")[1][0] for tag in body.tags)
     if body.min_free_disk_mb * MIB > WorkspaceSettings.of(context.settings).disk_bytes:
         raise Invalid(
             "A sandbox gets less disk here. An administrator can raise workspaces.disk_bytes."
         )
-    now, build_id = context.clock.now(), context.ids.random_string()
+    now = context.clock.now()
+    build_id = context.ids.random_string()
     snapshot = Snapshot(
         user=current_caller().user,
         name=name,
@@ -488,7 +512,8 @@ def create_template() -> Response:
 def offer_upload(_name: str, files_hash: str) -> Response:
     """Tell whether an archive is there, and where to send it. That address is its only credential."""
     access.require_permission()
-    context, user = current_services(), current_caller().user
+    context = current_services()
+    user = current_caller().user
     upload_id = services.parse_name(files_hash)[0]
     upload = _find_snapshot(UPLOADS_NAME, upload_id) or Snapshot(
         user=user, name=UPLOADS_NAME, id=upload_id
@@ -508,7 +533,8 @@ def offer_upload(_name: str, files_hash: str) -> Response:
 def start_build(name: str, build_id: str) -> Response:
     """Start a reserved build."""
     access.require_permission()
-    snapshot, body = _find_build(name, build_id), parse_body(_Recipe)
+    snapshot = _find_build(name, build_id)
+    body = parse_body(_Recipe)
     if snapshot.log:
         raise Invalid("This build has been started already.")
     commands = (body.start_cmd or "", body.ready_cmd or "")

@@ -30,7 +30,6 @@ from accord.apps.workspaces.e2b.common import (
 )
 from accord.apps.workspaces.protocol import End, FileEvent, FileInfo, Output, ProcessInfo
 from accord.apps.workspaces.session import (
-    Restarted,
     Session,
     WorkspaceGone,
     decode_line,
@@ -42,12 +41,14 @@ from accord.gateway.buffers import REQUEST_MEMORY, Buffer
 from accord.gateway.http.slow_clients import IS_DISCONNECTED_KEY
 
 blueprint = Blueprint("envd", __name__)
-_XATTR_PREFIX, _METADATA_HEADER_PREFIX = "user.e2b.", "x-metadata-"
+_XATTR_PREFIX = "user.e2b."
+_METADATA_HEADER_PREFIX = "x-metadata-"
 _ENVELOPE = struct.Struct("!BI")
 _END_OF_STREAM_FLAG = 2
 _CHUNK_BYTES = 64 << 10
 _MAX_LIST_BYTES = 32 << 20
 _MAX_FORM_PARTS = 10_000
+_FILE_TYPES = {stat.S_IFDIR: "DIRECTORY", stat.S_IFLNK: "SYMLINK"}
 _CONNECT_CODES = {
     400: "invalid_argument",
     401: "unauthenticated",
@@ -62,7 +63,7 @@ _CONNECT_CODES = {
 
 
 def describe_sandbox_error(error: AccordError | HTTPException) -> tuple[int, str]:
-    """Like ``describe_error``. Clients recognize a sandbox that does not run by a 502 with these words."""
+    """Return an error's status and message. Clients recognize a stopped sandbox by a 502 with these words."""
     if isinstance(error, (WorkspaceGone, NotDone)):
         return (
             502,
@@ -86,7 +87,13 @@ def _user() -> str:
 
 
 def _resolve(path: str) -> str:
-    return posixpath.normpath(_session().resolve(path, _user()))
+    resolved = _session().resolve(path)
+    return posixpath.normpath(resolved) if resolved.startswith("/") else resolved
+
+
+@blueprint.before_request
+def _apply_user() -> None:
+    _session().file_user = _user()
 
 
 def _parse_stream_request(body_type: type[Any]) -> Any:
@@ -117,11 +124,7 @@ def _stream(make_messages: Callable[[], Generator[dict[str, Any]]]) -> Response:
             status, text = describe_sandbox_error(error)
             if status == 502 and g.get("has_started"):  # the client then asks /health
                 text = "The connection to the sandbox ended before the stream completed"
-            trailer = {
-                "error": describe_connect_error(
-                    500 if isinstance(error, Restarted) else status, text
-                )
-            }
+            trailer = {"error": describe_connect_error(status, text)}
         yield envelope(trailer, _END_OF_STREAM_FLAG)
 
     return Response(stream_with_context(generate()), content_type="application/connect+json")
@@ -178,13 +181,21 @@ def _find_process(selector: _Selector) -> ProcessInfo:
 
 def _follow(process: ProcessInfo) -> Generator[dict[str, Any]]:
     g.has_started = True
-    with contextlib.closing(_session().follow(process)) as outputs:
+    try:
         yield {"event": {"start": {"pid": process.pid}}}
+    except GeneratorExit:
+        _session().abandon(process)
+        raise
+    with contextlib.closing(_session().follow(process)) as outputs:
         for output in outputs:
             for stream, data in output.chunks:
                 name = "pty" if stream == "terminal" else stream
                 yield {"event": {"data": {name: base64.b64encode(data).decode()}}}
             if output.end is not None:
+                if output.end.out_of_memory and output.end.exit_code != 0:
+                    # Clients and agents show only the output of a command that has failed.
+                    note = base64.b64encode(f"accord: {protocol.OUT_OF_MEMORY_NOTE}\n".encode())
+                    yield {"event": {"data": {"stderr": note.decode()}}}
                 yield {"event": {"end": _describe_end(output.end)}}
             elif not output.chunks:
                 yield {"event": {"keepalive": {}}}
@@ -195,14 +206,16 @@ def _describe_end(end: End) -> dict[str, Any]:
         raise GatewayTimeout("The command has timed out")
     if end.exit_code is None:
         status = f"signal: {(signal.strsignal(end.signal or 1) or 'unknown').lower()}"
+    else:
+        status = f"exit status {end.exit_code}"
+    if end.out_of_memory:
+        status += f" ({protocol.OUT_OF_MEMORY_NOTE})"
+    if end.exit_code is None:
         return {"exitCode": -1, "exited": False, "status": status, "error": status}
-    status = f"exit status {end.exit_code}"
-    return {
-        "exitCode": end.exit_code,
-        "exited": True,
-        "status": status,
-        **({"error": status} if end.exit_code else {}),
-    }
+    described = {"exitCode": end.exit_code, "exited": True, "status": status}
+    if end.exit_code or end.out_of_memory:
+        described["error"] = status
+    return described
 
 
 @blueprint.post("/process.Process/Start")
@@ -211,7 +224,8 @@ def start_process() -> Response:
     data = _parse_stream_request(_Start)
 
     def start() -> Generator[dict[str, Any]]:
-        config, pty = data.process, data.pty
+        config = data.process
+        pty = data.pty
         if data.tag and any(process.start.tag == data.tag for process in _list_processes()):
             raise NameTaken("A running process has this tag. Connect to it, or choose another tag.")
         is_shell = config.args[-2:-1] == ("-c",)
@@ -221,6 +235,7 @@ def start_process() -> Response:
             env=config.envs,
             user=_user(),
             has_stdin=data.stdin,
+            is_streamed=True,
             terminal=pty and (pty.size.rows, pty.size.cols),
             timeout=max(0, min(request.headers.get("Connect-Timeout-Ms", 0, type=int), 1 << 40))
             / 1000,
@@ -290,11 +305,8 @@ class _Watch(Body):
 
 
 def _describe_entry(info: FileInfo) -> dict[str, Any]:
-    """There is only one uid, so every file belongs to whoever asks."""
-    kind = (
-        "DIRECTORY" if stat.S_ISDIR(info.mode) else "SYMLINK" if stat.S_ISLNK(info.mode) else "FILE"
-    )
-    owner = _user() or _session().workspace.setup.user
+    """Return a file's description in E2B's format."""
+    kind = _FILE_TYPES.get(stat.S_IFMT(info.mode & 0xFFFF), "FILE")
     metadata = {
         n[len(_XATTR_PREFIX) :]: v for n, v in info.xattrs.items() if n.startswith(_XATTR_PREFIX)
     }
@@ -305,8 +317,8 @@ def _describe_entry(info: FileInfo) -> dict[str, Any]:
         "size": str(info.size),
         "mode": info.mode & 0o777,
         "permissions": stat.filemode(info.mode & 0xFFFF),
-        "owner": owner,
-        "group": owner,
+        "owner": info.owner,
+        "group": info.group,
         "modifiedTime": format_time(max(0.0, min(info.modified_at, 2e11))),
         **({"symlinkTarget": info.link_target} if info.link_target else {}),
         **({"metadata": metadata} if metadata else {}),
@@ -364,7 +376,8 @@ def watch_directory() -> Response:
 @blueprint.post("/filesystem.Filesystem/CreateWatcher")
 def create_watcher() -> Response:
     """Start to collect the changes in a directory."""
-    body, session = parse_body(_Watch), _session()
+    body = parse_body(_Watch)
+    session = _session()
     helper = session.start_helper("watch", _resolve(body.path), body.recursive)
     while not (output := session.read(helper.id, 0)).chunks and not output.end:
         continue

@@ -64,10 +64,8 @@ def wrap(website: WsgiApp, services: Services) -> WsgiApp:
     host_pattern = re.compile(rf"(\d{{1,5}})-([^.]*)\.{re.escape(domain)}\.?(:\d+)?")
 
     def route(environ: Environ, start_response: StartResponse) -> Iterable[bytes]:
-        path, match = (
-            environ.get("PATH_INFO", ""),
-            domain and host_pattern.fullmatch(environ.get("HTTP_HOST", "").lower()),
-        )
+        path = environ.get("PATH_INFO", "")
+        match = domain and host_pattern.fullmatch(environ.get("HTTP_HOST", "").lower())
         if match:
             environ[_TARGET_KEY] = match[2], match[1], True
         elif sandbox_id := environ.get("HTTP_E2B_SANDBOX_ID"):
@@ -121,7 +119,9 @@ def _open_session(services: Services) -> Response | None:
     is_api = port in (ENVD_PORT, CODE_PORT)
     is_health_check = is_api and request.endpoint == "health"
     is_paused = workspace.is_paused(services.clock.now())
-    if is_paused and (is_health_check or not workspace.resumes_on_request):
+    if is_health_check and (is_paused or workspace.is_lost):
+        raise NotDone
+    if is_paused and not (workspace.resumes_on_request or workspace.is_lost):
         raise NotDone
     g.session = session = Session(services, workspace)
     if is_health_check:

@@ -8,14 +8,16 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from accord.apps.workspaces.executor.host import WorkspaceHost
+from accord.apps.workspaces.executor.id_ranges import IdRange, find_id_range
 from accord.apps.workspaces.executor.judicators import Judicators
-from accord.apps.workspaces.executor.sandbox import AgentLauncher, delete_tree
-from accord.apps.workspaces.executor.self_test import run_self_test
+from accord.apps.workspaces.executor.runtime import Runtime
 from accord.apps.workspaces.interface import SERVICE
 from accord.apps.workspaces.settings import WorkspaceSettings
 from accord.clock import SystemClock, SystemIds
 from accord.config import Settings
+from accord.core.model.errors import SandboxError
 from accord.core.scheduling.executor import SETUP_SLOT
+from accord.executor.cache.environments import EnvironmentCache
 from accord.executor.extension import ExecutorKernel
 from accord.rpc.codec import load_service
 from accord.rpc.discovery import connect
@@ -23,41 +25,31 @@ from accord.sandbox.linux import LinuxSandboxProvider
 
 load_service(SERVICE)  # at import, before there are other threads
 _RELAY_TIMEOUT_SECONDS = 3.0
-"""Short, so that the executor leaves a judicator that hangs before it counts as absent."""
+"""The timeout is short, so that the executor leaves a judicator that hangs before it counts as absent."""
 
 
 @contextlib.contextmanager
 def serve(
     settings: Settings, kernel: ExecutorKernel, provider: LinuxSandboxProvider
 ) -> Iterator[None]:
-    """Run workspaces during the context, if this executor can run images."""
-    bwrap, directory = (
-        provider.namespace_launcher,
-        Path(settings.data, "executor/workspaces/sandboxes"),
-    )
-    if (
-        bwrap is None
-        or not kernel.info.image_architecture
-        or WorkspaceSettings.of(settings).memory_share <= 0
-    ):
-        yield
-        return
-    if directory.exists():
-        delete_tree(directory)
-    directory.parent.mkdir(0o700, exist_ok=True)
-
-    def create_launcher() -> AgentLauncher:
-        directory.mkdir(exist_ok=True)
-        directory.chmod(0o711)  # for the workspaces' uid. Others cannot enter its parent
-        uid = settings.executor.first_uid + SETUP_SLOT + 1 if os.geteuid() == 0 else os.geteuid()
-        launcher = AgentLauncher(bwrap, provider.accounting, directory, uid)
-        with contextlib.ExitStack() as on_failure:
-            on_failure.callback(launcher.close)
-            run_self_test(launcher)
-            on_failure.pop_all()
-        return launcher
-
+    """Run workspaces during the context, or tell the judicators why this executor cannot."""
     clock = SystemClock()
+    directory = Path(settings.data, "executor/workspaces").resolve()
+    directory.mkdir(0o700, exist_ok=True)
+
+    def create_runtime() -> tuple[Runtime, EnvironmentCache]:
+        launcher = provider.namespace_launcher
+        if WorkspaceSettings.of(settings).memory_share <= 0:
+            raise SandboxError("Its setting workspaces.memory_share is 0.")
+        if launcher is None or not kernel.info.image_architecture:
+            raise SandboxError("It lacks support for images. Run accord doctor on it to see why.")
+        ids = _choose_ids(settings, launcher.interpreter)
+        runtime = Runtime(launcher, provider.accounting, ids, directory / "sandboxes", clock)
+        max_bytes = settings.executor.environment_bytes
+        return runtime, EnvironmentCache(
+            directory / "images", max_bytes, provider, kernel.inputs, clock, files=runtime
+        )
+
     relay = connect(settings, response_timeout=_RELAY_TIMEOUT_SECONDS, max_idle=16)
     store = connect(settings, max_idle=16)
 
@@ -66,9 +58,24 @@ def serve(
         store.reset()
 
     judicators = Judicators(relay.channel, store, kernel.info.name, clock, SystemIds())
-    host = WorkspaceHost(settings, kernel, judicators, clock, directory, create_launcher)
+    host = WorkspaceHost(settings, kernel, judicators, clock, directory, create_runtime)
     host.start()
     try:
         yield
     finally:
         host.stop(abort_calls)
+
+
+def _choose_ids(settings: Settings, interpreter: str) -> IdRange:
+    """Return the ids that own the images of workspaces. Raises SandboxError."""
+    if not WorkspaceSettings.of(settings).single_user:
+        return find_id_range()
+    if os.geteuid() == 0:
+        uid = settings.executor.first_uid + SETUP_SLOT + 1
+        return IdRange(uid, uid, 1)
+    if Path(interpreter).stat().st_uid == os.geteuid():
+        # A workspace could reach it as /proc/self/exe, and change it (CVE-2019-5736).
+        raise SandboxError(
+            "With workspaces.single_user it needs the system's Python. Install the package python3."
+        )
+    return IdRange(os.geteuid(), os.getegid(), 1)

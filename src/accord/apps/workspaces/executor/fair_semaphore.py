@@ -15,7 +15,8 @@ class FairSemaphore:
     """
 
     def __init__(self, count: int, clock: Clock) -> None:
-        self._free_count, self._clock = count, clock
+        self._free_count = count
+        self._clock = clock
         self._lock = threading.Lock()
         self._waiters: deque[threading.Event] = deque()
 

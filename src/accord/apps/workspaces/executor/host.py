@@ -1,29 +1,31 @@
 """Receives the calls for an executor's workspaces, and watches their limits.
 
-One thread polls a judicator, and each call gets a thread of its own. An idle workspace has none.
+One thread polls a judicator, and each call gets a thread of its own. An idle workspace has none. The watcher
+only decides: whatever a workspace could delay runs in a separate thread.
 """
 
 from __future__ import annotations
 
 import contextlib
-import itertools
-import os
+import math
+import resource
 import threading
-from collections import Counter
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Hashable, Sequence
 from functools import partial
 from pathlib import Path
 
 import msgspec
-from cachetools import TTLCache
 
 from accord import disk, logs
 from accord.apps.workspaces import protocol
+from accord.apps.workspaces.executor.call_ledger import CallLedger
 from accord.apps.workspaces.executor.fair_semaphore import FairSemaphore
+from accord.apps.workspaces.executor.instance import Instance, NotStarted
 from accord.apps.workspaces.executor.judicators import Judicators
-from accord.apps.workspaces.executor.sandbox import AgentLauncher
+from accord.apps.workspaces.executor.runtime import Runtime
+from accord.apps.workspaces.executor.self_test import run_self_test
+from accord.apps.workspaces.executor.shares import CorePool, SharedPool
 from accord.apps.workspaces.executor.tenant import HostParts, Tenant
-from accord.apps.workspaces.model import Workspace
 from accord.apps.workspaces.protocol import Call, Host, Outcome, Reply
 from accord.apps.workspaces.settings import WorkspaceSettings
 from accord.clock import BackgroundLoop
@@ -37,24 +39,36 @@ from accord.core.model.errors import (
     Unavailable,
 )
 from accord.executor.cache.disk import Stopped
+from accord.executor.cache.environments import EnvironmentCache
 from accord.executor.extension import ExecutorKernel
 from accord.ports.clock import Clock
+from accord.sandbox.accounting.procfs import descendants
+from accord.sandbox.disk_budget import DiskBudget, count_spare_bytes
 
-_WATCH_INTERVAL_SECONDS, _IDLE_WATCH_INTERVAL_SECONDS = 0.2, 3600.0
+_WATCH_INTERVAL_SECONDS = 0.2
+_IDLE_WATCH_INTERVAL_SECONDS = 10.0
 _LEASE_INTERVAL_SECONDS = 10.0
 _MAX_UPDATES_PER_CALL = 20
 _MAX_CONCURRENT_DOWNLOADS = 4
-_RETRY_SECONDS, _REFUSED_RETRY_SECONDS = 0.2, 600.0
-_REPLY_TTL_SECONDS = 300.0
-"""Far longer than a gateway repeats a call that has been performed."""
+_RETRY_SECONDS = 0.2
+_UPGRADE_RETRY_SECONDS = 5.0
+_REFUSED_RETRY_SECONDS = 600.0
+_SELF_TEST_RETRY_SECONDS = 60.0
 _STOP_TIMEOUT_SECONDS = 10.0
+_MEMFD_SCAN_INTERVAL_SECONDS = 1.0
+_DESCRIPTOR_SHARE = 0.75
+"""The part of the executor's file descriptors that workspaces may use. The rest is for tasks."""
+_REPEATABLE_OPERATIONS = (protocol.Read, protocol.ListProcesses)
 _decode_operation = msgspec.msgpack.Decoder(protocol.Operation).decode
 
 _log = logs.get_logger("workspaces")
 
 
 class WorkspaceHost:
-    """The workspaces of one executor. ``create_launcher`` is called before the first one starts."""
+    """The workspaces of one executor.
+
+    If ``create_runtime`` raises SandboxError, the host only tells the judicators why it can run none.
+    """
 
     def __init__(
         self,
@@ -63,35 +77,42 @@ class WorkspaceHost:
         judicators: Judicators,
         clock: Clock,
         directory: Path,
-        create_launcher: Callable[[], AgentLauncher],
+        create_runtime: Callable[[], tuple[Runtime, EnvironmentCache]],
     ) -> None:
-        self._kernel, self._judicators, self._clock = kernel, judicators, clock
-        self._settings, self._directory = WorkspaceSettings.of(settings), directory
-        self._create_launcher, self._launcher_lock = create_launcher, threading.Lock()
-        self._launcher: AgentLauncher | None = None
+        self._settings = WorkspaceSettings.of(settings)
+        self._kernel = kernel
+        self._judicators = judicators
+        self._clock = clock
+        self._directory = directory
+        self._runtime: Runtime | None = None
+        self._refusal = ""
+        self._refuses_until = 0.0
+        try:
+            self._runtime, self._images = create_runtime()
+        except (SandboxError, OSError) as error:
+            self._refuse(error, math.inf)
+        self._self_test_lock = threading.Lock()
+        self._has_passed_self_test = False
+        max_memory = int(self._settings.memory_share * kernel.info.memory)
+        max_descriptors = int(_DESCRIPTOR_SHARE * resource.getrlimit(resource.RLIMIT_NOFILE)[0])
         self._parts = HostParts(
             settings=settings,
             kernel=kernel,
             judicators=judicators,
             clock=clock,
-            directory=directory,
-            get_launcher=self._get_launcher,
-            reserve_memory=self._reserve_memory,
-            choose_cpus=self._choose_cpus,
+            get_runtime=self._get_tested_runtime,
+            memory=SharedPool(
+                "memory", max_memory, self._settings.user_share, kernel.withhold_memory
+            ),
+            descriptors=SharedPool("file descriptors", max_descriptors, self._settings.user_share),
+            cores=CorePool(),
+            disk_budget=DiskBudget(directory, clock),
             download_permits=FairSemaphore(_MAX_CONCURRENT_DOWNLOADS, clock),
         )
-        self._max_memory = int(self._settings.memory_share * kernel.info.memory)
+        self._ledger = CallLedger(clock)
         self._lock = threading.Lock()
         self._tenants: dict[str, Tenant] = {}
-        self._reserved: Counter[str] = Counter()
-        """Bytes of memory by user."""
-        self._running_calls: set[str] = set()
-        self._replies: TTLCache[str, Reply] = TTLCache(
-            64 << 20, _REPLY_TTL_SECONDS, clock.monotonic, lambda reply: 200 + len(reply.result)
-        )
-        self._busy_tenants: set[tuple[Tenant, bool]] = set()
-        """Those for which the watcher has started a thread."""
-        self._cpus = itertools.cycle(sorted(os.sched_getaffinity(0)))
+        self._running_actions: set[Hashable] = set()
         self._is_stopping = False
         self._poller = BackgroundLoop("workspace-calls", self._poll, clock)
         self._watcher = BackgroundLoop("workspace-limits", self._watch, clock)
@@ -102,205 +123,224 @@ class WorkspaceHost:
             loop.start()
 
     def stop(self, abort_calls: Callable[[], None]) -> None:
-        """Store the workspaces' files and give them up, so that they continue elsewhere."""
-        self._is_stopping, deadline = True, self._clock.monotonic() + _STOP_TIMEOUT_SECONDS
-        tenants = [*self._tenants.values()]
+        """Store the workspaces' files and give them up. Those without processes continue elsewhere."""
+        with self._lock:
+            self._is_stopping = True
+            tenants = [*self._tenants.values()]
+        deadline = self._clock.monotonic() + _STOP_TIMEOUT_SECONDS
         for tenant in tenants:
             _start_thread(partial(tenant.save_and_end, "Its executor was stopped."))
         for tenant in tenants:
-            self._clock.wait_event(tenant.ended, max(0.0, deadline - self._clock.monotonic()))
+            self._clock.wait_event(tenant.closed, max(0.0, deadline - self._clock.monotonic()))
         self._judicators.stop.set()
         abort_calls()
-        for tenant in tenants:  # those that have not stored their files in time
-            tenant.end("Its executor was stopped before its latest changes were stored.")
+        self._watcher.stop()
+        if self._runtime is not None:
+            self._runtime.close()
 
-    # -- resources ---------------------------------------------------------------------------
+    def _refuse(self, error: Exception, until: float) -> None:
+        self._refusal = str(error)
+        self._refuses_until = until
+        _log.info(
+            "This executor runs no workspaces",
+            extra={"action": "no_workspaces", "reason": self._refusal},
+        )
 
-    def _get_launcher(self) -> AgentLauncher:
-        with self._launcher_lock:
-            self._launcher = self._launcher or self._create_launcher()
-            return self._launcher
-
-    def _is_short_of_disk(self) -> bool:
-        space = disk.measure(self._directory.parent)
-        return bool(space.size) and not space.has_room(space.floor)
-
-    @contextlib.contextmanager
-    def _reserve_memory(self, workspace: Workspace) -> Iterator[None]:
-        amount = Counter({str(workspace.user): workspace.setup.memory})
-        with self._lock:
-            if amount.total() > self._count_free_memory():
-                raise Unavailable("The executor has no room for another workspace.")
-            self._reserved += amount
-            self._kernel.withhold_memory(self._reserved.total())
-        try:
-            yield
-        finally:
-            with self._lock:
-                self._reserved -= amount
-                self._kernel.withhold_memory(self._reserved.total())
-
-    def _count_free_memory(self) -> int:
-        is_closed = self._is_stopping or self._is_short_of_disk()
-        return 0 if is_closed else self._max_memory - self._reserved.total()
-
-    def _choose_cpus(self, count: int) -> Sequence[int]:
-        with self._lock:
-            return [*itertools.islice(self._cpus, count)] or sorted(os.sched_getaffinity(0))
+    def _get_tested_runtime(self) -> tuple[Runtime, EnvironmentCache]:
+        with self._self_test_lock:
+            if self._runtime is None or self._clock.monotonic() < self._refuses_until:
+                raise Unavailable(self._refusal)
+            if not self._has_passed_self_test:
+                try:
+                    run_self_test(self._runtime, self._clock)
+                except (AccordError, OSError) as error:
+                    self._refuse(error, self._clock.monotonic() + _SELF_TEST_RETRY_SECONDS)
+                    raise Unavailable(self._refusal) from error
+                self._has_passed_self_test = True
+            return self._runtime, self._images
 
     # -- calls -------------------------------------------------------------------------------
 
-    def _poll(self) -> float:
+    def _is_short_of_disk(self) -> bool:
+        return count_spare_bytes(disk.measure(self._directory)) < 0
+
+    def _describe_offer(self) -> Host:
         info = self._kernel.info
-        with self._lock:
-            host = Host(
-                name=info.name,
-                session=info.registration,
-                architecture=info.image_architecture,
-                cores=len(os.sched_getaffinity(0)),
-                max_memory=self._max_memory,
-                free_memory=self._count_free_memory(),
-                slots_by_user={
-                    user: info.slots * size / info.memory for user, size in self._reserved.items()
-                },
-            )
-        try:
-            calls = () if self._judicators.stop.is_set() else self._judicators.poll(host)
-        except (Forbidden, NotSupported):  # a volunteer's executor, or an older judicator
+        refusal = self._refusal if self._clock.monotonic() < self._refuses_until else ""
+        if not refusal and self._is_short_of_disk():
+            refusal = "Its disk is almost full. Free some space."
+        return Host(
+            name=info.name,
+            session=info.registration,
+            refusal=refusal,
+            is_stopping=self._is_stopping,
+            is_single_user=self._settings.single_user,
+            max_memory=self._parts.memory.capacity,
+            user_share=self._settings.user_share,
+            memory_by_user=self._parts.memory.list_reserved(),
+        )
+
+    def _poll(self) -> float:
+        if self._judicators.stop.is_set():
             return _REFUSED_RETRY_SECONDS
+        try:
+            calls = self._judicators.poll(self._describe_offer())
+        except Forbidden:  # this is a volunteer's executor
+            return _REFUSED_RETRY_SECONDS
+        except NotSupported:  # the judicator has an older version
+            return _UPGRADE_RETRY_SECONDS
         except AccordError:  # the report loop logs outages
             return _RETRY_SECONDS
         for call in calls:
-            with self._lock:
-                is_new = call.id not in self._running_calls  # or else its thread will reply
-                self._running_calls.add(call.id)
-            if is_new:
-                _start_thread(partial(self._serve, call))
-        return _REFUSED_RETRY_SECONDS if self._judicators.stop.is_set() else 0.0
+            _start_thread(partial(self._serve, call))
+        return 0.0
 
     def _serve(self, call: Call) -> None:
-        try:
-            with self._lock:
-                reply = self._replies.get(call.id)
-            operation = _decode_operation(call.operation)
-            reply = reply or self._perform(call, operation)
-            if reply.outcome is not Outcome.NOT_STARTED and not isinstance(
-                operation, protocol.Read
-            ):
-                with self._lock:
-                    self._replies[call.id] = reply
-        finally:
-            with self._lock:
-                self._running_calls.discard(call.id)
-        with contextlib.suppress(AccordError):  # the gateway asks again
-            self._judicators.reply(reply)
+        operation = _decode_operation(call.operation)
+        is_repeatable = isinstance(operation, _REPEATABLE_OPERATIONS)
+        reply = self._ledger.perform_once(
+            call.id, partial(self._perform, call, operation), is_repeatable=is_repeatable
+        )
+        if reply is not None:
+            with contextlib.suppress(AccordError):  # the gateway asks again
+                self._judicators.reply(reply)
 
     def _perform(self, call: Call, operation: protocol.Operation) -> Reply:
         reply = partial(Reply, id=call.id)
         if call.session != self._kernel.info.registration:  # it was queued for an earlier process
             return reply(outcome=Outcome.NOT_STARTED)
-        if isinstance(operation, protocol.Refresh):
-            if tenant := self._tenants.get(call.workspace):
-                tenant.refresh()
-            return reply(outcome=Outcome.DONE, result=msgspec.msgpack.encode(None))
-        tenant = self._find_tenant(call)
         try:
-            instance = tenant.start() if tenant.generation == call.generation else None
+            if isinstance(operation, protocol.Refresh):
+                if tenant := self._tenants.get(call.workspace):
+                    tenant.refresh()
+                return reply(outcome=Outcome.DONE, result=msgspec.msgpack.encode(None))
+            tenant = self._find_tenant(call)
+            instance = tenant.start()
+            if instance.is_paused:  # the news of its resumption may have been lost
+                tenant.refresh()
+            return self._perform_in(tenant, instance, call.id, operation)
+        except NotStarted:
+            return reply(outcome=Outcome.NOT_STARTED, is_moving=True)
         except (NotFound, Unavailable, Stopped) as error:
             return reply(outcome=Outcome.NOT_STARTED, message=str(error))
         except AccordError as error:
             return reply(outcome=Outcome.FAILED, error_code=error.code, message=error.message)
-        if instance is None:
-            return reply(outcome=Outcome.NOT_STARTED)
+
+    def _perform_in(
+        self, tenant: Tenant, instance: Instance, call_id: str, operation: protocol.Operation
+    ) -> Reply:
+        reply = partial(Reply, id=call_id)
+        tenant.used_at = self._clock.monotonic()
         try:
-            tenant.used_at = self._clock.monotonic()
-            if instance.is_frozen:
-                tenant.refresh()
-            result = instance.perform(call.id, operation)
-            return reply(outcome=Outcome.DONE, result=msgspec.msgpack.encode(result))
+            result = instance.perform(call_id, operation)
         except (SandboxError, OSError, RuntimeError) as error:  # the last: no thread can start
-            if not instance.is_stopping:
-                tenant.end(
-                    error.message if isinstance(error, AccordError) else "Its executor has failed."
-                )
-            self._clock.wait_event(
-                tenant.ended, _STOP_TIMEOUT_SECONDS
-            )  # so that the reason is stored
-            return reply(outcome=Outcome.LOST)
+            tenant.fail(
+                error.message
+                if isinstance(error, AccordError)
+                else f"Its executor has failed: {error}."
+            )
+            return reply(outcome=Outcome.LOST, is_moving=True)
         except AccordError as error:
+            if (
+                instance.is_stopping or not instance.container.is_alive
+            ):  # that may be the real cause
+                return reply(outcome=Outcome.LOST, is_moving=True)
             return reply(outcome=Outcome.FAILED, error_code=error.code, message=error.message)
+        return reply(outcome=Outcome.DONE, result=msgspec.msgpack.encode(result))
 
     def _find_tenant(self, call: Call) -> Tenant:
+        """Return the tenant of the call's generation, which may be new. Raises Unavailable."""
         with self._lock:
-            tenant = old = self._tenants.get(call.workspace)
-            if tenant is None or tenant.generation < call.generation:
-                tenant = self._tenants[call.workspace] = Tenant(
-                    call.workspace, call.generation, self._parts
-                )
+            old = self._tenants.get(call.workspace)
+            if old is not None and old.generation == call.generation:
+                return old
+            if self._is_stopping or (old is not None and old.generation > call.generation):
+                raise Unavailable("The workspace is moving.")
+            if not self._tenants:
                 self._watcher.wake()
-        if old is not None and old is not tenant:
-            old.end("")
+            tenant = self._tenants[call.workspace] = Tenant(
+                call.workspace, call.generation, self._parts
+            )
+        if old is not None:
+            old.discard("")
         return tenant
 
     # -- watching ----------------------------------------------------------------------------
 
     def _watch(self) -> float:
-        now, tenants = self._clock.monotonic(), [*self._tenants.values()]
-        is_short_of_disk = bool(tenants) and self._is_short_of_disk()
+        with self._lock:
+            tenants = [*self._tenants.values()]
         is_in_the_way: dict[object, bool] = {}
+        polled_by_user: dict[str, list[tuple[Tenant, Instance]]] = {}
         for tenant in tenants:
+            instance = tenant.instance
+            if tenant.is_ending or instance is None:
+                self._forget_if_released(tenant)
+                continue
             if (exposure := tenant.gate_pass.exposure) not in is_in_the_way:
                 is_in_the_way[exposure] = self._kernel.gate.is_in_the_way(tenant.gate_pass)
-            if tenant.is_ending:
-                self._forget_if_released(tenant)
-            elif is_in_the_way[exposure]:
+            if is_in_the_way[exposure]:
                 reason = (
                     "Hidden test cases had to run on its executor, where nothing else may then run."
                 )
-                self._act(tenant, partial(tenant.save_and_end, reason), is_urgent=True)
-            else:
-                with contextlib.suppress(SandboxError):  # it has just ended
-                    self._check(tenant, now, is_short_of_disk=is_short_of_disk)
+                self._act((tenant, "end"), partial(tenant.save_and_end, reason))
+                continue
+            if instance.is_busy and not instance.container.has_cgroup:
+                polled_by_user.setdefault(instance.workspace.user, []).append((tenant, instance))
+            try:
+                self._check(tenant, instance)
+            except SandboxError as error:
+                self._act((tenant, "end"), partial(tenant.fail, error.message))
+        for user, polled in polled_by_user.items():
+            self._act((user, "memory"), partial(_enforce_without_cgroups, polled))
+            self._act((user, "memfds"), partial(self._measure_memfds, polled))
+        if self._runtime is not None and self._is_short_of_disk():
+            self._act("images", self._images.shrink)
+        self._parts.disk_budget.enforce()
         return _WATCH_INTERVAL_SECONDS if tenants else _IDLE_WATCH_INTERVAL_SECONDS
 
-    def _check(self, tenant: Tenant, now: float, *, is_short_of_disk: bool) -> None:
-        if (instance := tenant.instance) is None:
-            return
-        if instance.is_busy and is_short_of_disk:
-            self._act(tenant, partial(tenant.end, "Its executor's disk was full."), is_urgent=True)
-        elif instance.is_busy and instance.check_memory():
-            _start_thread(instance.measure_disk)
-        elif now >= tenant.expires_at:
-            self._act(tenant, tenant.refresh)
-        elif now > tenant.used_at + self._settings.idle_seconds and (
-            instance.is_frozen or not instance.has_processes
-        ):
-            self._act(
-                tenant,
-                partial(tenant.save_and_end, "It was paused for too long to keep its processes."),
-            )
+    def _check(self, tenant: Tenant, instance: Instance) -> None:
+        """Start what is due for a workspace. Raises SandboxError if its container has failed."""
+        now = self._clock.monotonic()
+        if not instance.container.is_alive:
+            raise SandboxError("Its sandbox has ended unexpectedly.")
+        if now >= tenant.expires_at:
+            self._act((tenant, "lease"), tenant.refresh)
+        if instance.is_busy and not instance.is_paused:
+            tenant.used_at = now
+            tenant.directory.may_have_changed = True
+            instance.update_busy()
+            instance.record_memory_kills()
+        elif action := tenant.choose_idle_action(instance, now):
+            self._act((tenant, "idle"), action)
 
-    def _act(self, tenant: Tenant, action: Callable[[], None], *, is_urgent: bool = False) -> None:
-        """Run an action that may block. A tenant gets one at a time, and one that is urgent."""
-        key = tenant, is_urgent
+    def _measure_memfds(self, polled: Sequence[tuple[Tenant, Instance]]) -> None:
+        self._clock.wait_event(self._judicators.stop, _MEMFD_SCAN_INTERVAL_SECONDS)
+        for _, instance in polled:
+            if instance.is_busy:
+                with contextlib.suppress(SandboxError):  # it has ended
+                    instance.container.measure_deleted_files()
+
+    def _act(self, key: Hashable, action: Callable[[], None]) -> None:
+        """Run an action in a thread, unless one with the same key is still running."""
 
         def run() -> None:
             try:
                 with contextlib.suppress(AccordError):  # an outage; the watcher tries again
                     action()
             finally:
-                self._busy_tenants.discard(key)
+                self._running_actions.discard(key)
 
-        if key not in self._busy_tenants:
-            self._busy_tenants.add(key)
+        if key not in self._running_actions:
+            self._running_actions.add(key)
             _start_thread(run)
 
     def _forget_if_released(self, tenant: Tenant) -> None:
-        """A late call for its generation then finds that the judicator does not open it any more."""
-        if not tenant.ended.is_set():
+        """Forget an ended tenant once the judicator knows, and therefore refuses to open its generation."""
+        if not tenant.closed.is_set():
             return
         if tenant.unsent_release is not None:
-            self._act(tenant, tenant.repeat_release)
+            self._act((tenant, "lease"), tenant.repeat_release)
             return
         with self._lock:
             if self._tenants.get(tenant.id) is tenant:
@@ -317,11 +357,23 @@ class WorkspaceHost:
                 *(instance.make_update() for _, instance in part)
             ).items
             for tenant, _ in part:
-                if tenant.id not in leases:  # a refresh could wait behind a commit
-                    _start_thread(partial(tenant.end, ""))
+                if tenant.id not in leases:
+                    _start_thread(partial(tenant.discard, ""))
                 elif not tenant.is_consistent_with(leases[tenant.id]):
-                    self._act(tenant, tenant.refresh)
+                    self._act((tenant, "lease"), tenant.refresh)
         return _LEASE_INTERVAL_SECONDS
+
+
+def _enforce_without_cgroups(polled: Sequence[tuple[Tenant, Instance]]) -> None:
+    """Enforce the memory limits of one user's workspaces, and give them together the CPU share of a task."""
+    pids: list[int] = []
+    for tenant, instance in polled:
+        pids += descendants(instance.container.pid)
+        try:
+            instance.container.enforce_memory_limit()
+        except SandboxError as error:
+            _start_thread(partial(tenant.fail, error.message))
+    instance.container.group.cpu_balancer.rebalance(pids)
 
 
 def _start_thread(target: Callable[[], None]) -> None:

@@ -1,111 +1,97 @@
-"""One generation of a workspace: its sandbox, its processes and its commits."""
+"""Performs the operations of ``protocol`` in a workspace's container, and keeps track of its processes."""
 
 from __future__ import annotations
 
 import contextlib
-import json
 import math
 import os
 import signal
-import tempfile
 import threading
-import zlib
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from functools import partial
-from typing import IO, Any, Protocol
+from typing import Any
+
+from msgspec.structs import replace
 
 from accord.apps.workspaces import protocol
-from accord.apps.workspaces.executor.process import Process, set_terminal_size
-from accord.apps.workspaces.executor.sandbox import Sandbox
-from accord.apps.workspaces.model import CommandRecord, Workspace, choose_merge, count_inline_bytes
-from accord.apps.workspaces.protocol import End, ProcessInfo, Start, Update, Usage
-from accord.core.model.errors import AccordError, NotFound, SandboxError, TooLarge
-from accord.core.model.result import Content, inline_content
-from accord.core.model.units import format_size
+from accord.apps.workspaces.executor.checkpoints import Activity, Checkpoints
+from accord.apps.workspaces.executor.container import Container
+from accord.apps.workspaces.executor.process import Process
+from accord.apps.workspaces.executor.shares import SharedPool
+from accord.apps.workspaces.model import MAX_HISTORY_ENTRIES, CommandRecord, Workspace
+from accord.apps.workspaces.protocol import MAX_CHUNK_BYTES, End, ProcessInfo, Start, Update, Usage
+from accord.core.model.errors import Invalid, NotFound, SandboxError, TooLarge, Unavailable
+from accord.core.model.limits import MIB
 from accord.ports.clock import Clock
 from accord.sandbox.accounting.procfs import count_oom_kills
 
 _MAX_PROCESSES = 128
-"""That were started by a call and whose output is kept. Their children do not count."""
+"""The limit on the processes that calls have started and whose output is kept. Children do not count."""
 _MAX_VISITORS = 32
-_MEMORY_BYTES_PER_VISITOR = 16 << 20
+_MEMORY_BYTES_PER_VISITOR = 16 * MIB
+_BUFFER_MEMORY_DIVISOR = 8
+"""The executor keeps at most 1/N of a workspace's memory in output, and as much in command lines."""
+_DESCRIPTORS_PER_PROCESS = 4
 _ENDED_PROCESS_TTL_SECONDS = 120.0
-_MIN_MEASURE_INTERVAL_SECONDS, _MEASURE_BACKOFF_FACTOR = 1.0, 10.0
 _MAX_TEXT_CHARS = 200
-_MAX_INLINE_BYTES = 8 << 10
-"""Of all the compressed layers in a document. Unlike blobs, they need no requests of their own."""
-_MAX_UNCOMPRESSED_INLINE_BYTES = 128 << 10
 
 
-class LayerStore(Protocol):
-    """Makes commits durable. Both methods outlast outages until ``cancel`` is set, and raise AccordError."""
-
-    def upload(self, file: IO[bytes], cancel: threading.Event) -> Content:
-        """Store a file as a blob."""
-
-    def commit(self, update: Update, cancel: threading.Event) -> None:
-        """Store an update. Raises NotFound if the sandbox has been replaced."""
+class NotStarted(Exception):
+    """The container is paused or stopping, so the operation has had no effect."""
 
 
 class Instance:
-    """Performs the operations of ``protocol``. Thread-safe.
+    """One generation of a workspace. Thread-safe.
 
     Args:
-        variables: what every process gets.
-        fail: ends the instance. It takes the reason, which completes "The workspace was restarted".
+        variables: the environment variables that every process gets.
+        fail: ends the instance. It receives the reason as a sentence.
     """
 
     def __init__(
         self,
         workspace: Workspace,
-        sandbox: Sandbox,
-        store: LayerStore,
+        container: Container,
+        checkpoints: Checkpoints,
         clock: Clock,
         *,
         variables: Mapping[str, str],
-        temp_dir: str,
+        descriptors: SharedPool,
         fail: Callable[[str], None],
     ) -> None:
-        self.workspace, self.sandbox, self._store, self._clock = workspace, sandbox, store, clock
-        self._variables, self._temp_dir, self._fail = variables, temp_dir, fail
-        self._layers = [*workspace.setup.layers]
-        self._loaded_count, self._commit_count = len(self._layers), workspace.commit_count
-        self._lock, self._commit_lock = threading.Lock(), threading.Lock()
+        self.workspace = workspace
+        self.container = container
+        self._checkpoints = checkpoints
+        self._clock = clock
+        self._variables = variables
+        self._descriptors = descriptors
+        self._fail = fail
+        self._spawn_lock = threading.Lock()
         self._processes: dict[str, Process] = {}
+        self._cpu_sample = clock.monotonic(), 0.0
+        self._freezer = contextlib.ExitStack()
+        self._lock = threading.RLock()
+        """Guards the fields below. It is never held while waiting for the container or a judicator."""
         self._commands: list[CommandRecord] = []
-        self._disk_bytes = sum(layer.size for layer in self._layers)  # until it is measured
-        self._process_count = 0
-        self._cpu_sample, self._cpu_load = (clock.monotonic(), 0.0), 0.0
-        self._measure_at = 0.0
-        self.is_frozen = False
+        self._recorded_kill_count = 0
+        self._starting_count = 0
+        self._version = 0
+        self._final_activity: Activity | None = None
+        self.is_paused = False
         self.is_stopping = False
-        """Set before Accord kills its processes, whose ends then must not look like results."""
-        self.cancel = threading.Event()
-        """Set when its changes are given up, so that no commit waits any longer."""
-
-    @property
-    def is_busy(self) -> bool:
-        """Whether any process may exist."""
-        return bool(self._process_count or self._list_running())
-
-    @property
-    def has_processes(self) -> bool:
-        """Whether any exists whose loss its user would notice: one that is not a helper."""
-        running = self._list_running()
-        helper_count = sum(process.start.is_helper for process in running)
-        return len(running) > helper_count or self._process_count > helper_count
-
-    def _list_running(self) -> list[Process]:
-        return [process for process in [*self._processes.values()] if not process.has_exited]
+        """Set before Accord kills the processes, whose ends then must not look like results."""
+        self.is_busy = False
+        """True from a process's start until ``update_busy`` finds none."""
 
     def perform(self, call_id: str, operation: protocol.Operation) -> Any:
         """Return the operation's result.
 
-        Raises SandboxError if the sandbox is lost, or another AccordError.
+        Raises NotStarted, SandboxError if the container is lost, or another AccordError.
         """
         match operation:
             case Start():
-                return self._start(call_id, operation)
+                with self._admit_start(operation), self._spawn_lock:
+                    return self._start(call_id, operation)
             case protocol.Read():
                 return self._find(operation.process).read(operation.offset)
             case protocol.TakeLines():
@@ -113,15 +99,102 @@ class Instance:
             case protocol.Control():
                 return self._control(operation)
             case protocol.ListProcesses():
-                return [p.describe() for p in self._list_running() if not p.start.is_helper]
-            case protocol.Commit():
-                if not self.commit(merges_all=operation.merges_all):
-                    raise SandboxError("The files could not be stored.")
-            case _:
-                self.measure_disk()
-        return self._describe_usage()
+                running = [p.describe(has_command=True) for p in self._list_running()]
+                return [info for info in running if info.start.argv and not info.start.is_helper]
+            case protocol.Checkpoint():
+                return self.save(merges_all=operation.merges_all)
+            case protocol.Measure():
+                return self._describe_usage(has_disk=operation.has_disk)
+
+    # -- activity and checkpoints ------------------------------------------------------------
+
+    def _has_processes(self) -> bool:
+        return bool(self._starting_count or self.container.count_process_trees())
+
+    def update_busy(self) -> None:
+        with self._lock:
+            self.is_busy = self._has_processes()
+
+    def observe(self) -> Activity:
+        """Return what the container is doing. Raises SandboxError if it is closed."""
+        with self._lock:
+            if self._final_activity is not None:
+                return self._final_activity
+            has_processes = self._has_processes()
+            has_only_files = not has_processes and not self.container.has_ipc_objects()
+            # This is checked last: processes that have been killed must not count as having ended.
+            is_intact = self.container.is_alive and not self.is_stopping
+            return Activity(
+                version=self._version,
+                is_running=has_processes and not self.is_paused,
+                has_only_files=has_only_files and is_intact,
+            )
+
+    def save(self, **options: bool) -> None:
+        """Take a checkpoint with the options of ``Checkpoints.save``. Raises AccordError."""
+        try:
+            self._checkpoints.save(self.observe, **options)
+        except (OSError, Invalid) as error:
+            raise Unavailable(f"The workspace's files could not be saved: {error}") from error
+
+    def pause(self) -> bool:
+        """Suspend the processes. Return False if there are some, but the executor has no freezer."""
+        self._freezer.enter_context(self.container.freeze())
+        with self._lock:
+            self.is_paused = self.container.can_freeze or not self._has_processes()
+            return self.is_paused
+
+    def resume(self) -> None:
+        with self._lock:
+            self.is_paused = False
+            if self._has_processes():
+                self._version += 1
+        self._freezer.close()
+
+    def stop(
+        self, *, is_requested: bool = False, is_damaged: bool = False, only_if_saved: bool = False
+    ) -> bool:
+        """Kill all processes, and return True once they are gone. The files can still be saved.
+
+        Args:
+            is_requested: the owner has asked for it, so that the end of the processes is no loss.
+            is_damaged: something has already been lost, such as a process that the kernel has killed.
+            only_if_saved: return False instead, unless the checkpoint holds everything.
+        """
+        with self._lock:
+            activity = self.observe()
+            if only_if_saved and not (
+                activity.has_only_files and self._checkpoints.is_saved(activity)
+            ):
+                return False
+            self.is_stopping = True
+            # Nothing can be lost if nothing has started since a complete checkpoint.
+            final = Activity(version=self._version, is_running=False, has_only_files=True)
+            if not self._checkpoints.is_saved(final) and not is_requested:
+                final = replace(final, has_only_files=activity.has_only_files and not is_damaged)
+        self.container.kill()
+        with self._lock:
+            self._final_activity = final
+        for process in [*self._processes.values()]:
+            process.detach()
+        return True
+
+    def make_update(self, **fields: Any) -> Update:
+        """Return an update with these fields, and with the commands that have ended since the last one."""
+        with self._lock:
+            commands = tuple(self._commands)
+            self._commands = []
+        return Update(
+            workspace=self.workspace.id,
+            generation=self.workspace.generation,
+            commands=commands,
+            **fields,
+        )
 
     # -- processes ---------------------------------------------------------------------------
+
+    def _list_running(self) -> list[Process]:
+        return [process for process in [*self._processes.values()] if not process.has_exited]
 
     def _find(self, name: str | int) -> Process:
         running = (p for p in self._list_running() if p.pid == name and not p.start.is_helper)
@@ -130,43 +203,46 @@ class Instance:
             raise NotFound(f"The process {name} was not found. It may have ended.")
         return process
 
+    @contextlib.contextmanager
+    def _admit_start(self, start: Start) -> Iterator[None]:
+        """Count the block as a running process, and make the checkpoint stale before it begins."""
+        with self._lock:
+            if self.is_stopping or self.is_paused or not self.container.is_alive:
+                raise NotStarted
+            self._starting_count += 1
+            self.is_busy = True
+            if not start.is_read_only:
+                self._version += 1
+        try:
+            if not start.is_read_only:
+                self._checkpoints.mark_stale()
+            yield
+        finally:
+            with self._lock:
+                self._starting_count -= 1
+
     def _start(self, process_id: str, start: Start) -> ProcessInfo:
-        oom_kills = count_oom_kills()
-        with self._lock:
-            if self.is_stopping:
-                raise SandboxError("The workspace is stopping.")
-            if process_id in self._processes:  # other calls have pushed its reply out of the cache
-                return self._processes[process_id].describe(offset=0)
-            for process in self._list_running() if start.tag else ():
-                if process.start.tag == start.tag:
-                    return process.describe()
-            self._forget_ended()
-            if start.is_visitor:
-                self._admit_visitor()
-            if len(self._processes) >= _MAX_PROCESSES:
-                raise TooLarge(
-                    f"The workspace runs {_MAX_PROCESSES} commands already. End some first."
-                )
+        for process in self._list_running():
+            if start.tag and process.start.tag == start.tag:
+                return process.describe()
+        self._forget_ended()
+        self._check_room(start)
+        own_kills = self.container.count_memory_kills()
+        machine_kills = 0 if self.container.has_cgroup else count_oom_kills()
+        with contextlib.ExitStack() as stack:
+            stack.enter_context(
+                self._descriptors.reserve(self.workspace.user, _DESCRIPTORS_PER_PROCESS)
+            )
             process = self._processes[process_id] = self._spawn(process_id, start)
-        kill = partial(self.signal, process.pid, signal.SIGKILL)
-        threading.Thread(
-            target=process.run,
-            args=(kill, partial(self._finish, process, oom_kills)),
-            name="process",
-            daemon=True,
-        ).start()
+            reservation = stack.pop_all()
+
+        def follow() -> None:
+            kill = partial(self._signal, process, signal.SIGKILL)
+            with reservation:
+                process.run(kill, partial(self._finish, process, own_kills, machine_kills))
+
+        threading.Thread(target=follow, name="process", daemon=True).start()
         return process.describe(offset=0)
-
-    def _admit_visitor(self) -> None:
-        """Raise TooLarge if anonymous clients already use their share of the processes and memory."""
-        limit = min(_MAX_VISITORS, self.workspace.setup.memory // _MEMORY_BYTES_PER_VISITOR)
-        if sum(process.start.is_visitor for process in self._list_running()) >= limit:
-            raise TooLarge(f"The sandbox's public ports serve {limit} requests at a time.")
-
-    def refuse_starts(self) -> None:
-        """Set ``is_stopping``. This waits for a start in progress, whose process a kill would miss."""
-        with self._lock:
-            self.is_stopping = True
 
     def _forget_ended(self) -> None:
         # Visitors go first, so that they cannot push out a result that the owner has yet to read.
@@ -176,44 +252,52 @@ class Instance:
             if is_old or (len(self._processes) >= _MAX_PROCESSES and process.ended_at < math.inf):
                 del self._processes[process.id]
 
+    def _check_room(self, start: Start) -> None:
+        """Raise TooLarge if another process would exceed what the executor keeps for a workspace."""
+        memory = self.workspace.setup.memory
+        running = self._list_running()
+        max_visitors = min(_MAX_VISITORS, memory // _MEMORY_BYTES_PER_VISITOR)
+        if start.is_visitor and sum(p.start.is_visitor for p in running) >= max_visitors:
+            raise TooLarge(f"The sandbox's public ports serve {max_visitors} requests at a time.")
+        if len(self._processes) >= _MAX_PROCESSES:
+            raise TooLarge(f"The workspace runs {_MAX_PROCESSES} commands already. End some first.")
+        if len(start.tag) > _MAX_TEXT_CHARS or len(start.user) > _MAX_TEXT_CHARS:
+            raise TooLarge(f"A tag or a user's name can have {_MAX_TEXT_CHARS} characters.")
+        if sum(len(p.encoded_start) for p in running) > min(
+            memory // _BUFFER_MEMORY_DIVISOR, 8 * MIB
+        ):
+            raise TooLarge(
+                "The running commands have too many arguments and variables. End some first."
+            )
+
     def _spawn(self, process_id: str, start: Start) -> Process:
-        env = {**self._variables, **start.env}
-        options = {"argv": start.argv, "cwd": start.cwd, "env": env, "is_helper": start.is_helper}
-        with contextlib.ExitStack() as ours, contextlib.ExitStack() as theirs:
-            sent_fds: list[int] = []
-
-            def add_pipe(*, is_input: bool = False) -> int:
-                own, other = os.pipe()[:: -1 if is_input else 1]
-                ours.callback(os.close, own)
-                theirs.callback(os.close, other)
-                sent_fds.append(other)
-                return own
-
-            status_fd = add_pipe()
-            if start.terminal is None:
-                input_fd, streams = (
-                    add_pipe(is_input=True),
-                    {add_pipe(): "stdout", add_pipe(): "stderr"},
-                )
-            (pid,), received = self.sandbox.request("spawn", json.dumps(options), fds=sent_fds)
-            if start.terminal is not None:
-                (input_fd,), streams = received, {os.dup(received[0]): "terminal"}
-                set_terminal_size(input_fd, *start.terminal)
-            ours.pop_all()
+        (pid, cwd), fds = self.container.request(
+            "spawn",
+            argv=start.argv,
+            cwd=start.cwd,
+            env={} if start.is_helper else {**self._variables, **start.env},
+            user=start.user or self.workspace.setup.user,
+            is_default_user=not start.user,
+            is_helper=start.is_helper,
+            has_terminal=start.terminal is not None,
+        )
+        start = replace(start, cwd=cwd, text=start.text[:_MAX_TEXT_CHARS])
+        buffer_bytes = self.workspace.setup.memory // _BUFFER_MEMORY_DIVISOR // _MAX_PROCESSES
         process = Process(
             process_id,
             pid,
             start,
             self._clock,
-            status_fd=status_fd,
-            input_fd=input_fd,
-            streams=streams,
+            fds=fds,
+            max_buffered_bytes=min(buffer_bytes, 2 * MAX_CHUNK_BYTES),
         )
         if not (start.has_stdin or start.terminal):
             process.close_input()
         return process
 
     def _control(self, control: protocol.Control) -> None:
+        if self.is_paused and (control.data or control.signal):
+            raise NotStarted
         process = self._find(control.process)
         if control.terminal:
             process.resize(*control.terminal)
@@ -221,152 +305,67 @@ class Instance:
         if control.closes_stdin:
             process.close_input()
         if control.signal and not process.has_exited:
-            self.signal(process.pid, control.signal)
+            self._signal(process, control.signal)
         if control.detaches:
             process.detach()
 
-    def signal(self, pid: int, number: int) -> None:
-        """Send a signal to a process group, or with the pid -1 to all processes."""
-        with contextlib.suppress(SandboxError):  # then they are dead
-            self.sandbox.request("signal", pid, int(number))
+    def _signal(self, process: Process, number: int) -> None:
+        with contextlib.suppress(SandboxError):  # the whole container has ended
+            self.container.request("signal", pid=process.pid, number=int(number))
 
-    def _finish(self, process: Process, oom_kills_before: int, end: End) -> bool:
-        """Commit, and return whether the process's end may be reported."""
-        if self.is_stopping:
-            return False
-        was_killed = (
-            signal.SIGKILL in (end.signal, (end.exit_code or 0) - 128) and not end.timed_out
-        )
-        if was_killed and count_oom_kills() > oom_kills_before and not self._has_exceeded_memory():
-            self._fail("Its executor ran out of memory.")
-            return False
-        if text := process.start.text[:_MAX_TEXT_CHARS]:
-            seconds = self._clock.now() - process.started_at
-            record = CommandRecord(
-                id=process.id,
-                text=text,
-                started_at=process.started_at,
-                seconds=seconds,
-                outcome=end.describe(),
-            )
-            with self._lock:
-                self._commands = [*self._commands[-_MAX_PROCESSES:], record]
-        if process.start.commits:
-            return self.commit()
-        if (
-            not process.start.is_helper
-        ):  # the limits must go on applying to children that it has left
-            self.measure_disk()
-        return not self.is_stopping
+    def _finish(self, process: Process, own_kills: int, machine_kills: int, end: End) -> End | None:
+        """Return the end to report, or None if it may be due to the infrastructure.
 
-    def _has_exceeded_memory(self) -> bool:
-        try:
-            return self.sandbox.sample().out_of_memory
-        except SandboxError:  # it has ended, so the commit fails
-            return True
-
-    # -- commits -----------------------------------------------------------------------------
-
-    def make_update(self, **fields: Any) -> Update:
-        """Return an update, with the commands that have ended since the last one."""
-        with self._lock:
-            commands, self._commands = tuple(self._commands), []
-        return Update(
-            workspace=self.workspace.id,
-            generation=self.workspace.generation,
-            commands=commands,
-            **fields,
-        )
-
-    def commit(self, *, merges_all: bool = False) -> bool:
-        """Store the file changes durably. If that fails, the instance ends, and this returns False.
-
-        Nothing else would be safe: the agent counts the changes as saved once it has written them.
+        The two counts are the kills for lack of memory before the process started.
         """
+        if self.is_stopping or not self.container.is_alive:
+            return None
         try:
-            with self._commit_lock, tempfile.TemporaryFile(dir=self._temp_dir) as file:
-                self._commit(file, merges_all=merges_all)
+            end = replace(end, out_of_memory=self.container.count_memory_kills() > own_kills)
         except SandboxError as error:
             self._fail(error.message)
-        except (AccordError, OSError) as error:
-            reason = error.message if isinstance(error, AccordError) else f"{error.strerror}."
-            self._fail(f"Its latest changes could not be stored. {reason}")
-        else:
-            return True
-        return False
+            return None
+        was_killed = end.signal == signal.SIGKILL or end.exit_code == 128 + signal.SIGKILL
+        is_explained = end.timed_out or end.out_of_memory or self.container.has_cgroup
+        if was_killed and not is_explained and count_oom_kills() > machine_kills:
+            self._fail("Its executor ran out of memory.")
+            return None
+        if process.start.text:
+            self._record(process.id, process.start.text, process.started_at, end)
+        return end
 
-    def _commit(self, file: IO[bytes], *, merges_all: bool) -> None:
-        sizes = [layer.size for layer in self._layers]
-        first = 0 if merges_all else choose_merge(sizes, self._loaded_count, self._disk_bytes)
-        request = ("save", len(sizes), -1 if merges_all else first)
-        self._check_usage(*self.sandbox.request(*request, fds=[file.fileno()])[0])
-        if not os.fstat(file.fileno()).st_size:
-            return
-        kept = self._layers[:first]
-        # A build merges all layers, and adds the result to an image, whose layers are blobs.
-        room = 0 if merges_all else _MAX_INLINE_BYTES - count_inline_bytes(kept)
-        layers = (*kept, _compress_if_small(file, room) or self._store.upload(file, self.cancel))
-        update = self.make_update(commit_count=self._commit_count + 1, layers=layers)
-        self._store.commit(update, self.cancel)
-        self._layers, self._commit_count = [*layers], self._commit_count + 1
-        self._loaded_count = min(self._loaded_count, first)
+    def _record(self, record_id: str, text: str, started_at: float, end: End) -> None:
+        seconds = self._clock.now() - started_at
+        record = CommandRecord(
+            id=record_id, text=text, started_at=started_at, seconds=seconds, outcome=end.describe()
+        )
+        with self._lock:
+            self._commands = [*self._commands, record][-MAX_HISTORY_ENTRIES:]
 
-    # -- limits ------------------------------------------------------------------------------
-
-    def _check_usage(self, disk_bytes: int, process_count: int) -> None:
-        self._disk_bytes, self._process_count = disk_bytes, process_count
-        if disk_bytes > self.sandbox.limits.disk:
-            raise SandboxError(
-                f"Its files exceeded the limit of {format_size(self.sandbox.limits.disk)}, so the "
-                "latest changes were dropped."
+    def record_memory_kills(self) -> None:
+        """Add new kills at the memory limit to the history. Raises like ``Container.count_memory_kills``."""
+        count = self.container.count_memory_kills()
+        if count > self._recorded_kill_count:
+            self._recorded_kill_count = count
+            end = End(signal=int(signal.SIGKILL), out_of_memory=True)
+            self._record(
+                f"{self.workspace.generation}-kill-{count}", "(a process)", self._clock.now(), end
             )
 
-    def check_memory(self) -> bool:
-        """Kill a process if they exceed the limit, as a kernel would.
-
-        Return whether ``measure_disk`` is due.
-        """
-        now, sample = self._clock.monotonic(), self.sandbox.sample()
-        if sample.memory > self.sandbox.limits.memory:
-            self.sandbox.kill_largest_process()
-        sampled_at, cpu_seconds = self._cpu_sample
-        if now >= sampled_at + _MIN_MEASURE_INTERVAL_SECONDS:
-            self._cpu_sample, self._cpu_load = (
-                (now, sample.cpu),
-                (sample.cpu - cpu_seconds) / (now - sampled_at),
-            )
-        if now < self._measure_at:
-            return False
-        self._measure_at = math.inf
-        return True
-
-    def measure_disk(self) -> None:
-        """End the instance if its files exceed the limit."""
-        started_at = self._clock.monotonic()
-        try:
-            self._check_usage(*self.sandbox.request("measure")[0])
-        except AccordError as error:
-            self._fail(error.message)
+    def _describe_usage(self, *, has_disk: bool) -> Usage:
+        container = self.container
+        cpus = len(container.spec.cores or os.sched_getaffinity(0))
+        sampled_at, sampled_cpu = self._cpu_sample
         now = self._clock.monotonic()
-        self._measure_at = now + max(
-            _MIN_MEASURE_INTERVAL_SECONDS, _MEASURE_BACKOFF_FACTOR * (now - started_at)
-        )
-
-    def _describe_usage(self) -> Usage:
-        cpus = len(os.sched_getaffinity(self.sandbox.pid))
+        cpu = container.read_cpu_seconds()
+        self._cpu_sample = now, cpu
+        helper_count = sum(process.start.is_helper for process in self._list_running())
         return Usage(
-            memory=self.sandbox.sample().memory,
-            disk=self._disk_bytes,
-            max_disk=self.sandbox.limits.disk,
+            memory=container.read_memory_bytes(),
+            disk=container.measure_disk().used_bytes if has_disk else 0,
+            max_disk=container.spec.disk_bytes,
             cpus=cpus,
-            cpu_load=min(1.0, self._cpu_load / cpus) if self.is_busy else 0.0,
-            has_processes=self.has_processes,
+            cpu_load=max(0.0, min(1.0, (cpu - sampled_cpu) / (now - sampled_at) / cpus)),
+            has_processes=container.count_process_trees() > helper_count,
+            can_freeze=container.can_freeze,
         )
-
-
-def _compress_if_small(file: IO[bytes], max_bytes: int) -> Content | None:
-    """Return a layer as inline content, or None if that would exceed ``max_bytes``."""
-    if (size := os.fstat(file.fileno()).st_size) > _MAX_UNCOMPRESSED_INLINE_BYTES:
-        return None
-    data = zlib.compress(os.pread(file.fileno(), size, 0))
-    return inline_content(data) if len(data) <= max_bytes else None

@@ -2,16 +2,14 @@
 
 from __future__ import annotations
 
-import os
 import threading
 from collections.abc import Callable, Sequence
 from typing import IO, TypeVar
 
 from accord.apps.workspaces.executor.fair_semaphore import FairSemaphore
 from accord.apps.workspaces.interface import RelayCalls, WorkspaceCalls
-from accord.apps.workspaces.model import Workspace
-from accord.apps.workspaces.protocol import Call, Host, Leases, Reply, Update, Updates
-from accord.core.model.errors import Invalid, NotFound, StorageFull, Unavailable
+from accord.apps.workspaces.protocol import Call, Host, Leases, Placement, Reply, Update, Updates
+from accord.core.model.errors import Invalid, NotFound, SandboxError, StorageFull, Unavailable
 from accord.core.model.failures import Backoff
 from accord.core.model.result import Content
 from accord.ports.calls import Channel
@@ -23,11 +21,14 @@ _OUTAGE_TIMEOUT_SECONDS = 60.0
 _UPLOAD_CHUNK_BYTES = 1 << 20
 _POLL_SECONDS = 3.0
 _MAX_CONCURRENT_STORE_CALLS = 8
-"""More wait here. At a busy judicator they would time out, and their retries would add to its load."""
+"""Further calls wait on the executor.
+
+At a busy judicator they would time out, and their retries would add to its load.
+"""
 
 
 class Judicators:
-    """Implements ``instance.LayerStore``. All methods raise AccordError. Thread-safe.
+    """Sends the calls, and retries them during an outage. All methods raise AccordError. Thread-safe.
 
     ``relay`` and ``store`` must fail over separately: a reply is lost unless it goes to the judicator that
     was polled, so a slow store must not move the relay.
@@ -36,15 +37,16 @@ class Judicators:
     def __init__(
         self, relay: Channel, store: JudicatorStub, name: str, clock: Clock, ids: IdGenerator
     ) -> None:
-        self._relay, self._store, self._name = relay, store, name
+        self._relay = relay
+        self._store = store
+        self._name = name
         self._store_permits = FairSemaphore(_MAX_CONCURRENT_STORE_CALLS, clock)
         self._upload_permits = FairSemaphore(_MAX_CONCURRENT_STORE_CALLS, clock)
-        """For large layers, which would hold up every other call."""
-        self._urgent_permits = FairSemaphore(_MAX_CONCURRENT_STORE_CALLS, clock)
-        """For the calls around a command's turn in those queues, so that it waits in them only once."""
-        self._clock, self._ids = clock, ids
+        """Uploads have permits of their own, because a large layer would hold up every other call."""
+        self._clock = clock
+        self._ids = ids
         self.stop = threading.Event()
-        """Ends the retries."""
+        """Setting this event ends all retries."""
 
     def _outlast_outage(
         self,
@@ -53,10 +55,8 @@ class Judicators:
         cancel: threading.Event | None = None,
     ) -> T:
         """Retry until ``cancel`` is set, or without one for a limited time."""
-        deadline, backoff = (
-            self._clock.monotonic() + _OUTAGE_TIMEOUT_SECONDS,
-            Backoff(self._ids.jitter),
-        )
+        deadline = self._clock.monotonic() + _OUTAGE_TIMEOUT_SECONDS
+        backoff = Backoff(self._ids.jitter)
         while True:
             try:
                 with permits:
@@ -74,25 +74,25 @@ class Judicators:
     def reply(self, reply: Reply) -> None:
         self._relay.call(RelayCalls.send_reply, self._name, reply)
 
-    def open(self, workspace_id: str, generation: int) -> Workspace:
+    def open(self, workspace_id: str, generation: int) -> Placement:
         arguments = self._name, workspace_id, generation
         return self._outlast_outage(
             lambda: self._store.channel.call(WorkspaceCalls.open_workspace, *arguments),
-            self._urgent_permits,
+            self._store_permits,
         )
 
     def update(self, *updates: Update, cancel: threading.Event | None = None) -> Leases:
-        follows_upload = any(update.layers and not update.layers[-1].inline for update in updates)
         arguments = self._name, Updates(updates)
         return self._outlast_outage(
             lambda: self._store.channel.call(WorkspaceCalls.update_workspaces, *arguments),
-            self._urgent_permits if follows_upload else self._store_permits,
+            self._store_permits,
             cancel,
         )
 
-    def commit(self, update: Update, cancel: threading.Event) -> None:
+    def store(self, update: Update, cancel: threading.Event) -> None:
+        """Store an update durably. Raises SandboxError if its generation is no longer the workspace's."""
         if update.workspace not in self.update(update, cancel=cancel).items:
-            raise NotFound("The workspace has moved, or has been deleted.")
+            raise SandboxError("The server has rejected its checkpoint.")
 
     def upload(self, file: IO[bytes], cancel: threading.Event) -> Content:
         upload = self._ids.random_string()  # a retry reuses the space of the last attempt
@@ -101,6 +101,8 @@ class Judicators:
             offset = file.seek(0)
             try:
                 while chunk := file.read(_UPLOAD_CHUNK_BYTES):
+                    if cancel.is_set():
+                        raise SandboxError("Its sandbox has ended.")
                     self._store.write_blob(upload, offset, chunk)
                     offset += len(chunk)
                 digest, size = self._store.commit_blob(upload)
@@ -108,6 +110,4 @@ class Judicators:
                 raise Unavailable("The judicator has restarted during the upload.") from error
             return Content(digest=digest, size=size)
 
-        is_large = file.seek(0, os.SEEK_END) > _UPLOAD_CHUNK_BYTES
-        permits = self._upload_permits if is_large else self._store_permits
-        return self._outlast_outage(send, permits, cancel)
+        return self._outlast_outage(send, self._upload_permits, cancel)

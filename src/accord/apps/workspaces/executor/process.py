@@ -11,7 +11,7 @@ import struct
 import termios
 import threading
 from collections import deque
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Sequence
 
 import msgspec
 
@@ -26,12 +26,20 @@ from accord.apps.workspaces.protocol import (
 from accord.core.model.errors import Invalid, SandboxError, TooLarge
 from accord.ports.clock import Clock
 
-_MAX_BUFFERED_BYTES = 2 * MAX_CHUNK_BYTES
 _READ_BYTES = 64 << 10
-_MAX_PIPE_BYTES = 1 << 20
-"""What a process can have left in a pipe. More comes from its children, which may never stop."""
+_CHUNK_OVERHEAD_BYTES = 128
 _READER_TIMEOUT_SECONDS = 30.0
 """For this long after a read, a full buffer makes the process wait. After that, old output is dropped."""
+_STREAM_READER_TIMEOUT_SECONDS = 900.0
+"""The timeout for a client with an open stream. Its gateway says when it disconnects, unless that crashes."""
+_OUTPUT_GRACE_SECONDS = 2.0
+"""A process's children, such as a tee, get this long to close its output after it exits, as in Docker.
+
+Time in which they wait for the reader does not count.
+"""
+_MAX_GRACE_BYTES = 64 << 20
+_DISCARD_PAUSE_SECONDS = 0.002
+"""Limits the executor's work for output that nobody reads."""
 _INPUT_TIMEOUT_SECONDS = 30.0
 _POLL_SECONDS = 0.5
 _LINGER_SECONDS = 0.02
@@ -39,11 +47,11 @@ _LINGER_SECONDS = 0.02
 
 
 class Process:
-    """Owns the descriptors that it is given. Its own thread calls ``run``.
+    """The executor's side of a process. It owns the descriptors, and a thread of its own calls ``run``.
 
     Args:
-        status_fd: a pipe to which the agent writes the wait status.
-        streams: the names of its outputs, by descriptor.
+        fds: a pipe that receives the wait status, and then a terminal or the three standard streams.
+        max_buffered_bytes: how much output is kept before the process has to wait for a reader.
     """
 
     def __init__(
@@ -53,45 +61,72 @@ class Process:
         start: Start,
         clock: Clock,
         *,
-        status_fd: int,
-        input_fd: int | None,
-        streams: Mapping[int, str],
+        fds: Sequence[int],
+        max_buffered_bytes: int,
     ) -> None:
-        self.id, self.pid, self.start, self._clock = process_id, pid, start, clock
-        self._status_fd, self._input_fd, self._streams = status_fd, input_fd, dict(streams)
-        for fd in (*streams, *([] if input_fd is None else [input_fd])):
+        self.id = process_id
+        self.pid = pid
+        self.encoded_start = msgspec.msgpack.encode(start)
+        """The whole request, until the process ends. Decoded, it could take many times the memory."""
+        self.start = msgspec.structs.replace(start, argv=(), env={})
+        self._clock = clock
+        self._max_buffered_bytes = max_buffered_bytes
+        self._status_fd, input_fd, *output_fds = fds
+        self._input_fd: int | None = input_fd
+        if start.terminal:
+            set_terminal_size(input_fd, *start.terminal)
+            self._streams = {os.dup(input_fd): "terminal"}
+        else:
+            self._streams = dict(zip(output_fds, ("stdout", "stderr"), strict=True))
+        for fd in (input_fd, *self._streams):
             os.set_blocking(fd, False)
-        self._changed, self._input_lock = threading.Condition(), threading.Lock()
+        self._changed = threading.Condition()
+        self._input_lock = threading.Lock()
         self._chunks: deque[tuple[str, bytes]] = deque()
-        self._first_offset = self._next_offset = self._read_offset = self._taken_offset = 0
+        self._first_offset = 0
+        self._next_offset = 0
+        self._read_offset = 0
+        self._taken_offset = 0
         self._read_at = clock.monotonic()
         self.started_at = clock.now()
         self._kill_at = self._read_at + start.timeout if start.timeout else math.inf
-        self._has_timed_out = self._is_lost = False
+        self._has_timed_out = False
+        self._is_lost = False
         self.has_exited = False
         self.end: End | None = None
         self.ended_at = math.inf
-        """In monotonic seconds."""
+        """The monotonic time at which its end became readable."""
 
-    def describe(self, *, offset: int | None = None) -> ProcessInfo:
+    def describe(self, *, offset: int | None = None, has_command: bool = False) -> ProcessInfo:
+        """Return its description, which has arguments and variables only with ``has_command``."""
+        start = self.start
+        if has_command and (encoded := self.encoded_start):
+            start = msgspec.msgpack.decode(encoded, type=Start)
         offset = self._next_offset if offset is None else offset
-        return ProcessInfo(id=self.id, pid=self.pid, offset=offset, start=self.start)
+        return ProcessInfo(id=self.id, pid=self.pid, offset=offset, start=start)
 
     # -- its thread --------------------------------------------------------------------------
 
-    def run(self, kill: Callable[[], object], finish: Callable[[End], bool]) -> None:
-        """Buffer the output until the process ends, and report that only if ``finish`` returns True."""
+    def run(self, kill: Callable[[], object], finish: Callable[[End], End | None]) -> None:
+        """Buffer the output until the process ends, and return when all its descriptors are closed.
+
+        ``finish`` returns the end to report, or None if it is not a result of the program.
+        """
         end = None
         try:
-            end = self._wait_for_exit(kill)
+            exit_status = self._wait_for_exit(kill)
             self.has_exited = True
-            for fd in [*self._streams] if end else ():
-                self._drain(fd)
-            end = end if end and finish(end) else None
+            self.encoded_start = b""
+            if exit_status is not None:
+                self._wait_for_children()
+                self._drain_streams()
+                end = finish(exit_status)
         finally:
             os.close(self._status_fd)
             with self._changed:
-                self.has_exited, self.end, self._is_lost = True, end, end is None
+                self.has_exited = True
+                self.end = end
+                self._is_lost = end is None
                 self.ended_at = self._clock.monotonic()
                 self._changed.notify_all()
             self.close_input()
@@ -102,18 +137,43 @@ class Process:
         while True:
             now = self._clock.monotonic()
             if now >= self._kill_at:
-                self._kill_at, self._has_timed_out = math.inf, True
+                self._kill_at = math.inf
+                self._has_timed_out = True
                 kill()
-            with self._changed:
-                is_full = not self._make_room()
-                if is_full:
-                    self._clock.wait(self._changed, _POLL_SECONDS)
-            timeout = 0.0 if is_full else min(self._kill_at - now, 3600.0)
-            ready = _poll([self._status_fd, *(() if is_full else self._streams)], timeout)
+            if self._wait_for_room():
+                ready = _poll([self._status_fd, *self._streams], min(self._kill_at - now, 3600.0))
+            else:
+                ready = _poll([self._status_fd], 0.0)
             if self._status_fd in ready:
                 return self._read_status()
             for fd in ready:
                 self._read_chunk(fd)
+
+    def _wait_for_children(self) -> None:
+        """Buffer the output until it is closed, or until the grace period is over."""
+        seconds_left = _OUTPUT_GRACE_SECONDS
+        last_offset = self._next_offset + _MAX_GRACE_BYTES
+        while self._streams and seconds_left > 0 and self._next_offset < last_offset:
+            if self._wait_for_room():
+                started_at = self._clock.monotonic()
+                for fd in _poll([*self._streams], seconds_left):
+                    self._read_chunk(fd)
+                seconds_left -= self._clock.monotonic() - started_at
+
+    def _drain_streams(self) -> None:
+        """Buffer what has been written so far. A stalled executor may have missed the grace period."""
+        for fd in [*self._streams]:
+            (remaining,) = struct.unpack("i", fcntl.ioctl(fd, termios.FIONREAD, bytes(4)))
+            while remaining > 0:
+                if self._wait_for_room():
+                    remaining -= self._read_chunk(fd) or remaining
+
+    def _wait_for_room(self) -> bool:
+        """Return whether the buffer has room. If not, wait briefly for a reader first."""
+        with self._changed:
+            if not self._make_room():
+                self._clock.wait(self._changed, _POLL_SECONDS)
+            return self._make_room()
 
     def _read_status(self) -> End | None:
         status = os.read(self._status_fd, 16)
@@ -125,8 +185,14 @@ class Process:
 
     def _make_room(self) -> bool:
         """Drop output that has been read, or that nobody waits for. Return whether there is room."""
-        has_reader = self._clock.monotonic() < self._read_at + _READER_TIMEOUT_SECONDS
-        while self._next_offset - self._first_offset >= _MAX_BUFFERED_BYTES:
+        timeout = (
+            _STREAM_READER_TIMEOUT_SECONDS if self.start.is_streamed else _READER_TIMEOUT_SECONDS
+        )
+        has_reader = self._clock.monotonic() < self._read_at + timeout
+        while (
+            self._next_offset - self._first_offset >= self._max_buffered_bytes
+            or len(self._chunks) >= self._max_buffered_bytes // _CHUNK_OVERHEAD_BYTES
+        ):
             size = len(self._chunks[0][1])
             if has_reader and self._first_offset + size > self._read_offset:
                 return False
@@ -136,7 +202,7 @@ class Process:
 
     def _read_chunk(self, fd: int) -> int:
         try:
-            data = os.read(fd, _READ_BYTES)
+            data = os.read(fd, min(_READ_BYTES, self._max_buffered_bytes))
         except BlockingIOError:
             return 0
         except OSError:  # a terminal reports its end as EIO
@@ -155,14 +221,10 @@ class Process:
             self._changed.notify_all()
         return size
 
-    def _drain(self, fd: int) -> None:
-        total = 0
-        while total < _MAX_PIPE_BYTES and (size := self._read_chunk(fd)):
-            total += size
-
     def _discard_output(self) -> None:
-        """Children that it has left in the background must neither block nor get SIGPIPE."""
+        """Read and drop the output of background children, which must neither block nor get SIGPIPE."""
         while self._streams:
+            self._clock.wait_event(threading.Event(), _DISCARD_PAUSE_SECONDS)
             for fd in _poll([*self._streams], 3600.0):
                 with contextlib.suppress(BlockingIOError):
                     if not _read_or_end(fd):
@@ -177,15 +239,13 @@ class Process:
         Raises TooLarge if it was dropped, SandboxError if it is lost.
         """
         with self._changed:
-            self._read_offset, self._read_at = (
-                max(self._read_offset, offset),
-                self._clock.monotonic(),
-            )
+            self._read_offset = max(self._read_offset, offset)
+            self._read_at = self._clock.monotonic()
             self._changed.notify_all()
             deadline = self._read_at + wait
-            while self.ended_at == math.inf and self._next_offset - offset < MAX_CHUNK_BYTES:
-                # Once it has exited, only its commit is missing.
-                if self._next_offset > offset and not self.has_exited:
+            enough_bytes = min(MAX_CHUNK_BYTES, self._max_buffered_bytes // 2)
+            while self.ended_at == math.inf and self._next_offset - offset < enough_bytes:
+                if self._next_offset > offset:
                     linger = 0.0 if self.start.terminal else _LINGER_SECONDS
                     deadline = min(deadline, self._clock.monotonic() + linger)
                 if (seconds := deadline - self._clock.monotonic()) <= 0:
@@ -200,7 +260,9 @@ class Process:
             return self._slice(offset)
 
     def _slice(self, offset: int) -> Output:
-        chunks, position, next_offset = [], self._first_offset, offset
+        chunks = []
+        position = self._first_offset
+        next_offset = offset
         for stream, data in self._chunks:
             part = data[max(0, offset - position) :]
             position += len(data)
@@ -225,7 +287,7 @@ class Process:
             self._changed.notify_all()
 
     def write(self, data: bytes) -> None:
-        """Raises Invalid if the process takes no input."""
+        """Send input to the process. Raises Invalid if it takes none."""
         deadline = self._clock.monotonic() + _INPUT_TIMEOUT_SECONDS
         with self._input_lock:
             while data:
@@ -241,7 +303,7 @@ class Process:
                     raise Invalid("The process has closed its standard input.") from error
 
     def resize(self, rows: int, columns: int) -> None:
-        """Raises Invalid unless it has a terminal."""
+        """Resize the process's terminal. Raises Invalid if it has none."""
         with self._input_lock:
             if self._input_fd is None or self.start.terminal is None:
                 raise Invalid("The process has no terminal.")
@@ -255,7 +317,7 @@ class Process:
 
 
 def set_terminal_size(fd: int, rows: int, columns: int) -> None:
-    """Raises OSError unless ``fd`` is a terminal."""
+    """Resize a terminal. Raises OSError if the descriptor is something else."""
     size = (max(1, min(number, 0xFFFF)) for number in (rows, columns))
     fcntl.ioctl(fd, termios.TIOCSWINSZ, struct.pack("4H", *size, 0, 0))
 

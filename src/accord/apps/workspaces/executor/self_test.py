@@ -8,28 +8,31 @@ import os
 import threading
 from collections.abc import Iterable
 
-from accord.apps.workspaces.executor.sandbox import AgentLauncher, Sandbox, SandboxLimits
+from accord.apps.workspaces.executor.container import Container, ContainerSpec
+from accord.apps.workspaces.executor.runtime import Runtime
 from accord.core.model.limits import MIB
+from accord.ports.clock import Clock
 from accord.ports.sandbox import Command, CommandResult, OutputSink
 from accord.sandbox.selftest import SelfTest
 
 _HARMLESS_ATTACKS = ("become root", "watch which programs others start")
-"""The first only seems to succeed. The second gets a watch on an overlay, which sees nothing of others."""
+"""A workspace's root has no privileges on the host, and a watch on its overlay sees nothing of others."""
 
 
-def run_self_test(launcher: AgentLauncher) -> None:
-    """Raises SandboxError if a workspace cannot start here, or if an attack succeeds."""
-    limits = SandboxLimits(memory=128 * MIB, disk=MIB, processes=8)
-    with contextlib.closing(Sandbox(launcher, None, (), limits)) as sandbox:
-        test = SelfTest(launcher.bwrap.spawner, launcher.bwrap.interpreter, launcher.uid)
-        test.run(_Adapter(sandbox), _HARMLESS_ATTACKS)
+def run_self_test(runtime: Runtime, clock: Clock) -> dict[str, str]:
+    """Return each attack's outcome. Raises SandboxError if one succeeds, or if no container can start."""
+    spec = ContainerSpec(user="", memory_bytes=128 * MIB, disk_bytes=MIB, processes=8)
+    with contextlib.closing(Container(runtime, spec, clock)) as container:
+        uid = container.group.zygote.ids.first_uid if os.geteuid() == 0 else os.geteuid()
+        test = SelfTest(runtime.launcher.spawner, runtime.launcher.interpreter, uid)
+        return test.run(_TestedContainer(container), _HARMLESS_ATTACKS)
 
 
-class _Adapter:
-    """Implements ``TestedSandbox``. The attacks read their input and write their output in small amounts."""
+class _TestedContainer:
+    """Implements ``TestedSandbox`` as the container's root, for programs with little input and output."""
 
-    def __init__(self, sandbox: Sandbox) -> None:
-        self._sandbox = sandbox
+    def __init__(self, container: Container) -> None:
+        self._container = container
 
     def write(self, path: str, chunks: Iterable[bytes], /) -> None:
         self._run(("write", json.dumps([path])), b"".join(chunks), is_helper=True)
@@ -42,17 +45,22 @@ class _Adapter:
         return CommandResult(exit_code=status, wall_time=0.0, cpu_time=0.0, peak_memory=0)
 
     def _run(self, argv: Iterable[str], stdin: bytes, *, is_helper: bool) -> tuple[int, bytes]:
-        options = {"argv": [*argv], "cwd": "/root", "env": {}, "is_helper": is_helper}
-        pipes = [os.pipe() for _ in range(3)]
-        (status_fd, status_end), (input_end, input_fd), (output_fd, output_end) = pipes
-        with open(status_fd, "rb") as status, open(output_fd, "rb") as output:  # noqa: PTH123
-            try:
-                with open(input_fd, "wb") as file:  # noqa: PTH123
-                    fds = [status_end, input_end, output_end, output_end]
-                    self._sandbox.request("spawn", json.dumps(options), fds=fds)
-                    file.write(stdin)
-            finally:
-                for fd in (status_end, input_end, output_end):
-                    os.close(fd)
-            text = output.read()
-            return int(status.read() or -1), text
+        _, (status_fd, input_fd, *output_fds) = self._container.request(
+            "spawn",
+            argv=[*argv],
+            cwd="/root",
+            env={},
+            user="root",
+            is_default_user=False,
+            is_helper=is_helper,
+            has_terminal=False,
+        )
+        with os.fdopen(input_fd, "wb") as file:
+            file.write(stdin)
+        output = b"".join(map(_read_and_close, output_fds))
+        return int(_read_and_close(status_fd) or -1), output
+
+
+def _read_and_close(fd: int) -> bytes:
+    with os.fdopen(fd, "rb") as file:
+        return file.read()

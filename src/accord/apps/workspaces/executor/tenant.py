@@ -4,32 +4,40 @@ from __future__ import annotations
 
 import contextlib
 import math
-import os
-import signal
-import tempfile
 import threading
 import zlib
-from collections.abc import Callable, Sequence
-from pathlib import Path
+from collections.abc import Callable
+from functools import partial
 from typing import IO
 
 import msgspec
 
-from accord import disk, logs
+from accord import disk
+from accord.apps.workspaces.executor.checkpoints import Checkpoints
+from accord.apps.workspaces.executor.container import Container, ContainerSpec
 from accord.apps.workspaces.executor.fair_semaphore import FairSemaphore
-from accord.apps.workspaces.executor.instance import Instance
+from accord.apps.workspaces.executor.instance import Instance, NotStarted
 from accord.apps.workspaces.executor.judicators import Judicators
-from accord.apps.workspaces.executor.sandbox import AgentLauncher, Sandbox, SandboxLimits
+from accord.apps.workspaces.executor.runtime import Runtime
+from accord.apps.workspaces.executor.shares import CorePool, SharedPool
 from accord.apps.workspaces.guest.root import HOST_BIN_DIR
 from accord.apps.workspaces.model import Expiry, Workspace
 from accord.apps.workspaces.protocol import Lease, Update
 from accord.apps.workspaces.settings import WorkspaceSettings
 from accord.config import Settings
 from accord.core.grading.exposure import Exposure
-from accord.core.model.errors import AccordError, Corrupt, NoSpace, NotFound, Unavailable
+from accord.core.model.errors import (
+    AccordError,
+    Corrupt,
+    NoSpace,
+    NotFound,
+    TooLarge,
+    Unavailable,
+)
 from accord.core.model.network import HostRules
 from accord.core.model.result import Content
 from accord.core.scheduling.executor import SETUP_SLOT
+from accord.executor.cache.environments import EnvironmentCache
 from accord.executor.cache.unpacking import package_variables
 from accord.executor.exposure_gate import GatePass
 from accord.executor.extension import ExecutorKernel
@@ -37,9 +45,15 @@ from accord.executor.toolchains import add_fallback_python
 from accord.ports.clock import Clock
 from accord.ports.sandbox import ImageRoot, Mount
 from accord.sandbox import egress
+from accord.sandbox.disk_budget import BoundedDirectory, DiskBudget
 from accord.sandbox.launch.mounts import DEFAULT_PATH
 
-_log = logs.get_logger("workspaces")
+_DESCRIPTORS_PER_CONTAINER = 12
+_DESCRIPTORS_PER_CONNECTION = 2
+_DRAINING_IDLE_SECONDS = 5.0
+"""On a draining executor, a workspace without processes moves after this long without requests."""
+_IDLE_RETRY_SECONDS = 60.0
+_LEASE_TOLERANCE_SECONDS = 2.0
 
 
 class HostParts(msgspec.Struct, frozen=True, kw_only=True):
@@ -49,113 +63,173 @@ class HostParts(msgspec.Struct, frozen=True, kw_only=True):
     kernel: ExecutorKernel
     judicators: Judicators
     clock: Clock
-    directory: Path
-    get_launcher: Callable[[], AgentLauncher]
-    """Raises SandboxError if workspaces fail the self-test."""
-    reserve_memory: Callable[[Workspace], contextlib.AbstractContextManager[None]]
-    """Its context raises Unavailable if there is too little."""
-    choose_cpus: Callable[[int], Sequence[int]]
+    get_runtime: Callable[[], tuple[Runtime, EnvironmentCache]]
+    """Returns the runtime and its images. Raises Unavailable if workspaces fail the self-test."""
+    memory: SharedPool
+    descriptors: SharedPool
+    cores: CorePool
+    disk_budget: DiskBudget
     download_permits: FairSemaphore
-    """One for each layer that is being fetched. A lost executor's workspaces all arrive at once."""
+    """Each layer that is being fetched holds one, because a stopped executor's workspaces arrive at once."""
 
 
 class Tenant:
-    """A workspace that has been placed here. It starts on the first call. Thread-safe."""
+    """A workspace that has been placed on this executor. It starts on the first call. Thread-safe."""
+
+    directory: BoundedDirectory
+    """The entry in the disk budget. It exists once ``instance`` does."""
 
     def __init__(self, workspace_id: str, generation: int, parts: HostParts) -> None:
-        self.id, self.generation, self._parts = workspace_id, generation, parts
-        self._start_lock, self._end_lock, self._lease_lock = (threading.Lock() for _ in range(3))
-        self._cleanup = contextlib.ExitStack()
+        self.id = workspace_id
+        self.generation = generation
+        self._parts = parts
+        self._settings = WorkspaceSettings.of(parts.settings)
+        self._start_lock = threading.Lock()
+        self._lease_lock = threading.Lock()
+        self._process_resources = contextlib.ExitStack()
+        """Holds what can be released as soon as the processes are gone."""
+        self._file_resources = contextlib.ExitStack()
+        """Holds what is needed until the files have been saved."""
         self._cancel = threading.Event()
         self._proxy: egress.EgressProxy | None = None
+        self._lease: Lease | None = None
+        self._idle_retry_at = 0.0
+        self._saved_use_at = 0.0
+        """The value of ``used_at`` at the latest checkpoint of the idle workspace."""
         self.gate_pass = GatePass()
         self.instance: Instance | None = None
-        self.ended = threading.Event()
-        """Set once the sandbox is gone, and the judicator has been told."""
         self.is_ending = False
+        self.closed = threading.Event()
+        """Set once the container is deleted, and the judicator has been told or is unreachable."""
         self.unsent_release: Update | None = None
         self.used_at = parts.clock.monotonic()
+        """The monotonic time of the latest call or running process."""
         self.expires_at = math.inf
-        """When (monotonic) to ask for a new lease."""
+        """The monotonic time at which the lease runs out."""
 
     # -- starting ----------------------------------------------------------------------------
 
-    def start(self) -> Instance | None:
-        """Return the instance, or None if the workspace must be placed again. Raises AccordError."""
-        with self._start_lock:
-            if self.instance is None and not self.is_ending:
-                try:
-                    with contextlib.ExitStack() as stack:
-                        self.instance = self._create_instance(stack)
-                        self._cleanup = stack.pop_all()
-                except (AccordError, OSError) as error:
-                    self._release(
-                        Update(workspace=self.id, generation=self.generation, is_release=True)
-                    )
-                    if isinstance(error, OSError):
-                        raise NoSpace(
-                            f"The workspace could not be started: {error.strerror}."
-                        ) from error
-                    raise
-        is_stopping = self.is_ending or (self.instance is not None and self.instance.is_stopping)
-        return None if is_stopping else self.instance
+    def start(self) -> Instance:
+        """Return the instance.
 
-    def _create_instance(self, stack: contextlib.ExitStack) -> Instance:
-        parts, kernel = self._parts, self._parts.kernel
-        workspace = parts.judicators.open(self.id, self.generation)
-        setup, launcher = workspace.setup, parts.get_launcher()
-        stack.enter_context(parts.reserve_memory(workspace))
+        Raises NotStarted if it is ending, or the error with which it fails to start.
+        """
+        with self._start_lock:
+            if self.is_ending:
+                raise NotStarted
+            if self.instance is None:
+                try:
+                    self.instance = self._create_instance()
+                except OSError as error:
+                    raise NoSpace(f"The workspace could not be started: {error}.") from error
+                finally:
+                    if self.instance is None:
+                        self.is_ending = True
+                        self._release(
+                            Update(workspace=self.id, generation=self.generation, is_release=True)
+                        )
+            return self.instance
+
+    def _create_instance(self) -> Instance:
+        parts = self._parts
+        placement = parts.judicators.open(self.id, self.generation)
+        workspace = placement.workspace
+        setup = workspace.setup
+        runtime, images = parts.get_runtime()
+        self._process_resources.enter_context(parts.memory.reserve(workspace.user, setup.memory))
+        self._file_resources.enter_context(
+            parts.descriptors.reserve(workspace.user, _DESCRIPTORS_PER_CONTAINER)
+        )
         unpacked = None
         if setup.environment is not None:
-            unpacked = kernel.environments.acquire(setup.environment, SETUP_SLOT + 1, self._cancel)
-            stack.callback(kernel.environments.release, unpacked)
-        if not kernel.gate.enter(self.gate_pass, Exposure(user=workspace.user), self._cancel):
+            cache = images if setup.environment.image else parts.kernel.environments
+            unpacked = cache.acquire(setup.environment, SETUP_SLOT + 1, self._cancel)
+            self._file_resources.callback(cache.release, unpacked)
+        mounts = list(parts.settings.sandbox.mounts)
+        if isinstance(unpacked, Mount):
+            mounts.append(unpacked)
+        spec = ContainerSpec(
+            user=workspace.user,
+            memory_bytes=setup.memory,
+            disk_bytes=self._settings.disk_bytes,
+            cores=self._process_resources.enter_context(parts.cores.reserve(setup.cpus)),
+            image=unpacked if isinstance(unpacked, ImageRoot) else None,
+            mounts=mounts,
+        )
+        container = self._create_container(runtime, spec, placement.lease)
+        self._load_layers(container, workspace)
+        checkpoints = Checkpoints(workspace, container, parts.judicators, self._cancel)
+        self._file_resources.callback(checkpoints.close)
+        variables = _list_variables(workspace, unpacked)
+        if workspace.network and parts.settings.sandbox.allowed_hosts:
+            self._start_proxy(container, workspace)
+            variables |= egress.PROXY_VARIABLES
+        if not parts.kernel.gate.enter(self.gate_pass, Exposure(user=workspace.user), self._cancel):
             raise Unavailable(
                 "Hidden test cases are running on the executor. Try again in a moment."
             )
-        stack.callback(kernel.gate.leave, self.gate_pass)
-        image = unpacked if isinstance(unpacked, ImageRoot) else None
-        mounts = [
-            *parts.settings.sandbox.mounts,
-            *([unpacked] if isinstance(unpacked, Mount) else []),
-        ]
-        limits = SandboxLimits(
-            memory=setup.memory, disk=WorkspaceSettings.of(parts.settings).disk_bytes
-        )
-        sandbox = stack.enter_context(contextlib.closing(Sandbox(launcher, image, mounts, limits)))
-        os.sched_setaffinity(sandbox.pid, parts.choose_cpus(setup.cpus))
-        self._load_layers(sandbox, workspace)
-        variables = _list_variables(workspace, unpacked)
-        if workspace.network and parts.settings.sandbox.allowed_hosts:
-            (fd,) = sandbox.request("listen", egress.PROXY_PORT)[1]
-            rules = HostRules(parts.settings.sandbox.allowed_hosts)
-            self._proxy = egress.EgressProxy(fd, rules, workspace.network_rules)
-            stack.callback(self._proxy.close)
-            variables |= egress.PROXY_VARIABLES
-        self.expires_at = parts.clock.monotonic() + workspace.expires_at - parts.clock.now()
+        self._process_resources.callback(parts.kernel.gate.leave, self.gate_pass)
+        self.used_at = parts.clock.monotonic()
         return Instance(
             workspace,
-            sandbox,
-            parts.judicators,
+            container,
+            checkpoints,
             parts.clock,
             variables=variables,
-            temp_dir=str(parts.directory),
-            fail=self.end,
+            descriptors=parts.descriptors,
+            fail=self.fail,
         )
 
-    def _load_layers(self, sandbox: Sandbox, workspace: Workspace) -> None:
-        for layer in workspace.setup.layers:
-            with tempfile.TemporaryFile(dir=self._parts.directory) as file:
+    def _create_container(self, runtime: Runtime, spec: ContainerSpec, lease: Lease) -> Container:
+        budget = self._parts.disk_budget
+        container = Container(runtime, spec, self._parts.clock)
+        self.directory = BoundedDirectory(
+            user=spec.user,
+            max_bytes=spec.disk_bytes,
+            measure=container.measure_disk,
+            evict=self.discard,
+        )
+        budget.add(self.directory)
+        self._file_resources.callback(budget.remove, self.directory)
+        self._file_resources.callback(container.close)
+        self._note_lease(lease)
+        return container
+
+    def _start_proxy(self, container: Container, workspace: Workspace) -> None:
+        _, (fd,) = container.request("listen", port=egress.PROXY_PORT)
+        rules = HostRules(self._parts.settings.sandbox.allowed_hosts)
+        reserve = partial(
+            self._parts.descriptors.reserve, workspace.user, _DESCRIPTORS_PER_CONNECTION
+        )
+        self._proxy = egress.EgressProxy(fd, rules, workspace.network_rules, reserve)
+        self._process_resources.callback(self._proxy.close)
+
+    def _load_layers(self, container: Container, workspace: Workspace) -> None:
+        if not (layers := workspace.setup.layers):
+            return
+        directory = self.directory
+        expected_bytes = max(layer.size for layer in layers)
+        if (
+            self._parts.disk_budget.count_user_bytes(workspace.user) + expected_bytes
+            > directory.max_user_bytes
+        ):
+            raise TooLarge(
+                "With this workspace, the files of your running workspaces would exceed your storage quota. "
+                "Pause or delete others first."
+            )
+        directory.used_bytes = min(expected_bytes, directory.max_bytes)
+        for layer in layers:
+            with container.create_temp_file() as file:
                 self._download_layer(layer, file)
                 file.seek(0)
-                sandbox.request("load", fds=[file.fileno()])
-        sandbox.request("ready", len(workspace.setup.layers))
+                container.request("load", [file.fileno()])
+        directory.may_have_changed = True
 
     def _download_layer(self, layer: Content, file: IO[bytes]) -> None:
-        """Raises Corrupt, Stopped, or OSError if the disk has no room for it."""
+        """Write a layer to the file. Raises Corrupt, Stopped, or OSError if the disk has no room for it."""
         chunks = self._parts.kernel.inputs.chunks(layer, self._cancel)
         try:
-            if layer.inline is not None:
+            if layer.inline is not None:  # version 0.2 stored small layers in this way
                 file.write(zlib.decompress(b"".join(chunks)))
             else:
                 with self._parts.download_permits:
@@ -174,91 +248,118 @@ class Tenant:
             if (instance := self.instance) is None or self.is_ending:
                 return
             lease = self._parts.judicators.update(instance.make_update()).items.get(self.id)
-            if lease is not None and self._proxy is not None:
-                self._proxy.restrict(lease.network_rules)
             if lease is None:
-                self.end("")
-            elif lease.seconds_left > 0:
-                self.expires_at = self._parts.clock.monotonic() + lease.seconds_left
-                if instance.is_frozen:
-                    instance.is_frozen = False
-                    instance.signal(-1, signal.SIGCONT)
-            else:
+                self.discard("")
+                return
+            self._note_lease(lease)
+            if lease.seconds_left <= 0:
                 self._pause(instance, lease)
+                self.expires_at = math.inf
+            elif instance.is_paused:
+                instance.resume()
+
+    def _note_lease(self, lease: Lease) -> None:
+        self._lease = lease
+        self.expires_at = self._parts.clock.monotonic() + lease.seconds_left
+        self.directory.max_user_bytes = lease.storage_quota or math.inf
+        if self._proxy is not None:
+            self._proxy.restrict(lease.network_rules)
 
     def _pause(self, instance: Instance, lease: Lease) -> None:
-        self.expires_at = math.inf
         if lease.on_expiry is not Expiry.FREEZE:
-            self.save_and_end("")
-        elif not instance.is_frozen:
-            instance.is_frozen, self.used_at = True, self._parts.clock.monotonic()
-            instance.signal(-1, signal.SIGSTOP)
-            instance.commit()
+            self.save_and_end("It was paused.", is_requested=True)
+        elif not instance.is_paused:
+            self.used_at = self._parts.clock.monotonic()
+            if not instance.pause():
+                self.save_and_end("It was paused on an executor that cannot suspend processes.")
 
     def is_consistent_with(self, lease: Lease) -> bool:
         """Return whether ``refresh`` would change nothing."""
-        if self.instance is None:
-            return False
-        if self._proxy is not None and self._proxy.own_rules != lease.network_rules:
+        if (
+            self._lease is None
+            or msgspec.structs.replace(self._lease, seconds_left=lease.seconds_left) != lease
+        ):
             return False
         if lease.seconds_left <= 0:
-            return self.instance.is_frozen and lease.on_expiry is Expiry.FREEZE
-        return abs(self._parts.clock.monotonic() + lease.seconds_left - self.expires_at) < 2.0
+            return self.expires_at == math.inf
+        expires_at = self._parts.clock.monotonic() + lease.seconds_left
+        return abs(expires_at - self.expires_at) < _LEASE_TOLERANCE_SECONDS
+
+    # -- idling ------------------------------------------------------------------------------
+
+    def choose_idle_action(self, instance: Instance, now: float) -> Callable[[], None] | None:
+        """Return what is due for a workspace in which no process runs, if anything."""
+        is_draining = self._lease is not None and self._lease.is_draining
+        idle_seconds = now - self.used_at
+        if idle_seconds > self._settings.idle_seconds and instance.is_paused:
+            return partial(self.save_and_end, "It was paused for too long to keep its processes.")
+        if now < self._idle_retry_at:
+            return None
+        if idle_seconds > self._settings.idle_seconds or (
+            is_draining and idle_seconds > _DRAINING_IDLE_SECONDS
+        ):
+            return partial(self._save_idle, instance, releases=True)
+        is_due = instance.is_paused or idle_seconds > self._settings.checkpoint_seconds
+        if is_due and self._saved_use_at != self.used_at:
+            return partial(self._save_idle, instance, releases=False)
+        return None
+
+    def _save_idle(self, instance: Instance, *, releases: bool) -> None:
+        """Take a checkpoint. If that fails or cannot hold everything, the container stays as it is."""
+        used_at = self.used_at
+        self._idle_retry_at = self._parts.clock.monotonic() + _IDLE_RETRY_SECONDS
+        instance.save(may_freeze=False)
+        self._saved_use_at = used_at
+        if releases and self.used_at == used_at:
+            self.save_and_end("It was idle.", only_if_saved=True)
+        else:
+            self._idle_retry_at = 0.0
 
     # -- ending ------------------------------------------------------------------------------
 
-    def save_and_end(self, reason: str) -> None:
-        """Kill the processes, store the files and give up the sandbox.
+    def save_and_end(self, reason: str, **options: bool) -> None:
+        """Kill the processes, store the files and give up the container. Only the first end counts.
 
-        That is a restart only if it had any.
+        The reason is shown if that loses something. ``options`` are those of ``Instance.stop``.
         """
-        if (instance := self.instance) is None or self.is_ending:
-            return
-        instance.refuse_starts()
-        if not (had_processes := instance.has_processes):
-            instance.measure_disk()  # it counts them, and a command may just have left some
-            had_processes = instance.has_processes
-        instance.signal(-1, signal.SIGKILL)
-        self._parts.kernel.gate.leave(self.gate_pass)
-        if instance.commit():
-            self.end(reason if had_processes else "")
-
-    def end(self, restart_reason: str) -> None:
-        """Destroy the sandbox, with all changes that are not stored. Only the first call counts."""
-        self._cancel.set()
-        with (
-            self._start_lock if self.instance is None else contextlib.nullcontext(),
-            self._end_lock,
-        ):
-            if self.is_ending:
+        with self._start_lock:
+            instance = self.instance
+            if self.is_ending or (instance is not None and not instance.stop(**options)):
                 return
             self.is_ending = True
-        if (instance := self.instance) is None:
-            self.ended.set()
+        if instance is None:
+            self._release(Update(workspace=self.id, generation=self.generation, is_release=True))
             return
-        instance.is_stopping = True
-        instance.cancel.set()
-        if restart_reason:
-            extra = {
-                "action": "workspace_restarted",
-                "workspace": self.id[:12],
-                "reason": restart_reason,
-            }
-            _log.warning("A workspace has lost its sandbox", extra=extra)
+        self.directory.is_evicted = True
+        self._process_resources.close()
         try:
-            instance.sandbox.kill()
+            if not self._cancel.is_set():
+                instance.save()
+        except AccordError as error:
+            reason += f" Its latest files could not be stored. {error.message}"
         finally:
-            self._release(instance.make_update(is_release=True, restart_reason=restart_reason))
-            self._cleanup.close()
+            self._release(instance.make_update(is_release=True, reason=reason))
+
+    def fail(self, reason: str) -> None:
+        """End a container that has lost a process through no fault of its own, and store its files."""
+        self.save_and_end(reason, is_damaged=True)
+
+    def discard(self, reason: str) -> None:
+        """End the container without a checkpoint. This also cancels a start or a checkpoint in progress."""
+        self._cancel.set()
+        self.save_and_end(reason, is_damaged=True)
 
     def _release(self, update: Update) -> None:
-        self.is_ending, self.unsent_release = True, update
-        with contextlib.suppress(AccordError):  # the host repeats it
-            self.repeat_release()
-        self.ended.set()
+        self._process_resources.close()
+        self.unsent_release = update
+        with self._file_resources:
+            with contextlib.suppress(AccordError):  # the host repeats it
+                self.repeat_release()
+            self._cancel.set()
+        self.closed.set()
 
     def repeat_release(self) -> None:
-        """Tell the judicator that the sandbox is gone. Raises AccordError."""
+        """Tell the judicator that the container is gone. Raises AccordError."""
         if (update := self.unsent_release) is not None:
             self._parts.judicators.update(update)
             self.unsent_release = None
@@ -266,10 +367,16 @@ class Tenant:
 
 def _list_variables(workspace: Workspace, unpacked: ImageRoot | Mount | None) -> dict[str, str]:
     environment = workspace.setup.environment
-    variables = {"PATH": f"{add_fallback_python(DEFAULT_PATH)}:{HOST_BIN_DIR}", "LANG": "C.UTF-8"}
+    variables = {
+        "PATH": f"{HOST_BIN_DIR}:{add_fallback_python(DEFAULT_PATH)}",
+        "LANG": "C.UTF-8",
+        "SHELL": "/bin/bash",
+    }
     if environment is not None and environment.image is not None:
         variables |= environment.image.env
     if isinstance(unpacked, Mount):
         variables |= package_variables(unpacked, variables["PATH"])
-    own = {"ACCORD_WORKSPACE": workspace.id, "ACCORD_RESTARTS": str(workspace.restart_count)}
+    own = {
+        "ACCORD_WORKSPACE": workspace.id,
+    }
     return {**variables, **workspace.setup.env, **own}

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import _socket
 import errno
+import functools
 import json
 import os
 import select
@@ -15,6 +16,7 @@ import shutil
 import stat
 import struct
 
+from accord.apps.workspaces.guest.accounts import Account, read_names
 from accord.apps.workspaces.guest.layers import remove
 from accord.sandbox.guest.image_init import call_libc
 
@@ -33,8 +35,10 @@ _EVENT_NAMES = {
     0x40: "rename",
     0x4: "chmod",
 }
-"""By the bits of inotify(7)."""
-_IN_Q_OVERFLOW, _IN_ISDIR = 0x4000, 0x4000_0000
+"""The kind of event for each bit of inotify(7)."""
+_read_cached_names = functools.lru_cache(read_names)
+_IN_Q_OVERFLOW = 0x4000
+_IN_ISDIR = 0x4000_0000
 
 
 def _write_all(fd: int, data: bytes) -> None:
@@ -59,11 +63,17 @@ def _describe(path: str) -> dict[str, Any]:
     return {
         "path": _to_text(os.path.abspath(path)),
         "mode": status.st_mode,
+        "owner": _find_name("/etc/passwd", own.st_uid),
+        "group": _find_name("/etc/group", own.st_gid),
         "size": own.st_size,
         "modified_at": own.st_mtime,
         "link_target": _to_text(os.path.realpath(path)) if is_link else "",
         "xattrs": {_to_text(name): value for name, value in xattrs.items()},
     }
+
+
+def _find_name(path: str, number: int) -> str:
+    return _to_text(_read_cached_names(path).get(str(number), str(number)))
 
 
 def _to_text(name: str) -> str:
@@ -75,7 +85,8 @@ def _read(path: str) -> None:
     if stat.S_ISFIFO(os.stat(path).st_mode):  # opening it could block forever
         raise OSError(errno.EINVAL, "Only a command can read a named pipe", path)
     with open(path, "rb", buffering=0) as file:
-        size = os.fstat(file.fileno()).st_size
+        # The files of /sys claim a size that they do not have.
+        size = os.fstat(file.fileno()).st_size if os.fstatvfs(file.fileno()).f_blocks else 0
         _write_all(1, b"%20d" % size)
         remaining = size or 1 << 62
         while chunk := file.read(min(remaining, _CHUNK_BYTES)):
@@ -135,7 +146,8 @@ def _move(path: str, destination: str) -> None:
 def _watch(path: str, is_recursive: bool) -> None:
     """Print null once the watch is set up, and then each event."""
     os.listdir(path)
-    fd, directories = call_libc("inotify_init1", 0), {}
+    fd = call_libc("inotify_init1", 0)
+    directories = {}
 
     def add(directory: str) -> None:
         mask = sum(_EVENT_NAMES)
@@ -199,10 +211,14 @@ _HELPERS: dict[str, Callable[..., None]] = {
 }
 
 
-def run_helper(name: str, arguments: str) -> int:
-    """Return the exit code. ``arguments`` is a JSON list."""
+def run_helper(name: str, arguments: str, account: Account) -> int:
+    """Run a helper and return its exit code.
+
+    ``arguments`` is a JSON list, whose paths may start with ``~``.
+    """
+    values = [account.expand_home(v) if isinstance(v, str) else v for v in json.loads(arguments)]
     try:
-        _HELPERS[name](*json.loads(arguments))
+        _HELPERS[name](*values)
     except OSError as error:
         subject = f": {_to_text(error.filename)}" if isinstance(error.filename, str) else ""
         _write_all(2, f"{error.strerror or error}{subject}".encode("utf-8", "replace"))

@@ -41,10 +41,12 @@ class CellRunner:
     """Takes over the standard streams, so that it also sees what child processes print."""
 
     def __init__(self) -> None:
-        self.requests, self._events = open(os.dup(0), "rb"), open(os.dup(1), "wb")  # noqa: SIM115
+        self.requests = os.fdopen(os.dup(0), "rb")
+        self._events = os.fdopen(os.dup(1), "wb")
         os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
         self._lock = threading.RLock()
-        self._request_id, self._count = "", 0
+        self._request_id = ""
+        self._count = 0
         self._streams: dict[int, tuple[str, codecs.IncrementalDecoder]] = {}
         for fd, name in ((1, "stdout"), (2, "stderr")):
             read_fd, write_fd = os.pipe()
@@ -86,7 +88,8 @@ class CellRunner:
     def _display_figures(self) -> None:
         pyplot: Any = sys.modules.get("matplotlib.pyplot")
         for number in pyplot.get_fignums() if pyplot else ():
-            figure, image = pyplot.figure(number), io.BytesIO()
+            figure = pyplot.figure(number)
+            image = io.BytesIO()
             figure.savefig(image, format="png", bbox_inches="tight")
             png = base64.b64encode(image.getvalue()).decode()
             self._emit("result", is_main_result=False, text=repr(figure), png=png)
@@ -101,7 +104,8 @@ class CellRunner:
     def run(self, request: dict[str, Any]) -> None:
         """Run one cell. Its variables apply only to it."""
         self._flush()
-        self._request_id, self._count = request["id"], self._count + 1
+        self._request_id = request["id"]
+        self._count = self._count + 1
         self._emit("count", execution_count=self._count)
         previous = {name: os.environ.get(name) for name in request["env"]}
         try:

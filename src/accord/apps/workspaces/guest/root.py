@@ -1,134 +1,306 @@
-"""Builds a workspace's root: an overlay whose upper directory is on the executor's disk."""
+"""Builds a container's namespaces and file system, as Docker does by default.
+
+The root is an overlay. From top to bottom it consists of the upper directory on the executor's disk, a
+*scaffold* with the mount points, the image's layers, and *defaults* for what the image lacks. The scaffold
+hides whatever the image has at a mount point, so no mount follows a link of the image.
+
+bubblewrap cannot do this job, because it always sets no_new_privs, which disables sudo.
+"""
 
 from __future__ import annotations
 
+import _socket
+import contextlib
+import fcntl
 import os
+import shutil
+import struct
 
-from accord.sandbox.guest.image_init import (
-    CLONE_NEWNS,
-    LAYERS_DIR,
-    MNT_DETACH,
-    MS_RECURSIVE_BIND,
-    NEW_ROOT,
-    SCAFFOLD_DIR,
-    add_to_scaffold,
-    call_libc,
-    mount_overlay,
-    pivot_to_new_root,
-)
+from accord.apps.workspaces.guest.accounts import DEFAULT_USER_ID
+from accord.apps.workspaces.guest.agent import set_dumpable
+from accord.sandbox.guest.image_init import MS_RECURSIVE_BIND, call_libc, pivot_root
+from accord.syscalls import restrict_mounts
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Mapping, Sequence
+    from typing import Any
 
-STATE_DIR = b"/.image/state"
-"""bubblewrap mounts the workspace's directory here."""
-_EMPTY_DIR = STATE_DIR + b"/empty"
-_MS_RDONLY_NOSUID_NODEV, _MS_REMOUNT_BIND_NOEXEC = 7, 0x1028
+BUILD_DIR = "/tmp"
+"""A private tmpfs covers this directory while a root is being built."""
 HOST_BIN_DIR = "/opt/accord/bin"
-"""For additional commands if /usr is the host's, and so read-only."""
-_SUDO_SCRIPT = """#!/bin/sh
-# Every process of a workspace is root already.
-while [ $# -gt 0 ]; do
-    case $1 in -u|-g) shift 2 ;; --) shift; break ;; -*) shift ;; *) break ;; esac
-done
-[ $# -gt 0 ] || set -- "${SHELL:-/bin/sh}"
-exec env "$@"
-"""
-_APT_SETTINGS = 'APT::Sandbox::User "root";\n'
-"""apt would notice that it cannot really change its user."""
-_DEFAULT_FILES = {
-    "/etc/hosts": "127.0.0.1 localhost box\n::1 localhost\n",
-    "/etc/passwd": "root:x:0:0::/root:/bin/bash\n",
-    "/etc/group": "root:x:0:\n",
+"""Holds additional commands if /usr is the host's, and therefore read-only."""
+_ROOT = f"{BUILD_DIR}/root"
+_SCAFFOLD = f"{BUILD_DIR}/scaffold"
+_DEFAULTS = f"{BUILD_DIR}/defaults"
+_EMPTY = f"{BUILD_DIR}/empty"
+_CLONE_FLAGS = {
+    "mount": 0x2_0000,
+    "cgroup": 0x200_0000,
+    "uts": 0x400_0000,
+    "ipc": 0x800_0000,
+    "user": 0x1000_0000,
+    "pid": 0x2000_0000,
+    "net": 0x4000_0000,
 }
+_MS_RDONLY = 1
+_MS_NOSUID = 2
+_MS_NODEV = 4
+_MS_NOEXEC = 8
+_MS_RECURSIVE_PRIVATE = 0x4000 | 0x4_0000
+_DATA_ONLY = _MS_NOSUID | _MS_NODEV | _MS_NOEXEC
+_SIOCSIFFLAGS = 0x8914
+_IFF_UP = 1
+_DEVICES = ("null", "zero", "full", "random", "urandom", "tty")
+_DEVICE_LINKS = {
+    "fd": "/proc/self/fd",
+    "stdin": "/proc/self/fd/0",
+    "stdout": "/proc/self/fd/1",
+    "stderr": "/proc/self/fd/2",
+    "ptmx": "pts/ptmx",
+}
+_MAX_TERMINALS = 128
+_MASKED_PATHS = (
+    "/proc/acpi",
+    "/proc/asound",
+    "/proc/interrupts",
+    "/proc/kcore",
+    "/proc/keys",
+    "/proc/latency_stats",
+    "/proc/sched_debug",
+    "/proc/scsi",
+    "/proc/timer_list",
+    "/proc/vmstat",
+    "/proc/zoneinfo",
+    "/sys/devices/system/node",
+    "/sys/devices/virtual/powercap",
+    "/sys/firmware",
+)
+"""What Docker hides, and the page cache's statistics, which could tell what a hidden test case has read."""
+_BOOT_ID_PATH = "/proc/sys/kernel/random/boot_id"
+_DEFAULT_DIRECTORIES = {"/tmp": 0o1777, "/var/tmp": 0o1777, "/run": 0o755, "/root": 0o700}
+_DEFAULT_FILES = {"/etc/passwd": "root:x:0:0::/root:/bin/bash\n", "/etc/group": "root:x:0:\n"}
+_SUDO_SCRIPT = f"""#!/bin/sh
+# The host's sudo has no privileges in a workspace. This one uses a setuid copy of setpriv.
+user=root
+while [ $# -gt 0 ]; do
+    case $1 in
+        -u) user=$2; shift 2 ;;
+        -E|-H|-n|-s) shift ;;
+        --) shift; break ;;
+        -*) echo "sudo: $1 is not supported here. Use an image that has sudo." >&2; exit 1 ;;
+        *) break ;;
+    esac
+done
+[ $# -gt 0 ] || set -- "${{SHELL:-/bin/sh}}"
+group=$(id -g "$user") || exit 1
+exec {HOST_BIN_DIR}/.setpriv --reuid "$user" --regid "$group" --init-groups \\
+    env HOME="$(getent passwd "$user" | cut -d: -f6)" USER="$user" LOGNAME="$user" "$@"
+"""
 
 
-def enter_root(layers: Sequence[bytes], kept_paths: Sequence[bytes]) -> tuple[int, bool]:
-    """Make the overlay the root. Return a descriptor of its upper directory, and whether inotify is safe.
-
-    ``layers`` are names in ``LAYERS_DIR``, the lowest first. ``kept_paths`` are mounts and links to keep.
-    """
-    call_libc("unshare", CLONE_NEWNS)
-    call_libc("mount", b"tmpfs", SCAFFOLD_DIR, b"tmpfs", 0, b"mode=755")
-    mounts = [path for path in kept_paths if add_to_scaffold(path, path)]
-    lower_dirs = [SCAFFOLD_DIR, *(LAYERS_DIR + b"/" + layer for layer in reversed(layers))]
-    for fd in mount_overlay(lower_dirs, STATE_DIR + b"/overlay"):
-        os.close(fd)
-    # From a detached mount of its own, ".." leads nowhere: not to the layers of other users.
-    upper = STATE_DIR + b"/overlay/upper"
-    call_libc("mount", upper, SCAFFOLD_DIR, None, MS_RECURSIVE_BIND, None)
-    upper_fd = os.open(SCAFFOLD_DIR, os.O_RDONLY | os.O_DIRECTORY)
-    call_libc("umount2", SCAFFOLD_DIR, MNT_DETACH)
-    os.mkdir(_EMPTY_DIR)
-    exposed = [path for path in mounts if not _mount_privately(path)]
-    # Root owns the agent's files there, and could make it the first to be killed for memory.
-    agent = NEW_ROOT + b"/proc/1"
-    call_libc("mount", agent, agent, None, MS_RECURSIVE_BIND, None)
-    call_libc("mount", None, agent, None, _MS_REMOUNT_BIND_NOEXEC | _MS_RDONLY_NOSUID_NODEV, None)
-    pivot_to_new_root()
-    return upper_fd, not exposed
+def unshare(*namespaces: str) -> None:
+    call_libc("unshare", sum(_CLONE_FLAGS[name] for name in namespaces))
 
 
-def _mount_privately(path: bytes) -> bool:
-    """Mount a path in the new root. Return False if a watch on it would show which files others use.
-
-    Events do not pass through an overlay. But a directory that has mounts below it cannot be a layer.
-    """
-    is_shared = path not in (b"/proc", b"/dev") and os.path.isdir(path)
-    if is_shared and os.statvfs(path).f_flag & os.ST_RDONLY:
-        options = b"lowerdir=%s:%s" % (path, _EMPTY_DIR)
-        try:
-            call_libc(
-                "mount", b"overlay", NEW_ROOT + path, b"overlay", _MS_RDONLY_NOSUID_NODEV, options
-            )
-        except OSError:
-            is_shared = True
-        else:
-            return True
-    call_libc("mount", path, NEW_ROOT + path, None, MS_RECURSIVE_BIND, None)
-    return not is_shared
+def unshare_mounts() -> None:
+    """Enter a mount namespace that no later mount of the host reaches."""
+    unshare("mount")
+    call_libc("mount", None, b"/", None, _MS_RECURSIVE_PRIVATE, None)
 
 
-def add_defaults(*, has_image: bool) -> None:
-    """Create what commands expect, unless the image has it. An unusual image may end up without some."""
-    bin_dir = "/usr/local/sbin" if has_image else HOST_BIN_DIR
-    for directory in ("/tmp", "/var/tmp", "/run", "/root", "/home/user", "/etc", bin_dir):
-        if not os.path.lexists(directory):
-            _attempt(os.makedirs, directory)
-            _attempt(os.chmod, directory, 0o1777 if directory.endswith("tmp") else 0o755)
-    files = {**_DEFAULT_FILES, f"{bin_dir}/sudo": _SUDO_SCRIPT}
-    if has_image:
-        files["/etc/apt/apt.conf.d/00accord"] = _APT_SETTINGS
-    elif not os.path.exists("/usr/bin/python"):
-        _attempt(os.symlink, "/usr/bin/python3", f"{bin_dir}/python")
-    for path, text in files.items():
-        _attempt(_create_file, path, text)
-    # With "x" as the password, PAM would look for it in /etc/shadow, and su would fail.
-    _attempt(_add_account, "/etc/passwd", b"user:*:1000:1000::/home/user:/bin/bash\n")
-    _attempt(_add_account, "/etc/group", b"user:x:1000:\n")
+def become_root() -> None:
+    """Switch to the user namespace's root, which may be unable to reach the executor's directories."""
+    with contextlib.suppress(PermissionError):  # a namespace with a single uid forbids it
+        os.setgroups([])
+    os.setresgid(0, 0, 0)
+    os.setresuid(0, 0, 0)
+    set_dumpable(True)
 
 
-def _attempt(function: object, *arguments: object) -> None:
-    try:
-        function(*arguments)  # type: ignore[operator]  # typing is slow to import
-    except OSError:  # the image has something else there
-        return
+def open_path(path: str) -> str:
+    """Open a file or directory, and return a short path to it that later mounts cannot cover."""
+    return f"/proc/self/fd/{os.open(path, os.O_PATH)}"
 
 
-def _create_file(path: str, text: str) -> None:
-    if os.path.isfile(path) and not os.path.getsize(path):  # Docker leaves an empty /etc/hosts
-        os.unlink(path)
-    mode = 0o755 if text.startswith("#!") else 0o644
-    with open(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode), "wb") as file:
+def read_file(path: str) -> str:
+    with open(path, "rb") as file:
+        return os.fsdecode(file.read())
+
+
+def write_file(path: str, text: str) -> None:
+    os.makedirs(os.path.dirname(path), exist_ok=True)
+    with open(path, "wb") as file:
         file.write(text.encode())
 
 
-def _add_account(path: str, line: bytes) -> None:
-    if os.path.islink(path) or not os.path.isfile(path):  # it could lead into /proc/self
+def mount(file_system: str, target: str, options: str = "", flags: int = _DATA_ONLY) -> None:
+    os.makedirs(target, exist_ok=True)
+    kind = file_system.encode()
+    call_libc("mount", kind, os.fsencode(target), kind, flags, os.fsencode(options))
+
+
+def bind(source: str, target: str, *, is_read_only: bool = True) -> None:
+    _bind_with_devices(source, target)
+    restrict_mounts(target, is_read_only=is_read_only)
+
+
+def _bind_with_devices(source: str, target: str) -> None:
+    call_libc("mount", os.fsencode(source), os.fsencode(target), None, MS_RECURSIVE_BIND, None)
+
+
+def enter_root(options: Mapping[str, Any], *, has_cgroup: bool) -> bool:
+    """Move this pid 1 into a new container. Raises OSError.
+
+    Return False if inotify would show which of the host's files other sandboxes use.
+    """
+    unshare_mounts()
+    state_dir = open_path(options["state_dir"])
+    layers = [open_path(path) for path in reversed(options["layers"])]
+    mounts = [
+        (open_path(source), target, is_writable)
+        for source, target, is_writable in options["mounts"]
+    ]
+    become_root()
+    unshare("net", "ipc", "uts", "cgroup")
+    mount("tmpfs", BUILD_DIR, flags=_MS_NODEV)
+    os.mkdir(_EMPTY)
+    _create_scaffold(mounts, options["links"])
+    _create_defaults(has_image=bool(layers), is_single_user=options["id_count"] == 1)
+    _mount_overlay([open_path(_SCAFFOLD), *layers, open_path(_DEFAULTS)], state_dir)
+    are_private = [_mount_host_path(*arguments) for arguments in mounts]
+    mount("proc", f"{_ROOT}/proc")
+    _configure_namespaces(options["memory_bytes"], options["id_count"])
+    _mount_devices(options["memory_bytes"] // 2)
+    _mount_sys(has_cgroup=has_cgroup)
+    _protect_kernel_files()
+    pivot_root(os.fsencode(_ROOT))
+    return all(are_private)
+
+
+def _create_scaffold(mounts: Sequence[tuple[str, str, bool]], links: Mapping[str, str]) -> None:
+    for path in ("/proc", "/sys", "/dev", "/tmp"):
+        os.makedirs(_SCAFFOLD + path)
+    os.chmod(f"{_SCAFFOLD}/tmp", _DEFAULT_DIRECTORIES["/tmp"])
+    for source, target, _ in mounts:
+        if os.path.isdir(source):
+            os.makedirs(_SCAFFOLD + target, exist_ok=True)
+        else:
+            write_file(_SCAFFOLD + target, "")
+    for path, target in links.items():
+        os.makedirs(os.path.dirname(_SCAFFOLD + path), exist_ok=True)
+        os.symlink(target, _SCAFFOLD + path)
+
+
+def _create_defaults(*, has_image: bool, is_single_user: bool) -> None:
+    for path, mode in _DEFAULT_DIRECTORIES.items():
+        os.makedirs(_DEFAULTS + path)
+        os.chmod(_DEFAULTS + path, mode)
+    for path, text in _DEFAULT_FILES.items():
+        write_file(_DEFAULTS + path, text)
+    if is_single_user:  # apt cannot switch to its own user for downloads
+        write_file(f"{_DEFAULTS}/etc/apt/apt.conf.d/00accord", 'APT::Sandbox::User "root";\n')
+    if has_image:
         return
-    with open(path, "rb") as file:
-        accounts = b"\n" + file.read(1 << 20)
-    if b"\nuser:" not in accounts:
-        with open(path, "ab") as file:
-            file.write(line if accounts.endswith(b"\n") else b"\n" + line)
+    bin_dir = _DEFAULTS + HOST_BIN_DIR
+    os.makedirs(bin_dir)
+    if not shutil.which("python", path="/usr/local/bin:/usr/bin"):
+        os.symlink("/usr/bin/python3", f"{bin_dir}/python")
+    if setpriv := shutil.which("setpriv"):
+        write_file(f"{bin_dir}/sudo", _SUDO_SCRIPT)
+        os.chmod(f"{bin_dir}/sudo", 0o755)  # noqa: S103 - a command
+        shutil.copyfile(setpriv, f"{bin_dir}/.setpriv")
+        os.chown(f"{bin_dir}/.setpriv", 0, 0 if is_single_user else DEFAULT_USER_ID)
+        os.chmod(f"{bin_dir}/.setpriv", 0o4750)  # noqa: S103 - only for the default user
+
+
+def _mount_overlay(lower_dirs: Sequence[str], state_dir: str) -> None:
+    for name in ("upper", "work"):
+        os.mkdir(f"{state_dir}/{name}")
+    # The options must fit into one page, so the layers are named only by their descriptors.
+    os.chdir("/proc/self/fd")
+    lower = ":".join(map(os.path.basename, lower_dirs))
+    # The files never outlive the machine. Without "volatile", the container's end would sync the whole disk.
+    options = (
+        f"lowerdir={lower},upperdir={state_dir}/upper,workdir={state_dir}/work,userxattr,volatile"
+    )
+    mount("overlay", _ROOT, options, _MS_NODEV)
+
+
+def _mount_host_path(source: str, target: str, is_writable: bool) -> bool:
+    """Mount a path of the host. Return False if a watch on it would show which files others use."""
+    is_directory = os.path.isdir(source)
+    if is_directory and not is_writable:
+        # Events do not pass through an overlay. But a directory with mounts below it cannot be a layer.
+        with contextlib.suppress(OSError):
+            mount(
+                "overlay",
+                _ROOT + target,
+                f"lowerdir={source}:{_EMPTY}",
+                _MS_RDONLY | _MS_NOSUID | _MS_NODEV,
+            )
+            return True
+    bind(source, _ROOT + target, is_read_only=not is_writable)
+    return not is_directory
+
+
+def _configure_namespaces(memory_bytes: int, id_count: int) -> None:
+    _socket.sethostname("box")
+    with contextlib.closing(_socket.socket()) as sock:
+        fcntl.ioctl(sock, _SIOCSIFFLAGS, struct.pack("16sH22x", b"lo", _IFF_UP))
+    write_file(f"{_ROOT}/proc/sys/net/ipv4/ip_unprivileged_port_start", "0")
+    write_file(f"{_ROOT}/proc/sys/net/ipv4/ping_group_range", f"0 {id_count - 1}")
+    # Only a cgroup would count the memory of System V messages and semaphores.
+    ipc_limits = {"msgmni": str(min(32_000, memory_bytes >> 22)), "sem": "32000 64000 500 1024"}
+    for name, value in ipc_limits.items():
+        with contextlib.suppress(PermissionError):  # older kernels allow it only to the host's root
+            write_file(f"{_ROOT}/proc/sys/kernel/{name}", value)
+
+
+def _mount_devices(shared_memory_bytes: int) -> None:
+    mount("tmpfs", f"{_ROOT}/dev", "mode=755,size=1m,nr_inodes=256")
+    for name in _DEVICES:
+        write_file(f"{_ROOT}/dev/{name}", "")
+        _bind_with_devices(f"/dev/{name}", f"{_ROOT}/dev/{name}")
+    for name, target in _DEVICE_LINKS.items():
+        os.symlink(target, f"{_ROOT}/dev/{name}")
+    terminal_options = f"newinstance,ptmxmode=0666,mode=0620,max={_MAX_TERMINALS}"
+    mount("devpts", f"{_ROOT}/dev/pts", terminal_options, _MS_NOSUID | _MS_NOEXEC)
+    mount(
+        "tmpfs",
+        f"{_ROOT}/dev/shm",
+        f"size={shared_memory_bytes},nr_inodes={shared_memory_bytes // 4096}",
+    )
+    mount("mqueue", f"{_ROOT}/dev/mqueue")
+
+
+def _mount_sys(*, has_cgroup: bool) -> None:
+    read_only = _DATA_ONLY | _MS_RDONLY
+    try:
+        mount("sysfs", f"{_ROOT}/sys", flags=read_only)
+    except PermissionError:  # the executor's own container hides parts of /sys
+        mount("tmpfs", f"{_ROOT}/sys", "mode=755")
+        os.makedirs(f"{_ROOT}/sys/devices/system/cpu")
+        bind("/sys/devices/system/cpu", f"{_ROOT}/sys/devices/system/cpu")
+    if has_cgroup:
+        # Runtimes such as Java's and Go's size themselves by these limits.
+        hierarchies = [line.split(":")[1] for line in read_file("/proc/self/cgroup").splitlines()]
+        if "memory" in hierarchies:
+            mount("tmpfs", f"{_ROOT}/sys/fs/cgroup", "mode=755")
+            for names in hierarchies:
+                if {"memory", "pids", "cpu", "cpuacct"}.intersection(names.split(",")):
+                    mount("cgroup", f"{_ROOT}/sys/fs/cgroup/{names}", names, read_only)
+        else:
+            mount("cgroup2", f"{_ROOT}/sys/fs/cgroup", flags=read_only)
+    restrict_mounts(f"{_ROOT}/sys", is_read_only=True)
+
+
+def _protect_kernel_files() -> None:
+    bind(f"{_ROOT}/proc/sys", f"{_ROOT}/proc/sys")
+    write_file(f"{BUILD_DIR}/boot_id", read_file("/proc/sys/kernel/random/uuid"))
+    bind(f"{BUILD_DIR}/boot_id", _ROOT + _BOOT_ID_PATH)
+    for path in _MASKED_PATHS:
+        if os.path.isdir(_ROOT + path):
+            bind(_EMPTY, _ROOT + path)
+        elif os.path.exists(_ROOT + path):
+            _bind_with_devices("/dev/null", _ROOT + path)

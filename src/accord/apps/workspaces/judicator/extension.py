@@ -15,15 +15,19 @@ from accord.apps.workspaces.judicator.handler import (
 from accord.apps.workspaces.judicator.relay import Relay
 from accord.apps.workspaces.protocol import Host
 from accord.config import Settings
-from accord.core.model.ids import UserName
+from accord.core.model.ids import ExecutorName, UserName
 from accord.judicator.extension import JudicatorExtension, Kernel
 from accord.ports.calls import Channel
 from accord.rpc.discovery import connect_to
 
+_MAX_CHARGED_SECONDS = 10.0
+"""After a longer gap between two polls, the executor has been with another judicator, which charged it."""
+
 
 def extend(settings: Settings, kernel: Kernel) -> JudicatorExtension:
     """Build the extension."""
-    context, store = kernel.context, kernel.context.store
+    context = kernel.context
+    store = kernel.context.store
 
     @functools.lru_cache(maxsize=16)
     def connect(address: str) -> Channel:
@@ -36,9 +40,12 @@ def extend(settings: Settings, kernel: Kernel) -> JudicatorExtension:
 
     def charge_fair_share(host: Host) -> None:
         now = context.clock.monotonic()
-        seconds, charged_at[host.name] = now - charged_at.get(host.name, now), now
-        for user, slots in host.slots_by_user.items():
-            kernel.charge_usage(UserName(user), slots * min(seconds, 10.0))
+        seconds = min(now - charged_at.get(host.name, now), _MAX_CHARGED_SECONDS)
+        charged_at[host.name] = now
+        if executor := context.executors.get(ExecutorName(host.name)):
+            for user, memory in host.memory_by_user.items():
+                slots = executor.info.slots * memory / executor.info.memory
+                kernel.charge_usage(UserName(user), slots * seconds)
 
     relay = Relay(context.clock, list_peers, charge_fair_share)
     handler = WorkspaceHandler(context, relay)
@@ -48,5 +55,6 @@ def extend(settings: Settings, kernel: Kernel) -> JudicatorExtension:
         blob_roots=functools.partial(workspace_blobs, store),
         storage_usage=functools.partial(count_document_bytes, store),
         may_read_blob=handler.may_read_blob,
+        list_running=handler.list_running,
         close=relay.close,
     )

@@ -1,6 +1,6 @@
 """The documents of workspaces and snapshots, and the choice of an executor.
 
-Everything is lazy. A timeout is a comparison with the time, and a lost executor is replaced by the next
+Everything is lazy. A timeout is a comparison with the time, and a lost executor is noticed by the next
 request, so an idle workspace costs a judicator nothing.
 """
 
@@ -11,10 +11,12 @@ import threading
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping
 
-from cachetools import LRUCache, TTLCache
+from cachetools import LRUCache
 from msgspec.structs import replace
 
+from accord import logs
 from accord.apps.workspaces.interface import WorkspaceCalls
+from accord.apps.workspaces.judicator import placement
 from accord.apps.workspaces.judicator.relay import Relay
 from accord.apps.workspaces.model import (
     MAX_HISTORY_ENTRIES,
@@ -25,42 +27,44 @@ from accord.apps.workspaces.model import (
     Snapshots,
     Workspace,
     Workspaces,
-    count_inline_bytes,
     move_deadline,
     owner_key,
 )
-from accord.apps.workspaces.protocol import Host, Lease, Leases, Update, Updates
-from accord.core.model.errors import Invalid, NotDone, NotFound
+from accord.apps.workspaces.protocol import Lease, Leases, Placement, Update, Updates
+from accord.core.model.errors import Invalid, NotFound
 from accord.core.model.ids import Digest, ExecutorName, UserName
 from accord.core.model.network import NetworkRules
+from accord.core.model.result import Content
 from accord.core.model.serialization import Decoder, encode
-from accord.core.model.units import format_size
-from accord.core.scheduling.executor import ExecutorState, own_executors
+from accord.core.scheduling.executor import ExecutorState
+from accord.core.scheduling.matching import RequirementClass
 from accord.judicator.context import JudicatorContext
 from accord.judicator.handlers.document_quota import DocumentQuota
 from accord.judicator.state.versioned import cas_attempts, scan_all, update_value
 from accord.ports.blobs import BlobUser
 from accord.ports.store import KeyValueStore
 
-WORKSPACE_PREFIX, SNAPSHOT_PREFIX = "workspace/", "snapshot/"
-MAX_WORKSPACES_PER_USER = MAX_SNAPSHOTS_PER_USER = 2000
-ABSENCE_SECONDS = 6.0
-"""An executor that no judicator sees for this long is lost. Moving to another judicator takes less."""
+WORKSPACE_PREFIX = "workspace/"
+SNAPSHOT_PREFIX = "snapshot/"
+MAX_WORKSPACES_PER_USER = 2000
+MAX_SNAPSHOTS_PER_USER = 2000
 _START_SECONDS = 3600.0
 _MAX_CACHED_GRANTS = 100_000
-_decode_workspace, _decode_snapshot = Decoder(Workspace), Decoder(Snapshot)
+_decode_workspace = Decoder(Workspace)
+_decode_snapshot = Decoder(Snapshot)
+
+_log = logs.get_logger("workspaces")
 
 
 class WorkspaceHandler(WorkspaceCalls):
     """Implements ``WorkspaceCalls``."""
 
     def __init__(self, context: JudicatorContext, relay: Relay) -> None:
-        self._context, self._store, self._relay = context, context.store, relay
+        self._context = context
+        self._store = context.store
+        self._relay = relay
         self._lock = threading.Lock()
-        self._missed: TTLCache[str, float] = TTLCache(
-            10_000, ABSENCE_SECONDS, context.clock.monotonic
-        )
-        """By session: since when requests have not found it. A gap between them starts the count again."""
+        self._min_isolation = context.settings.min_isolation
         self._grants: LRUCache[tuple[str, Digest], None] = LRUCache(_MAX_CACHED_GRANTS)
         self._workspace_quota = DocumentQuota(context, "workspaces", MAX_WORKSPACES_PER_USER)
         self._snapshot_quota = DocumentQuota(
@@ -85,15 +89,13 @@ class WorkspaceHandler(WorkspaceCalls):
         )
 
     def _keep_blobs(self, user: UserName, setup: Setup) -> None:
-        """Restart their grace period: a running sweep may see neither their old nor their new document."""
+        """Restart the grace period of a setup's blobs, because a running sweep may miss its new document."""
         for digest in setup.blobs:
             if self._context.blobs.size_for(digest, user) is None:
                 raise NotFound(f"The files are missing or damaged: there is no blob {digest}.")
 
     def get_workspace(self, workspace_id: str) -> Workspace:
-        return self._decode_existing(
-            workspace_id, self._store.get_value(WORKSPACE_PREFIX + workspace_id)
-        )
+        return self._change(workspace_id, lambda workspace: workspace)
 
     def _decode_existing(self, workspace_id: str, stored: bytes | None) -> Workspace:
         workspace = _decode_workspace(stored) if stored else None
@@ -102,13 +104,26 @@ class WorkspaceHandler(WorkspaceCalls):
         return workspace
 
     def _change(self, workspace_id: str, change: Callable[[Workspace], Workspace]) -> Workspace:
-        """Raises NotFound. Nothing is written if nothing changes."""
+        """Apply a change to a workspace, and return the result.
+
+        Only a difference is written. Raises NotFound.
+        """
         key = WORKSPACE_PREFIX + workspace_id
         for _ in cas_attempts("workspace"):
             stored = self._store.get_value(key)
             current = self._decode_existing(workspace_id, stored)
-            changed = change(current)
-            if changed == current or self._store.compare_and_swap(key, encode(changed), stored):
+            checked = self._check_executor(current)
+            changed = change(checked)
+            if changed == current:
+                break
+            if self._store.compare_and_swap(key, encode(changed), stored):
+                if changed.loss_count > current.loss_count:
+                    extra = {
+                        "action": "workspace_lost",
+                        "workspace": workspace_id[:12],
+                        "reason": changed.losses[-1].reason,
+                    }
+                    _log.warning("A workspace has lost its sandbox", extra=extra)
                 break
         return changed
 
@@ -127,10 +142,10 @@ class WorkspaceHandler(WorkspaceCalls):
                 w,
                 setup=Setup(memory=w.setup.memory, cpus=w.setup.cpus),
                 commands=(),
-                restarts=(),
+                losses=w.losses[-1:],
                 network_rules=NetworkRules(),
             )
-            for w in workspaces
+            for w in map(self._preview_eviction, workspaces)
             if w.deleted_at > now
         )
         latest = heapq.nlargest(MAX_WORKSPACES_PER_USER, summaries, key=lambda w: w.expires_at)
@@ -153,94 +168,81 @@ class WorkspaceHandler(WorkspaceCalls):
     # -- placement ---------------------------------------------------------------------------
 
     def place_workspace(self, workspace_id: str) -> Workspace:
-        seen = self.get_workspace(workspace_id)
-        if seen.is_paused(now := self._store.now()):
-            raise NotDone(f"The workspace {workspace_id} is paused. Resume it first.")
-        if seen.executor and not self._is_lost(seen.executor, seen.session):
-            return seen
-        host = self._choose_host(seen)
+        return self._change(workspace_id, self._place)
 
-        def place(workspace: Workspace) -> Workspace:
-            if (workspace.generation, workspace.executor) != (seen.generation, seen.executor):
-                return workspace
-            if workspace.executor:
-                workspace = workspace.release(now, "Its executor was lost.")
-            if host is None:
-                return workspace
-            generation = workspace.generation + 1
+    def _place(self, workspace: Workspace) -> Workspace:
+        now = self._store.now()
+        if workspace.executor or workspace.is_lost or workspace.is_paused(now):
+            return workspace
+        executors = self._context.executors.all()
+        hosts = self._relay.find_all_hosts()
+        host = placement.choose_host(workspace, executors, hosts, self._min_isolation)
+        if host is not None:
             return replace(
-                workspace, generation=generation, executor=host.name, session=host.session
+                workspace,
+                generation=workspace.generation + 1,
+                executor=host.name,
+                session=host.session,
+                is_single_user=host.is_single_user,
+                is_checkpoint_current=True,
             )
+        if reason := placement.explain_unplaceable(
+            workspace, executors, hosts, self._min_isolation, now
+        ):
+            raise Invalid(reason)
+        return workspace
 
-        return self._change(workspace_id, place)
-
-    def _is_lost(self, executor: str, session: str) -> bool:
-        """Being wrong is safe: it costs a restart, and the old sandbox can no longer commit."""
-        if self._relay.has_session(executor, session):
-            with self._lock:
-                self._missed.pop(session, None)
-            return False
-        now = self._context.clock.monotonic()
-        with self._lock:
-            self._missed[session] = since = self._missed.get(session, now)
-        if host := self._relay.find_all_hosts().get(executor):
-            return host.session != session
-        # Under load, an executor can lose the lease of its tasks while it polls a slow judicator.
-        if self._state_of(executor) is ExecutorState.LOST and not self._relay.has_silent_peer:
-            return True
-        return now - since >= ABSENCE_SECONDS
-
-    def _state_of(self, executor: str) -> ExecutorState | None:
-        record = self._context.executors.get(ExecutorName(executor))
-        return record.state if record else None
-
-    def _check_image_support(self) -> None:
-        """Raise Invalid if executors are online, but no known one can run images, as workspaces need."""
-        executors = own_executors(self._context.executors.all())
-        is_any_online = any(executor.state is ExecutorState.ONLINE for executor in executors)
-        if is_any_online and not any(executor.info.image_architecture for executor in executors):
-            raise Invalid(
-                "No executor can run workspaces, which need support for images. "
-                "Run accord doctor on an executor to see what it lacks."
-            )
-
-    def _choose_host(self, workspace: Workspace) -> Host | None:
-        """Return the executor with the most free memory. Raises Invalid if those present are all unfit."""
-        setup, hosts = workspace.setup, self._relay.find_all_hosts().values()
-        image = setup.environment.image if setup.environment else None
-        suitable = [
-            host
-            for host in hosts
-            if setup.memory <= host.max_memory
-            and setup.cpus <= host.cores
-            and (image is None or image.architecture == host.architecture)
-        ]
-        if not hosts and not workspace.generation:
-            self._check_image_support()
-        if hosts and not suitable and not workspace.generation:
-            raise Invalid(
-                f"No executor can run a workspace with {format_size(setup.memory)} of memory, "
-                f"{setup.cpus or 'any'} CPUs and this image. The largest offers "
-                f"{format_size(max(host.max_memory for host in hosts))} and "
-                f"{max(host.cores for host in hosts)} CPUs. Ask for less."
-            )
-        available = (
-            host
-            for host in suitable
-            if setup.memory <= host.free_memory
-            and host.session != workspace.session
-            and self._state_of(host.name) is ExecutorState.ONLINE
+    def restore_workspace(self, workspace_id: str, loss_count: int) -> Workspace:
+        return self._change(
+            workspace_id, lambda w: replace(w, is_lost=False) if w.loss_count == loss_count else w
         )
-        return max(available, key=lambda host: host.free_memory, default=None)
+
+    def _check_executor(self, workspace: Workspace) -> Workspace:
+        """Return the workspace, released if its executor is lost or must not run it any more.
+
+        If Accord wrongly declares an executor lost, that executor's later updates are rejected.
+        """
+        if not workspace.executor or not self._explain_eviction(workspace):
+            return workspace
+        self._context.executors.refresh()  # the cache may not know a new registration yet
+        return self._preview_eviction(workspace)
+
+    def _preview_eviction(self, workspace: Workspace) -> Workspace:
+        """Return the workspace as its next request will find it, judging by the cached executors."""
+        reason = workspace.executor and self._explain_eviction(workspace)
+        return workspace.release(self._store.now(), reason) if reason else workspace
+
+    def _explain_eviction(self, workspace: Workspace) -> str:
+        executor = self._context.executors.get(ExecutorName(workspace.executor))
+        if executor is None or executor.info.registration != workspace.session:
+            return "Its executor was lost."
+        if reason := placement.explain_ineligible(workspace, executor, self._min_isolation):
+            return f"Its executor {reason}"
+        # Under load, an executor can miss its lease although it still serves calls. Tasks can be run again.
+        is_lost = executor.state is ExecutorState.LOST
+        if is_lost and not self._relay.has_session(workspace.executor, workspace.session):
+            return "Its executor was lost."
+        return ""
+
+    def list_running(self) -> Iterator[tuple[ExecutorName, RequirementClass]]:
+        """Yield the executor and the requirements of each workspace that has a sandbox."""
+        now = self._store.now()
+        for workspace in scan_workspaces(self._store):
+            if (
+                workspace.executor
+                and workspace.deleted_at > now
+                and not self._explain_eviction(workspace)
+            ):
+                yield ExecutorName(workspace.executor), placement.describe_requirements(workspace)
 
     # -- executors ---------------------------------------------------------------------------
 
-    def open_workspace(self, executor: str, workspace_id: str, generation: int) -> Workspace:
+    def open_workspace(self, executor: str, workspace_id: str, generation: int) -> Placement:
         workspace = self.get_workspace(workspace_id)
         if (workspace.executor, workspace.generation) != (executor, generation):
             raise NotFound(f"The workspace {workspace_id} has moved.")
         self._grant(workspace)
-        return workspace
+        return Placement(workspace, self._make_lease(workspace))
 
     def _grant(self, workspace: Workspace) -> None:
         with self._lock:
@@ -267,40 +269,54 @@ class WorkspaceHandler(WorkspaceCalls):
             except NotFound:
                 continue
             if (workspace.executor, workspace.generation) == (executor, update.generation):
-                seconds_left = workspace.expires_at - self._store.now()
-                leases[workspace.id] = Lease(
-                    seconds_left=seconds_left,
-                    on_expiry=workspace.on_expiry,
-                    network_rules=workspace.network_rules,
-                )
+                leases[workspace.id] = self._make_lease(workspace)
         return Leases(leases)
+
+    def _make_lease(self, workspace: Workspace) -> Lease:
+        executor = self._context.executors.get(ExecutorName(workspace.executor))
+        return Lease(
+            seconds_left=workspace.expires_at - self._store.now(),
+            on_expiry=workspace.on_expiry,
+            network_rules=workspace.network_rules,
+            storage_quota=self._context.storage.get_limit(workspace.user),
+            is_draining=executor is not None and executor.state is ExecutorState.DRAINING,
+        )
 
     def _apply(self, workspace: Workspace, executor: str, update: Update) -> Workspace:
         if (workspace.executor, workspace.generation) != (executor, update.generation):
             return workspace
-        if update.commit_count > workspace.commit_count:
-            setup = replace(workspace.setup, layers=update.layers)
-            self._charge_last_layer(workspace, setup)
-            for digest in {*workspace.setup.blobs} - {*setup.blobs}:
-                # Restart its grace period: a running backup may have the document that names it.
-                self._context.blobs.size_for(digest, workspace.user)
-            workspace = replace(workspace, setup=setup, commit_count=update.commit_count)
+        if update.sequence > workspace.sequence:
+            if update.layers is not None:
+                workspace = self._replace_layers(workspace, update.layers)
+            workspace = replace(
+                workspace,
+                sequence=update.sequence,
+                is_checkpoint_current=update.is_checkpoint_current,
+            )
         commands = {command.id: command for command in (*workspace.commands, *update.commands)}
         workspace = replace(workspace, commands=(*commands.values(),)[-MAX_HISTORY_ENTRIES:])
         if update.is_release:
-            return workspace.release(self._store.now(), update.restart_reason)
+            return workspace.release(self._store.now(), update.reason)
         return workspace
 
-    def _charge_last_layer(self, workspace: Workspace, setup: Setup) -> None:
-        user, layer = workspace.user, setup.layers[-1]
-        if layer.inline is not None:
-            growth = count_inline_bytes(setup.layers) - count_inline_bytes(workspace.setup.layers)
-            self._context.storage.charge(user, max(0, growth))
-        elif self._context.blobs.size_for(layer.digest, user) is None:
-            self._context.storage.check_capacity(user, layer.size)
-            if self._context.blobs.allow(layer.digest, user) is None:
-                raise NotFound(f"There is no blob {layer.digest}.")
-            self._context.storage.record_blob(user, layer.digest, layer.size)
+    def _replace_layers(self, workspace: Workspace, layers: tuple[Content, ...]) -> Workspace:
+        """Return the workspace with a new checkpoint. Raises StorageFull, or NotFound for a missing blob."""
+        user = workspace.user
+        blobs = self._context.blobs
+        for layer in {*layers} - {*workspace.setup.layers}:
+            if blobs.size_for(layer.digest, user) is None:
+                self._context.storage.check_capacity(user, layer.size)
+                if blobs.allow(layer.digest, user) is None:
+                    raise NotFound(f"There is no blob {layer.digest}.")
+                self._context.storage.record_blob(user, layer.digest, layer.size)
+        for layer in {*workspace.setup.layers} - {*layers}:
+            # Restart its grace period: a running backup may have the document that names it.
+            blobs.size_for(layer.digest, user)
+        return replace(
+            workspace,
+            setup=replace(workspace.setup, layers=layers),
+            checkpoint_at=self._store.now(),
+        )
 
     # -- snapshots ---------------------------------------------------------------------------
 
@@ -334,7 +350,8 @@ class WorkspaceHandler(WorkspaceCalls):
 
 def _release_blobs(context: JudicatorContext, document: Workspace | Snapshot) -> None:
     """End the grace period of a deleted document's blobs. Those that are still referenced stay."""
-    now, setup = context.store.now(), document.setup
+    now = context.store.now()
+    setup = document.setup
     if isinstance(document, Workspace):  # its image is its template's
         setup = replace(setup, environment=None)
     written_at = context.storage.backdated_release_time(now)
@@ -383,10 +400,11 @@ class DeleteExpired:
     interval_seconds = 60.0
 
     def __init__(self, context: JudicatorContext) -> None:
-        self._context, self._store = context, context.store
+        self._context = context
+        self._store = context.store
 
     def run(self, now: float) -> int:
-        """Returns 0, because nothing is left over."""
+        """Do one pass. Return 0, because no work is left over."""
         for key, stored, document in _scan_documents(self._store):
             ends_at = (
                 document.deleted_at if isinstance(document, Workspace) else document.expires_at

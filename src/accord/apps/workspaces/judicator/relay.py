@@ -32,12 +32,14 @@ _PEER_CACHE_TTL_SECONDS = 0.5
 _MAX_ROUTE_AGE_SECONDS = 3.0
 """An older route may lead to a judicator that hangs, which would hold the call until it times out."""
 _REGISTRY_TIMEOUT_SECONDS = 0.2
-"""After this, the last known judicators are asked."""
+"""If the registry takes longer than this, the last known judicators are asked."""
 
 
 class _Mailbox:
     def __init__(self, host: Host, lock: threading.Lock) -> None:
-        self.host, self.absent_at, self.poll_count = host, 0.0, 0
+        self.host = host
+        self.absent_at = 0.0
+        self.poll_count = 0
         self.calls: deque[Call] = deque()
         self.has_calls = threading.Condition(lock)
 
@@ -62,19 +64,20 @@ class Relay(RelayCalls):
         list_peers: Callable[[], Mapping[str, Channel]],
         on_poll: Callable[[Host], None],
     ) -> None:
-        self._clock, self._peers, self._on_poll = clock, Probe(list_peers, clock), on_poll
-        self._lock, self._refresh = threading.Lock(), Probe(self._ask_peers, clock)
+        self._clock = clock
+        self._peers = Probe(list_peers, clock)
+        self._on_poll = on_poll
+        self._lock = threading.Lock()
+        self._refresh = Probe(self._ask_peers, clock)
         self._mailboxes: dict[str, _Mailbox] = {}
         self._waiters: dict[tuple[str, str], _Waiter] = {}
-        """By executor and call."""
+        """The calls that wait for a reply, by executor name and call ID."""
         self._remote_hosts: Mapping[str, tuple[Host, Channel]] = {}
         self._remote_hosts_at = float("-inf")
         self._answers: TTLCache[Channel, Hosts] = TTLCache(
             math.inf, _MAX_ROUTE_AGE_SECONDS, clock.monotonic
         )
-        """The oldest first. They outlast one late answer, so that a busy judicator does not seem to hang."""
-        self.has_silent_peer = False
-        """Whether a judicator has not said lately which executors it has."""
+        """Each peer's latest list of executors. It outlasts one late answer, which a busy peer may give."""
         self._is_closed = False
 
     def close(self) -> None:
@@ -94,7 +97,8 @@ class Relay(RelayCalls):
             if self._is_closed:
                 raise Unavailable("The judicator is stopping.")
             mailbox = self._mailboxes.setdefault(executor, _Mailbox(host, self._lock))
-            mailbox.host, mailbox.absent_at = host, self._clock.monotonic() + _PRESENCE_SECONDS
+            mailbox.host = host
+            mailbox.absent_at = self._clock.monotonic() + _PRESENCE_SECONDS
             mailbox.poll_count = number = mailbox.poll_count + 1
             mailbox.has_calls.notify_all()  # an earlier poll may have a dead connection
             if not mailbox.calls:
@@ -136,7 +140,8 @@ class Relay(RelayCalls):
         return reply
 
     def deliver_call(self, call: Call, wait: float) -> Reply:
-        key, waiter = (call.executor, call.id), _Waiter()
+        key = (call.executor, call.id)
+        waiter = _Waiter()
         with self._lock:
             mailbox = self._find_local(call.executor, call.session)
             if mailbox is None or self._is_closed:
@@ -145,7 +150,7 @@ class Relay(RelayCalls):
             mailbox.calls.append(call)
             mailbox.has_calls.notify_all()
         deadline = self._clock.monotonic() + min(wait, _MAX_WAIT_SECONDS)
-        # Return once the executor is absent: only the caller's next request starts to count it as lost.
+        # Return once the executor is absent: the caller's next request finds out whether it is lost.
         while (seconds := min(deadline, mailbox.absent_at) - self._clock.monotonic()) > 0:
             if self._clock.wait_event(waiter.done, seconds):
                 break
@@ -193,14 +198,13 @@ class Relay(RelayCalls):
             self._refresh.start().result()
 
     def _ask_peers(self) -> None:
-        """A judicator without a recent answer counts as having no executors. They soon poll another."""
+        """Ask the other judicators for their executors. One without a recent answer counts as having none."""
         known = self._peers.ask(_REGISTRY_TIMEOUT_SECONDS, math.inf)
         peers = (known or {}).values()
         asking = [call_in_thread(partial(self._ask_peer, peer)) for peer in peers]
         futures.wait(asking, _PEER_TIMEOUT_SECONDS)
         with self._lock, self._answers.timer:  # nothing expires meanwhile
             answers = {peer: hosts for peer, hosts in self._answers.items() if peer in peers}
-        self.has_silent_peer = known is None or len(answers) < len(peers)
         self._remote_hosts = {
             host.name: (host, peer) for peer, hosts in answers.items() for host in hosts.items
         }

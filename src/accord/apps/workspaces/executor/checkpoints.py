@@ -1,0 +1,154 @@
+"""Stores a container's files, and keeps the workspace's document truthful about them.
+
+The document says that its checkpoint is *current* only while the checkpoint holds everything that the
+container has. That flag is cleared durably before any process starts, so the judicator can tell whether the
+loss of a container matters without hearing from its executor.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import threading
+from collections.abc import Callable
+from typing import IO
+
+import msgspec
+
+from accord.apps.workspaces.executor.container import Container
+from accord.apps.workspaces.executor.judicators import Judicators
+from accord.apps.workspaces.model import Workspace
+from accord.apps.workspaces.protocol import Update
+from accord.core.model.limits import MIB
+from accord.core.model.result import Content
+
+_MAX_LAYERS = 16
+_MAX_GARBAGE_BYTES = 16 * MIB
+"""Layers are merged once they exceed twice the size of the files by this much."""
+
+
+class Activity(msgspec.Struct, frozen=True, kw_only=True):
+    """What a container is doing at one moment."""
+
+    version: int
+    """Increases whenever processes start or resume."""
+    is_running: bool
+    """True if a process can change files."""
+    has_only_files: bool
+    """True if a new container with the same files would be equivalent."""
+
+
+class Checkpoints:
+    """The checkpoints of one container, which has just loaded the workspace's layers. Thread-safe.
+
+    Methods raise AccordError or OSError, after which the container is intact. They wait out an outage of the
+    judicators until ``cancel`` is set.
+    """
+
+    def __init__(
+        self,
+        workspace: Workspace,
+        container: Container,
+        judicators: Judicators,
+        cancel: threading.Event,
+    ) -> None:
+        self._workspace = workspace
+        self._container = container
+        self._judicators = judicators
+        self._cancel = cancel
+        self._save_lock = threading.Lock()
+        self._document_lock = threading.Lock()
+        self._sequence = workspace.sequence
+        self._is_marked_stale = False
+        self._saved: Activity | None = Activity(version=0, is_running=False, has_only_files=True)
+        """The activity during the latest checkpoint.
+
+        None if the files may have changed while it was taken.
+        """
+        self._base_layers = workspace.setup.layers
+        self._base_index = container.create_temp_file()
+        """The next layer holds the changes since this index, whose files are those of the base layers."""
+        if self._base_layers:
+            with container.create_temp_file() as empty_index:
+                container.save(empty_index, self._base_index, None)
+
+    def close(self) -> None:
+        with self._save_lock:
+            self._base_index.close()
+
+    def mark_stale(self) -> None:
+        """Return once the document says that its checkpoint is not current."""
+        with self._document_lock:
+            if not self._is_marked_stale:
+                self._update_document(None, is_current=False)
+
+    def _update_document(self, layers: tuple[Content, ...] | None, *, is_current: bool) -> None:
+        # If the call fails, the update may or may not have been stored.
+        self._is_marked_stale = False
+        self._sequence += 1
+        update = Update(
+            workspace=self._workspace.id,
+            generation=self._workspace.generation,
+            sequence=self._sequence,
+            layers=layers,
+            is_checkpoint_current=is_current,
+        )
+        self._judicators.store(update, self._cancel)
+        self._is_marked_stale = not is_current
+
+    def is_saved(self, activity: Activity) -> bool:
+        """Return whether a checkpoint would change nothing."""
+        return activity == self._saved
+
+    def save(
+        self, observe: Callable[[], Activity], *, merges_all: bool = False, may_freeze: bool = True
+    ) -> None:
+        """Store the files durably. With ``merges_all``, the checkpoint consists of a single layer.
+
+        Without ``may_freeze``, nothing is stored if a process runs meanwhile.
+        """
+        container = self._container
+        with self._save_lock, contextlib.ExitStack() as stack:
+            if self.is_saved(observe()) and not merges_all:
+                return
+            stack.enter_context(container.group.save_permits)
+            self._saved = None
+            if merges_all or self._is_worth_merging():
+                self._forget_base()
+            index = stack.enter_context(container.create_temp_file())
+            layer = stack.enter_context(container.create_temp_file())
+            before = observe()
+            with (
+                container.freeze() if before.is_running and may_freeze else contextlib.nullcontext()
+            ):
+                has_changes = container.save(self._base_index, index, layer)
+            is_exact = not before.is_running and observe() == before
+            if not is_exact and not may_freeze:
+                return
+            layers = self._base_layers
+            if has_changes:
+                layers = (*layers, self._judicators.upload(layer, self._cancel))
+            with self._document_lock:
+                # A process that starts after this check waits for the lock, and clears the flag again.
+                self._update_document(
+                    layers, is_current=before.has_only_files and observe() == before
+                )
+            if is_exact:
+                self._saved = before
+            # A process can write to a mapped file without changing its ctime, which the index relies on.
+            if is_exact and before.has_only_files:
+                self._replace_base(layers, index)
+
+    def _is_worth_merging(self) -> bool:
+        if len(self._base_layers) >= _MAX_LAYERS:
+            return True
+        excess = sum(layer.size for layer in self._base_layers) - _MAX_GARBAGE_BYTES
+        return excess > 0 and excess > 2 * self._container.measure_disk().used_bytes
+
+    def _forget_base(self) -> None:
+        self._base_index.truncate(0)
+        self._base_layers = ()
+
+    def _replace_base(self, layers: tuple[Content, ...], index: IO[bytes]) -> None:
+        os.dup2(index.fileno(), self._base_index.fileno(), inheritable=False)
+        self._base_layers = layers

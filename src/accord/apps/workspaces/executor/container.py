@@ -1,0 +1,391 @@
+"""A workspace's container, seen from outside. Only ``request`` depends on the agent inside."""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import json
+import os
+import resource
+import signal
+import tempfile
+import threading
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+from typing import IO, Any
+
+import msgspec
+import psutil
+
+from accord import disk, syscalls
+from accord.apps.workspaces.executor.runtime import Runtime
+from accord.apps.workspaces.executor.zygote import send_request
+from accord.apps.workspaces.guest.agent import OBSERVED_PATHS
+from accord.core.model.errors import Invalid, SandboxError, Unavailable
+from accord.core.model.limits import MIB
+from accord.ports.clock import Clock
+from accord.ports.sandbox import ImageRoot, Mount
+from accord.sandbox.accounting import procfs
+from accord.sandbox.accounting.container_cgroup import ContainerCgroup
+from accord.sandbox.disk_budget import Measurement, count_spare_bytes
+from accord.sandbox.launch import mounts
+from accord.sandbox.pool import wait_for_exit
+
+_AGENT_MEMORY_BYTES = 8 * MIB
+_KILL_INTERVAL_SECONDS = 0.05
+_FREEZE_TIMEOUT_SECONDS = 30.0
+_FREEZE_POLL_SECONDS = 0.002
+
+
+class ContainerSpec(msgspec.Struct, frozen=True, kw_only=True):
+    """What a container consists of, and may use."""
+
+    user: str
+    """The Accord user who owns it."""
+    memory_bytes: int
+    disk_bytes: int
+    processes: int = 4096
+    """Threads count too."""
+    cores: Sequence[int] = ()
+    """Empty for all of the executor's."""
+    image: ImageRoot | None = None
+    """None for the executor's own toolchains."""
+    mounts: Sequence[Mount] = ()
+
+
+class Container:
+    """A running container. Thread-safe. Creating it raises AccordError or OSError.
+
+    Its files can be measured and saved until ``close``, also after ``kill``.
+    """
+
+    def __init__(self, runtime: Runtime, spec: ContainerSpec, clock: Clock) -> None:
+        self.spec = spec
+        self._runtime = runtime
+        self._clock = clock
+        self._request_lock = threading.Lock()
+        self._lock = threading.RLock()
+        """Guards the descriptors and the freezer. It is never held while waiting for the container."""
+        self._is_closed = False
+        self._is_killed = False
+        self._freeze_count = 0
+        self._memfd_bytes = 0
+        self._polled_kill_count = 0
+        self._cgroup: ContainerCgroup | None = None
+        with contextlib.ExitStack() as stack:
+            self.group = stack.enter_context(runtime.join_group(spec.user))
+            state_dir = Path(tempfile.mkdtemp(dir=runtime.directory))
+            stack.callback(runtime.delete, state_dir)
+            if os.geteuid() == 0:
+                os.chown(
+                    state_dir, self.group.zygote.ids.first_uid, self.group.zygote.ids.first_gid
+                )
+            self._state_dir = f"{runtime.stage_directory()}/{state_dir.name}"
+            if self.group.cgroup is not None:
+                self._cgroup = self.group.cgroup.create_child(state_dir.name)
+                stack.callback(self._cgroup.remove)
+                self._cgroup.set_limits(
+                    memory_bytes=spec.memory_bytes + _AGENT_MEMORY_BYTES,
+                    processes=spec.processes + 1,
+                )
+                self._cgroup.limit_cpus(len(spec.cores))
+            self._start_agent(stack)
+            self._cleanup = stack.pop_all()
+
+    def _start_agent(self, cleanup: contextlib.ExitStack) -> None:
+        self._connection = self.group.zygote.fork()
+        cleanup.callback(self._connection.socket.close)
+        with contextlib.ExitStack() as stack:
+            fds = [
+                stack.enter_context(self._runtime.open_filter(allow_inotify=allow))
+                for allow in (False, True)
+            ]
+            for fd in self._cgroup.open_entry_files() if self._cgroup else ():
+                stack.callback(os.close, fd)
+                fds.append(fd)
+            try:
+                response = send_request(self._connection, "start", fds, self._describe_options())
+            except Invalid as error:
+                raise SandboxError(
+                    f"The workspace's container did not start: {error.message}"
+                ) from error
+        cleanup.callback(response.close)
+        self._observed_fds = dict(zip(OBSERVED_PATHS, response.fds, strict=True))
+        self.pid = response.pid
+        self._pidfd = syscalls.pidfd_open(self.pid)
+        cleanup.callback(os.close, self._pidfd)
+
+    def _describe_options(self) -> dict[str, Any]:
+        spec = self.spec
+        spawner = self._runtime.launcher.spawner
+        ids = self.group.zygote.ids
+        host_mounts = list(spec.mounts)
+        layers: list[str] = []
+        links: dict[str, str] = {}
+        binds: list[tuple[str, str, bool]] = []
+        if spec.image is None:
+            paths, links = _list_system_paths()
+            binds = [(path, path, False) for path in paths]
+            host_mounts = [*self._runtime.launcher.interpreter_mounts, *host_mounts]
+        else:
+            directory = spec.image.directory
+            if os.geteuid() == 0:
+                directory = spawner.stage_shifted(
+                    directory, self._runtime.ids.first_uid, ids.first_uid, ids.count
+                )
+            layers = [f"{directory}/{name}" for name in spec.image.layers]
+        for mount in host_mounts:
+            target = mounts.validate_mount(mount)
+            binds.append((spawner.stage_path(mount.source), target, mount.writable))
+        return {
+            "state_dir": self._state_dir,
+            "layers": layers,
+            "mounts": binds,
+            "links": links,
+            "id_count": ids.count,
+            "cores": sorted(spec.cores or os.sched_getaffinity(0)),
+            "memory_bytes": spec.memory_bytes,
+            "max_processes": spec.processes,
+            "max_user_processes": _count_max_processes() // 2,
+        }
+
+    def request(
+        self, name: str, fds: Sequence[int] = (), **arguments: object
+    ) -> tuple[Any, list[int]]:
+        """Return the result and the descriptors of a request to ``guest.agent``.
+
+        This waits while the agent is frozen. Raises Invalid if it refuses, and SandboxError if it has ended.
+        """
+        with self._request_lock:
+            response = send_request(self._connection, name, fds, arguments)
+        return json.loads(response.fields[0]), response.fds
+
+    @contextlib.contextmanager
+    def _while_open(self) -> Iterator[None]:
+        with self._lock:
+            if self._is_closed:
+                raise SandboxError("Its sandbox has ended.")
+            yield
+
+    # -- processes ---------------------------------------------------------------------------
+
+    @property
+    def is_alive(self) -> bool:
+        """False once all processes are gone, including the agent."""
+        with self._lock:
+            return not self._is_closed and not wait_for_exit(self._pidfd, 0)
+
+    def count_process_trees(self) -> int:
+        """Return the number of the agent's children. Every other process descends from one of them."""
+        try:
+            return len(Path(f"/proc/{self.pid}/task/{self.pid}/children").read_bytes().split())
+        except (FileNotFoundError, ProcessLookupError):
+            return 0
+
+    def has_ipc_objects(self) -> bool:
+        """Return whether it has shared memory, queues or semaphores, which no checkpoint can hold."""
+        with self._while_open():
+            for path in ("/dev/shm", "/dev/mqueue"):  # noqa: S108 - the container's
+                with os.scandir(self._observed_fds[path]) as entries:
+                    if any(entries):
+                        return True
+            return any(map(self._read_ipc_table, ("shm", "msg", "sem")))
+
+    def _read_ipc_table(self, name: str) -> list[bytes]:
+        """Return one line for each System V object of a kind."""
+        with open(self._observed_fds[f"/proc/sysvipc/{name}"], "rb", closefd=False) as file:
+            file.seek(0)
+            return file.readlines()[1:]
+
+    @property
+    def can_freeze(self) -> bool:
+        return self._cgroup is not None and self._cgroup.can_freeze
+
+    @contextlib.contextmanager
+    def freeze(self) -> Iterator[None]:
+        """Suspend all processes during the block, if ``can_freeze``. Blocks may overlap."""
+        cgroup = self._cgroup
+        if cgroup is None or not cgroup.can_freeze:
+            yield
+            return
+        with self._lock:
+            self._freeze_count += 1
+        try:
+            self._wait_until_frozen(cgroup)
+            yield
+        finally:
+            with self._lock:
+                self._freeze_count -= 1
+                if not self._freeze_count and not self._is_killed:
+                    cgroup.thaw()
+
+    def _wait_until_frozen(self, cgroup: ContainerCgroup) -> None:
+        deadline = self._clock.monotonic() + _FREEZE_TIMEOUT_SECONDS
+        while self._clock.monotonic() < deadline:
+            with self._lock:
+                if self._is_killed:
+                    return
+                cgroup.freeze()
+                if cgroup.is_frozen():
+                    return
+            self._clock.wait_event(threading.Event(), _FREEZE_POLL_SECONDS)
+        raise Unavailable("The workspace's processes could not be suspended in time. Try again.")
+
+    def kill(self) -> None:
+        """Kill all processes, and return only when they are gone."""
+        with self._lock:
+            if self._is_closed:
+                return
+            self._is_killed = True
+            with contextlib.suppress(ProcessLookupError):
+                syscalls.pidfd_send_signal(self._pidfd, signal.SIGKILL)
+        while self.is_alive:
+            # The agent's exit would kill the others too, but it may have to wait behind them for the CPU.
+            proc_fd = self._observed_fds["/proc"]
+            for name in filter(str.isdigit, os.listdir(proc_fd)):  # noqa: PTH208 - a descriptor
+                with contextlib.suppress(OSError), contextlib.ExitStack() as stack:  # it has ended
+                    process_fd = os.open(name, os.O_RDONLY, dir_fd=proc_fd)
+                    stack.callback(os.close, process_fd)
+                    syscalls.pidfd_send_signal(process_fd, signal.SIGKILL)
+            if self._cgroup is not None:
+                self._cgroup.thaw()
+            wait_for_exit(self._pidfd, _KILL_INTERVAL_SECONDS)
+
+    def close(self) -> None:
+        """Kill all processes and delete the files. No other thread may be in ``kill``."""
+        self.kill()
+        with self._request_lock, self._lock:
+            self._is_closed = True
+            self._connection.socket.close()
+        self._cleanup.close()
+
+    # -- memory and CPU ----------------------------------------------------------------------
+
+    @property
+    def has_cgroup(self) -> bool:
+        return self._cgroup is not None
+
+    def read_cpu_seconds(self) -> float:
+        with self._while_open():
+            if self._cgroup is not None:
+                return self._cgroup.read_cpu_seconds()
+        return procfs.measure_cpu_seconds([self.pid, *procfs.descendants(self.pid)])
+
+    def read_memory_bytes(self) -> int:
+        """Return the private and shared memory in use, including /dev/shm."""
+        with self._while_open():
+            if self._cgroup is not None:
+                return self._cgroup.read_memory_bytes()
+            shm = os.statvfs(self._observed_fds["/dev/shm"])  # noqa: S108 - the container's
+            shared_bytes = (shm.f_blocks - shm.f_bfree) * shm.f_frsize + self._memfd_bytes
+            # The last two columns are a segment's bytes in memory and in swap.
+            shared_bytes += sum(
+                int(size) for line in self._read_ipc_table("shm") for size in line.split()[-2:]
+            )
+        pids = list(procfs.descendants(self.pid))
+        return procfs.measure_memory(pids, self.spec.memory_bytes, 0, shared_bytes)
+
+    def enforce_memory_limit(self) -> None:
+        """Without a cgroup, kill the largest process if the limit is exceeded, as the kernel would.
+
+        Raises SandboxError if it is exceeded without any process.
+        """
+        if self.read_memory_bytes() <= self.spec.memory_bytes:
+            return
+        if self._memfd_bytes:  # they may have been closed since they were measured
+            self.measure_deleted_files()
+        sizes: dict[psutil.Process, int] = {}
+        for pid in procfs.descendants(self.pid):
+            with contextlib.suppress(psutil.NoSuchProcess):
+                process = psutil.Process(pid)
+                sizes[process] = process.memory_info().rss
+        if self.read_memory_bytes() <= self.spec.memory_bytes:
+            return
+        if not sizes:
+            raise SandboxError("Its shared memory exceeded its memory limit.")
+        self._polled_kill_count += 1
+        with contextlib.suppress(psutil.NoSuchProcess):
+            max(sizes, key=sizes.__getitem__).kill()
+
+    def count_memory_kills(self) -> int:
+        """Return how many processes have been killed at its memory limit.
+
+        Raises SandboxError if the kernel has killed one because the machine ran out of memory.
+        """
+        if self._cgroup is None:
+            return self._polled_kill_count
+        with self._while_open():
+            count = self._cgroup.count_oom_kills()
+            if count and not self._cgroup.has_reached_memory_limit():
+                raise SandboxError("Its executor ran out of memory.")
+        return count
+
+    # -- files -------------------------------------------------------------------------------
+
+    def measure_deleted_files(self) -> Measurement:
+        """Return the size of the deleted files that processes hold, and note that of their memfds."""
+        with self._while_open():
+            proc_fd = os.dup(self._observed_fds["/proc"])
+        try:
+            disk_bytes, self._memfd_bytes, is_incomplete = self.group.zygote.run(
+                "measure_deleted", [proc_fd]
+            )
+        finally:
+            os.close(proc_fd)
+        return Measurement(disk_bytes, is_incomplete)
+
+    def measure_disk(self) -> Measurement:
+        """Return what its files take on the executor's disk. Raises SandboxError or OSError."""
+        try:
+            used_bytes = self.group.zygote.run(
+                "measure", path=self._state_dir, max_bytes=self.spec.disk_bytes
+            )
+            deleted = self.measure_deleted_files() if self.count_process_trees() else Measurement(0)
+        except Invalid as error:
+            raise SandboxError(error.message) from error
+        return Measurement(used_bytes + deleted.used_bytes, deleted.is_incomplete)
+
+    def create_temp_file(self) -> IO[bytes]:
+        """Return a nameless file on the executor's disk, which the container cannot reach."""
+        return tempfile.TemporaryFile(dir=self._runtime.directory)
+
+    def save(self, old_index: IO[bytes], new_index: IO[bytes], layer: IO[bytes] | None) -> bool:
+        """Write an index of its files, and a layer with the changes since the old index, which may be empty.
+
+        Return whether there are changes. Raises AccordError or OSError.
+        """
+        space = disk.measure(self._runtime.directory)
+        max_bytes = int(min(2 * self.spec.disk_bytes, max(MIB, count_spare_bytes(space))))
+        os.lseek(old_index.fileno(), 0, os.SEEK_SET)
+        fds = [file.fileno() for file in (old_index, new_index, layer) if file is not None]
+        with self._runtime.open_filter() as filter_fd:
+            return bool(
+                self.group.zygote.run(
+                    "save",
+                    [filter_fd, *fds],
+                    upper_dir=f"{self._state_dir}/upper",
+                    max_bytes=max_bytes,
+                )
+            )
+
+
+def _list_system_paths() -> tuple[list[str], dict[str, str]]:
+    """Return the host's paths that a container without an image mounts, and the links that it copies."""
+    paths = [path for path in mounts.exposed_etc_paths() if Path(path).exists()]
+    links = {"/etc/os-release": "../usr/lib/os-release"}
+    for path in (Path("/", name) for name in ("usr", *mounts.SYSTEM_DIRS)):
+        if path.is_symlink():
+            links[str(path)] = str(path.readlink())
+        elif path.is_dir():
+            paths.append(str(path))
+    return paths, links
+
+
+@functools.cache
+def _count_max_processes() -> int:
+    """Return how many processes and threads the executor can have at most."""
+    limits = [
+        int(Path("/proc/sys/kernel", name).read_text()) for name in ("pid_max", "threads-max")
+    ]
+    limits.append(resource.getrlimit(resource.RLIMIT_NPROC)[0])
+    return min(limit for limit in limits if limit != resource.RLIM_INFINITY)

@@ -1,0 +1,110 @@
+"""The host's uids and gids to which the users of a workspace are mapped.
+
+Under root, each Accord user gets a range of their own. An ordinary user has one range, from /etc/subuid and
+/etc/subgid, as with rootless Podman.
+"""
+
+from __future__ import annotations
+
+import os
+import pwd
+import shutil
+import subprocess
+from contextlib import ExitStack, suppress
+from pathlib import Path
+
+import msgspec
+
+from accord.core.model.errors import SandboxError, Unavailable
+from accord.sandbox.guest.unpack_layer import ID_COUNT
+from accord.sandbox.uids import try_lock_uid
+
+_FIRST_ROOT_ID = 0x7000_0000
+_ROOT_RANGE_COUNT = 4000
+"""systemd's "Users, Groups, UIDs and GIDs" lists these ranges as unused. The first one owns the images."""
+_SINGLE_USER_HINT = "Or set workspaces.single_user = true, with which every process is root."
+
+
+class IdRange(msgspec.Struct, frozen=True):
+    """Consecutive ids of the host. The first ones are root's in a workspace."""
+
+    first_uid: int
+    first_gid: int
+    count: int = ID_COUNT
+
+
+def find_id_range() -> IdRange:
+    """Return the range that owns this executor's images. Raises SandboxError, which says how to get one."""
+    if os.geteuid() == 0:
+        if Path("/proc/self/uid_map").read_text().split()[:2] != ["0", "0"]:
+            raise SandboxError(
+                f"It runs in a user namespace, which has no uids to spare. Run it outside. "
+                f"{_SINGLE_USER_HINT}"
+            )
+        return IdRange(_FIRST_ROOT_ID, _FIRST_ROOT_ID)
+    name = str(os.geteuid())
+    with suppress(KeyError):  # the uid has no name
+        name = pwd.getpwuid(os.geteuid()).pw_name
+    first_uid = _find_subordinate_ids(Path("/etc/subuid"), name)
+    first_gid = _find_subordinate_ids(Path("/etc/subgid"), name)
+    if first_uid is None or first_gid is None:
+        raise SandboxError(
+            f"Its user needs {ID_COUNT} ids in /etc/subuid and /etc/subgid. Add a free range and restart it: "
+            f"sudo usermod --add-subuids 1000000-1065535 --add-subgids 1000000-1065535 {name}. "
+            f"{_SINGLE_USER_HINT}"
+        )
+    if not (shutil.which("newuidmap") and shutil.which("newgidmap")):
+        raise SandboxError(
+            "It needs newuidmap and newgidmap. Install the package uidmap (Fedora: shadow-utils) and "
+            f"restart it. {_SINGLE_USER_HINT}"
+        )
+    return IdRange(first_uid, first_gid)
+
+
+def _find_subordinate_ids(path: Path, user_name: str) -> int | None:
+    lines = path.read_text().split() if path.exists() else []
+    for line in lines:
+        with suppress(ValueError):  # newuidmap ignores a malformed line too
+            owner, first, count = line.split(":")
+            if owner in (user_name, str(os.geteuid())) and int(count) >= ID_COUNT:
+                return int(first)
+    return None
+
+
+def reserve_user_range(image_range: IdRange, held: ExitStack) -> IdRange:
+    """Return the range for one Accord user, which stays reserved until ``held`` is closed.
+
+    The kernel limits pipes, watches and queued descriptors per uid, so separate ranges keep users from
+    exhausting each other's. Raises Unavailable if none is free.
+    """
+    if os.geteuid() != 0 or image_range.count == 1:
+        return image_range
+    for number in range(1, _ROOT_RANGE_COUNT):
+        first = _FIRST_ROOT_ID + number * ID_COUNT
+        with ExitStack() as attempt:
+            if try_lock_uid(first, attempt):
+                held.push(attempt.pop_all())
+                return IdRange(first, first)
+    raise Unavailable("Too many users have workspaces on the executor.")
+
+
+def map_ids(pid: int, ids: IdRange) -> None:
+    """Give a range to the new user namespace of a process. Raises OSError or SandboxError."""
+    is_root = os.geteuid() == 0
+    if not is_root and ids.count == 1:
+        Path(f"/proc/{pid}/setgroups").write_text("deny")
+    for kind, first, own in (
+        ("uid", ids.first_uid, os.geteuid()),
+        ("gid", ids.first_gid, os.getegid()),
+    ):
+        mapping = f"0 {first} {ids.count}"
+        if is_root or ids.count == 1:
+            Path(f"/proc/{pid}/{kind}_map").write_text(mapping)
+            continue
+        # The executor's own id follows the range. Containers do not get it.
+        argv = f"new{kind}map {pid} {mapping} {ids.count} {own} 1".split()
+        result = subprocess.run(argv, check=False, capture_output=True, text=True)
+        if result.returncode:
+            raise SandboxError(
+                f"{result.stderr.strip()}. Run it without no-new-privileges. {_SINGLE_USER_HINT}"
+            )

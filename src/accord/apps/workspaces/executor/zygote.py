@@ -1,0 +1,113 @@
+"""The executor's connection to a zygote. ``guest.zygote`` describes that process and its jobs."""
+
+from __future__ import annotations
+
+import _socket
+import contextlib
+import json
+import os
+import socket
+import threading
+from collections.abc import Sequence
+from typing import Any
+
+from accord.apps.workspaces.executor.id_ranges import IdRange, map_ids
+from accord.core.model.errors import Invalid, SandboxError
+from accord.sandbox.guest.frames import ConnectionBroken, FrameSocket, SandboxFrame
+from accord.sandbox.launch import code_bundle
+from accord.sandbox.launch.bwrap import BwrapLauncher
+from accord.sandbox.pool import wait_for_exit
+
+_ZYGOTE_MODULE = "accord.apps.workspaces.guest.zygote"
+
+
+class Zygote:
+    """Runs jobs with a range of ids. The process starts on demand. Thread-safe.
+
+    ``owner`` is the host uid that creates the user namespace. The kernel charges its limits to that uid.
+    """
+
+    def __init__(self, launcher: BwrapLauncher, ids: IdRange, owner: int) -> None:
+        self.ids = ids
+        self._launcher = launcher
+        self._owner = owner
+        self._lock = threading.Lock()
+        self._connection: FrameSocket | None = None
+        self._pidfd = -1
+
+    def fork(self) -> FrameSocket:
+        """Return a connection to a new fork, which waits for one job. Raises SandboxError or OSError."""
+        own_end, other_end = socket.socketpair()
+        with own_end, other_end, self._lock:
+            # The kernel then attaches the sender's host pid to each frame.
+            own_end.setsockopt(socket.SOL_SOCKET, socket.SO_PASSCRED, 1)
+            try:
+                self._connect().send(b"fork", fds=[other_end.fileno()])
+            except (ConnectionBroken, Invalid) as error:
+                raise SandboxError(
+                    f"No user namespace can be created for workspaces: {error}"
+                ) from error
+            return FrameSocket(_socket.socket(fileno=own_end.detach()))
+
+    def run(self, job: str, fds: Sequence[int] = (), **arguments: object) -> Any:
+        """Return a job's result. Raises Invalid if it fails, and SandboxError if it is killed."""
+        connection = self.fork()
+        with contextlib.closing(connection.socket):
+            return json.loads(send_request(connection, job, fds, arguments).fields[0])
+
+    def _connect(self) -> FrameSocket:
+        if self._connection is not None and not wait_for_exit(self._pidfd, 0):
+            return self._connection
+        self._disconnect()
+        interpreter = self._launcher.interpreter
+        own_end, other_end = socket.socketpair()
+        with (
+            own_end,
+            other_end,
+            os.fdopen(code_bundle.compile_bundle(interpreter, _ZYGOTE_MODULE), "rb") as bundle,
+        ):
+            bundle.seek(0)
+            argv = [*code_bundle.loader_command(interpreter), "@1", "@2", str(self._owner)]
+            fds = [2, bundle.fileno(), other_end.fileno()]
+            child = self._launcher.spawner.spawn(os.geteuid(), os.getegid(), argv, fds)
+            self._pidfd = child.pidfd
+            self._connection = connection = FrameSocket(_socket.socket(fileno=own_end.detach()))
+        with contextlib.ExitStack() as on_failure:
+            on_failure.callback(self._disconnect)
+            _check_response(connection.recv())
+            map_ids(child.pid, self.ids)
+            connection.send(b"mapped")
+            on_failure.pop_all()
+        return connection
+
+    def _disconnect(self) -> None:
+        if self._connection is not None:
+            self._connection.socket.close()
+            self._connection = None
+            os.close(self._pidfd)
+
+    def close(self) -> None:
+        """End the process, which kills its remaining jobs and containers."""
+        with self._lock:
+            self._disconnect()
+
+
+def send_request(
+    connection: FrameSocket, name: str, fds: Sequence[int], arguments: object
+) -> SandboxFrame:
+    """Return the response of a job or an agent.
+
+    Raises Invalid if it refuses, SandboxError if it has ended.
+    """
+    try:
+        connection.send(name.encode(), json.dumps(arguments, ensure_ascii=False).encode(), fds=fds)
+        return _check_response(connection.recv())
+    except ConnectionBroken as error:
+        raise SandboxError("Its sandbox has ended unexpectedly.") from error
+
+
+def _check_response(response: SandboxFrame) -> SandboxFrame:
+    if response.verb != b"ok":
+        response.close()
+        raise Invalid(f"{b''.join(response.fields)[:1000].decode('utf-8', 'replace')}.")
+    return response

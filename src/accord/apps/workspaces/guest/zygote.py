@@ -1,0 +1,259 @@
+"""The process that holds one user's range of uids, and forks for each job that needs them.
+
+The zygote has all capabilities in a user namespace of its own. Each container gets a nested user namespace,
+so it has no power over its own mounts or network. The other jobs stay outside the containers' pid
+namespaces and cgroups, where a container can neither see nor delay them.
+
+The executor sends a socket for each job. The fork reads one frame from it: the job's name, its arguments as
+JSON, and descriptors. It responds with ``ok json`` or ``fail reason``. After the job ``start``, the
+socket belongs to the container's agent.
+"""
+
+from __future__ import annotations
+
+import _socket
+import contextlib
+import ctypes
+import gc
+import json
+import marshal
+import os
+import resource
+import signal
+import sys
+
+from accord.apps.workspaces.guest.agent import Agent, lower_limit, set_dumpable
+from accord.apps.workspaces.guest.layers import index_files, write_layer
+from accord.apps.workspaces.guest.root import (
+    BUILD_DIR,
+    become_root,
+    bind,
+    enter_root,
+    mount,
+    open_path,
+    read_file,
+    unshare,
+    unshare_mounts,
+    write_file,
+)
+from accord.sandbox.guest.file_trees import DeletedFiles, hash_tree, measure_tree
+from accord.sandbox.guest.frames import ConnectionBroken, FrameSocket
+from accord.sandbox.guest.image_init import call_libc, drop_capabilities, load_filter, pivot_root
+from accord.sandbox.guest.init import protect_init
+from accord.sandbox.guest.unpack_layer import main as unpack_layer
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Callable
+    from typing import Any, NoReturn
+
+_FILE_CAPABILITIES = {"CHOWN": 0, "DAC_OVERRIDE": 1, "FOWNER": 3, "FSETID": 4, "SETFCAP": 31}
+_DOCKER_CAPABILITIES = {
+    **_FILE_CAPABILITIES,
+    "KILL": 5,
+    "SETGID": 6,
+    "SETUID": 7,
+    "SETPCAP": 8,
+    "NET_BIND_SERVICE": 10,
+    "NET_RAW": 13,
+    "SYS_CHROOT": 18,
+    "MKNOD": 27,
+    "AUDIT_WRITE": 29,
+}
+"""Docker's default capabilities, with their numbers from linux/capability.h."""
+_PR_SET_NAME = 15
+_PR_SET_CHILD_SUBREAPER = 36
+_MAX_JOB_MEMORY_BYTES = 2 << 30
+_SHARED_COUNTERS = ("max_inotify_instances", "max_inotify_watches")
+"""The limits in /proc/sys/user that the kernel also charges to the creator of a user namespace."""
+
+
+# -- starting a container --------------------------------------------------------------------
+
+
+def _start_container(connection: FrameSocket, fds: list[int], options: dict[str, Any]) -> None:
+    """Fork the container's pid 1, and map its ids, which only a process outside can do."""
+    unshare("pid")
+    parent_end, child_end = _socket.socketpair()
+    pid = os.fork()
+    if not pid:
+        parent_end.close()
+        _run_init(connection, child_end, fds, options)
+        return
+    child_end.close()
+    if parent_end.recv(1):  # otherwise the child has failed, and reports why
+        for name in ("uid_map", "gid_map"):
+            write_file(f"/proc/{pid}/{name}", f"0 0 {options['id_count']}")
+        parent_end.send(b"!")
+
+
+def _run_init(
+    connection: FrameSocket, parent: _socket.socket, fds: list[int], options: dict[str, Any]
+) -> None:
+    filter_fd, inotify_filter_fd, *cgroup_fds = fds
+    for fd in cgroup_fds:
+        os.write(fd, b"0")
+    os.sched_setaffinity(0, options["cores"])
+    os.setsid()
+    _rename_process(b"init")
+    is_inotify_safe = enter_root(options, has_cgroup=bool(cgroup_fds))
+    # The kernel applies the limit at this moment to the sum of all of the zygote's containers.
+    lower_limit(resource.RLIMIT_NPROC, options["max_user_processes"])
+    unshare("user")
+    parent.send(b"!")
+    if not parent.recv(1):
+        raise OSError("The container's uids could not be mapped")
+    parent.close()
+    protect_init()
+    # With CAP_SYS_ADMIN a filter needs no no_new_privs, which would disable sudo.
+    load_filter(inotify_filter_fd if is_inotify_safe else filter_fd)
+    drop_capabilities([*_DOCKER_CAPABILITIES.values()])
+    own_fd = connection.socket.fileno()
+    os.dup2(0, 2)
+    os.closerange(3, own_fd)
+    os.closerange(own_fd + 1, max(map(int, os.listdir("/proc/self/fd"))) + 1)
+    Agent(connection, options["max_processes"], is_single_user=options["id_count"] == 1).serve()
+
+
+def _rename_process(name: bytes) -> None:
+    """Replace the name and the command line, so that ``pkill -f python`` does not match this process."""
+    call_libc("prctl", _PR_SET_NAME, name, 0, 0, 0)
+    fields = read_file("/proc/self/stat").rpartition(")")[2].split()
+    start, end = map(int, fields[45:47])  # arg_start and arg_end in proc(5)
+    # If the last byte is not NUL, the kernel shows the command line only up to the first NUL.
+    ctypes.memmove(start, (name + b"\0").ljust(end - start), end - start)
+
+
+# -- jobs on files ---------------------------------------------------------------------------
+
+
+def _confine(root: str, filter_fd: int) -> None:
+    """Leave this process only a directory, and the capabilities to access files of any owner in it."""
+    lower_limit(resource.RLIMIT_AS, _MAX_JOB_MEMORY_BYTES)
+    os.chdir(root)
+    become_root()
+    load_filter(filter_fd)
+    os.chroot(".")
+    drop_capabilities([*_FILE_CAPABILITIES.values()])
+
+
+def _save(fds: list[int], upper_dir: str, max_bytes: int) -> bool:
+    """Write a new index, and a layer with the changes since the old one. Return whether there are any."""
+    filter_fd, old_index_fd, new_index_fd, *layer_fds = fds
+    _confine(upper_dir, filter_fd)
+    lower_limit(resource.RLIMIT_FSIZE, max_bytes)
+    with open(old_index_fd, "rb") as file:
+        data = file.read()
+    old_index = marshal.loads(data) if data else {}  # noqa: S302 - this function has written it
+    new_index = index_files()
+    with open(new_index_fd, "wb") as index_file:
+        marshal.dump(new_index, index_file)
+    for fd in layer_fds:
+        with open(fd, "wb") as layer_file:
+            write_layer(layer_file, old_index, new_index)
+    return new_index != old_index
+
+
+def _unpack(
+    fds: list[int], staging_dir: str, layers_dir: str, cpu_seconds: int, arguments: list[str]
+) -> tuple[int, str]:
+    """Run ``unpack_layer`` with the two directories at /staging and /layers, and return its result."""
+    unshare("net", "ipc")
+    unshare_mounts()
+    sources = {"staging": open_path(staging_dir), "layers": open_path(layers_dir)}
+    become_root()
+    mount("tmpfs", BUILD_DIR)
+    for name, source in sources.items():
+        os.mkdir(f"{BUILD_DIR}/{name}")
+        bind(source, f"{BUILD_DIR}/{name}", is_read_only=name == "layers")
+        os.close(int(os.path.basename(source)))
+    pivot_root(os.fsencode(BUILD_DIR))
+    _confine("/", fds[0])
+    lower_limit(resource.RLIMIT_CPU, cpu_seconds)
+    return unpack_layer("container", *arguments)
+
+
+def _measure_deleted(fds: list[int]) -> tuple[int, int, bool]:
+    os.fchdir(fds[0])
+    files = DeletedFiles(".")
+    return files.disk_bytes, files.memfd_bytes, files.is_incomplete
+
+
+def _delete(_fds: list[int], path: str) -> None:
+    """Run rm, which copes with any depth. Only root keeps its capabilities when it starts a program."""
+    os.chdir(os.path.dirname(path))
+    become_root()
+    os.spawnlp(os.P_WAIT, "rm", "rm", "-rf", "--", os.path.basename(path))
+
+
+_JOBS: dict[bytes, Callable[..., Any]] = {
+    b"save": _save,
+    b"unpack": _unpack,
+    b"measure": lambda _fds, path, max_bytes: measure_tree(path, max_bytes),
+    b"measure_deleted": _measure_deleted,
+    b"hash": lambda _fds, path: hash_tree(os.fsencode(path)).hex(),
+    b"delete": _delete,
+}
+
+
+def _run_job(socket_fd: int) -> NoReturn:
+    connection = FrameSocket(_socket.socket(fileno=socket_fd))
+    try:
+        signal.signal(signal.SIGCHLD, signal.SIG_DFL)
+        request = connection.recv()
+        arguments = json.loads(request.fields[0])
+        if request.verb == b"start":
+            _start_container(connection, request.fds, arguments)
+        else:
+            connection.send(
+                b"ok", json.dumps(_JOBS[request.verb](request.fds, **arguments)).encode()
+            )
+    except Exception as error:  # noqa: BLE001 - the executor reports it
+        connection.send(b"fail", (str(error) or repr(error)).encode("utf-8", "replace")[:1000])
+    finally:
+        os._exit(0)
+
+
+# -- the zygote itself -----------------------------------------------------------------------
+
+
+def _enter_user_namespace(connection: FrameSocket, owner: int) -> None:
+    shares_owner = owner == os.geteuid()
+    if not shares_owner:
+        os.setresgid(owner, owner, owner)
+        os.setresuid(owner, owner, owner)
+        set_dumpable(True)
+    limits = {name: int(read_file(f"/proc/sys/user/{name}")) for name in _SHARED_COUNTERS}
+    unshare("user")
+    connection.send(b"ok", b"null")
+    connection.recv()  # the executor has mapped the ids
+    if shares_owner:
+        for name, limit in limits.items():
+            with contextlib.suppress(OSError):  # /proc/sys is read-only in some containers
+                write_file(f"/proc/sys/user/{name}", str(limit // 2))
+
+
+def main(socket_fd: int, owner: bytes) -> None:
+    """Serve until the executor disconnects. ``owner`` is the host uid that creates the user namespace."""
+    sys.meta_path.clear()  # a later import would find a workspace's files
+    connection = FrameSocket(_socket.socket(fileno=socket_fd))
+    try:
+        _enter_user_namespace(connection, int(owner))
+    except OSError as error:
+        connection.send(b"fail", str(error).encode())
+        return
+    _rename_process(b"accord-zygote")
+    call_libc("prctl", _PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
+    signal.signal(signal.SIGCHLD, signal.SIG_IGN)  # the kernel then reaps children
+    gc.freeze()  # forks then share these objects' memory for good
+    with contextlib.suppress(ConnectionBroken):
+        while True:
+            request = connection.recv()
+            with contextlib.suppress(OSError):  # the executor sees the job's socket close
+                if not os.fork():
+                    connection.socket.close()
+                    _run_job(request.fds[0])
+            request.close()
+    for pid in read_file(f"/proc/self/task/{os.getpid()}/children").split():
+        with contextlib.suppress(ProcessLookupError):
+            os.kill(int(pid), signal.SIGKILL)

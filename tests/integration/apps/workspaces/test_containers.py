@@ -1,0 +1,356 @@
+"""Real containers with a real judicator: users, output, checkpoints, and what counts as a loss."""
+
+import contextlib
+import itertools
+import os
+import shlex
+import signal
+import threading
+from pathlib import Path
+
+import pytest
+
+from accord.apps.workspaces.executor.checkpoints import Checkpoints
+from accord.apps.workspaces.executor.container import Container, ContainerSpec
+from accord.apps.workspaces.executor.id_ranges import find_id_range
+from accord.apps.workspaces.executor.instance import Instance, NotStarted
+from accord.apps.workspaces.executor.judicators import Judicators
+from accord.apps.workspaces.executor.runtime import Runtime
+from accord.apps.workspaces.executor.self_test import run_self_test
+from accord.apps.workspaces.executor.shares import SharedPool
+from accord.apps.workspaces.guest.root import HOST_BIN_DIR
+from accord.apps.workspaces.protocol import Read, Start
+from accord.clock import SystemClock, SystemIds
+from accord.config import SandboxSettings
+from accord.core.model.errors import Invalid, SandboxError, Unavailable
+from accord.core.model.limits import MIB
+from accord.sandbox.accounting.procfs import descendants
+from accord.sandbox.linux import LinuxSandboxProvider
+from tests.support.requirements import require
+from tests.support.workspaces import WorkspaceWorld
+
+CLOCK = SystemClock()
+DAEMON = "sleep 600 >/dev/null 2>&1 &"
+DESCRIBE = """
+import os, stat, zlib
+def visit():
+    for name in sorted(os.listdir()):
+        s = os.lstat(name)
+        if stat.S_ISSOCK(s.st_mode): continue
+        xattrs = [(n, os.getxattr(name, n)) for n in sorted(os.listxattr(name, follow_symlinks=False))]
+        print(ascii((name, s.st_mode, s.st_uid, s.st_gid, s.st_mtime_ns, s.st_nlink, xattrs)))
+        if stat.S_ISREG(s.st_mode): print(zlib.crc32(open(name, 'rb').read()), s.st_blocks < 100)
+        if stat.S_ISDIR(s.st_mode): os.chdir(name); visit(); os.chdir('..')
+visit()
+"""
+
+
+def python(code):
+    return f"/usr/bin/python3 -ISc {shlex.quote(code)}"
+
+
+@pytest.fixture(scope="module")
+def runtime(tmp_path_factory):
+    require("uid range", Path("/usr/bin/python3"))
+    with contextlib.closing(LinuxSandboxProvider(SandboxSettings(), CLOCK)) as provider:
+        provider.isolation()
+        assert provider.namespace_launcher is not None
+        directory = tmp_path_factory.mktemp("executor") / "sandboxes"
+        created = Runtime(
+            provider.namespace_launcher, provider.accounting, find_id_range(), directory, CLOCK
+        )
+        yield created
+        created.close()
+
+
+class Box:
+    """A container that starts from the stored checkpoint of the world's workspace."""
+
+    def __init__(self, runtime, world, cleanup, user="ann"):
+        workspace = world.place()
+        self.container = Container(
+            runtime, ContainerSpec(user=user, memory_bytes=128 * MIB, disk_bytes=100 * MIB), CLOCK
+        )
+        cleanup.callback(self.container.close)
+        for layer in workspace.setup.layers:
+            with self.container.create_temp_file() as file:
+                file.write(world.judicator.read_blob(layer.digest, 0, layer.size))
+                file.seek(0)
+                self.container.request("load", [file.fileno()])
+        self.judicators = Judicators(
+            world.judicator.channel, world.judicator, "e", CLOCK, SystemIds()
+        )
+        checkpoints = Checkpoints(workspace, self.container, self.judicators, threading.Event())
+        cleanup.callback(checkpoints.close)
+        self.instance = Instance(
+            workspace,
+            self.container,
+            checkpoints,
+            CLOCK,
+            variables={"PATH": f"{HOST_BIN_DIR}:/usr/sbin:/usr/bin:/bin"},
+            descriptors=SharedPool("file descriptors", 40, 1.0),
+            fail=pytest.fail,
+        )
+        self._ids = map(str, itertools.count())
+
+    def start(self, command, user="root"):
+        start = Start(argv=("bash", "-ec", command), cwd="/tmp", user=user)
+        return self.instance.perform(next(self._ids), start).id
+
+    def wait(self, process):
+        text = b""
+        while True:
+            output = self.instance.perform("", Read(process=process, offset=len(text)))
+            text += b"".join(data for _, data in output.chunks)
+            if output.end:
+                return text.decode(), output.end
+
+    def run(self, command, user="root"):
+        text, end = self.wait(self.start(command, user))
+        assert end.exit_code == 0, text
+        return text
+
+
+@pytest.fixture
+def world(tmp_path):
+    created = WorkspaceWorld(tmp_path)
+    created.add_host()
+    return created
+
+
+@pytest.fixture
+def create(runtime, world):
+    with contextlib.ExitStack() as cleanup:
+        yield lambda **options: Box(runtime, world, cleanup, **options)
+
+
+@pytest.fixture
+def box(create):
+    return create()
+
+
+# -- a real container ------------------------------------------------------------------------
+
+
+def test_the_attacks_on_tasks_fail_here_too(runtime):
+    assert run_self_test(runtime, CLOCK)["read a host file"] == "blocked"
+
+
+@pytest.mark.parametrize(
+    "attack",
+    [
+        "echo 1000 > /proc/1/oom_score_adj",
+        "ls /proc/1/fd/",
+        "cat /proc/1/exe",
+        "mknod disk b 8 0",
+        "mount -t tmpfs none /tmp",
+        "touch /usr/file",
+        "chmod 666 /dev/full",
+        "mkdir /sys/fs/cgroup/own",
+        "echo 1 > /proc/sys/net/ipv4/ip_forward",
+        python("import os; os.setuid(65536)"),
+        python("import socket; socket.socket(socket.AF_INET, socket.SOCK_RAW, 1)"),
+        python("import os; os.chroot('/root'); os.chdir('../' * 9); os.stat('etc/shadow')"),
+    ],
+)
+def test_root_has_no_power_outside(box, attack):
+    assert box.wait(box.start(attack))[1].exit_code not in (0, 127)
+
+
+def test_users_are_real(box):
+    box.run("echo agent:x:1000:1000::/: >> /etc/passwd; echo staff:x:50:agent >> /etc/group")
+    box.run("echo answer > key; chmod 600 key")
+    assert box.run("id -u; id -G > /dev/stdout", "agent") == "1000\n1000 50\n"
+    assert "denied" in box.run("! cat key", "agent")
+    assert "denied" in box.run("! sudo cat key", "agent")
+    assert box.run("sudo cat key > /dev/stderr", "user") == "answer\n"
+    with pytest.raises(Invalid, match="no user 'absent'"):
+        box.run("true", "absent")
+
+
+def test_what_works_in_docker_works(box):
+    code = """
+import os, socket, threading
+socket.create_server(('127.0.0.1', 80)); os.memfd_create('m'); os.chroot('/'); os.nice(1)
+open('/sys/devices/system/cpu/online'); socket.gethostbyname(socket.gethostname())
+for _ in range(600): threading.Thread(target=threading.Event().wait, daemon=True).start()
+"""
+    box.run(python(code))
+    assert box.run("grep CapEff /proc/self/status").split()[1] == "00000000a80425fb"
+
+
+def test_output_that_follows_the_exit_is_complete(box):
+    late_tee = "exec > >(while [ -e /proc/$$ ]; do :; done; cat; seq 200000); echo result"
+    assert box.run(late_tee).split() == ["result", *map(str, range(1, 200_001))]
+
+
+# -- checkpoints -----------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize(
+    "steps",
+    [
+        ["mkdir d; touch d/f; ln -s f l; chown -hR 5:7 d l; chmod 6751 d d/f", "chown 9 d"],
+        ["mkdir d; echo x > d/f; ln d/f twin", "mv d moved", "echo y >> twin"],
+        ["mkdir a b; echo 1 > a/f; echo 2 > b/f", "mv a c; mv b a; mv c b", "rm -r a; touch a"],
+        ["ln -s nowhere l; mkfifo p; ln -P l l2; ln p p2; touch .wh.l"],
+        ["truncate -s 4M a b; echo x | dd of=b bs=1M seek=2 conv=notrunc status=none"],
+        ["touch s", python("import os; os.remove('s'); os.mknod('s', 0o140600)")],
+        [
+            python(
+                "import os; os.mkdir('d'); "
+                "[os.setxattr('d', b'user.' + n, n) for n in (b'=', b'%3D', b'\\xff')]"
+            ),
+            python("import os; os.removexattr('d', 'user.=')"),
+        ],
+        [
+            python(
+                "import os; open('f', 'w'); "
+                "os.setxattr('f', 'security.capability', b'\\1\\0\\0\\2\\1' + bytes(15))"
+            )
+        ],
+        [
+            python(
+                "import os\nfor _ in range(20): os.mkdir('d' * 255); os.chdir('d' * 255)\n"
+                "os.mknod('f'); os.link('f', 'g')"
+            ),
+            "rm -r d*",
+        ],
+    ],
+    ids=["owners", "links", "swaps", "special", "holes", "socket", "xattrs", "capability", "deep"],
+)
+def test_a_checkpoint_reproduces_the_files(box, create, world, steps):
+    for step in steps:
+        expected = box.run(f"{step}; {python(DESCRIBE)}")
+        box.instance.save()
+        world.update(generation=world.read().generation, is_release=True)
+        box = create()
+        assert box.run(python(DESCRIBE)) == expected
+
+
+def test_a_command_stores_nothing_and_a_checkpoint_only_the_changes(box, world):
+    box.run("head -c 900K /dev/zero > large")
+    assert (world.read().setup.layers, world.read().is_checkpoint_current) == ((), False)
+    for number in range(17):
+        box.instance.save()
+        assert world.read().is_checkpoint_current
+        assert len(world.read().setup.layers) == number % 16 + 1
+        assert sum(layer.size for layer in world.read().setup.layers) < MIB
+        box.run(f"echo {number} > small")
+        assert not world.read().is_checkpoint_current
+
+
+@pytest.mark.parametrize("command", [DAEMON, "touch /dev/shm/state", "ipcmk -M 4096"])
+def test_a_checkpoint_is_not_current_beside_what_it_cannot_hold(box, world, command):
+    box.run(command)
+    box.instance.save()
+    assert not world.read().is_checkpoint_current
+    assert not box.instance.stop(only_if_saved=True)
+
+
+def test_a_command_during_the_upload_keeps_the_checkpoint_stale(box, world):
+    upload = box.judicators.upload
+    box.judicators.upload = lambda *arguments: box.run("touch late") or upload(*arguments)
+    box.run("touch early")
+    box.instance.save()
+    assert not world.read().is_checkpoint_current
+    assert not box.instance.stop(only_if_saved=True)
+
+
+def test_a_checkpoint_whose_response_is_lost_becomes_stale_again(box, world):
+    box.run("touch early")
+    store = box.judicators.store
+
+    def lose_response(*arguments):
+        box.judicators.store = store
+        store(*arguments)
+        raise Unavailable
+
+    box.judicators.store = lose_response
+    with pytest.raises(Unavailable):
+        box.instance.save()
+    box.run("touch late")
+    assert not world.read().is_checkpoint_current
+
+
+def test_a_sandbox_that_has_been_replaced_starts_nothing(box, world):
+    world.add_host(session="next")
+    with pytest.raises(SandboxError):
+        box.start("sleep 600")
+    assert not box.container.count_process_trees()
+
+
+def test_a_checkpoint_that_fails_leaves_the_container_intact(box, world):
+    box.run(python("import os\nfor _ in range(65): os.mkdir('d' * 255); os.chdir('d' * 255)"))
+    with pytest.raises(Unavailable, match="16,384 characters"):
+        box.instance.save()
+    box.run("rm -r d*")
+    box.instance.save()
+    assert world.read().is_checkpoint_current
+
+
+@pytest.mark.parametrize(
+    ("command", "options", "is_lost"),
+    [
+        ("true", {}, False),
+        (DAEMON, {}, True),
+        (DAEMON, {"is_requested": True}, False),
+        ("true", {"is_damaged": True}, True),
+    ],
+)
+def test_ending_processes_is_a_loss_unless_it_was_requested(
+    box, create, world, command, options, is_lost
+):
+    box.run(f"echo kept > file; {command}")
+    box.instance.stop(**options)
+    with pytest.raises(NotStarted):
+        box.start("true")
+    box.instance.save()
+    world.update(is_release=True)
+    assert world.read().is_lost == is_lost
+    world.restore()
+    assert create().run("cat file") == "kept\n"
+
+
+def test_processes_that_died_with_their_container_have_not_simply_ended(box, world):
+    process = box.start("sleep 600")
+    box.container.kill()
+    with pytest.raises(SandboxError):
+        box.wait(process)
+    box.instance.save()
+    assert not world.read().is_checkpoint_current
+
+
+# -- limits ----------------------------------------------------------------------------------
+
+
+def test_killing_measuring_and_saving_need_no_help_from_inside(box):
+    box.run(f"exec 3> deleted; head -c 2M /dev/zero >&3; rm deleted; {DAEMON}")
+    pids = [*descendants(box.container.pid)]
+    os.kill(box.container.pid, signal.SIGSTOP)
+    assert box.container.measure_disk().used_bytes >= 2 * MIB
+    box.instance.save()
+    box.instance.pause()
+    box.instance.stop()
+    assert pids
+    assert not any(Path(f"/proc/{pid}").exists() for pid in pids)
+
+
+def test_the_descriptors_of_all_commands_are_bounded(box):
+    for _ in range(10):
+        box.start("sleep 600")
+    with pytest.raises(Unavailable, match="share of the executor's file descriptors"):
+        box.start("true")
+
+
+@pytest.mark.requires("root")
+def test_each_user_has_one_cpu_share_and_uids_of_their_own(create):
+    def describe(box):
+        lines = Path(f"/proc/{box.container.pid}/cgroup").read_text().split()
+        parents = {line.rpartition("/")[0] for line in lines if "-user" in line}
+        return parents, Path(f"/proc/{box.container.pid}/uid_map").read_text()
+
+    first, second, other = map(describe, (create(), create(), create(user="bob")))
+    assert first == second
+    assert first[0] != other[0]
+    assert first[1] != other[1]
