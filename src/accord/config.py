@@ -828,9 +828,14 @@ def _check_webhook_secret(settings: Settings) -> None:
         )
 
 
-def dump(settings: Settings) -> str:
-    """Return the settings as JSON that ``load`` accepts."""
+def dump(settings: Settings, *, has_secrets: bool = True) -> str:
+    """Return the settings as JSON that ``load`` accepts. Secrets are the settings named ``*_secret``."""
     values = msgspec.to_builtins(settings)
+    if not has_secrets:
+        values["judicator"]["webhooks"] = []  # they need their secret
+        for fields in (*values.values(), *values["apps"].values()):
+            if isinstance(fields, dict):
+                fields.update({name: "" for name in fields if name.endswith("_secret")})
     for group, names in INTERNAL_FIELDS.items():
         for name in names:
             del values[group][name]

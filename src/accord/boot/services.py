@@ -51,7 +51,8 @@ def write_configuration(settings: Settings, layout: DataLayout, names: Sequence[
     """Write each service's settings, as merged from file, environment and options."""
     for name in names:
         layout.former_config_file(name).unlink(missing_ok=True)
-        replace_file(layout.config_file(name), dump(settings).encode())
+        text = dump(settings, has_secrets=name not in ("gateway", "proxy", "executor"))
+        replace_file(layout.config_file(name), text.encode())
 
 
 def executor_name(settings: Settings) -> str:

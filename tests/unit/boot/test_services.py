@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from accord.apps.sign_in.settings import OidcSettings
 from accord.boot.data_dir import DataLayout
 from accord.boot.process import ServiceSpec
 from accord.boot.services import (
@@ -18,6 +19,7 @@ from accord.boot.services import (
     embedded_services,
     node_services,
     service_environment,
+    write_configuration,
 )
 from accord.config import GatewaySettings, NodeSettings, Settings
 from accord.core.model.errors import Invalid, Unavailable
@@ -109,3 +111,13 @@ def test_only_the_judicator_gets_the_key_of_the_bucket(tmp_path, monkeypatch):
     assert [service.name for service in services if "marker" in service.env.values()] == [
         "judicator"
     ]
+
+
+@pytest.mark.parametrize("service", ["judicator", "gateway", "executor"])
+def test_only_the_judicator_gets_secret_settings(tmp_path, service):
+    layout = DataLayout(tmp_path)
+    layout.config_file(service).parent.mkdir(parents=True, exist_ok=True)
+    write_configuration(
+        OidcSettings(client_secret="marker").apply_to(Settings()), layout, [service]
+    )
+    assert ("marker" in layout.config_file(service).read_text()) == (service == "judicator")
