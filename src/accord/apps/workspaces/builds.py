@@ -45,7 +45,7 @@ _STEP_TIMEOUT_SECONDS = 3600.0
 _MAX_LOG_LINES = 1000
 _MAX_STEP_OUTPUT_BYTES = 4000
 _CHUNK_BYTES = 512 << 10
-_MAX_LOG_CHARS = 64 << 10
+_MAX_LOG_CHARS = 32 << 10
 _BUILD_MEMORY = MemoryBudget(128 << 20)
 _BYTES_PER_BUILD = 512 << 10
 """What a running build is charged in addition to its recipe. So a user can run about 250 at once."""

@@ -142,9 +142,9 @@ def test_malformed_requests_are_no_server_errors(site):
 def test_snapshots_are_limited_in_bytes_and_listed_without_their_variables(site):
     call = site.judicator.channel.call
     snapshot = Snapshot(user=ANN, name="s", id="last", setup=Setup(env={"A": "a" * MIB}))
-    for number in range(63):
+    for number in range(31):
         call(WorkspaceCalls.put_snapshot, replace(snapshot, id=str(number)))
-    with pytest.raises(Invalid, match="64 MiB"):
+    with pytest.raises(Invalid, match="32 MiB"):
         call(WorkspaceCalls.put_snapshot, snapshot)
     assert not any(item.setup.env for item in call(WorkspaceCalls.list_snapshots, ANN, "s").items)
     call(WorkspaceCalls.put_snapshot, replace(snapshot, user=UserName("bob")))
