@@ -5,6 +5,7 @@ Cross-site form posts are rejected by ``csrf``.
 
 from __future__ import annotations
 
+import re
 import shlex
 from collections import Counter
 from collections.abc import Sequence
@@ -16,6 +17,7 @@ import msgspec
 from flask import (
     Blueprint,
     Response,
+    current_app,
     g,
     make_response,
     redirect,
@@ -48,6 +50,7 @@ from accord.gateway.http.auth import (
     is_token_required,
     needs_tokens,
 )
+from accord.gateway.http.csrf import SAFE_METHODS
 from accord.gateway.http.errors import error_response
 from accord.gateway.http.status import current_members, current_problems
 from accord.gateway.http.urls import site_path
@@ -133,15 +136,29 @@ def _current_viewer() -> Viewer | None:
 
 
 @blueprint.errorhandler(Unauthenticated)
-def _redirect_to_sign_in(error: Unauthenticated) -> BaseResponse:
+def _ask_to_sign_in(error: Unauthenticated) -> BaseResponse:
     # The caller is a program, which would mistake the sign-in page for a success.
     if request.is_json:
         return error_response(401, error.code, error.message)
-    next_url = site_path(request.full_path.rstrip("?") if request.method == "GET" else "/")
-    response = redirect(url_for("web.sign_in", next=next_url), 303)
+    if request.method in SAFE_METHODS:
+        next_url = site_path(request.full_path.rstrip("?"))
+        response = redirect(url_for("web.sign_in", next=next_url), 303)
+    else:  # a redirect would end in status 200, although nothing was done
+        page = render_template(
+            "sign_in.html", next=_find_referring_page(), login_ended=True, error=None
+        )
+        response = make_response(page, 401)
     if not needs_tokens(current_services().settings.gateway):
         _delete_cookie(response)  # a stale login must not lock the local administrator out
     return response
+
+
+def _find_referring_page() -> str:
+    """Return the path and query of the page whose form was posted, or else those of the home page."""
+    target = safe_redirect_target(re.sub(r"^https?://[^/]*", "", request.referrer or ""))
+    path = unquote(target.partition("?")[0]).removeprefix(request.script_root)
+    # The response to an earlier post may have a URL that cannot be opened.
+    return target if current_app.url_map.bind("").test(path, "GET") else site_path("/")
 
 
 blueprint.add_url_rule("/", "home", home.show_home)

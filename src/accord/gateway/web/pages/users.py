@@ -57,15 +57,19 @@ def update_quotas(name: str) -> Response | tuple[str, int]:
         current_services().judicator.set_quotas(user)
     except Invalid as error:
         return index(error.message), 422
-    return _redirect_to_index("saved")
+    return _redirect_to_index(saved=name)
 
 
 @blueprint.post("/tokens/<token_id>/revoke")
 def revoke(token_id: str) -> Response:
     """Revoke a token."""
     current_services().judicator.revoke_token(TokenId(token_id))
-    return _redirect_to_index("revoked")
+    return _redirect_to_index(revoked=token_id)
 
 
-def _redirect_to_index(action: str) -> Response:
-    return redirect(url_for(".index", search=request.args.get("search") or None, done=action), 303)
+def _redirect_to_index(*, saved: str | None = None, revoked: str | None = None) -> Response:
+    """Lead to the list, which reports the stored state of the changed user or token."""
+    return redirect(
+        url_for(".index", search=request.args.get("search") or None, saved=saved, revoked=revoked),
+        303,
+    )

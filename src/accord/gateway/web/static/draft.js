@@ -1,7 +1,8 @@
 // Keeps what was typed into a form in the browser, so that a reload does not lose it.
-const FIELDS = "textarea[name], select[name], input[name]:not([type=file], [type=hidden])";
+const FIELDS = "textarea[name], select[name], input[name]:not([type=file], [type=hidden], [type=password])";
 const { user } = document.body.dataset;
 const KEY = `accord draft ${user ?? ""} ${window.location.pathname}`;
+const UNSENT_KEY = "accord unsent form";
 
 // People who sign in may share a computer, so their drafts end with the tab.
 const storage = () => (user ? sessionStorage : localStorage);
@@ -19,11 +20,13 @@ function restore(form, draft) {
   }
 }
 
-function save(form) {
+function read(form) {
   const draft = {};
   for (const field of fieldsOf(form)) (draft[field.name] ??= []).push(valueOf(field));
-  storage().setItem(KEY, JSON.stringify(draft));
+  return draft;
 }
+
+const save = (form) => storage().setItem(KEY, JSON.stringify(read(form)));
 
 // The storage may be full or disabled. The form works without it.
 function attempt(action) {
@@ -39,4 +42,51 @@ export function keepDraft(form) {
   attempt(() => restore(form, JSON.parse(storage().getItem(KEY)) ?? {}));
   for (const type of ["input", "change"]) form.addEventListener(type, () => attempt(() => save(form)));
   form.addEventListener("reset", (event) => event.target === form && setTimeout(() => attempt(() => storage().removeItem(KEY))));
+}
+
+// Forms with the same action differ in their hidden fields, such as the user whom they change.
+function identify(form) {
+  const hidden = [...form.querySelectorAll("input[type=hidden]")].map((field) => field.value);
+  return JSON.stringify([user, form.getAttribute("action") ?? window.location.pathname, hidden]);
+}
+
+// Keeps a form's values until the next page. If it was refused because the login had ended, they are kept until
+// the same user sees the form again.
+export function keepUnsent(form, wasRefused) {
+  const unsent = { form: identify(form), values: read(form), wasRefused };
+  attempt(() => sessionStorage.setItem(UNSENT_KEY, JSON.stringify(unsent)));
+}
+
+function restoreUnsent() {
+  const unsent = JSON.parse(sessionStorage.getItem(UNSENT_KEY));
+  if (!unsent) return;
+  if (document.getElementById("login-ended")) {
+    sessionStorage.setItem(UNSENT_KEY, JSON.stringify({ ...unsent, wasRefused: true }));
+    return;
+  }
+  if (!unsent.wasRefused) {
+    sessionStorage.removeItem(UNSENT_KEY);
+    return;
+  }
+  const form = [...document.forms].find((candidate) => identify(candidate) === unsent.form);
+  if (!form) return;
+  sessionStorage.removeItem(UNSENT_KEY);
+  restore(form, unsent.values);
+  const notice = document.createElement("p");
+  notice.className = "alert alert-warning";
+  notice.role = "status";
+  notice.textContent = "This has not been sent yet. Check it, and send it again.";
+  if (form.querySelector("[type=file]")) notice.append(" If you had chosen files, choose them again.");
+  form.closest("details")?.setAttribute("open", "");
+  form.before(notice);
+  form.addEventListener("submit", () => notice.remove());
+  notice.scrollIntoView({ block: "center" });
+}
+
+// Lets the text in any form survive signing in again.
+export function protectForms() {
+  attempt(restoreUnsent);
+  document.addEventListener("submit", ({ target: form, defaultPrevented }) => {
+    if (user && form.method === "post" && !defaultPrevented) keepUnsent(form, false);
+  });
 }

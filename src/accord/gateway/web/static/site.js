@@ -1,4 +1,6 @@
 // Shared by all pages: local times and live refresh.
+import { protectForms } from "./draft.js";
+
 const POLL_INTERVAL_MS = 2000;
 const FETCH_TIMEOUT_MS = 30000;
 const today = new Date().toDateString();
@@ -92,6 +94,7 @@ document.addEventListener("toggle", makeTablesFocusable, true);
 window.addEventListener("resize", makeTablesFocusable);
 document.getElementById("sign-out")?.addEventListener("submit", () => sessionStorage.clear()); // the drafts
 document.querySelector("form[data-continue]")?.submit();
+protectForms();
 localizeTimes(document);
 makeTablesFocusable();
 setTimeout(poll, POLL_INTERVAL_MS);

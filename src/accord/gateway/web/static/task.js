@@ -58,6 +58,9 @@ export function follow(result, onDone) {
     appendOutput(pane, chunk.stream, state.decoder.decode(chunkBytes(chunk).subarray(Math.max(0, skip)), { stream: true }));
   });
   source.addEventListener("state", refreshStatus);
+  const failure = document.createElement("p");
+  failure.className = "alert alert-danger mt-2";
+  failure.role = "alert";
   let sent = Promise.resolve(); // lines arrive in the order in which they were typed
   result.addEventListener("submit", (event) => {
     event.preventDefault(); // the event stream reports the effect of a cancel or an input line
@@ -67,10 +70,17 @@ export function follow(result, onDone) {
     const line = body.get("line");
     if (line) appendOutput(pane, "stdin", `${line}\n`);
     event.target.reset();
+    failure.remove();
     sent = sent
       .then(() => fetch(url, { method: "POST", body }))
-      .then((response) => response.ok, () => false)
-      .then((accepted) => accepted || appendOutput(pane, "stderr", "The request failed. Try again.\n"));
+      .catch(() => null)
+      .then((response) => {
+        if (response?.ok) return;
+        const advice = response?.status === 401 ? "Your login has ended. Sign in again in another tab." : "Try again.";
+        failure.textContent = `The request failed. ${advice}`;
+        result.append(failure);
+        if (line) event.target.elements.line.value ||= line;
+      });
   });
   source.addEventListener("done", finish);
   source.addEventListener("error", () => {
