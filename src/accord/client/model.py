@@ -170,6 +170,8 @@ class Task(_ApiModel):
     """The problem to which the task was submitted."""
     assignment: str | None = None
     """The assignment that the task counts for, as ``COURSE/NAME``."""
+    test_run: bool = False
+    """True if the task runs only a problem's visible test cases, and does not count."""
     submitted_by: str | None = None
     """The teacher or assistant who submitted the task for its user."""
     problem_version: int | None = None
@@ -369,6 +371,8 @@ class Assignment(_ApiModel):
     """The percentage of its points that a late submission loses per day."""
     max_attempts: int | None = None
     """The number of attempts that a student has. None means unlimited."""
+    max_manual_points: float = 0.0
+    """The part of ``max_score`` that the staff award by hand."""
     count_compile_errors: bool = False
     """Whether a program that does not compile uses an attempt."""
     scoring_submission: str = "best"

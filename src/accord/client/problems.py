@@ -61,16 +61,21 @@ class ProblemMethods(BatchMethods):
         labels: Mapping[str, str] | None = None,
         key: str | None = None,
         user: str | None = None,
+        test_run: bool = False,
     ) -> Task:
         """Submit a program to a problem and return the task, usually still pending.
 
         The arguments are as in ``submit``. The task's ``score`` is None until there is a verdict. Teachers
-        and assistants can submit to an assignment for the student ``user``.
+        and assistants can submit to an assignment for the student ``user``. A program that the student has
+        already submitted to the assignment returns the earlier task. With ``test_run``, only the visible test
+        cases run, and the task does not count.
         """
         document = spec(source, language=language, archive=archive, name=name, labels=labels)
         options = {"headers": {"Idempotency-Key": key or new_idempotency_key()}, "json": document}
         path = f"{target_path(problem)}/submissions"
         query = {} if user is None else {"user": user}
+        if test_run:
+            query["test_run"] = "true"
         return Task.from_json(
             self._http.json("POST", path, idempotent=True, params=query, **options)
         )

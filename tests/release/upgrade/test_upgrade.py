@@ -41,10 +41,10 @@ def check_upgraded(previous, url, subjects, before):
         assert admin.get(subjects["pending"]).stdout == "resumed\n"
         source = "import answer; print(answer.VALUE)"
         assert admin.run(source, language="python", environment="packages").stdout == "42\n"
-        solution = student.submit_to("double", SOLUTION, language="bash")
+        solution = student.submit_to("double", f"{SOLUTION}  # after the upgrade", language="bash")
         assert student.wait(solution.id).verdict == "ok"
         with pytest.raises(AccordClientError, match=r"closed|deadline"):
-            student.submit_to("exam", SOLUTION, language="bash")
+            student.submit_to("exam", f"{SOLUTION}  # after the upgrade", language="bash")
 
 
 def test_one_machine_is_upgraded_in_place_or_from_its_backup_and_never_downgraded(

@@ -8,6 +8,7 @@ from accord.apps.problems.courses import api as courses_api
 from accord.apps.problems.model.problem import Problem, ProblemSubmission
 from accord.apps.problems.pages import courses as courses_pages
 from accord.apps.problems.pages import problems as catalog_pages
+from accord.apps.problems.pages import review as review_pages
 from accord.apps.problems.pages import scores as scoring_pages
 from accord.apps.problems.pages import upload as authoring_pages
 from accord.apps.problems.scoring import api as scoring_api
@@ -44,6 +45,7 @@ PROBLEMS = GatewayExtension(
         catalog_pages.blueprint,
         courses_pages.blueprint,
         scoring_pages.blueprint,
+        review_pages.blueprint,
         authoring_pages.blueprint,
     ],
     menu=[

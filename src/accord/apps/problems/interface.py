@@ -26,6 +26,7 @@ from accord.apps.problems.model.deadlines import (
     Adjustments,
 )
 from accord.apps.problems.model.problem import (
+    DuplicateSearch,
     ProblemEntry,
     ProblemPage,
     ProblemQuery,
@@ -60,6 +61,7 @@ SERVICE = ThriftService(
         ContestBoard,
         Course,
         Courses,
+        DuplicateSearch,
         Enrollment,
         ProblemEntry,
         ProblemPage,
@@ -173,6 +175,14 @@ class SubmissionCalls(Protocol):
         """Return the per-case verdicts of up to 100 submissions.
 
         Submissions without a result, or with more than 100 test cases, are omitted.
+        """
+
+    @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
+    def find_duplicate(self, key: str, user: str, program: str) -> DuplicateSearch:
+        """Search a user's latest 100 submissions for one whose ``hash_program`` is ``program``.
+
+        Only a submission that the target's version judges, and that can still count, is a duplicate. Raises
+        NotFound.
         """
 
     @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)

@@ -288,6 +288,8 @@ def summary_of(task: Task, phases: Mapping[int, Phase] | None = None) -> TaskSum
     case_pack = task.spec.case_pack if task.spec.case_pack and task.spec.case_pack.problem else None
     if case_pack and result and result.execute:
         step = redact_measurements(result.execute)
+    if case_pack and case_pack.is_test_run:  # it must stay out of the index of submissions
+        case_pack = None
     return TaskSummary(
         id=task.id,
         user=task.user,

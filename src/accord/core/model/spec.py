@@ -397,6 +397,8 @@ class CasePackRef(msgspec.Struct, frozen=True, kw_only=True):
     """
     submitted_by: UserName = UserName("")
     """The teacher or assistant who submitted the program on behalf of the task's user."""
+    is_test_run: bool = False
+    """True if the pack has only the problem's visible test cases. Such a task is not a submission."""
 
     @property
     def submitted_to(self) -> str:

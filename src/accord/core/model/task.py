@@ -18,7 +18,7 @@ import msgspec
 from accord.core.model.ids import BatchId, Digest, ExecutorName, TaskId, UserName
 from accord.core.model.replica import ComparisonRun, Replica, Stage
 from accord.core.model.result import Content
-from accord.core.model.spec import Labels, Name, Priority, Spec
+from accord.core.model.spec import Labels, Name, Priority, Spec, contents_in
 
 NEVER = 1e18
 """The transition time of a task that has no timer pending."""
@@ -153,7 +153,13 @@ def input_contents(task: Task) -> tuple[Content, ...]:
 
 def referenced_blobs(task: Task) -> frozenset[Digest]:
     """Return the blobs that must not be swept while the task exists: all its undeleted files (rule D1)."""
-    contents = [] if task.file_delete_state is Stage.DONE else [*input_contents(task)]
+    pack = task.spec.case_pack
+    if task.file_delete_state is not Stage.DONE:
+        contents = [*input_contents(task)]
+    elif pack and pack.assignment and not pack.is_test_run:  # rejudging needs the source
+        contents = [content for _, content in contents_in(task.spec.source)]
+    else:
+        contents = []
     for replica in task.replicas:
         if replica.result and replica.file_delete_state is not Stage.DONE:
             contents += replica.result.contents()

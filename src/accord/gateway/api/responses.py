@@ -306,6 +306,7 @@ class TaskOut(ApiDocument):
             "problem_version",
             "assignment",
             "submitted_by",
+            "test_run",
             "unstable",
             "cases",
             "case_count",
@@ -386,6 +387,9 @@ class TaskOut(ApiDocument):
         description="The version of the problem that it is graded against."
     )
     assignment: str | None = Field(description="The assignment that it counts for: COURSE/NAME.")
+    test_run: bool = Field(
+        description="Whether it runs only the visible tests, and does not count."
+    )
     submitted_by: str | None = Field(description="Who submitted it for its user, if anyone did.")
     unstable: bool = Field(description="Whether its replicas produced different results.")
     cases: list[CaseOut] = Field(
@@ -842,6 +846,7 @@ def task_out(view: TaskView, judicator: Judicator) -> TaskOut:
         problem=(pack_ref := task.spec.case_pack) and (pack_ref.problem or None),
         problem_version=pack_ref and (pack_ref.version or None),
         assignment=pack_ref and (pack_ref.assignment.rpartition("/")[0] or None),
+        test_run=bool(pack_ref and pack_ref.is_test_run),
         submitted_by=pack_ref and (pack_ref.submitted_by or None),
         unstable=any(r.validity in _MISMATCH_VALIDITIES for r in task.replicas),
         cases=cases_out(spec, result, judicator, _cases_to_inline(spec, result)),

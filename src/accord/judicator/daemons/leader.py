@@ -67,7 +67,7 @@ class LeaderJobs:
             AssimilateTasks(store, blobs, context.task_updater, assimilators),
             FinalizeBatches(context, task_factory, assimilators),
             RecountBatches(store),
-            PurgeOldTasks(store, context.policy),
+            PurgeOldTasks(store, context.policy, context.submissions.must_keep),
             PruneDepartedExecutors(context),
             SweepBlobs(
                 store,

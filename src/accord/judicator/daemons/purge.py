@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from contextlib import suppress
 
 from accord import logs
@@ -32,7 +33,10 @@ class PurgeOldTasks:
     name = "purge"
     interval_seconds = 30.0
 
-    def __init__(self, store: Store, policy: Policy) -> None:
+    def __init__(
+        self, store: Store, policy: Policy, must_keep: Callable[[Task], bool] = lambda _task: False
+    ) -> None:
+        self._must_keep = must_keep
         self._store = store
         self._policy = policy
         self._cursor: str | None = None
@@ -54,7 +58,11 @@ class PurgeOldTasks:
         return removed_count
 
     def _should_purge(self, task: Task, now: float) -> bool:
-        return task.batch is None and is_purgeable(task, now, self._policy.purge_after)
+        return (
+            task.batch is None
+            and is_purgeable(task, now, self._policy.purge_after)
+            and not self._must_keep(task)
+        )
 
 
 class PruneDepartedExecutors:

@@ -10,7 +10,6 @@ from collections.abc import Iterable, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from typing import Protocol
 
-from accord.core.grading.redaction import has_hidden_cases
 from accord.core.lifecycle.batch import Batch
 from accord.core.model.ids import UserName
 from accord.core.model.task import Task
@@ -41,10 +40,19 @@ class SubmissionRules(Protocol):
         ``problem`` is one of ``problems_of``. ``task`` is None for a whole batch.
         """
 
+    def must_keep(self, task: Task) -> bool:
+        """Return whether a submission is still needed, so that it is not purged for its age."""
+
+
+def _is_submission(task: Task) -> bool:
+    pack = task.spec.case_pack
+    return pack is not None and bool(pack.problem) and not pack.is_test_run
+
 
 def problems_of(tasks: Iterable[Task]) -> set[str]:
     """Return the problems and assignments that these tasks are submissions to."""
-    return {pack.submitted_to for task in tasks if (pack := task.spec.case_pack) and pack.problem}
+    packs = (task.spec.case_pack for task in tasks if _is_submission(task))
+    return {pack.submitted_to for pack in packs if pack}
 
 
 class SubmissionGate:
@@ -55,8 +63,12 @@ class SubmissionGate:
 
     def admit(self, tasks: Sequence[Task], actor: str = "") -> AbstractContextManager[None]:
         """Return the context in which to store new tasks. Entering it raises Forbidden or NotFound."""
-        submissions = [*filter(has_hidden_cases, tasks)]
+        submissions = [*filter(_is_submission, tasks)]
         return self.rules.admit(submissions, actor) if submissions and self.rules else nullcontext()
+
+    def must_keep(self, task: Task) -> bool:
+        """Return whether the task is a submission that must not be purged for its age."""
+        return self.rules is not None and _is_submission(task) and self.rules.must_keep(task)
 
     def check_task(self, change: Change, task: Task, actor: str) -> None:
         """Raise Forbidden unless the change is allowed."""

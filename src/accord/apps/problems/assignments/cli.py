@@ -51,6 +51,10 @@ def set_assignment(
     max_attempts: Annotated[
         str | None, Option(metavar="NUMBER", help="Per student. 'none' is unlimited.")
     ] = None,
+    max_manual_points: Annotated[
+        float | None,
+        Option(metavar="POINTS", help="Points awarded by hand. They add to the maximum."),
+    ] = None,
     count_compile_errors: Annotated[
         bool | None,
         Option(
@@ -82,6 +86,7 @@ def set_assignment(
         late_days=late_days,
         late_penalty=late_penalty,
         max_attempts=max_attempts,
+        max_manual_points=max_manual_points,
         count_compile_errors=count_compile_errors,
         scoring_submission=scoring_submission,
         hidden=hidden,
@@ -122,6 +127,7 @@ def _print_assignment(assignment: Assignment, *, json: bool) -> None:
     print_fields(
         [
             ("problem", assignment.problem + version),
+            ("points", f"{assignment.max_score:g} ({assignment.max_manual_points:g} by hand)"),
             ("time zone", zone),
             ("opens", _describe_opening(assignment)),
             ("closes", format_time(assignment.closes, zone) or "never"),
@@ -204,6 +210,11 @@ def adjust(
     if stored["extension"]:
         facts.append(f"until {format_time(stored['extension'], assignment.timezone)}")
     print(f"{user} has {', and '.join(facts)}")
+    if score is not None and round(score - assignment.max_score, 6) > 0:
+        print(
+            f"That is above the maximum of {assignment.max_score:g}, where an LMS may cut it off. To raise "
+            f"the maximum: accord assignment set {name} --max-manual-points POINTS"
+        )
 
 
 @app.command()

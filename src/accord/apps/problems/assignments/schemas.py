@@ -39,6 +39,9 @@ class AssignmentIn(BaseModel):
     max_attempts: int | None = Field(
         default=None, description="The number of attempts per student. Null is unlimited."
     )
+    max_manual_points: float = Field(
+        default=0.0, description="The points that are awarded by hand. max_score includes them."
+    )
     count_compile_errors: bool = Field(
         default=False, description="Whether a program that does not compile uses an attempt."
     )
@@ -72,6 +75,7 @@ class AssignmentOut(ApiDocument):
     late_days: float
     late_penalty: float
     max_attempts: int | None
+    max_manual_points: float
     count_compile_errors: bool
     scoring_submission: str
 

@@ -5,6 +5,7 @@ A *target* is what a submission is made to: an assignment, or a problem outside 
 
 from __future__ import annotations
 
+from functools import partial
 from urllib.parse import quote
 
 import msgspec
@@ -21,13 +22,19 @@ from accord.apps.problems.model.problem import (
     build_entry,
 )
 from accord.apps.problems.model.target import Target, problem_target
+from accord.core.grading.case_pack import PackReader
 from accord.core.model.errors import Forbidden, Invalid, NotFound
 from accord.core.model.ids import UserName
 from accord.core.model.result import Content
-from accord.core.model.spec import ISOLATION_LEVELS
+from accord.core.model.spec import ISOLATION_LEVELS, CasePackRef
 from accord.core.model.user import Role
 from accord.core.scheduling.executor import ExecutorState, own_executors
-from accord.gateway.api.responses import API_PREFIX, MAX_INLINE_OUTPUT_BYTES, read_text_preview
+from accord.gateway.api.responses import (
+    API_PREFIX,
+    MAX_INLINE_OUTPUT_BYTES,
+    read_content,
+    read_text_preview,
+)
 from accord.gateway.http.auth import Caller, current_caller, current_services
 from accord.gateway.http.fairness import run_in_thread
 from accord.gateway.http.urls import site_path
@@ -71,6 +78,11 @@ def get_version(target: Target, number: int = 0) -> ProblemVersion:
     if number not in (0, target.entry.version) and not caller_grades(target):
         raise NotFound(f"Only its teachers can see other versions of {target.reference}.")
     return problem_client().get_any_problem(target.entry.name, number or target.entry.version)
+
+
+def open_case_pack(reference: CasePackRef) -> PackReader:
+    """Open a problem's test cases, without checking access. Raises NotFound or Corrupt."""
+    return PackReader(partial(read_content, current_services().judicator, reference.pack))
 
 
 def list_related_targets(target: Target) -> tuple[Target, ...]:

@@ -31,6 +31,7 @@ class Assignment(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     late_days: Annotated[float, constraint(minimum=0, maximum=1000)] = 0.0
     late_penalty: Annotated[float, constraint(minimum=0, maximum=100)] = 0.0
     max_attempts: Annotated[int | None, constraint(minimum=1, maximum=1_000_000)] = None
+    max_manual_points: Annotated[float, constraint(minimum=0, maximum=1_000_000)] = 0.0
     count_compile_errors: bool = False
     scoring_submission: Annotated[str, constraint(enum=("best", "last"))] = "best"
 

@@ -11,6 +11,7 @@ reactivating an earlier version restores its scores.
 
 from __future__ import annotations
 
+import hashlib
 from collections.abc import Callable, Mapping
 from typing import Annotated
 
@@ -38,6 +39,7 @@ from accord.core.model.spec import (
     Runnable,
     Source,
     Spec,
+    contents_in,
 )
 
 MIN_CONFIDENTIAL_ISOLATION = "bwrap+cgv1"
@@ -315,6 +317,25 @@ def restore_source_name(spec: Spec) -> Source | None:
         return spec.source
     (content,) = spec.source.files.values()
     return Source(files={name: content})
+
+
+def hash_program(spec: Spec, version: ProblemVersion) -> str:
+    """Return a digest that two submissions share if they have the same language and source."""
+    files = sorted((path, content.digest) for path, content in contents_in(spec.source))
+    # The name of a single file matters only to a driver, which may import it.
+    has_driver = spec.language in version.driver_languages
+    name = spec.case_pack.source_name if spec.case_pack and has_driver else ""
+    program = (spec.language, spec.requires.language_version, name, files)
+    return hashlib.sha256(msgspec.json.encode(program)).hexdigest()
+
+
+class DuplicateSearch(msgspec.Struct, frozen=True, kw_only=True):
+    """The result of looking for a program among a student's submissions to an assignment."""
+
+    duplicate: TaskId | None = None
+    """The submission that makes a new one unnecessary, if there is one."""
+    latest: TaskId | None = None
+    """The student's latest task, if they have one."""
 
 
 class RejudgeProgress(msgspec.Struct, frozen=True, kw_only=True):

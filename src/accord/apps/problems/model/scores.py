@@ -343,3 +343,19 @@ def select_for_rejudge(attempts: Iterable[TaskScore], version: int) -> list[Task
         if attempt.version == version and attempt.status not in UNCOUNTED_STATUSES:
             covered.add(root)
     return [task for root, task in first_tasks.items() if root in wanted and root not in covered]
+
+
+def select_repeatable(submissions: Sequence[TaskScore], target: Target) -> list[TaskId]:
+    """Return the tasks whose program would gain nothing from being submitted again, newest first.
+
+    ``submissions`` are those of one user, oldest first.
+    """
+    tasks = []
+    for submission in reversed(submissions):
+        if submission.status in (*UNCOUNTED_STATUSES, _ABANDONED):
+            continue
+        if submission.version == target.entry.version and submission.status != Status.CANCELLING:
+            tasks.append(submission.task)
+        if target.rules.scoring_submission == "last" and _uses_attempt(submission, target):
+            break  # an earlier program must be submitted again in order to count
+    return tasks

@@ -48,8 +48,8 @@ class Target(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def points(self) -> float:
-        """The full score."""
-        return self.entry.points
+        """The full score: the points of the tests, and those that the staff award by hand."""
+        return self.entry.points + self.rules.max_manual_points
 
     @property
     def is_active(self) -> bool:

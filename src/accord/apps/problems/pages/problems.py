@@ -47,22 +47,26 @@ from accord.apps.problems.model.problem import (
 from accord.apps.problems.model.scores import Score, ScoresQuery
 from accord.apps.problems.model.target import Target, problem_target
 from accord.apps.problems.scoring.services import (
+    list_scores_above_maximum,
     save_adjustment,
     visible_adjustments,
 )
 from accord.apps.problems.submissions.services import (
     add_submission,
+    add_test_run,
     list_visible_submissions,
     start_rejudge,
 )
-from accord.core.lifecycle.status import TaskSummary
-from accord.core.model.errors import AccordError
+from accord.core.lifecycle.status import TaskSummary, summary_of
+from accord.core.model.errors import AccordError, Invalid, NotFound
 from accord.core.model.ids import ProblemName, TaskId, UserName
 from accord.core.model.images import languages_in
 from accord.core.model.result import Verdict
+from accord.core.model.task import Task
 from accord.gateway.api.batches import get_batch
 from accord.gateway.api.cluster import languages_out
 from accord.gateway.api.responses import batch_out
+from accord.gateway.api.tasks import get_task
 from accord.gateway.http.auth import current_caller, current_services
 from accord.gateway.http.errors import STATUS_BY_CODE
 from accord.gateway.web.pages import forms
@@ -169,10 +173,54 @@ def submit(name: str, course: str | None = None) -> Response | tuple[str, int]:
     reference = _reference(course, name)
     student = request.args.get("user") or None
     try:
-        add_submission(reference, forms.parse_program(request), student=student)
+        receipt = add_submission(reference, _read_program(), student=student)
     except AccordError as error:
         return _render_error(reference, "submit", error)
-    return _redirect(course, name, "attempts", user=student)
+    outcome = "duplicate" if receipt.is_duplicate else "submitted"
+    return _redirect(course, name, "result", user=student, **{outcome: receipt.task.id})
+
+
+@blueprint.post(f"{_PROBLEM_RULE}/test-run")
+@blueprint.post(f"{_ASSIGNMENT_RULE}/test-run")
+def start_test_run(name: str, course: str | None = None) -> Response | tuple[str, int]:
+    """Run a program on the visible test cases and redirect to its task, or show the form with the error."""
+    reference = _reference(course, name)
+    try:
+        task = add_test_run(reference, _read_program())
+    except AccordError as error:
+        return _render_error(reference, "submit", error)
+    return redirect(url_for("web.task", task_id=task.id), 303)
+
+
+def _read_program() -> dict[str, Any]:
+    """Return the language and source of the posted form. Raises Invalid if the editor is blank."""
+    program = forms.parse_program(request)
+    source = program.get("source", "")
+    if isinstance(source, str) and not source.strip():
+        raise Invalid("The editor is empty. Write your program, or open its file.", field="source")
+    return program
+
+
+def _find_confirmed_submission(target: Target) -> Task | None:
+    """Return the submission that the URL asks to confirm, if it is stored for this target."""
+    task_id = request.args.get("submitted") or request.args.get("duplicate")
+    if not task_id:
+        return None
+    try:
+        task = get_task(task_id).task
+    except (NotFound, Invalid):
+        return None
+    return task if summary_of(task).submitted_to == target.key else None
+
+
+def _count_rejudged() -> int | None:
+    """Return the size of the stored batch that the URL asks to confirm, or None if there is none."""
+    if not (batch_id := request.args.get("rejudged")):
+        return None
+    try:
+        return batch_out(get_batch(batch_id)).total
+    except (NotFound, Invalid):
+        return None
 
 
 @blueprint.post(f"{_ASSIGNMENT_RULE}/rules")
@@ -183,7 +231,10 @@ def change_rules(course: str, name: str) -> Response | tuple[str, int]:
     try:
         fields = {
             **{field: form.get(field, "") for field in ("title", "opens", "closes")},
-            **{field: read_number(field) or 0.0 for field in ("late_days", "late_penalty")},
+            **{
+                field: read_number(field) or 0.0
+                for field in ("late_days", "late_penalty", "max_manual_points")
+            },
             **{field: read_integer(field) for field in ("max_attempts", "version")},
             **{field: field in form for field in ("hidden", "count_compile_errors")},
             "scoring_submission": form.get("scoring_submission", "best"),
@@ -217,10 +268,10 @@ def rejudge(name: str, course: str | None = None) -> Response | tuple[str, int]:
     """Rejudge the submissions that the active version has not judged yet."""
     reference = get_owned_target(_reference(course, name)).reference
     try:
-        count = batch_out(get_batch(start_rejudge(reference, ""))).total
+        batch_id = start_rejudge(reference, "")
     except AccordError as error:
         return _render_error(reference, "rejudge", error)
-    return _redirect(course, name, "rejudge", rejudged=count)
+    return _redirect(course, name, "rejudge", rejudged=batch_id)
 
 
 def _render_error(reference: str, form: str, error: AccordError) -> tuple[str, int]:
@@ -263,7 +314,10 @@ def _render_problem(reference: str, errors: Mapping[str, str] | None = None) -> 
         local=partial(format_local, zone=target.timezone),
         can_edit=caller_teaches(target),
         can_rejudge=caller_owns(target),
-        rejudged=request.args.get("rejudged", type=int),
+        rejudged=_count_rejudged(),
+        confirmed=_find_confirmed_submission(target),
+        has_visible_tests=version.case_pack.samples > 0,
+        above_maximum=list_scores_above_maximum(target) if teaches else [],
         students=[member for member in members if member.role == "student"],
         attempts=attempts,
         own=next(iter(own.items), None),

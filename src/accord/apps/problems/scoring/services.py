@@ -27,7 +27,7 @@ from accord.apps.problems.model.deadlines import (
 )
 from accord.apps.problems.model.roster import Roster
 from accord.apps.problems.model.scoreboard import Scoreboard, Verdicts, standings
-from accord.apps.problems.model.scores import ExportedSubmission, ScoresQuery
+from accord.apps.problems.model.scores import ExportedSubmission, Score, ScoresQuery
 from accord.apps.problems.model.target import Target
 from accord.apps.problems.scoring import exports
 from accord.apps.problems.scoring.schemas import ScoreOut, ScoresOut
@@ -64,6 +64,14 @@ def scores_out(target: Target) -> ScoresOut:
         max_score=target.points,
         items=items,
     )
+
+
+def list_scores_above_maximum(target: Target) -> list[Score]:
+    """Return the scores that manual points have raised above the maximum. The caller must be staff."""
+    if not target.course:
+        return []
+    scores = problem_client().scores(ScoresQuery(problems=(target.key,))).items
+    return [s for s in scores if s.manual_points and round((s.score or 0) - target.points, 6) > 0]
 
 
 def visible_adjustments(target: Target, *, is_staff: bool) -> Adjustments:

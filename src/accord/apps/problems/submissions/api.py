@@ -17,6 +17,7 @@ from accord.apps.problems.courses.schemas import ASSIGNMENT_RULE, AssignmentPath
 from accord.apps.problems.submissions.schemas import RejudgeIn, SubmissionsQuery, SubmitQuery
 from accord.apps.problems.submissions.services import (
     add_submission,
+    add_test_run,
     list_visible_submissions,
     start_rejudge,
     submission_factory,
@@ -61,7 +62,7 @@ _SUBMIT_OPENAPI: dict[str, Any] = {
 
 @api.post(
     "/<problem>/submissions",
-    responses={201: TaskOut},
+    responses={200: TaskOut, 201: TaskOut},
     openapi_extensions=_SUBMIT_OPENAPI,
     operation_id="submit_to_problem",
 )
@@ -70,27 +71,35 @@ def submit(path: ProblemPath, query: SubmitQuery) -> Response:
 
     If you have an assignment of this name or problem, the submission is made to that.
     """
-    return _submit(path.problem, query.user)
+    return _submit(path.problem, query)
 
 
 @assignments_api.post(
     "/submissions",
-    responses={201: TaskOut},
+    responses={200: TaskOut, 201: TaskOut},
     openapi_extensions=_SUBMIT_OPENAPI,
     operation_id="submit_to_assignment",
 )
 def submit_to_assignment(path: AssignmentPath, query: SubmitQuery) -> Response:
     """Submit a program to an assignment: your own, or that of one of your students."""
-    return _submit(path.reference, query.user)
+    return _submit(path.reference, query)
 
 
-def _submit(reference: str, student: str | None) -> Response:
+def _submit(reference: str, query: SubmitQuery) -> Response:
     is_stream = request.mimetype == NDJSON_TYPE
     document = None if is_stream else request.get_json()
-    if not (is_stream or isinstance(document, list)):
-        task = add_submission(reference, document, idempotency_key(request), student)
-        return task_created_response(task)
-    if student is not None:
+    is_batch = is_stream or isinstance(document, list)
+    if query.test_run:
+        if is_batch or query.user is not None:
+            raise Invalid("A test run takes one program of your own.", field="test_run")
+        return task_created_response(add_test_run(reference, document, idempotency_key(request)))
+    if not is_batch:
+        receipt = add_submission(reference, document, idempotency_key(request), query.user)
+        response = task_created_response(receipt.task)
+        if receipt.is_duplicate:
+            response.status_code = 200
+        return response
+    if query.user is not None:
         raise Invalid("Submit one program at a time for a student.", field="user")
     return create_custom_batch(reference, document, submission_factory(reference))
 

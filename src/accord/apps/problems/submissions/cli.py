@@ -27,6 +27,9 @@ def submit(
     student: Annotated[
         str | None, Option("--for", metavar="USER", help="Submit for one of your students.")
     ] = None,
+    test_run: Annotated[
+        bool, Option("--test-run", help="Run only the visible tests. This uses no attempt.")
+    ] = False,
     json: Json = False,
     url: Url = None,
     token: Token = None,
@@ -38,7 +41,9 @@ def submit(
     Example: accord problem submit two-sum main.py
     """
     with connect(url, token) as client:
-        submitted = [_submit_file(client, name, path, language, student) for path in files]
+        submitted = [
+            _submit_file(client, name, path, language, student, test_run=test_run) for path in files
+        ]
         done = [wait_for_task(client, task.id) for task in submitted]
     if json:
         print_json([task.raw for task in done])
@@ -55,14 +60,25 @@ def submit(
 
 
 def _submit_file(
-    client: Client, problem: str, path: Path, language: str | None, student: str | None
+    client: Client,
+    problem: str,
+    path: Path,
+    language: str | None,
+    student: str | None,
+    *,
+    test_run: bool,
 ) -> Task:
     fields = program_fields(str(path), language, None, None)
     source_fields = {field: fields[field] for field in ("source", "archive") if field in fields}
     if "source" in source_fields and fields["name"]:  # included code may import it by this name
         source_fields["source"] = {fields["name"]: fields["source"]}
     return client.submit_to(
-        problem, language=fields["language"], name=fields["name"], user=student, **source_fields
+        problem,
+        language=fields["language"],
+        name=fields["name"],
+        user=student,
+        test_run=test_run,
+        **source_fields,
     )
 
 

@@ -8,9 +8,19 @@ import msgspec
 
 from accord.apps.problems.catalog.handler import PAGE_SIZE, find_version, problem_not_found
 from accord.apps.problems.interface import SubmissionCalls
-from accord.apps.problems.model.problem import ProblemVersion, RejudgeProgress, apply_problem
+from accord.apps.problems.model.problem import (
+    DuplicateSearch,
+    ProblemVersion,
+    RejudgeProgress,
+    apply_problem,
+    hash_program,
+)
 from accord.apps.problems.model.scoreboard import Verdicts
-from accord.apps.problems.model.scores import select_for_rejudge
+from accord.apps.problems.model.scores import (
+    group_submissions,
+    select_for_rejudge,
+    select_repeatable,
+)
 from accord.apps.problems.scoring.handler import ScoreHandler
 from accord.core.grading.cases import spec_index_of
 from accord.core.lifecycle.batch import BatchSource, NewBatch
@@ -51,6 +61,20 @@ class SubmissionHandler(SubmissionCalls):
                 for task_id, result in results.items()
                 if result and not result.spilled_cases
             }
+        )
+
+    def find_duplicate(self, key: str, user: str, program: str) -> DuplicateSearch:
+        target = self._scores.get_target(key)
+        version = find_version(self._store, target.entry.name, target.entry.version)
+        attempts = self._scores.read_attempts(target, UserName(user))
+        if version is None or not attempts:
+            return DuplicateSearch()
+        submissions = group_submissions(attempts, version.number)[UserName(user)]
+        tasks = self._store.get(select_repeatable(submissions, target)[:MAX_TASKS_PER_CALL])
+        duplicates = (t.id for t in tasks.values() if hash_program(t.spec, version) == program)
+        return DuplicateSearch(
+            duplicate=min(duplicates, default=None),
+            latest=max(attempt.task for attempt in attempts),
         )
 
     def rejudge(self, keys: Sequence[str], user: str, batch: str, after: str) -> RejudgeProgress:

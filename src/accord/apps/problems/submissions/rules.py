@@ -111,6 +111,14 @@ class ProblemRules(SubmissionRules):
         if not is_allowed:
             raise Forbidden(f"Only the teachers of {target.reference} can {change} this: {reason}.")
 
+    def must_keep(self, task: Task) -> bool:
+        """Return whether the submission's course exists. A removed assignment may be added again."""
+        pack = task.spec.case_pack
+        if pack is None or not pack.assignment:
+            return False
+        course = self._courses.find_course(pack.assignment.partition("/")[0])
+        return course is not None and course.created <= task.add_time
+
     def _refusal_reason(
         self, change: Change, target: Target, user: UserName, task: Task | None
     ) -> str:

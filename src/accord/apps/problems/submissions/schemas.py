@@ -21,6 +21,10 @@ class SubmitQuery(QueryModel):
     user: str | None = Field(
         default=None, description="For teachers and assistants: the student whose submission it is."
     )
+    test_run: bool = Field(
+        default=False,
+        description="Run only the visible tests. This uses no attempt and does not count.",
+    )
 
 
 class RejudgeIn(BaseModel):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 from collections.abc import Callable
 from functools import partial
 
@@ -17,12 +18,19 @@ from accord.apps.problems.catalog.services import (
 )
 from accord.apps.problems.client import problem_client
 from accord.apps.problems.courses.services import get_graded_course
-from accord.apps.problems.model.problem import ProblemSubmission, ProblemVersion, apply_problem
+from accord.apps.problems.model.problem import (
+    ProblemSubmission,
+    ProblemVersion,
+    apply_problem,
+    hash_program,
+)
 from accord.apps.problems.model.target import Target
 from accord.apps.problems.submissions.source import adapt_source, check_source_size
+from accord.apps.problems.submissions.visible_tests import select_visible_tests
 from accord.core.lifecycle.status import TaskPage, TaskQuery
 from accord.core.model.errors import AlreadyDone, Forbidden, Invalid
 from accord.core.model.ids import BatchId, UserName
+from accord.core.model.serialization import encode
 from accord.core.model.task import NewTask, Task
 from accord.core.model.user import Role
 from accord.gateway.api.intake.task import TaskParser
@@ -34,17 +42,65 @@ SUBMISSION_FIELDS = ProblemSubmission.__struct_fields__
 Factory = Callable[[TaskParser], Callable[[object], NewTask]]
 
 
+class Receipt(msgspec.Struct, frozen=True):
+    """The stored task that stands for a submitted program."""
+
+    task: Task
+    is_duplicate: bool = False
+    """True if the student had submitted this program before, so that nothing new was stored."""
+
+
 def add_submission(
     reference: str, document: object, key: str | None = None, student: str | None = None
-) -> Task:
-    """Submit a program as the caller, or for a ``student`` of theirs. Also used by the web pages."""
+) -> Receipt:
+    """Submit a program as the caller, or for a ``student`` of theirs. ``key`` is an idempotency key.
+
+    Raises NotFound, Forbidden or Invalid.
+    """
     who = current_caller()
+    services = current_services()
     user = who.user if student is None else UserName(student)
-    factory = submission_factory(reference) if user == who.user else _factory_for(reference, user)
-    intake = TaskParser(current_services().settings, new_pending_blobs(user), user, admin=who.admin)
-    new_task = msgspec.structs.replace(factory(intake)(document), key=key)
-    intake.blobs.send([new_task])
+    if user == who.user:
+        target = get_target(reference)
+        version = _get_version_for_caller(target)
+        is_open = services.clock.now() < target.own_deadline.cutoff
+        uses_attempt = bool(target.course) and is_open and not caller_grades(target)
+    else:
+        target = get_graded_assignment(reference)
+        version = _get_version_for_student(target, user)
+        uses_attempt = True
+    new_task = _upload_program(version, document, user)
+    if uses_attempt:
+        program = hash_program(new_task.spec, version)
+        search = problem_client().find_duplicate(target.key, user, program)
+        if search.duplicate:
+            earlier = services.judicator.get(search.duplicate, 0.0).task
+            return Receipt(earlier, is_duplicate=key is None or earlier.key != key)
+        # Two equal requests at the same time get the same key, so the store keeps only one.
+        key = key or hashlib.sha256(encode((new_task, search.latest))).hexdigest()
+    (task,) = services.judicator.add([msgspec.structs.replace(new_task, key=key)])
+    return Receipt(task)
+
+
+def add_test_run(reference: str, document: object, key: str | None = None) -> Task:
+    """Run the caller's program on the visible test cases. This uses no attempt and changes no score.
+
+    Raises NotFound, Forbidden or Invalid.
+    """
+    version = select_visible_tests(_get_version_for_caller(get_target(reference)))
+    new_task = _upload_program(version, document, current_caller().user)
+    new_task = msgspec.structs.replace(new_task, key=key, name=new_task.name or "Test run")
     return current_services().judicator.add([new_task])[0]
+
+
+def _upload_program(version: ProblemVersion, document: object, user: UserName) -> NewTask:
+    """Store the files of a submission, and return its task, which is yet to be added."""
+    intake = TaskParser(
+        current_services().settings, new_pending_blobs(user), user, admin=current_caller().admin
+    )
+    new_task = _build_submission(intake, version, document)
+    intake.blobs.send([new_task])
+    return new_task
 
 
 def submission_factory(reference: str) -> Factory:
@@ -52,31 +108,34 @@ def submission_factory(reference: str) -> Factory:
 
     Raises NotFound, Forbidden or Invalid. The judicator enforces the deadline and the attempt limit.
     """
+    version = _get_version_for_caller(get_target(reference))
+    return lambda intake: partial(_build_submission, intake, version)
+
+
+def _get_version_for_caller(target: Target) -> ProblemVersion:
     who = current_caller()
-    target = get_target(reference)
     who.require_role(Role.SUBMITTER)
     # If the submitter may read the hidden test cases, the submission need not be kept apart from their
     # other runs.
-    return _make_factory(target, reader=who.user if caller_grades(target) else "")
+    return _bind_version(target, reader=who.user if caller_grades(target) else "")
 
 
-def _factory_for(reference: str, student: UserName) -> Factory:
-    target = get_graded_assignment(reference)
+def _get_version_for_student(target: Target, student: UserName) -> ProblemVersion:
     if student not in get_graded_course(target.course).students:
         raise Invalid(
             f"{student[:100]} is not a student of the course {target.course}. Use the full user name "
             "from its scores.",
             field="user",
         )
-    return _make_factory(target, submitted_by=current_caller().user)
+    return _bind_version(target, submitted_by=current_caller().user)
 
 
-def _make_factory(target: Target, **pack_fields: str) -> Factory:
+def _bind_version(target: Target, **pack_fields: str) -> ProblemVersion:
+    """Return the version that judges a target, with the assignment and these fields in its case pack."""
     version = get_version(target)
     assignment = target.key if target.course else ""
     case_pack = msgspec.structs.replace(version.case_pack, assignment=assignment, **pack_fields)
-    version = msgspec.structs.replace(version, case_pack=case_pack)
-    return lambda intake: partial(_build_submission, intake, version)
+    return msgspec.structs.replace(version, case_pack=case_pack)
 
 
 def _build_submission(intake: TaskParser, version: ProblemVersion, document: object) -> NewTask:

@@ -1,9 +1,10 @@
 // Turns a program form into an editor, and shows the result on the same page.
 import { parsePage, refresh } from "./site.js";
-import { keepDraft } from "./draft.js";
+import { keepDraft, keepUnsent } from "./draft.js";
 import { follow } from "./task.js";
 
 const MAX_EDITABLE_BYTES = 256 << 10; // larger files are uploaded instead of opened in the editor
+const UNCONFIRMED = "The server did not confirm that it has your program. Try again.";
 const form = document.querySelector("form[data-playground]");
 const area = form.querySelector("[data-editor]");
 const language = form.querySelector("#language"); // this and the next two are absent from the retry form
@@ -132,6 +133,16 @@ function showMessage(text, role) {
   message.parentElement.scrollIntoView({ block: "nearest" });
 }
 
+function showLoginEnded() {
+  showMessage("Your login has ended, so your program was not stored. Its text is kept. ", "alert");
+  const link = document.createElement("a");
+  link.className = "alert-link";
+  link.href = window.location.pathname + window.location.search; // leads through the sign-in page
+  link.textContent = "Sign in again";
+  link.addEventListener("click", () => keepUnsent(form, true));
+  document.querySelector("#result [role=alert]").append(link, ". If you came from another site, open its link again in another tab, and then try again here.");
+}
+
 function showResult(result, url) {
   replaceResult(result, url);
   const share = document.getElementById("share");
@@ -155,14 +166,18 @@ async function run(event) {
     const response = await fetch(target, { method: "POST", body: new FormData(form) });
     const page = parsePage(await response.text());
     const result = page.querySelector("#result:has(#outcome)");
-    if (!response.ok) showMessage((page.querySelector("[role=alert]") ?? page.querySelector("main p")).textContent, "alert");
-    else if (result) showResult(result, response.url);
-    else {
+    const receipt = page.getElementById("receipt"); // the server writes it from the stored submission
+    if (page.getElementById("login-ended")) showLoginEnded();
+    else if (response.ok && result) showResult(result, response.url);
+    else if (response.ok && receipt) {
       refresh(page); // a problem page, with its list of submissions
-      showMessage("Submitted. The result appears in the list of submissions.", "status");
+      showMessage(receipt.textContent, "status");
+    } else {
+      const error = response.ok ? null : (page.querySelector("[role=alert]") ?? page.querySelector("main p"));
+      showMessage(error?.textContent ?? UNCONFIRMED, "alert");
     }
   } catch {
-    showMessage("The server did not respond. Try again.", "alert");
+    showMessage(UNCONFIRMED, "alert");
   } finally {
     button.disabled = false;
   }
@@ -172,6 +187,7 @@ form.addEventListener("submit", run);
 form.addEventListener("keydown", (event) => {
   if (event.key === "Enter" && (event.ctrlKey || event.metaKey)) {
     event.preventDefault();
-    form.requestSubmit(form.querySelector("[formaction]")); // the shortcut starts a test run, so it never uses up an attempt
+    const testRun = form.querySelector("[formaction]");
+    if (testRun || !("usesAttempt" in form.dataset)) form.requestSubmit(testRun); // the shortcut never uses up an attempt
   }
 });

@@ -107,7 +107,10 @@ def describe_result(task: Task, shown: TaskOut, errors: Sequence[Location]) -> V
 def _describe_cases(shown: TaskOut, result: Result) -> list[str]:
     score = f"{format_points(shown.score or 0)} of {format_points(shown.max_score or 0)} points"
     passed = count_cases(result)[1]
-    if shown.problem:  # a problem's test cases may be hidden, so they cannot be counted
+    if shown.test_run:
+        total = pluralize(count_cases(result)[0], "visible test")
+        summary = f"It passed {passed} of {total}. A test run is not a submission."
+    elif shown.problem:  # a problem's test cases may be hidden, so they cannot be counted
         summary = f"It got {score}."
     else:
         is_weighted = (shown.score, shown.max_score) != (passed, shown.case_count)

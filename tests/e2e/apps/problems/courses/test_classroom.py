@@ -308,3 +308,44 @@ def test_homework_guide_works_as_written(tmp_path: Path) -> None:
         r"^algorithms/sum +grace@uni.example +2/3 .* 1 +2 *$", output, flags=re.MULTILINE
     )
     assert corrected, output
+
+
+def test_text_survives_the_end_of_a_login(school: School, browser: Browser) -> None:
+    (school.directory / "kim.csv").write_text("E-Mail\nkim@uni.example\n")
+    school.accord("course", "add", "logins", "--from", "kim.csv", "-o", "kim-token.csv")
+    files = {"course_lib.py": "add = sum"}
+    school.put("add", {**PROBLEM, "files": files, "audience": {"courses": ["logins"]}})
+    (row,) = csv.DictReader(io.StringIO((school.directory / "kim-token.csv").read_text()))
+
+    def sign_in_again(page: Page, token: str) -> None:
+        page.get_by_label("Token").fill(token)
+        page.get_by_role("button", name="Sign in").click()
+        expect(page.get_by_text("This has not been sent yet")).to_be_visible()
+
+    student = sign_in(browser, f"{school.site}/sign-in#{row['token']}")
+    student.goto("/courses/logins/assignments/add")
+    student.locator("form[data-ready]").wait_for()
+    source = "import course_lib; print(abs(course_lib.add(map(int, input().split()))))"
+    student.get_by_label("Program", exact=True).fill(source)
+    student.get_by_role("button", name="Test run").click()
+    expect(student.locator("#result")).to_contain_text("It passed 1 of 1 visible test")
+    student.context.clear_cookies()
+    student.get_by_role("button", name="Submit", exact=True).click()
+    student.get_by_role("link", name="Sign in again").click()
+    sign_in_again(student, row["token"])
+    student.locator("form[data-ready]").wait_for()
+    student.get_by_role("button", name="Submit", exact=True).click()
+    expect(student.locator("#score")).to_contain_text("40 of 100")
+    expect(student.get_by_text("This has not been sent yet")).to_have_count(0)
+
+    token = school.teacher["ACCORD_TOKEN"]
+    teacher = sign_in(browser, f"{school.site}/sign-in#{token}")
+    teacher.goto("/courses/logins/assignments/add/review")
+    expect(teacher.get_by_label("Input of Test case 3")).to_contain_text("-5 -6")
+    teacher.get_by_label("Comment for the student").fill("Mind the sign.")
+    teacher.context.clear_cookies()
+    teacher.get_by_role("button", name="Save").click()
+    teacher.wait_for_load_state()
+    sign_in_again(teacher, token)
+    teacher.get_by_role("button", name="Save").click()
+    expect(teacher.get_by_text("Stored for kim")).to_contain_text("Mind the sign.")

@@ -17,9 +17,9 @@ from accord.core.model.result import EMPTY_CONTENT, CaseResult, Result, StepResu
 from accord.core.model.user import Role
 from tests.support.site import Site
 from tests.unit.apps.problems.catalog.test_api import (
-    PROGRAM,
     SUM,
     finish_with_points,
+    new_program,
     put_problem,
     submit,
 )
@@ -39,7 +39,9 @@ class School(Course):
         return response.json if response.is_json else None
 
     def submit(self, path: str = OLD, status: int = 201, token: str = "", query: str = "") -> Any:
-        return self.call(f"POST {path}/submissions{query}", status, token or self.sam, **PROGRAM)
+        return self.call(
+            f"POST {path}/submissions{query}", status, token or self.sam, **new_program()
+        )
 
     def scores_in(self, path: str = OLD) -> dict[str, float | None]:
         return {item["user"]: item["score"] for item in self.call(f"GET {path}/scores")["items"]}

@@ -106,3 +106,7 @@ def test_a_legacy_program_may_need_extra_time_for_its_verdict(tmp_path):
 def test_a_given_time_limit_must_leave_the_margin(tmp_path, seconds, passed):
     meta = CURRENT + "limits: {time_limit: 1}\n"
     assert try_example(tmp_path, meta, "accepted", make_run("AA", seconds=seconds)).passed is passed
+
+
+def test_a_program_that_was_not_tried_gets_no_check_mark():
+    assert Trial("a.kt", "accepted", "not tried", passed=True, was_tried=False).mark == "?"

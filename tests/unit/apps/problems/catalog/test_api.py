@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import io
+import itertools
 from pathlib import Path
 from typing import Any
 
@@ -40,6 +41,12 @@ SUM = {
     ],
 }
 PROGRAM = {"language": "python", "source": "print(sum(map(int, input().split())))"}
+_program_numbers = itertools.count()
+
+
+def new_program() -> dict[str, str]:
+    """Return a program that differs from all earlier ones, so that it uses an attempt."""
+    return {**PROGRAM, "source": f"{PROGRAM['source']}  # {next(_program_numbers)}"}
 
 
 def put_problem(site: Site, token: str, name: str = "sum", **changes: Any) -> dict[str, Any]:
@@ -57,7 +64,7 @@ def assign(site: Site, token: str, name: str = "sum", **rules: Any) -> None:
 
 
 def submit(site: Site, token: str, name: str = "sum") -> dict[str, Any]:
-    response = site.post(f"{PROBLEMS}/{name}/submissions", json=PROGRAM, token=token)
+    response = site.post(f"{PROBLEMS}/{name}/submissions", json=new_program(), token=token)
     assert response.status_code == 201, response.text
     return response.json or {}
 

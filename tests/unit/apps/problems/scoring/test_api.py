@@ -25,6 +25,7 @@ from tests.unit.apps.problems.catalog.test_api import (
     PROBLEMS,
     PROGRAM,
     finish_with_points,
+    new_program,
     put_problem,
     submit,
 )
@@ -56,7 +57,7 @@ class Course:
         return response.json
 
     def may_submit(self, token: str) -> bool:
-        response = self.site.post(f"{PROBLEMS}/sum/submissions", json=PROGRAM, token=token)
+        response = self.site.post(f"{PROBLEMS}/sum/submissions", json=new_program(), token=token)
         return response.status_code == 201
 
     def scores(self) -> dict[str, float | None]:
@@ -205,7 +206,7 @@ def test_zip_has_each_submission_of_the_students_once(course: Course) -> None:
     with course.site.get(path, token=course.tina) as response:
         archive = zipfile.ZipFile(io.BytesIO(response.data))
     assert archive.namelist() == ["sum/sam/1/main.py", "sum/sam/2/main.py", "submissions.csv"]
-    assert archive.read("sum/sam/1/main.py").decode() == PROGRAM["source"]
+    assert archive.read("sum/sam/1/main.py").decode().startswith(PROGRAM["source"])
     table = csv.DictReader(io.StringIO(archive.read("submissions.csv").decode()))
     assert [(row["points"], row["counts"]) for row in table] == [("50", "1"), ("20", "0")]
 
