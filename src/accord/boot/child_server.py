@@ -54,7 +54,9 @@ class ServerExecutable:
         if defect := describe_defect(program, self.version):
             _log.warning(
                 "%s is not supported: %s. %s",
-                *(self.path, defect, install_advice(program)),
+                self.path,
+                defect,
+                install_advice(program),
                 extra={"action": "unsupported_version"},
             )
 

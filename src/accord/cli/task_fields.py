@@ -13,8 +13,15 @@ from accord.cli.options import parse_duration, parse_size
 _OBJECT_FIELDS = ("limits", "env", "requires", "redundancy", "retry", "expected", "interactor")
 SETTABLE_FIELDS = (
     *_OBJECT_FIELDS,
-    *("umask", "network", "priority", "deadline", "ttl", "assimilate"),
-    *("check", "stop_at_failure", "total_timeout"),
+    "umask",
+    "network",
+    "priority",
+    "deadline",
+    "ttl",
+    "assimilate",
+    "check",
+    "stop_at_failure",
+    "total_timeout",
 )
 _TEXT_FIELDS = ("env", "umask")
 """The fields whose values are never JSON: ``umask=77`` is octal."""

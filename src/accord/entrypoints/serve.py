@@ -31,8 +31,10 @@ EXIT_CANNOT_START = 78
 EXIT_HUNG = 75
 """EX_TEMPFAIL in sysexits.h: the executor's reports hang, and a restart may help."""
 _GATEWAY_MODULES = (
-    *("accord.entrypoints.gateway", "accord.entrypoints.gateway_apps"),
-    *("accord.gateway.app", "accord.rpc.discovery"),
+    "accord.entrypoints.gateway",
+    "accord.entrypoints.gateway_apps",
+    "accord.gateway.app",
+    "accord.rpc.discovery",
 )
 _PR_SET_PDEATHSIG = 1
 _FDS_PER_CONNECTION = 4

@@ -119,8 +119,18 @@ _REQUEST_DOCUMENTS = {
 }
 """Document types that callers send, with the value allowance of each."""
 _RESPONSE_DOCUMENTS = (
-    *(Accounts, Activity, Backlog, User, Batch, BatchPage, BatchView),
-    *(Environments, DeadLetterGroups, TaskPage, Storage, Task),
+    Accounts,
+    Activity,
+    Backlog,
+    User,
+    Batch,
+    BatchPage,
+    BatchView,
+    Environments,
+    DeadLetterGroups,
+    TaskPage,
+    Storage,
+    Task,
 )
 """The document types in responses. They are limited only by the frame size."""
 _EMBEDDED_DOCUMENTS = (EncodedCases, SpilledCases, ExceptionInfo)

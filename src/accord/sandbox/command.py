@@ -95,8 +95,18 @@ executor share them.
 _RUNTIME_SCRIPTS = (f"{RUNTIME_DIR}/accord_program.py", f"{RUNTIME_DIR}/accord_tester.py")
 """The scripts that the fork server can run instead of main.py."""
 _STARTUP_ENV_PREFIXES = (
-    *("PATH", "HOME", "PYTHON", "LANG", "LC_", "LD_", "MALLOC_", "GLIBC_"),
-    *("OMP_", "OPENBLAS_", "MKL_", "NPY_"),
+    "PATH",
+    "HOME",
+    "PYTHON",
+    "LANG",
+    "LC_",
+    "LD_",
+    "MALLOC_",
+    "GLIBC_",
+    "OMP_",
+    "OPENBLAS_",
+    "MKL_",
+    "NPY_",
 )
 """Environment variables that are read at startup by Python, or by numpy, which may be preloaded."""
 
@@ -255,7 +265,10 @@ class CommandRun:
         # This request is parsed by guest/init.py and guest/native_init.c; keep the three in sync.
         has_fd_3 = command.record_crash or command.responses is not None
         header = b"%d %d %d %d %d" % (
-            *(len(command.argv), len(command.env), self._wipe_mode, has_fd_3),
+            len(command.argv),
+            len(command.env),
+            self._wipe_mode,
+            has_fd_3,
             self._fast_path_wait_ms - 1,
         )
         connection = self._sandbox.connection

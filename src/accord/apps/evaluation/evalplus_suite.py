@@ -53,8 +53,14 @@ _ARGUMENT_TYPES: tuple[tuple[int | None, Callable[[Any], Any], str], ...] = (
 numbers of the MBPP problems.
 """
 _UNORDERED_RESULTS = (
-    *("similar_elements", "find_char_long", "common_in_nested_lists", "extract_singly"),
-    *("larg_nnum", "intersection_array", "find_dissimilar", "Diff"),
+    "similar_elements",
+    "find_char_long",
+    "common_in_nested_lists",
+    "extract_singly",
+    "larg_nnum",
+    "intersection_array",
+    "find_dissimilar",
+    "Diff",
 )
 _MATCH_RESULTS = ("check_str", "text_match_three", "text_starta_endb")
 """The functions that return a regular expression's match, of which only the presence counts."""

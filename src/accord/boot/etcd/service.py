@@ -415,10 +415,15 @@ def tls_options(credentials: Credentials | None, version: Version) -> Sequence[s
     node = credentials.node_pem
     trusted = credentials.nodes_ca_pem
     return (
-        *(f"--cert-file={node}", f"--key-file={node}", f"--trusted-ca-file={trusted}"),
-        *("--client-cert-auth=true", f"--client-crl-file={credentials.crl_pem}"),
-        *(f"--peer-cert-file={node}", f"--peer-key-file={node}"),
-        *(f"--peer-trusted-ca-file={trusted}", "--peer-client-cert-auth=true"),
+        f"--cert-file={node}",
+        f"--key-file={node}",
+        f"--trusted-ca-file={trusted}",
+        "--client-cert-auth=true",
+        f"--client-crl-file={credentials.crl_pem}",
+        f"--peer-cert-file={node}",
+        f"--peer-key-file={node}",
+        f"--peer-trusted-ca-file={trusted}",
+        "--peer-client-cert-auth=true",
         f"--peer-crl-file={credentials.crl_pem}",
         f"--{prefix}peer-skip-client-san-verification=true",
     )

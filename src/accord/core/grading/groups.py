@@ -33,8 +33,13 @@ _AGGREGATIONS: Mapping[str, Callable[[Sequence[float]], float]] = {
     "max": max,
 }
 _VERDICTS_WORST_FIRST = (
-    *(Verdict.RUNTIME_ERROR, Verdict.MEMORY_LIMIT, Verdict.DISK_LIMIT, Verdict.TIME_LIMIT),
-    *(Verdict.OUTPUT_LIMIT, Verdict.WRONG_ANSWER, Verdict.FORMAT_ERROR),
+    Verdict.RUNTIME_ERROR,
+    Verdict.MEMORY_LIMIT,
+    Verdict.DISK_LIMIT,
+    Verdict.TIME_LIMIT,
+    Verdict.OUTPUT_LIMIT,
+    Verdict.WRONG_ANSWER,
+    Verdict.FORMAT_ERROR,
 )
 
 Points = Annotated[float, constraint(minimum=0, maximum=MAX_POINTS)]

@@ -132,7 +132,9 @@ FAILURE_KINDS: tuple[FailureKind, ...] = (
     *_network_failures(
         "connection_lost",
         "The other side closed the connection.",
-        *("ConnectionResetError", "ConnectionAbortedError", "ConnectionError"),
+        "ConnectionResetError",
+        "ConnectionAbortedError",
+        "ConnectionError",
     ),
     *_network_failures(
         "network_timeout", "The request timed out.", "TimeoutError", message_contains="timed out"
@@ -146,7 +148,9 @@ FAILURE_KINDS: tuple[FailureKind, ...] = (
     *_network_failures(
         "http_status",
         "The server responded with an error.",
-        *("urllib.error.HTTPError", "requests.exceptions.HTTPError", "httpx.HTTPStatusError"),
+        "urllib.error.HTTPError",
+        "requests.exceptions.HTTPError",
+        "httpx.HTTPStatusError",
         "aiohttp.client_exceptions.ClientResponseError",
     ),
     *_failure_kinds(
@@ -166,10 +170,15 @@ FAILURE_KINDS: tuple[FailureKind, ...] = (
     *_network_failures(
         "http",
         "A request over HTTP failed.",
-        *("urllib.error.URLError", "http.client.HTTPException"),
-        *("requests.exceptions.ConnectionError", "requests.exceptions.Timeout"),
-        *("requests.exceptions.RequestException", "urllib3.exceptions.HTTPError"),
-        *("httpx.TransportError", "httpx.HTTPError", "aiohttp.client_exceptions.ClientError"),
+        "urllib.error.URLError",
+        "http.client.HTTPException",
+        "requests.exceptions.ConnectionError",
+        "requests.exceptions.Timeout",
+        "requests.exceptions.RequestException",
+        "urllib3.exceptions.HTTPError",
+        "httpx.TransportError",
+        "httpx.HTTPError",
+        "aiohttp.client_exceptions.ClientError",
     ),
     *_failure_kinds(
         FailureSource.EXCEPTION,

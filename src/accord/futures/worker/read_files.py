@@ -21,8 +21,18 @@ from .written_files import WrittenFiles
 
 _MAX_PATHS_PER_CALL = 1000
 _SYSTEM_DIRS = (
-    *("/bin/", "/dev/", "/etc/", "/lib/", "/lib64/", "/proc/", "/run/", "/sbin/", "/sys/", "/usr/"),
-    *("/var/cache/", "/var/run/"),
+    "/bin/",
+    "/dev/",
+    "/etc/",
+    "/lib/",
+    "/lib64/",
+    "/proc/",
+    "/run/",
+    "/sbin/",
+    "/sys/",
+    "/usr/",
+    "/var/cache/",
+    "/var/run/",
 )
 """Libraries search these directories to learn about the machine, so they are expected to differ."""
 _PATH_MODULES = frozenset(

@@ -44,11 +44,22 @@ _CREDENTIAL_KEYS = ("HTTP_AUTHORIZATION", "HTTP_X_AUTH_TOKEN")
 _FORWARDING_KEYS = frozenset(
     f"HTTP_{name}"
     for name in (
-        *("FORWARDED", "VIA", "X_REAL_IP", "X_CLIENT_IP", "TRUE_CLIENT_IP", "CF_CONNECTING_IP"),
+        "FORWARDED",
+        "VIA",
+        "X_REAL_IP",
+        "X_CLIENT_IP",
+        "TRUE_CLIENT_IP",
+        "CF_CONNECTING_IP",
         *(f"X_FORWARDED_{suffix}" for suffix in ("FOR", "HOST", "PROTO", "PORT", "SERVER")),
         *(f"X_FORWARDED_{suffix}" for suffix in ("SCHEME", "PROTOCOL", "SSL", "PREFIX", "USER")),
-        *("X_FORWARDED", "FORWARDED_FOR", "X_ORIGINAL_FORWARDED_FOR", "CLIENT_IP", "CDN_LOOP"),
-        *("X_CLUSTER_CLIENT_IP", "X_ENVOY_EXTERNAL_ADDRESS", "X_SCHEME"),
+        "X_FORWARDED",
+        "FORWARDED_FOR",
+        "X_ORIGINAL_FORWARDED_FOR",
+        "CLIENT_IP",
+        "CDN_LOOP",
+        "X_CLUSTER_CLIENT_IP",
+        "X_ENVOY_EXTERNAL_ADDRESS",
+        "X_SCHEME",
     )
 )
 """The WSGI keys of the headers that reverse proxies and tunnels add."""

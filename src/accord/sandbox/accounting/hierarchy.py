@@ -159,8 +159,13 @@ def _move_to_new_scope(mount: Path, own: PurePosixPath, clock: Clock) -> PurePos
         _check_no_limit_is_escaped(mount, own, destination)
         _call_systemd(
             *("busctl", "--user" if uid else "--system", "call", "org.freedesktop.systemd1"),
-            *("/org/freedesktop/systemd1", "org.freedesktop.systemd1.Manager"),
-            *("StartTransientUnit", "ssa(sv)a(sa(sv))", unit, "fail", str(len(properties))),
+            "/org/freedesktop/systemd1",
+            "org.freedesktop.systemd1.Manager",
+            "StartTransientUnit",
+            "ssa(sv)a(sa(sv))",
+            unit,
+            "fail",
+            str(len(properties)),
             *(word for words in properties for word in words),
             "0",
         )

@@ -47,8 +47,15 @@ MTIME_HEADER = "ACCORD.mtime_ns"
 _WHITEOUT_PREFIX = ".wh."
 _OPAQUE_MARKER = ".wh..wh..opq"
 _MACHINE_ERRNOS = (
-    *(errno.EIO, errno.EROFS, errno.ESTALE, errno.ENOMEM, errno.EMFILE, errno.ENFILE),
-    *(errno.EPERM, errno.EACCES, errno.EOPNOTSUPP),
+    errno.EIO,
+    errno.EROFS,
+    errno.ESTALE,
+    errno.ENOMEM,
+    errno.EMFILE,
+    errno.ENFILE,
+    errno.EPERM,
+    errno.EACCES,
+    errno.EOPNOTSUPP,
 )
 """Errors that no archive causes. Any other is blamed on the archive, so that it cannot count
 against the executor.

@@ -24,8 +24,11 @@ _PTY_MODES = {"/dev/pts": 0o755, "/dev/pts/ptmx": 0o666}
 resets them.
 """
 _KERNEL_TABLE_PATHS = (
-    *("/proc/sysvipc/shm", "/proc/sysvipc/sem", "/proc/sysvipc/msg"),
-    *("/proc/self/net/dev", "/proc/self/net/unix"),
+    "/proc/sysvipc/shm",
+    "/proc/sysvipc/sem",
+    "/proc/sysvipc/msg",
+    "/proc/self/net/dev",
+    "/proc/self/net/unix",
 )
 _MAX_TABLE_BYTES = 4096
 

@@ -57,7 +57,14 @@ TASK_INDEXES = (
     _index("dead_letter_group", "dead_letter_group", "_id", "user", flag="is_dead"),
     _index(
         "problem",
-        *("problem", "_id", "user", "problem_version", "status", "points", "retry_of", "add_time"),
+        "problem",
+        "_id",
+        "user",
+        "problem_version",
+        "status",
+        "points",
+        "retry_of",
+        "add_time",
         flag="is_submission",
     ),
 )

@@ -44,8 +44,14 @@ its work directory.
 """
 _UNSUPPORTED_PATHS = frozenset(
     {
-        *("/list_datasets", "/list_ids", "/get_prompts", "/get_prompt_by_id", "/submit"),
-        *("/get_metrics", "/get_metrics_function", "/run_jupyter"),
+        "/list_datasets",
+        "/list_ids",
+        "/get_prompts",
+        "/get_prompt_by_id",
+        "/submit",
+        "/get_metrics",
+        "/get_metrics_function",
+        "/run_jupyter",
     }
 )
 

@@ -29,8 +29,16 @@ drops dots and spaces from the end of a name: ".. " is the parent.
 _DETAIL_COLUMNS = ("submitted", "days late", "manual points", "comment")
 _PROFILE_COLUMNS = ("student name", "student section")
 _SUBMISSION_COLUMNS = (
-    *("directory", "problem", "user", "submitted", "status", "points", "days late"),
-    *("counts", "task", "note"),
+    "directory",
+    "problem",
+    "user",
+    "submitted",
+    "status",
+    "points",
+    "days late",
+    "counts",
+    "task",
+    "note",
 )
 
 Row = Sequence[object]

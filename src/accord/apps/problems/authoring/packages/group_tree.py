@@ -32,21 +32,20 @@ _LEGACY_GRADING_KEYS = (
 )
 _LEGACY_KEYS = (
     *_LEGACY_GRADING_KEYS,
-    *(
-        "output_validator_flags",
-        "output_validator_args",
-        "input_validator_flags",
-        "input_validator_args",
-    ),
+    "output_validator_flags",
+    "output_validator_args",
+    "input_validator_flags",
+    "input_validator_args",
 )
 _INHERITED_KEYS = (
-    *("args", "output_validator_args", "output_validator_flags", "full_feedback"),
-    *(
-        "input_validator_args",
-        "input_validator_flags",
-        "input_visualizer_args",
-        "output_visualizer_args",
-    ),
+    "args",
+    "output_validator_args",
+    "output_validator_flags",
+    "full_feedback",
+    "input_validator_args",
+    "input_validator_flags",
+    "input_visualizer_args",
+    "output_visualizer_args",
 )
 _CASE_KEYS = (*_INHERITED_KEYS, "hint", "description")
 _SCORING_KEYS = ("max_score", "score_aggregation", "require_pass")

@@ -32,39 +32,49 @@ _LEGACY_VERSIONS = ("legacy", "legacy-icpc")
 _DRAFT_VERSIONS = ("2023-07", "2023-07-draft", "2025-09-draft", "draft")
 _VERSION = "2025-09"
 _JUDGING_KEYS = (
-    *(
-        "problem_format_version",
-        "type",
-        "limits",
-        "validation",
-        "validator_flags",
-        "grading",
-        "scoring",
-    ),
-    *("languages", "constants", "allow_file_writing"),
+    "problem_format_version",
+    "type",
+    "limits",
+    "validation",
+    "validator_flags",
+    "grading",
+    "scoring",
+    "languages",
+    "constants",
+    "allow_file_writing",
 )
 _DESCRIPTIVE_KEYS = (
-    *(
-        "name",
-        "uuid",
-        "version",
-        "author",
-        "credits",
-        "source",
-        "source_url",
-        "license",
-        "rights_owner",
-    ),
-    *("keywords", "embargo_until"),
+    "name",
+    "uuid",
+    "version",
+    "author",
+    "credits",
+    "source",
+    "source_url",
+    "license",
+    "rights_owner",
+    "keywords",
+    "embargo_until",
 )
 _JUDGING_WORD_PATTERN = re.compile(
     "limit|time|memory|scor|point|grad(?:er|ing)|valid|check|interact|tolerance|reject|range|librar|pass"
 )
 """An unknown key of ``problem.yaml`` with one of these words was meant to affect the results."""
 _LIMIT_KEYS = (
-    *("time_limit", "time_resolution", "time_multipliers", "time_multiplier", "time_safety_margin"),
-    *("memory", "output", "code", "compilation_time", "compilation_memory"),
-    *("validation_time", "validation_memory", "validation_output", "validation_passes"),
+    "time_limit",
+    "time_resolution",
+    "time_multipliers",
+    "time_multiplier",
+    "time_safety_margin",
+    "memory",
+    "output",
+    "code",
+    "compilation_time",
+    "compilation_memory",
+    "validation_time",
+    "validation_memory",
+    "validation_output",
+    "validation_passes",
 )
 _COMPILATION_GUARANTEES = {"compilation_time": 60, "compilation_memory": 2048}
 """Accord's limits for compiling, in seconds and MiB."""
@@ -76,16 +86,14 @@ _DEFAULT_VALIDATION_SECONDS = 60
 _TYPES = ("pass-fail", "scoring", "interactive", "multi-pass", "submit-answer")
 _VALIDATION_WORDS = ("default", "custom", "score", "interactive", "multi-pass")
 _INI_DESCRIPTIVE_KEYS = (
-    *(
-        "name",
-        "short-name",
-        "shortname",
-        "probid",
-        "externalid",
-        "color",
-        "allow_submit",
-        "allow_judge",
-    ),
+    "name",
+    "short-name",
+    "shortname",
+    "probid",
+    "externalid",
+    "color",
+    "allow_submit",
+    "allow_judge",
 )
 _VALIDATOR_NAMES = ("output_validator", "output_validators", "checker")
 _CONSTANT_PATTERN = re.compile(rb"\{\{([a-zA-Z_][\w.]*)\}\}|\\constant\{([a-zA-Z_][\w.]*)\}")
