@@ -1,8 +1,15 @@
 """Bounds a command's wall time by the timeouts that its threads wait for. Times are in seconds.
 
-Samples alone miss the start and the end of a sleep: on a busy machine they are far apart, and some other
-thread waits for a CPU in between. But a command whose threads are all asleep is woken by one of their
-timeouts, and would be on an idle machine too. Which one cannot be seen, so there are two bounds.
+Wall time is charged as if the machine were idle, from periodic samples of the command's threads. On
+a busy machine the samples are far apart, and a sleep can be mistaken for a wait for a CPU, which is
+not charged. But ``sleep(2)`` takes two seconds on any machine. So this module reads the timeout of
+the system call in which a thread is blocked, and counts it once it has expired.
+
+If several threads sleep, the samples do not show whose timeout woke the command. The result is
+therefore a lower and an upper bound.
+
+Thread states are the letters of /proc: R is running or waiting for a CPU, S is asleep, and Z has
+exited.
 """
 
 from __future__ import annotations
@@ -22,7 +29,11 @@ class _Sleep(msgspec.Struct, frozen=True):
 
     min_seconds: float
     max_seconds: float
+    """The bounds of the timeout's length. They differ for a wait until an absolute time, because
+    its start is not known exactly.
+    """
     earliest_end: float
+    """The earliest time at which the timeout can expire."""
     is_sleep: bool
     """True if only a signal can end the wait before its timeout."""
 
@@ -30,26 +41,33 @@ class _Sleep(msgspec.Struct, frozen=True):
 class _Thread(msgspec.Struct):
     """What the samples prove about one thread.
 
-    The current time minus the thread's CPU time and run queue time grows only while the thread is
-    blocked. So that difference, taken before it fell asleep, tells when it did. The kernel has yet
-    to report the current wait of a runnable thread, so the difference is known only within bounds.
+    A thread is always running, waiting for a CPU, or blocked. Its *blocked clock* is the current
+    time minus its total running and waiting time, and so advances only while it is blocked. The
+    blocked clock before a sleep, plus those totals during the sleep, gives the time at which the
+    sleep began.
     """
 
     sample: ThreadSample
     min_blocked: float
     max_blocked: float
+    """The bounds of the blocked clock. It is not exact, because the kernel reports a wait for a CPU
+    only once that wait is over.
+    """
     earliest_stop: float
     latest_stop: float
     """The earliest and latest time at which the thread can have last left a CPU, if it is asleep."""
     max_wall_at_stop: float
+    """An upper bound on the command's wall time when the thread last left a CPU."""
     sleep: _Sleep | None = None
     was_inspected: bool = False
 
     @property
     def is_foreground(self) -> bool:
+        """False for a JVM's housekeeping threads, whose timeouts do not wake the program."""
         return self.sample.name not in _HOUSEKEEPING_THREADS
 
     def inspect(self, read_timeout: Callable[[ThreadSample], Timeout | None]) -> None:
+        """If the thread is asleep, record its timeout in ``sleep``. It is read once for each sleep."""
         if self.was_inspected or self.sample.state != b"S":
             return
         self.was_inspected = True
@@ -57,10 +75,19 @@ class _Thread(msgspec.Struct):
             return
         seconds = timeout.seconds
         if timeout.is_absolute:
-            bounds = (seconds - self.latest_stop, seconds - self.earliest_stop, seconds)
+            self.sleep = _Sleep(
+                min_seconds=seconds - self.latest_stop,
+                max_seconds=seconds - self.earliest_stop,
+                earliest_end=seconds,
+                is_sleep=timeout.is_sleep,
+            )
         else:
-            bounds = (seconds, seconds, self.earliest_stop + seconds)
-        self.sleep = _Sleep(*bounds, timeout.is_sleep)
+            self.sleep = _Sleep(
+                min_seconds=seconds,
+                max_seconds=seconds,
+                earliest_end=self.earliest_stop + seconds,
+                is_sleep=timeout.is_sleep,
+            )
 
     def is_unchanged(self, sample: ThreadSample | None) -> bool:
         """Return whether the thread has slept, or waited for a CPU, ever since its last sample."""
@@ -83,7 +110,8 @@ class SleepTracker:
         """True if two consecutive samples agree that no thread was active. A single sample is not
         atomic, so it can miss one thread waking another.
         """
-        self._last_main_sleep = (0.0, 0.0)
+        self._main_sleep_min_wall = 0.0
+        self._main_sleep_max_wall = 0.0
         """The bounds of the wall time at the end of the main thread's last sleep, which counts even
         if other threads work meanwhile. Earlier sleeps may only be polling for those threads, and
         an idle machine would need fewer.
@@ -125,9 +153,10 @@ class SleepTracker:
         previous = self._threads
         self._main = main
         self._threads = {
-            tid: _follow(previous.get(tid), sample, since, now, max_wall_before)
+            tid: _update_thread(previous.get(tid), sample, since, now, max_wall_before)
             for tid, sample in samples.items()
         }
+        # A thread that is new or has changed may also have slept between the two samples.
         changed = [item for tid, item in self._threads.items() if item is not previous.get(tid)]
         for thread in changed:
             if thread.is_foreground:
@@ -148,15 +177,17 @@ class SleepTracker:
             if tid == main or (self._seems_asleep and not thread.sample.is_ignored):
                 thread.inspect(self._read_timeout)
         if main in self._threads and self._is_main_sleep(self._threads[main]):
-            self._last_main_sleep = (0.0, 0.0)
+            # A new sleep of the main thread replaces its previous one.
+            self._main_sleep_min_wall = 0.0
+            self._main_sleep_max_wall = 0.0
 
     def finish(self, ended_at: float, min_charge: float, max_charge: float) -> None:
         """Record the command's exit, and the bounds of the wall time since the last sample."""
         self._min_wall += min_charge
         self.max_wall += max_charge
         self._charge_timeouts({}, ended_at)
-        self._min_wall = max(self._min_wall, self._last_main_sleep[0])
-        self.max_wall = max(self.max_wall, self._last_main_sleep[1])
+        self._min_wall = max(self._min_wall, self._main_sleep_min_wall)
+        self.max_wall = max(self.max_wall, self._main_sleep_max_wall)
 
     def _charge_timeouts(self, samples: Mapping[int, ThreadSample], now: float) -> None:
         """Raise the bounds for the timeouts that have expired since the last sample."""
@@ -171,10 +202,8 @@ class SleepTracker:
             if self._is_main_sleep(thread):
                 ran = thread.sample.ran
                 is_certain = sleep.is_sleep or not self._may_have_woken_main(samples)
-                self._last_main_sleep = (
-                    ran + sleep.min_seconds if is_certain else 0.0,
-                    ran + sleep.max_seconds,
-                )
+                self._main_sleep_min_wall = ran + sleep.min_seconds if is_certain else 0.0
+                self._main_sleep_max_wall = ran + sleep.max_seconds
             if not thread.is_foreground:
                 continue
             if self._seems_asleep:
@@ -184,7 +213,7 @@ class SleepTracker:
                 self._longest_sleep = max(self._longest_sleep, sleep.earliest_end - since)
                 self.max_wall = max(self.max_wall, thread.max_wall_at_stop + sleep.max_seconds)
             if self._is_asleep:  # an idle machine might have reached another timeout first
-                first = min(other.sample.ran + its.min_seconds for other, its in sleepers)
+                first = min(other.sample.ran + wait.min_seconds for other, wait in sleepers)
                 self._min_wall = max(self._min_wall, first)
         self.max_wall = max(self.max_wall, self.min_wall)
 
@@ -211,10 +240,14 @@ class SleepTracker:
         )
 
 
-def _follow(
+def _update_thread(
     known: _Thread | None, sample: ThreadSample, since: float, now: float, max_wall: float
 ) -> _Thread:
-    """Return what is known about a thread after this sample. ``max_wall`` is that of the previous one."""
+    """Return what is known about a thread after this sample: ``known`` itself if it is unchanged.
+
+    ``since`` is the time of the previous sample, and ``max_wall`` the upper bound on the command's
+    wall time at that sample.
+    """
     reported = sample.ran + sample.waited
     if known and known.is_unchanged(sample):
         known.sample = sample
@@ -228,10 +261,15 @@ def _follow(
     if known:
         min_blocked = max(min_blocked, known.min_blocked)
         earliest_stop = min(latest_stop, max(since, known.min_blocked + reported))
-        # With more slices, it may have been blocked by something else in between.
+        # A runnable thread that got a CPU at most once more cannot have blocked before this sleep.
         if known.sample.state == b"R" and sample.slice_count <= known.sample.slice_count + 1:
             latest_stop = min(latest_stop, max(earliest_stop, known.max_blocked + reported))
     max_wall += sample.ran - (known.sample.ran if known else 0.0)
     return _Thread(
-        sample, min_blocked, sample.read_at - reported, earliest_stop, latest_stop, max_wall
+        sample=sample,
+        min_blocked=min_blocked,
+        max_blocked=sample.read_at - reported,
+        earliest_stop=earliest_stop,
+        latest_stop=latest_stop,
+        max_wall_at_stop=max_wall,
     )

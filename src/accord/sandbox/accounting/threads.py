@@ -56,6 +56,7 @@ class ThreadSample(msgspec.Struct, frozen=True):
     born_at: float
     """When the thread started, in seconds since boot."""
     ran: float
+    """The seconds that the thread has spent on a CPU."""
     waited: float
     """The seconds that the thread has spent in the run queue. The kernel adds a wait only once it
     is over.
@@ -64,6 +65,7 @@ class ThreadSample(msgspec.Struct, frozen=True):
     """How often the thread has got a CPU."""
     read_at: float
     is_ignored: bool = False
+    """True for a JVM's background thread whose activity does not count as the program's."""
 
     @property
     def is_active(self) -> bool:

@@ -1,14 +1,18 @@
 """Measures a command's wall time as it would be on an idle machine, with or without cgroups.
 
-The command is charged for the time in which none of its threads wanted a CPU, plus its CPU time divided by
-the number of CPUs that it wanted. The kernel reports how long each thread ran and waited for a CPU
-(``/proc/PID/schedstat``), which is sampled here.
+The kernel reports how long each thread ran and waited for a CPU (``/proc/PID/schedstat``), which is
+sampled here. A thread is *active* while it runs, or waits for a CPU, a kernel lock or a disk. The
+*charged* time, which counts against the limit, is the time in which no thread was active, plus the
+CPU time divided by the number of CPUs that the command wanted. For example, a program that computes
+for 1 s, sleeps for 2 s and waits 5 s for a CPU is charged 3 s. The other 5 s are the *deduction*.
 
-Threads also wait for each other, and that must not extend the time limit. So no more is deducted
-than other programs demonstrably took (``WallMeter._max_deduction``), and their waits do not hide a
-sleep (``sleeps``).
+A command's threads also compete with each other, which must not extend its limit. So the deduction
+is at most the time that other programs demonstrably took, and never includes a proven sleep.
 
-The *init* is a sandbox's first process, which starts programs and moves files for the executor.
+The *init* is a sandbox's first process, which starts programs. The *leader* is the program's first
+thread. The *partner* is the command at the other end of the pipes in an interactive test case.
+Thread states are the letters of /proc: R is running or waiting for a CPU, D is blocked in the
+kernel, T is stopped, and Z and X have exited.
 """
 
 from __future__ import annotations
@@ -34,6 +38,10 @@ _SAMPLES_PER_REMAINING_TIME = 20
 _LATE_SAMPLE_SECONDS = 0.05
 _MISSING_PROGRAM_SECONDS = 1.0
 """If the init is seen asleep and without a child for this long, it hangs, and time is charged again."""
+_HOST_WAIT_ID = 0
+"""The pseudo thread id under which a wait for the executor is counted as active time."""
+_KERNEL_WAIT_ID = -1
+"""The pseudo thread id under which a wait for a kernel lock is counted as active time."""
 STARVATION_WINDOW_SECONDS = 30.0
 MIN_PROGRESS = 0.005
 """A command is starved if its charged wall time grows by less than this fraction of the real time
@@ -42,6 +50,8 @@ in one measuring window.
 
 
 class _Thread(msgspec.Struct):
+    """The counters of one thread that carry over from one sample to the next."""
+
     ran: float = 0.0
     reported: float = 0.0
     """The seconds of running and waiting that the kernel reported at the last sample."""
@@ -62,7 +72,9 @@ class _Thread(msgspec.Struct):
         """Return the thread's active seconds in this interval; negative if the last estimate was
         too high.
         """
-        if not self.was_alone:  # others were active anyway, so an excess must not be taken back
+        # If other threads were active too, overestimating this thread's wait did not lower the
+        # charge, so there is nothing to correct.
+        if not self.was_alone:
             self.active = min(self.active, self.reported)
         seconds = min(interval, reported + self.max_unreported_wait - self.active)
         self.active = self.active + seconds if self.max_unreported_wait else reported
@@ -173,7 +185,7 @@ class WallMeter:
         if init is None or not threads.can_list_children(self._init_pid):
             self.last_charged = self.elapsed  # this kernel does not report waits for a CPU
             return self.last_charged
-        # Before reading: if this process is preempted, the samples must be newer than it, not older.
+        # Read the clock first, so that no sample is older than ``now`` if this process is preempted.
         now = threads.read_clock()
         processes = threads.read_tree(self._init_pid)
         samples = {tid: item for tree in processes.values() for tid, item in tree.items()}
@@ -205,13 +217,18 @@ class WallMeter:
         return charged
 
     def finish(self, started_at: float, ended_at: float, leader_active: float, cpu: float) -> float:
-        """Return the charged time, given the init's timestamps and the main thread's final activity."""
+        """Return the final charged time, and set ``is_undecidable``.
+
+        ``started_at`` and ``ended_at`` are the init's timestamps. ``leader_active`` is the total
+        time that the leader ran or waited for a CPU, and ``cpu`` is the command's total CPU time.
+        """
         was_sampled = bool(self._leader)
         if not was_sampled:
             self._started_at = self._sampled_at = max(
                 self._started_at, min(started_at, threads.read_clock())
             )
         ended_at = max(self._sampled_at, min(ended_at, self._killed_at, threads.read_clock()))
+        # Charge the interval between the last sample and the exit.
         interval = ended_at - self._sampled_at
         leader = self._threads.pop(self._leader, None) or _Thread()
         leader.max_unreported_wait = 0.0
@@ -228,14 +245,15 @@ class WallMeter:
         self._cpu = cpu
         self._proven_wait = max(self._proven_wait, leader_active - cpu)
         charged = self._limit_deduction(ended_at)
-        # Unseen since the last sample, other threads may have waited for a CPU, and the main one for a
-        # kernel lock whose holder did.
+        # The charge is an estimate, so bound it from both sides. It is too high if, since the last
+        # sample, other threads waited for a CPU or the main thread waited for a kernel lock.
         saw_all_threads = was_sampled and self._is_single_threaded
         may_have_waited = was_late and not saw_all_threads
         if self._proven_wait > charged:  # the machine is busy
             may_have_waited |= self._was_active or not saw_all_threads
         min_wall = max(certain, self._sleeps.min_wall) if may_have_waited else charged
         elapsed = ended_at - self._started_at
+        # The charge is too low if a thread slept where no sample saw it.
         unseen = max(self._sleeps.max_unseen_sleep, interval if was_sampled else 0.0)
         if self._is_single_threaded:  # the only thread's totals are known
             unseen = min(unseen, elapsed - leader_active)
@@ -244,6 +262,11 @@ class WallMeter:
         return charged
 
     def _account(self, own: dict[int, ThreadSample], main: int, cpu: float, now: float) -> None:
+        """Estimate each thread's active time since the previous sample, and charge that interval.
+
+        ``own`` has the command's threads by id, ``main`` is the id of its main thread, and ``cpu``
+        is its total CPU time.
+        """
         since, self._sampled_at = self._sampled_at, now
         interval = now - since
         samples = {**self._read_partner(), **own}
@@ -256,6 +279,8 @@ class WallMeter:
             thread = self._threads[tid] = known or _Thread()
             if tid not in own:
                 partner_cpu += min(interval, sample.ran - thread.ran)
+            # The kernel reports a wait only when it ends. Assume that a runnable thread has waited
+            # for the whole interval; a later sample corrects that.
             still_waiting = thread.max_unreported_wait if sample.ran == thread.ran else 0.0
             thread.max_unreported_wait = still_waiting + interval if sample.state == b"R" else 0.0
             thread.ran = sample.ran
@@ -273,14 +298,16 @@ class WallMeter:
                 thread.active = max(thread.active, sample.ran + sample.waited)
         activity |= {tid: interval for tid, gone in previous.items() if self._exited_busy(gone)}
         if self._blocked_by_host or self._awaits_end_of_input():
-            activity[0] = interval
+            activity[_HOST_WAIT_ID] = interval
             self._blocked_by_host = False
         active_count = sum(seconds > 0 for seconds in activity.values())
         for tid, thread in self._threads.items():
             thread.was_alone = active_count == 1 and activity[tid] > 0
         is_active = any(sample.is_active and not sample.is_ignored for sample in samples.values())
-        if is_active and self._was_active:  # in between, it was at most held up by a kernel lock
-            activity[-1] = _count_inactive_seconds(activity.values(), interval)
+        # The command was active at both samples, so count any gap between them as a wait for a
+        # kernel lock.
+        if is_active and self._was_active:
+            activity[_KERNEL_WAIT_ID] = _count_inactive_seconds(activity.values(), interval)
         self._was_active = is_active
         charge = self._charge(interval, list(activity.values()), cpu - self._cpu + partner_cpu)
         self._sleeps.add_sample(samples, main, since, now, charge)
@@ -300,6 +327,7 @@ class WallMeter:
 
         Returns the charge, without corrections for earlier intervals.
         """
+        # A negative time corrects a wait that was overestimated earlier, and so raises the charge.
         refund = sum(seconds for seconds in activity if seconds < 0)
         # The CPU time includes processes that no sample saw.
         total = max(sum(activity) - refund, cpu)
@@ -310,7 +338,9 @@ class WallMeter:
         return charge
 
     def _limit_deduction(self, now: float) -> float:
-        """Return the charged time, corrected for sleeps, and waits that other programs cannot have caused."""
+        """Return the charged time, raised so that neither sleeps nor self-inflicted waits are
+        deducted.
+        """
         elapsed = now - self._started_at
         deduction = max(0.0, elapsed - max(self._charged, self._sleeps.min_wall))
         if deduction > self._proven_wait:
@@ -333,6 +363,7 @@ class WallMeter:
         return max(self._proven_wait, since - self._started_at + others)
 
     def _read_partner(self) -> dict[int, ThreadSample]:
+        """Return the threads of the partner and its init by id; empty without a running partner."""
         if self._partner is None or self._partner._has_ended:
             return {}
         init_pid = self._partner._init_pid
@@ -352,6 +383,7 @@ class WallMeter:
         return not poll.poll(0)
 
     def _check_progress(self, now: float) -> None:
+        """At the end of each measuring window, set ``is_starved`` if almost no time was charged."""
         since, charged_before = self._window_start
         if now - since >= STARVATION_WINDOW_SECONDS:
             charged = self._limit_deduction(self._sampled_at)

@@ -27,6 +27,8 @@ if TYPE_CHECKING:
 
 _PR_SET_SUBREAPER = 36
 _PR_NO_NEW_PRIVS = 38
+_LANDLOCK_RULE_PATH_BENEATH = 1
+_SECCOMP_SET_MODE_FILTER = 1
 _SECCOMP_FILTER_FLAG_NEW_LISTENER = 8
 _ALL_SCOPES = 0b11
 """The Landlock scope flags for abstract Unix sockets and signals."""
@@ -92,7 +94,9 @@ class _Syscalls:
     def allow(self, ruleset: int, path_fd: int, rights: int) -> None:
         """Grant these rights beneath a path."""
         rule = rights.to_bytes(8, "little") + path_fd.to_bytes(4, "little")
-        self.syscall(SYSCALL_NUMBERS["landlock_add_rule"], ruleset, 1, rule, 0)
+        self.syscall(
+            SYSCALL_NUMBERS["landlock_add_rule"], ruleset, _LANDLOCK_RULE_PATH_BENEATH, rule, 0
+        )
 
     def install_filter(self, program: bytes, *, listen: bool = False) -> int:
         """Install a seccomp filter. With ``listen``, return its notification descriptor."""
@@ -101,7 +105,10 @@ class _Syscalls:
         length = (len(program) // 8).to_bytes(8, "little")
         number = SYSCALL_NUMBERS["seccomp"]
         return self.syscall(
-            number, 1, _SECCOMP_FILTER_FLAG_NEW_LISTENER if listen else 0, length + address
+            number,
+            _SECCOMP_SET_MODE_FILTER,
+            _SECCOMP_FILTER_FLAG_NEW_LISTENER if listen else 0,
+            length + address,
         )
 
     def restrict_self(self, ruleset: int) -> None:
