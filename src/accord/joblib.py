@@ -66,7 +66,8 @@ class _LoopExecutor(Executor):
     def _list_own_initializers(self) -> list[tuple[Callable[..., object], Sequence[Any]]]:
         backend, n_jobs = self._nested_backend
         return [
-            (register_parallel_backend, ("accord", ThreadingBackend)),  # see the end of this module
+            # Inside a sandbox, a nested loop that asks for the "accord" backend uses threads.
+            (register_parallel_backend, ("accord", ThreadingBackend)),
             (functools.partial(parallel_config, backend, n_jobs=n_jobs), ()),
         ]
 

@@ -213,7 +213,8 @@ def share_bytecode(module_path: Path, *modules: str) -> None:
     for module in list(sys.modules.values()):
         spec = getattr(module, "__spec__", None)
         if spec and spec.cached and _is_world_readable(Path(spec.origin)):
-            with suppress(OSError):  # not written, or on a read-only file system
+            # The bytecode file may be missing, or on a read-only file system.
+            with suppress(OSError):
                 for path, mode in ((Path(spec.cached), 0o044), (Path(spec.cached).parent, 0o055)):
                     path.chmod(stat.S_IMODE(path.stat().st_mode) | mode)
 

@@ -74,7 +74,8 @@ class RotatingLog:
         if self._is_torn:
             data = b"\n" + data
         space = disk.measure(self._file.fileno())
-        if space.free < space.floor:  # unlike a new file, a line needs no inode
+        # Only free bytes are checked, not free inodes, because appending creates no file.
+        if space.free < space.floor:
             raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
         self._is_torn = self._file.write(data) < len(data)
 
@@ -279,8 +280,8 @@ class ServiceSpec(msgspec.Struct, frozen=True, kw_only=True):
     depends_on: tuple[str, ...] = ()
     """Services that must be ready before this service's first start."""
     failure_action: str = ""
-    """The ``action`` of log lines that say why the service is running but cannot do its work. The
-    operator is told the reason.
+    """If the ``action`` field of a log line has this value, the service is running but cannot do
+    its work. Boot then shows the operator the reason from that line.
     """
     stall_timeout: float = 60.0
     """Seconds without progress after which a start is aborted. Infinite if it may wait for other nodes."""

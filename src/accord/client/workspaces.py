@@ -24,7 +24,7 @@ class WorkspaceClient:
     """
 
     def __init__(self, client: Client) -> None:
-        self._http = client._http  # the same package
+        self._http = client._http  # The private transport is shared within the client package.
 
     def call(self, method: str, *parts: str, **fields: Any) -> Any:
         """Send a request to the path ``/api/v1/PART/PART``. Return the response's JSON, if it has any."""

@@ -103,7 +103,8 @@ def _drop_root(service: str, settings: Settings) -> Settings:
         apps_path = Path(__file__).with_name("gateway_apps.py")
         privileges.share_bytecode(apps_path, *_GATEWAY_MODULES)
     privileges.drop_root(service, settings)
-    exit_with_parent()  # a change of user clears the request
+    # Linux clears the parent-death signal when the user changes, so set it again.
+    exit_with_parent()
     if service != "proxy" or not settings.gateway.uses_https:
         return settings
     certificate = str(privileges.certificate_copy_path(settings))

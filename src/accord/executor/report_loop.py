@@ -214,7 +214,8 @@ class Poller:
             )
         self._backoff.reset()
         with self._jobs.changed:
-            if report.hello is self._state.info:  # otherwise another hello may be due
+            # If the executor's description changed during the call, it must still send the new one.
+            if report.hello is self._state.info:
                 self._state.set_registered(registered=True)
         self._apply_response(report, response)
 

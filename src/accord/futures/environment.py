@@ -157,7 +157,8 @@ def _pin(name: str, package: Distribution) -> str:
     if url.startswith("file:") and not Path(url2pathname(urlsplit(url).path)).exists():
         url = ""  # conda records paths on its build machines
     if not url:
-        return f"{name}=={package.version.partition('+')[0]}"  # registries have no local builds
+        # Drop a local version suffix such as "+cpu", which registries do not have.
+        return f"{name}=={package.version.partition('+')[0]}"
     record_digest = hashlib.sha256((package.read_text("RECORD") or "").encode()).hexdigest()
     return f"{name} @ {url}  # {record_digest}"
 

@@ -118,7 +118,9 @@ class _Walk:
                 target.add((f"{class_.__qualname__}.{name}", self._hash(value)))
 
     def _add(self, name: str, value: Any) -> None:
-        """Note a variable. It is code if it comes from an import or a plain definition."""
+        """Add a variable to the code digest if it is a module, or a function or class that is
+        importable or has no closure or defaults. Add any other variable to the data digest.
+        """
         is_definition = callable(value) and getattr(value, "__name__", "") == name
         has_state = getattr(value, "__closure__", None) or getattr(value, "__defaults__", None)
         is_code = isinstance(value, ModuleType) or (

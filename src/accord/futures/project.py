@@ -357,7 +357,8 @@ def _find_reason_to_skip(path: Path, rules: _IgnoreRules, *, is_dir: bool) -> st
         or any((path / marker).exists() for marker in _TOOL_DIRECTORY_MARKERS)
     ):
         return _TOOL_REASON
-    if path.name.endswith(EXTENSION_SUFFIXES[0]):  # own code, though Git rarely has it
+    # A compiled extension module is part of the project's code, although Git rarely tracks it.
+    if path.name.endswith(EXTENSION_SUFFIXES[0]):
         return ""
     ignoring = _find_ignoring(path, rules, is_dir=is_dir)
     return f"{ignoring}{_IGNORED_REASON}" if ignoring else ""

@@ -94,7 +94,8 @@ def _parse_head(parser: h11.Connection, received: bytes) -> tuple[object, memory
     parser.receive_data(head)
     try:
         return parser.next_event(), body
-    except (h11.RemoteProtocolError, ValueError):  # or a length of thousands of digits
+    except (h11.RemoteProtocolError, ValueError):
+        # ValueError is raised for a length with thousands of digits.
         return None, body
 
 

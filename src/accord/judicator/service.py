@@ -1,7 +1,7 @@
 """Wires the parts of a judicator together.
 
 All state can be reloaded from the store, so any judicator on the same store can serve any call. Each call
-goes to the handler that inherits its Protocol; see ``ports.calls``.
+is declared in a Protocol, and served by the handler that implements it.
 
 The store's change feed wakes long polls (``state.long_poll``). Background threads run the periodic jobs of
 the leader (``leader``) and of every judicator (``housekeeping``). All changes to stored tasks go through
@@ -72,7 +72,7 @@ class SyncExecutorPresence:
         self._expire_executors = expire_executors
 
     def run(self, now: float) -> int:
-        """Run one pass. Returns 0, because nothing is left over."""
+        """Run one pass. Returns 0, to wait for the next interval."""
         self._sessions.flush()
         self._executors.refresh_if_stale()
         self._expire_executors.expire_disconnected(now)
@@ -92,7 +92,7 @@ class LoadUserWeights:
         self._trackers = trackers
 
     def run(self, now: float) -> int:  # noqa: ARG002  # required by PeriodicJob
-        """Run one pass. Returns 0, because nothing is left over."""
+        """Run one pass. Returns 0, to wait for the next interval."""
         users = self._store.users()
         weights = {user.name: user.weight for user in users if user.weight != 1.0}
         for tracker in self._trackers:
@@ -228,7 +228,8 @@ class JudicatorService(JudicatorStub):
         self.housekeeping = JobRunner(
             [
                 SyncExecutorPresence(context, ExpireExecutors(context, settings.lease / 2)),
-                context.reputation,  # must follow the refresh of the executor cache
+                # This job reads the cache of executors, which the previous job refreshes.
+                context.reputation,
                 auditor,
                 DiscardStaleUploads(self._uploads),
                 drop_output,

@@ -1,4 +1,4 @@
-"""The remote calls of the kernel, grouped by handler. Those of executors are in ``ports.reports``.
+"""The remote calls that belong to no app, by handler. The calls of executors are in ``ports.reports``.
 
 ``ports.calls`` explains the declarations. One conformance suite runs in the judicator's process and over
 Thrift, so the wire cannot change a meaning. All methods raise errors from ``core.model.errors``.
@@ -361,7 +361,8 @@ class UploadCalls(Protocol):
     def blob_size_for(self, digest: Digest, user: str) -> int | None:
         """Return the size in bytes, or None if the blob does not exist or the user has no access.
 
-        If the user has access, the blob is retained for ``blob_grace`` from now.
+        If the user has access, the blob is protected from deletion for another grace period (the
+        setting ``blob_grace``).
         """
 
     @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
@@ -522,7 +523,7 @@ class Judicator(
     ExecutorCalls,
     Protocol,
 ):
-    """All calls of the kernel, as a client sees them."""
+    """All calls that belong to no app, as a client sees them."""
 
     @property
     def channel(self) -> Channel:

@@ -13,8 +13,8 @@ from accord.ports.judicator import Judicator
 class Stub:
     """The base of all stubs. A subclass inherits remote Protocols, and gets a method for each call.
 
-    mypy checks callers against the Protocols. It does not see the generated methods, so it takes a subclass
-    for abstract and rejects calls of its constructor. ``for_channel`` avoids that.
+    mypy checks callers against the Protocols. It does not see the generated methods, so it considers a
+    subclass abstract and rejects calls of its constructor. ``for_channel`` avoids that.
     """
 
     def __init_subclass__(cls) -> None:

@@ -105,8 +105,10 @@ class ThriftChannel(Channel):
         self._pool.reset(address)
 
     def _report(self, report: Report) -> ReportResponse:
-        """Send a report, splitting a push that is too large. Assignments beyond 8 MiB wait for the next
-        poll.
+        """Send an executor's report, in several parts if its results do not fit into one message.
+
+        The response has at most 8 MiB of new work. The rest arrives when the executor next asks for
+        work.
         """
         try:
             return cast(

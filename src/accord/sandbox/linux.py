@@ -625,7 +625,8 @@ class LinuxSandbox:
         # A kill also interrupts a copy, and then has its own reason.
         if self._running.poll_copy_up_failure() and not (result.limit or result.killed):
             free_bytes = command.limits.disk - run.disk_usage[0].used_bytes
-            file_limit = "file" if result.exit_code != 0 else None  # as for any other file
+            # The limit on a file's size is reported only if the program failed.
+            file_limit = "file" if result.exit_code != 0 else None
             limit = file_limit if command.limits.file < free_bytes else "disk"
             result = msgspec.structs.replace(result, limit=limit)
         if self._running.has_modified_image:

@@ -235,7 +235,9 @@ def _create_targets(uid: int) -> Iterator[tuple[AttackTargets, socket.socket]]:
         abstract.listen()
         stream = stack.enter_context(socket.socket(socket.AF_UNIX))
         datagram = stack.enter_context(socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM))
-        with contextlib.suppress(OSError):  # the controls then fail and report it
+        # If a socket cannot be created, its attack fails even without a sandbox, which the
+        # self-test reports.
+        with contextlib.suppress(OSError):
             for name, sock in (("socket", stream), ("letters", datagram)):
                 sock.bind(str(directory / name))
                 (directory / name).chmod(0o666)

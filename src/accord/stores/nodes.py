@@ -215,7 +215,9 @@ class NodeRecords:
                     tokens.add(issued.token)
                 elif issued.token:
                     self.revoke_token(issued.token)
-            if self._entries.compare_and_swap(node_key, None, stored):  # retry after a renewal
+            # The deletion fails if the node has renewed its certificate meanwhile. The loop then
+            # revokes the new certificate too.
+            if self._entries.compare_and_swap(node_key, None, stored):
                 break
         return [
             token

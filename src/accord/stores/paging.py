@@ -24,7 +24,9 @@ from accord.core.model.task import Task
 read_summary = Decoder(TaskSummary)
 
 StatusOverrides = Mapping[TaskId, TaskSummary]
-"""Summaries of tasks whose live replica phase implies a different status than the stored one."""
+"""Up-to-date summaries of the tasks whose stored status lags behind the progress that their
+executors have reported.
+"""
 
 
 def status_overrides(

@@ -124,7 +124,8 @@ class Bucket:
         try:
             yield {"Bucket": self.location.bucket, "Key": self.location.prefix + name}
         except (BotoCoreError, ClientError, HTTPError) as error:
-            if isinstance(error, NoCredentialsError):  # a client never looks for them again
+            # A boto3 client looks for credentials only once, when it is created.
+            if isinstance(error, NoCredentialsError):
                 vars(self).pop("_client", None)
             self.failed_at = SystemClock().monotonic()
             extra = {"action": "bucket_failed", "reason": f"{self.location}: {error}"}

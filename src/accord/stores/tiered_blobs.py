@@ -126,7 +126,9 @@ class TieredBlobStore(BlobStore):
         return self._remote is not None and self._remote.has_outage()
 
     def check_service(self) -> None:
-        if self._remote is not None:  # a lookup would blame the bucket for the database's faults
+        # Check only a bucket that is already known. Looking one up reads the database, whose
+        # failure would then be reported as the bucket's.
+        if self._remote is not None:
             self._remote.check_service()
 
     def allow(self, digest: Digest, user: UserName) -> int | None:

@@ -32,7 +32,7 @@ class SingleUseValues:
         return value if self._store.now() < int(expires) else None
 
     def run(self, now: float) -> int:
-        """Delete the expired values. Returns 0, because nothing is left over."""
+        """Delete the expired values. Returns 0, to wait for the next interval."""
         for entry in scan_all(self._store, self._prefix):
             if int(entry.value.partition(b" ")[0]) < now:
                 self._store.compare_and_swap(entry.name, None, entry.value)

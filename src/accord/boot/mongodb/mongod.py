@@ -183,7 +183,7 @@ def _member_from_document(document: Mapping[str, Any]) -> ReplicaSetMember:
 
 def _member_to_document(
     member: ReplicaSetMember, base: Mapping[str, Any] = {}
-) -> Mapping[str, Any]:  # read only
+) -> Mapping[str, Any]:
     return {
         **base,
         "_id": member.id,

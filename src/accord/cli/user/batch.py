@@ -473,7 +473,7 @@ def _merge_call(row: ResultRow, call: ResultRow) -> ResultRow:
     merged = {"call": call["call"], "result": call.get("result"), **row}
     if "error" in call:
         return {**merged, "error": call["error"]}
-    if "result" in call:  # another call of the task may have failed
+    if "result" in call:  # This call succeeded, even if another call made its task fail.
         no_error = dict.fromkeys(("error", "error_class", "error_code"))
         return {**merged, **no_error, "status": "success", "verdict": "ok"}
     return merged

@@ -281,7 +281,7 @@ def argument_in_sandbox(argument: str) -> str:
 def is_file(argument: str) -> bool:
     try:
         return Path(argument).is_file()
-    except (OSError, ValueError):  # too long, or with a NUL
+    except (OSError, ValueError):  # The text is too long for a path, or contains a NUL.
         return False
 
 

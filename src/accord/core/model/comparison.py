@@ -2,8 +2,8 @@
 
 Large outputs, and results with a custom comparator, are compared on an executor that produced none of
 them. The task document holds the run: its candidates, its executor and finally its result, which
-``validator`` uses. While the run is pending, ``need_validate`` stays set and no result changes (V3, and
-the fix Q3).
+``validator`` uses. While the run is pending, the task still awaits validation, and no result is marked
+valid or invalid.
 
     unsent → in_progress → over (with a result)
       ↑            │
@@ -139,7 +139,8 @@ def cancel(run: ComparisonRun) -> ComparisonRun:
 def record_handback(run: ComparisonRun, now: float, policy: Policy) -> ComparisonRun:
     """Requeue a run that never started, without counting an attempt.
 
-    Other executors are preferred. There is a delay from the same executor's second handback on.
+    Other executors are preferred. If the same executor hands the run back again, the next attempt
+    is delayed.
     """
     handbacks = run.failed_on.count(run.executor) if run.executor else 0
     delay = failures.delay_after_failures(handbacks, policy)

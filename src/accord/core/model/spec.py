@@ -1,7 +1,4 @@
-"""What a user submits: the program, its test cases and checks, its requirements and its redundancy.
-
-Rule numbers such as A1 refer to docs/reference/redundancy.md.
-"""
+"""What a user submits: the program, its test cases and checks, its requirements and its redundancy."""
 
 from __future__ import annotations
 
@@ -522,7 +519,7 @@ class Redundancy(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
 
 class Assimilation(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """The handler that is notified when the task is done (rule A1)."""
+    """The handler that is notified when the task is done."""
 
     handler: Annotated[str, constraint(maxLength=200)] = "none"
     """A registered handler."""

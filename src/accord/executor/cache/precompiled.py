@@ -158,7 +158,8 @@ class LibraryCache:
         self._request_counts[request.name] += 1
         if library.wait_for_build:
             self._build_once(request, stop, is_required=True)
-        elif self._request_counts[request.name] == 2:  # a single program is not worth the effort
+        elif self._request_counts[request.name] == 2:
+            # Build at the second request, because precompiling does not pay off for one program.
             build = functools.partial(
                 self._build_once, request, threading.Event(), is_required=False
             )

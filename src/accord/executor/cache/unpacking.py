@@ -146,7 +146,8 @@ class Unpacker:
 
     def _raise_for_result(self, result: CommandResult, output: str) -> None:
         subject = f"The environment {self._name} cannot be unpacked"
-        if result.limit == "wall":  # no archive makes the script sleep
+        # Unpacking never sleeps, so only a slow disk can make it reach the wall time limit.
+        if result.limit == "wall":
             raise Starved(f"{subject} in time, because the executor's disk does not respond.")
         reason_by_limit: dict[str | None, str] = {
             "cpu": f"it takes more than {self._max_cpu_seconds:.0f} s of CPU time",

@@ -433,7 +433,7 @@ class CaseMerger:
             feedback=Feedback(check="total_timeout", message=message),
         )
         self._merge(CaseOutcome(index=index, result=result, share=0.0), 0.0)
-        self.merged_end = index  # so that its own run is cancelled too
+        self.merged_end = index  # Also cancel this test case, in case it is already running.
         self._scorer.stop_at_failure = True
         self._scorer.advance(CheckResult(result.verdict))
 

@@ -263,7 +263,7 @@ class Worker:
         """Add the call's warnings and files to its record, and keep that within the executor's limit."""
         bytes_left = max_output_bytes - self._output_bytes - _OUTPUT_RESERVE_BYTES
         if self._setup["is_untrusted"]:
-            bytes_left = bytes_left * 3 // 4  # for Base64
+            bytes_left = bytes_left * 3 // 4  # Base64 encodes 3 bytes as 4.
         if (size := len(record.get("value", b""))) > bytes_left:
             del record["value"]
             record.setdefault(

@@ -28,7 +28,8 @@ def check_csrf(request: Request, settings: GatewaySettings) -> None:
         _check_host(request, settings.port)
         _check_same_origin(request, settings)
     elif uses_cookie_auth() and request.method in SAFE_METHODS:
-        _check_same_origin(request, settings, "HTTP_ORIGIN")  # a link on another page may lead here
+        # Check only the Origin header, because following a link from another site is legitimate.
+        _check_same_origin(request, settings, "HTTP_ORIGIN")
     elif uses_cookie_auth():
         _check_same_origin(request, settings)
         _require_origin_header(request)

@@ -1,4 +1,6 @@
-"""Lets status requests answer within seconds, also when all others wait for a judicator or its store."""
+"""Answers requests for the cluster's status within seconds, even if the judicators or the store are
+down.
+"""
 
 from __future__ import annotations
 
@@ -36,7 +38,9 @@ def fetch_problems(judicator: Judicator) -> list[HealthProblem]:
 def check_before_status_request(endpoint: str | None, services: Services) -> None:
     """Raise Unavailable, with the cause, if this is a status request that an outage would make wait."""
     if endpoint == "cluster.live":
-        g.services = services  # Otherwise ``current_services`` would look up the caller's token.
+        # A liveness check must not depend on a judicator. Setting the request's services here skips
+        # the lookup of the caller's token.
+        g.services = services
     if not (endpoint in _NEED_STORE or endpoint in _NEED_JUDICATOR or endpoint in _ALWAYS_ANSWER):
         return
     is_local = not is_token_required(services.settings.gateway)

@@ -122,7 +122,7 @@ last one is backing off.
 
 
 class AssimilateTasks:
-    """Calls the handler of each finished task at least once (rule A1)."""
+    """Calls the handler of each finished task at least once."""
 
     name = "assimilate"
     interval_seconds = 0.0

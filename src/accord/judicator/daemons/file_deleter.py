@@ -40,7 +40,7 @@ class SweepBlobs:
         self._is_short_of_space = is_short_of_space
 
     def run(self, now: float) -> int:
-        """Sweep all blobs. Returns 0, because nothing is left over."""
+        """Sweep all blobs. Returns 0, to wait for the next interval."""
         started_at = self._clock.monotonic()
         self._blobs.sweep(self._referenced(), now, self._grace)
         if self._is_short_of_space():

@@ -28,7 +28,7 @@ _log = logs.get_logger("jobs")
 
 
 class PurgeOldTasks:
-    """Deletes tasks that ended long enough ago (rule D2), one page per pass. Tasks of batches are exempt."""
+    """Deletes tasks that ended long enough ago, one page per pass. Tasks of batches are exempt."""
 
     name = "purge"
     interval_seconds = 30.0

@@ -52,7 +52,9 @@ class DocumentQuota:
                     f"You can have {self._max_count} {self._subject}, with "
                     f"{format_size(MAX_BYTES_PER_USER)} of variables and logs. Delete some first."
                 )
-        if old is None:  # a document must still be able to record that the storage is full
+        # Only new documents are charged. Updates must succeed even if the storage is full, because
+        # an update may record that very error.
+        if old is None:
             self._context.storage.charge(user, added_bytes)
 
     def _try_add(self, prefix: str, added_count: int, added_bytes: int) -> bool:

@@ -66,8 +66,8 @@ MAX_POLL_WAIT_SECONDS = 60.0
 CANCEL_REPEAT_SECONDS = 3.0
 """A poll does not return just to repeat a cancellation that was sent more recently than this."""
 MIN_DELAYED_RUN_SECONDS = 15.0
-"""Runs younger than this keep their report deadline, so that load causes no extra writes for short
-tasks.
+"""An overloaded executor gets more time to report only for runs older than this. Extending the
+deadlines of short runs would cost too many writes.
 """
 
 
@@ -92,7 +92,8 @@ class _OpenPoll(msgspec.Struct, kw_only=True):
 class ReportHandler(ReportCalls):
     """Handles the pushes and polls of executors.
 
-    Volunteers have their own claimer, so that what they hold changes no user's share of the other machines.
+    Work for volunteers' machines is chosen by a separate claimer, so that it does not count against
+    a user's fair share of the cluster's own machines.
     """
 
     def __init__(
@@ -185,10 +186,13 @@ class ReportHandler(ReportCalls):
         if needs_reconcile:
             self._reconcile(poll)
         claim = self._claim(poll, executor)
-        for class_key in claim.declined_classes:  # flag the poll of another executor for these
+        # Offer the kinds of task that this executor declined to another waiting executor.
+        for class_key in claim.declined_classes:
             self._polls.offer(class_key, declined_by | {session.name})
         if claim.has_lost_race and not claim.assignments and started_at < poll.deadline:
-            self._polls.offer(UNKNOWN_QUEUE)  # more may be ready, and no notice would say so
+            # Another poll claimed the chosen tasks first. Others may still be ready, and no change
+            # in the store would announce them, so wake a poll to look again.
+            self._polls.offer(UNKNOWN_QUEUE)
         poll.work_seconds += self._clock.monotonic() - started_at
 
     def _reconcile(self, poll: _OpenPoll) -> None:

@@ -295,7 +295,7 @@ class ReputationTracker:
         return record
 
     def run(self, now: float) -> int:  # noqa: ARG002  # required by PeriodicJob
-        """Flush. Returns 0, because nothing is left over."""
+        """Flush. Returns 0, to wait for the next interval."""
         self.flush()
         return 0
 

@@ -41,7 +41,7 @@ class RunCounter:
         return _decode_counts(self._store.get_value(_STORE_KEY))
 
     def run(self, now: float) -> int:
-        """Add the unsaved counts to the stored ones. Returns 0, because nothing is left over."""
+        """Add the unsaved counts to the stored ones. Returns 0, to wait for the next interval."""
         with self._lock:
             saving = self._unsaved.copy()
         if not saving:

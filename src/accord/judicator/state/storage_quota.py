@@ -135,7 +135,7 @@ class StorageQuota(StorageCalls):
         """Why tasks are not dispatched, by user. The reason under ``NO_USER`` applies to everyone."""
 
     def run(self, now: float) -> int:  # noqa: ARG002  # required by PeriodicJob
-        """Measure usage. Returns 0, because nothing is left over."""
+        """Measure usage. Returns 0, to wait for the next interval."""
         if self._clock.monotonic() >= self._next_scan_at:
             self._scan_blobs()
         with self._lock:

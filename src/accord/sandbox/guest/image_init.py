@@ -204,7 +204,8 @@ def _look_up(name: bytes, directories: Sequence[bytes]) -> list[bytes]:
         except FileNotFoundError:
             continue
         if not stat.S_ISDIR(mode):
-            return found if found or stat.S_ISCHR(mode) else [path]  # a device is a whiteout
+            # In overlayfs, a character device marks a deleted file.
+            return found if found or stat.S_ISCHR(mode) else [path]
         found.append(path)
     return found
 

@@ -116,7 +116,8 @@ def serve(
             continue
         frame = connection.recv()
         handler = handlers.get(frame.verb)
-        if frame.verb in (b"run", b"fork"):  # a "fork" too long for the library
+        # A "fork" request arrives here only if it was too long for the native init library.
+        if frame.verb in (b"run", b"fork"):
             runner.run(frame)
         elif frame.verb == b"wipe":
             _handle_wipe(connection, wiper, confinement, frame)

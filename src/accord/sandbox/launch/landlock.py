@@ -224,8 +224,8 @@ def _is_tmpfs(path: str, mountinfo: str) -> bool:
 def _access_rules(
     readable_paths: Sequence[str], mounts: Sequence[Mount], *, network: bool
 ) -> Iterator[str]:
-    """Yield the rules for guest/landlock_init.py, mostly ``access:path``. Raises SandboxError for an
-    unusable mount.
+    """Yield what the sandbox may access, as arguments for its first process, such as ``read:/usr``
+    or ``network``. Raises SandboxError for an unusable mount.
     """
     for name in ("usr", *SYSTEM_DIRS):
         if Path("/", name).is_dir():

@@ -189,7 +189,7 @@ def resolver_files() -> dict[str, str]:
     """Return the host's current resolv.conf, by path, for sandboxes with network access."""
     try:
         return {"/etc/resolv.conf": Path("/etc/resolv.conf").read_text()}
-    except OSError:  # the host has none either
+    except OSError:  # The host has no readable resolv.conf.
         return {}
 
 

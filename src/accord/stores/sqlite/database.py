@@ -126,7 +126,8 @@ def _pragmas(path: Path, *, writable: bool) -> tuple[str, ...]:
         "journal_mode=WAL",
         "synchronous=FULL",
         "cache_size=-65536",
-        f"wal_autocheckpoint={wal_bytes // 4096}",  # pages; large, so hot ones are copied once
+        # The unit is pages. With rare checkpoints, a page that changes often is copied only once.
+        f"wal_autocheckpoint={wal_bytes // 4096}",
         f"journal_size_limit={2 * wal_bytes}",
     )
 

@@ -214,7 +214,8 @@ class SlurmScaler:
     def close(self) -> None:
         """Cancel the jobs of a single-machine server, which would idle until their time limit."""
         was_closed, self._closed = self._closed, True
-        if was_closed or self._settings.node.role:  # a cluster's other judicators take them over
+        # In a cluster, the jobs keep running, and another judicator takes them over.
+        if was_closed or self._settings.node.role:
             return
         self._listed_at = -math.inf
         try:

@@ -64,13 +64,15 @@ class SwarmScaler:
             for _ in range(missing):
                 name = f"{self._pool.name}-{self._ids.random_string()[-8:]}"
                 labels = {**(template.get("Labels") or {}), POOL_LABEL: self._pool.name}
-                labels.pop("com.docker.stack.namespace", None)  # the stack would remove it
+                # With this label, Docker would treat the clone as part of the stack, and could
+                # remove it.
+                labels.pop("com.docker.stack.namespace", None)
                 api.create_service(
                     _with_executor_name(template["TaskTemplate"], name),
                     name=name,
                     labels=labels,
                     mode={"Replicated": {"Replicas": 1}},
-                    networks=[],  # the template has them
+                    networks=[],  # The task template already lists the networks.
                     endpoint_spec={},
                 )
 

@@ -115,7 +115,8 @@ def evaluate() -> Response:
     except Unschedulable as error:  # any response with "accepted" would become a reward
         raise Invalid(error.message, field="config") from error
     except Invalid as error:
-        if error.fields.get("field") != "language":  # a task's field, which is nested here
+        # The task's field "language" is called "config.language" in this API.
+        if error.fields.get("field") != "language":
             raise
         raise Invalid(error.message, field="config.language") from error
 

@@ -91,5 +91,6 @@ def _call_solution() -> None:
 
 
 if __name__ == "__main__":
-    _driver = sys.modules["__main__"]  # keeps this module alive once the solution has its name
+    # Keep this module alive after the solution replaces it as __main__.
+    _driver = sys.modules["__main__"]
     _call_solution()

@@ -56,7 +56,8 @@ def save_assignment(course_name: str, name: str, fields: Mapping[str, Any]) -> T
     else:
         problem = get_assignable_problem(course, given or name, "problem").name
     assignment = Assignment(name=name, problem=problem, **values)
-    check_constraints(assignment)  # the RPC cannot carry every number
+    # Check the ranges first, because a huge number could not be sent to the judicator.
+    check_constraints(assignment)
     change = AssignmentChange(fields=tuple(values), values=assignment)
     return problem_client().put_assignment(course.name, change)
 

@@ -95,7 +95,8 @@ def _bundle_reader() -> bytes:
     with zipfile.ZipFile(buffer, "w") as archive:
 
         def add(name: str, content: bytes) -> None:
-            archive.writestr(zipfile.ZipInfo(name), content)  # without a time, so it is stored once
+            # The entry has a fixed timestamp, so that equal archives share one stored blob.
+            archive.writestr(zipfile.ZipInfo(name), content)
 
         add("main.py", Path(guest.__file__).read_bytes())
         add("accord/__init__.py", b"")

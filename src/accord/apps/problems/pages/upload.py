@@ -95,7 +95,8 @@ def upload() -> Response | tuple[str, int]:
         stack.callback(events.put, None)
         stack.enter_context(services.acquire_request_slot(who.user))
         directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="accord-upload-")))
-        for name, file in files.items():  # the request's own copies end with it
+        # Copy the uploaded files, because they are closed when the request ends.
+        for name, file in files.items():
             run_in_thread(partial(file.save, directory / name))
         arguments = (push, [directory / name for name in files], events.put, stack.pop_all())
         threading.Thread(target=_push_all, args=arguments, name="upload", daemon=True).start()

@@ -86,7 +86,8 @@ def save_adjustment(reference: str, user: str, fields: Mapping[str, Any]) -> Adj
     """Change fields of a student's adjustment as the caller. Raises NotFound, Forbidden or Invalid."""
     target = get_graded_assignment(reference)
     values = Adjustment(**parse_times(fields, target.timezone))
-    check_constraints(values)  # the RPC cannot carry every number
+    # Check the ranges first, because a huge number could not be sent to the judicator.
+    check_constraints(values)
     change = AdjustmentChange(fields=tuple(fields), values=values)
     return problem_client().adjust(target.key, user, change)
 

@@ -1,4 +1,4 @@
-"""Converts the values of a submission to contents. Large ones become blobs.
+"""Stores a submission's sources and inputs: small ones in the task, large ones as separate blobs.
 
 ``accord run`` parses tasks without a gateway, so this module and ``task`` must not import Flask or gevent.
 """
@@ -185,7 +185,8 @@ class PendingBlobs:
         for _ in range(_MAX_UPLOAD_ATTEMPTS - 1):
             try:
                 return self._upload(stream, start)
-            except (Unavailable, NotFound, Invalid):  # the last two: the judicator restarted
+            except (Unavailable, NotFound, Invalid):
+                # NotFound and Invalid mean that the judicator restarted during the upload.
                 continue
         return self._upload(stream, start)
 

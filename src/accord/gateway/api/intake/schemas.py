@@ -79,7 +79,8 @@ def request_schemas(extensions: Iterable[GatewayExtension]) -> dict[str, _Schema
             schema["properties"] |= {field: step[field] for field in SHORT_FORM_FIELDS}
     task = by_name[Submission.__name__]["properties"]
     del task["case_pack"], by_name[CasePackRef.__name__]  # Accord sets them itself
-    del by_name[Environment.__name__], by_name[Image.__name__]  # users give its name
+    # Users refer to an environment or an image only by its name.
+    del by_name[Environment.__name__], by_name[Image.__name__]
     task["environment"] = {**_STRING_SCHEMA, "description": task["environment"]["description"]}
     task["check"] = {**task["check"], "anyOf": [task["check"]["items"], {"type": "array"}]}
     del task["check"]["type"]

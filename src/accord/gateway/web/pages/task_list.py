@@ -39,7 +39,8 @@ def index() -> tuple[str, int]:
         search = replace(to_task_query(query, principal), limit=max(query.limit, PAGE_SIZE))
         page = current_services().judicator.search(search)
         scatter = build_scatter_plot(page.items)
-        if not scatter and page.next and not search.status:  # a long queue hides those that ran
+        # If the page has only tasks that have not run yet, plot the finished tasks instead.
+        if not scatter and page.next and not search.status:
             scatter = build_scatter_plot(
                 current_services().judicator.search(replace(search, status=DONE_STATUSES)).items
             )

@@ -200,7 +200,8 @@ class LatexConverter:
                 return {"t": "Str", "c": re.sub("[\ue000\ue001]", "", text).replace("$", _DOLLAR)}
             case "Code", [_, text]:
                 return {"t": "Code", "c": [["", [], []], text.translate(_PLAIN_PUNCTUATION)]}
-            case "CodeBlock", [_, text]:  # with a class it is fenced rather than indented
+            case "CodeBlock", [_, text]:
+                # Pandoc writes a fenced code block only if the block has a class.
                 return {"t": "CodeBlock", "c": [["", ["text"], []], text]}
             case "Image", [[_, _, attributes], _, [name, _]]:
                 return self._picture(name, dict(attributes).get("width", ""))

@@ -94,7 +94,7 @@ def _with_overrides(package: ProblemPackage, root: Path) -> ProblemPackage:
 
     overrides = Settings.load(root / "accord.yaml")
     limits = overrides.section("limits")
-    limits.number("cpu")  # the verification computes with it
+    limits.number("cpu")  # Reject a CPU limit that is not a number.
     problem = {
         **package.problem,
         **overrides.values,
