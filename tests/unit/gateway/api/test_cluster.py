@@ -21,6 +21,7 @@ from accord.core.model.result import ErrorClass, Failure, Result, StepResult, Ve
 from accord.core.model.user import LOCAL_USER, User
 from accord.core.scheduling.activity import Activity
 from accord.core.scheduling.executor import Credit, Executor, ExecutorInfo, Isolation
+from accord.gateway.api.intake.schemas import request_schemas
 from accord.gateway.app import make_app
 from accord.judicator.state.storage_quota import StorageQuota
 from accord.ports.calls import Channel, RemoteCall, remote_call_of
@@ -351,6 +352,13 @@ def test_openapi_document_describes_every_route(shared_site: Site) -> None:
         if rule.rule.startswith("/api/v1") or rule.rule == "/execute"
     }
     assert {(path, method) for path in paths for method in paths[path]} == rules
+
+
+def test_openapi_schema_ignores_an_unrelated_struct_of_the_same_name() -> None:
+    unrelated = msgspec.defstruct("Step", [])
+    step = request_schemas([])[unrelated.__name__]
+    assert step["properties"]["stdin"]["description"] == "Standard input."
+    assert step["required"] == []
 
 
 def test_operation_ids_are_unique_and_short(shared_site: Site) -> None:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
-from typing import Any
+from typing import Any, get_args
 
 import msgspec
 
@@ -68,10 +68,9 @@ def request_schemas(extensions: Iterable[GatewayExtension]) -> dict[str, _Schema
     """Return, by name, the schemas of the request bodies that the kernel and these apps parse themselves."""
     app_examples = {type_: example for app in extensions for type_, example in app.schemas.items()}
     examples = {**_EXAMPLES, **{type_.__name__: example for type_, example in app_examples.items()}}
-    _, generated = msgspec.json.schema_components(
-        [Submission, BatchIn, TasksIn, *app_examples], ref_template=_REF_PREFIX + "{name}"
-    )
-    types = {type_.__name__: type_ for type_ in _all_subclasses(msgspec.Struct)}
+    roots = [Submission, BatchIn, TasksIn, *app_examples]
+    _, generated = msgspec.json.schema_components(roots, ref_template=_REF_PREFIX + "{name}")
+    types = _find_structs(roots)
     by_name = {name: _document_schema(schema, types[name]) for name, schema in generated.items()}
     step = by_name[Step.__name__]["properties"]
     for name, schema in by_name.items():
@@ -106,10 +105,18 @@ def request_schemas(extensions: Iterable[GatewayExtension]) -> dict[str, _Schema
     }
 
 
-def _all_subclasses(type_: type[msgspec.Struct]) -> Iterable[type[msgspec.Struct]]:
-    for subclass in type_.__subclasses__():
-        yield subclass
-        yield from _all_subclasses(subclass)
+def _find_structs(roots: Iterable[Any]) -> dict[str, type[msgspec.Struct]]:
+    """Return, by name, these structs and all structs that their fields can contain."""
+    found: dict[str, type[msgspec.Struct]] = {}
+    pending = list(roots)
+    while pending:
+        type_ = pending.pop()
+        if not (isinstance(type_, type) and issubclass(type_, msgspec.Struct)):
+            pending.extend(get_args(type_))
+        elif type_.__name__ not in found:
+            found[type_.__name__] = type_
+            pending.extend(field.type for field in msgspec.structs.fields(type_))
+    return found
 
 
 def _document_schema(schema: _Schema, type_: type[msgspec.Struct]) -> _Schema:
