@@ -1,4 +1,4 @@
-"""What the tasks of an executor have in common: limits, project, environment and initializer."""
+"""What all tasks of one ``accord.futures.Executor`` share: limits, files, packages and initializer."""
 
 from __future__ import annotations
 

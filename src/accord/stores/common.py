@@ -40,7 +40,7 @@ def next_version(record: Versioned) -> Versioned:
 
 
 def idle_since(batch: Batch) -> float | None:
-    """Return the timestamp that ``stale_batches`` compares, or None if the batch cannot go stale."""
+    """Return the time from which an open batch counts as idle, or None if it cannot time out."""
     if batch.closed is None and batch.idle_timeout is not None:
         # The time is shifted, so that one index and one cutoff serve every timeout.
         return batch.last_added_at + batch.idle_timeout - SUBMISSION_IDLE_TIMEOUT_SECONDS
@@ -48,9 +48,9 @@ def idle_since(batch: Batch) -> float | None:
 
 
 def select_unmarked(candidates: Iterable[str], marked: Iterable[Digest]) -> set[str]:
-    """Return the digests that are not marked. Stops reading ``marked`` once none is left.
+    """Return the candidates for garbage collection that are not in ``marked``, the blobs in use.
 
-    The marks come from a scan of all tasks, oldest first, and recent tasks rarely decide anything.
+    ``marked`` comes from a slow scan of all tasks, so it is read only while candidates remain.
     """
     unmarked = set(candidates)
     marks = iter(marked)

@@ -203,7 +203,9 @@ def wait_for_input(fd: int, timeout: float) -> bool:
 
 def _has_local_server(token: str | None) -> bool:
     address = urlsplit(DEFAULT_URL)
-    with socket.socket() as probe:  # the usual answer is no, and the HTTP library is slow to import
+    # Probe with a plain socket, because usually no server runs, and the HTTP library is slow to
+    # import.
+    with socket.socket() as probe:
         probe.settimeout(_CONNECT_TIMEOUT_SECONDS)
         if probe.connect_ex((address.hostname, address.port)) == errno.ECONNREFUSED:
             return False

@@ -22,7 +22,10 @@ class HistoryEvent(msgspec.Struct, frozen=True, kw_only=True):
     replica: int
     executor: ExecutorName | None
     event: str
-    """The kind of event: ``ready``, ``held``, ``sent``, ``killed``, ``late``, or the replica's outcome."""
+    """The kind of event: ``ready`` to be sent, ``held`` back until a later time, ``sent``,
+    ``killed``, ``late`` for a result that came after the replica had ended, or the replica's
+    outcome.
+    """
     description: str
 
 

@@ -251,7 +251,10 @@ def fail_if_hopeless(task: Task, now: float, _policy: Policy) -> Task:
 
 
 def error_mask_for(task: Task, counts: ReplicaCounts) -> int:
-    """Return the ErrorMask bits that the counts imply (rules T6, T7, T9)."""
+    """Return the reasons for which the task must fail, as ErrorMask bits (rules T6, T7, T9).
+
+    They are an unsendable replica, bad input, and too many errors, lost executors or replicas.
+    """
     redundancy = task.spec.redundancy
     mask = 0
     if counts.couldnt_send:
@@ -340,8 +343,8 @@ def mark_done(task: Task, now: float, _policy: Policy) -> Task:
 
 
 def resume_assimilation(task: Task, _now: float, _policy: Policy) -> Task:
-    """Make an assimilation that its handler deferred due again once all replicas are finished (rule
-    T13).
+    """If the handler of the task's result asked to be called later, make that call due once all
+    replicas are finished (rule T13).
     """
     deferred = task.canonical is not None and task.assimilate_state is Stage.INIT
     if not deferred or not all_replicas_checked(task):

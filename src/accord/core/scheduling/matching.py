@@ -55,8 +55,8 @@ class RequirementClass(msgspec.Struct, frozen=True, kw_only=True):
     then empty.
     """
     platform: str = ""
-    """The platform that the task is committed to; ``os`` or ``os+cpu`` before the first replica
-    (rule S1).
+    """The platform on which all of the task's replicas must run (rule S1). Until the first replica
+    determines it, this only says what must match: ``os`` or ``os+cpu``.
     """
     executors: tuple[ExecutorName, ...] = ()
     """Executors that are excluded because they have already run a replica (rule S2)."""

@@ -132,7 +132,8 @@ def _icpc_cell(
 def _is_solution(submission: TaskScore, entry: ProblemEntry) -> bool:
     """Return whether the submission was accepted with all points.
 
-    Only the active version's maximum is known.
+    The maximum is known only for the problem's active version. For others, being accepted is
+    enough.
     """
     is_partial = round((submission.points or 0) - entry.points, _POINTS_DIGITS) < 0
     is_current = submission.version == entry.version
