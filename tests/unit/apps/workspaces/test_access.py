@@ -2,16 +2,18 @@
 
 import base64
 import hashlib
+import tracemalloc
 from contextlib import ExitStack, closing
+from itertools import islice
 
 import pytest
 from msgspec.structs import replace
 
 from accord import config
-from accord.apps.workspaces import access
+from accord.apps.workspaces import access, protocol
 from accord.apps.workspaces.interface import WorkspaceCalls
 from accord.apps.workspaces.model import Setup, Snapshot, Workspace, owner_key
-from accord.apps.workspaces.session import split_lines
+from accord.apps.workspaces.session import Session, split_lines
 from accord.core.model.errors import Invalid
 from accord.core.model.ids import UserName
 from accord.core.model.user import Role, hash_token
@@ -165,3 +167,41 @@ def test_the_buffers_of_one_user_share_a_budget():
             start_endless_line("ann")
         streams.close()
         start_endless_line("ann")
+
+
+class EndlessOutput(Session):
+    """A session whose process writes to its standard error forever."""
+
+    CHUNK = bytes(protocol.MAX_CHUNK_BYTES)
+    PROCESS = protocol.ProcessInfo(id="p", pid=2, offset=0, start=protocol.Start(argv=(), cwd="/"))
+
+    def __init__(self, site):
+        workspace = site.judicator.channel.call(WorkspaceCalls.get_workspace, BOX)
+        super().__init__(site.app.extensions["accord"], workspace)
+
+    def read(self, process, offset):
+        return protocol.Output(
+            chunks=(("stderr", self.CHUNK),), next_offset=offset + len(self.CHUNK)
+        )
+
+    def abandon(self, process):
+        """There is no executor to tell."""
+
+
+def test_the_error_output_of_a_helper_is_not_collected(site):
+    with closing(EndlessOutput(site).stream_helper(EndlessOutput.PROCESS)) as stream:
+        tracemalloc.start()
+        list(islice(stream, 40))
+        held_bytes = tracemalloc.get_traced_memory()[0]
+        tracemalloc.stop()
+    assert held_bytes < 5 * MIB
+
+
+def test_output_waits_on_the_executor_while_a_users_other_streams_are_unread(site, monkeypatch):
+    monkeypatch.setattr(protocol, "READ_WAIT_SECONDS", 0.0)
+    session = EndlessOutput(site)
+    with ExitStack() as stack:
+        streams = [stack.enter_context(closing(session.follow(session.PROCESS))) for _ in range(65)]
+        assert [bool(next(stream).chunks) for stream in streams] == [True] * 64 + [False]
+        streams[0].close()
+        assert next(streams[-1]).next_offset == len(session.CHUNK)
