@@ -82,7 +82,7 @@ class Workspace(msgspec.Struct, frozen=True, kw_only=True):
     id: str
     user: UserName
     secret: str
-    """Grants access to its files and processes, for clients that send no other credentials."""
+    """Unused. Judicators of version 0.2 cannot read a document without it during an upgrade."""
     template: str
     setup: Setup
     metadata: Mapping[str, str] = {}

@@ -147,7 +147,7 @@ def create_workspace(
     workspace = Workspace(
         id=owner_key(user) + services.ids.random_string()[:24],
         user=user,
-        secret=services.ids.random_string(),
+        secret="",
         template=template,
         setup=setup,
         **fields,
