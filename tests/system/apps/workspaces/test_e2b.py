@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import gzip
+import io
 import json
 import os
 import select
@@ -11,6 +12,7 @@ import socketserver
 import subprocess
 import sys
 import threading
+import zipfile
 from collections.abc import Iterator
 from contextlib import ExitStack, suppress
 
@@ -260,6 +262,23 @@ def test_visitors_cannot_lock_the_owner_out(server):
             visitor.sendall("\r\n".join([*lines, "", ""]).encode())
         assert b" 429 " in select.select(visitors, [], [], 60)[0][0].recv(100)
         assert box.commands.run("echo mine").stdout == "mine\n"
+
+
+def test_pip_installs_on_the_default_template():
+    wheel = io.BytesIO()
+    with zipfile.ZipFile(wheel, "w") as archive:
+        archive.writestr("answer.py", "def main(): print(42)")
+        for name, text in {
+            "METADATA": "Metadata-Version: 2.1\nName: answer\nVersion: 1\n",
+            "WHEEL": "Wheel-Version: 1.0\nRoot-Is-Purelib: true\n",
+            "entry_points.txt": "[console_scripts]\nanswer = answer:main\n",
+            "RECORD": "",
+        }.items():
+            archive.writestr(f"answer-1.dist-info/{name}", text)
+    with Sandbox.create() as box:
+        box.files.write("answer-1-py3-none-any.whl", wheel.getvalue())
+        assert box.run_code("!pip install --no-index *.whl\nimport answer").error is None
+        assert box.commands.run("answer").stdout == "42\n"
 
 
 def test_a_file_named_like_a_standard_module_does_not_break_code():

@@ -20,6 +20,7 @@ from accord.apps.workspaces.executor.instance import Instance, NotStarted
 from accord.apps.workspaces.executor.judicators import Judicators
 from accord.apps.workspaces.executor.runtime import Runtime
 from accord.apps.workspaces.executor.shares import CorePool, SharedPool
+from accord.apps.workspaces.guest.accounts import DEFAULT_USER
 from accord.apps.workspaces.guest.root import HOST_BIN_DIR
 from accord.apps.workspaces.model import Expiry, Workspace
 from accord.apps.workspaces.protocol import Lease, Update
@@ -374,6 +375,10 @@ def _list_variables(workspace: Workspace, unpacked: ImageRoot | Mount | None) ->
     }
     if environment is not None and environment.image is not None:
         variables |= environment.image.env
+    else:
+        # The host's Python is read-only here, so pip cannot break it, and installs into the user's home.
+        variables["PIP_BREAK_SYSTEM_PACKAGES"] = "1"
+        variables["PATH"] += f":/home/{DEFAULT_USER}/.local/bin"
     if isinstance(unpacked, Mount):
         variables |= package_variables(unpacked, variables["PATH"])
     own = {

@@ -97,6 +97,16 @@ group=$(id -g "$user") || exit 1
 exec {HOST_BIN_DIR}/.setpriv --reuid "$user" --regid "$group" --init-groups \\
     env HOME="$(getent passwd "$user" | cut -d: -f6)" USER="$user" LOGNAME="$user" "$@"
 """
+_PIP_SCRIPT = """#!/usr/bin/env python3
+# A host without pip still has the copy that it puts into virtual environments.
+import glob, importlib.util, os, runpy, sys
+if importlib.util.find_spec("pip") is None:
+    for directory in ("/usr/share/python-wheels", os.path.dirname(os.__file__) + "/ensurepip/_bundled"):
+        sys.path += glob.glob(directory + "/pip-*.whl")
+if importlib.util.find_spec("pip") is None:
+    sys.exit("The executor's Python has no pip. Install it there, or use an image.")
+runpy.run_module("pip", run_name="__main__")
+"""
 
 
 def unshare(*namespaces: str) -> None:
@@ -206,6 +216,9 @@ def _create_defaults(*, has_image: bool, is_single_user: bool) -> None:
     os.makedirs(bin_dir)
     if not shutil.which("python", path="/usr/local/bin:/usr/bin"):
         os.symlink("/usr/bin/python3", f"{bin_dir}/python")
+    for name in ("pip", "pip3"):
+        write_file(f"{bin_dir}/{name}", _PIP_SCRIPT)
+        os.chmod(f"{bin_dir}/{name}", 0o755)  # noqa: S103 - a command
     if setpriv := shutil.which("setpriv"):
         write_file(f"{bin_dir}/sudo", _SUDO_SCRIPT)
         os.chmod(f"{bin_dir}/sudo", 0o755)  # noqa: S103 - a command
