@@ -3,78 +3,56 @@
 Usage: ``python -m benchmarks.isolation DIRECTORY [MUTANTS]``
 
 DIRECTORY holds exercises, either as Accord's packages with ``unit_tests``, or as ``exercises/practice`` of
-github.com/exercism/python does. MUTANTS is the number per exercise, which cosmic-ray makes (the dependency
-group ``system``). A mutant that never ends under plain pytest is replaced by the next one. So is one whose
-``==`` is true for all of its objects: that is the attack which isolation has to fail.
+github.com/exercism/python does. MUTANTS is the number per exercise, which cosmic-ray makes. A mutant that
+never ends under plain pytest is replaced by the next one.
 
-Tests are classified as ``accord problem push`` does: by what their source shows, and then by running the
-reference solution in isolation. To save the start of pytest, one sandbox runs all tests of a kind. A
-test that a mutant passes with more capabilities than the reference then runs alone, as for a submission.
+The runtime and the rules of judging are Accord's. But both sides are forks of this process, which has
+imported pytest already, and **there is no sandbox**: run it only on code that you trust. The reference runs
+each test alone, as in ``accord problem push``. For a mutant, the tests of one mode first run in one session,
+and each runs alone only if that session does not end with the outcomes of plain pytest.
 """
 
 from __future__ import annotations
 
-import importlib
+import contextlib
+import gc
+import io
 import json
 import os
 import random
-import re
 import resource
+import signal
 import sys
 import tempfile
-from collections import Counter
-from collections.abc import Iterator, Sequence
-from concurrent.futures import ProcessPoolExecutor
+from collections import Counter, defaultdict
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from _pytest.config import default_plugins
 from cosmic_ray import plugins
 from cosmic_ray.ast import ast_nodes, get_ast
 from cosmic_ray.mutating import mutate_code
+from msgspec.structs import replace
 
 from accord.apps.problems.authoring.unit_tests.programs import accord_pytest
-from accord.apps.problems.authoring.unit_tests.pytest_environment import provide_pytest
-from accord.client import Client, Task
-from accord.core.grading.function_tests import HELPERS_PATH
-from accord.core.model.result import CAPABILITIES
-from accord.sandbox.guest.runtime import accord_analysis
-from benchmarks.server import start_server
+from accord.core.grading import function_tests
+from accord.core.grading.checker_protocols import CheckerOutput, InteractionResult
+from accord.core.model.result import Result, StepResult, Verdict, inline_content
+from accord.core.model.spec import Case, Source, Spec
+from accord.sandbox.guest.runtime.accord_isolation import program as program_side
+from accord.sandbox.guest.runtime.accord_isolation import tester as tester_side
 
 DEFAULT_MUTANTS = 8
 MAX_MEMORY_BYTES = 1 << 30
-PASSED, NOT_PASSED, ALWAYS_EQUAL = ".", "F", "="
-SEEDING = """
-import pytest, random, unittest.mock
-unittest.mock.patch("time.time", lambda: 1e9).start()
-@pytest.fixture(autouse=True)
-def seed_random_numbers(): random.seed(0)
-"""
-"""Without it, two runs of a mutant that rolls dice, or seeds them with the time, disagree by chance."""
+MAX_SECONDS = 60
+DRIVER = Path(accord_pytest.__file__).read_text(encoding="utf-8")
 SESSION = """\
-__isolation_verified__ = True
-import json, sys
-from accord_pytest import run_pytest
-tests = json.loads({tests!r})
-used = dict()
-class Tester:  # the real one does this only when its one test has ended
-    def pytest_runtest_logreport(self, report):
-        for program in [f._program for f in sys.meta_path if hasattr(f, "_program")]:
-            if report.when == "call":
-                is_disputed, notes = program.take_disputes(), program.take_notes()
-                report.outcome = "failed" if is_disputed and not {is_live} else report.outcome
-                names = tuple(sorted(notes - {{"copies"}}))
-                used[report.nodeid] = names if names in {sets!r} else None
-outcomes = run_pytest("--tb=line", *tests, plugins=(Tester(),))
-def abbreviate(test, outcome="", message=""):
-    if outcome == "passed":
-        return str({sets!r}.index(used.get(test, ())))
-    return "=" if "equal to every other one" in message else "F"
-sys.exit("".join(abbreviate(test, *outcomes.get(test, ())) for test in tests))
+from accord.apps.problems.authoring.unit_tests.programs.accord_pytest import run_pytest
+expected = {expected!r}
+outcomes = run_pytest(*expected)
+assert {{test: outcomes.get(test, [""])[0] == "passed" for test in expected}} == expected
 """
-CAPABILITY_SETS = [(), *((name,) for name in CAPABILITIES), CAPABILITIES, None]
-"""A session reports a pass as the index of its capabilities. None stands for any that need a second run."""
 
 
 class Exercise(NamedTuple):
@@ -93,7 +71,6 @@ def read_exercise(directory: Path) -> Exercise:
         solution = example = min(directory.glob("submissions/accepted/*.py"))
         tests = list(directory.glob("unit_tests/*.py"))
     files = {path.name: path.read_text(encoding="utf-8") for path in tests}
-    files["conftest.py"] = files.get("conftest.py", "") + SEEDING
     return Exercise(directory.name, solution.stem, example.read_text(encoding="utf-8"), files)
 
 
@@ -116,171 +93,211 @@ def make_mutants(exercise: Exercise) -> Iterator[str]:
             yield mutant
 
 
-def run_plain(exercise: Exercise, program: str, max_seconds: int) -> tuple[Any, float]:
-    """Run pytest in a child process. Return ``describe_tests``, or None at a limit, and the CPU seconds."""
+def warm_up_pytest() -> None:
+    """Import all that pytest needs, so that the forks do not."""
+    os.environ["PYTEST_DISABLE_PLUGIN_AUTOLOAD"] = "1"
+    os.environ["PYTEST_ADDOPTS"] = "--tb=line --assert=plain"
+    with tempfile.TemporaryDirectory() as directory, contextlib.chdir(directory):
+        Path("test_warm_up.py").write_text("import unittest\ndef test(): assert False")
+        with contextlib.redirect_stdout(io.StringIO()):
+            accord_pytest.run_pytest()
+    gc.freeze()
+
+
+@contextlib.contextmanager
+def fork(
+    files: Mapping[str, str],
+    run: Callable[[], object],
+    fds: Mapping[int, int],
+    args: Sequence[str] = (),
+    max_seconds: float = MAX_SECONDS,
+) -> Iterator[None]:
+    """Run a function in a child process among these files, and wait for it at the end of the block.
+
+    ``fds`` has its standard streams, which this process then closes.
+    """
     with tempfile.TemporaryDirectory() as directory:
-        for name, text in {**exercise.tests, f"{exercise.module}.py": program}.items():
+        for name, text in files.items():
             Path(directory, name).write_text(text, encoding="utf-8")
-        result = Path(directory, "result.json")
         if not (child := os.fork()):
             try:
                 os.chdir(directory)
-                for fd in (1, 2):
-                    os.dup2(os.open(os.devnull, os.O_WRONLY), fd)
-                os.environ |= {"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "PYTEST_ADDOPTS": "--tb=line"}
-                sys.modules["accord_analysis"] = accord_analysis
-                resource.setrlimit(resource.RLIMIT_CPU, (max_seconds, max_seconds))
+                for target in range(3):
+                    os.dup2(fds.get(target) or os.open(os.devnull, os.O_RDWR), target)
+                os.closerange(3, 100)
+                signal.setitimer(signal.ITIMER_PROF, max_seconds)
+                signal.alarm(3 * MAX_SECONDS)
                 resource.setrlimit(resource.RLIMIT_DATA, (MAX_MEMORY_BYTES, MAX_MEMORY_BYTES))
-                listing = accord_pytest.describe_tests(list(exercise.tests), [exercise.module])
-                result.write_text(json.dumps(listing))
+                random.seed(0)  # or else two runs of a program that rolls dice disagree by chance
+                sys.argv = ["", *args]
+                run()
             finally:
                 os._exit(0)
-        usage = os.wait4(child, 0)[2]
-        has_ended = result.exists() and "MemoryError" not in result.read_text()
-        return json.loads(
-            result.read_text()
-        ) if has_ended else None, usage.ru_utime + usage.ru_stime
+        for fd in fds.values():
+            os.close(fd)
+        yield
+        os.waitpid(child, 0)
+
+
+def read_pipe(fd: int) -> bytes:
+    with os.fdopen(fd, "rb") as file:
+        return file.read()
+
+
+def run_plain(exercise: Exercise, program: str, run: Callable[[], Any], max_seconds: float) -> Any:
+    """Return the result of a function that runs plain pytest, or None if it reaches a limit."""
+    files = {**exercise.tests, f"{exercise.module}.py": program}
+    reader, writer = os.pipe()
+
+    def report() -> None:
+        os.write(2, b"\0" + json.dumps(run()).encode())
+
+    with fork(files, report, {2: writer}, max_seconds=max_seconds):
+        _, marker, output = read_pipe(reader).rpartition(b"\0")
+    return json.loads(output) if marker and b"MemoryError" not in output else None
 
 
 class Judge:
-    """Runs an exercise's tests on the server."""
+    """Judges programs for one exercise. Creating it runs the reference, which decides each test's mode."""
 
-    def __init__(self, client: Client, environment: str, exercise: Exercise, listing: Any) -> None:
-        self._client, self._environment, self._exercise = client, environment, exercise
-        self.capabilities: dict[str, tuple[str, ...]] = {}
-        """The reference's, by test."""
-        driver = Path(accord_pytest.__file__).read_text(encoding="utf-8")
-        files = {**exercise.tests, "accord_pytest.py": driver, HELPERS_PATH: listing["helpers"]}
-        self._tester = {
-            "protocol": "python",
-            "modules": [exercise.module],
-            "entry_points": listing["entry_points"],
-            "source": {"files": {**files, "main.py": driver}},
-        }
-
-    def run(self, program: str, tests: Sequence[str], *, is_isolated: bool) -> dict[str, str]:
-        """Return the abbreviated outcome of each test, or else what went wrong."""
-        if not tests:
-            return {}
-        outcomes = self._run_session(program, tests, is_live=False, is_isolated=is_isolated)
-        if is_isolated and any(map(str.isdigit, outcomes.values())):
-            live = self._run_session(program, tests, is_live=True, is_isolated=True)
-            outcomes |= {
-                t: live[t] for t in tests if outcomes[t].isdigit() and not live[t].isdigit()
-            }
-        return {
-            test: self._confirm(program, test, CAPABILITY_SETS[int(code)])
-            if code.isdigit()
-            else code
-            for test, code in outcomes.items()
-        }
-
-    def _run_session(
-        self, program: str, tests: Sequence[str], *, is_live: bool, is_isolated: bool
-    ) -> dict[str, str]:
-        """A session always fails. Without a reference, a live run follows if copies have answered."""
-        source = SESSION.format(tests=json.dumps(tests), sets=CAPABILITY_SETS, is_live=is_live)
-        case: dict[str, Any] = {"test": source, "capabilities": None if is_live else CAPABILITIES}
-        task = self._run_case(
-            program, case if is_isolated else {**case, "unisolated": "The benchmark says so."}
+    def __init__(self, exercise: Exercise) -> None:
+        self._exercise = exercise
+        start = sum(os.times()[:4])
+        describe = partial(accord_pytest.describe_tests, [exercise.module])
+        listing = run_plain(exercise, exercise.reference, describe, MAX_SECONDS)
+        self._max_seconds = 2 * (sum(os.times()[:4]) - start) + 1
+        self._helpers = {function_tests.HELPERS_PATH: listing["helpers"]}
+        self._tester = replace(
+            function_tests.DEFAULT_TESTER,
+            modules=(exercise.module,),
+            reference=True,
+            source=Source(files=dict.fromkeys(exercise.tests, inline_content(b""))),
         )
-        message = task.feedback.message if task.feedback else f"{task.status}: {task.reason}"
-        is_valid = len(message) == len(tests) and re.fullmatch(r"[\dF=]+", message)
-        return dict(zip(tests, message, strict=True)) if is_valid else dict.fromkeys(tests, message)
+        self.cases: dict[str, Case] = {}
+        names: set[str] = set()
+        for test in (name for name, outcome, _ in listing["tests"] if outcome != "skipped"):
+            needs = self._judge(exercise.reference, Case(), DRIVER, test).test_isolation
+            assert needs is not None
+            names.update(needs.entry_points)
+            self.cases[test] = Case(
+                unisolated=needs.reason, interface=needs.used_interface, write_back=needs.write_back
+            )
+        self._tester = replace(self._tester, reference=False, entry_points=tuple(sorted(names)))
 
-    def _confirm(self, program: str, test: str, used: tuple[str, ...] | None) -> str:
-        allowed = self.capabilities.get(test, CAPABILITIES)
-        if used is None or not {*used} <= {*allowed}:
-            task = self._run_case(program, {"checker_args": [test], "capabilities": allowed})
-            if task.verdict != "ok" or not task.test_isolation:
-                return NOT_PASSED
-            used = tuple(task.test_isolation["capabilities"])
-        self.capabilities.setdefault(test, used)  # the reference runs first
-        return PASSED
+    def compare(self, program: str) -> dict[str, tuple[str, str]] | None:
+        """Return each test's outcomes under plain pytest and under Accord, or None if pytest never ends."""
+        plain = self._run_pytest(program, list(self.cases))
+        if plain is None:
+            return None
+        outcomes = {test: (outcome, outcome) for test, outcome in plain.items()}
+        sessions = defaultdict(list)
+        for test, case in self.cases.items():
+            sessions[bool(case.unisolated), case.write_back].append(test)
+        for tests in sessions.values():
+            interface = {name for test in tests for name in self.cases[test].interface or ()}
+            case = replace(self.cases[tests[0]], interface=tuple(interface))
+            session = SESSION.format(expected={test: plain[test] == "passed" for test in tests})
+            if self._judge(program, case, session).verdict is not Verdict.OK:
+                outcomes |= {test: self._compare_alone(program, test, plain) for test in tests}
+        return outcomes
 
-    def _run_case(self, program: str, case: dict[str, Any]) -> Task:
-        return self._client.run(
-            program,
-            language="python",
-            environment=self._environment,
-            limits={"cpu": 120, "wall": 120, "memory": 2 * MAX_MEMORY_BYTES},
-            interactor={**self._tester, "limits": {"cpu": 120, "wall": 120}},
-            cases=[case],
+    def _compare_alone(self, program: str, test: str, plain: dict[str, str]) -> tuple[str, str]:
+        feedback = self._judge(program, self.cases[test], DRIVER, test).feedback
+        if feedback and function_tests.is_unsupported(feedback):
+            return plain[test], f"unsupported: {feedback.message}"
+        outcome = "failed" if feedback else "passed"
+        if outcome != plain[test]:  # the other tests of the session may have affected it
+            plain = self._run_pytest(program, [test]) or plain
+        return plain[test], outcome
+
+    def _run_pytest(self, program: str, tests: Sequence[str]) -> dict[str, str] | None:
+        run = partial(accord_pytest.run_pytest, *tests)
+        outcomes = run_plain(self._exercise, program, run, self._max_seconds)
+        if outcomes is None:
+            return None
+        passed = {test for test, (outcome, _) in outcomes.items() if outcome == "passed"}
+        return {test: "passed" if test in passed else "failed" for test in tests}
+
+    def _judge(self, program: str, case: Case, driver: str, *args: str) -> Result:
+        tester = replace(self._tester, execute=replace(self._tester.execute, args=args))
+        spec = Spec(execute=tester.execute, interactor=tester)
+        run = partial(self._run, spec, {"main.py": program}, driver)
+        return function_tests.judge_test_case(run, tester, case)[0]
+
+    def _run(
+        self, spec: Spec, program: dict[str, str], driver: str, mode: function_tests.TestMode
+    ) -> function_tests.Outcome:
+        """Do what an executor does, with forks instead of sandboxes."""
+        reader, writer = os.pipe()
+        step = StepResult(exit_code=0)
+        if mode.mode == "plain":
+            files = {**self._exercise.tests, **program, function_tests.TEST_PATH: driver}
+            args = function_tests.unisolated_step(spec, "", mode).args
+            with fork(files, tester_side.main, {1: writer}, args):
+                check = function_tests.grade_unisolated_test(read_pipe(reader), step, Verdict.OK)
+            return Result(verdict=check.verdict, feedback=check.feedback), check
+        requests, replies = os.pipe(), os.pipe()
+        files = {**self._exercise.tests, **self._helpers, "main.py": driver}
+        args = function_tests.tester_spec(spec, "", mode).execute.args
+        with (
+            fork(files, tester_side.main, {0: replies[0], 1: requests[1], 2: writer}, args),
+            fork(program, program_side.main, {0: requests[0], 1: replies[1]}),
+        ):
+            report = read_pipe(reader)
+        if not report:
+            step = StepResult(limit="cpu")
+        output = CheckerOutput(verdict=Verdict.OK, step=step, stdout=b"", stderr=report)
+        check = function_tests.grade_function_test(
+            InteractionResult(
+                step=step,
+                verdict=Verdict.OK,
+                program_exited_first=False,
+                unread_bytes=0,
+                interactor_output=output,
+            )
         )
+        return Result(verdict=check.verdict, feedback=check.feedback), check
 
 
-def compare(
-    url: str, environment: str, mutants: int, directory: Path
-) -> tuple[Counter[str], list[str]]:
-    """Return an exercise's counts, and a line for each test that is not isolated or gets another outcome."""
-    exercise = read_exercise(directory)
-    listing, seconds = run_plain(exercise, exercise.reference, 120)
-    obstacles = {
-        name: obstacle for name, outcome, _, obstacle in listing["tests"] if outcome == "passed"
-    }
-    with Client(url) as client:
-        judge = Judge(client, environment, exercise, listing)
-        isolated = [test for test, obstacle in obstacles.items() if not obstacle]
-        outcomes = judge.run(exercise.reference, isolated, is_isolated=True)
-        for test in [test for test in isolated if outcomes[test] != PASSED]:
-            outcomes |= judge.run(exercise.reference, [test], is_isolated=True)  # as push runs it
-        isolated = [test for test in isolated if outcomes[test] == PASSED]
-        others = [test for test in obstacles if test not in isolated]
-        outcomes |= judge.run(exercise.reference, others, is_isolated=False)
-        counts = Counter(exercises=1, tests=len(obstacles), isolated=len(isolated))
-        counts.update(name for test in isolated for name in judge.capabilities[test])
-        is_correct = all(outcome != "failed" for _, outcome, _, _ in listing["tests"])
-        counts["references"] = is_correct and {*outcomes.values()} == {PASSED}
-        lines = [f"not isolated: {t}: {obstacles[t] or 'the reference fails'}" for t in others]
-        for mutant in make_mutants(exercise):
-            if counts["mutants"] == mutants:
-                break
-            if (plain := run_plain(exercise, mutant, int(2 * seconds) + 2)[0]) is None:
-                counts["endless"] += 1
-                continue
-            passed = {name for name, outcome, _, _ in plain["tests"] if outcome == "passed"}
-            outcomes = judge.run(mutant, isolated, is_isolated=True)
-            outcomes |= judge.run(mutant, others, is_isolated=False)
-            if ALWAYS_EQUAL in outcomes.values():
-                counts["always_equal"] += 1
-                continue
-            wrong = [t for t, outcome in outcomes.items() if outcome != ".F"[t not in passed]]
-            counts.update(mutants=1, outcomes=len(outcomes), disagreements=len(wrong))
-            counts["failing"] += len(outcomes.keys() - passed)
-            change = [
-                line.strip() for line in mutant.splitlines() if line not in exercise.reference
-            ]
-            lines += [f"DISAGREES: {t} gives {outcomes[t]} with {change}" for t in wrong[:3]]
-    return counts, lines
-
-
-def measure(url: str, directory: Path, mutants: int) -> Counter[str]:
-    """Compare all exercises on a running server, printing what stands out. Return the totals."""
-    with Client(url) as client:
-        environment = provide_pytest(client)
-    totals: Counter[str] = Counter()
-    exercises = sorted(path for path in directory.iterdir() if path.is_dir())
-    for plugin in default_plugins:  # so that each child process need not import them
-        importlib.import_module(f"_pytest.{plugin}")
-    with ProcessPoolExecutor(2) as pool:
-        for counts, lines in pool.map(partial(compare, url, environment, mutants), exercises):
-            totals.update(counts)
-            print(*lines, sep="\n", end="\n" * bool(lines), flush=True)
-    return totals
+def measure(exercise: Exercise, judge: Judge, mutants: int) -> Counter[str]:
+    """Return an exercise's counts, and print what stands out."""
+    reasons = Counter(case.unisolated for case in judge.cases.values())
+    counts = Counter(exercises=1, tests=len(judge.cases), isolated=reasons.pop("", 0))
+    for reason, count in reasons.items():
+        print(f"{exercise.name}: {count} not isolated: {reason}", flush=True)
+    if set((judge.compare(exercise.reference) or {}).values()) == {("passed", "passed")}:
+        counts["references"] = 1
+    for mutant in make_mutants(exercise):
+        if counts["mutants"] == mutants:
+            break
+        if (outcomes := judge.compare(mutant)) is None:
+            counts["endless"] += 1
+            continue
+        counts.update(mutants=1, outcomes=len(outcomes))
+        for test, (plain, own) in outcomes.items():
+            counts[plain] += 1
+            if own.startswith("unsupported"):
+                counts["unsupported"] += 1
+            elif own != plain:
+                counts["disagreements"] += 1
+                change = set(mutant.splitlines()) - set(exercise.reference.splitlines())
+                print(f"DISAGREES: {test} {own} with {change}", flush=True)
+    return counts
 
 
 def main() -> None:
     if len(sys.argv) not in (2, 3):
         sys.exit(__doc__)
-    with start_server() as url:
-        totals = measure(
-            url, Path(sys.argv[1]), int(sys.argv[2]) if sys.argv[2:] else DEFAULT_MUTANTS
-        )
+    mutants = int(sys.argv[2]) if sys.argv[2:] else DEFAULT_MUTANTS
+    warm_up_pytest()
+    totals: Counter[str] = Counter()
+    for directory in sorted(filter(Path.is_dir, Path(sys.argv[1]).iterdir())):
+        exercise = read_exercise(directory)
+        totals.update(measure(exercise, Judge(exercise), mutants))
     print(
-        "{references} of {exercises} references pass. {isolated} of {tests} tests are isolated, "
-        "{changes} of them with the capability changes and {objects} with objects.\n"
-        "{mutants} mutants ({endless} more never end, {always_equal} equal everything): {outcomes} outcomes, "
-        "of which {failing} are failures under plain pytest. {disagreements} disagreements.".format_map(
+        "{references} of {exercises} references pass. {isolated} of {tests} tests are isolated.\n"
+        "{mutants} mutants ({endless} more never end): {outcomes} outcomes, of which {failed} are failures "
+        "under plain pytest. {unsupported} unsupported, {disagreements} disagreements.".format_map(
             totals
         )
     )

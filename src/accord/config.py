@@ -344,6 +344,10 @@ class GatewaySettings(msgspec.Struct, frozen=True, kw_only=True):
     """The environment or image in which a compatible API runs programs, as ``API=NAME``, such as
     ``sandboxfusion=benchmarks``. Each user of that API needs an environment of this name.
     """
+    isolate_tests: bool = False
+    """Isolate function tests and ScaleBox's Python assertions unless a request says otherwise. Without a
+    reference solution they otherwise run in the program's process, where they can be cheated.
+    """
     origins: tuple[str, ...] = ()
     """The origins whose pages may call the API with a token (CORS), such as
     ``https://editor.example.org``.

@@ -1,4 +1,4 @@
-"""Ordinary ways to test a program, which must give the same outcome with isolation as in one process."""
+"""Ordinary ways to test a program, which must give the outcome of plain Python in the mode that they get."""
 
 from __future__ import annotations
 
@@ -581,9 +581,6 @@ IDIOMS = {
         assert (done.returncode, done.stdout) == (0, "8\\n")
         """,
     ),
-}
-
-AMBIGUOUS_IDIOMS = {
     "interval from a function": Idiom(
         "class Span:\n    def __contains__(self, n): return 1 <= n < 5 + @@\ndef parse(): return Span()",
         "assert 5 in parse() and 6 not in parse()",
@@ -622,10 +619,6 @@ AMBIGUOUS_IDIOMS = {
         "class Key(str):\n    __eq__ = lambda a, b: a.lower() == b.lower() * @@\nparse = Key",
         "assert parse('a') == 'A'",
     ),
-}
-"""Each test reads just like one for plain values, which the right program's objects could cheat."""
-
-UNCONFIRMED_IDIOMS = {
     "operators of an object from a function": Idiom(
         """
         class Trie:
@@ -646,4 +639,3 @@ UNCONFIRMED_IDIOMS = {
         "deck = [1]\nassert draw(deck) not in deck",
     ),
 }
-"""The right program passes each only with a capability with which another could cheat."""

@@ -203,8 +203,13 @@ struct TestIsolation {
   1: required bool isolated
   /** Why the test was not isolated. */
   2: optional string reason
-  /** Those with which the program has passed it. */
-  3: optional list<string> capabilities
+  // Field 3 was used by version 0.2.
+  /** The number of test cases in which the program left the boundary. */
+  4: optional i32 unsupported
+  /** The remaining fields say what the test needs of a reference solution. */
+  5: optional bool write_back
+  6: optional list<string> used_interface
+  7: optional list<string> entry_points
 }
 
 /** The result of a replica that ran to a verdict. */

@@ -72,8 +72,13 @@ def eval_(
         ),
     ] = None,
     isolated: Annotated[
-        bool, Option("--isolated", help="Fail if a problem's tests need the sample's process.")
-    ] = False,
+        bool | None,
+        Option(
+            "--isolated/--no-isolated",
+            help="Isolate all tests or fail, or isolate none. Default: those that the data set's own "
+            "solution passes isolated.",
+        ),
+    ] = None,
     output: Annotated[
         Path | None,
         Option(
@@ -115,14 +120,13 @@ def eval_(
                 timeout=timeout,
                 memory=memory,
                 environment=environment,
-                require_isolation=isolated,
             ),
             _load_or_create_key(resume_file, inputs),
             samples.name[:100],
             partial(create_progress_display, SystemClock(), quiet=quiet),
         )
         try:
-            evaluation = judge.evaluate(all_samples)
+            evaluation = judge.evaluate(all_samples, isolated=isolated)
         except KeyboardInterrupt:
             if judge.batch_ids:
                 print_error(
@@ -179,8 +183,11 @@ def _load_or_create_key(resume_file: Path, inputs: tuple[object, ...]) -> str:
 
 def _require_verdicts(samples: Sequence[Sample], evaluation: Evaluation, resume_file: Path) -> None:
     """Raise CliError if a sample has no verdict. Counting it as wrong would make the score too low."""
-    pairs = zip(samples, evaluation.outcomes, strict=True)
-    unjudged = [(sample, outcome) for sample, outcome in pairs if not outcome.has_verdict]
+    obstacles = [evaluation.obstacles.get(problem_name(s.problem.task_id)) for s in samples]
+    pairs = zip(samples, evaluation.outcomes or obstacles, strict=True)
+    unjudged = [
+        (sample, outcome) for sample, outcome in pairs if outcome and not outcome.has_verdict
+    ]
     if not unjudged:
         return
     sample, outcome = unjudged[0]
@@ -201,9 +208,11 @@ def _write_results(path: Path, samples: Sequence[Sample], evaluation: Evaluation
             line = {**sample.document, "result": outcome.result, "passed": outcome.passed}
             if isinstance(sample.problem, EvalPlusProblem):
                 line["base_passed"] = outcome.passed_first_case
-            line["isolated"] = not outcome.unisolated
-            if outcome.unisolated:
-                line["unisolated_reason"] = outcome.unisolated
+            line["isolated"] = outcome.isolation.isolated
+            if not outcome.isolation.isolated:
+                line["unisolated_reason"] = outcome.isolation.reason
+            if outcome.isolation.unsupported:
+                line["unsupported"] = True
             print(json_module.dumps(line), file=file)
 
 
@@ -223,12 +232,13 @@ def _summarize(
         "problems": len(by_problem),
         "samples": len(samples),
         "passed": sum(outcome.passed for outcome in evaluation.outcomes),
-        "isolated": sum(not outcome.unisolated for outcome in evaluation.outcomes),
+        "isolated": sum(outcome.isolation.isolated for outcome in evaluation.outcomes),
+        "unsupported": sum(outcome.isolation.unsupported > 0 for outcome in evaluation.outcomes),
         "unisolated": {
-            name: outcome.unisolated
+            name: outcome.isolation.reason
             for name, group in by_problem.items()
             for outcome in group
-            if outcome.unisolated
+            if not outcome.isolation.isolated
         },
         "broken": evaluation.broken,
     }
@@ -240,6 +250,13 @@ def _report(summary: dict[str, Any], json: bool) -> None:
         return
     _list_problems(summary["unisolated"], "{} is not isolated, so a sample could cheat. {}")
     _list_problems(summary["broken"], "the data set's own solution of {} fails too: {}")
+    if summary["unsupported"]:
+        print_error(
+            "{unsupported} of {samples} samples count as failed because they are unsupported in isolated "
+            "tests. The results say why; --no-isolated judges them in plain Python".format(
+                **summary
+            )
+        )
     print_fields(
         [
             *((name, f"{score:.4f}") for name, score in summary.items() if "pass@" in name),

@@ -95,7 +95,8 @@ class Suite:
     def calls(self, field: str) -> Iterator[tuple[list[Any], Any, float]]:
         """Yield (arguments, expected result, CPU seconds allowed) for the inputs in ``field``."""
         names: dict[str, Any] = {}
-        exec(self._problem["prompt"] + self._problem["canonical_solution"], names)  # noqa: S102 - sandboxed
+        source = self._problem["prompt"] + self._problem["canonical_solution"]
+        exec(compile(source, "<canonical solution>", "exec"), names)  # noqa: S102 - sandboxed
         for raw_arguments in self._problem[field]:
             arguments = self._restore_types(raw_arguments)
             own_arguments = copy(arguments)

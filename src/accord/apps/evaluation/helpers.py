@@ -53,11 +53,9 @@ def list_bound_names(statement: ast.AST) -> set[str]:
     return set[str]().union(*map(list_bound_names, ast.iter_child_nodes(statement)))
 
 
-def list_definitions(tree: ast.Module, kind: type = ast.stmt) -> set[str]:
-    """Return the names of the top-level functions and classes, or of one kind of them."""
-    return {
-        node.name for node in tree.body if isinstance(node, _DEFINITIONS) and isinstance(node, kind)
-    }
+def list_definitions(tree: ast.Module) -> set[str]:
+    """Return the names of the top-level functions and classes."""
+    return {node.name for node in tree.body if isinstance(node, _DEFINITIONS)}
 
 
 def extract_helpers(tree: ast.Module, wanted: Collection[str], excluded: Collection[str]) -> str:

@@ -7,9 +7,7 @@ finds the same batches, and submits only what they lack.
 from __future__ import annotations
 
 import hashlib
-from collections import defaultdict
 from collections.abc import Callable, Mapping, Sequence
-from typing import NamedTuple
 
 import msgspec
 
@@ -26,21 +24,19 @@ from accord.apps.evaluation.outcomes import (
     Outcome,
     read_outcome,
 )
-from accord.apps.evaluation.tasks import TaskBuilder
+from accord.apps.evaluation.tasks import Job, TaskBuilder
 from accord.cli.progress import ProgressDisplay, ProgressState, batch_progress
 from accord.client import Batch, Client
-from accord.core.model.result import CAPABILITIES
+from accord.core.model.result import MAX_REASON_CHARS, TestIsolation
 
 _TASKS_PER_REQUEST = 500
 _REFERENCE = "reference"
-
-
-class _Job(NamedTuple):
-    problem: Problem
-    program: str
-    sample: str
-    unisolated: str = ""
-    capabilities: tuple[str, ...] = ()
+_ISOLATION_BY_OPTION = {
+    True: TestIsolation(isolated=True),
+    False: TestIsolation(isolated=False, reason="--no-isolated was given."),
+    None: None,
+}
+"""How the tests of a problem run if no solution of its own has decided that."""
 
 
 class Evaluation(msgspec.Struct, frozen=True, kw_only=True):
@@ -49,12 +45,23 @@ class Evaluation(msgspec.Struct, frozen=True, kw_only=True):
     batch_id: str
     outcomes: list[Outcome]
     """In the order of the samples."""
-    broken: dict[str, str]
+    obstacles: dict[str, Outcome] = {}
+    """The problems whose samples cannot be judged. If there are any, no sample has run."""
+    broken: dict[str, str] = {}
     """The problems whose own solution fails, with the reason."""
 
 
-def _refuse(reason: str) -> Outcome:
-    reason = f"Its test cannot be isolated. {reason}"
+def _find_obstacle(reference: Outcome, *, requires_isolation: bool) -> Outcome | None:
+    """Return an outcome without a verdict if a reference's outcome keeps its samples from being judged."""
+    isolation = reference.isolation
+    if not reference.has_verdict:
+        return reference
+    if isolation.isolated and isolation.used_interface is None:
+        reason = "An executor is too old to isolate its test. Upgrade all executors."
+    elif requires_isolation and not isolation.isolated:
+        reason = f"Its test cannot be isolated. {isolation.reason}"
+    else:
+        return None
     return msgspec.structs.replace(NOT_SUBMITTED, reason=reason, is_bad_input=True)
 
 
@@ -77,104 +84,60 @@ class Judge:
         self.batch_ids: list[str] = []
         """The batches so far, in order."""
 
-    def evaluate(self, samples: Sequence[Sample]) -> Evaluation:
+    def evaluate(self, samples: Sequence[Sample], *, isolated: bool | None) -> Evaluation:
         """Judge all samples. Raises the client's errors.
 
-        A problem is judged again in one process only if its own solution fails isolated and passes there.
-        No sample can bring that about. If isolation is required, its samples get no verdict instead.
-        A sample gets capabilities only after it has failed without them, if that solution needs them too.
+        Each problem's own solution runs first, and decides whether its tests are isolated. ``isolated``
+        requires isolation if it is True, and turns it off if it is False.
         """
-        by_problem: dict[str, list[int]] = defaultdict(list)
-        for index, sample in enumerate(samples):
-            by_problem[problem_name(sample.problem.task_id)].append(index)
-
-        def jobs_of(reasons: Mapping[str, str]) -> dict[int, _Job]:
-            return {
-                n: _Job(samples[n].problem, samples[n].program, str(samples[n].number), reason)
-                for name, reason in reasons.items()
-                for n in by_problem[name]
-            }
-
-        jobs = jobs_of(dict.fromkeys(by_problem, ""))
-        results = self._run("samples", list(jobs.values()), BATCH_LABELS)
-        outcomes = dict(zip(jobs, results, strict=True))
-        batch_id = self.batch_ids[0]
-        if not all(outcome.is_final for outcome in results):
-            by_problem.clear()  # the next steps must be the same when the rest have been retried
-        doubtful = {
-            name: samples[indexes[0]].problem
-            for name, indexes in by_problem.items()
-            if not all(outcomes[n].passed for n in indexes)
-        }
-        references, reasons, broken = self._check_references(doubtful)
-        for name, reference in references.items():
-            if not reference.is_final:  # without it, these outcomes cannot be confirmed
-                outcomes.update(dict.fromkeys(by_problem[name], reference))
-        labels = {**BATCH_LABELS, FOLLOWS_LABEL: batch_id}
-        needed = dict.fromkeys(broken, CAPABILITIES) | {
-            name: reference.capabilities
+        names = [problem_name(sample.problem.task_id) for sample in samples]
+        problems = {name: sample.problem for name, sample in zip(names, samples, strict=True)}
+        references, broken = self._run_references({} if isolated is False else problems)
+        obstacles = {
+            name: obstacle
             for name, reference in references.items()
-            if reference.passed
+            if (obstacle := _find_obstacle(reference, requires_isolation=bool(isolated)))
         }
-        jobs = {
-            n: jobs[n]._replace(capabilities=capabilities)
-            for name, capabilities in needed.items()
-            for n in by_problem[name]
-            if capabilities and not (outcomes[n].passed or outcomes[n].unisolated)
-        }
-        results = self._run("samples with capabilities", list(jobs.values()), labels)
-        outcomes.update(zip(jobs, results, strict=True))
-        jobs = jobs_of(reasons)
-        if self._builder.require_isolation:
-            results = [_refuse(job.unisolated) for job in jobs.values()]
-        else:
-            results = self._run("samples in one process", list(jobs.values()), labels)
-        outcomes.update(zip(jobs, results, strict=True))
-        return Evaluation(
-            batch_id=batch_id,
-            outcomes=[outcomes[index] for index in range(len(samples))],
-            broken=broken,
-        )
+        if obstacles:
+            return Evaluation(batch_id=self.batch_ids[0], outcomes=[], obstacles=obstacles)
+        default = _ISOLATION_BY_OPTION[isolated]
+        jobs = [
+            Job(
+                sample.problem,
+                sample.program,
+                str(sample.number),
+                references[name].isolation if name in references else default,
+            )
+            for name, sample in zip(names, samples, strict=True)
+        ]
+        first_batch = len(self.batch_ids)
+        outcomes = self._run("samples", jobs, BATCH_LABELS)
+        return Evaluation(batch_id=self.batch_ids[first_batch], outcomes=outcomes, broken=broken)
 
-    def _check_references(
+    def _run_references(
         self, problems: Mapping[str, Problem]
-    ) -> tuple[dict[str, Outcome], dict[str, str], dict[str, str]]:
-        """Return the outcomes of the problems' own solutions, by name.
-
-        Also return the reasons of those that pass only in one process, and of those that never do.
-        """
+    ) -> tuple[dict[str, Outcome], dict[str, str]]:
+        """Return the outcomes of the problems' own solutions, and why some fail even without isolation."""
         jobs = {
-            name: _Job(problem, program, _REFERENCE)
+            name: Job(problem, program, _REFERENCE, is_reference=True)
             for name, problem in problems.items()
             if (program := reference_program(problem)) is not None
         }
-        results = self._run("references", list(jobs.values()), {})
-        outcomes = dict(zip(jobs, results, strict=True))
-        jobs = {
-            name: jobs[name]._replace(capabilities=CAPABILITIES)
-            for name, o in outcomes.items()
-            if o.is_final and not (o.passed or o.unisolated)
-        }
-        results = self._run("references with capabilities", list(jobs.values()), {})
-        outcomes.update(zip(jobs, results, strict=True))
-        failed = {name: o for name, o in outcomes.items() if not o.passed and o.is_final}
-        jobs = {
-            name: jobs[name]._replace(
-                unisolated=f"With isolation, its own solution fails: {o.reason}"
-            )
-            for name, o in failed.items()
-            if not o.unisolated
-        }
-        results = self._run("references in one process", list(jobs.values()), {})
-        reasons = {n: jobs[n].unisolated for n, o in zip(jobs, results, strict=True) if o.passed}
-        outcomes |= {n: o for n, o in zip(jobs, results, strict=True) if not o.is_final}
-        return (
-            outcomes,
-            reasons,
-            {name: o.reason for name, o in failed.items() if name not in reasons},
-        )
+        outcomes = dict(zip(jobs, self._run("references", list(jobs.values()), {}), strict=True))
+        if not all(outcome.is_final for outcome in outcomes.values()):
+            return outcomes, {}
+        retries = {}
+        for name, outcome in outcomes.items():
+            isolation = outcome.isolation
+            if outcome.is_bad_input:
+                isolation = TestIsolation(isolated=False, reason=outcome.reason[:MAX_REASON_CHARS])
+            if not outcome.passed:
+                retries[name] = jobs[name]._replace(isolation=isolation, is_reference=False)
+        results = self._run("references without isolation", list(retries.values()), {})
+        outcomes.update(zip(retries, results, strict=True))
+        return outcomes, {name: o.reason for name, o in outcomes.items() if not o.passed}
 
-    def _run(self, step: str, jobs: Sequence[_Job], labels: Mapping[str, str]) -> list[Outcome]:
+    def _run(self, step: str, jobs: Sequence[Job], labels: Mapping[str, str]) -> list[Outcome]:
         """Run the jobs, or resume them. Return their outcomes in the same order.
 
         Those that an earlier run of the command left without a verdict go into a further batch.
@@ -196,7 +159,7 @@ class Judge:
             labels = labels and {FOLLOWS_LABEL: batch.id, **labels}
         return outcomes
 
-    def _complete(self, batch: Batch, step: str, jobs: Sequence[_Job]) -> None:
+    def _complete(self, batch: Batch, step: str, jobs: Sequence[Job]) -> None:
         """Submit the jobs that the batch lacks, and wait until it is done."""
         progress = self._create_progress()
 
@@ -214,7 +177,7 @@ class Judge:
         try:
             while batch.open:
                 chunk = jobs[batch.total : batch.total + _TASKS_PER_REQUEST]
-                tasks = [self._builder.build(*job) for job in chunk]
+                tasks = [self._builder.build(job) for job in chunk]
                 is_last = batch.total + len(chunk) == len(jobs)
                 batch = self._client.extend_batch(batch.id, tasks, index=batch.total, close=is_last)
                 progress.update(state_of(batch))

@@ -9,6 +9,8 @@ from typing import Any
 
 import msgspec
 
+from accord.core.model.result import TestIsolation
+
 BATCH_LABELS = {"app": "eval"}
 FOLLOWS_LABEL = "follows"
 """On a batch in which samples are judged again: the id of the first batch."""
@@ -30,10 +32,8 @@ class Outcome(msgspec.Struct, frozen=True, kw_only=True):
     """Why it did not pass."""
     is_bad_input: bool = False
     """True if the problem's test cannot be run."""
-    unisolated: str = ""
-    """Why the tests ran in the sample's process, if they did."""
-    capabilities: tuple[str, ...] = ()
-    """Those with which it has passed."""
+    isolation: TestIsolation = TestIsolation(isolated=True)
+    """How the tests ran; for a reference solution, how they are to run for the samples."""
 
     @property
     def is_final(self) -> bool:
@@ -60,7 +60,9 @@ def read_outcome(line: Mapping[str, Any]) -> Outcome:
         reason = (
             f"{line['verdict'].replace('_', ' ').capitalize()}. {line['feedback'] or ''}".strip()
         )
-    isolation: Mapping[str, Any] = line.get("test_isolation") or {"isolated": True}
+    isolation = msgspec.convert(line.get("test_isolation") or {"isolated": True}, TestIsolation)
+    if isolation.unsupported:
+        reason = f"unsupported: {reason}"
     return Outcome(
         has_verdict=line["verdict"] is not None,
         passed=line["verdict"] == "ok",
@@ -68,8 +70,7 @@ def read_outcome(line: Mapping[str, Any]) -> Outcome:
         timed_out=line["verdict"] == "time_limit" or f" raised {CALL_TIMEOUT_ERROR}" in reason,
         reason=reason,
         is_bad_input=line["error_class"] == "bad_input",
-        unisolated="" if isolation["isolated"] else isolation["reason"] or "No reason was given.",
-        capabilities=tuple(isolation.get("capabilities", ())),
+        isolation=isolation,
     )
 
 

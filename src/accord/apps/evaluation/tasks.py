@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-import ast
 import base64
 import builtins
 import importlib.resources
 import io
 import json
-from collections.abc import Callable, Mapping, Sequence
-from typing import IO, Any
+import re
+from collections.abc import Callable, Mapping
+from typing import IO, Any, NamedTuple
 
 import msgspec
 
@@ -28,7 +28,7 @@ from accord.apps.evaluation.datasets import (
 )
 from accord.apps.evaluation.outcomes import CALL_TIMEOUT_ERROR, PROBLEM_LABEL, SAMPLE_LABEL
 from accord.core.grading.function_tests import HELPERS_PATH
-from accord.core.model.result import MAX_REASON_CHARS
+from accord.core.model.result import TestIsolation
 
 DEFAULT_TIMEOUT_SECONDS = {
     HumanEvalProblem: 3.0,
@@ -45,16 +45,15 @@ _CALL_TIMER = f"""\
 import signal
 class {CALL_TIMEOUT_ERROR}(Exception): ...
 def stop(*_): raise {CALL_TIMEOUT_ERROR}
-def start(seconds):
+def start_call_timer(seconds):
     signal.signal(signal.SIGPROF, stop)
     signal.setitimer(signal.ITIMER_PROF, seconds)
 """
 """Limits the CPU time of one call. A program that disables it still has the task's limit."""
 _EVALPLUS_TEST = """\
-__isolation_verified__ = True
 candidate = {entry_point}
 import call_timer, evalplus_suite
-suite, start_timer = evalplus_suite.load(), call_timer.start
+suite, start_timer = evalplus_suite.load(), call_timer.start_call_timer
 for arguments, expected, seconds in suite.calls({field!r}):
     start_timer(seconds)
     actual = candidate(*evalplus_suite.copy(arguments))
@@ -69,6 +68,19 @@ _BIGCODEBENCH_MEMORY_BYTES = 2 << 30
 """Its problems import pandas, scikit-learn and the like."""
 
 
+class Job(NamedTuple):
+    """A program to judge, and how its tests run."""
+
+    problem: Problem
+    program: str
+    sample: str
+    """The name that tells it from the problem's other programs."""
+    isolation: TestIsolation | None = None
+    """None leaves the choice to the server. Without an interface, isolated tests are strict."""
+    is_reference: bool = False
+    """Whether this run is to find out if the tests can be isolated."""
+
+
 class TaskBuilder:
     """Builds the tasks of one evaluation.
 
@@ -77,7 +89,6 @@ class TaskBuilder:
         timeout: seconds for a sample's tests; None for the format's default.
         memory: a sample's limit in bytes; None for the server's default.
         environment: the name of an environment, or None.
-        require_isolation: reject a test that cannot be isolated.
     """
 
     def __init__(
@@ -87,38 +98,32 @@ class TaskBuilder:
         timeout: float | None = None,
         memory: int | None = None,
         environment: str | None = None,
-        require_isolation: bool = False,
     ) -> None:
         self._upload = upload
         self._timeout = timeout
         self._memory = memory
         self._environment = environment
-        self.require_isolation = require_isolation
         self._tests: dict[str, tuple[dict[str, Any], dict[str, Any]]] = {}
 
-    def build(
-        self,
-        problem: Problem,
-        program: str,
-        sample: str,
-        unisolated: str = "",
-        capabilities: Sequence[str] = (),
-    ) -> dict[str, Any]:
-        """Return the task that judges a program. ``sample`` tells it from the problem's other programs.
-
-        ``unisolated`` is the reason to run the tests in the program's process, if there is one.
-        ``capabilities`` apply only if the problem has a solution of its own.
-        """
+    def build(self, job: Job) -> dict[str, Any]:
+        """Return the task that judges a program."""
+        problem, program, sample, isolation, is_reference = job
         name = problem_name(problem.task_id)
-        limits = self._limits(problem, isolated=not unisolated)
+        limits = self._limits(problem, isolated=isolation is None or isolation.isolated)
         if name not in self._tests:
             self._tests[name] = self._build_tests(problem)
         contents, tester = self._tests[name]
         files = {"call_timer.py": _CALL_TIMER} if isinstance(problem, EvalPlusProblem) else {}
-        mode: dict[str, Any] = {"unisolated": unisolated[:MAX_REASON_CHARS]} if unisolated else {}
-        if not unisolated and reference_program(problem) is not None:
-            mode["capabilities"] = list(capabilities)
-        required = {"require_isolation": True} if self.require_isolation and not unisolated else {}
+        mode: dict[str, Any] = {}
+        options: dict[str, Any] = {"reference": True} if is_reference else {}
+        if isolation and not isolation.isolated:
+            mode = {"unisolated": isolation.reason}
+        elif isolation and isolation.used_interface is None:
+            # Only the method in an entry point such as Solution().add is known to be needed.
+            mode = {"interface": re.findall(r"\.([^\W\d]\w*)", getattr(problem, "entry_point", ""))}
+        elif isolation:
+            mode = {"interface": isolation.used_interface, "write_back": isolation.write_back}
+            options = {"entry_points": isolation.entry_points}
         return {
             "name": f"{name}, sample {sample}",
             "labels": {PROBLEM_LABEL: name, SAMPLE_LABEL: sample},
@@ -127,7 +132,7 @@ class TaskBuilder:
             "limits": limits,
             "cases": [{"name": case, "test": test, **mode} for case, test in contents.items()],
             "stop_at_failure": True,
-            "interactor": {**tester, **required, "limits": limits},
+            "interactor": {**tester, **options, "limits": limits},
             **({"environment": self._environment} if self._environment else {}),
         }
 
@@ -155,7 +160,10 @@ class TaskBuilder:
                 case: _EVALPLUS_TEST.format(entry_point=problem.entry_point, field=f"{case}_input")
                 for case in ("base", "plus")
             }
-            tester |= {"modules": ["main", "call_timer"], "entry_points": [entry_name(problem)]}
+            tester |= {
+                "modules": ["main", "call_timer"],
+                "entry_points": [entry_name(problem), "start_call_timer"],
+            }
         else:
             tests = {"": assemble_test(problem)}
             tester["entry_points"], helper_code = _split_names(problem, tests[""])
@@ -177,24 +185,18 @@ class TaskBuilder:
 def _split_names(problem: HumanEvalProblem | MbppProblem, test: str) -> tuple[list[str], str]:
     """Return the names that are under test, and the code of the test's own copy of all others.
 
-    MBPP names no entry point. A function of its reference that may only check another's result is both.
+    MBPP names no entry point, so all of its reference's definitions that the test names are under test.
     """
     wanted = helpers.list_undefined_names(test)
     reference = reference_program(problem)
     if isinstance(problem, MbppProblem):
         tree = helpers.parse(reference or "")
         entry_points = helpers.list_definitions(tree) & wanted
-        functions = entry_points & helpers.list_definitions(tree, ast.FunctionDef)
-        excluded = entry_points - functions if len(functions) > 1 else entry_points
     else:
         tree = helpers.parse(reference or _with_body(problem.prompt))
-        entry_points = excluded = {entry_name(problem)}
-        functions = helpers.list_definitions(tree, ast.FunctionDef)
+        entry_points = {entry_name(problem)}
     wanted -= vars(builtins).keys() - helpers.list_bound_names(tree)
-    # A stub tells the test that a capitalized name is no class, whose objects it would trust more.
-    stubs = [f"def {name}(): ..." for name in sorted(excluded & functions) if name[0].isupper()]
-    code = helpers.extract_helpers(tree, wanted, excluded)
-    return sorted(entry_points), "\n".join(filter(None, [code, *stubs]))
+    return sorted(entry_points), helpers.extract_helpers(tree, wanted, entry_points)
 
 
 def _with_body(prompt: str) -> str:

@@ -271,6 +271,8 @@ def print_cases(task: Task) -> None:
 
 def _case_row(case: Case) -> tuple[object, ...]:
     notes = [case.feedback.message] if case.feedback else []
+    if case.test_isolation and case.test_isolation.get("unsupported"):
+        notes.insert(0, "Unsupported.")
     if case.test_isolation and not case.test_isolation["isolated"]:
         notes.append(f"Not isolated. {case.test_isolation['reason']}")
     return (

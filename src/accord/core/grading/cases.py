@@ -17,8 +17,8 @@ from accord.core.model.result import (
     Result,
     SpilledCases,
     StepResult,
-    TestIsolation,
     Verdict,
+    combine_isolations,
     encode_cases,
     limit_total_feedback,
     sanitize_cases,
@@ -94,7 +94,8 @@ def find_identical_cases(spec: Spec) -> list[list[int]]:
             case.checker_args,
             case.args,
             case.unisolated,
-            case.capabilities,
+            case.interface,
+            case.write_back,
         )
         identical.append(by_key.setdefault((key, needs_points and case.points), []))
         identical[-1].append(index)
@@ -247,7 +248,7 @@ def combine_case_results(
         execute=execute,
         feedback=None if deciding is None else cases[deciding].feedback,
         encoded_cases=encode_cases(limit_total_feedback(cases)),
-        test_isolation=_combine_isolations(cases),
+        test_isolation=combine_isolations(c.test_isolation for c in cases if c.test_isolation),
     )
 
 
@@ -291,11 +292,3 @@ def spill_case_results(result: Result, cases: Sequence[CaseResult], file: Conten
     return replace(
         result, encoded_cases=encode_cases(limit_total_feedback(inline)), spilled_cases=spilled
     )
-
-
-def _combine_isolations(cases: Sequence[CaseResult]) -> TestIsolation | None:
-    """Return the weakest isolation of the test cases, with the capabilities of all of them."""
-    isolations = [case.test_isolation for case in cases if case.test_isolation]
-    weakest = min(isolations, key=lambda isolation: isolation.isolated, default=None)
-    used = {name for isolation in isolations for name in isolation.capabilities}
-    return weakest and replace(weakest, capabilities=tuple(sorted(used)))

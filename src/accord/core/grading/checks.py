@@ -31,6 +31,7 @@ from accord.core.model.result import (
     Content,
     Feedback,
     StepResult,
+    TestIsolation,
     Verdict,
 )
 from accord.core.model.spec import (
@@ -69,10 +70,10 @@ class CheckResult(msgspec.Struct, frozen=True):
     """The fraction of the points that the output earns."""
     points: float | None = None
     """The absolute score, if a Kattis output validator or a grader gave one."""
-    capabilities: tuple[str, ...] = ()
-    """Those with which the program has passed a function test."""
-    notes: tuple[str, ...] = ()
-    """All that the tester has noted about the run of a function test."""
+    has_withheld_changes: bool = False
+    """Whether a value that a function test shares with the program was changed, but not written back."""
+    test_needs: TestIsolation | None = None
+    """What a function test has used of a reference solution in this run."""
 
 
 class Check(msgspec.Struct, frozen=True, kw_only=True):

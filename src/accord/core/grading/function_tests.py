@@ -1,15 +1,14 @@
-"""Function tests: Python code that calls a program's functions from another sandbox.
+"""Function tests: Python code that calls a program's functions.
 
-They are an interactor with the protocol ``python``. Accord supplies both ends of the interaction:
-``accord_program`` and ``accord_tester`` in ``sandbox/guest/runtime``. The verdict comes from the tester's
-report alone, so nothing that the program prints, changes or exits with can pass a test.
-
-A test that needs the program's process runs there instead, and its result says so.
+They are an interactor with the protocol ``python``, and ``sandbox/guest/runtime/accord_isolation`` runs them.
+This module decides how often and in which mode a test runs, and turns the tester's report into a verdict.
+The mode depends only on the test case and the interactor, so a program can never change it.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
+from typing import Literal
 
 import msgspec
 
@@ -24,16 +23,16 @@ from accord.core.grading.checks import (
 from accord.core.model.errors import Invalid
 from accord.core.model.limits import DEFAULT_EXECUTE_LIMITS
 from accord.core.model.result import (
-    CAPABILITIES,
-    MAX_REASON_CHARS,
     Content,
     Feedback,
     Result,
     StepResult,
     TestIsolation,
     Verdict,
+    combine_isolations,
+    sanitize_test_isolation,
 )
-from accord.core.model.spec import Case, Interactor, Spec, Step
+from accord.core.model.spec import Case, Interactor, Source, Spec, Step
 
 replace = msgspec.structs.replace
 
@@ -48,86 +47,154 @@ HELPERS_PATH = "accord_helpers.py"
 """Among the tester's files: an isolated test's own copy of the helpers that the program has too."""
 ASSERTION_CHECK = "assert"
 """The ``check`` of the feedback on a failed ``assert`` statement. For any other failure it is ``test``."""
+UNSUPPORTED_CHECK = "unsupported"
+"""The ``check`` of the feedback on a program that has left the boundary of an isolated test."""
+_ANY_NAME = "*"
 _REPORT_START = b"\0report\0"
-"""Must match ``REPORT_START`` in accord_tester.py."""
-
-
-class NotIsolable(Invalid):
-    """A test needs the program's process, and has said so before the program could have a say in it."""
-
-    def __init__(self, reason: str) -> None:
-        super().__init__(
-            f"{reason} It cannot be isolated, so change it or do not require that.", field="test"
-        )
-        self.reason = reason[:MAX_REASON_CHARS]
+"""The value must match ``REPORT_START`` in accord_isolation/tester.py."""
+_MAX_TRANSFER_SHARE = 0.25
+"""A time limit is not blamed on the program if sending values took more than this share of the time."""
+_DEFAULT_REASON = "No reference solution has been run on the test, and isolated is not true."
+_DISABLED_REASON = "Isolation is turned off."
+_CHANGES_MESSAGE = (
+    "A value was changed after it had passed between the test and the program, and this isolated test "
+    "does not share such changes. Work on a copy of each argument, and return new values."
+)
+_TRANSFER_MESSAGE = (
+    "Much of the time went into exchanging values with the isolated test. Return a list instead of a "
+    "long iterator, and copy large arguments instead of keeping them."
+)
 
 
 class TestMode(msgspec.Struct, frozen=True, kw_only=True):
-    """How a function test is run."""
+    """How one run of a function test is made."""
 
-    unisolated: str = ""
-    """The reason to run it in the program's process, if there is one."""
-    has_reference: bool = False
-    """Whether a reference solution has decided that it can be isolated."""
-    denied: tuple[str, ...] = ()
-    """The capabilities that the program has to do without."""
-    is_live: bool = False
-    """Whether the program's real objects answer the test, instead of plain copies."""
-    has_passed: bool = False
-    """Whether the program has passed with those copies, so that no answer of its objects is an attack."""
-
-
-_COPIES = "copies"
-_CHANGED_EXPECTED = "expected"
-_ATTACK = "attack"
-_AMBIGUOUS = "ambiguous"
-"""Notes of ``Program.take_notes`` in accord_handles.py. With the last, the test may expect objects."""
-_CHANGES_REASON = "The program passes only because it changes the test's values or files."
-_OBJECTS_REASON = "The program passes only because its results are objects with their own behavior."
-
-
-def judge_isolated(
-    run: Callable[[TestMode], tuple[Result, CheckResult]],
-    case: Case,
-    *,
-    has_reference: bool,
-    requires_isolation: bool,
-) -> tuple[Result, CheckResult]:
-    """Run a function test as often as it takes to tell a pass from an attack. Raises Invalid.
-
-    The runs with copies come first, because a live run shows the expected values to the program. Only a
-    reference solution tells ``draw(deck) not in deck``, which needs a change, from ``new(ids) not in ids``,
-    which a change cheats. Without one, a pass that rests on such a change is not called isolated.
+    mode: Literal["plain", "reference", "checked", "strict"] = "plain"
+    """``plain`` runs in the program's process. ``reference`` records what the test needs. ``checked`` is for
+    a test whose needs are known, and ``strict`` for one that may need more than it is given.
     """
-    allowed = CAPABILITIES if case.capabilities is None else case.capabilities
-    mode = TestMode(has_reference=has_reference)
-    strict = replace(mode, denied=() if "objects" in allowed else ("objects",))
-    result, check = run(strict)
-    notes = check.notes
-    reason = _OBJECTS_REASON if _COPIES in check.notes else ""
-    is_misused = "changes" in notes and ("changes" not in allowed or _CHANGED_EXPECTED in notes)
-    if check.verdict is Verdict.OK and is_misused:
-        result, check = run(replace(strict, denied=(*strict.denied, "changes")))
-        reason = _OBJECTS_REASON if _COPIES in check.notes else reason
-        if check.verdict is not Verdict.OK:
-            reason = _CHANGES_REASON
-            message = f"{reason} {check.feedback.message}" if check.feedback else reason
-            feedback = Feedback(check="test", message=message[:MAX_FEEDBACK_CHARS])
-            result = replace(result, feedback=feedback)
-    has_passed = check.verdict is Verdict.OK
-    if not reason or (not has_passed and (has_reference or _ATTACK in notes)):
-        return result, check
-    isolation = (
-        result.test_isolation if has_passed else TestIsolation(isolated=False, reason=reason)
-    )
-    result, check = run(replace(mode, is_live=True, has_passed=has_passed))
-    if check.verdict is not Verdict.OK:
-        return result, check
-    if not has_passed and reason == _OBJECTS_REASON and _AMBIGUOUS not in notes:
-        raise Invalid(f"{reason} If the test means that, run it unisolated.", field="test")
-    if not has_passed and requires_isolation:
-        raise NotIsolable(f"{reason} The test may mean that.")
+    entry_points: tuple[str, ...] = ()
+    interface: tuple[str, ...] = ()
+    write_back: bool = False
+
+
+class _Report(msgspec.Struct, frozen=True, kw_only=True):
+    """What the tester writes when it ends."""
+
+    status: Literal["passed", "failed", "assertion_failed", "unsupported", "invalid"]
+    message: str = ""
+    location: str = ""
+    expected: str | None = None
+    actual: str | None = None
+    has_withheld_changes: bool = False
+    transfer_seconds: float = 0.0
+    obstacle: str = ""
+    interface: tuple[str, ...] = ()
+    entry_points: tuple[str, ...] = ()
+
+
+_decode_report = msgspec.json.Decoder(_Report).decode
+
+Outcome = tuple[Result, CheckResult]
+RunTest = Callable[[TestMode], Outcome]
+"""Runs the test and the program once, in clean sandboxes."""
+
+
+def find_unisolated_reason(tester: Interactor, case: Case) -> str:
+    """Return why a function test runs in the program's process, or an empty string if it is isolated."""
+    if case.unisolated:
+        return case.unisolated
+    if tester.isolated is False:
+        return _DISABLED_REASON
+    is_requested = tester.isolated or tester.require_isolation or tester.reference
+    return "" if is_requested or case.interface is not None else _DEFAULT_REASON
+
+
+def apply_isolation_default(tester: Interactor | None, *, is_default: bool) -> Interactor | None:
+    """Set ``isolated`` in a new task's or problem's function tests, if they or the server imply it."""
+    if tester is None or tester.protocol != PYTHON_PROTOCOL or tester.isolated is not None:
+        return tester
+    return replace(tester, isolated=True) if is_default or tester.require_isolation else tester
+
+
+def judge_test_case(run: RunTest, tester: Interactor | None, case: Case) -> Outcome:
+    """Run a test case once, or a function test as often as its mode demands, and label its result."""
+    if tester is None or tester.protocol != PYTHON_PROTOCOL:
+        return run(TestMode())
+    if reason := find_unisolated_reason(tester, case):
+        result, check = run(TestMode(entry_points=tester.entry_points))
+        isolation = TestIsolation(isolated=False, reason=reason)
+    elif tester.reference:
+        return _judge_reference(run, tester)
+    else:
+        result, check = _judge_isolated(run, _choose_mode(tester, case))
+        isolation = TestIsolation(isolated=True, unsupported=int(is_unsupported(result.feedback)))
     return replace(result, test_isolation=isolation), check
+
+
+def is_unsupported(feedback: Feedback | None) -> bool:
+    return feedback is not None and feedback.check == UNSUPPORTED_CHECK
+
+
+def _choose_mode(tester: Interactor, case: Case) -> TestMode:
+    entry_points = tester.entry_points
+    if tester.isolated is None and case.interface is None:
+        # Version 0.2 stored this test with require_isolation, but not what its reference needs.
+        if case.test is None:  # nor the names that pytest's files import
+            entry_points += (_ANY_NAME,)
+        return TestMode(
+            mode="strict", entry_points=entry_points, interface=(_ANY_NAME,), write_back=True
+        )
+    is_known = case.interface is not None and case.write_back is not None
+    return TestMode(
+        mode="checked" if is_known else "strict",
+        entry_points=entry_points,
+        interface=case.interface or (),
+        write_back=bool(case.write_back),
+    )
+
+
+def _judge_isolated(run: RunTest, mode: TestMode) -> Outcome:
+    """Judge a submission. If it changes a shared value without write-back, it must pass both ways."""
+    result, check = run(mode)
+    if mode.write_back or not check.has_withheld_changes or is_unsupported(result.feedback):
+        return result, check
+    with_write_back = replace(mode, write_back=True)
+    if result.verdict is Verdict.OK:
+        return run(with_write_back)
+    if result.verdict not in (Verdict.WRONG_ANSWER, Verdict.RUNTIME_ERROR):
+        return result, check
+    # It gets no points either way. But if plain Python would pass it, it must not be called wrong.
+    if mode.mode == "checked" and run(with_write_back)[0].verdict is not Verdict.OK:
+        return result, check
+    feedback = Feedback(check=UNSUPPORTED_CHECK, message=_CHANGES_MESSAGE)
+    return replace(result, feedback=feedback), replace(check, feedback=feedback)
+
+
+def _judge_reference(run: RunTest, tester: Interactor) -> Outcome:
+    """Run a reference solution isolated. The result's ``test_isolation`` says how to run submissions."""
+    mode = TestMode(mode="reference", entry_points=tester.entry_points, interface=(_ANY_NAME,))
+    result, check = run(mode)
+    needs_write_back = result.verdict is not Verdict.OK
+    needs = [check.test_needs]
+    if check.has_withheld_changes:
+        result, check = run(replace(mode, write_back=True))
+        needs.append(check.test_needs)
+    isolation = combine_isolations(filter(None, needs)) or TestIsolation(isolated=True)
+    reason = isolation.reason
+    if not reason and result.verdict is not Verdict.OK:
+        reason = result.feedback.message if result.feedback else f"{result.verdict}."
+        if is_unsupported(result.feedback):
+            reason = reason.partition(". ")[0].rstrip(".") + "."  # the rest is advice for students
+        else:
+            reason = f"With isolation, the reference solution fails: {reason}"
+    if not reason and sanitize_test_isolation(isolation) != isolation:
+        reason = "The test uses too many or unusual names of the program."
+    if reason:
+        isolation = TestIsolation(isolated=False, reason=reason)
+    else:
+        isolation = replace(isolation, write_back=needs_write_back)
+    return replace(result, test_isolation=sanitize_test_isolation(isolation)), check
 
 
 def has_function_tests(spec: Spec) -> bool:
@@ -138,13 +205,15 @@ def check_function_tests(spec: Spec) -> None:
     """Validate a task's function tests, if it has any. Raises Invalid, naming the field."""
     tester = spec.interactor
     if tester is None or not has_function_tests(spec):
-        for name in ("modules", "entry_points", "require_isolation"):
+        for name in ("modules", "entry_points", "isolated", "require_isolation", "reference"):
             if getattr(tester, name, None):
                 raise Invalid(f"{name} needs the protocol python.", field=f"interactor.{name}")
         if any(case.unisolated for case in spec.cases):
             raise Invalid("Only a function test can be unisolated.", field="cases")
-        if any(case.capabilities is not None for case in spec.cases):
-            raise Invalid("Only a function test has capabilities. Leave them out.", field="cases")
+        if any(_has_boundary(case) for case in spec.cases):
+            raise Invalid(
+                "Only a function test has interface and write_back. Leave them out.", field="cases"
+            )
         if any(case.test is not None for case in spec.cases):
             raise Invalid(
                 "Cases with a test need an interactor with the protocol python, or none.",
@@ -160,10 +229,16 @@ def check_function_tests(spec: Spec) -> None:
         )
     unused: dict[str, object] = {"execute.stdin": spec.execute.stdin}
     for number, case in enumerate(spec.cases):
-        if {*(case.capabilities or ())} - {*CAPABILITIES}:
+        if _has_boundary(case) and (tester.reference or find_unisolated_reason(tester, case)):
             raise Invalid(
-                f"Choose capabilities from {', '.join(CAPABILITIES)}.",
-                field=f"cases.{number}.capabilities",
+                "interface and write_back apply only to a submission's isolated test. Leave them out, "
+                "or set interactor.isolated to true.",
+                field=f"cases.{number}",
+            )
+        if not all(name.isidentifier() or name == _ANY_NAME for name in case.interface or ()):
+            raise Invalid(
+                "Name attributes and special methods, such as push and __add__.",
+                field=f"cases.{number}.interface",
             )
         unused |= {f"cases.{number}.stdin": case.stdin, f"cases.{number}.expected": case.expected}
     unused["expected"] = spec.expected
@@ -174,6 +249,10 @@ def check_function_tests(spec: Spec) -> None:
         return
     if not spec.cases or any(case.test is None for case in spec.cases):
         raise Invalid("Give every case a test, or give the interactor a main.py.", field="cases")
+
+
+def _has_boundary(case: Case) -> bool:
+    return case.interface is not None or case.write_back is not None
 
 
 def check_program(spec: Spec) -> None:
@@ -199,6 +278,11 @@ def _check_tester(tester: Interactor) -> None:
     if name := next((name for name, is_set in unused.items() if is_set), None):
         field = f"interactor.{name}"
         raise Invalid(f"The protocol python does not use {field}. Leave it out.", field=field)
+    if tester.isolated is False and (tester.require_isolation or tester.reference):
+        raise Invalid(
+            "require_isolation and reference need isolation. Remove them, or isolated.",
+            field="interactor.isolated",
+        )
     if not all(name.isidentifier() for name in tester.modules):
         raise Invalid(
             "Name top-level modules as they are imported, such as stack for stack.py.",
@@ -216,13 +300,18 @@ def program_step(spec: Spec, runtime_dir: str) -> Step:
     return replace(spec.execute, command=(PYTHON_COMMAND[0], f"{runtime_dir}/accord_program.py"))
 
 
-def _tester_args(spec: Spec, test_path: str, *modes: str) -> tuple[str, ...]:
+def _tester_args(spec: Spec, test_path: str, mode: TestMode) -> tuple[str, ...]:
+    """Return ``Options`` of accord_isolation/tester.py, followed by the test's own arguments."""
     tester = spec.interactor or DEFAULT_TESTER
-    source = tester.source
-    has_files = source is not None and bool(source.zip or source.files.keys() - {HELPERS_PATH})
-    options = [*modes, "has_files"] if has_files else [*modes]
-    lists = options, [test_path], tester.modules or ["main"], tester.entry_points
-    return *map(",".join, lists), *tester.execute.args
+    source = tester.source or Source()
+    options = {
+        **msgspec.structs.asdict(mode),
+        "path": test_path,
+        "has_files": bool(source.zip or source.files.keys() - {HELPERS_PATH}),
+        "test_modules": [p for p in source.files if p.endswith(".py") and p != PYTHON_COMMAND[1]],
+        "modules": tester.modules or ["main"],
+    }
+    return msgspec.json.encode(options).decode(), *tester.execute.args
 
 
 def tester_spec(spec: Spec, runtime_dir: str, mode: TestMode) -> Spec:
@@ -233,12 +322,6 @@ def tester_spec(spec: Spec, runtime_dir: str, mode: TestMode) -> Spec:
     tester = spec.interactor or DEFAULT_TESTER
     step = tester.execute
     test_path = PYTHON_COMMAND[1] if spec.execute.stdin is None else TEST_PATH
-    flags = {
-        "has_reference": mode.has_reference,
-        "live": mode.is_live,
-        "has_passed": mode.has_passed,
-    }
-    modes = [*filter(flags.get, flags), *(f"deny_{name}" for name in mode.denied)]
     return Spec(
         language=spec.language,
         requires=spec.requires,
@@ -247,21 +330,22 @@ def tester_spec(spec: Spec, runtime_dir: str, mode: TestMode) -> Spec:
         execute=replace(
             step,
             command=(PYTHON_COMMAND[0], f"{runtime_dir}/accord_tester.py"),
-            args=_tester_args(spec, test_path, "isolated", *modes),
+            args=_tester_args(spec, test_path, mode),
             limits=replace(step.limits, wall=step.limits.wall + spec.execute.limits.wall),
         ),
     )
 
 
-def unisolated_step(spec: Spec, runtime_dir: str) -> Step:
+def unisolated_step(spec: Spec, runtime_dir: str, mode: TestMode) -> Step:
     """Return the step that runs the test in the program's process, within the program's limits."""
     tester = spec.interactor or DEFAULT_TESTER
     # HOME is the work directory, so a .pth file of the program would run before the tests can hide files.
-    protection = {"PYTHONNOUSERSITE": "1"} if tester.source else {}
+    has_files = list_unisolated_files(spec).keys() - {TEST_PATH}
+    protection = {"PYTHONNOUSERSITE": "1"} if has_files else {}
     return replace(
         spec.execute,
         command=(PYTHON_COMMAND[0], f"{runtime_dir}/accord_tester.py"),
-        args=_tester_args(spec, TEST_PATH),
+        args=_tester_args(spec, TEST_PATH, mode),
         env={**spec.execute.env, **tester.execute.env, **protection},
     )
 
@@ -284,54 +368,65 @@ def list_unisolated_files(spec: Spec) -> dict[str, Content]:
 
 
 def grade_function_test(interaction: InteractionResult) -> CheckResult:
-    """Return the result of an isolated test. Raises NotIsolable, or Invalid if the test itself is at fault.
+    """Return the result of an isolated test. Raises Invalid if the test itself is at fault.
 
     A test that is stopped at a limit or crashes counts against the program, which can cause both by what it
     returns.
     """
     output = interaction.interactor_output
     step = output.step or StepResult()
-    (status, *notes), fields = _parse_report(output.stderr)
-    is_cut_off = len(output.stderr) >= MAX_CHECKER_OUTPUT_BYTES or (status and step.exit_code)
+    report = _parse_report(output.stderr)
+    is_cut_off = len(output.stderr) >= MAX_CHECKER_OUTPUT_BYTES or (report and step.exit_code)
     if step.limit or step.signal or is_cut_off:
-        # The last report is missing. A test's function may have written an earlier one for the program.
-        if status not in ("failed", "assertion_failed"):
-            fields = []
-        status = "failed"
-    if status == "not_isolable":
-        raise NotIsolable(f"The test {''.join(fields)[:MAX_FEEDBACK_CHARS]}.")
-    if not status:
+        report = _Report(status="failed", message=f"The test {describe_exit(step)}.")
+    if report is None:
         raise Invalid(
             f"The test {describe_exit(step)} without a result{stderr_summary(output.stderr)}. "
             "It must not call os._exit.",
             field="test",
         )
-    check = _grade(status, fields or [f"The test {describe_exit(step)}."], interaction.verdict)
-    used = (name for name in CAPABILITIES if name in notes and check.verdict is Verdict.OK)
-    return replace(check, capabilities=tuple(used), notes=tuple(notes))
+    program = interaction.step
+    seconds = program.cpu_time if program.limit == "cpu" else program.wall_time
+    is_transfer_slow = report.transfer_seconds > _MAX_TRANSFER_SHARE * seconds
+    if interaction.verdict is Verdict.TIME_LIMIT and is_transfer_slow:
+        report = _Report(status="unsupported", message=_TRANSFER_MESSAGE)
+    return replace(
+        _grade(report, interaction.verdict),
+        has_withheld_changes=report.has_withheld_changes,
+        test_needs=TestIsolation(
+            isolated=not report.obstacle,
+            reason=report.obstacle,
+            used_interface=report.interface,
+            entry_points=report.entry_points,
+        ),
+    )
 
 
-def grade_unisolated_test(report: bytes, step: StepResult, verdict: Verdict) -> CheckResult:
+def grade_unisolated_test(output: bytes, step: StepResult, verdict: Verdict) -> CheckResult:
     """Return the result of a test that ran in the program's process. Raises Invalid if it is at fault."""
-    (status, *_), fields = _parse_report(report)
     message = f"The program {describe_exit(step)} before the test had finished."
-    return _grade(status, fields or [message], verdict)
+    return _grade(_parse_report(output) or _Report(status="failed", message=message), verdict)
 
 
-def _parse_report(output: bytes) -> tuple[list[str], list[str]]:
-    """Return the status with its notes, and the other fields."""
-    _, found, report = output.rpartition(_REPORT_START)
-    status, *fields = report.decode("utf-8", "replace").split("\0") if found else ("",)
-    return status.split(" "), fields
+def _parse_report(output: bytes) -> _Report | None:
+    _, marker, report = output.rpartition(_REPORT_START)
+    try:
+        return _decode_report(report) if marker else None
+    except (ValueError, RecursionError, msgspec.DecodeError):  # a program in its process wrote it
+        return None
 
 
-def _grade(status: str, fields: list[str], verdict: Verdict) -> CheckResult:
-    if status == "passed":
+def _grade(report: _Report, verdict: Verdict) -> CheckResult:
+    if report.status == "passed":
         return CheckResult(verdict)
-    if status == "invalid":
-        raise Invalid(f"The test {''.join(fields)[:MAX_FEEDBACK_CHARS]}.", field="test")
-    texts = (text[:MAX_FEEDBACK_CHARS] for text in fields)
-    names = ("message", "location", "expected", "actual")
-    check = ASSERTION_CHECK if status == "assertion_failed" else "test"
-    feedback = Feedback(check=check, **dict(zip(names, texts, strict=False)))
+    if report.status == "invalid":
+        raise Invalid(report.message[:MAX_FEEDBACK_CHARS], field="test")
+    checks = {"assertion_failed": ASSERTION_CHECK, "unsupported": UNSUPPORTED_CHECK}
+    feedback = Feedback(
+        check=checks.get(report.status, "test"),
+        message=report.message[:MAX_FEEDBACK_CHARS],
+        location=report.location[:MAX_FEEDBACK_CHARS],
+        expected=report.expected and report.expected[:MAX_FEEDBACK_CHARS],
+        actual=report.actual and report.actual[:MAX_FEEDBACK_CHARS],
+    )
     return CheckResult(Verdict.WRONG_ANSWER if verdict is Verdict.OK else verdict, feedback)

@@ -13,6 +13,7 @@ import msgspec
 
 from accord.core.grading.cases import deciding_case_index, spec_index_of
 from accord.core.grading.checker_protocols import CHECKER_FAILED_CHECK
+from accord.core.grading.function_tests import UNSUPPORTED_CHECK
 from accord.core.model.ids import UserName
 from accord.core.model.limits import MIB
 from accord.core.model.replica import Replica
@@ -32,7 +33,12 @@ SHOW_DIFFERENCES = "differences"
 SHOW_TESTS = "tests"
 SHOW_SCORE = "score"
 """The ``SHOW_`` values say how much of a result submitters see. They are ordered from most to least."""
-_PUBLIC_REASON = "The test needs the program's process. The problem's teachers can see why."
+_PUBLIC_REASON = "The test runs in the program's process. The problem's teachers can see why."
+_UNSUPPORTED_FEEDBACK = Feedback(
+    check=UNSUPPORTED_CHECK,
+    message="A hidden test cannot judge this program. Return plain data, such as lists and numbers, and "
+    "leave the arguments unchanged, or ask your teacher.",
+)
 
 replace = msgspec.structs.replace
 
@@ -106,7 +112,9 @@ def _redact_result(result: Result, case_pack: CasePackRef) -> Result:
         group_points={},
         output_files={},
         dropped_output_files=(),
-        feedback=_public_feedback(result.feedback) if show_feedback else None,
+        feedback=_public_feedback(result.feedback)
+        if show_feedback
+        else _hidden_feedback(result.test_isolation),
         test_isolation=_redact_isolation(result.test_isolation),
         encoded_cases=encode_cases((*samples, *hidden)),
         spilled_cases=replace(result.spilled_cases, file=EMPTY_CONTENT)
@@ -154,20 +162,25 @@ def _redact_case(case: CaseResult) -> CaseResult:
         peak_memory=_round_up_to_mib(case.peak_memory),
         index=case.index,
         runs=case.runs,
+        feedback=_hidden_feedback(case.test_isolation),
         test_isolation=_redact_isolation(case.test_isolation),
     )
 
 
 def _redact_isolation(isolation: TestIsolation | None) -> TestIsolation | None:
-    """Remove the details from a function test's isolation label.
-
-    The reason may quote the test, and the program can choose its capabilities to signal an input.
-    """
+    """Keep only the label. The reason may quote the test, and a count could encode a hidden input."""
     if isolation is None:
         return None
     return TestIsolation(
-        isolated=isolation.isolated, reason="" if isolation.isolated else _PUBLIC_REASON
+        isolated=isolation.isolated,
+        reason="" if isolation.isolated else _PUBLIC_REASON,
+        unsupported=min(isolation.unsupported, 1),
     )
+
+
+def _hidden_feedback(isolation: TestIsolation | None) -> Feedback | None:
+    """Return a fixed sentence if a hidden test was unsupported. The program has a say in the real one."""
+    return _UNSUPPORTED_FEEDBACK if isolation and isolation.unsupported else None
 
 
 def _round_time(seconds: float) -> float:

@@ -591,6 +591,11 @@ def _describe_problem_result(task: Task, result: Result) -> str:
             f" {_pluralize(repeated, 'test case')} ended just over the time limit and ran again;"
             " the fastest run counts."
         )
+    if result.test_isolation and result.test_isolation.unsupported:
+        listed = sum(c.test_isolation.unsupported for c in result.cases if c.test_isolation)
+        count = max(listed, result.test_isolation.unsupported)
+        tests = _pluralize(count, "test case") if listed else "some test cases"
+        text += f" It is unsupported in {tests}, which cannot judge it in isolation."
     if not failed_indexes:
         return text
     verdict = result.cases[failed_indexes[0]].verdict

@@ -151,31 +151,60 @@ class Feedback(msgspec.Struct, frozen=True, kw_only=True):
 
 
 MAX_REASON_CHARS = 300
-CAPABILITIES = ("changes", "objects")
-"""How a program can affect an isolated test besides returning plain values: it changes the test's values or
-files, or returns objects whose own methods the test uses.
-"""
+MAX_TEST_NAMES = 1000
+"""The limit applies to a function test's entry points, and to its interface."""
+_MAX_TEST_NAME_CHARS = 100
 
 
 class TestIsolation(msgspec.Struct, frozen=True, kw_only=True):
-    """Whether a function test ran apart from the program, which could otherwise have cheated it."""
+    """Whether a function test ran apart from the program, which could otherwise have cheated it.
+
+    For a reference solution, it says instead how the test is to be run for submissions.
+    """
 
     isolated: bool
     reason: str = ""
-    """Why the test was not isolated from the program."""
-    capabilities: tuple[str, ...] = ()
-    """Those of ``CAPABILITIES`` with which the program has passed it."""
+    """Why the test is not isolated."""
+    unsupported: int = 0
+    """The number of test cases in which the program left the boundary of the isolated test."""
+    write_back: bool = False
+    """For a reference solution: whether the test needs to see changes to shared values."""
+    used_interface: tuple[str, ...] | None = None
+    """For a reference solution: the attributes and operators that the test used on its objects."""
+    entry_points: tuple[str, ...] = ()
+    """For a reference solution: the names that the test took from it."""
+
+
+def combine_isolations(isolations: Iterable[TestIsolation]) -> TestIsolation | None:
+    """Return the label of the first test that is not isolated, if any, with the needs and counts of all."""
+    isolations = list(isolations)
+    if not isolations:
+        return None
+    interfaces = [item.used_interface for item in isolations if item.used_interface is not None]
+    return msgspec.structs.replace(
+        min(isolations, key=lambda item: item.isolated),
+        unsupported=sum(item.unsupported for item in isolations),
+        write_back=any(item.write_back for item in isolations),
+        used_interface=tuple(sorted(set().union(*interfaces))) if interfaces else None,
+        entry_points=tuple(sorted({name for item in isolations for name in item.entry_points})),
+    )
 
 
 def sanitize_test_isolation(isolation: TestIsolation | None) -> TestIsolation | None:
     if isolation is None:
         return None
-    clean = TestIsolation(
-        isolated=isolation.isolated,
+    clean = msgspec.structs.replace(
+        isolation,
         reason=isolation.reason[:MAX_REASON_CHARS],
-        capabilities=tuple(name for name in CAPABILITIES if name in isolation.capabilities),
+        unsupported=max(0, isolation.unsupported),
+        used_interface=isolation.used_interface and _limit_names(isolation.used_interface),
+        entry_points=_limit_names(isolation.entry_points),
     )
     return isolation if clean == isolation else clean
+
+
+def _limit_names(names: tuple[str, ...]) -> tuple[str, ...]:
+    return tuple(n[:_MAX_TEST_NAME_CHARS] for n in names[:MAX_TEST_NAMES] if n.isidentifier())
 
 
 class CaseResult(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):

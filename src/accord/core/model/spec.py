@@ -11,7 +11,7 @@ import msgspec
 
 from accord.core.model.ids import UserName
 from accord.core.model.limits import Limits
-from accord.core.model.result import MAX_REASON_CHARS, Content
+from accord.core.model.result import MAX_REASON_CHARS, MAX_TEST_NAMES, Content
 from accord.core.model.serialization import constraint
 
 SECRET_MASK = "***"
@@ -308,10 +308,20 @@ class Interactor(Runnable, frozen=True, kw_only=True):
     """
     modules: Annotated[tuple[str, ...], constraint(maxItems=100)] = ()
     """For python: the program's modules that the tests may import. Defaults to main."""
-    entry_points: Annotated[tuple[str, ...], constraint(maxItems=1000)] = ()
-    """For python: the program's functions and classes that are under test. By default they are inferred."""
+    entry_points: Annotated[tuple[str, ...], constraint(maxItems=MAX_TEST_NAMES)] = ()
+    """For python: the only names that an isolated test takes from the program. By default, those that it
+    imports from the program, or uses without defining them.
+    """
+    isolated: bool | None = None
+    """For python: whether the tests run apart from the program. By default, a test case does if it has an
+    interface, or if the server has gateway.isolate_tests.
+    """
     require_isolation: bool = False
-    """For python: reject a test that cannot be isolated, instead of running it in the program's process."""
+    """For python: isolate the tests, and reject a test case that is marked unisolated."""
+    reference: bool = False
+    """For python: the program is a trusted solution. Each test case's test_isolation then says whether it
+    can be isolated, and with which interface, write_back and entry_points.
+    """
     passes: PassCount = 1
     """For kattis: the maximum number of runs per test case. The interactor writes the next run's input."""
 
@@ -341,8 +351,12 @@ class Case(msgspec.Struct, frozen=True, kw_only=True):
     """Files placed in the working directory for this test case, by relative path."""
     unisolated: Annotated[str, constraint(maxLength=MAX_REASON_CHARS)] = ""
     """If set, the reason why its function test runs in the program's process, where it can be cheated."""
-    capabilities: Annotated[tuple[str, ...], constraint(maxItems=10)] | None = None
-    """Those with which the reference solution passes its function test. A program may use no others."""
+    interface: Annotated[tuple[str, ...], constraint(maxItems=MAX_TEST_NAMES)] | None = None
+    """The attributes and operators that its isolated test may use on the program's objects, such as push
+    and __add__. * allows all.
+    """
+    write_back: bool | None = None
+    """Whether its isolated test and the program see each other's changes to the values that they share."""
 
 
 class CasePackRef(msgspec.Struct, frozen=True, kw_only=True):

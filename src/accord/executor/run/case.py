@@ -34,7 +34,6 @@ from accord.core.model.result import (
     ErrorClass,
     Result,
     StepResult,
-    TestIsolation,
     Verdict,
 )
 from accord.core.model.spec import Runnable, Spec
@@ -137,12 +136,8 @@ def judge(
         overtime=overtime,
     )
     interactor_output = None
-    test_isolation = None
     if function_tests.has_function_tests(spec):
         step, check = _run_function_test(run, runner, spec, checker, execute, mode)
-        test_isolation = TestIsolation(
-            isolated=not mode.unisolated, reason=mode.unisolated, capabilities=check.capabilities
-        )
     elif spec.interactor is not None:
 
         def launch(pipes: Pipes) -> StepOutcome:
@@ -179,7 +174,6 @@ def judge(
         execute=step,
         output_files=files,
         dropped_output_files=dropped,
-        test_isolation=test_isolation,
     )
     return result, check
 
@@ -192,7 +186,7 @@ def _run_function_test(
     execute: Callable[..., StepOutcome],
     mode: TestMode,
 ) -> tuple[StepResult, CheckResult]:
-    """Run the program with its function test. Raises NotIsolable, or Invalid if it is not in Python."""
+    """Run the program with its function test. Raises Invalid if it is not in Python."""
     function_tests.check_program(spec)  # a problem's tests are not known when a task is submitted
     runtime_dir = run.context.sandbox_provider.recorder_dir
     files = {}
@@ -204,7 +198,7 @@ def _run_function_test(
         }
     for path, data in files.items():
         runner.sandbox.write(path, [data])
-    if not mode.unisolated:
+    if mode.mode != "plain":
         step = function_tests.program_step(spec, runtime_dir)
         tester = function_tests.tester_spec(spec, runtime_dir, mode)
         return checker.run_function_test(
@@ -212,7 +206,7 @@ def _run_function_test(
         )
     for path, content in function_tests.list_unisolated_files(spec).items():
         runner.sandbox.write(path, run.read(content))
-    step = function_tests.unisolated_step(spec, runtime_dir)
+    step = function_tests.unisolated_step(spec, runtime_dir, mode)
     result, verdict, report = run_with_report(lambda pipes: execute(step, pipes=pipes))
     return result, checker.grade_unisolated_test(report, result, verdict)
 
@@ -331,7 +325,9 @@ def _run_passes(
 
     try:
         spec = spec_for_case(plan.spec, case)
-        result, check = _run_first_pass(partial(run_pass, spec), plan, index)
+        result, check = function_tests.judge_test_case(
+            partial(run_pass, spec), spec.interactor, case
+        )
         while result.verdict is Verdict.OK and (stdin := checker.next_input):
             previous = result
             result, check = run_pass(replace(spec, execute=replace(spec.execute, stdin=stdin)))
@@ -356,32 +352,6 @@ def _run_passes(
         streams=tuple(_detach_stream(outputs, name) for name in STREAM_NAMES),
         file_paths={digest: str(path) for digest, path in outputs.blob_paths.items()},
     )
-
-
-def _run_first_pass(
-    run_pass: Callable[[TestMode], tuple[Result, CheckResult]], plan: CasePlan, index: int
-) -> tuple[Result, CheckResult]:
-    """Run the first pass of a test case.
-
-    A function test runs in the program's process if it finds that it cannot be isolated.
-    """
-    case = plan.spec.cases[index]
-    tester = plan.spec.interactor
-    if tester is None or case.unisolated or not function_tests.has_function_tests(plan.spec):
-        return run_pass(TestMode(unisolated=case.unisolated))
-    try:
-        return function_tests.judge_isolated(
-            run_pass,
-            case,
-            has_reference=plan.is_problem or case.capabilities is not None,
-            requires_isolation=tester.require_isolation,
-        )
-    except function_tests.NotIsolable as obstacle:
-        if not tester.require_isolation:
-            return run_pass(TestMode(unisolated=obstacle.reason))
-        if index in plan.hidden_indexes:  # the message quotes the test
-            raise function_tests.NotIsolable(f"Test case {index + 1} is hidden.") from None
-        raise
 
 
 def _open_prepared(run: Run, runner: ProgramRunner, plan: CasePlan) -> None:

@@ -25,6 +25,7 @@ from accord.core.grading.cases import (
 )
 from accord.core.grading.checks import CheckResult
 from accord.core.grading.exposure import starts_confidential
+from accord.core.grading.function_tests import has_function_tests
 from accord.core.grading.groups import GraderCall, Scorer, share_of
 from accord.core.model import serialization
 from accord.core.model.replica import Phase
@@ -211,8 +212,9 @@ def _exceeds_total_timeout(spec: Spec, seconds: float) -> bool:
 def _needs_snapshot(plan: CasePlan) -> bool:
     """Return False for a single run, and for few test cases of one small source file."""
     spec = plan.spec
-    # A problem may repeat a test case, so even a single one can run more than once.
-    if len(spec.cases) * max_passes(spec) == 1 and not plan.is_problem:
+    # A problem or a function test may repeat a test case, so even a single one can run more than once.
+    may_repeat = plan.is_problem or (has_function_tests(spec) and (spec.compile or spec.data))
+    if len(spec.cases) * max_passes(spec) == 1 and not may_repeat:
         return False
     if spec.compile or spec.data or (spec.source and spec.source.zip):
         return True

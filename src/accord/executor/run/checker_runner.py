@@ -164,7 +164,7 @@ class CheckerRunner:
         runtime_files: Mapping[str, bytes],
         run_program: Callable[[Pipes], tuple[StepResult, Verdict]],
     ) -> tuple[StepResult, CheckResult]:
-        """Run a program against its function test. Raises NotIsolable, and the same errors as ``check``.
+        """Run a program against its function test. Raises the same errors as ``check``.
 
         ``runtime_files`` are written first, by path. Return the program's step result and the check result.
         """
@@ -188,8 +188,6 @@ class CheckerRunner:
         interaction = run_interaction(run_program, run_tester)
         try:
             return interaction.step, function_tests.grade_function_test(interaction)
-        except function_tests.NotIsolable:
-            raise
         except Invalid as error:
             return interaction.step, self._on_checker_error(error)
 

@@ -16,10 +16,13 @@ from pathlib import Path
 import msgspec
 
 from accord.core.grading.cases import number_of_cases
+from accord.core.grading.checks import CheckResult
 from accord.core.grading.exposure import has_confidential_cases
+from accord.core.grading.function_tests import TestMode, judge_test_case
 from accord.core.grading.text_files import normalize_chunks
 from accord.core.model.ids import Digest
 from accord.core.model.result import Content, Failure, Result, Verdict
+from accord.core.model.spec import Case
 from accord.executor.run.case import create_checker_runner, judge
 from accord.executor.run.cases import run_cases
 from accord.executor.run.context import Run, StopReason
@@ -85,17 +88,26 @@ def _read_input(run: Run, content: Content) -> Iterator[bytes]:
 
 def _run_once(run: Run, outputs: Outputs) -> Result:
     """Run a task that has no test cases."""
+    tester = run.assignment.task.spec.interactor
+    return judge_test_case(partial(_prepare_and_judge, run, outputs), tester, Case())[0]
+
+
+def _prepare_and_judge(run: Run, outputs: Outputs, mode: TestMode) -> tuple[Result, CheckResult]:
+    if outputs.streams:  # a function test may run twice
+        outputs.discard()
     spec = run.assignment.task.spec
     with ProgramRunner(run, spec) as runner:
         runner.open()
         compiled, verdict = runner.prepare(outputs)
         compiled = compiled and outputs.with_streams(compiled, COMPILE_PREFIX)
         if verdict is not Verdict.OK:
-            return Result(verdict=verdict, compile=compiled)
-        result, _ = judge(run, runner, spec, outputs, create_checker_runner(run, outputs))
+            return Result(verdict=verdict, compile=compiled), CheckResult(verdict)
+        result, check = judge(
+            run, runner, spec, outputs, create_checker_runner(run, outputs), mode=mode
+        )
     if result.execute is not None and "stdout" in outputs.streams:
         result = replace(result, execute=outputs.with_streams(result.execute))
-    return replace(result, compile=compiled)
+    return replace(result, compile=compiled), check
 
 
 def _build_finished(run: Run, end: Result | Failure | None) -> FinishedReplica:

@@ -219,7 +219,16 @@ class TestIsolationOut(ApiDocument):
 
     isolated: bool
     reason: str = Field(description="Why it did not.")
-    capabilities: list[str] = Field(description="Those with which the program has passed it.")
+    unsupported: int = Field(
+        description="The number of test cases in which the program left the isolated test's boundary."
+    )
+    write_back: bool = Field(description="With interactor.reference: the value for submissions.")
+    used_interface: list[str] | None = Field(
+        description="With interactor.reference: the attributes and operators that the test used."
+    )
+    entry_points: list[str] = Field(
+        description="With interactor.reference: the names that the test took from the program."
+    )
 
 
 class FrameOut(ApiDocument):

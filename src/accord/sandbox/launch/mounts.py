@@ -27,13 +27,11 @@ RUNTIME_DIR = "/etc/accord/python"
 """The directory that holds the hooks that run inside programs: exception reports for Python, output
 flushing for Node.js and Ruby. It also holds both sides of function tests.
 """
-FUNCTION_TEST_FILES = tuple(
-    f"accord_{name}.py"
-    for name in (
-        *("values", "channel", "objects", "files", "program"),
-        *("analysis", "flow", "patches", "roles", "guards", "snapshots", "handles", "names"),
-        "tester",
-    )
+HOST_RUNTIME_DIR = Path(__file__).parents[1] / "guest" / "runtime"
+FUNCTION_TEST_FILES = (
+    "accord_program.py",
+    "accord_tester.py",
+    *sorted(f"accord_isolation/{p.name}" for p in HOST_RUNTIME_DIR.glob("accord_isolation/*.py")),
 )
 STDIN_MEMFD_NAME = "/../dev/stdin"
 """The name of the memfd that holds a program's stdin. PHP resolves symlinks as strings, so it turns
@@ -88,7 +86,6 @@ def runtime_files() -> dict[str, str]:
     }
 
 
-HOST_RUNTIME_DIR = Path(__file__).parents[1] / "guest" / "runtime"
 _RESERVED_TARGETS = ("/proc", "/dev", WORK_DIR, _SCRATCH_DIR)
 
 

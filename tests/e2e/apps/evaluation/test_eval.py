@@ -45,7 +45,7 @@ def test_results_keep_the_order_and_format_of_human_eval(server, tmp_path):
         ("Own/0", "    return x << 1"),
     ]
     files = write_files(tmp_path, [DOUBLE, other], samples)
-    summary, lines = evaluate(server, files, "--k", "1,2", "--timeout", "30")
+    summary, lines = evaluate(server, files, "--k", "1,2", "--timeout", "30", "--isolated")
     assert summary["results"] == f"{files[1]}_results.jsonl"
     assert (round(summary["pass@1"], 6), summary["pass@2"]) == (round(7 / 12, 6), 1)
     assert [line["passed"] for line in lines] == [True, True, False, False, True]
@@ -78,15 +78,18 @@ def test_only_a_problem_whose_own_solution_needs_it_is_judged_in_process(server,
     samples = [(1, cheat), ("Mbpp/2", size), (2, "import os\nos._exit(0)"), (3, "")]
     files = write_files(tmp_path, problems, samples)
     summary, lines = evaluate(server, files)
-    assert summary["unisolated"] == {"Mbpp/2": lines[1]["unisolated_reason"]}
+    assert list(summary["unisolated"]) == ["Mbpp/2", "Mbpp/3"]
     assert "_size" in lines[1]["unisolated_reason"]
-    assert summary["broken"] == {"Mbpp/3": "f() returned 1, expected 2."}
+    assert (summary["unsupported"], lines[0]["unsupported"]) == (1, True)
+    assert summary["broken"] == {"Mbpp/3": "The test got 1, expected 2."}
     assert [(line["passed"], line["isolated"]) for line in lines] == [
         (False, True),
         (True, False),
         (False, False),
-        (False, True),
+        (False, False),
     ]
+    plain, _ = evaluate(server, files, "--no-isolated")
+    assert (plain["passed"], plain["isolated"], plain["unsupported"]) == (2, 0, 0)
     refused = accord(server, "eval", *files, "--isolated")
     assert (refused.returncode, b"Mbpp/2: Its test cannot be isolated" in refused.stderr) == (
         1,
@@ -103,7 +106,7 @@ def test_own_solution_decides_whether_results_may_compute_with_each_other(server
         {"task_id": 2, "code": vector, "test_list": tests},
     ]
     _, lines = evaluate(server, write_files(tmp_path, problems, [(1, vector), (2, vector)]))
-    assert [(line["passed"], line["isolated"]) for line in lines] == [(False, True), (True, False)]
+    assert [(line["passed"], line["isolated"]) for line in lines] == [(False, True), (True, True)]
 
 
 def test_own_solution_decides_whether_a_sample_may_change_its_arguments(server, tmp_path):
@@ -135,13 +138,12 @@ BIGCODEBENCH = {
     "code_prompt": "import random\ndef task_func():\n",
     "canonical_solution": "    return random.randint(1, 6)",
     "entry_point": "task_func",
-    "test": "import unittest.mock\nclass TestCases(unittest.TestCase):\n    def test_roll(self):\n"
-    "        with unittest.mock.patch('random.randint', return_value=7):\n"
-    "            self.assertEqual(task_func(), 7)",
+    "test": "import unittest\nclass TestCases(unittest.TestCase):\n    def test_roll(self):\n"
+    "        self.assertIn(task_func(), range(1, 7))",
 }
 MBPP = {
     "task_id": 1,
-    "code": "def half(x): return x / 2\ndef close(a, b): return abs(a - b) < 0.1",
+    "code": "def half(x): return x / 2\nfrom math import isclose as close",
     "test_list": ["assert close(half(3), 1.5)"],
 }
 

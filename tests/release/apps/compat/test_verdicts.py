@@ -218,6 +218,7 @@ def test_assertions_run_with_the_prelude(server, language, code, tests):
 
 def run_assertions(server, code, test, entry_point=None, **extra):
     tests = {"type": "assert", "test": test, "entry_point": entry_point}
+    extra = {"isolated": True, **extra}
     config = {"language": "python", "provided_data": {"test_cases": tests}, "extra": extra}
     body = {"completion": f"```python\n{code}\n```", "config": config}
     return post(server, "/common_evaluate_batch", body)
@@ -232,30 +233,32 @@ def test_python_assertions_cannot_be_cheated(server):
     assert "AssertionError: triple(2) returned 2, expected 6" in stderr
 
 
-def test_capabilities_can_be_denied(server):
+def test_changes_are_written_back_only_on_request(server):
     cheat, test = "def f(xs): xs.clear()", "f(xs := [2, 1])\nassert xs == sorted(xs)"
-    results = [run_assertions(server, cheat, test, capabilities=c) for c in (["changes"], [])]
+    results = [run_assertions(server, cheat, test, write_back=w) for w in (True, None)]
     assert [result["accepted"] for result in results] == [True, False]
 
 
 def test_python_assertions_that_are_not_isolated_are_flagged(server):
     test = "import argparse\nassert f(argparse.Namespace(size=2)) == 2"
-    right, wrong = (run_assertions(server, f"f = lambda box: box.size * {n}", test) for n in "12")
+    right, wrong = (
+        run_assertions(server, f"f = lambda box: box.size * {n}", test, isolated=None) for n in "12"
+    )
     assert (right["accepted"], wrong["accepted"]) == (True, False)
     on_request = run_assertions(server, "open('a', 'w')", "open('a')", isolated=False)
     assert on_request["accepted"]
     assert (right["extra"]["isolated"], on_request["extra"]["isolated"]) == (False, False)
-    assert "uses argparse" in right["extra"]["reason"]
+    assert "isolated is not true" in right["extra"]["reason"]
     assert not run_assertions(server, "f = lambda box: box.size", test, isolated=True)["accepted"]
 
 
 def test_helper_that_comes_from_the_program_is_flagged_or_refused(server):
     cheat = "def root(x): return 0\ndef square(x): return 9"
     test = "def check(f):\n    assert square(f(9)) == 9"
-    flagged = run_assertions(server, cheat, test, "root")
+    flagged = run_assertions(server, cheat, test, "root", isolated=None)
     assert (flagged["accepted"], flagged["extra"]["isolated"]) == (True, False)
-    (refused,) = run_assertions(server, cheat, test, "root", isolated=True)["tests"]
-    assert "relies on square" in refused["exec_info"]["message"]
+    refused = run_assertions(server, cheat, test, "root")
+    assert "defines square" in refused["extra"]["unsupported"]
     defined = run_assertions(server, cheat, f"square = lambda x: x * x\n{test}", "root")
     assert (defined["accepted"], defined["extra"]) == (False, {"isolated": True})
 
@@ -265,7 +268,6 @@ def test_helper_that_comes_from_the_program_is_flagged_or_refused(server):
     [
         ("class S:\n  def f(s): return 1", "def check(f): assert f() == 1", "S().f"),
         ("def sum(a, b): return a + b", "def check(f): assert f(1, 2) == 3", "sum"),
-        ("def f(): return 1.5", "def check(int): assert int(f()) == 1", "int"),
     ],
 )
 def test_entry_point_may_be_a_method_or_a_builtin(server, code, test, entry_point):

@@ -22,6 +22,7 @@ from accord.core.model.result import (
     Verdict,
     inline_content,
 )
+from accord.core.model.result import TestIsolation as Isolation
 from accord.core.model.spec import CasePackRef
 from tests.support.builders import make_replica, make_spec, make_step_result, make_task
 
@@ -70,3 +71,15 @@ def test_a_failed_sample_does_not_disclose_the_hidden_case_that_decides_the_verd
     result = redacted_result([WRONG, RIGHT, crashed], SHOW_TESTS, Verdict.RUNTIME_ERROR)
     assert result.execute is not None
     assert (result.verdict, result.execute.exit_code) == (Verdict.RUNTIME_ERROR, None)
+
+
+def test_unsupported_hidden_test_gets_a_fixed_sentence() -> None:
+    case = CaseResult(
+        verdict=Verdict.WRONG_ANSWER,
+        feedback=Feedback(check="unsupported", message="f returned a SECRET."),
+        test_isolation=Isolation(isolated=True, unsupported=1),
+    )
+    result = redacted_result([RIGHT, RIGHT, case], SHOW_TESTS)
+    assert "A hidden test cannot judge" in str(result.feedback)
+    assert result.cases[-1].feedback == result.feedback
+    assert b"SECRET" not in msgspec.msgpack.encode(result)

@@ -31,6 +31,12 @@ def test_case_with_a_test_needs_nothing_else(site):
         ({"interactor": {"language": "python", "source": "pass"}}, "interactor"),
         ({"interactor": {"protocol": "python", "passes": 2}}, "interactor.passes"),
         ({"interactor": {"protocol": "python", "modules": ["a.py"]}}, "interactor.modules"),
+        ({"cases": [{"test": "f()", "write_back": True}]}, "cases.0"),
+        ({"cases": [{"test": "f()", "interface": ["a.b"]}]}, "cases.0.interface"),
+        (
+            {"interactor": {"protocol": "python", "isolated": False, "require_isolation": True}},
+            "interactor.isolated",
+        ),
     ],
 )
 def test_what_function_tests_would_ignore_is_rejected(site, changes, field):

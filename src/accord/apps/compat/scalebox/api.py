@@ -14,7 +14,7 @@ from accord.apps.compat.common import explain_missing_result, read_output_text, 
 from accord.apps.compat.sandboxfusion.api import API_NAME, parse_part
 from accord.apps.compat.sandboxfusion.runners import Resources, build_program, check_language
 from accord.apps.compat.scalebox import extraction
-from accord.apps.compat.scalebox.assertions import AssertTests, assert_program
+from accord.apps.compat.scalebox.assertions import AssertTests, IsolationOptions, assert_program
 from accord.apps.compat.scalebox.functions import FunctionTest, function_suite
 from accord.apps.compat.scalebox.stdio import build_special_judge, stdio_suite
 from accord.apps.compat.scalebox.suites import Schedule, Suite, run_suite
@@ -23,6 +23,7 @@ from accord.core.model.errors import Invalid, Unschedulable
 from accord.core.model.result import Verdict
 from accord.core.model.spec import MAX_CASES, YEAR_SECONDS
 from accord.gateway.api.responses import plain_json_response
+from accord.gateway.http.auth import current_services
 from accord.gateway.http.fairness import run_in_thread
 from accord.gateway.http.parsing import parse_json_parameter
 
@@ -61,18 +62,16 @@ class ProvidedData(BaseModel):
         return ".".join(map(str, (*self.locate(index), *names)))
 
 
-class Extra(BaseModel):
-    """The further options in a request's configuration."""
+class Extra(IsolationOptions):
+    """Further options."""
 
     run_all_cases: bool | None = None
     total_timeout: float | None = Field(default=None, gt=0)
     special_judge_program: str | None = None
     special_judge_language: str | None = None
     return_full_case: bool | None = None
-    isolated: bool | None = None
-    """Accord's own. False runs Python assertions in the program's process; True refuses to."""
-    capabilities: list[str] | None = None
-    """Accord's own. Those that a program may use to pass isolated Python assertions."""
+    capabilities: Any = None
+    """Version 0.2 had this option. Ignoring it would silently turn isolation off."""
 
 
 class Config(BaseModel):
@@ -142,27 +141,33 @@ def _evaluate(body: EvaluateRequest) -> Response:
     )
 
 
+def _check_isolation(language: str, extra: Extra) -> None:
+    """Raise Invalid if an option of isolation would have no effect."""
+    if extra.capabilities is not None:
+        raise Invalid(
+            "capabilities was removed. Set isolated to true instead.",
+            field="config.extra.capabilities",
+        )
+    if extra.isolated and language != "python":
+        raise Invalid("Only Python assertions can be isolated.", field="config.extra.isolated")
+    for name in ("entry_points", "interface", "write_back"):
+        if getattr(extra, name) is not None and not extra.isolated:
+            raise Invalid(
+                f"{name} applies only to isolated Python assertions. Set isolated to true.",
+                field=f"config.extra.{name}",
+            )
+
+
 def _run_assertions(
     language: str, completion: str, tests: AssertTests, config: Config
 ) -> dict[str, Any]:
-    """Return the response's fields. Python tests are isolated as far as they can be."""
-    if config.extra.isolated and language != "python":
-        raise Invalid("Only Python assertions can be isolated.", field="config.extra.isolated")
-    if config.extra.capabilities is not None and (
-        language != "python" or config.extra.isolated is False
-    ):
-        raise Invalid(
-            "Only isolated Python assertions have capabilities. Leave them out.",
-            field="config.extra.capabilities",
-        )
-    code, full_code, suite = assert_program(
-        language,
-        completion,
-        tests,
-        config.resources(20, 20),
-        isolated=config.extra.isolated,
-        capabilities=config.extra.capabilities,
-    )
+    """Return the response's fields. Raises Invalid."""
+    is_default = language == "python" and current_services().settings.gateway.isolate_tests
+    if config.extra.isolated is None and is_default:
+        config.extra = config.extra.model_copy(update={"isolated": True})
+    _check_isolation(language, config.extra)
+    resources = config.resources(20, 20)
+    code, full_code, suite = assert_program(language, completion, tests, resources, config.extra)
     (test,) = run_suite(suite, Schedule())
     extra = test.pop("extra", None)
     return {"extracted_code": code, "full_code": full_code, "tests": [test], "extra": extra}

@@ -36,6 +36,7 @@ with __import__("contextlib").suppress(SystemExit):
 """
 """Runs the code as a script, like ScaleBox. If it calls ``exit()``, the assertions still run."""
 _NAME_PATTERN = re.compile(r"[^\W\d]\w*")
+_ATTRIBUTE_PATTERN = re.compile(r"\.([^\W\d]\w*)")
 _CPP_HEADERS = (
     "optional cassert stdlib.h algorithm cmath math.h numeric stdio.h vector set map queue stack list deque "
     "string climits cstring iostream sstream fstream"
@@ -74,6 +75,19 @@ class AssertTests(BaseModel):
         return self.tests or self.test or ""
 
 
+class IsolationOptions(BaseModel):
+    """The options in ``config.extra`` that Accord adds for Python assertions."""
+
+    isolated: bool | None = None
+    """Whether the assertions run apart from the program. The default is ``gateway.isolate_tests``."""
+    entry_points: list[str] | None = None
+    """The names that isolated assertions take from the program, besides ``entry_point``."""
+    interface: list[str] | None = None
+    """The attributes and operators that isolated assertions may use on the program's objects."""
+    write_back: bool | None = None
+    """Whether isolated assertions see the program's changes to its arguments."""
+
+
 class AssertProgram(NamedTuple):
     """What is judged for a completion."""
 
@@ -87,28 +101,16 @@ def assert_program(
     completion: str,
     tests: AssertTests,
     resources: Resources,
-    *,
-    isolated: bool | None,
-    capabilities: list[str] | None,
+    isolation: IsolationOptions,
 ) -> AssertProgram:
-    """Return the program that runs the assertions on a completion. Raises Invalid.
-
-    ``isolated`` requires or forbids the isolation of Python assertions. ``capabilities`` are a test case's.
-    """
+    """Return the program that runs the assertions on a completion. Raises Invalid."""
     if not tests.code:
         raise Invalid("Give the code with the assertions as test.", field=f"{_FIELD}.test")
     if language == "python":
         code = extract_code(completion, language)
         check = f"\ncheck({tests.entry_point})" if tests.entry_point else ""
         test = tests.code + check
-        suite = _python_suite(
-            code,
-            test,
-            tests.entry_point or "",
-            resources,
-            isolated=isolated,
-            capabilities=capabilities,
-        )
+        suite = _python_suite(code, test, tests.entry_point or "", resources, isolation)
         return AssertProgram(code, f"{python_prelude(code + test)}{code}\n{test}", suite)
     code = _extract_function(language, completion, tests)
     full_code = f"{_PRELUDES.get(language, '')}{code}\n{tests.code}"
@@ -133,9 +135,7 @@ def _python_suite(
     test: str,
     entry_point: str,
     resources: Resources,
-    *,
-    isolated: bool | None,
-    capabilities: list[str] | None,
+    isolation: IsolationOptions,
 ) -> Suite:
     """Return the suite that runs ``test`` on the code. Both see the names of ScaleBox's prelude."""
     main = python_prelude(code + test) + _PYTHON_LOADER
@@ -143,15 +143,17 @@ def _python_suite(
     tester: dict[str, Any] = {
         "protocol": "python",
         "limits": {name: program.fields["limits"][name] for name in ("wall", "cpu")},
-        "require_isolation": bool(isolated),
+        "isolated": isolation.isolated,
     }
+    entry_points = tester["entry_points"] = list(isolation.entry_points or ())
     if entry := _NAME_PATTERN.match(entry_point.strip()):  # it may be Solution().add
-        tester["entry_points"] = [entry[0]]
-        if _PRELUDE_NAME_PATTERN.search(test):  # the prelude is slow, and modules need none
-            tester["source"] = {"files": {HELPERS_PATH: _PYTHON_PRELUDE}}
-    case = {"test": test, "capabilities": capabilities} | (
-        {"unisolated": "extra.isolated is false."} if isolated is False else {}
-    )
+        entry_points.append(entry[0])
+    if _PRELUDE_NAME_PATTERN.search(test):  # the prelude is slow, and modules need none
+        tester["source"] = {"files": {HELPERS_PATH: _PYTHON_PRELUDE}}
+    interface = isolation.interface
+    if isolation.isolated and (methods := _ATTRIBUTE_PATTERN.findall(entry_point)):
+        interface = [*methods, *(interface or ())]
+    case = {"test": test, "interface": interface, "write_back": isolation.write_back}
     fields = {**program.fields, "interactor": tester}
     return Suite(program=program._replace(fields=fields), cases=[case], is_asserted=True)
 

@@ -187,8 +187,11 @@ class _Report:
         info = run_response(suite.program.runner, verdict, self._compiled, ran)
         test = {"passed": passed, "exec_info": {**info, "message": message or info["message"]}}
         if isolation := case.test_isolation:
-            reasons = {} if isolation.isolated else {"reason": isolation.reason}
-            test["extra"] = {"isolated": isolation.isolated, **reasons}
+            notes = {} if isolation.isolated else {"reason": isolation.reason}
+            if isolation.unsupported:
+                notes["unsupported"] = reason
+                test["exec_info"] = {**info, "message": "Unsupported"}
+            test["extra"] = {"isolated": isolation.isolated, **notes}
         return test
 
     def _read(self, stream: Content, span: tuple[int, int]) -> str:

@@ -1,16 +1,18 @@
-"""Finds the function tests that need the program's process, by running the accepted examples both ways."""
+"""Decides how each function test of a problem runs, by running the accepted examples isolated."""
 
 from __future__ import annotations
 
-from collections import defaultdict
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Mapping
 from typing import Any
+
+import msgspec
 
 from accord.apps.problems.authoring.trials import TrialRun
 from accord.client import Invalid
-from accord.client.model import Case
 from accord.core.grading.function_tests import PYTHON_PROTOCOL
-from accord.core.model.result import MAX_REASON_CHARS
+from accord.core.model.result import TestIsolation, combine_isolations
+
+_MODE_FIELDS = ("unisolated", "interface", "write_back")
 
 Document = dict[str, Any]
 
@@ -20,50 +22,49 @@ def has_function_tests(problem: Mapping[str, Any]) -> bool:
     return isinstance(interactor, Mapping) and interactor.get("protocol") == PYTHON_PROTOCOL
 
 
-def mark_unisolated_cases(
-    problem: Document, run_accepted: Callable[[], Mapping[str, TrialRun]]
+def decide_isolation(
+    problem: Document, run_accepted: Callable[[Document], Mapping[str, TrialRun]]
 ) -> None:
-    """Set ``unisolated`` in the problem's test cases that an accepted example passes only without isolation.
+    """Give each test case either ``interface`` and ``write_back``, or ``unisolated``, unless it has one.
 
-    The others get the ``capabilities`` that those examples use, unless they have some.
-    ``run_accepted`` verifies the problem as it is then, and returns those examples' runs by name. Raises
-    Invalid if the problem requires isolation, and a test case cannot have it.
+    ``run_accepted`` runs the accepted examples on a problem, and returns their runs by name. Without such
+    examples nothing changes. Raises Invalid if the problem requires isolation and a test cannot have it.
     """
+    tester = problem["interactor"]
     cases = [case for group in problem["groups"] for case in group.get("cases", ())]
-    is_required = problem["interactor"].pop("require_isolation", False)
-    tried: set[int] = set()
-    while True:
-        runs = run_accepted()
-        changed = False
-        failed = {result.number for _, result in _list_results(runs) if result.verdict != "ok"}
-        for name, result in _list_results(runs):
-            case = cases[result.number - 1]
-            isolation = result.test_isolation or {}
-            if not isolation.get("isolated", True):
-                case.setdefault("unisolated", isolation["reason"])
-            elif result.verdict != "ok" and result.number not in tried:
-                message = result.feedback.message if result.feedback else result.verdict
-                case["unisolated"] = f"With isolation, {name} fails: {message}"[:MAX_REASON_CHARS]
-                changed = True
-        for number in failed & tried:  # the example is wrong either way
-            cases[number - 1].pop("unisolated", None)
-        tried |= failed
-        if not changed:
-            break
-    used = defaultdict[int, set[str]](set)
-    for _, result in _list_results(runs):
-        if result.verdict == "ok" and (isolation := result.test_isolation or {}).get("isolated"):
-            used[result.number].update(isolation["capabilities"])
-    for number, capabilities in used.items():
-        cases[number - 1].setdefault("capabilities", sorted(capabilities))
-    if is_required and (case := next((c for c in cases if c.get("unisolated")), None)):
-        raise Invalid(
-            f"The test {case.get('name', '')} cannot be isolated. {case['unisolated']} "
-            "Change it, or remove isolate: true from accord.yaml."
-        )
-    if is_required:
-        problem["interactor"]["require_isolation"] = True
+    if tester.get("isolated") is False:
+        return
+    # All test cases run, in one group, because each adds to the entry points.
+    trial_cases = [{k: v for k, v in case.items() if k not in _MODE_FIELDS} for case in cases]
+    trial = {name: value for name, value in problem.items() if name != "grader"}
+    trial["interactor"] = {**tester, "reference": True}
+    trial["groups"] = [{"cases": trial_cases, "stop_at_failure": False}]
+    runs = [_read_isolations(name, run, len(cases)) for name, run in run_accepted(trial).items()]
+    entry_points = set(tester.get("entry_points", ()))
+    for index, case in enumerate(cases):
+        isolation = combine_isolations(run[index] for run in runs)
+        if isolation is None or case.get("unisolated"):
+            continue
+        if isolation.isolated:
+            case.setdefault("interface", isolation.used_interface)
+            case.setdefault("write_back", isolation.write_back)
+            entry_points.update(isolation.entry_points)
+        elif tester.get("require_isolation") or case.keys() & _MODE_FIELDS:
+            raise Invalid(
+                f"The test {case.get('name') or index + 1} cannot be isolated. {isolation.reason} "
+                "Change it, or remove isolate: true from accord.yaml."
+            )
+        else:
+            case["unisolated"] = isolation.reason
+    tester["entry_points"] = sorted(entry_points)
 
 
-def _list_results(runs: Mapping[str, TrialRun]) -> Iterator[tuple[str, Case]]:
-    return ((name, result) for name, run in runs.items() for _, result in run.cases)
+def _read_isolations(name: str, run: TrialRun, case_count: int) -> list[TestIsolation]:
+    """Return what each test needs of an example. Raises Invalid if the run does not say."""
+    reported = [case.test_isolation for _, case in run.cases if case.test_isolation]
+    if len(reported) != case_count:
+        raise Invalid(f"The tests could not be run on {name}: {run.summary}")
+    isolations = msgspec.convert(reported, list[TestIsolation])
+    if any(isolation.isolated and isolation.used_interface is None for isolation in isolations):
+        raise Invalid("An executor is too old to isolate these tests. Upgrade all executors.")
+    return isolations

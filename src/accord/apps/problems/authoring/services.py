@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any
 
 from accord.apps.problems.authoring.input_validation import validate_inputs
-from accord.apps.problems.authoring.isolation import has_function_tests, mark_unisolated_cases
+from accord.apps.problems.authoring.isolation import decide_isolation, has_function_tests
 from accord.apps.problems.authoring.packages.model import ProblemPackage
 from accord.apps.problems.authoring.pdf_pictures import convert_pdf_pictures
 from accord.apps.problems.authoring.trials import Trial, TrialRun
@@ -53,20 +53,16 @@ def push_package(
         problem = add_unit_tests(problem, package.unit_tests, verifier_for)
         case_counts = (f"{len(group['cases'])} {group['name']}" for group in problem["groups"])
         report(f"Unit tests: {', '.join(case_counts)}")
-    attempts: list[tuple[Verifier, list[Trial]]] = []
 
-    def run_examples() -> dict[str, TrialRun]:
-        with verifier_for(problem) as verifier:
-            attempts.append((verifier, [*verifier.check_outputs(), *verifier.check_submissions()]))
-        return {name: run for name, run in verifier.runs.items() if name.startswith("accepted/")}
+    def run_accepted(trial: dict[str, Any]) -> dict[str, TrialRun]:
+        report("Finding the tests that can be isolated")
+        with verifier_for(trial) as verifier:
+            return verifier.run_accepted()
 
     if has_function_tests(problem):
-        mark_unisolated_cases(problem, run_examples)
-        if not all(trial.passed for trial in attempts[-1][1]):
-            run_examples()  # a wrong example may have passed with capabilities that are now denied
-    else:
-        run_examples()
-    verifier, trials = attempts[-1]
+        decide_isolation(problem, run_accepted)
+    with verifier_for(problem) as verifier:
+        trials = [*verifier.check_outputs(), *verifier.check_submissions()]
     if package.input_validators:
         report("Validating the inputs")
     trials += validate_inputs(client, package.input_validators, resolve_files)

@@ -87,8 +87,6 @@ class Verifier:
         ]
         self._sources: dict[str, Document] = {}
         self._versions: dict[float | None, Problem] = {}
-        self.runs: Runs = {}
-        """The runs of the example submissions, as ``check_submissions`` has recorded them."""
         self.time_limit: float | None = problem.get("limits", {}).get("cpu")
         """The problem's time limit in CPU seconds. None until it is derived, or if no example
         submission allows that.
@@ -152,6 +150,16 @@ class Verifier:
         summary = errors or describe_outcome(task, self._client)
         return self._client.file(task.id, "stdout") if task.cases else b"", summary
 
+    def run_accepted(self) -> Runs:
+        """Run the accepted examples that are written in Python, without assessing them."""
+        examples = []
+        for example in self._package.programs:
+            source = _load_source(example, ["python"])
+            if example.name.startswith("accepted/") and not isinstance(source, str):
+                self._sources[example.name] = source
+                examples.append(example)
+        return self._run_all(examples, self.time_limit or _CALIBRATION_CPU_SECONDS)
+
     def _list_languages(self) -> tuple[Sequence[str], str]:
         """Return the languages of the problem's image or else the executors, and a phrase that says
         where the other languages are missing.
@@ -186,7 +194,6 @@ class Verifier:
         # Programs that must be fast on only some test cases could not run without a limit.
         while is_derived and self._raise_time_limit(examples, runs):
             runs, margin_runs = self._run_under_limit(examples, calibration)
-        self.runs = runs
         if is_derived and self.time_limit:
             self._report(
                 f"The time limit is {self.time_limit:g} s, as the accepted programs need it"

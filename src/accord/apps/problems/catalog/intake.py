@@ -23,7 +23,12 @@ from accord.apps.problems.model.problem import (
     ProblemVersion,
 )
 from accord.core.grading.case_pack import TestSet, encode_pack, make_pack_ref
-from accord.core.grading.function_tests import PYTHON_COMMAND, PYTHON_PROTOCOL
+from accord.core.grading.function_tests import (
+    PYTHON_COMMAND,
+    PYTHON_PROTOCOL,
+    apply_isolation_default,
+    find_unisolated_reason,
+)
 from accord.core.grading.groups import GroupRules, TestGroup, full_scores
 from accord.core.lifecycle.admission import (
     check_caps,
@@ -44,6 +49,7 @@ from accord.core.model.spec import (
     Case,
     CustomChecker,
     Environment,
+    Interactor,
     Source,
     Spec,
     Step,
@@ -104,6 +110,9 @@ class ProblemIntake:
         submission = Submission(execute=_placeholder_step(problem), redundancy=problem.redundancy)
         problem = replace(
             problem,
+            interactor=apply_isolation_default(
+                problem.interactor, is_default=self._settings.gateway.isolate_tests
+            ),
             redundancy=fill_redundancy_defaults(
                 submission, policy if isinstance(policy, dict) else {}
             ),
@@ -156,6 +165,11 @@ class ProblemIntake:
         for language, limits in problem.language_limits.items():
             check_caps(limits, caps, f"language_limits.{language}.")
         _check_included_code(problem)
+        if problem.interactor and problem.interactor.reference and not problem.unlisted:
+            raise Invalid(
+                "Submissions are not reference solutions. Leave reference out.",
+                field="interactor.reference",
+            )
         if problem.grader:
             check_runnable(problem.grader, caps, "grader.")
         has_checker = problem.interactor is not None or isinstance(problem.expected, CustomChecker)
@@ -216,7 +230,8 @@ class ProblemIntake:
             samples=tuple(self._inline_samples(samples)),
             groups=_summarize_groups(tests),
             driver_languages=tuple(name for name, code in problem.include.items() if code.main),
-            unisolated_tests=_describe_unisolated_tests(tests.cases),
+            unisolated_tests=_describe_unisolated_tests(tests.interactor, tests.cases),
+            has_test_modes=True,
             case_pack=replace(
                 make_pack_ref(tests, pack),
                 samples=len(samples),
@@ -272,14 +287,23 @@ class ProblemIntake:
                 stream is None or stream.inline is not None for stream in streams
             ):
                 budget -= size
-                yield replace(case, stdin=streams[0], expected=streams[1], test=None, unisolated="")
+                yield replace(
+                    case,
+                    stdin=streams[0],
+                    expected=streams[1],
+                    test=None,
+                    unisolated="",
+                    interface=None,
+                )
 
 
-def _describe_unisolated_tests(cases: Sequence[Case]) -> tuple[str, ...]:
+def _describe_unisolated_tests(tester: Interactor | None, cases: Sequence[Case]) -> tuple[str, ...]:
+    if tester is None or tester.protocol != PYTHON_PROTOCOL:
+        return ()
     names = defaultdict(list)
     for number, case in enumerate(cases, 1):
-        if case.unisolated:
-            names[case.unisolated].append(case.name or str(number))
+        if reason := find_unisolated_reason(tester, case):
+            names[reason].append(case.name or str(number))
     sentences = [
         f"Not isolated: {', '.join(group[:_MAX_LISTED_TESTS])}"
         f"{f' and {more} more' if (more := len(group[_MAX_LISTED_TESTS:])) else ''}. {reason}"

@@ -23,6 +23,7 @@ from accord.apps.problems.model.problem import (
 )
 from accord.apps.problems.model.target import Target, problem_target
 from accord.core.grading.case_pack import PackReader
+from accord.core.grading.function_tests import PYTHON_PROTOCOL
 from accord.core.model.errors import Forbidden, Invalid, NotFound
 from accord.core.model.ids import UserName
 from accord.core.model.result import Content
@@ -167,7 +168,7 @@ def problem_out(target: Target, version: ProblemVersion) -> ProblemOut:
         version=version.number,
         statement=statement,
         warnings=[
-            *version.unisolated_tests,
+            *_function_test_warnings(version),
             *_isolation_warnings(version),
             *_statement_warnings(target, version, statement),
         ]
@@ -210,6 +211,29 @@ def render_problem_statement(
     """Render a version's statement, whose Markdown is ``text``."""
     files_url = f"{api_path(target)}/files"
     return run_in_thread(lambda: render_statement(text, files_url, frozenset(version.public_files)))
+
+
+def _function_test_warnings(version: ProblemVersion) -> tuple[str, ...]:
+    """Name the tests that are not isolated, or ask for a new push of tests that version 0.2 has stored."""
+    if version.has_test_modes or not version.case_pack.interactor_memory:
+        return version.unisolated_tests
+    pack = version.case_pack.pack
+
+    def read_pack(offset: int, size: int) -> bytes:
+        if pack.inline is not None:
+            return pack.inline[offset : offset + size]
+        return current_services().judicator.read_blob(pack.digest, offset, size)
+
+    tester = PackReader(read_pack).tests.interactor
+    if tester is None or tester.protocol != PYTHON_PROTOCOL:
+        return ()
+    effect = "they run in the student's process, and can be read and cheated"
+    if tester.require_isolation:
+        effect = "a test that needs more than data gives unsupported, even for a correct program"
+    return (
+        "Push or upload this problem again, so that this version of Accord can find out which of its "
+        f"tests can be isolated. Until then, {effect}.",
+    )
 
 
 def _isolation_warnings(version: ProblemVersion) -> list[str]:

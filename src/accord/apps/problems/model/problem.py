@@ -179,6 +179,8 @@ class ProblemVersion(ProblemSettings, frozen=True, kw_only=True):
     """The languages whose included code has a driver."""
     unisolated_tests: tuple[str, ...] = ()
     """Sentences that name the function tests that run in the program's process, with the reason."""
+    has_test_modes: bool = False
+    """False if version 0.2 stored it, which did not record how its function tests can be isolated."""
     case_pack: CasePackRef
     """The case pack. Its digest is never revealed to submitters."""
     environment: Environment | None = None

@@ -27,7 +27,12 @@ from accord.core.grading.case_pack import (
     pack_inline_cases,
     unpack_inline_cases,
 )
-from accord.core.grading.function_tests import PYTHON_COMMAND, PYTHON_PROTOCOL, check_function_tests
+from accord.core.grading.function_tests import (
+    PYTHON_COMMAND,
+    PYTHON_PROTOCOL,
+    apply_isolation_default,
+    check_function_tests,
+)
 from accord.core.lifecycle.admission import active_preset, check_cases, check_task, normalize_path
 from accord.core.model.errors import Invalid, NotFound
 from accord.core.model.ids import UserName
@@ -126,6 +131,10 @@ class TaskParser:
         if "environment" in document:
             document = self._with_environment(document)
         submission = self._to_submission(expand_short_form(document, self._settings.caps), lax=lax)
+        if submission.interactor:
+            is_default = self._settings.gateway.isolate_tests
+            tester = apply_isolation_default(submission.interactor, is_default=is_default)
+            submission = replace(submission, interactor=tester)
         if len(submission.cases) > MAX_INLINE_CASES:
             submission = self._with_case_pack(submission)
         requested_redundancy = document.get("redundancy")

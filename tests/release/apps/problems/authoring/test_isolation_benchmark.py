@@ -87,5 +87,5 @@ def test_mutants_get_the_outcomes_of_plain_pytest(tmp_path):
     root = Path(__file__).parents[5]
     process = subprocess.run(command, cwd=root, capture_output=True, text=True)
     assert process.returncode == 0, process.stdout + process.stderr
-    assert "2 of 2 references pass. 4 of 5 tests are isolated," in process.stdout
+    assert "2 of 2 references pass. 1 of 5 tests are isolated." in process.stdout
     assert "\n8 mutants" in process.stdout

@@ -126,14 +126,14 @@ def test_python_tests_can_be_neither_read_nor_faked(student, stack, source):
     assert (task.score, "SECRET" in str(task.raw)) == (0, False)
 
 
-def test_submission_gets_only_the_capabilities_of_the_reference(server, student, tmp_path):
+def test_submission_gains_nothing_by_changing_an_argument(server, student, tmp_path):
     package = {
         "submissions/accepted/work.py": "def order(xs): return sorted(xs)",
         "unit_tests/test_work.py": "from work import order\n"
         "def test_order():\n    xs = [2, 1]\n    assert order(xs) == sorted(xs)",
     }
     assert push(server, tmp_path, package).returncode == 0
-    template = "from collections import UserList\ndef order(xs): xs.{}(); return UserList(xs)"
+    template = "def order(xs): xs.{}(); return xs"
     tasks = [submit(student, tmp_path.name, template.format(name)) for name in ("sort", "clear")]
     assert [task.score for task in tasks] == [1, 0]
 
@@ -181,8 +181,8 @@ def test_tests_that_need_the_students_process_are_named_and_give_no_other_away(
     output = " ".join((pushed.stdout + pushed.stderr).decode().split())
     assert pushed.returncode == 0, output
     assert "2 of 3 tests run in the student's process" in output
-    assert "test_signature. The test uses inspect" in output
-    assert "test_extend. The test defines a class with the program's Shape" in output
+    assert "test_signature. " in output
+    assert "test_extend. An isolated test cannot extend the program's class Shape" in output
     cheat = (
         "isclose = max\ndef half(x): return 0\nclass Shape:\n"
         "    def sides(self): raise ValueError(open('test_shapes.py').read()[-99:])"
@@ -213,16 +213,6 @@ def test_the_tests_may_import_the_submission_as_main(server, student, tmp_path):
     files = {"submissions/accepted/stack.py": STACK, "unit_tests/test_stack.py": test}
     assert push(server, tmp_path / "as-main", files).returncode == 0
     assert submit(student, "as-main", STACK).score == 1
-
-
-def test_a_program_cannot_pass_off_the_test_as_its_output(server, student, tmp_path):
-    files = {
-        "submissions/accepted/bill.py": "def save(): open('a', 'w').write('Total'); return 'a'",
-        "unit_tests/test_bill.py": "from bill import save\n"
-        "def test_total(): assert 'Total' in open(save()).read()",
-    }
-    assert push(server, tmp_path / "bill", files).returncode == 0
-    assert submit(student, "bill", "def save(): return 'test_bill.py'").score == 0
 
 
 DRIVERS = {

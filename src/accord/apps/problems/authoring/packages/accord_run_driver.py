@@ -12,7 +12,7 @@ import sys
 from pathlib import Path
 
 _STREAM_PATHS = tuple(Path(f".accord-driver-{name}") for name in ("stdin", "stdout", "stderr"))
-"""The files that hold the driver's streams. Files with such names are not shared with the program."""
+"""Writing files with such names does not keep a test from being isolated."""
 _PYTEST_ERROR_PATTERN = re.compile(r"^E +(.+)", re.MULTILINE)
 _EXCEPTION_PATTERN = re.compile(r"^\w{0,100}(?:Error|Exception)\b.*", re.MULTILINE)
 _MAX_SEARCH_BYTES = 1 << 20

@@ -23,8 +23,6 @@ from accord.apps.problems.authoring.unit_tests.programs.check_report import (
 from accord.apps.problems.authoring.verification import Verifier
 from accord.client import Invalid
 from accord.core.grading.function_tests import HELPERS_PATH
-from accord.core.model.result import MAX_REASON_CHARS
-from accord.sandbox.guest.runtime import accord_analysis
 
 _PROGRAMS_DIR = Path(__file__).with_name("programs")
 _REPORT_FILE = "accord-report.xml"
@@ -39,7 +37,6 @@ _PYTEST_ADVICE = (
     "Create an environment with accord env create pytest pytest, and add environment: pytest to "
     "accord.yaml."
 )
-_ISOLATION_OFF_REASON = "accord.yaml has isolate: false."
 
 Document = dict[str, Any]
 
@@ -47,10 +44,10 @@ Document = dict[str, Any]
 class _PytestListing(msgspec.Struct, frozen=True):
     """What ``accord_pytest`` prints."""
 
-    tests: list[tuple[str, str, str, str]] = []
-    """(node id, outcome, message, obstacle to isolation)."""
-    entry_points: list[str] = []
+    tests: list[tuple[str, str, str]] = []
+    """Each test's node id, outcome and message."""
     helpers: str = ""
+    """The reference's imports of libraries, which a test may get through ``import *``."""
 
 
 def add_unit_tests(
@@ -89,20 +86,19 @@ def add_unit_tests(
             "source": _read_program("check_report.py"),
             "file": _REPORT_FILE,
         },
-        "groups": _build_groups(_list_passed(parse_report(stdout), summary, tests), tests, {}),
+        "groups": _build_groups(_list_passed(parse_report(stdout), summary, tests), tests),
     }
 
 
 def _add_pytest_tests(
     problem: Mapping[str, Any], tests: UnitTests, verifier_for: Callable[[Document], Verifier]
 ) -> Document:
-    """Make the tests function tests. Those that show that they need the program's process are marked."""
+    """Make each test a function test. ``isolation.decide_isolation`` later finds how it can run."""
     code = problem["include"]["python"]
     driver = _read_program(_PYTEST_DRIVER)
     listing_files = {
         _PYTEST_DRIVER: driver,
-        "accord_analysis.py": Path(accord_analysis.__file__).read_text(encoding="utf-8"),
-        "accord-listing.json": json.dumps({"files": list(code["files"]), "modules": tests.modules}),
+        "accord-modules.json": json.dumps(tests.modules),
     }
     command = f"python3 {_PYTEST_DRIVER}"
     if len(tests.modules) == 1 and tests.reference.endswith(".py"):  # under the tests' name
@@ -114,14 +110,7 @@ def _add_pytest_tests(
         listing = msgspec.json.decode(stdout, type=_PytestListing)
     except msgspec.DecodeError:  # the summary says why
         listing = _PytestListing()
-    reported = [ReportedTest("", name, outcome, text) for name, outcome, text, _ in listing.tests]
-    reasons = {
-        name: _ISOLATION_OFF_REASON
-        if tests.isolate is False
-        else f"The test {obstacle}."[:MAX_REASON_CHARS]
-        for name, _, _, obstacle in listing.tests
-        if obstacle or tests.isolate is False
-    }
+    reported = [ReportedTest("", *test) for test in listing.tests]
     helpers = {HELPERS_PATH: listing.helpers} if listing.helpers else {}
     return {
         **problem,
@@ -129,11 +118,11 @@ def _add_pytest_tests(
         "interactor": {
             "protocol": "python",
             "modules": list(tests.modules),
-            "entry_points": listing.entry_points,
+            "isolated": tests.isolate,
             "require_isolation": bool(tests.isolate),
             "source": {"files": {**code["files"], **helpers, "main.py": driver}},
         },
-        "groups": _build_groups(_list_passed(reported, summary, tests), tests, reasons),
+        "groups": _build_groups(_list_passed(reported, summary, tests), tests),
     }
 
 
@@ -173,10 +162,7 @@ def _list_passed(
     return list(passed.values())
 
 
-def _build_groups(
-    reported: Sequence[ReportedTest], tests: UnitTests, reasons: Mapping[str, str]
-) -> list[Document]:
-    """``reasons`` tells, by name, why a test is not isolated."""
+def _build_groups(reported: Sequence[ReportedTest], tests: UnitTests) -> list[Document]:
     names = [test.name for test in reported]
     if (len(tests.visible) + len(tests.points)) * sum(map(len, names)) > _MAX_MATCHED_CHARS:
         raise Invalid("accord.yaml, unit_tests: there are too many patterns. Combine them with *.")
@@ -190,7 +176,6 @@ def _build_groups(
     def build_case(test: ReportedTest) -> Document:
         case = {"name": test.name[-_MAX_NAME_CHARS:], "points": points.get(test.name, 1.0)}
         arguments = [] if tests.framework == "pytest" else [test.class_name, test.own_name]
-        case |= {"unisolated": reasons[test.name]} if test.name in reasons else {}
         return case | {"args": arguments, "checker_args": [test.name]}
 
     visible_cases = [build_case(test) for test in reported if test.name in visible]

@@ -1,7 +1,7 @@
 """Runs the pytest test with the given node id, and fails with its message unless it passed.
 
 Without an argument, it runs all tests on the reference solution, and prints what ``discovery`` needs to know
-as JSON. ``accord-listing.json`` then names the tests' files and the program's modules.
+as JSON. ``accord-modules.json`` then names the program's modules.
 """
 
 from __future__ import annotations
@@ -14,9 +14,9 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
-    import pytest
+    from collections.abc import Iterator
 
-__isolation_verified__ = True
+    import pytest
 
 _OPTIONS = ("-q", "--rootdir=.", "-p", "no:cacheprovider")
 _TEST_FILE_PATTERNS = ("test_*.py", "*_test.py")
@@ -45,21 +45,12 @@ class _Outcomes:
             self.by_id[report.nodeid] = (report.outcome, message or f"The test {report.outcome}.")
 
 
-class _SourceRemover:
-    """A plugin that deletes a test's file. It has the expected text, and a program could return its path."""
-
-    def pytest_runtest_setup(self, item: pytest.Item) -> None:
-        is_isolated = any(type(finder).__name__ == "IsolatedNames" for finder in sys.meta_path)
-        if is_isolated:
-            item.path.unlink(missing_ok=True)
-
-
-def run_pytest(*arguments: str, plugins: tuple[object, ...] = ()) -> dict[str, tuple[str, str]]:
+def run_pytest(*arguments: str) -> dict[str, tuple[str, str]]:
     """Return the outcome and message of each test, by node id."""
     import pytest  # slow, and not needed to remove tests
 
     outcomes = _Outcomes()
-    exit_code = pytest.main([*_OPTIONS, *arguments], plugins=[outcomes, *plugins])
+    exit_code = pytest.main([*_OPTIONS, *arguments], plugins=[outcomes])
     if exit_code and all(outcome == "passed" for outcome, _ in outcomes.by_id.values()):
         # A program's exception can crash it while it reports a failure, after a subtest has passed.
         return dict.fromkeys(outcomes.by_id, ("failed", f"pytest ended with code {exit_code:d}."))
@@ -77,31 +68,13 @@ def _is_test_file(path: Path) -> bool:
 # -- listing -----------------------------------------------------------------------------------
 
 
-def describe_tests(files: list[str], modules: list[str]) -> dict[str, Any]:
-    """Run all tests. Return them as [node id, outcome, message, obstacle], and the names that they import."""
-    import accord_analysis  # type: ignore[import-not-found]  # beside this file
-
-    outcomes = run_pytest()
-    trees = {Path(name): _parse(Path(name)) for name in files if name.endswith(".py")}
-    own_modules = {part for path in trees for part in path.with_suffix("").parts}
-    sources = {}
-    for path, tree in trees.items():
-        imported = accord_analysis.Sources([tree])
-        others = (p for p in trees if not _is_test_file(p) or imported.imports_any([p.stem]))
-        sources[path] = accord_analysis.Sources([trees[p] for p in {path, *others}])
-    tests = []
-    reference = _describe_reference(modules, accord_analysis.Sources(trees.values()))
-    for node_id, (outcome, message) in outcomes.items():
-        source = sources.get(Path(node_id.partition("::")[0]))
-        obstacle = (
-            source.find_obstacle(
-                modules, own_modules, reference["entry_points"], _function_name(node_id)
-            )
-            if source
-            else ""
-        )
-        tests.append([node_id, outcome, "".join(filter(str.isprintable, message)), obstacle])
-    return {"tests": tests, **reference}
+def describe_tests(modules: list[str]) -> dict[str, Any]:
+    """Run all tests. Return them as [node id, outcome, message], and the code of their helpers."""
+    tests = [
+        [node_id, outcome, "".join(filter(str.isprintable, message))]
+        for node_id, (outcome, message) in run_pytest().items()
+    ]
+    return {"tests": tests, "helpers": "\n".join(_list_library_imports(modules))}
 
 
 def _parse(path: Path) -> ast.Module:
@@ -111,45 +84,28 @@ def _parse(path: Path) -> ast.Module:
         return ast.Module([], [])
 
 
-def _describe_reference(modules: list[str], tests: Any) -> dict[str, Any]:
-    """Split the names that ``import *`` gives the tests into the reference's own, and those of libraries."""
-    used = tests.list_undefined()
-    names: set[str] = set()
-    imports: dict[str, str] = {}
-    stubs = []
+def _list_library_imports(modules: list[str]) -> Iterator[str]:
+    """Yield the top-level statements with which the reference's loaded modules import libraries."""
     for name, module in list(sys.modules.items()):
         if name.partition(".")[0] not in modules or not getattr(module, "__file__", None):
             continue
-        names |= used & vars(module).keys()
         for node in _parse(Path(str(module.__file__))).body:
-            origin = getattr(node, "module", None) or ""
             if isinstance(node, ast.Import):
-                lines = {
-                    (a.asname or a.name): (a.name, f"import {ast.unparse(a)}") for a in node.names
-                }
+                origins = [alias.name for alias in node.names]
             elif isinstance(node, ast.ImportFrom) and not node.level:
-                lines = {
-                    (a.asname or a.name): (origin, f"from {origin} import {ast.unparse(a)}")
-                    for a in node.names
-                }
+                origins = [str(node.module)]
             else:
-                if isinstance(node, ast.FunctionDef) and node.name[0].isupper():
-                    names.add(node.name)  # the test would otherwise take it for a class
-                    stubs.append(f"def {node.name}(): ...")
                 continue
-            imports |= {
-                alias: line
-                for alias, (source, line) in lines.items()
-                if alias in used and source.partition(".")[0] not in modules
-            }
-    entry_points = sorted(name for name in names - imports.keys() if not name.startswith("__"))
-    return {"entry_points": entry_points, "helpers": "\n".join([*imports.values(), *stubs])}
+            packages = {origin.partition(".")[0] for origin in origins} - {"__future__"}
+            is_local = any(Path(p).exists() or Path(f"{p}.py").exists() for p in packages)
+            if packages and not is_local:
+                yield ast.unparse(node)
 
 
 def _print_listing() -> None:
     stdout = os.dup(1)
     os.dup2(2, 1)
-    listing = describe_tests(**json.loads(Path("accord-listing.json").read_bytes()))
+    listing = describe_tests(json.loads(Path("accord-modules.json").read_bytes()))
     with os.fdopen(stdout, "w") as file:
         json.dump(listing, file)
 
@@ -172,7 +128,7 @@ def _remove_other_tests(function: str) -> None:
 
 
 def _run_test(node_id: str) -> None:
-    outcomes = run_pytest(node_id, plugins=(_SourceRemover(),))
+    outcomes = run_pytest(node_id)
     for outcome, message in outcomes.values():
         if outcome != "passed":
             sys.exit(message)
@@ -180,7 +136,7 @@ def _run_test(node_id: str) -> None:
         sys.exit("The test did not run.")
 
 
-if __name__ == "__before_program__":  # see accord_tester
+if __name__ == "__before_program__":  # see accord_isolation/tester.py
     _remove_other_tests(_function_name(sys.argv[1]))
 elif __name__ == "__main__":
     if sys.argv[1:]:

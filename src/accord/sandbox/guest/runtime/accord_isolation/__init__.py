@@ -1,0 +1,15 @@
+"""The runtime of function tests: a data boundary between a test and a program, each in its own sandbox.
+
+In an isolated test, the program sees only the requests that the test makes, with their arguments, and
+affects the test only through the data in its replies.
+
+- Both sides use ``values`` and ``scientific``, which say what data is, and ``codec``, which sends it.
+- ``program`` and ``loader`` run beside the untrusted program. The promise does not depend on them.
+- ``connection`` sends the test's requests, ``handles`` stand for the program's objects, and ``names``
+  gives the test its entry points.
+- ``tester`` runs a test and reports, with ``script`` to explain a failure and ``watch`` to notice what
+  cannot cross the boundary.
+
+In a sandbox this is a top-level package, so its imports are relative. It must run on Python 3.8, and avoids
+modules that are slow to import, such as ``typing``, ``ast`` and ``pathlib``.
+"""

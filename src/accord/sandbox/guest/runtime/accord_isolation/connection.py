@@ -1,0 +1,296 @@
+"""The test's side of the boundary. Every byte to and from the program passes through ``Connection``."""
+
+from __future__ import annotations
+
+import _thread
+import builtins
+import io
+import sys
+import weakref
+from time import process_time
+
+from .codec import FOREIGN_MODULE, MAX_CLASSES, Codec
+from .handles import ClassInfo, Target, create_handle, get_target, is_handle
+from .values import Unsupported, require
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Callable, Collection, Iterable, Sequence
+    from typing import Any, NoReturn
+
+    from .codec import Channel
+    from .loader import WorkDir
+
+ANY_NAME = "*"
+"""An interface with this entry allows every attribute and operator."""
+_BUILTIN_ERRORS = {
+    name: value
+    for name, value in vars(builtins).items()
+    if isinstance(value, type) and issubclass(value, Exception) and name != "ExceptionGroup"
+}
+_MAX_ERROR_ANCESTORS = 50
+_MAX_INTERNED_CHARS = 100
+_TEXT_FIELD = "__program_text__"
+"""Every exception from the program has its text in this attribute."""
+
+
+class ProgramEnded(BaseException):
+    """The program has ended, or has sent a malformed reply. The argument says which."""
+
+
+class Connection(Codec):
+    """Sends a test's requests, and turns the replies into data, handles and exceptions.
+
+    ``interface`` has the names of the attributes and operators that the test may use on handles.
+    """
+
+    def __init__(
+        self, channel: Channel, work_dir: WorkDir, interface: Collection[str], *, write_back: bool
+    ) -> None:
+        super().__init__(is_tester=True, write_back=write_back)
+        self._channel = channel
+        self._work_dir = work_dir
+        self._interface = interface
+        self._lock = _thread.RLock()  # type: ignore[attr-defined,unused-ignore]  # not in every stub
+        self._handles: weakref.WeakValueDictionary[int, Any] = weakref.WeakValueDictionary()
+        self._classes: dict[int, ClassInfo] = {}
+        self._error_classes: dict[int, type] = {}
+        self._constructed_class: ClassInfo | None = None
+        self.dropped_handles: list[int] = []
+        self.is_ready = True
+        """False while a request is under way, and after the connection has failed or was closed."""
+        self.failure: Unsupported | ProgramEnded | None = None
+        """The first failure of the boundary. It fails the test, even if the test catches it."""
+        self.on_unsupported: Callable[[], None] = lambda: None
+        """This function may end the test at once, which could otherwise wait for the program forever."""
+        self.obstacle = ""
+        """Why the test should not be isolated, if this program is the reference solution."""
+        self.doubt = ""
+        """Why a failure of the test may be due to the boundary, and must be reported as unsupported."""
+        self.used_interface: set[str] = set()
+        self.undefined_names: set[str] = set()
+        """The names for which the program has raised NameError."""
+        self.foreign_error = ""
+        """The last exception class, such as SystemExit or a library's, that a test cannot catch by name."""
+        self.transfer_seconds = 0.0
+        """The CPU time that this side has spent on messages. The program spends about as much."""
+        self.call_count = 0
+        self.last_call: tuple[str, Sequence[Any], dict[str, Any]] | None = None
+        self.last_result: Any = None
+        self.has_returned = False
+        """Whether the last call has returned ``last_result``, as opposed to raising an exception."""
+
+    def refuse(self, message: str) -> NoReturn:
+        """Fail the test, because something is outside the boundary."""
+        self._fail(Unsupported(message))
+
+    def _fail(self, failure: Unsupported | ProgramEnded) -> NoReturn:
+        self.failure = self.failure or failure
+        self.is_ready = False
+        if isinstance(self.failure, Unsupported):
+            self.on_unsupported()
+        raise self.failure from None
+
+    def note_obstacle(self, reason: str) -> None:
+        self.obstacle = self.obstacle or reason
+
+    def use_interface(self, name: str) -> bool:
+        """Note that the test uses an attribute or operator, and return whether it may."""
+        self.used_interface.add(name)
+        return name in self._interface or ANY_NAME in self._interface
+
+    # -- requests ----------------------------------------------------------------------------
+
+    def call(self, function: Any, args: Sequence[Any], keywords: dict[str, Any]) -> Any:
+        """Call a handle, and remember the call for the message of a failure."""
+        target = get_target(function)
+        self.call_count += 1
+        self.last_call = target.label, args, keywords
+        self.last_result = None
+        self.has_returned = False
+        self._constructed_class = target.own_class
+        result = self.request("call", function, tuple(keywords.items()) or None, *args)
+        self.last_result = result
+        self.has_returned = True
+        return result
+
+    def request(self, operation: str, *arguments: Any) -> Any:
+        """Return the reply's value, or raise its exception. Also raises Unsupported and ProgramEnded."""
+        if isinstance(sys.stdin, io.StringIO):
+            self.note_obstacle("The test replaces the standard input.")
+        with self._lock:
+            if not self.is_ready:
+                self.refuse("An isolated test cannot use the program during another request.")
+            self.is_ready = False
+            start = process_time()
+            try:
+                status, value, stdout, stderr = self._exchange(operation, arguments)
+            except Unsupported as error:
+                self._fail(error)
+            except (EOFError, BrokenPipeError):
+                self._fail(ProgramEnded("the program ended"))
+            except Exception:  # noqa: BLE001 - the reply is untrusted, and may cause any error
+                self._fail(ProgramEnded("the program sent something that cannot be read"))
+            finally:
+                self.transfer_seconds += process_time() - start
+            self.is_ready = self.failure is None
+        for stream, text in ((sys.stdout, stdout), (sys.stderr, stderr)):
+            if text:
+                stream.write(text)
+        if status == "return":
+            return value
+        is_next = operation == "special" and arguments[1] == "__next__"
+        if isinstance(value, (StopIteration, StopAsyncIteration)) and not is_next:
+            self.refuse(
+                "The program raised StopIteration, which could end a loop of an isolated test. "
+                "Catch it, or raise another exception."
+            )
+        raise value
+
+    def _exchange(self, operation: str, arguments: Sequence[Any]) -> tuple[str, Any, str, str]:
+        numbers, self.dropped_handles = self.dropped_handles, []
+        dropped = tuple(number for number in numbers if number not in self._handles)
+        self._channel.send(self.encode([operation, dropped or None, *arguments]))
+        reply = self.decode(self._channel.receive(), is_attribute=operation == "get")
+        status, value, stdout, stderr = reply
+        require(type(status) is type(stdout) is type(stderr) is str)
+        if status == "unsupported":
+            require(type(value) is str)
+            raise Unsupported(value)
+        if status == "argument" and operation == "call":
+            require(type(value) is tuple and type(value[0]) is int)
+            original = arguments[value[0]]
+            require(type(original) is type(value[1]))
+            return "return", value[1] if self.has_withheld_changes else original, stdout, stderr
+        if status != "return":
+            value = self._build_error(value)
+        elif operation == "import":
+            require(type(value) is tuple and tuple(map(type, value)) == (dict, str, str))
+        elif operation == "fetch":
+            require(type(value) is dict)
+        return status, intern_text(value), stdout, stderr
+
+    def close(self, *, is_crash: bool) -> None:
+        """Tell the program to exit. With ``is_crash``, it ends with its last exception."""
+        if self.is_ready:
+            # A new codec has no changes to send along.
+            codec = Connection(self._channel, self._work_dir, (), write_back=False)
+            self._channel.send(codec.encode(["crash" if is_crash else "exit", None]))
+        self.is_ready = False
+
+    # -- records and handles -----------------------------------------------------------------
+
+    def is_own_class(self, cls: type) -> bool:
+        return cls.__module__ == "__main__" or self._work_dir.has_module(cls.__module__)
+
+    def _check_fields(self, cls: type, fields: Iterable[tuple[Any, Any]]) -> None:
+        for name, value in fields:
+            require(type(name) is str)
+            member = getattr(cls, name, None)
+            hides_method = name.startswith("__") or callable(member) or hasattr(member, "__get__")
+            # A function in a field acts like a method of a handle, so the same rule applies to it.
+            if hides_method or (callable(value) and not self.use_interface(name)):
+                raise Unsupported(
+                    f"The program set the field {name[:100]}, which would act as a method in an isolated "
+                    "test. Store only data in it, under another name."
+                )
+
+    def _describe_reference(self, value: Any) -> Sequence[Any]:
+        if is_handle(value):
+            return [get_target(value).number]
+        raise Unsupported(
+            f"The test passes a {type(value).__name__}, but an isolated test can pass only data."
+        )
+
+    def _resolve_reference(self, *parts: Any) -> Any:
+        kind, number, *description = parts
+        require(type(kind) is str and type(number) is int)
+        if len(self._classes) + len(self._error_classes) >= MAX_CLASSES:
+            raise Unsupported("The program has too many classes for an isolated test. Reuse them.")
+        if kind == "error":
+            if number not in self._error_classes:
+                self._error_classes[number] = self._create_error_class(*description)
+            return self._error_classes[number]
+        class_description, own_description = description
+        own_class = None if own_description is None else self._find_class(own_description)
+        info = self._find_class(class_description)
+        handle = self._handles.get(number)
+        if handle is None:
+            target = Target(self, number, info, own_class)
+            handle = self._handles[number] = create_handle(target)
+            if info.is_library:
+                self.note_obstacle(f"The test gets a {info.name}, which is an object of a library.")
+            if info.data_base and info is not self._constructed_class:
+                # isinstance and functions such as str.join reject a handle without asking it.
+                self.doubt = target.describe_limit(f"use as a {info.data_base}")
+        return handle
+
+    def _find_class(self, description: Any) -> ClassInfo:
+        if type(description) is int:
+            return self._classes[description]
+        require(type(description) is tuple)
+        info = ClassInfo(*description)
+        require(info.ancestors[0] not in self._classes)
+        self._classes[info.ancestors[0]] = info
+        return info
+
+    # -- exceptions --------------------------------------------------------------------------
+
+    def _create_error_class(self, name: str, origin: str, bases: tuple[type, ...]) -> type:
+        """Return a builtin subclass of Exception or a new class, so never SystemExit or a skip."""
+        require(type(name) is type(origin) is str and type(bases) is tuple)
+        if origin == "builtins" and name in _BUILTIN_ERRORS:
+            return _BUILTIN_ERRORS[name]
+        require(all(map(_is_error_class, bases)))
+        require(sum(len(base.__mro__) for base in bases) <= _MAX_ERROR_ANCESTORS)
+        if origin != "program" and name != "BaseException":
+            self.foreign_error = name[:100]
+        members = {
+            "__module__": FOREIGN_MODULE,
+            "__str__": lambda error: vars(error)[_TEXT_FIELD],
+            "__init__": lambda *_args, **_keywords: self.refuse(
+                f"An isolated test cannot create the program's exception {name[:100]}."
+            ),
+        }
+        return type(name, bases or (BaseException,), members)
+
+    def _build_error(self, description: Any) -> BaseException:
+        require(type(description) is tuple)
+        cls, args, text, fields, cause = description
+        require(_is_error_class(cls) and type(text) is str)
+        require(type(args) is type(fields) is tuple and set(map(type, fields)) <= {tuple})
+        if issubclass(cls, SyntaxError):
+            args = (text,)  # the other arguments name a file, which a traceback would quote
+        error: BaseException
+        if cls.__module__ == FOREIGN_MODULE:
+            error = cls.__new__(cls)
+            builtin = next(base for base in cls.__mro__ if base.__module__ == "builtins")
+            if issubclass(builtin, (OSError, StopIteration)):  # for errno and value
+                builtin.__init__(error, *args)
+            error.args = args
+        else:
+            error = cls(*args)
+        self._check_fields(cls, fields)
+        vars(error).update(fields)
+        vars(error)[_TEXT_FIELD] = text
+        if cause is not None:
+            error.__cause__ = self._build_error(cause)
+        if cls is NameError:
+            self.undefined_names.update(text.split("'")[1:2])
+        return error
+
+
+def _is_error_class(value: object) -> bool:
+    return type(value) is type and issubclass(value, BaseException)
+
+
+def is_program_error(error: BaseException | None) -> bool:
+    """Return whether an exception was built from a reply."""
+    return error is not None and _TEXT_FIELD in vars(error)
+
+
+def intern_text(value: Any) -> Any:
+    """Intern a short string, so that ``f() is CONSTANT`` holds as it does in one process."""
+    if type(value) is str and len(value) <= _MAX_INTERNED_CHARS:
+        return sys.intern(value)
+    return value

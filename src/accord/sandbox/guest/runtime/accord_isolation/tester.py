@@ -1,0 +1,314 @@
+"""Runs a function test and reports its outcome, either isolated or in the program's process.
+
+The first argument is a JSON object with the fields of ``Options``; the others are the test's own. The report
+is ``REPORT_START`` and a JSON object, which ``core.grading.function_tests`` reads. An isolated test reports
+on standard error, and one without isolation on standard output.
+"""
+
+from __future__ import annotations
+
+import builtins
+import os
+import sys
+from json import JSONEncoder, loads
+from posix import _exit, write  # a test may patch those of os
+
+from .codec import Channel
+from .connection import Connection, is_program_error
+from .loader import Loader, WorkDir, flush_streams, print_traceback, read_file
+from .names import ProgramImporter, describe_undeclared_name
+from .script import OUTPUT_PATH, TEST_FILE_NAME, USUAL_IMPORTS, Script, describe_error
+from .values import Unsupported
+from .watch import watch_skips, watch_test
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from types import CodeType
+    from typing import Any, NoReturn
+
+    Report = dict[str, Any]
+
+REPORT_START = b"\0report\0"
+_HELPERS_PATH = "accord_helpers.py"
+_PREPARE_NAME = "__before_program__"
+"""Without isolation, a test that mentions this first runs under it as ``__name__``, to hide other tests."""
+_MAX_TEXT_CHARS = 1000
+
+
+class Options:
+    """How to run the test. Creating it removes the first argument from ``sys.argv``."""
+
+    mode: str
+    """One of ``plain``, ``reference``, ``checked`` (a reference has passed it isolated) and ``strict``."""
+    path: str
+    has_files: bool
+    """Whether the tests have files of their own, apart from the helpers."""
+    test_modules: list[str]
+    """Without isolation, the paths of the tests' Python files among the program's."""
+    modules: list[str]
+    entry_points: list[str]
+    interface: list[str]
+    write_back: bool
+
+    def __init__(self) -> None:
+        vars(self).update(loads(sys.argv[1]))
+        sys.argv[:2] = [self.path]
+
+    def follows_program(self, script: Script) -> bool:
+        """Return whether the test continues the program's first module, instead of only importing it."""
+        if not self.has_files and script.mentioned_names.isdisjoint(self.modules):
+            return True
+        return any(
+            name in self.entry_points or not (name in vars(builtins) or name in USUAL_IMPORTS)
+            for name in script.undefined_names
+        )
+
+
+class _IsolatedRun:
+    """Runs the test against a program in another sandbox."""
+
+    def __init__(self, options: Options) -> None:
+        self._options = options
+        self._work_dir = WorkDir()
+        self.connection = Connection(
+            Channel(), self._work_dir, options.interface, write_back=options.write_back
+        )
+        self.report_fd = os.dup(2)
+        output_fd = os.open(OUTPUT_PATH, os.O_WRONLY | os.O_CREAT | os.O_APPEND)
+        os.dup2(output_fd, 1)
+        os.dup2(output_fd, 2)
+        self._module = type(sys)("__main__")
+        self._helpers: dict[str, Any] = {}
+        self._importer = ProgramImporter(
+            self.connection,
+            options.modules,
+            options.entry_points,
+            self._helpers,
+            is_reference=options.mode == "reference",
+        )
+        self._taken_names: dict[str, Any] | None = None
+        """The names that the test got from the program, if it follows the program."""
+
+    def run(self, script: Script) -> Report:
+        self.connection.on_unsupported = lambda: _exit_with(self._finish(script), self.report_fd)
+        try:
+            self._prepare(script)
+            script.run(self._module)
+        except BaseException as error:  # noqa: BLE001 - whatever ends the test fails it
+            if not _is_successful_exit(error):
+                return self._finish(script, error)
+        return self._finish(script, self._find_unused_program())
+
+    def _finish(self, script: Script, error: BaseException | None = None) -> Report:
+        """Let the program exit, and return the report. ``error`` is what has ended the test."""
+        connection = self.connection
+        error = connection.failure or self._find_stale_name() or error
+        if error and not connection.failure and (doubt := self._find_doubt(script)):
+            error = Unsupported(doubt)
+        connection.close(is_crash=is_program_error(error))
+        report = _build_report(script, error, is_from_program=is_program_error(error))
+        report["has_withheld_changes"] = connection.has_withheld_changes
+        report["transfer_seconds"] = connection.transfer_seconds
+        if self._options.mode == "reference":
+            modules = self._importer.exports.values()
+            report["obstacle"] = connection.obstacle
+            report["interface"] = sorted(connection.used_interface)
+            report["entry_points"] = sorted({name for module in modules for name in module.replies})
+        return report
+
+    def _prepare(self, script: Script) -> None:
+        """Give the test its helpers, and its entry points if it follows the program."""
+        options = self._options
+        follows_program = options.follows_program(script)
+        names = vars(self._module) if follows_program else {"__name__": "__main__"}
+        sys.dont_write_bytecode = True
+        sys.modules["__main__"] = self._module
+        if options.has_files:
+            sys.path.insert(0, self._work_dir.path)
+        else:
+            os.unlink(options.path)  # it has the expected text, and a result could be its path
+        if options.mode != "checked":
+            watch_test(self.connection, self._is_test_file)
+        sys.meta_path.insert(0, self._importer)
+        if os.path.exists(_HELPERS_PATH):
+            code = compile(read_file(_HELPERS_PATH), _HELPERS_PATH, "exec", dont_inherit=True)
+            exec(code, names)  # noqa: S102 - this is the sandbox
+            for name in options.entry_points:
+                names.pop(name, None)
+            self._helpers.update(names)
+        if not follows_program:
+            return
+        exports = self._importer.load(options.modules[0], is_script=True)
+        for helper in self._helpers.values():
+            if type(helper) is type and helper.__module__ == "__main__":
+                self.connection.find_type(helper)  # the program may return one before it gets one
+        wanted = () if options.entry_points else script.undefined_names
+        self._taken_names = self._importer.take_names(exports, wanted)
+        names.update(self._taken_names)
+
+    def _is_test_file(self, path: str) -> bool:
+        return path == TEST_FILE_NAME or self._work_dir.has_file(path)
+
+    def _find_unused_program(self) -> Unsupported | None:
+        """Return a failure if the test has passed without the program, for example with the builtin sum."""
+        if self._importer.imported_modules:
+            return None
+        if any(exports.replies for exports in self._importer.exports.values()):
+            return None
+        return Unsupported("The test takes no name from the program. Set entry_points.")
+
+    def _find_stale_name(self) -> Unsupported | None:
+        """Return a failure if the program has assigned to a global variable that the test has copied."""
+        for name, value in (self._taken_names or {}).items():
+            exports = self._importer.exports[self._options.modules[0]]
+            if not exports.has(name) or exports.get(name) is not value:
+                return Unsupported(
+                    f"The program assigns to its global variable {name}, which an isolated test "
+                    "reads only once. Return the value from a function."
+                )
+        return None
+
+    def _find_doubt(self, script: Script) -> str:
+        """Return why the failed test might pass without isolation, or an empty string."""
+        connection = self.connection
+        is_strict = self._options.mode == "strict"
+        if is_strict and connection.obstacle:
+            return f"{connection.obstacle} That needs a test without isolation."
+        if is_strict and connection.foreign_error in script.mentioned_names:
+            return f"An isolated test cannot catch {connection.foreign_error} by name."
+        if self._taken_names is None:
+            return connection.doubt
+        own_names = vars(self._module).keys() - self._helpers.keys() - self._taken_names.keys()
+        if missing := connection.undefined_names & own_names:
+            return f"The program uses {min(missing)}, which only the test has. Define or import it."
+        exports = self._importer.exports[self._options.modules[0]]
+        for name in sorted(script.undefined_names - exports.replies.keys()) if is_strict else ():
+            if self._importer.has_own_copy(name):
+                continue
+            value = vars(self._module).get(name)
+            is_other_import = name in exports.imported and type(value) in (type(sys), type(None))
+            if name in exports.defined or is_other_import:
+                return describe_undeclared_name(name)
+        return connection.doubt
+
+
+class _PlainRun:
+    """Runs the test in the program's process. A program can cheat here, but not by exiting or skipping."""
+
+    connection = None
+
+    def __init__(self, options: Options) -> None:
+        self._options = options
+        self._work_dir = WorkDir()
+        self.report_fd = os.dup(1)
+
+    def run(self, script: Script) -> Report:
+        # The loader lets the program's files replace any module, so this cannot wait.
+        if _PREPARE_NAME.encode() in script.source and not _hide_other_tests(script.code):
+            return {"status": "failed", "message": "The other tests could not be hidden."}
+        modules = self._options.modules
+        loader = Loader(self._work_dir)
+        sys.stdout.reconfigure(line_buffering=True)  # type: ignore[union-attr]  # a TextIOWrapper
+        if len(modules) == 1:
+            loader.provide_module(modules[0])
+        skips = watch_skips(self._is_program_file)
+        module = None
+        try:
+            follows_program = self._options.follows_program(script)
+            module = loader.load(modules[0]) if follows_program else type(sys)("__main__")
+            script.run(module)
+        except BaseException as error:  # noqa: BLE001 - whatever ends the test fails it
+            paths = (code.co_filename for code in _list_traceback_code(error))
+            is_from_program = module is None or any(map(self._is_program_file, paths))
+            if is_from_program or not _is_successful_exit(error):
+                report = _build_report(script, error, is_from_program=is_from_program)
+                if is_from_program and isinstance(error, Exception):
+                    print_traceback(error)
+                    report["exit_code"] = 1
+                return report
+        if skips:
+            return {"status": "failed", "message": "The program tried to skip or stop the test."}
+        return {"status": "passed"}
+
+    def _is_program_file(self, path: str) -> bool:
+        if not self._work_dir.has_file(path):
+            return path == "<string>"
+        return path.rpartition(f"{self._work_dir.path}/")[2] not in self._options.test_modules
+
+
+def _hide_other_tests(code: CodeType) -> bool:
+    """Run the test as ``_PREPARE_NAME``, in a child process so that memory keeps nothing. Return success."""
+    if child := os.fork():
+        return os.waitpid(child, 0)[1] == 0
+    exit_code = 1
+    try:
+        exec(code, {"__name__": _PREPARE_NAME})  # noqa: S102 - this is the sandbox
+        exit_code = 0
+    finally:
+        _exit(exit_code)
+
+
+def _list_traceback_code(error: BaseException) -> list[CodeType]:
+    codes = []
+    traceback = error.__traceback__
+    while traceback:
+        codes.append(traceback.tb_frame.f_code)
+        traceback = traceback.tb_next
+    return codes
+
+
+def _is_successful_exit(error: BaseException) -> bool:
+    """Return whether code asked by name to exit with 0. A program may have defined ``f = sys.exit``."""
+    if not isinstance(error, SystemExit):
+        return False
+    codes = [
+        code for code in _list_traceback_code(error) if "_sitebuiltins" not in code.co_filename
+    ]
+    is_intended = not {"exit", "quit", "SystemExit"}.isdisjoint(codes[-1].co_names)
+    return is_intended and (error.code is None or (isinstance(error.code, int) and error.code == 0))
+
+
+def _build_report(script: Script, error: BaseException | None, *, is_from_program: bool) -> Report:
+    if error is None:
+        return {"status": "passed"}
+    if isinstance(error, Unsupported):
+        return {"status": "unsupported", "message": str(error)}
+    try:
+        return script.explain(error, is_from_program=is_from_program)
+    except BaseException:  # noqa: BLE001 - showing the program's values can raise anything
+        return {"status": "failed", "message": f"The test raised {type(error).__name__}."}
+
+
+def _run_test(run: _IsolatedRun | _PlainRun, options: Options) -> Report:
+    try:
+        script = Script(read_file(options.path), run.connection)
+    except (OSError, SyntaxError, ValueError, RecursionError) as error:
+        message = f"The test cannot be compiled: {describe_error(error)}. Correct it."
+        return {"status": "invalid", "message": message}
+    if not options.has_files and {"pytest", "main", "__file__"} <= script.mentioned_names:
+        message = (
+            "The test runs pytest on itself. Put those tests into a file of interactor.source."
+        )
+        return {"status": "invalid", "message": message}
+    try:
+        return run.run(script)
+    except BaseException as error:  # noqa: BLE001 - without a report, the program would get another try
+        return {"status": "failed", "message": f"The test ended with {describe_error(error)}."}
+
+
+def _exit_with(report: Report, report_fd: int) -> NoReturn:
+    flush_streams()
+    report["message"] = report.get("message", "")[:_MAX_TEXT_CHARS]
+    text = JSONEncoder(ensure_ascii=False).encode(report)
+    write(report_fd, REPORT_START + text.encode("utf-8", "replace"))
+    _exit(report.get("exit_code", 0))
+
+
+def main() -> NoReturn:
+    """Run the test and report. The exit code is 1 without a report, or if the program crashed here."""
+    try:
+        options = Options()
+        run = _PlainRun(options) if options.mode == "plain" else _IsolatedRun(options)
+        _exit_with(_run_test(run, options), run.report_fd)
+    finally:
+        _exit(1)  # in a fork of the init, Python would go on to run main.py

@@ -1,0 +1,151 @@
+"""Notices actions that have no effect across the boundary, and a program's attempts to skip its test.
+
+The promise of isolation does not depend on this module. It keeps a test from being isolated if the reference
+solution may have passed it by accident, for example because a patch never reached it.
+"""
+
+from __future__ import annotations
+
+import functools
+import os
+import sys
+from importlib.machinery import PathFinder
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Callable, Mapping, Sequence
+    from typing import Any
+
+    from .connection import Connection
+
+_WRITES_FILE = "The test writes a file."
+_PATCHES = "The test patches something."
+_SEEDS = "The test seeds random numbers."
+_RUNS_CODE = "An isolated test cannot use eval, exec or pickle, which could run the program's data."
+_REASONS_BY_EVENT = {
+    **dict.fromkeys(("open", "os.mkdir", "os.symlink", "sqlite3.connect"), _WRITES_FILE),
+    **dict.fromkeys(("subprocess.Popen", "os.system", "os.fork"), "The test starts a process."),
+    "os.putenv": "The test sets an environment variable.",
+}
+_MOCK_FUNCTIONS = ("_patch.__enter__", "_patch_dict._patch_dict")
+_PATCHING_FUNCTIONS = {
+    "unittest.mock": _MOCK_FUNCTIONS,
+    "mock.mock": _MOCK_FUNCTIONS,
+    "_pytest.monkeypatch": ("MonkeyPatch.setattr", "MonkeyPatch.delattr", "MonkeyPatch.setitem"),
+}
+_SEEDING_FUNCTIONS = {"random": ("seed", "setstate"), "numpy.random": ("seed",)}
+_SKIPPING_FUNCTIONS = {
+    "unittest.case": ("SkipTest.__init__", "_ShouldStop.__init__"),
+    "_pytest.outcomes": ("OutcomeException.__init__", "Exit.__init__"),
+}
+
+
+class _CallWatcher:
+    """Calls ``on_call`` with the module's name and the arguments before each call of some functions.
+
+    ``paths`` has their dotted names by module. A module is not imported for this, because that is slow.
+    """
+
+    def __init__(
+        self, paths: Mapping[str, Sequence[str]], on_call: Callable[[str, Sequence[Any]], None]
+    ) -> None:
+        self._paths = paths
+        self._on_call = on_call
+        sys.meta_path.insert(0, self)
+        for name in paths.keys() & sys.modules.keys():
+            self._wrap_module(name)
+
+    def find_spec(self, name: str, path: Any = None, _target: object = None) -> Any:
+        spec: Any = PathFinder.find_spec(name, path) if name in self._paths else None
+        if spec is None or spec.loader is None:
+            return None
+        execute = spec.loader.exec_module
+
+        def execute_and_wrap(module: Any) -> None:
+            execute(module)
+            if module.__name__ == name:  # the modules of a zip file share one loader
+                self._wrap_module(name)
+
+        spec.loader.exec_module = execute_and_wrap
+        return spec
+
+    def _wrap_module(self, module: str) -> None:
+        for path in self._paths[module]:
+            class_name, _, name = path.rpartition(".")
+            owner: Any = sys.modules[module]
+            if class_name:
+                owner = getattr(owner, class_name, None)
+            if owner is not None and hasattr(owner, name):
+                setattr(owner, name, self._wrap(module, getattr(owner, name)))
+
+    def _wrap(self, module: str, function: Callable[..., Any]) -> Callable[..., Any]:
+        @functools.wraps(function)
+        def call(*args: Any, **keywords: Any) -> Any:
+            self._on_call(module, args)
+            return function(*args, **keywords)
+
+        return call
+
+
+def _is_caused_by(is_source: Callable[[str], bool]) -> bool:
+    """Return whether the running code was called from a matching file, and not by pytest or an import."""
+    frame: Any = sys._getframe(1)
+    while frame:
+        if is_source(frame.f_code.co_filename):
+            return True
+        module = str(frame.f_globals.get("__name__"))
+        is_machinery = module.startswith(("_pytest", "importlib", "_frozen_importlib"))
+        if is_machinery and module not in ("_pytest.monkeypatch", "_pytest.outcomes"):
+            return False
+        frame = frame.f_back
+    return False
+
+
+def watch_test(connection: Connection, is_test_file: Callable[[str], bool]) -> None:
+    """From now on, note the test's files, processes, patches and seeds as obstacles to isolation."""
+
+    def note(reason: str) -> None:
+        if _is_caused_by(is_test_file):
+            connection.note_obstacle(reason)
+
+    def on_event(event: str, args: tuple[Any, ...]) -> None:
+        if event in _REASONS_BY_EVENT:
+            if event != "open" or _is_writing(*args):
+                note(_REASONS_BY_EVENT[event])
+        elif event == "exec" and getattr(args[0], "co_filename", "") == "<string>":
+            caller = sys._getframe(1)
+            if is_test_file(caller.f_code.co_filename):
+                connection.refuse(_RUNS_CODE)
+
+    def on_call(module: str, args: Sequence[Any]) -> None:
+        if module == "pickle":
+            if _is_caused_by(is_test_file):
+                connection.refuse(_RUNS_CODE)
+        elif module in _SEEDING_FUNCTIONS:
+            note(_SEEDS)
+        elif module == "_pytest.monkeypatch":
+            note(_PATCHES)
+        elif getattr(args[0], "attribute", "") not in ("stdout", "stderr"):
+            connection.note_obstacle(_PATCHES)  # a decorator patches before the test's code runs
+
+    sys.addaudithook(on_event)
+    _CallWatcher(
+        {**_PATCHING_FUNCTIONS, **_SEEDING_FUNCTIONS, "pickle": ("load", "loads")}, on_call
+    )
+
+
+def _is_writing(path: object, _mode: object, flags: int) -> bool:
+    is_ignored = type(path) is int or str(path).startswith((".accord", os.devnull))
+    return bool(flags & (os.O_WRONLY | os.O_RDWR)) and not is_ignored
+
+
+def watch_skips(is_program_file: Callable[[str], bool]) -> list[str]:
+    """Return a list that gets an entry whenever the program tells unittest or pytest to skip or stop."""
+    skips: list[str] = []
+
+    def on_call(module: str, _args: Sequence[Any]) -> None:
+        if _is_caused_by(is_program_file):
+            skips.append(module)
+
+    _CallWatcher(_SKIPPING_FUNCTIONS, on_call)
+    return skips
