@@ -142,7 +142,7 @@ bench: $(DEV) programs ## Regenerate the table and the chart of docs/benchmarks.
 	$(PY) -m benchmarks --write $(PEERS)
 
 # Tools for the full test suite: a browser, the Apache Thrift compiler, bubblewrap, etcd, networking, Docker, Slurm,
-# nginx, and every preset language except Kotlin, which needs 350 MB.
+# nginx, and the most common languages. The release tests install the others themselves.
 TOOLS := chromium:chromium thrift:thrift-compiler make:make curl:curl gcc:gcc g++:g++ /usr/bin/python3:python3 perl:perl \
   node:nodejs npm:npm tsc:node-typescript javac:default-jdk-headless go:golang-go rustc:rustc ruby:ruby php:php-cli php:php-mbstring \
   php:php-bcmath php:php-gmp lua:lua5.4 mcs:mono-mcs Rscript:r-base-core sqlite3:sqlite3 pandoc:pandoc pdftocairo:poppler-utils \

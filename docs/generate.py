@@ -116,13 +116,14 @@ def render_languages() -> str:
         [
             f"`{p.name}`",
             p.title,
+            "conda-forge" if p.install.conda else "Debian",
             f"`{p.file}`",
             f"`{' '.join(p.compile)}`" if p.compile else "",
             f"`{' '.join(p.run)}`",
         ]
         for p in languages.PRESETS.values()
     ]
-    return markdown_table(["language", "name", "file", "compile", "run"], rows)
+    return markdown_table(["language", "name", "packages", "file", "compile", "run"], rows)
 
 
 def render_metrics() -> str:

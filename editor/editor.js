@@ -27,7 +27,12 @@ THE SOFTWARE.
 import { closeBrackets, closeBracketsKeymap } from "@codemirror/autocomplete";
 import { defaultKeymap, history, historyKeymap, indentWithTab } from "@codemirror/commands";
 import { HighlightStyle, StreamLanguage, bracketMatching, indentOnInput, indentUnit, syntaxHighlighting } from "@codemirror/language";
-import { c, clike, cpp, csharp, java, kotlin } from "@codemirror/legacy-modes/mode/clike";
+import { c, clike, cpp, csharp, dart, java, kotlin, scala } from "@codemirror/legacy-modes/mode/clike";
+import { fortran } from "@codemirror/legacy-modes/mode/fortran";
+import { haskell } from "@codemirror/legacy-modes/mode/haskell";
+import { julia } from "@codemirror/legacy-modes/mode/julia";
+import { fSharp, oCaml } from "@codemirror/legacy-modes/mode/mllike";
+import { pascal } from "@codemirror/legacy-modes/mode/pascal";
 import { go } from "@codemirror/legacy-modes/mode/go";
 import { javascript, typescript } from "@codemirror/legacy-modes/mode/javascript";
 import { lua } from "@codemirror/legacy-modes/mode/lua";
@@ -52,7 +57,8 @@ const php = clike({
   multiLineStrings: true,
   hooks: { $: (stream) => stream.eatWhile(/[\w$]/) && "variableName.special" },
 });
-const MODES = { c, cpp, csharp, java, kotlin, go, javascript, typescript, lua, perl, php, python, r, ruby, rust, bash: shell, sql: sqlite };
+const MODES = { c, cpp, csharp, java, kotlin, go, javascript, typescript, lua, perl, php, python, r, ruby, rust, bash: shell, sql: sqlite,
+  dart, dotnet: csharp, fortran, fsharp: fSharp, haskell, julia, ocaml: oCaml, pascal, scala };
 const TWO_SPACE_LANGUAGES = new Set(["javascript", "typescript", "ruby", "lua", "r"]);
 
 // The colors are CSS variables from site.css.
@@ -79,7 +85,8 @@ const theme = EditorView.theme({
   "&.cm-focused .cm-matchingBracket": { backgroundColor: "color-mix(in srgb, var(--busy) 25%, transparent)" },
 });
 
-function languageExtensions(name) {
+function languageExtensions(language) {
+  const name = language?.split("@")[0];
   const unit = indentUnit.of(name === "go" ? "\t" : " ".repeat(TWO_SPACE_LANGUAGES.has(name) ? 2 : 4));
   return MODES[name] ? [unit, StreamLanguage.define(MODES[name])] : [unit];
 }

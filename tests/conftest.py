@@ -5,6 +5,7 @@ from __future__ import annotations
 import gc
 import os
 import signal
+import tempfile
 from collections.abc import Generator, Iterator
 
 import msgspec
@@ -18,6 +19,8 @@ _SLOW_TIERS = ("release", "system", "e2e", "integration")
 """Slowest first, so that the short unit tests fill the end of a run and no worker finishes alone."""
 
 os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
+# Servers and accord run would otherwise use the toolchains that the developer has installed.
+os.environ["XDG_DATA_HOME"] = f"{tempfile.gettempdir()}/accord-test-data-{os.getpid()}"
 """Some images set it. Tests start hundreds of processes, and each would compile all of Accord again."""
 
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:

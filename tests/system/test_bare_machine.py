@@ -22,5 +22,5 @@ def test_the_quick_start_works_on_a_bare_machine():
         assert tuple(machine.run(first_program.script).splitlines()) == first_program.output
     assert re.search(r"^✓ +fewcoins .* 5 of 5 programs judged right", output, re.MULTILINE)
     assert re.search(r"^- +sum_cpp .* skipped", output, re.MULTILINE)
-    assert "apt-get install g++" in output
+    assert "accord language install cpp" in output
     assert f"The website is at http://127.0.0.1:{port}" in output

@@ -2,20 +2,23 @@
 
 from __future__ import annotations
 
+import errno
 import os
 import shlex
+import socket
 import sys
 import warnings
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
+from urllib.parse import urlsplit
 
 import msgspec
 
 from accord.cli.errors import EXIT_UNAVAILABLE, CliError, print_error
 from accord.cli.output import escape_unprintable
-from accord.client import AccordClientError, Batch, Client, NotFound, Task, Unreachable
+from accord.client import DEFAULT_URL, AccordClientError, Batch, Client, NotFound, Task, Unreachable
 from accord.client.errors import hide_password
 from accord.clock import poll_until
 from accord.config import Settings, load
@@ -30,6 +33,7 @@ _FULL_ID_CHARS = 26
 NODE_START_TIMEOUT_SECONDS = 240.0
 
 
+_CONNECT_TIMEOUT_SECONDS = 1.0
 STATUS_TIMEOUT_SECONDS = 4.0
 """The timeout of a status request. A gateway answers a status request sooner, even during an outage."""
 
@@ -113,6 +117,17 @@ def is_reachable(client: Client) -> bool:
         return False
     except AccordClientError as error:  # the command's own request will report an error status
         return error.status != 200
+
+
+def has_local_server(token: str | None) -> bool:
+    """Return whether an Accord server responds at the default address."""
+    address = urlsplit(DEFAULT_URL)
+    with socket.socket() as probe:  # the usual answer is no, and the HTTP library is slow to import
+        probe.settimeout(_CONNECT_TIMEOUT_SECONDS)
+        if probe.connect_ex((address.hostname, address.port)) == errno.ECONNREFUSED:
+            return False
+    with Client(DEFAULT_URL, token) as client:
+        return is_reachable(client)
 
 
 def default_data_dir() -> Path:

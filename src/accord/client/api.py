@@ -380,8 +380,26 @@ class Client(CourseMethods):
         """Return the languages that can run now, by name, each with the ``architecture`` and the
         versions of its ``executors``.
         """
-        languages = self._http.json("GET", "/api/v1/languages", idempotent=True)["items"]
+        languages = self.language_listing()["items"]
         return {language["name"]: language for language in languages if language["executors"]}
+
+    def language_listing(self) -> Mapping[str, Any]:
+        """Return all languages as ``items``, with their ``toolchains``, and any ``differences``."""
+        listing: Mapping[str, Any] = self._http.json("GET", "/api/v1/languages", idempotent=True)
+        return listing
+
+    def toolchains(self) -> Sequence[Mapping[str, Any]]:
+        """Return the installed toolchains, the newest first. Only administrators may call this."""
+        return list(self._http.json("GET", "/api/v1/toolchains", idempotent=True)["items"])
+
+    def put_toolchain(self, name: str, installation: Mapping[str, Any]) -> None:
+        """Install a toolchain whose archives have been uploaded, as ``accord language install`` does."""
+        path = f"/api/v1/toolchains/{quote(name, safe='')}"
+        self._http.json("PUT", path, idempotent=True, json=installation)
+
+    def delete_toolchain(self, name: str) -> None:
+        """Remove the toolchains of a name, or one as ``LANGUAGE@DIGEST``. Existing tasks keep theirs."""
+        self._http.request("DELETE", f"/api/v1/toolchains/{quote(name, safe='')}", idempotent=False)
 
     def credit(self) -> Mapping[str, Mapping[str, float]]:
         """Return the credit of ``users`` and of the ``owners`` of executors. Only administrators see all."""

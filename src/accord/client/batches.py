@@ -319,6 +319,8 @@ def flatten_result(result: Mapping[str, Any]) -> dict[str, Any]:
     for name, value in result["parameters"].items():
         row[f"parameters.{name}" if name in result else name] = value
     row |= {name: value for name, value in result.items() if name != "parameters"}
+    if toolchain := result.get("toolchain"):
+        row["toolchain"] = "{name}: {version} {digest}".format_map(toolchain).rstrip()
     labels = (f"{key}:{value}" for key, value in result.get("labels", {}).items())
     return {**row, "labels": " ".join(labels), "files": " ".join(result["files"])}
 

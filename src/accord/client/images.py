@@ -72,6 +72,16 @@ def create_image_environment(client: Client, name: str, reference: str, target: 
     shutil.rmtree(layout, ignore_errors=True)
 
 
+def pull_image(reference: str, architecture: str, layout: Path) -> tuple[bytes, list[Path]]:
+    """Pull an image into a directory. Return its manifest and its other blobs. Raises AccordClientError."""
+    _pull(reference, architecture, layout)
+    manifest = _read_manifest(layout)
+    config = _read_config(layout, manifest, [architecture])
+    manifest = _decompress_zstd_layers(layout, manifest, config)
+    parsed = json.loads(manifest)
+    return manifest, [_blob_path(layout, blob) for blob in (parsed["config"], *parsed["layers"])]
+
+
 def _choose_architectures(client: Client, target: str) -> list[str]:
     """Return the architectures that the image may have, the preferred one first."""
     if target:

@@ -140,6 +140,8 @@ class Task(_ApiModel):
     user: str = ""
     name: str = ""
     language: str = ""
+    toolchain: Mapping[str, str] | None = None
+    """The ``name``, ``version`` and ``digest`` of the toolchain that produced the result."""
     labels: Mapping[str, str] = dataclasses.field(default_factory=dict)
     priority: int = 0
     verdict: str | None = None

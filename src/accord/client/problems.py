@@ -46,6 +46,11 @@ class ProblemMethods(BatchMethods):
         """Make a version active, for future submissions and for scores."""
         return self._request_problem("PATCH", _problem_path(name), json={"version": version})
 
+    def set_problem_toolchains(self, name: str, toolchains: Mapping[str, str]) -> Problem:
+        """Create a version with other toolchains, such as ``{"python": "pypy", "cpp": "default"}``."""
+        path = f"{_problem_path(name)}/toolchains"
+        return self._request_problem("PATCH", path, json={"toolchains": toolchains})
+
     def delete_problem(self, name: str) -> None:
         """Delete a problem. Its submissions are kept."""
         self._http.request("DELETE", _problem_path(name), idempotent=False)

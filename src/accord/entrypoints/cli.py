@@ -68,6 +68,7 @@ KERNEL_COMMANDS = (
     Command(_PROGRAMS, "batch", "accord.cli.user.batch:app"),
     Command(_PROGRAMS, "dead-letters", "accord.cli.user.tasks:list_dead_letters"),
     Command(_PROGRAMS, "env", "accord.cli.user.environments:app"),
+    Command(_PROGRAMS, "language", "accord.cli.user.languages:app"),
     Command(_SERVER, "up", "accord.cli.admin.up:up", ALLOW_EXTRA_OPTIONS),
     Command(_SERVER, "join", "accord.cli.admin.node:join", ALLOW_EXTRA_OPTIONS_NO_HELP),
     Command(_SERVER, "doctor", "accord.cli.admin.doctor:doctor", {"obj": APP_DOCTOR_CHECKS}),

@@ -19,6 +19,7 @@ from accord.core.model import ids
 from accord.core.model.errors import Corrupt, Invalid, NameTaken
 from accord.core.model.ids import ExecutorName, RegistrationId
 from accord.core.model.images import IMAGE_ARCHITECTURES
+from accord.core.model.installations import MIN_GLIBC_VERSION
 from accord.core.scheduling.executor import ExecutorInfo, Isolation
 from accord.disk import replace_file
 from accord.ports.clock import IdGenerator
@@ -144,9 +145,21 @@ def executor_info(
         version=__version__,
         network=network,
         image_architecture="" if no_images_reason else IMAGE_ARCHITECTURES[platform.machine()],
+        toolchain_architecture=find_toolchain_architecture(isolation),
         no_images_reason=no_images_reason,
         benchmark=settings.benchmark or measure_core_speed(),
     )
+
+
+def find_toolchain_architecture(isolation: Isolation) -> str:
+    """Return the CPU architecture, or an empty string if installed toolchains cannot run here."""
+    library, version = platform.libc_ver()
+    can_mount = isolation.level.startswith("bwrap")
+    if not can_mount or library != "glibc":
+        return ""
+    if tuple(map(int, version.split(".")[:2])) < MIN_GLIBC_VERSION:
+        return ""
+    return IMAGE_ARCHITECTURES.get(platform.machine(), "")
 
 
 @functools.cache

@@ -22,6 +22,7 @@ from accord.core.model.languages import HELPER_DIR, Preset
 from accord.core.model.limits import MIB, Limits
 from accord.ports.sandbox import Command, Sandbox
 from accord.sandbox import guest
+from accord.sandbox.launch.code_bundle import create_memfd
 
 CANARY_LIMITS = Limits(wall=120.0, cpu=120.0, memory=2048 * MIB, disk=256 * MIB, file=256 * MIB)
 PACKAGE_DATABASES = (
@@ -54,21 +55,6 @@ _INSTALL_DIRS: Mapping[str, Sequence[str]] = {
 _MAX_DIRS_PER_ROOT = 100
 _MAX_FILES_PER_ROOT = 300
 """Every failed test case costs one ``stat`` of each."""
-_C_HEADERS = "assert ctype errno limits math stdbool stdint stdio stdlib string time unistd"
-_CPP_HEADERS = "algorithm cmath cstring iostream map queue set string unordered_map vector"
-_CANARIES = {
-    "c": "".join(f"#include <{name}.h>\n" for name in _C_HEADERS.split())
-    + 'int main() { puts(""); }',
-    "cpp": "".join(f"#include <{name}>\n" for name in _CPP_HEADERS.split())
-    + "int main() { std::cout << 1; }",
-    "python": "import bisect, collections, fractions, heapq, json, math, random, re, string, typing",
-    "java": "public class Main { public static void main(String[] args) {} }",
-    "kotlin": "fun main(args: Array<String>) {}",
-    "csharp": "class Program { static void Main() {} }",
-    "go": 'package main\nimport "os"\nfunc main() { os.Exit(0) }',
-    "rust": "fn main() {}",
-}
-"""In the other languages, an empty file is a correct program."""
 
 
 class Fingerprint(NamedTuple):
@@ -88,7 +74,9 @@ def take_fingerprint(paths: Iterable[str]) -> Fingerprint:
         except OSError:  # then its directory has changed
             continue
         states.append((info.st_ctime, info.st_ino, info.st_size))
-    return Fingerprint(hashlib.sha256(repr(states).encode()).hexdigest(), max(states)[0])
+    return Fingerprint(
+        hashlib.sha256(repr(states).encode()).hexdigest(), max(states)[0] if states else 0.0
+    )
 
 
 def list_toolchain_files(
@@ -122,17 +110,27 @@ def _list_top_of_tree(root: str) -> Iterator[str]:
     yield from files[:_MAX_FILES_PER_ROOT]
 
 
+def list_installed_files(roots: Sequence[str]) -> list[str]:
+    """Return the paths whose changes show that the directories of an installed toolchain were damaged."""
+    paths = {path for root in roots for path in _list_top_of_tree(root)}
+    return sorted(paths.difference(roots))  # the cache touches the roots at every use
+
+
 def run_canary(
-    sandbox: Sandbox, language: str, preset: Preset, env: Mapping[str, str], stop: threading.Event
+    sandbox: Sandbox, preset: Preset, env: Mapping[str, str], stop: threading.Event
 ) -> str:
     """Compile and run a correct program. Return why it failed, or an empty string. Raises SandboxError."""
-    sandbox.write(preset.file, [_CANARIES.get(language, "").encode() + b"\n"])
+    sandbox.write(preset.file, [(preset.canary or preset.sample).encode() + b"\n"])
     if preset.helper_file:
         sandbox.write(f"{HELPER_DIR}/{preset.helper_file}", [read_support_file(preset.helper_file)])
     for argv in filter(None, (preset.compile, preset.run)):
         output = bytearray()
-        command = Command(argv=argv, env=env, limits=CANARY_LIMITS, processors=1)
-        if sandbox.run(command, output.extend, output.extend, stop).exit_code != 0:
+        with os.fdopen(create_memfd(preset.sample_input.encode()), "rb") as stdin:
+            command = Command(
+                argv=argv, env=env, limits=CANARY_LIMITS, processors=1, stdin=stdin.fileno()
+            )
+            result = sandbox.run(command, output.extend, output.extend, stop)
+        if result.exit_code != 0:
             return " ".join(output.decode(errors="replace").split())[:300] or f"{argv[0]} fails."
     return ""
 

@@ -1,4 +1,4 @@
-"""Detects the languages installed on this host, and the mounts that each needs in a sandbox.
+"""Detects this host's own toolchains, and says what those and installed ones need in a sandbox.
 
 A language is advertised only if its probe succeeds in a sandbox, where its tasks will run.
 """
@@ -22,20 +22,22 @@ from accord.clock import SystemClock
 from accord.config import ToolchainSettings
 from accord.core.lifecycle.admission import active_preset
 from accord.core.model.errors import SandboxError
-from accord.core.model.languages import JAVA_STARTUP_FLAGS, PRESETS, Preset
+from accord.core.model.languages import PRESETS, TOOLCHAINS_DIR, Preset
 from accord.core.model.limits import MIB, Limits
-from accord.core.model.spec import Spec
-from accord.core.scheduling.executor import toolchain_for, toolchain_language
+from accord.core.model.result import MAX_VERSION_CHARS, ToolchainInfo
+from accord.core.model.spec import Spec, Toolchain
+from accord.core.scheduling.executor import required_host_version, toolchain_for, toolchain_language
 from accord.executor.toolchain_health import (
     CANARY_LIMITS,
     PACKAGE_DATABASES,
     Fingerprint,
+    list_installed_files,
     list_toolchain_files,
     run_canary,
     take_fingerprint,
 )
 from accord.ports.clock import Clock
-from accord.ports.sandbox import Command, CommandResult, Mount, Sandbox, SandboxProvider
+from accord.ports.sandbox import Command, CommandResult, ImageRoot, Mount, Sandbox, SandboxProvider
 
 
 def add_fallback_python(system_path: str) -> str:
@@ -51,15 +53,17 @@ def add_fallback_python(system_path: str) -> str:
 
 DEFAULT_PATH = add_fallback_python("/usr/local/bin:/usr/bin:/bin")
 _PROBE_LIMITS = Limits(wall=120.0, cpu=20.0, memory=1024 * MIB, output=64 << 10)
-_MAX_VERSION_CHARS = 200
+_JAVA_STARTUP_FLAGS = ("-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1")
+"""These flags speed up short-lived Java programs such as compilers."""
 _MAX_STACK_BYTES = 128 * MIB
 _JVM_OVERHEAD_BYTES = 40 * MIB
 """What a JVM with the serial collector needs beside its heap."""
 _JAVA_YOUNG_FLAG = "-XX:NewRatio=11"
 """An array must fit into the old generation, which by default is only two thirds of the heap."""
-_HEAP_RUNTIMES = ("java", "javac", "kotlinc", "node")
+_HEAP_RUNTIMES = ("java", "javac", "kotlinc", "node", "dotnet")
 _HEAP_FULL_PATTERN = re.compile(
     rb"OutOfMemoryError(?:: (?:Java heap space|GC overhead|Requested array size)| thrown from)"
+    rb"|Out of memory\.\n|Unhandled exception\. (?:System\.)?OutOfMemoryException"  # .NET
     rb"|(?:JavaScript|JS) heap out of memory"
     rb"|OutOfMemoryError: (?:Cannot reserve \d+ bytes of d|D)irect buffer memory"  # limited by -Xmx too
 )
@@ -76,18 +80,22 @@ _PERL_FLUSH_FLAG = (
 SETTLE_SECONDS = 10.0
 """A toolchain that changed this recently may be in the middle of an upgrade."""
 _KEY_FINGERPRINT_TTL_SECONDS = 1.0
+_PROBE_USER = "language probe"
+"""Probes share their sandboxes under this name, which no real user can have."""
 _BINUTILS = ("as", "ld")
 _WORD_PATTERN = re.compile(r"\w[\w+-]*")
 
 _log = logs.get_logger("executor.toolchains")
 
 
-class Toolchain(msgspec.Struct, frozen=True, kw_only=True):
+class SandboxSetup(msgspec.Struct, frozen=True, kw_only=True):
     """The mounts and environment variables that a language needs, beyond those of every sandbox."""
 
     mounts: tuple[Mount, ...] = ()
     env: Mapping[str, str] = {}
     """PATH and the preset's own variables."""
+    image: ImageRoot | None = None
+    """The sandbox's root, if the toolchain is an image."""
 
 
 class Toolchains:
@@ -112,6 +120,8 @@ class Toolchains:
         self._home = home
         self._presets = presets
         self._versions: dict[str, str] = {}
+        self._installed: dict[str, SandboxSetup] = {}
+        """The installed toolchains that runs have used, by ``LANGUAGE@DIGEST``."""
         self._probe_failures: dict[str, str] = {}
         self._probed_files: dict[str, object] = {}
         """By language, the state of the files that its last probe depended on."""
@@ -134,34 +144,62 @@ class Toolchains:
         """The languages that were found, with their versions; empty before ``probe``."""
         return self._versions
 
-    def for_task(self, spec: Spec) -> Toolchain:
-        if spec.image is not None:
-            preset = PRESETS.get(spec.language or "")
-            preset_env = preset.env.items() if preset else ()
-            portable = {name: value for name, value in preset_env if not value.startswith("~")}
-            return Toolchain(env={**portable, **spec.image.env})
+    def attach(self, toolchain: Toolchain, unpacked: ImageRoot) -> SandboxSetup:
+        """Record where an installed toolchain has been unpacked. Call this before ``for_task``."""
+        env = {**_portable_env(toolchain.language), **toolchain.env}
+        if toolchain.image_shell:
+            setup = SandboxSetup(env=env, image=unpacked)
+        else:
+            source = f"{unpacked.directory}/{unpacked.layers[0]}"
+            target = f"{TOOLCHAINS_DIR}/{toolchain.provided_by or toolchain.language}"
+            mount = Mount(source=source, target=target)
+            env["PATH"] += ":" + _search_path(self._shared_mounts)
+            setup = SandboxSetup(mounts=(mount,), env=env)
+        self._installed[_installed_name(toolchain)] = setup
+        return setup
+
+    def for_task(self, spec: Spec) -> SandboxSetup:
+        if spec.environment and (image := spec.environment.image):
+            return SandboxSetup(env={**_portable_env(spec.language or ""), **image.env})
+        return self.for_language(self._name_for(spec) or spec.language)
+
+    def describe(self, spec: Spec) -> ToolchainInfo | None:
+        """Return the toolchain with which this host runs a task, or None if the task has no language."""
         if not spec.language:
-            return self.for_language(None)
-        name = toolchain_for(self._versions, spec.language, spec.requires.language_version)
-        return self.for_language(name or spec.language)
+            return None
+        if spec.environment and spec.has_own_toolchain:
+            return ToolchainInfo(
+                name=spec.language,
+                version=f"from the environment {spec.environment.name}"[:MAX_VERSION_CHARS],
+                digest=spec.environment.contents[0].digest,
+            )
+        if spec.toolchain and spec.toolchain.is_installed:
+            return spec.toolchain.info
+        name = self._name_for(spec)
+        return ToolchainInfo(name=name, version=self._versions.get(name, "")) if name else None
 
-    def version_for(self, spec: Spec) -> str:
-        constraint = spec.requires.language_version
-        return self._versions.get(
-            toolchain_for(self._versions, spec.language or "", constraint) or "", ""
-        )
+    def _name_for(self, spec: Spec) -> str | None:
+        """Return the key of the task's toolchain in ``_installed`` or ``versions``, if this host has it."""
+        if spec.toolchain and spec.toolchain.is_installed:
+            return _installed_name(spec.toolchain)
+        return toolchain_for(self._versions, spec.language or "", required_host_version(spec))
 
-    def for_language(self, name: str | None) -> Toolchain:
+    def _preset_of(self, name: str) -> Preset:
+        return self._presets.get(name) or PRESETS[toolchain_language(name)]
+
+    def for_language(self, name: str | None) -> SandboxSetup:
+        if name in self._installed:
+            return self._installed[name]
         preset = self._presets.get(name or "")
         if preset is None:
-            return Toolchain(env={"PATH": _search_path(self._shared_mounts)})
+            return SandboxSetup(env={"PATH": _search_path(self._shared_mounts)})
         mounts = tuple(
             Mount(source=str(path))
             for text in preset.mounts
             if (path := self._expand_path(text)).is_dir()
         )
         env = {name: self._expand_home(value) for name, value in preset.env.items()}
-        return Toolchain(
+        return SandboxSetup(
             mounts=mounts, env={"PATH": _search_path((*mounts, *self._shared_mounts)), **env}
         )
 
@@ -215,7 +253,9 @@ class Toolchains:
             fingerprint = self._fingerprint(name)
             # Files may be from the future if the clock was set back.
             has_changed = self._created_at < fingerprint.changed_at < self._clock.now() + 1
-            if has_changed and fingerprint.changed_at > since - SETTLE_SECONDS:
+            # An installed toolchain appears at once, so it is never in the middle of an upgrade.
+            may_be_upgrading = has_changed and name not in self._installed
+            if may_be_upgrading and fingerprint.changed_at > since - SETTLE_SECONDS:
                 return f"The files of the executor's toolchain for {name} have just changed."
             # An old compiler may lack the preset's flags, and still work with a task's own.
             needs_canary = has_changed or active_preset(spec) is not None
@@ -227,15 +267,23 @@ class Toolchains:
 
     def _languages_of(self, spec: Spec) -> list[str]:
         """Return the task's toolchain. Without a language, return bash and those that its commands name."""
-        if spec.image is not None:
+        if spec.environment and spec.environment.image:
             return []
         if spec.language:
-            name = toolchain_for(self._versions, spec.language, spec.requires.language_version)
-            return [name] if name else []
+            name = self._name_for(spec) or ""
+            # Executors do not know the sample of a language that is not built in.
+            has_canary = name in self._installed and spec.language in PRESETS
+            return [name] if has_canary or name in self._versions else []
         commands = (step.command for step in (spec.compile, spec.execute) if step)
         text = " ".join(c if isinstance(c, str) else c[0] for c in commands)
         words = {"bash", *_WORD_PATTERN.findall(text)}
-        return [name for name in self._versions if self._presets[name].probe[0] in words]
+        programs = {name: self._presets[name].probe[0] for name in self._versions}
+        # The probes of other languages may be bash scripts too.
+        return [
+            name
+            for name, program in programs.items()
+            if program in words and (program != "bash" or toolchain_language(name) == "bash")
+        ]
 
     def _fingerprint(self, name: str, max_age: float = 0.0) -> Fingerprint:
         now = self._clock.monotonic()
@@ -243,15 +291,23 @@ class Toolchains:
         if last is not None and now - taken_at < max_age:
             return last
         if last is None or take_fingerprint(paths) != last:
-            preset = self._presets[name]
-            toolchain = self.for_language(name)
-            programs = (preset.probe[0], preset.run[0], *preset.compile[:1], *_BINUTILS)
-            mounts = [mount.source for mount in toolchain.mounts]
-            language = toolchain_language(name)
-            paths = list_toolchain_files(language, programs, toolchain.env["PATH"], mounts)
+            paths = self._list_files(name)
             last = take_fingerprint(paths)
         self._fingerprints[name] = paths, last, now
         return last
+
+    def _list_files(self, name: str) -> list[str]:
+        setup = self.for_language(name)
+        directories = [mount.source for mount in setup.mounts]
+        if setup.image:
+            directories += [f"{setup.image.directory}/{layer}" for layer in setup.image.layers]
+        if name in self._installed:
+            return list_installed_files(directories)
+        preset = self._presets[name]
+        programs = (preset.probe[0], preset.run[0], *preset.compile[:1], *_BINUTILS)
+        return list_toolchain_files(
+            toolchain_language(name), programs, setup.env["PATH"], directories
+        )
 
     def _run_canary(
         self,
@@ -262,7 +318,7 @@ class Toolchains:
         stop: threading.Event,
     ) -> str:
         """Return why the canary fails. A success holds until the fingerprint changes."""
-        preset = self._presets[name]
+        preset = self._preset_of(name)
         toolchain = self.for_language(name)
         key = (fingerprint, preset, toolchain)
         if self._working.get(name) == fingerprint or (
@@ -270,9 +326,11 @@ class Toolchains:
         ):
             return ""
         try:
-            with closing(provider.open(slot, CANARY_LIMITS.disk, toolchain.mounts)) as sandbox:
+            with closing(
+                provider.open(slot, CANARY_LIMITS.disk, toolchain.mounts, image=toolchain.image)
+            ) as sandbox:
                 env = sandbox_env(toolchain.env)
-                reason = run_canary(sandbox, toolchain_language(name), preset, env, stop)
+                reason = run_canary(sandbox, preset, env, stop)
         except SandboxError as error:
             return error.message
         if not reason:
@@ -335,9 +393,9 @@ class Toolchains:
         self, provider: SandboxProvider, slot: int, preset: Preset
     ) -> tuple[str | None, str]:
         toolchain = self.for_language(preset.name)
-        sandbox = provider.open(slot, 16 * MIB, toolchain.mounts)
+        sandbox = provider.open(slot, 16 * MIB, toolchain.mounts, _PROBE_USER)
         try:
-            return _run_probe(sandbox, preset, sandbox_env(toolchain.env))
+            return run_probe(sandbox, preset, sandbox_env(toolchain.env))
         finally:
             sandbox.close()
 
@@ -346,6 +404,16 @@ class Toolchains:
 
     def _expand_home(self, text: str) -> str:
         return str(self._home) + text[1:] if text == "~" or text.startswith("~/") else text
+
+
+def _installed_name(toolchain: Toolchain) -> str:
+    return f"{toolchain.language}@{toolchain.digest}"
+
+
+def _portable_env(language: str) -> dict[str, str]:
+    """Return the variables of a built-in language, except those that point into the host's home."""
+    variables = PRESETS[language].env if language in PRESETS else {}
+    return {name: value for name, value in variables.items() if not value.startswith("~")}
 
 
 def merge_presets(
@@ -399,7 +467,7 @@ def add_runtime_flags(
         return (
             argv[0],
             f"-J-Xmx{heap}m",
-            *(f"-J{flag}" for flag in JAVA_STARTUP_FLAGS),
+            *(f"-J{flag}" for flag in _JAVA_STARTUP_FLAGS),
             *argv[1:],
         )
     if name == "node":
@@ -425,18 +493,23 @@ def has_filled_heap(argv: Sequence[str], result: CommandResult, stderr: bytes) -
     return result.exit_code != 0 or bool(_DEAD_THREAD_PATTERN.search(stderr))
 
 
-def go_memory_env(limits: Limits) -> dict[str, str]:
-    """Return the variable that makes Go programs respect the memory limit. Other programs ignore it."""
-    return {"GOMEMLIMIT": str(limits.memory * 7 // 8)}
+def memory_env(language: str | None, limits: Limits) -> dict[str, str]:
+    """Return the variables that make garbage collectors respect the memory limit."""
+    env = {"GOMEMLIMIT": str(limits.memory * 7 // 8)}  # a Go binary may run without a language
+    if language == "julia":
+        env["JULIA_HEAP_SIZE_HINT"] = str(limits.memory)
+    if language in ("dotnet", "fsharp", "visualbasic"):
+        env["DOTNET_GCHeapHardLimit"] = f"{limits.memory * 7 // 8:x}"
+    return env
 
 
-def _run_probe(sandbox: Sandbox, preset: Preset, env: Mapping[str, str]) -> tuple[str | None, str]:
+def run_probe(sandbox: Sandbox, preset: Preset, env: Mapping[str, str]) -> tuple[str | None, str]:
     """Return the version and an empty string, or None and the reason for the failure."""
     output = bytearray()
     command = Command(argv=preset.probe, env=env, limits=_PROBE_LIMITS)
     result = sandbox.run(command, output.extend, output.extend, threading.Event())
     text = bytes(output).decode(errors="replace").strip()
-    line = text.splitlines()[0][:_MAX_VERSION_CHARS] if text else ""
+    line = text.splitlines()[0][:MAX_VERSION_CHARS] if text else ""
     if result.exit_code != 0 or result.limit is not None:
         return None, f"{' '.join(preset.probe)} {_describe_exit(result)}: {line or 'no output'}"
     return line or "unknown", ""

@@ -34,6 +34,7 @@ from accord.gateway.api import (
     events,
     execute,
     files,
+    languages,
     metrics,
     tasks,
 )
@@ -202,6 +203,7 @@ def make_api(
         cluster,
         dead_letters,
         environments,
+        languages,
     ):
         app.register_api(module.api)
     for extension in extensions:

@@ -18,6 +18,7 @@ from accord.judicator.state.run_history import RunCounter
 from accord.judicator.state.storage_quota import StorageQuota
 from accord.judicator.state.submissions import SubmissionGate
 from accord.judicator.state.task_updater import TaskUpdater
+from accord.judicator.state.toolchains import ToolchainRegistry
 from accord.metrics.counters import ReplicaMetrics
 from accord.ports.blobs import BlobStore
 from accord.ports.clock import Clock
@@ -52,6 +53,7 @@ class JudicatorContext:
         self.policy = policy
         self.executors = ExecutorCache(store)
         self.reputation = ReputationTracker(store, self.executors, trust_policy, request_flush)
+        self.toolchains = ToolchainRegistry(store, self.executors, clock, settings.min_isolation)
         self.run_counter = RunCounter(store)
         self.recent_runs = RecentRunTracker(
             self.executors.get, self.reputation.observe_change, self.run_counter.count

@@ -182,6 +182,7 @@ class JudicatorService(JudicatorStub):
             context.storage.charge_tasks,
             context.submissions,
             dependencies,
+            context.toolchains,
         )
         executor_admin = ExecutorAdminHandler(context)
         schedulability = Schedulability(context, lambda classes: self.extensions.forecast(classes))

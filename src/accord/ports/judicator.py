@@ -15,6 +15,7 @@ from accord.core.lifecycle.batch import Batch, BatchPage, BatchQuery, BatchView,
 from accord.core.lifecycle.status import DeadLetterGroups, Status, TaskPage, TaskQuery
 from accord.core.model.health import HealthProblem
 from accord.core.model.ids import BatchId, Digest, ExecutorName, TaskId, TokenId, UserName
+from accord.core.model.installations import Installation, Installations
 from accord.core.model.replica import Phase
 from accord.core.model.spec import Environment, Environments
 from accord.core.model.task import NewTask, Task
@@ -330,7 +331,7 @@ class BatchCalls(Protocol):
 
 @remote(KERNEL_SERVICE)
 class EnvironmentCalls(Protocol):
-    """Calls that manage environments. Each user has a separate namespace."""
+    """Calls that manage the environments of each user, and the toolchains that all users share."""
 
     @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
     def put_environment(self, user: UserName, environment: Environment) -> None:
@@ -347,6 +348,18 @@ class EnvironmentCalls(Protocol):
     @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
     def delete_environment(self, user: UserName, name: str) -> None:
         """Delete an environment. Existing tasks keep its archive. Raises NotFound."""
+
+    @rpc(callers=GATEWAYS, retry=always, visibility=HIDDEN)
+    def put_toolchain(self, user: UserName, installation: Installation) -> None:
+        """Install a toolchain for all users. Raises Invalid, or NotFound if ``user`` lacks its blobs."""
+
+    @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
+    def list_toolchains(self) -> Installations:
+        """Return the installed toolchains."""
+
+    @rpc(callers=GATEWAYS, retry=always, visibility=HIDDEN)
+    def delete_toolchain(self, reference: str) -> None:
+        """Remove toolchains by name or as ``LANGUAGE@DIGEST``. Existing tasks keep them. Raises NotFound."""
 
 
 @remote(KERNEL_SERVICE)

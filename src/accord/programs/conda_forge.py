@@ -7,6 +7,8 @@ index out of memory when it exits.
 from __future__ import annotations
 
 import fcntl
+import os
+import platform
 import shutil
 import subprocess
 import sys
@@ -16,6 +18,7 @@ from pathlib import Path
 from accord.core.model.errors import Unavailable
 
 CHANNEL = "conda-forge"
+_MIN_LINUX_VERSION = "4.18"
 
 
 def install_packages(specs: Sequence[str], prefix: Path) -> None:
@@ -26,23 +29,40 @@ def install_packages(specs: Sequence[str], prefix: Path) -> None:
     """
     if prefix.exists():
         return
+    _run_child(specs, prefix, str(prefix.absolute()), "", stderr=subprocess.STDOUT)
+
+
+def install_portable_packages(
+    specs: Sequence[str], prefix: Path, mount_point: str, glibc_version: str
+) -> None:
+    """Create ``prefix`` for use at ``mount_point`` on any machine of this architecture with that glibc.
+
+    Progress goes to stderr. Raises Unavailable.
+    """
+    _run_child(specs, prefix, mount_point, glibc_version, stderr=None)
+
+
+def _run_child(
+    specs: Sequence[str], prefix: Path, target: str, glibc_version: str, stderr: int | None
+) -> None:
     completed = subprocess.run(
-        [sys.executable, "-P", "-m", __name__, str(prefix.absolute()), *specs],
+        [sys.executable, "-P", "-m", __name__, prefix.absolute(), target, glibc_version, *specs],
         stdin=subprocess.DEVNULL,
-        capture_output=True,
+        stdout=subprocess.PIPE,
+        stderr=stderr,
         text=True,
         errors="replace",
         umask=0o022,
         check=False,
     )
     if not prefix.exists():
-        reason = " ".join(completed.stderr.split())[-600:] or f"exit code {completed.returncode}"
+        reason = " ".join(completed.stdout.split())[-600:] or f"exit code {completed.returncode}"
         raise Unavailable(
-            f"Cannot install {', '.join(specs)} from {CHANNEL} into {prefix}: {reason.rstrip('.')}."
+            f"Cannot install {', '.join(specs)} from {CHANNEL} into {target}: {reason.rstrip('.')}."
         )
 
 
-def _create_prefix(prefix: Path, specs: Sequence[str]) -> None:
+def _create_prefix(prefix: Path, target: str, glibc_version: str, specs: Sequence[str]) -> None:
     import asyncio
 
     prefix.parent.mkdir(parents=True, exist_ok=True)
@@ -53,33 +73,54 @@ def _create_prefix(prefix: Path, specs: Sequence[str]) -> None:
             return
         shutil.rmtree(staging, ignore_errors=True)  # left by an interrupted installation
         try:
-            asyncio.run(_solve_and_install(specs, staging, prefix))
+            asyncio.run(_solve_and_install(specs, staging, target, glibc_version))
             (staging / "prefix").rename(prefix)
         finally:
             shutil.rmtree(staging, ignore_errors=True)
 
 
-async def _solve_and_install(specs: Sequence[str], staging: Path, prefix: Path) -> None:
+async def _solve_and_install(
+    specs: Sequence[str], staging: Path, target: str, glibc_version: str
+) -> None:
     import rattler
 
     client = rattler.Client.default_client()  # retries failed downloads
+    system = [package.into_generic() for package in rattler.VirtualPackage.detect()]
+    if glibc_version:  # nothing may depend on this machine's CPU model or GPU
+        versions = {"__unix": "0", "__linux": _MIN_LINUX_VERSION, "__glibc": glibc_version}
+        system = [
+            rattler.GenericVirtualPackage(
+                rattler.PackageName(name), rattler.Version(version), rattler.BuildString("0")
+            )
+            for name, version in versions.items()
+        ]
+        archspec = rattler.PackageName("__archspec")
+        system.append(
+            rattler.GenericVirtualPackage(
+                archspec, rattler.Version("1"), rattler.BuildString(platform.machine())
+            )
+        )
     records = await rattler.solve(
         [CHANNEL],
         specs,
         gateway=rattler.Gateway(cache_dir=staging / "index", client=client),
-        virtual_packages=rattler.VirtualPackage.detect(),
+        virtual_packages=system,
     )
+    if glibc_version:
+        megabytes = sum(record.size or 0 for record in records) / 1e6
+        os.write(2, f"Downloading {len(records)} packages ({megabytes:.0f} MB).\n".encode())
     await rattler.install(
         records,
         staging / "prefix",
         cache_dir=staging / "packages",
         client=client,
         execute_link_scripts=False,
-        show_progress=False,
-        alternative_target_prefix=prefix,
+        show_progress=os.isatty(2),
+        alternative_target_prefix=Path(target),
     )
 
 
 if __name__ == "__main__":
     sys.tracebacklimit = 0  # the reason is enough for the user
-    _create_prefix(Path(sys.argv[1]), sys.argv[2:])
+    sys.stderr = sys.stdout  # the parent reports it, while progress goes to descriptor 2
+    _create_prefix(Path(sys.argv[1]), sys.argv[2], sys.argv[3], sys.argv[4:])

@@ -212,6 +212,13 @@ struct TestIsolation {
   7: optional list<string> entry_points
 }
 
+/** The identity of a toolchain. A host toolchain has no digest. */
+struct ToolchainInfo {
+  1: required string name
+  2: optional string version
+  3: optional string digest
+}
+
 /** The result of a replica that ran to a verdict. */
 struct Result {
   1: required Verdict verdict
@@ -234,6 +241,8 @@ struct Result {
   11: optional map<i32, double> group_points
   /** Set if the task has function tests. */
   12: optional TestIsolation test_isolation
+  /** Set if the task has a language. */
+  40: optional ToolchainInfo toolchain
 }
 
 /** An infrastructure failure that prevented a replica from running. */
@@ -318,6 +327,8 @@ struct ExecutorInfo {
   31: optional string no_images_reason
   /** Former entries of `languages` whose probe has begun to fail since the executor started. */
   39: optional map<string, string> lost_languages
+  /** The CPU architecture of the installed toolchains that it can run. Empty if it can run none. */
+  40: optional string toolchain_architecture
   /** Identifies the data directory until its machine reboots. A copy has another id. */
   50: optional string directory_id
 }
@@ -500,6 +511,14 @@ service Judicator {
 
   /** A DeadLetterGroups document: the dead letters of all users, grouped by cause. */
   binary all_dead_letters() throws (1: Fault fault)
+
+  /** Store an Installation document. */
+  void put_toolchain(1: string user, 2: binary installation) throws (1: Fault fault)
+
+  /** An Installations document. */
+  binary list_toolchains() throws (1: Fault fault)
+
+  void delete_toolchain(1: string reference) throws (1: Fault fault)
 
   /** Store an Environment document. */
   void put_environment(1: string user, 2: binary environment) throws (1: Fault fault)

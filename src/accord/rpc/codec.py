@@ -24,6 +24,7 @@ from accord.core.lifecycle.status import DeadLetterGroups, TaskPage, TaskQuery
 from accord.core.model import ids, serialization
 from accord.core.model.errors import AccordError, Corrupt, Invalid, TooLarge, errors_by_code
 from accord.core.model.ids import BatchId, Digest, ExecutorName, TaskId, TokenId, UserName
+from accord.core.model.installations import Installation, Installations
 from accord.core.model.result import EncodedCases, ExceptionInfo, Failure, Result, SpilledCases
 from accord.core.model.spec import Environment, Environments
 from accord.core.model.task import NewTask, Task
@@ -116,6 +117,7 @@ _REQUEST_DOCUMENTS = {
     BatchQuery: BASE_VALUE_ALLOWANCE,
     NewBatch: BASE_VALUE_ALLOWANCE + MAX_PARAMETER_VALUES,
     Environment: BASE_VALUE_ALLOWANCE,
+    Installation: BASE_VALUE_ALLOWANCE,
 }
 """Document types that callers send, with the value allowance of each."""
 _RESPONSE_DOCUMENTS = (
@@ -131,6 +133,7 @@ _RESPONSE_DOCUMENTS = (
     TaskPage,
     Storage,
     Task,
+    Installations,
 )
 """The document types in responses. They are limited only by the frame size."""
 _EMBEDDED_DOCUMENTS = (EncodedCases, SpilledCases, ExceptionInfo)

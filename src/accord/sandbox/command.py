@@ -18,7 +18,7 @@ import select
 import signal
 import termios
 import threading
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 
 import msgspec
@@ -34,7 +34,7 @@ from accord.sandbox.accounting.pauses import PauseMeter
 from accord.sandbox.accounting.wall_time import WallMeter
 from accord.sandbox.guest.frames import ConnectionBroken, SandboxFrame
 from accord.sandbox.launch.bwrap import StartedSandbox
-from accord.sandbox.launch.mounts import FORK_SERVER_ENV, RUNTIME_DIR
+from accord.sandbox.launch.mounts import RUNTIME_DIR
 from accord.sandbox.launch.spawner import MAX_STACK_BYTES
 
 _POLL_INTERVAL_SECONDS = 0.02
@@ -274,7 +274,7 @@ class CommandRun:
         connection = self._sandbox.connection
         connection.set_timeout(_START_TIMEOUT_SECONDS)
         verb = b"run"
-        if self._sandbox.has_fork_server and _can_use_fork_server(command):
+        if _can_use_fork_server(command, self._sandbox.fork_server_env):
             verb = b"fork"
             self._preloaded_bytes = self._sandbox.preloaded_bytes if self._has_cgroup else 0
         rlimits = _encode_rlimits(self._limits, self._has_cgroup)
@@ -389,7 +389,7 @@ class CommandRun:
 
     def _has_unread_request(self) -> bool:
         """Return whether a fork of the init has yet to read its request. Killing it would end the init."""
-        has_started = self._pidfd >= 0 and self._sandbox.has_fork_server
+        has_started = self._pidfd >= 0 and self._sandbox.fork_server_env is not None
         return has_started and bool(
             _count_bytes(self._sandbox.connection.socket.fileno(), termios.TIOCOUTQ)
         )
@@ -586,7 +586,7 @@ def _exit_code(status: int) -> int:
         raise SandboxError(_INVALID_NUMBERS_MESSAGE) from error
 
 
-def _can_use_fork_server(command: Command) -> bool:
+def _can_use_fork_server(command: Command, server_env: Mapping[str, str] | None) -> bool:
     """Return whether a fork of the running Python would behave like a new interpreter started for this
     command.
     """
@@ -597,9 +597,7 @@ def _can_use_fork_server(command: Command) -> bool:
     startup_env = {
         name: value for name, value in command.env.items() if name.startswith(_STARTUP_ENV_PREFIXES)
     }
-    return (
-        startup_env.pop("PYTHONPATH", RUNTIME_DIR) == RUNTIME_DIR and startup_env == FORK_SERVER_ENV
-    )
+    return startup_env.pop("PYTHONPATH", RUNTIME_DIR) == RUNTIME_DIR and startup_env == server_env
 
 
 @functools.lru_cache

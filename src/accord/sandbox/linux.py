@@ -50,6 +50,7 @@ from accord.sandbox.guest.frames import ConnectionBroken, SandboxFrame
 from accord.sandbox.guest.safe_paths import MAX_LISTING_BYTES
 from accord.sandbox.guest.snapshot import MAX_ENTRY_OVERHEAD_BYTES
 from accord.sandbox.guest.unzip import write_all
+from accord.sandbox.launch import toolchain_python
 from accord.sandbox.launch.backends import (
     BWRAP_ROOT,
     BWRAP_USERNS,
@@ -340,6 +341,12 @@ class LinuxSandboxProvider:
         image: ImageRoot | None = None,
     ) -> Sandbox:
         self.isolation()
+        python = toolchain_python.find_source(mounts)
+        launcher = self.namespace_launcher if python else None
+        if launcher and python not in launcher.toolchain_code:
+            launcher.toolchain_code[python] = toolchain_python.compile_guest_code(
+                python, lambda mount: self._open(slot, toolchain_python.DISK_BYTES, [mount], "")
+            )
         sandbox = self._open(
             slot,
             disk,

@@ -31,8 +31,11 @@ def read_reason(world, task):
 @pytest.mark.parametrize(
     ("fields", "expected"),
     [
-        ({"language": "ruby"}, "language ruby. On Debian: apt-get install ruby."),
-        ({"language": "c", "requires": Requirements(language_version="9")}, "language c 9. Add"),
+        ({"language": "ruby"}, "language ruby. To install it: accord language install ruby."),
+        (
+            {"language": "c", "requires": Requirements(language_version="9")},
+            "language c 9. To install",
+        ),
         ({"requires": Requirements(tags=("gpu",))}, "tag gpu. Start an executor with the tag"),
         ({"requires": Requirements(cpus=64)}, "64 cores. Start such an executor"),
     ],

@@ -10,6 +10,7 @@ from typing import Any
 import msgspec
 from flask import g, request
 
+from accord.apps.compat.runner import CSHARP_PROJECT
 from accord.core.lifecycle.status import Reason, Status, reason_of, result_of, status_of
 from accord.core.model.errors import TooLarge, Unschedulable
 from accord.core.model.images import languages_in
@@ -31,6 +32,7 @@ from accord.gateway.api.abandoned import (
     check_client_connected,
 )
 from accord.gateway.api.intake.uploads import idempotency_key, new_pending_blobs
+from accord.gateway.api.languages import current_installations
 from accord.gateway.api.responses import read_content
 from accord.gateway.api.tasks import (
     MAX_WAIT_SECONDS,
@@ -76,12 +78,18 @@ def _complete_submission(api_name: str, document: Mapping[str, Any]) -> dict[str
     current_caller().require_role(Role.SUBMITTER)
     if document.get("language") == "csharp" and _find_image(api_name):
         document = {**document, "language": None}  # the preset wants Mono, but .NET will do
+    elif _is_csharp_project(document) and "dotnet" in installed_versions(api_name):
+        document = {**document, "language": "dotnet", "requires": {}}
     return {
         "ttl": TASK_TTL_SECONDS,
         "environment": current_services().settings.gateway.compat_environment(api_name),
         **document,
         "labels": {"compat_api": api_name, **document.get("labels", {})},
     }
+
+
+def _is_csharp_project(document: Mapping[str, Any]) -> bool:
+    return bool(document.get("compile", {}).get("command") == CSHARP_PROJECT.compile)
 
 
 def run_compat_task(api_name: str, document: Mapping[str, Any]) -> Task:
@@ -181,7 +189,9 @@ def installed_versions(api_name: str) -> dict[str, list[str]]:
     if image := _find_image(api_name):
         toolchains = _probe_image(api_name, image)
     else:
-        toolchains = [item for info in executor_infos() for item in info.languages.items()]
+        installed = current_installations().toolchains
+        toolchains = [(t.name, t.version) for t in installed if not t.is_named_variant]
+        toolchains += [item for info in executor_infos() for item in info.languages.items()]
     versions: dict[str, list[str]] = {}
     for name, probe_output in sorted(toolchains, key=lambda item: "@" in item[0]):
         known = versions.setdefault(toolchain_language(name), [])

@@ -17,11 +17,11 @@ from accord import __version__
 from accord.apps.compat.common import TASK_TTL_SECONDS, read_output, submit_compat_task
 from accord.core.lifecycle.status import Status, status_of
 from accord.core.model.errors import AccordError, Invalid, NotFound
-from accord.core.model.languages import get_preset
 from accord.core.model.task import Task
 from accord.core.model.user import Role
 from accord.gateway.api.files import files_of
 from accord.gateway.api.intake.uploads import idempotency_key
+from accord.gateway.api.languages import find_language
 from accord.gateway.api.responses import format_timestamp, plain_json_response, short_form, task_out
 from accord.gateway.api.tasks import explain_task, get_task, get_task_for_update, wait_until_done
 from accord.gateway.extension import McpTool, current_extensions
@@ -227,7 +227,8 @@ def _run_program(name: str, arguments: Mapping[str, Any], wait: float) -> TaskVi
     for field in TOOLS[name]["inputSchema"]["required"]:
         if not arguments.get(field):
             raise Invalid(f"{field} is missing.", field=field)
-    language = get_preset(str(arguments.get("language") or "python"))
+    language = str(arguments.get("language") or "python")
+    main_file = find_language(language)[0].file
     files = arguments.get("files") or {}
     tests = arguments.get("tests") or []
     if not isinstance(files, dict):
@@ -235,8 +236,8 @@ def _run_program(name: str, arguments: Mapping[str, Any], wait: float) -> TaskVi
     if not isinstance(tests, list) or not all(isinstance(case, dict) for case in tests):
         raise Invalid("tests must be a list of objects with input and expected.", field="tests")
     document: dict[str, Any] = {
-        "language": language.name,
-        "source": {"files": {**files, language.file: arguments["code"]}}
+        "language": language,
+        "source": {"files": {**files, main_file: arguments["code"]}}
         if files
         else arguments["code"],
         "stdin": arguments.get("stdin"),

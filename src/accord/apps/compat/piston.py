@@ -9,6 +9,7 @@ import base64
 import re
 import shlex
 import signal
+from collections.abc import Iterator
 from typing import Any
 
 import msgspec
@@ -24,10 +25,17 @@ from accord.apps.compat.common import (
     require_authentication,
     run_compat_task,
 )
-from accord.apps.compat.runner import CSHARP_PROJECT, NODE_ENV, Runner
+from accord.apps.compat.runner import (
+    CSHARP_PROJECT,
+    NODE_ENV,
+    Runner,
+    define_runner,
+    iter_presets,
+    split_command,
+)
 from accord.core.lifecycle.status import result_of
 from accord.core.model.errors import Invalid, Unschedulable
-from accord.core.model.languages import PRESETS
+from accord.core.model.languages import PRESETS, CommandLine, PistonEntry, Preset, install_hint
 from accord.core.model.result import Result, StepResult
 from accord.gateway.api.responses import plain_json_response
 
@@ -39,63 +47,39 @@ _VERSION_PATTERN = re.compile(r"[v=]?(\d{1,9}(?:\.\d{1,9}){0,2})(?:\.[x*])*(?:-[
 _VERSION_RANGE_PATTERN = re.compile(r"[\dx*<>=~^|. -]+")
 _DEFAULT_COMPILE_MILLISECONDS = 10_000
 _DEFAULT_RUN_MILLISECONDS = 3_000
-_SQL_SCRIPT = r"""q="'"; { echo 'create table argv (arg text);'
-for arg; do echo "insert into argv values ('${arg//$q/$q$q}');"; done; cat MAIN; } | sqlite3"""
 
 blueprint = Blueprint(_API_NAME, __name__, url_prefix="/api/v2")
 blueprint.before_request(require_authentication)
 
 
 class _Runtime(msgspec.Struct, frozen=True):
-    """One of Piston's languages. In the commands, MAIN is the first file and FILES are all source files."""
+    """One of Piston's languages."""
 
-    preset: str
-    aliases: str
-    run: str
-    compile: str = ""
-    suffix: str = ""
-    """Piston appends it to the names of source files."""
+    preset: Preset
+    entry: PistonEntry
+
+    @property
+    def name(self) -> str:
+        return self.entry.names[0]
+
+    def list_versions(self, installed: dict[str, list[str]]) -> list[str]:
+        return _build_runner(self, [self.preset.file]).list_versions(installed)
 
 
-_RUNTIMES = {
-    "bash": _Runtime("bash", "sh", "bash MAIN"),
-    "c": _Runtime("c", "gcc", "./a.out", "gcc -std=c11 FILES -lm", ".c"),
-    "c++": _Runtime("cpp", "cpp g++", "./a.out", "g++ -std=c++17 FILES", ".cpp"),
-    "csharp": _Runtime(
-        "csharp", "mono mono-csharp mono-c# mono-cs c# cs", "mono out", "mcs -out:out FILES", ".cs"
-    ),
-    "csharp.net": _Runtime(
-        "csharp",
-        "c#.net cs.net c#-dotnet cs-dotnet csharp-dotnet dotnet-c# dotnet-cs dotnet-csharp",
-        run="",  # see CSHARP_PROJECT
-        suffix=".cs",
-    ),
-    "dash": _Runtime("bash", "", "dash MAIN"),
-    "go": _Runtime("go", "golang", "./out", "go build -o out FILES", ".go"),
-    "java": _Runtime("java", "", "java -XX:+UseSerialGC MAIN", suffix=".java"),
-    "javascript": _Runtime("javascript", "node-javascript node-js js node deno-js", "node MAIN"),
-    "kotlin": _Runtime(
-        "kotlin", "kt", "java -jar code.jar", "kotlinc FILES -include-runtime -d code.jar", ".kt"
-    ),
-    "lua": _Runtime("lua", "", "lua MAIN"),
-    "perl": _Runtime("perl", "pl", "perl MAIN"),
-    "php": _Runtime("php", "php8 html", "php MAIN"),
-    "python": _Runtime("python", "py py3 python3 python3.10 python3.11 python3.12", "python3 MAIN"),
-    "rscript": _Runtime("r", "r", "Rscript MAIN"),
-    "ruby": _Runtime("ruby", "ruby3 rb", "ruby MAIN"),
-    "rust": _Runtime("rust", "rs", "./binary", "rustc --crate-name main -o binary MAIN"),
-    "sqlite3": _Runtime("sql", "sqlite sql", _SQL_SCRIPT),
-    "typescript": _Runtime(
-        "typescript",
-        "ts node-ts tsc typescript5 ts5 deno deno-ts",
-        "node MAIN",
-        "tsc --skipLibCheck FILES",
-        ".ts",
-    ),
-}
-_LANGUAGE_BY_NAME = {
-    alias: name for name, runtime in _RUNTIMES.items() for alias in (name, *runtime.aliases.split())
-}
+_CSHARP_NET_NAMES = (
+    *("csharp.net", "c#.net", "cs.net", "c#-dotnet", "cs-dotnet", "csharp-dotnet"),
+    *("dotnet-c#", "dotnet-cs", "dotnet-csharp"),
+)
+_SPECIAL_RUNTIMES = (
+    _Runtime(PRESETS["csharp"], PistonEntry(names=_CSHARP_NET_NAMES, run="dotnet", suffix=".cs")),
+    _Runtime(PRESETS["bash"], PistonEntry(names=("dash",), run="dash MAIN")),
+)
+"""The runtimes that no language's definition has. The first one runs as ``CSHARP_PROJECT``."""
+
+
+def _iter_runtimes() -> Iterator[_Runtime]:
+    yield from _SPECIAL_RUNTIMES
+    yield from (_Runtime(preset, preset.piston) for preset in iter_presets() if preset.piston)
 
 
 @blueprint.errorhandler(Invalid)
@@ -154,9 +138,13 @@ def runtimes() -> Response:
     installed = installed_versions(_API_NAME)
     return plain_json_response(
         [
-            {"language": name, "version": _to_semver(version), "aliases": runtime.aliases.split()}
-            for name, runtime in _RUNTIMES.items()
-            for version in installed.get(runtime.preset, ())
+            {
+                "language": runtime.name,
+                "version": _to_semver(version),
+                "aliases": runtime.entry.names[1:],
+            }
+            for runtime in sorted(_iter_runtimes(), key=lambda runtime: runtime.name)
+            for version in runtime.list_versions(installed)
         ]
     )
 
@@ -170,14 +158,15 @@ def _to_semver(version: str) -> str:
 def execute() -> Response:
     """Run a program and respond with its output."""
     body = ExecuteRequest.model_validate(request.get_json(force=True))
-    language = _LANGUAGE_BY_NAME.get(body.language.lower(), "")
-    runtime = _RUNTIMES.get(language)
-    versions = installed_versions(_API_NAME).get(runtime.preset, []) if runtime else []
+    runtime = next((r for r in _iter_runtimes() if body.language.lower() in r.entry.names), None)
+    language = runtime.name if runtime else ""
+    versions = runtime.list_versions(installed_versions(_API_NAME)) if runtime else []
     version = _choose_version(language, body.version, versions)
     if runtime is None or version is None:
-        raise Invalid(f"{body.language[:50]}-{body.version} runtime is unknown")
+        hint = f". {install_hint(runtime.preset.name)}" if runtime and not versions else ""
+        raise Invalid(f"{body.language[:50]}-{body.version} runtime is unknown{hint}")
     files, sources = _name_files(body.files, runtime)
-    runner = _build_runner(language, sources)
+    runner = _build_runner(runtime, sources)
     limits = _stage_limits(
         body.run_timeout, body.run_cpu_time, body.run_memory_limit, _DEFAULT_RUN_MILLISECONDS
     )
@@ -230,14 +219,16 @@ def _name_files(files: list[SourceFile], runtime: _Runtime) -> tuple[dict[str, A
     """Return the contents by name, and the names of the source files. The first of those is run."""
     contents: dict[str, Any] = {}
     sources: list[str] = []
-    default_name = PRESETS[runtime.preset].file
+    default_name = runtime.preset.file
     is_default_free = all(file.name != default_name for file in files)
     for index, file in enumerate(files):
         name = file.name or (default_name if is_default_free and not index else f"file{index}.code")
-        is_header_or_data = "." in name and not name.endswith((".code", runtime.suffix))
+        if file.is_code and not sources and not runtime.entry.run:
+            name = default_name  # the language's own commands start from this file
+        is_header_or_data = "." in name and not name.endswith((".code", runtime.entry.suffix))
         if file.is_code and not (sources and is_header_or_data):
-            has_suffix = name.endswith(runtime.suffix) and not name.endswith("_test.go")
-            name += "" if has_suffix else runtime.suffix
+            has_suffix = name.endswith(runtime.entry.suffix) and not name.endswith("_test.go")
+            name += "" if has_suffix else runtime.entry.suffix
             sources.append(f"./{name}" if name.startswith(("-", "@")) else name)
         if name in contents:
             raise Invalid(f"Two files are called {name[:100]}. Rename one.")
@@ -256,28 +247,30 @@ def _file_content(file: SourceFile) -> str | dict[str, str]:
     return file.content if file.is_code else {"base64": file.content}
 
 
-def _build_runner(language: str, sources: list[str]) -> Runner:
-    runtime = _RUNTIMES[language]
+def _build_runner(runtime: _Runtime, sources: list[str]) -> Runner:
+    entry = runtime.entry
     main = sources[0]
 
-    def expand(command: str, first: str) -> tuple[str, ...]:
+    def expand(text: str, first: str) -> CommandLine:
         words = {"MAIN": [first], "FILES": sources}
-        return tuple(name for word in command.split() for name in words.get(word, [word]))
+        command = split_command(text)
+        if isinstance(command, str):
+            return re.sub(r"\b(MAIN|FILES)\b", lambda match: shlex.join(words[match[0]]), command)
+        return tuple(name for word in command for name in words.get(word, [word]))
 
-    if language == "csharp.net":
+    if runtime.name == "csharp.net":
         return CSHARP_PROJECT
-    script = f"{main.removesuffix('.ts')}.js" if language == "typescript" else main
-    runner = Runner(
-        language=runtime.preset,
+    if not entry.run:
+        return define_runner(runtime.preset, entry)
+    script = f"{main.removesuffix('.ts')}.js" if runtime.name == "typescript" else main
+    return Runner(
+        language=runtime.preset.name,
         file=main,
-        compile=expand(runtime.compile, main),
-        run=expand(runtime.run, script),
-        hides_compile=language in ("go", "java"),
-        env=NODE_ENV if runtime.run.startswith("node") else {},
+        compile=expand(entry.compile, main),
+        run=expand(entry.run, script),
+        hides_compile=runtime.name in ("go", "java"),
+        env=NODE_ENV if entry.run.startswith("node") else {},
     )
-    if language == "sqlite3":
-        return msgspec.structs.replace(runner, run=runtime.run.replace("MAIN", shlex.quote(main)))
-    return runner
 
 
 def _stage_results(runner: Runner, result: Result) -> dict[str, Any]:

@@ -3,16 +3,19 @@
 from __future__ import annotations
 
 import functools
-from collections.abc import Mapping
+import re
+from collections.abc import Iterator, Mapping
 from importlib import resources
 from typing import Any
 
 import msgspec
 
-from accord.core.model.languages import HELPER_DIR, PRESETS, CommandLine
+from accord.core.model.languages import HELPER_DIR, PRESETS, ApiCommands, CommandLine, Preset
 from accord.core.model.limits import Limits
 from accord.executor.toolchains import add_runtime_flags
+from accord.gateway.api.languages import current_installations, find_language
 
+_SHELL_SYNTAX_PATTERN = re.compile(r"""["'$&*;<>|]""")
 MISSING_TOOL_EXIT_CODE = 127
 """The exit code of a compile step that lacks a tool or framework, which is not the program's fault."""
 NODE_ENV = {"NODE_PATH": "/usr/local/lib/node_modules:/usr/lib/node_modules:/usr/share/nodejs"}
@@ -49,10 +52,16 @@ class Runner(msgspec.Struct, frozen=True, kw_only=True):
             "limits": limits,
         }
         # Without a command of its own, the task would get the preset's.
-        if self.compile or (self.language and PRESETS[self.language].compile):
+        if self.compile or (self.language and find_language(self.language)[0].compile):
             command = self.compile or ("true",)
             fields["compile"] = {"command": command, "env": self.env, "limits": compile_limits}
         return fields
+
+    def list_versions(self, installed: Mapping[str, list[str]]) -> list[str]:
+        """Return those of the ``installed_versions`` that can run this. A C# project prefers .NET."""
+        if self.compile == CSHARP_PROJECT.compile and "dotnet" in installed:
+            return installed["dotnet"][:1]
+        return installed.get(self.language or "", [])
 
     def wrap(self, script: str, limits: Mapping[str, float]) -> Runner:
         """Return a runner whose run command is a bash script, which gets this runner's command as
@@ -62,6 +71,31 @@ class Runner(msgspec.Struct, frozen=True, kw_only=True):
         # The executor adds these flags only to the outermost command.
         command = add_runtime_flags(command, msgspec.convert(limits, Limits))
         return msgspec.structs.replace(self, run=("bash", "-c", script, "accord", *command))
+
+
+def iter_presets() -> Iterator[Preset]:
+    """Yield the built-in languages, and then the server's other ones, which cost a remote call."""
+    yield from PRESETS.values()
+    yield from (p for p in current_installations().presets.values() if p.name not in PRESETS)
+
+
+def define_runner(preset: Preset, commands: ApiCommands, file: str | None = None) -> Runner:
+    """Return the runner for a language's entry for an API. It may have the language's own commands."""
+    if not commands.run:
+        return Runner(
+            language=preset.name, file=preset.file, compile=preset.compile, run=preset.run
+        )
+    return Runner(
+        language=preset.name,
+        file=file or preset.file,
+        compile=split_command(commands.compile),
+        run=split_command(commands.run),
+    )
+
+
+def split_command(command: str) -> CommandLine:
+    """Split a command into words, unless it has shell syntax, which makes it a bash script."""
+    return command if _SHELL_SYNTAX_PATTERN.search(command) else tuple(command.split())
 
 
 @functools.cache
@@ -76,11 +110,6 @@ CSHARP_PROJECT = Runner(
     compile=("bash", f"{HELPER_DIR}/csharp.sh"),
     run=("bash", f"{HELPER_DIR}/run.sh"),
     scripts=("csharp.sh",),
-    env={
-        "DOTNET_SYSTEM_GLOBALIZATION_INVARIANT": "1",
-        "DOTNET_EnableDiagnostics": "0",
-        # This feature maps a file far above the file size limit.
-        "DOTNET_EnableWriteXorExecute": "0",
-    },
+    env=PRESETS["dotnet"].env,
 )
 """Runs C# as ``dotnet run`` does in a new console project."""

@@ -208,6 +208,7 @@ def _write_results(path: Path, samples: Sequence[Sample], evaluation: Evaluation
             line = {**sample.document, "result": outcome.result, "passed": outcome.passed}
             if isinstance(sample.problem, EvalPlusProblem):
                 line["base_passed"] = outcome.passed_first_case
+            line["toolchain"] = outcome.toolchain
             line["isolated"] = outcome.isolation.isolated
             if not outcome.isolation.isolated:
                 line["unisolated_reason"] = outcome.isolation.reason

@@ -32,6 +32,8 @@ class Outcome(msgspec.Struct, frozen=True, kw_only=True):
     """Why it did not pass."""
     is_bad_input: bool = False
     """True if the problem's test cannot be run."""
+    toolchain: Mapping[str, str] | None = None
+    """The name, version and digest of the Python that ran the sample."""
     isolation: TestIsolation = TestIsolation(isolated=True)
     """How the tests ran; for a reference solution, how they are to run for the samples."""
 
@@ -71,6 +73,7 @@ def read_outcome(line: Mapping[str, Any]) -> Outcome:
         reason=reason,
         is_bad_input=line["error_class"] == "bad_input",
         isolation=isolation,
+        toolchain=line.get("toolchain"),
     )
 
 

@@ -27,6 +27,7 @@ from accord.apps.problems.model.deadlines import (
 )
 from accord.apps.problems.model.problem import (
     DuplicateSearch,
+    LanguageChoices,
     ProblemEntry,
     ProblemPage,
     ProblemQuery,
@@ -59,6 +60,7 @@ SERVICE = ThriftService(
         Adjustment,
         Adjustments,
         ContestBoard,
+        LanguageChoices,
         Course,
         Courses,
         DuplicateSearch,
@@ -101,6 +103,10 @@ class ProblemCalls(Protocol):
     @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
     def list_all_problems(self, query: ProblemQuery) -> ProblemPage:
         """Return a page of all problems, sorted by name, regardless of who may see them."""
+
+    @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
+    def list_language_choices(self, name: str, version: int) -> LanguageChoices:
+        """Return the languages that a version of a problem offers, with their toolchains. Raises NotFound."""
 
     @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
     def activate_version(self, name: str, version: int) -> ProblemEntry:

@@ -21,6 +21,9 @@ service Problems {
   /** A ProblemEntry document. */
   binary activate_version(1: string name, 2: i64 version) throws (1: accord.Fault fault)
 
+  /** A LanguageChoices document. */
+  binary list_language_choices(1: string name, 2: i64 version) throws (1: accord.Fault fault)
+
   void delete_problem(1: string name) throws (1: accord.Fault fault)
 
   /** A Targets document: what PROBLEM or COURSE/ASSIGNMENT may mean to `user`. */

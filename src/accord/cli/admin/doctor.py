@@ -16,6 +16,7 @@ import typer
 
 from accord.boot.uwsgi import check_can_bind
 from accord.cli.connection import load_settings
+from accord.cli.local_toolchains import list_local, to_installations
 from accord.cli.options import Config, Data, Json
 from accord.cli.output import escape_unprintable, print_json
 from accord.clock import SystemClock
@@ -196,10 +197,21 @@ def _check_languages(settings: Settings) -> Iterator[MachineCheck]:
     from accord.executor.probe import probe_languages
 
     versions, absent = probe_languages(settings)
-    for name in (*PRESETS, *(language.name for language in settings.executor.languages)):
+    installed = to_installations(list_local()).toolchains
+    for toolchain in installed:
+        yield MachineCheck(toolchain.name, "ok", f"{toolchain.version} (installed)")
+    configured = [language.name for language in settings.executor.languages]
+    missing = []
+    for name in (*PRESETS, *configured):
+        reason = absent.get(name, "its probe returned no result")
         if name in versions:
             yield MachineCheck(name, "ok", versions[name])
+        elif any(toolchain.language == name for toolchain in installed):
+            continue
+        elif name in configured or "exited with 127" not in reason:
+            yield MachineCheck(name, "warning", reason, install_hint(name))
         else:
-            remedy = install_hint(name)
-            reason = absent.get(name, "its probe returned no result")
-            yield MachineCheck(name, "warning", reason, remedy)
+            missing.append(name)
+    if missing:
+        remedy = "To install one: accord language install NAME"
+        yield MachineCheck("languages", "warning", f"not here: {' '.join(missing)}", remedy)

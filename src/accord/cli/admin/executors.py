@@ -60,6 +60,9 @@ def executors(
         print_table(columns, [_executor_row(executor) for executor in listed], overflow="fold")
         for line in _idle_warnings(listed):
             print(line)
+        if len(listed) > 1 and not health.get("problems"):
+            for sentence in ask_status(url, token, Client.language_listing).get("differences", ()):
+                print(escape_unprintable(sentence))
     _raise_problems(health)
 
 

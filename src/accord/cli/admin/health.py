@@ -12,9 +12,11 @@ from typer import Option
 from accord.cli.connection import data_dir_layout
 from accord.cli.errors import CliError
 from accord.cli.options import Data
+from accord.cli.output import escape_unprintable
 from accord.clock import call_in_thread, map_with_timeout
 from accord.config import Settings, load, local_judicator_address
 from accord.core.model.health import HealthProblem, describe_health_problem
+from accord.core.scheduling.toolchains import describe_host_differences
 
 if TYPE_CHECKING:
     from accord.boot.data_dir import LocalNode
@@ -62,6 +64,12 @@ def health(
     if causes:
         raise CliError(" ".join(causes))
     print("It works.")
+    if not node and settings.node.role != "executor":
+        calls = map(methodcaller, ("executors", "list_toolchains"))
+        executors, installations = _ask(settings, addresses, *calls)
+        installed = installations.toolchains if installations else ()
+        for sentence in describe_host_differences(executors or (), installed):
+            print(escape_unprintable(sentence))
 
 
 _NO_JUDICATOR = HealthProblem(code="no_judicator")

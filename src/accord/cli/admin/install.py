@@ -42,7 +42,10 @@ def install(
       accord install etcd mongod
     """
     if unknown := [name for name in names or () if name not in PROGRAMS]:
-        raise CliError(f"There is no program {unknown[0]!r}. Choose from: {', '.join(PROGRAMS)}.")
+        raise CliError(
+            f"There is no program {unknown[0]!r}. Choose from: {', '.join(PROGRAMS)}. "
+            f"For a language, run: accord language install {unknown[0]}"
+        )
     settings = load_settings(config, None, {})
     configured = {
         BWRAP.name: settings.sandbox.bwrap,

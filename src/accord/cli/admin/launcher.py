@@ -30,7 +30,7 @@ from accord.cli.connection import load_settings, print_progress
 from accord.cli.errors import CliError
 from accord.clock import BackgroundLoop, SystemClock
 from accord.config import JudicatorSettings, Settings, debug_service_settings, is_loopback
-from accord.core.model.errors import Invalid
+from accord.core.model.errors import AccordError, Invalid
 from accord.core.model.user import LOCAL_USER, Role
 from accord.stores.directory import Ballast, check_not_lost
 
@@ -159,6 +159,8 @@ class Launcher:
         if self._stop_requested.is_set():
             return
         self._supervisor.start()
+        if not self.settings.node.role and not self._stop_requested.is_set():
+            self._import_toolchains()
         if not self._stop_requested.is_set():
             self.layout.url_file.write_text(self.address + "\n", encoding="utf-8")
             self._warn_about_root()
@@ -169,6 +171,16 @@ class Launcher:
 
         self._judicator = self._judicator or connect_local(self.settings, response_timeout=5.0)
         return self._judicator
+
+    def _import_toolchains(self) -> None:
+        from accord.cli.local_toolchains import import_into_server
+        from accord.rpc.discovery import connect_local
+
+        try:
+            with closing(connect_local(self.settings)) as judicator:
+                import_into_server(judicator, self.layout.root, self._notify)
+        except (AccordError, CliError, OSError) as error:  # the server works without them
+            self._notify(f"Warning: a toolchain was not imported. {str(error).rstrip('.')}")
 
     def _warn_about_root(self) -> None:
         for name in privileges.UNPRIVILEGED_SERVICES if os.geteuid() == 0 else ():

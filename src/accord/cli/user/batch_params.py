@@ -13,10 +13,9 @@ from typing import Any
 from accord.cli.errors import EXIT_USAGE, CliError, print_error
 from accord.cli.task_fields import merge_fields
 from accord.cli.task_options import TaskFields, TaskOptions
-from accord.cli.user.run import program_fields, read_file_or_stdin, with_files
+from accord.cli.user.run import detect_language, program_fields, read_file_or_stdin, with_files
 from accord.client import spec
 from accord.client.specs import to_json_value
-from accord.core.model.languages import language_from_suffix
 from accord.core.model.parameters import placeholder_names
 
 _BATCH_FIELDS = frozenset({"after", "on_finish"})
@@ -66,7 +65,7 @@ def _load_program(file_or_command: str, options: TaskOptions) -> dict[str, Any]:
     if (
         commands
         or language is not None
-        or (language_from_suffix(file_or_command) and not _is_command(file_or_command))
+        or (detect_language(file_or_command) and not _is_command(file_or_command))
     ):
         fields = with_files(program_fields(file_or_command, language, stdin, args, commands), files)
         return spec(**{**fields, "name": ""})

@@ -13,7 +13,7 @@ import signal
 import tempfile
 import threading
 from collections import defaultdict
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any, NoReturn
 
@@ -22,22 +22,29 @@ from msgspec.structs import replace
 from accord import client
 from accord.cli.connection import merge_settings
 from accord.cli.errors import EXIT_UNAVAILABLE, CliError, print_error
+from accord.cli.local_toolchains import LocalToolchain, list_local, to_installations
 from accord.clock import SystemClock, SystemIds
 from accord.config import Settings
 from accord.core.grading.cases import number_of_cases, score_of
 from accord.core.lifecycle.status import status_of_result
 from accord.core.model.errors import NotFound, NotSupported
 from accord.core.model.ids import Digest, RegistrationId, UserName
+from accord.core.model.installations import Installations
+from accord.core.model.languages import PRESETS
 from accord.core.model.result import Content, ErrorClass, Failure, Result, StepResult
-from accord.core.model.spec import Environments, auxiliary_programs
+from accord.core.model.spec import Environment, Environments, auxiliary_programs, languages_of
 from accord.core.model.task import Task
 from accord.core.model.user import LOCAL_USER
-from accord.core.scheduling.executor import Executor, ExecutorInfo, toolchain_language
+from accord.core.scheduling.executor import Executor, toolchain_language
 from accord.core.scheduling.matching import ExecutorResources, requirement_class, unmet_requirement
+from accord.core.scheduling.toolchains import ToolchainChooser
 from accord.executor import host_info
 from accord.executor.cache.compiled import CompileCache
 from accord.executor.cache.disk import DiskCache, SingleFlight
-from accord.executor.cache.environments import EnvironmentCache
+from accord.executor.cache.environments import (
+    EnvironmentSource,
+    UnpackedEnvironment,
+)
 from accord.executor.cache.inputs import InputFetcher
 from accord.executor.cache.precompiled import LibraryCache
 from accord.executor.probe import create_sandbox_provider
@@ -48,7 +55,7 @@ from accord.executor.toolchains import Toolchains, merge_presets
 from accord.gateway.api.intake.contents import PendingBlobs, ThreadSharing
 from accord.gateway.api.intake.task import TaskParser
 from accord.ports.reports import AssignedReplica
-from accord.ports.sandbox import SandboxProvider
+from accord.ports.sandbox import ImageRoot, SandboxProvider
 from accord.sandbox.uids import reserve_uids
 
 SUPPORTED_FIELDS = frozenset(
@@ -112,40 +119,60 @@ class FinishedTask:
 
 
 @contextlib.contextmanager
-def run_task(fields: Mapping[str, Any], write_output: WriteOutput) -> Iterator[FinishedTask | None]:
+def open_provider() -> Iterator[tuple[Settings, SandboxProvider]]:
+    """Yield a sandbox provider with one slot, and its settings, whose data directory is temporary."""
+    with tempfile.TemporaryDirectory(prefix="accord-", ignore_cleanup_errors=True) as name:
+        Path(name, "executor").mkdir()
+        settings = merge_settings(None, Path(name), {})
+        with reserve_uids(settings.executor.first_uid, 1) as uid:
+            settings = replace(settings, executor=replace(settings.executor, first_uid=uid))
+            with contextlib.closing(
+                create_sandbox_provider(settings, reuse_self_test=True)
+            ) as provider:
+                yield settings, provider
+
+
+def describe_local_executor() -> Executor:
+    """Return this machine as an executor with all of its own languages. Raises SandboxError."""
+    with open_provider() as (settings, provider):
+        return _describe_machine(settings, provider, _probe_languages(PRESETS, settings, provider))
+
+
+@contextlib.contextmanager
+def run_task(
+    fields: Mapping[str, Any],
+    write_output: WriteOutput,
+    installed: Sequence[LocalToolchain] | None = None,
+) -> Iterator[FinishedTask | None]:
     """Run a task, and keep its files during the block. Yield None if a server should try again.
+
+    ``installed`` are the toolchains to choose from, by default the user's.
 
     Raises Invalid for a bad task or setting, SandboxError if there is no safe sandbox, and CliError if this
     machine lacks what the task needs or the task's checker or files are unusable. On any exception, such as
     Ctrl-C, the program is killed first.
     """
-    with (
-        tempfile.TemporaryDirectory(prefix="accord-", ignore_cleanup_errors=True) as name,
-        contextlib.ExitStack() as reservation,
-    ):
-        directory = Path(name, "executor")
-        directory.mkdir()
-        settings = merge_settings(None, Path(name), {})
-        blobs = _MemoryBlobs()
-        task = _admit(fields, settings, blobs)
-        uid = reservation.enter_context(reserve_uids(settings.executor.first_uid, 1))
-        settings = replace(settings, executor=replace(settings.executor, first_uid=uid))
-        provider = create_sandbox_provider(settings, reuse_self_test=True)
-        try:
-            toolchains = _probe_languages(task, settings, provider)
-            info = _describe_machine(task, settings, provider, toolchains)
-            machine = ExecutorResources(info.slots, info.cores, info.memory)
-            streams = _LiveStreams()
-            run = Run(
-                context=_create_context(settings, directory, provider, toolchains, blobs),
-                assignment=AssignedReplica(task=task, number=0, registration=_REGISTRATION),
-                directory=directory / "replica",
-                cpu_count=machine.cpus_for(machine.required_by(task.spec)),
-                observer=streams,
-            )
-            outcome = _run_and_stream(run, streams, write_output)
-        finally:
-            provider.close()
+    installed = list_local() if installed is None else installed
+    blobs = _MemoryBlobs(to_installations(installed))
+    task = _admit(fields, merge_settings(None, None, {}), blobs)
+    with open_provider() as (settings, provider):
+        directory = Path(settings.data, "executor")
+        languages = languages_of(task.spec, *auxiliary_programs(task.spec).values())
+        toolchains = _probe_languages(languages, settings, provider)
+        executor = _describe_machine(settings, provider, toolchains)
+        chooser = ToolchainChooser(blobs.list_toolchains().toolchains, lambda: [executor], "none")
+        task = replace(task, spec=chooser.bind(task.spec))
+        _check_requirements(task, executor, settings, toolchains)
+        machine = ExecutorResources(executor.info.slots, executor.info.cores, executor.info.memory)
+        streams = _LiveStreams()
+        run = Run(
+            context=_create_context(task, settings, provider, toolchains, blobs, installed),
+            assignment=AssignedReplica(task=task, number=0, registration=_REGISTRATION),
+            directory=directory / "replica",
+            cpu_count=machine.cpus_for(machine.required_by(task.spec)),
+            observer=streams,
+        )
+        outcome = _run_and_stream(run, streams, write_output)
         end = outcome.finished.end
         if isinstance(end, Failure):
             _report_failure(end)
@@ -171,10 +198,11 @@ def _admit(fields: Mapping[str, Any], settings: Settings, blobs: _MemoryBlobs) -
     return Task(id=ids.new_task_id(now), user=LOCAL_USER, spec=new_task.spec, add_time=now)
 
 
-def _probe_languages(task: Task, settings: Settings, provider: SandboxProvider) -> Toolchains:
-    """Probe only the languages of the program and its checkers. Raises SandboxError."""
+def _probe_languages(
+    needed: Collection[str], settings: Settings, provider: SandboxProvider
+) -> Toolchains:
+    """Probe this machine's own toolchains for some languages. Raises SandboxError."""
     provider.isolation()  # a probe would report this failure as a missing language
-    needed = {program.language for program in (task.spec, *auxiliary_programs(task.spec).values())}
     presets = {
         name: preset
         for name, preset in merge_presets(settings.executor.languages).items()
@@ -186,9 +214,8 @@ def _probe_languages(task: Task, settings: Settings, provider: SandboxProvider) 
 
 
 def _describe_machine(
-    task: Task, settings: Settings, provider: SandboxProvider, toolchains: Toolchains
-) -> ExecutorInfo:
-    """Return this machine as an executor. Raises CliError if a server would leave the task pending."""
+    settings: Settings, provider: SandboxProvider, toolchains: Toolchains
+) -> Executor:
     info = host_info.executor_info(
         replace(settings.executor, benchmark=1.0),  # measuring it is slow, and only credit needs it
         key="",
@@ -196,10 +223,17 @@ def _describe_machine(
         languages=toolchains.versions,
         isolation=provider.isolation(),
     )
+    return Executor(info=info)
+
+
+def _check_requirements(
+    task: Task, executor: Executor, settings: Settings, toolchains: Toolchains
+) -> None:
+    """Raise CliError if a server would leave the task pending."""
     min_isolation = settings.judicator.min_isolation
-    unmet = unmet_requirement(Executor(info=info), requirement_class(task), min_isolation)
+    unmet = unmet_requirement(executor, requirement_class(task), min_isolation)
     if not unmet:
-        return info
+        return
     from accord.core.lifecycle.explain import suggest_remedies
     from accord.sandbox.diagnose import explain_weak_isolation, inspect_host
 
@@ -209,18 +243,24 @@ def _describe_machine(
         "To see what this machine has, run: accord doctor",
     ]
     if f"isolation {min_isolation}" in unmet:
-        details = [explain_weak_isolation(info.isolation, min_isolation, inspect_host())]
+        details = [explain_weak_isolation(executor.info.isolation, min_isolation, inspect_host())]
     message = f"This machine cannot run the program, which needs {' and '.join(unmet)}."
     raise CliError(" ".join([message, *details]), EXIT_UNAVAILABLE)
 
 
 def _create_context(
+    task: Task,
     settings: Settings,
-    directory: Path,
     provider: SandboxProvider,
     toolchains: Toolchains,
     blobs: _MemoryBlobs,
+    installed: Sequence[LocalToolchain],
 ) -> RunContext:
+    directory = Path(settings.data, "executor")
+    libraries_dir = directory / "libraries"
+    for local in installed:  # Go's standard library is then compiled only once
+        if local.installation.toolchain == task.spec.toolchain:
+            libraries_dir = Path(local.directory, "libraries")
     clock = SystemClock()
     cache = DiskCache(directory / "cache", 0)
     calls = SingleFlight(clock)
@@ -230,8 +270,8 @@ def _create_context(
         inputs=inputs,
         compile_cache=CompileCache(cache, calls, toolchains),
         toolchains=toolchains,
-        libraries=LibraryCache(directory / "libraries", provider, clock),
-        environments=EnvironmentCache(directory / "environments", 0, provider, inputs, clock),
+        libraries=LibraryCache(libraries_dir, provider, clock),
+        environments=_UnpackedToolchains(installed),
         settings=settings.sandbox,
         clock=clock,
         open_live_input=_reject_live_input,
@@ -240,6 +280,20 @@ def _create_context(
 
 def _reject_live_input(_: str) -> NoReturn:
     raise NotSupported("Live input needs a server.")
+
+
+class _UnpackedToolchains(EnvironmentSource):
+    """Provides the user's toolchains, which were unpacked when they were installed."""
+
+    def __init__(self, installed: Sequence[LocalToolchain]) -> None:
+        self._installed = {local.installation.toolchain.layers: local for local in installed}
+
+    def acquire(self, requested: Environment, slot: int, stop: threading.Event) -> ImageRoot:  # noqa: ARG002
+        local = self._installed[requested.layers]
+        return ImageRoot(directory=f"{local.directory}/layers", layers=local.layer_names)
+
+    def release(self, unpacked: UnpackedEnvironment) -> None:
+        """Do nothing, because nothing is evicted."""
 
 
 class _LiveStreams(RunObserver):
@@ -319,7 +373,8 @@ def _postpone_suspension(until: threading.Event) -> Iterator[None]:
 class _MemoryBlobs:
     """The task's inputs that are too large to inline."""
 
-    def __init__(self) -> None:
+    def __init__(self, installations: Installations) -> None:
+        self._installations = installations
         self._uploads: defaultdict[str, bytearray] = defaultdict(bytearray)
         self._blobs: dict[Digest, bytearray] = {}
 
@@ -342,3 +397,6 @@ class _MemoryBlobs:
 
     def find_environments(self, _user: UserName, _name: str, _cursor: str) -> Environments:
         return Environments()
+
+    def list_toolchains(self) -> Installations:
+        return self._installations

@@ -34,13 +34,12 @@ from accord.cli.user.download import (
     check_download_options,
     save_requested_files,
 )
-from accord.cli.user.run import describe_outcome, wait_for_input
+from accord.cli.user.run import describe_outcome, main_file_of, wait_for_input
 from accord.client import AccordClientError, Batch, Client, Task, new_idempotency_key
 from accord.client.batch_watcher import BatchWatcher
 from accord.client.model import UNFINISHED_STATUSES
 from accord.client.specs import to_json_value
 from accord.clock import SystemClock
-from accord.core.model.languages import get_preset
 from accord.ports.clock import Clock
 
 DEFAULT_MAX_IN_FLIGHT = 1000
@@ -296,7 +295,7 @@ def attach_argument_file(client: Client, task: dict[str, Any], argument: str) ->
     }
     source = task.get("source") or {}
     if not isinstance(source, dict) or not source.keys() & {"files", "zip"}:
-        source = {"files": {get_preset(task["language"]).file: source}} if source else {}
+        source = {"files": {main_file_of(task["language"]): source}} if source else {}
     return {**task, "source": {**source, "files": {**source.get("files", {}), **attachment}}}
 
 

@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-import errno
 import io
 import os
 import select
-import socket
 import stat
 import sys
 import zipfile
@@ -14,17 +12,17 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
-from urllib.parse import urlsplit
 
 from typer import Argument, Exit
 
 from accord.cli.connection import (
     connect,
-    is_reachable,
+    has_local_server,
     resolve_dependency_ids,
     wait_through_outages,
 )
 from accord.cli.errors import EXIT_INTERRUPTED, EXIT_UNAVAILABLE, CliError, print_error
+from accord.cli.local_toolchains import list_local_presets
 from accord.cli.options import DEFAULT_RECONNECT_SECONDS, Reconnect, Token, Url
 from accord.cli.server_extra import has_server_extra, server_extra_hint
 from accord.cli.task_fields import merge_fields
@@ -49,10 +47,11 @@ from accord.client import (
 )
 from accord.client.links import check_link
 from accord.core.lifecycle.admission import normalize_path
+from accord.core.model.errors import Invalid
 from accord.core.model.languages import (
-    get_preset,
     language_from_files,
     language_from_suffix,
+    parse_language,
     strip_top_directory,
 )
 
@@ -63,7 +62,6 @@ EXIT_COMPILE_FAILED = 65
 EXIT_TIME_LIMIT = 124
 EXIT_MEMORY_LIMIT = 137
 EXIT_OTHER_FAILURE = 1
-_CONNECT_TIMEOUT_SECONDS = 1.0
 _STDIN_TIMEOUT_SECONDS = 5.0
 """How long to wait for the first byte on stdin if ``--stdin`` was not given."""
 _EXCLUDED_DIRECTORIES = frozenset({".git", ".venv", "__pycache__", "node_modules"})
@@ -137,7 +135,7 @@ def run(
                 print_error("the program wrote no file that matches --output-files")
         return Exit(exit_code)
 
-    has_server = url is not None or _has_local_server(token)
+    has_server = url is not None or has_local_server(token)
     if not has_server:
         with _run_in_process(fields) as finished:
             if finished is not None:
@@ -201,18 +199,6 @@ def wait_for_input(fd: int, timeout: float) -> bool:
     return sys.platform == "win32" or bool(select.select([fd], [], [], timeout)[0])
 
 
-def _has_local_server(token: str | None) -> bool:
-    address = urlsplit(DEFAULT_URL)
-    # Probe with a plain socket, because usually no server runs, and the HTTP library is slow to
-    # import.
-    with socket.socket() as probe:
-        probe.settimeout(_CONNECT_TIMEOUT_SECONDS)
-        if probe.connect_ex((address.hostname, address.port)) == errno.ECONNREFUSED:
-            return False
-    with Client(DEFAULT_URL, token) as client:
-        return is_reachable(client)
-
-
 @contextmanager
 def _run_in_process(fields: Mapping[str, Any]) -> Iterator[FinishedTask | None]:
     """Run a task here and copy its output. Yield None if it needs a server, which also retries failures."""
@@ -267,7 +253,7 @@ def program_fields(
         Path(file).stat()  # report a missing file before an unknown language
     archive = _read_as_zip(Path(file))
     if archive is None:
-        language = language or language_from_suffix(file)
+        language = language or detect_language(file)
     elif not commands:
         language = language or _detect_archive_language(archive)
     if language is None and not (archive and commands):
@@ -280,6 +266,22 @@ def program_fields(
     if stdin is not None:
         fields["stdin"] = read_file_or_stdin(stdin)
     return {**fields, **(commands or {})}
+
+
+def detect_language(file: str) -> str | None:
+    """Guess the language from a file name. Languages that the user has added on this machine count too."""
+    if language := language_from_suffix(file):
+        return language
+    return next((p.name for p in list_local_presets().values() if file.endswith(p.suffixes)), None)
+
+
+def main_file_of(language: str) -> str:
+    """Return the name that a language gives to a single source file. Raises Invalid if it is unknown."""
+    try:
+        return parse_language(language, list_local_presets)[0].file
+    except Invalid as error:
+        hint = "If only the server has the language, give a directory with all files."
+        raise Invalid(f"{error.message}. {hint}", field="language") from error
 
 
 def with_files(fields: dict[str, Any], paths: Sequence[Path] | None) -> dict[str, Any]:
@@ -297,7 +299,7 @@ def with_files(fields: dict[str, Any], paths: Sequence[Path] | None) -> dict[str
     elif directories:
         updated["archive"] = _zip_files(_walk_files(directories))
     if "source" in updated and (files or directories):
-        files[get_preset(updated["language"]).file] = updated["source"]
+        files[main_file_of(updated["language"])] = updated["source"]
     return {**updated, "source": files} if files else updated
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Annotated
 
+import msgspec
 from typer import Argument, Exit, Option
 
 from accord.cli.connection import connect, resolve_dependency_ids
@@ -39,6 +40,7 @@ from accord.cli.user.run import (
 )
 from accord.client import Case, Client, Replica, Task
 from accord.core.model.replica import VALIDITY_LABELS
+from accord.core.model.result import ToolchainInfo
 from accord.core.model.units import format_seconds, format_size
 
 _DIGEST_PREFIX_CHARS = 12
@@ -198,6 +200,7 @@ def _task_fields(task: Task, explanation: str) -> list[tuple[str, object]]:
         ("exit code", task.exit_code),
         ("signal", task.signal),
         ("failed as", _format_error_class(task)),
+        ("toolchain", task.toolchain and str(msgspec.convert(task.toolchain, ToolchainInfo))),
         ("compiled", "before (cached)" if task.compile_cached else None),
         ("time", format_seconds(task.wall_time)),
         ("CPU time", format_seconds(task.cpu_time)),

@@ -326,6 +326,7 @@ def tester_spec(spec: Spec, runtime_dir: str, mode: TestMode) -> Spec:
         language=spec.language,
         requires=spec.requires,
         environment=spec.environment,
+        toolchain=spec.toolchain,
         source=tester.source,
         execute=replace(
             step,

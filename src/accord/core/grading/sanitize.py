@@ -17,6 +17,7 @@ from accord.core.model.globs import compile_globs
 from accord.core.model.limits import Limits
 from accord.core.model.result import (
     EMPTY_CONTENT,
+    MAX_VERSION_CHARS,
     STDOUT_OFFSETS_FORMAT,
     VERDICT_BY_CODE,
     Content,
@@ -65,6 +66,7 @@ def sanitize_result(result: Result, spec: Spec, cores: int, elapsed: float) -> R
     if the program did not run. Feedback is limited too. Test case results are only limited in size here;
     ``Result.cases`` clamps them when they are read.
     """
+    result = _limit_toolchain(result)
     runs = count_runs_by_limits(spec)
     run_count = sum(runs.values())
     compiled = None
@@ -188,3 +190,11 @@ def _max_cpu_seconds(busy: float, runs: Mapping[Limits, int], cores: int) -> flo
         for (limits, count), n in zip(runs.items(), parallelism, strict=True)
     )
     return min(busy * max(parallelism), allowed)
+
+
+def _limit_toolchain(result: Result) -> Result:
+    """Drop a toolchain whose description is longer than any that an honest executor reports."""
+    texts = msgspec.structs.astuple(result.toolchain) if result.toolchain else ()
+    if any(len(text) > MAX_VERSION_CHARS for text in texts):
+        return replace(result, toolchain=None)
+    return result

@@ -23,7 +23,7 @@ from accord.core.model.errors import Invalid
 from accord.core.model.failures import FAILURE_CLASSES, FAILURE_CODES
 from accord.core.model.globs import compile_globs
 from accord.core.model.images import languages_in, missing_commands
-from accord.core.model.languages import PRESETS, Preset, get_preset
+from accord.core.model.languages import PRESETS, Preset
 from accord.core.model.limits import MIN_LIMITS, Limits
 from accord.core.model.parameters import ListAxis, format_value
 from accord.core.model.result import Content, inline_content
@@ -214,23 +214,19 @@ def check_runnable(runnable: Runnable, caps: Limits, field_prefix: str = "") -> 
     """Validate a task's program or one of its checkers. Raises Invalid, with ``field_prefix`` before the
     field name.
     """
-    if runnable.language is not None and runnable.language not in PRESETS:
-        try:
-            aliased_preset = get_preset(runnable.language)
-        except Invalid as error:
-            raise Invalid(error.message, field=f"{field_prefix}language") from error
-        raise Invalid(f"Use the name {aliased_preset.name}.", field=f"{field_prefix}language")
     if runnable.source is not None:
         check_paths(runnable.source.files, f"{field_prefix}source.files")
     if runnable.compile is not None:
         _check_step(runnable.compile, caps, f"{field_prefix}compile")
     _check_step(runnable.execute, caps, f"{field_prefix}execute")
-    _check_preset_file(runnable, field_prefix)
+    check_preset_file(runnable, field_prefix)
 
 
-def _check_preset_file(runnable: Runnable, field_prefix: str) -> None:
+def check_preset_file(
+    runnable: Runnable, field_prefix: str, presets: Mapping[str, Preset] = PRESETS
+) -> None:
     """Check that the source contains the file that the language's default command reads."""
-    language_preset = active_preset(runnable)
+    language_preset = active_preset(runnable, presets)
     if language_preset is None or (runnable.source is not None and runnable.source.zip is not None):
         return
     if runnable.source is None:
@@ -265,13 +261,13 @@ def check_image(spec: Spec) -> None:
         )
 
 
-def active_preset(runnable: Runnable) -> Preset | None:
+def active_preset(runnable: Runnable, presets: Mapping[str, Preset] = PRESETS) -> Preset | None:
     """Return the language preset that supplies the program's first command, or None if that command is
     custom.
     """
-    if runnable.language is None:
+    language_preset = presets.get(runnable.language or "")
+    if language_preset is None:
         return None
-    language_preset = get_preset(runnable.language)
     if not language_preset.compile:
         return language_preset if runnable.execute.command == language_preset.run else None
     has_custom_command = runnable.compile is None or runnable.compile.command not in (

@@ -15,6 +15,7 @@ import msgspec
 from accord.core.lifecycle.status import OPEN_STATUSES, Status, dependency_outcome_of
 from accord.core.model.ids import BatchId, Digest, TaskId, UserName
 from accord.core.model.parameters import Axis, TableAxis
+from accord.core.model.result import ToolchainInfo
 from accord.core.model.spec import Assimilation, Labels, Name, Spec
 from accord.core.model.task import DependencyOutcome, NewTask, Task
 
@@ -127,6 +128,8 @@ class Batch(msgspec.Struct, frozen=True, kw_only=True):
     """True if dependent tasks have yet to be notified that the batch has ended."""
     purging: bool = False
     """True while the batch and its tasks are being deleted. It is hidden from then on."""
+    toolchains: Mapping[str, ToolchainInfo] = {}
+    """The toolchains that its tasks use, by the language and version that they ask for."""
     problems: tuple[str, ...] = ()
     """The problems to which the batch's tasks were submitted."""
 

@@ -125,6 +125,10 @@ def explain_unschedulable(
         executors = own_executors(executors) or executors
     unmet = [unmet_requirement(executor, needs, min_isolation) for executor in executors]
     closest = min(unmet, key=len)
+    if needs.is_pinned and len(closest) <= 1:
+        wanted = f"language {needs.language} {needs.version}"
+        if [wanted] in unmet:
+            return f"No suitable executor has {wanted}. {_PINNED_VERSION_REMEDY}"
     if not closest:
         return (
             "It needs another independent executor to confirm its result, and there is none."
@@ -135,6 +139,13 @@ def explain_unschedulable(
     return f"No executor has {', '.join(closest)}{qualifier}. {suggest_remedies(closest)}"
 
 
+_PINNED_VERSION_REMEDY = (
+    "The task's problem or batch uses only that version, so that its results are comparable. Start an "
+    "executor that has it. Or choose another toolchain: for a problem with accord problem toolchain, "
+    "and for a batch by submitting it again. To get the same one everywhere: accord language install."
+)
+
+
 def suggest_remedies(unmet: Sequence[str]) -> str:
     """Say how to provide the requirements that ``unmet_requirement`` has returned."""
     return " ".join(dict.fromkeys(map(_suggest_remedy, unmet)))
@@ -143,9 +154,14 @@ def suggest_remedies(unmet: Sequence[str]) -> str:
 def _suggest_remedy(requirement: str) -> str:
     match requirement.split(" "):
         case ["language", language]:
-            return f"{install_hint(language) or 'Add it to executor.languages'}."
-        case ["language", *_]:
-            return "Add that version to executor.languages, or ask for another."
+            return f"{install_hint(language)}."
+        case ["language", language, version]:
+            return f"{install_hint(f'{language}@{version}')}. Or ask for another version."
+        case ["installed", *_]:
+            return (
+                "They need an executor of that architecture with bubblewrap and glibc 2.28 or later. "
+                "To use an executor's own compiler, name the language as LANGUAGE@host."
+            )
         case ["tag", *_]:
             return "Start an executor with the tag in executor.tags."
         case ["network"]:

@@ -158,6 +158,8 @@ def delay_bound(task: Task, policy: Policy) -> float:
         for limits, count in count_runs_by_limits(task.spec).items()
     )
     fetch_time = task.spec.environment.max_fetch_seconds if task.spec.environment else 0.0
+    for toolchain in task.spec.installed_toolchains:
+        fetch_time += toolchain.environment.max_fetch_seconds
     return fetch_time + compile_time + run_time + policy.grace
 
 

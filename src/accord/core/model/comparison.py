@@ -210,6 +210,7 @@ def base_spec(task: Task) -> Spec:
         compile=program.compile,
         source=program.source,
         language=program.language,
+        toolchain=task.spec.checker_toolchains.get(program.language or ""),
         requires=Requirements(isolation=task.spec.requires.isolation),
         redundancy=Redundancy(),
     )

@@ -25,7 +25,7 @@ MAX_LAYERS = 128
 """The maximum number of layers in an image. Docker's own limit is slightly lower."""
 _MAX_ENV_BYTES = 32 << 10
 """The maximum size of an image's environment variables, which are stored in every task that uses it."""
-_DEFAULT_PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
+DEFAULT_IMAGE_PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 """Docker's default PATH, for an image that sets none."""
 _LAYER_TYPE_PATTERN = re.compile(r"application/vnd\.(oci|docker)\.image\.[\w.]+\.tar([+.]gzip)?")
 
@@ -94,7 +94,7 @@ def parse_image(
         manifest=manifest,
         architecture=config.architecture,
         layers=tuple(map(resolve, parsed.layers)),
-        env=_parse_env((config.config and config.config.env) or ()),
+        env=parse_env((config.config and config.config.env) or ()),
         commands=tuple(sorted(_KNOWN_COMMANDS.intersection(commands))),
     )
 
@@ -106,10 +106,10 @@ def _decode(document: bytes, type_: type[_Document], name: str) -> _Document:
         raise _bad_image(f"has no valid {name} ({error}). Build it again") from error
 
 
-def _parse_env(assignments: Collection[str]) -> dict[str, str]:
+def parse_env(assignments: Collection[str]) -> dict[str, str]:
     if sum(len(assignment.encode()) + 1 for assignment in assignments) > _MAX_ENV_BYTES:
         raise _bad_image(f"sets over {_MAX_ENV_BYTES >> 10} KiB of variables. Set fewer")
-    env = {"PATH": _DEFAULT_PATH}
+    env = {"PATH": DEFAULT_IMAGE_PATH}
     for assignment in assignments:
         name, equals, value = assignment.partition("=")
         if not name or not equals or "\0" in assignment:

@@ -1,23 +1,104 @@
-"""Language presets: declarative entries that supply a task's default commands.
+"""Languages: the definitions that supply a task's default commands, and say how to install a toolchain.
 
+Each is a TOML file, which docs/reference/languages.md describes. The built-in ones are in
+``language_definitions``. Those that administrators add are stored with their toolchains (``installations``).
 Commands run in the working directory. A list is a program and its arguments; a string is a bash script.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+import importlib.resources
+import re
+import tomllib
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from typing import Annotated
 
 import msgspec
 
 from accord.core.model.errors import Invalid
 
+ANY_HOST = "any"
+HOST_SELECTORS = ("host", ANY_HOST)
+"""These versions select the executors' own toolchains. With ``any``, a problem or batch may mix them."""
+DEFAULT_SELECTOR = "default"
+"""With this version, a problem's owner returns to the server's present default toolchain."""
+TOOLCHAINS_DIR = "/toolchains"
+"""A sandbox has its installed toolchain in a subdirectory of this, which is named after the language."""
 HELPER_DIR = ".accord"
 """Holds a language's helper file (``Preset.helper_file``), relative to the working directory."""
 
 CommandLine = str | tuple[str, ...]
 
+_VARIANT_PATTERN = re.compile(r"[a-z0-9][a-z0-9.]{0,31}")
+_BUILT_IN_FIELDS = ("helper_file", "library", "mounts", "canary")
+"""Executors read these fields from their own copy of a definition, so other definitions cannot have them."""
 
-class PrebuiltLibrary(msgspec.Struct, frozen=True, kw_only=True):
+_Name = Annotated[str, msgspec.Meta(pattern=r"^[a-z][a-z0-9_]{0,31}\Z")]
+_Alias = Annotated[str, msgspec.Meta(pattern=r"^[a-z0-9_.+#-]{1,32}\Z")]
+_FileName = Annotated[str, msgspec.Meta(pattern=r"^\w[\w.+-]{0,99}\Z")]
+_Suffix = Annotated[str, msgspec.Meta(pattern=r"^\.[\w+-]{1,20}\Z")]
+_Package = Annotated[str, msgspec.Meta(pattern=r"^\w[\w .*+,<=>!~-]*\Z")]
+_Command = Annotated[tuple[str, ...], msgspec.Meta(min_length=1)]
+_Variables = Mapping[Annotated[str, msgspec.Meta(pattern=r"^(?!PATH\Z)[A-Za-z_]\w*\Z")], str]
+
+
+class _Table(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
+    """A table of a definition. A misspelled key is an error."""
+
+
+class InstallRecipe(_Table, frozen=True, kw_only=True):
+    """How ``accord language install`` builds a toolchain."""
+
+    conda: tuple[_Package, ...] = ()
+    """The packages from conda-forge. A requested version applies to the first."""
+    default_version: str = ""
+    """The version of the first package if none is requested. By default it is the newest."""
+    variants: Mapping[_Name, tuple[_Package, ...]] = {}
+    """The packages of other implementations that take the same commands, by name."""
+    debian: tuple[_Package, ...] = ()
+    """The Debian packages. The toolchain is built from them if there are none from conda-forge."""
+    provides: tuple[_Name, ...] = ()
+    """The other built-in languages that the packages from conda-forge contain, in the same version."""
+    setup: str = ""
+    """A bash script that completes the files. It runs in a sandbox, in their directory."""
+    path: tuple[str, ...] = ("bin",)
+    """The toolchain's directories that come first on PATH."""
+    env: _Variables = {}
+    """Environment variables, in which ``$TOOLCHAIN`` stands for the toolchain's directory."""
+
+
+class ApiCommands(_Table, frozen=True, kw_only=True):
+    """The commands of a language in a compatible API. Without ``run``, they are the language's own."""
+
+    compile: str = ""
+    run: str = ""
+
+
+class Judge0Entry(ApiCommands, frozen=True, kw_only=True):
+    """A language in Judge0's API."""
+
+    ids: tuple[Annotated[int, msgspec.Meta(ge=1, le=1_000_000)], ...]
+    title: str = ""
+    """The name in the list of languages, with ``{}`` for the version."""
+    file: _FileName | None = None
+
+
+class PistonEntry(ApiCommands, frozen=True, kw_only=True):
+    """A language in Piston's API. In its commands, MAIN is the first file and FILES are all source files."""
+
+    names: Annotated[tuple[_Alias, ...], msgspec.Meta(min_length=1)]
+    """The name, followed by its aliases."""
+    suffix: str = ""
+    """Piston appends this to the names of source files."""
+
+
+class SandboxFusionEntry(ApiCommands, frozen=True, kw_only=True):
+    """A language in the API of SandboxFusion and ScaleBox."""
+
+    names: tuple[str, ...]
+
+
+class PrebuiltLibrary(_Table, frozen=True, kw_only=True):
     """Compiler work that is done once per machine instead of once per program, such as precompiled
     headers.
     """
@@ -36,32 +117,40 @@ class PrebuiltLibrary(msgspec.Struct, frozen=True, kw_only=True):
     """True if compile steps wait until it is built. Otherwise they run without it."""
 
 
-class Preset(msgspec.Struct, frozen=True, kw_only=True):
+class Preset(_Table, frozen=True, kw_only=True):
     """The commands that compile and run programs of one language."""
 
-    name: str
-    title: str
-    file: str
+    name: _Name
+    title: Annotated[str, msgspec.Meta(min_length=1, max_length=50)]
+    file: _FileName
     """The file name of a single-file source."""
-    suffixes: tuple[str, ...] = ()
+    suffixes: tuple[_Suffix, ...] = ()
     """Suffixes of files in this language."""
-    aliases: tuple[str, ...] = ()
+    aliases: tuple[_Alias, ...] = ()
     """Alternative names of the language."""
-    package: str = ""
-    """The Debian packages that an executor needs, separated by spaces."""
     compile: tuple[str, ...] = ()
     compile_all: CommandLine = ()
     """The compile command for a multi-file program. If empty, the program must contain ``file``."""
     helper_file: str = ""
-    """A file in ``executor/aids`` that the compile step needs."""
+    """A file in ``sandbox/guest/language_support`` that the compile step needs."""
     library: PrebuiltLibrary | None = None
-    run: tuple[str, ...]
-    probe: tuple[str, ...]
+    run: _Command
+    probe: _Command
     """A command that prints the version on its first line."""
     mounts: tuple[str, ...] = ()
     """Host directories to mount in the sandbox if they exist. ``~`` is the executor's home directory."""
-    env: Mapping[str, str] = {}
+    env: _Variables = {}
     """Extra environment variables. A leading ``~`` in a value is the executor's home directory."""
+    sample: str = ""
+    """A program that prints ``sample_output`` when it reads ``sample_input``."""
+    sample_input: str = "6 7\n"
+    sample_output: str = "6 times 7 is 42\n"
+    canary: str = ""
+    """A correct program that shows whether a toolchain works. By default it is the sample."""
+    install: InstallRecipe = InstallRecipe()
+    judge0: Judge0Entry | None = None
+    piston: PistonEntry | None = None
+    sandboxfusion: SandboxFusionEntry | None = None
 
     def compile_command(self, files: Iterable[str] | None) -> CommandLine:
         """Return the compile command for these files. Pass None if their names are not known yet."""
@@ -79,294 +168,98 @@ class Preset(msgspec.Struct, frozen=True, kw_only=True):
         return [path for path in files if path.endswith(self.suffixes)]
 
 
-def _compile_all_script(compiler: str, pattern: str) -> str:
-    """Return a script that compiles all files matching ``pattern``, except those that others #include."""
-    included = rf"""sed -nE 's/^\s*#\s*include\s*"(.*\.c[a-z+]*)".*/\1:*\/\1/p' {pattern}"""
-    return (
-        "shopt -s globstar nullglob; "
-        f'GLOBIGNORE=$({included} | paste -sd:); {compiler} {pattern} -lm "$@"'
+def _convert_preset(fields: object, origin: str) -> Preset:
+    try:
+        preset = msgspec.convert(fields, Preset)
+    except msgspec.ValidationError as error:
+        reason = str(error).replace("`$.", "`").replace(" - at ", " at ")
+        raise Invalid(f"{origin}: {reason}. Correct the definition.") from error
+    if not preset.sample.strip():
+        raise _bad_field(origin, "sample", "is missing. Add a program that tests the toolchain")
+    if not preset.file.endswith(preset.suffixes):
+        raise _bad_field(origin, "suffixes", f"lacks the suffix of {preset.file}. Add it")
+    if preset.compile_all and not preset.compile:
+        raise _bad_field(origin, "compile_all", "needs `compile` for a single file. Add that")
+    for api in ("judge0", "piston", "sandboxfusion"):
+        entry = getattr(preset, api)
+        for field in ("compile", "file", "suffix"):
+            if getattr(entry, field, None) and not entry.run:
+                raise _bad_field(origin, f"{api}.{field}", f"needs `{api}.run`. Add that")
+    return preset
+
+
+def _bad_field(origin: str, field: str, problem: str) -> Invalid:
+    return Invalid(f"{origin}: `{field}` {problem}.", field=field)
+
+
+def _load_built_in_presets() -> dict[str, Preset]:
+    directory = importlib.resources.files(__package__) / "language_definitions"
+    files = sorted(directory.iterdir(), key=lambda file: file.name)
+    presets = (
+        _convert_preset(tomllib.loads(file.read_text(encoding="utf-8")), file.name)
+        for file in files
+        if file.name.endswith(".toml")
     )
+    return {preset.name: preset for preset in presets}
 
 
-JAVA_STARTUP_FLAGS = ("-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1")
-"""These speed up short-lived Java programs such as compilers."""
-_JAVA_COMMAND = ("java", "-XX:+UseSerialGC", "-XX:-UsePerfData", "-XX:CompileThresholdScaling=5")
-"""Short programs spend a third of their time JIT-compiling methods that they rarely call again. These
-flags delay the JIT by a few thousand calls, which does not affect long programs.
-"""
-_JAVA_COMPILER = ("java", *JAVA_STARTUP_FLAGS, f"{HELPER_DIR}/Compile.java")
-_BUILD_JAVA_ARCHIVE_SCRIPT = f"""set -e
-echo 'class Main {{ public static void main(String[] a) {{ System.out.println("" + 1); }} }}' > Main.java
-javac -d /tmp/compile {HELPER_DIR}/Compile.java
-jar cf {HELPER_DIR}/compile.jar -C /tmp/compile .
-touch -d @1000000000 {HELPER_DIR}/compile.jar
-java {" ".join(JAVA_STARTUP_FLAGS)} -XX:ArchiveClassesAtExit=compile.jsa -cp {HELPER_DIR}/compile.jar Compile
-mv {HELPER_DIR}/compile.jar .
-echo "$(dirname "$(realpath "$(command -v java)")")/../lib/modules" > headers
-rm -r {HELPER_DIR} Main.* main.*"""
-"""The JVM accepts the class data archive only if the jar's path, size and mtime are unchanged."""
-_C_FLAGS = ("-O2", "-fopenmp", "-Wl,--as-needed", "-DONLINE_JUDGE")
-"""OpenMP is linked only if used. Contest programs often read local files unless ONLINE_JUDGE is defined."""
-_PRECOMPILE_CPP_HEADERS_SCRIPT = """set -e
-mkdir -p bits/stdc++.h.gch
-echo '#include <bits/stdc++.h>' > /tmp/all.cpp
-g++ "$@" -M /tmp/all.cpp | grep -o '/[^ ]*' | grep -v ^/tmp/ > headers
-g++ -print-prog-name=cc1plus >> headers
-cp "$(grep /bits/stdc++.h$ headers)" bits/
-g++ "$@" -x c++-header bits/stdc++.h -o bits/stdc++.h.gch/all"""
+PRESETS: Mapping[str, Preset] = _load_built_in_presets()
+"""The built-in languages by name."""
 
-_RARE_GO_PACKAGES_PATTERN = (
-    "(^|/)(vendor|internal)(/|$)"
-    "|^(cmd|debug|go|image|net|testing|plugin|expvar|simd|database|crypto/(tls|x509))(/|$)"
-)
-"""Standard library packages that are slow to compile and rarely used in a sandbox."""
-_MCS = ("mcs", "-optimize", "-unsafe", "-r:System.Numerics.dll", "-out:main.exe")
-_KOTLINC = ("kotlinc", "-jvm-target", "1.8", "-include-runtime", "-d", "main.jar")
-_RUSTC = ("bash", f"{HELPER_DIR}/rust.sh")
 
-PRESETS: Mapping[str, Preset] = {
-    preset.name: preset
-    for preset in (
-        Preset(
-            name="c",
-            title="C",
-            file="main.c",
-            suffixes=(".c",),
-            aliases=("gcc",),
-            package="gcc libc6-dev",
-            compile=("gcc", *_C_FLAGS, "-std=gnu17", "-o", "main", "main.c", "-lm"),
-            compile_all=_compile_all_script(
-                f"gcc {' '.join(_C_FLAGS)} -std=gnu17 -o main", "**/*.c"
-            ),
-            run=("./main",),
-            probe=("gcc", "--version"),
-        ),
-        Preset(
-            name="cpp",
-            title="C++",
-            file="main.cpp",
-            suffixes=(".cc", ".cpp", ".cxx", ".c++", ".C"),
-            aliases=("c++", "g++", "cxx", "cplusplus"),
-            package="g++",
-            compile=("g++", *_C_FLAGS, "-std=gnu++20", "-o", "main", "main.cpp"),
-            library=PrebuiltLibrary(
-                command_pattern=r"(^|[ /])[gc]\+\+ ",
-                flags_pattern=r"(?<!\S)-(?:std=(?:c|gnu)\+\+(?:1[147]|2[03])|O[0-3s]|g|fopenmp)(?!\S)",
-                build_script=_PRECOMPILE_CPP_HEADERS_SCRIPT,
-                wrapper_script='CPLUS_INCLUDE_PATH=$0${CPLUS_INCLUDE_PATH:+:$CPLUS_INCLUDE_PATH} exec "$@"',
-            ),
-            compile_all=_compile_all_script(
-                f"g++ {' '.join(_C_FLAGS)} -std=gnu++20 -o main", "**/*.{cc,cpp,cxx,c++,C}"
-            ),
-            run=("./main",),
-            probe=("g++", "--version"),
-        ),
-        Preset(
-            name="python",
-            title="Python",
-            file="main.py",
-            suffixes=(".py",),
-            aliases=("python3", "py", "py3"),
-            package="python3",
-            run=("python3", "main.py"),
-            probe=("python3", "--version"),
-        ),
-        Preset(
-            name="javascript",
-            title="JavaScript",
-            file="main.js",
-            suffixes=(".js", ".mjs", ".cjs"),
-            aliases=("js", "node", "nodejs", "node.js"),
-            package="nodejs",
-            run=("node", "main.js"),
-            probe=("node", "--version"),
-        ),
-        Preset(
-            name="typescript",
-            title="TypeScript",
-            file="main.ts",
-            suffixes=(".ts",),
-            aliases=("ts",),
-            package="nodejs node-typescript",
-            compile=(
-                *("tsc", "--target", "es2021", "--lib", "es2022", "--module", "commonjs"),
-                *("--moduleDetection", "force", "--experimentalDecorators"),
-                *(
-                    "--esModuleInterop",
-                    "--typeRoots",
-                    HELPER_DIR,
-                    f"{HELPER_DIR}/node.d.ts",
-                    "main.ts",
-                ),
-            ),
-            helper_file="node.d.ts",
-            run=("node", "main.js"),
-            probe=("tsc", "--version"),
-        ),
-        Preset(
-            name="java",
-            title="Java",
-            file="Main.java",
-            suffixes=(".java",),
-            package="default-jdk-headless",
-            compile=_JAVA_COMPILER,
-            compile_all=_JAVA_COMPILER,
-            helper_file="Compile.java",
-            library=PrebuiltLibrary(
-                command_pattern=f"{HELPER_DIR}/Compile.java$",
-                build_script=_BUILD_JAVA_ARCHIVE_SCRIPT,
-                wrapper_script=f'ln -s "$0/compile.jar" {HELPER_DIR}/ && '
-                'exec "${@:1:$#-1}" -XX:SharedArchiveFile="$0/compile.jsa" '
-                f"-cp {HELPER_DIR}/compile.jar Compile",
-            ),
-            run=(*_JAVA_COMMAND, "-DONLINE_JUDGE=true", "@class.path.txt", "@main.class.txt"),
-            probe=("javac", "-version"),
-        ),
-        Preset(
-            name="kotlin",
-            title="Kotlin",
-            file="main.kt",
-            suffixes=(".kt",),
-            aliases=("kt",),
-            package="kotlin",
-            compile=(*_KOTLINC, "main.kt"),
-            compile_all=(*_KOTLINC, "."),
-            run=(*_JAVA_COMMAND, "-jar", "main.jar"),
-            probe=("bash", "-c", "kotlinc -version 2>&1 | grep -o 'kotlinc-.*'"),  # after warnings
-            env={"JAVA_OPTS": f"-Xmx1024M {' '.join(JAVA_STARTUP_FLAGS)}"},
-        ),
-        Preset(
-            name="csharp",
-            title="C#",
-            file="main.cs",
-            suffixes=(".cs",),
-            aliases=("c#", "cs", "mono"),
-            package="mono-mcs",
-            compile=(*_MCS, "main.cs"),
-            compile_all=(*_MCS, "-recurse:*.cs"),
-            run=("mono", "main.exe"),
-            probe=("mcs", "--version"),
-        ),
-        Preset(
-            name="go",
-            title="Go",
-            file="main.go",
-            suffixes=(".go",),
-            aliases=("golang",),
-            package="golang-go",
-            compile=("go", "build", "-o", "main"),
-            compile_all=("go", "build", "-o", "main"),
-            library=PrebuiltLibrary(
-                command_pattern="go ",
-                build_script="export GOCACHE=/box; "
-                'test -e "$(go env GOROOT)/pkg/$(go env GOOS)_$(go env GOARCH)/fmt.a" || '
-                f"go build $(go list std | grep -Ev '{_RARE_GO_PACKAGES_PATTERN}'); rm -f trim.txt",
-                # Go locks a file in its cache, so make a writable tree of symlinks.
-                wrapper_script=(
-                    'cp -rs "$0" "$GOCACHE" && '
-                    'printf "%(%s)T" -1 > "$GOCACHE/trim.txt" && exec "$@"'
-                ),
-                wait_for_build=True,
-            ),
-            run=("./main",),
-            probe=("go", "version"),
-            mounts=("/usr/local/go",),
-            env={
-                "GOCACHE": "/tmp/go-build",
-                "GOPATH": "/tmp/go",
-                "GO111MODULE": "auto",
-                "GOTOOLCHAIN": "local",
-            },
-        ),
-        Preset(
-            name="rust",
-            title="Rust",
-            file="main.rs",
-            suffixes=(".rs",),
-            aliases=("rs", "rustc"),
-            package="rustc",
-            compile=_RUSTC,
-            compile_all=_RUSTC,
-            helper_file="rust.sh",
-            run=("./main",),
-            probe=("rustc", "--version"),
-            mounts=("~/.cargo/bin", "~/.rustup"),
-            env={"RUSTUP_HOME": "~/.rustup", "CARGO_HOME": "~/.cargo"},
-        ),
-        Preset(
-            name="ruby",
-            title="Ruby",
-            file="main.rb",
-            suffixes=(".rb",),
-            aliases=("rb",),
-            package="ruby",
-            run=("ruby", "main.rb"),
-            probe=("ruby", "--version"),
-            env={"RUBY_THREAD_VM_STACK_SIZE": str(32 << 20)},  # 300,000 calls instead of 10,000
-        ),
-        Preset(
-            name="perl",
-            title="Perl",
-            file="main.pl",
-            suffixes=(".pl",),
-            aliases=("pl",),
-            package="perl",
-            run=("perl", "main.pl"),
-            probe=("perl", "-e", "print $^V"),
-        ),
-        Preset(
-            name="php",
-            title="PHP",
-            file="main.php",
-            suffixes=(".php",),
-            package="php-cli php-mbstring php-bcmath php-gmp",
-            run=(
-                *("php", "-d", "memory_limit=-1", "-d", "display_errors=stderr"),
-                *("-d", "log_errors=0", "-d", "zend.assertions=1", "main.php"),
-            ),
-            probe=("php", "--version"),
-        ),
-        Preset(
-            name="lua",
-            title="Lua",
-            file="main.lua",
-            suffixes=(".lua",),
-            package="lua5.4",
-            run=("lua", "main.lua"),
-            probe=("lua", "-v"),
-        ),
-        Preset(
-            name="r",
-            title="R",
-            file="main.R",
-            suffixes=(".R", ".r"),
-            aliases=("rscript",),
-            package="r-base-core",
-            run=("Rscript", "main.R"),
-            probe=("Rscript", "--version"),
-        ),
-        Preset(
-            name="sql",
-            title="SQL (SQLite)",
-            file="main.sql",
-            suffixes=(".sql",),
-            aliases=("sqlite", "sqlite3"),
-            package="sqlite3",
-            run=("sqlite3", "-batch", "-bail", ":memory:", ".read main.sql"),
-            probe=("sqlite3", "--version"),
-        ),
-        Preset(
-            name="bash",
-            title="Bash",
-            file="main.sh",
-            suffixes=(".sh", ".bash"),
-            aliases=("sh", "shell"),
-            package="bash",
-            run=("bash", "main.sh"),
-            probe=("bash", "--version"),
-        ),
-    )
-}
+def parse_definition(text: str, origin: str) -> Preset:
+    """Return the language that an administrator has defined. Raises Invalid with ``origin`` and the field."""
+    try:
+        return convert_definition(tomllib.loads(text), origin)
+    except tomllib.TOMLDecodeError as error:
+        raise Invalid(f"{origin} is not valid TOML: {error}. Correct it.") from error
+
+
+def convert_definition(fields: object, origin: str) -> Preset:
+    """Return the language with the fields of a parsed definition. Raises Invalid with ``origin``."""
+    preset = _convert_preset(fields, origin)
+    check_names_are_free(preset, PRESETS, origin)
+    for field in _BUILT_IN_FIELDS:
+        if getattr(preset, field):
+            raise _bad_field(origin, field, "is only for built-in languages. Remove it")
+    if preset.install.provides:
+        raise _bad_field(origin, "install.provides", "is only for built-in languages. Remove it")
+    return preset
+
+
+def check_names_are_free(new: Preset, presets: Mapping[str, Preset], origin: str) -> None:
+    """Raise Invalid if another language has one of the names. ``new`` may replace its earlier definition."""
+    others = [p for p in presets.values() if p.name != new.name or p.name in PRESETS]
+    owners = {(api, name): other.name for other in others for api, _, name in _list_names(other)}
+    for api, field, name in _list_names(new):
+        if owner := owners.get((api, name)):
+            problem = f"has {name!r}, which belongs to the language {owner}. Choose another"
+            raise _bad_field(origin, field, problem)
+
+
+def _list_names(preset: Preset) -> Iterator[tuple[str, str, object]]:
+    """Yield each name of a language as (the API in which it must be unique, its field, the name)."""
+    for api, field, names in (
+        ("accord", "name", [preset.name]),
+        ("accord", "aliases", preset.aliases),
+        ("accord", "install.variants", list(preset.install.variants)),
+        ("judge0", "judge0.ids", preset.judge0.ids if preset.judge0 else ()),
+        ("piston", "piston.names", preset.piston.names if preset.piston else ()),
+        ("sandboxfusion", "sandboxfusion.names", getattr(preset.sandboxfusion, "names", ())),
+    ):
+        for name in names:
+            yield api, field, name
+
+
+def check_variant(variant: str) -> None:
+    """Raise Invalid unless a toolchain may be installed as ``LANGUAGE@variant``."""
+    if not _VARIANT_PATTERN.fullmatch(variant) or variant in (*HOST_SELECTORS, DEFAULT_SELECTOR):
+        raise Invalid(
+            f"A toolchain cannot be named {variant[:50]!r}. After the @, write a version such as 21, "
+            f"or lowercase letters and digits other than host, any and default.",
+            field="name",
+        )
+
 
 _FILE_MANAGER_METADATA = ("__MACOSX", ".DS_Store", "Thumbs.db", "desktop.ini")
 """Entries that file managers add to a zip archive."""
@@ -385,12 +278,9 @@ def strip_top_directory(paths: Iterable[str]) -> list[str]:
 
 
 LANGUAGE_BY_SUFFIX: Mapping[str, str] = {
-    suffix: preset.name for preset in PRESETS.values() for suffix in preset.suffixes
+    suffix: name for name in sorted(PRESETS, reverse=True) for suffix in PRESETS[name].suffixes
 }
-
-_PRESET_BY_NAME: Mapping[str, Preset] = {
-    name: preset for preset in PRESETS.values() for name in (preset.name, *preset.aliases)
-}
+"""A suffix that several languages share belongs to the first by name: .cs to csharp, not to dotnet."""
 
 
 def language_from_suffix(path: str) -> str | None:
@@ -412,28 +302,60 @@ def language_from_files(paths: Iterable[str]) -> str | None:
     'c'
     """
     paths = list(paths)
-    by_main_file = [candidate.name for candidate in PRESETS.values() if candidate.file in paths]
+    candidates = [PRESETS[name] for name in set(LANGUAGE_BY_SUFFIX.values())]
+    by_main_file = [candidate.name for candidate in candidates if candidate.file in paths]
     matches = by_main_file or [
-        candidate.name for candidate in PRESETS.values() if not candidate.missing_file(paths)
+        candidate.name for candidate in candidates if not candidate.missing_file(paths)
     ]
     return matches[0] if len(matches) == 1 else None
 
 
+def parse_language(
+    text: str, list_presets: Callable[[], Mapping[str, Preset]] = lambda: PRESETS
+) -> tuple[Preset, str]:
+    """Return the language and the version that a user has named. Raises Invalid, listing the languages.
+
+    ``list_presets`` returns all languages. It is called only if the language is not built in.
+
+    >>> [(preset.name, version) for preset, version in map(parse_language, ["C++", "java@21", "pypy"])]
+    [('cpp', ''), ('java', '21'), ('python', 'pypy')]
+    """
+    name, _, version = text.strip().partition("@")
+    name = name.lower()
+    if name in PRESETS:
+        return PRESETS[name], version
+    if match := _match_name(name, version, PRESETS):
+        return match
+    presets = list_presets()
+    if match := _match_name(name, version, presets):
+        return match
+    raise Invalid(
+        f"There is no language {text[:80]!r}. There are: {', '.join(sorted(presets))}. To add "
+        "another: accord language install FILE.toml",
+        field="language",
+    )
+
+
+def _match_name(
+    name: str, version: str, presets: Mapping[str, Preset]
+) -> tuple[Preset, str] | None:
+    for preset in presets.values():
+        if name == preset.name or name in preset.aliases:
+            return preset, version
+        if name in preset.install.variants and not version:
+            return preset, name
+    return None
+
+
 def get_preset(language: str) -> Preset:
-    """Return the preset with this name or alias. Raises Invalid, listing the available ones."""
-    match = _PRESET_BY_NAME.get(language.strip().lower())
-    if match is None:
-        available = ", ".join(sorted(PRESETS))
-        message = f"There is no language {language[:80]!r}. There are: {available}."
-        raise Invalid(message, field="language")
-    return match
+    """Return the built-in language with this name or alias. Raises Invalid, listing the available ones."""
+    return parse_language(language)[0]
 
 
-def install_hint(language: str) -> str:
-    """Return how to install a language, or an empty string if it has no preset.
+def install_hint(toolchain: str) -> str:
+    """Return how to install a language, or one version of it.
 
     >>> install_hint("ruby")
-    'On Debian: apt-get install ruby'
+    'To install it: accord language install ruby'
     """
-    preset = PRESETS.get(language)
-    return f"On Debian: apt-get install {preset.package}" if preset else ""
+    return f"To install it: accord language install {toolchain}"

@@ -264,6 +264,33 @@ class SpilledCases(msgspec.Struct, frozen=True, kw_only=True):
     """All results in their order, as a msgpack list of ``CaseResult``."""
 
 
+SHORT_DIGEST_CHARS = 12
+"""This many digits of a toolchain's digest are shown, and are enough to select it."""
+MAX_VERSION_CHARS = 200
+
+
+class ToolchainInfo(msgspec.Struct, frozen=True, kw_only=True):
+    """The identity of a toolchain: one exact installation of a language."""
+
+    name: str
+    """The language, or ``LANGUAGE@VARIANT``, such as java@21 or python@pypy."""
+    version: str = ""
+    """The line that the language's version command prints."""
+    digest: str = ""
+    """The SHA-256 of an installed toolchain. It is empty for a host toolchain."""
+
+    @property
+    def language(self) -> str:
+        return self.name.partition("@")[0]
+
+    @property
+    def variant(self) -> str:
+        return self.name.partition("@")[2]
+
+    def __str__(self) -> str:
+        return f"{self.name}: {self.version} [{self.digest[:SHORT_DIGEST_CHARS] or 'host'}]"
+
+
 class Result(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=True, dict=True):
     """An executor's report of a replica that ran to a verdict."""
 
@@ -290,6 +317,8 @@ class Result(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=
     """Seconds that the executor spent preparing the sandbox and its files before the first step."""
     test_isolation: TestIsolation | None = None
     """Whether the function tests were isolated. If any was not, this describes the first such test."""
+    toolchain: ToolchainInfo | None = None
+    """The toolchain that compiled and ran the program. None if the task has no language."""
 
     @functools.cached_property
     def cases(self) -> tuple[CaseResult, ...]:

@@ -11,7 +11,7 @@ import msgspec
 
 from accord.core.model.ids import UserName
 from accord.core.model.limits import Limits
-from accord.core.model.result import MAX_REASON_CHARS, MAX_TEST_NAMES, Content
+from accord.core.model.result import MAX_REASON_CHARS, MAX_TEST_NAMES, Content, ToolchainInfo
 from accord.core.model.serialization import constraint
 
 SECRET_MASK = "***"
@@ -410,6 +410,10 @@ class CasePackRef(msgspec.Struct, frozen=True, kw_only=True):
     """The teacher or assistant who submitted the program on behalf of the task's user."""
     is_test_run: bool = False
     """True if the pack has only the problem's visible test cases. Such a task is not a submission."""
+    variant: str | None = None
+    """The variant of the language that the submitter chose, such as pypy. Version 0.2 did not store it."""
+    checker_selectors: Mapping[str, str] = {}
+    """The versions that the problem's owner has chosen for the checkers, by language."""
 
     @property
     def submitted_to(self) -> str:
@@ -432,7 +436,7 @@ class Requirements(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True
     isolation: Annotated[str, constraint(enum=("", *ISOLATION_LEVELS))] = ""
     """The minimum isolation level. If empty, the cluster's default."""
     language_version: Annotated[str, constraint(maxLength=100)] = ""
-    """A version prefix (3.11 matches 3.11.2) or a toolchain name (sci for python@sci). If empty, any."""
+    """A version prefix (3.11 matches 3.11.2) or a toolchain's name (pypy) or digest, or host or any."""
 
 
 class Image(msgspec.Struct, frozen=True, kw_only=True):
@@ -480,11 +484,55 @@ class Environment(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True)
         """
         return "" if self.image or self.interpreter else self.python
 
+    def decides_toolchain(self, language: str) -> bool:
+        """Return whether programs in this environment have no choice of a toolchain for the language."""
+        return self.image is not None or (language == "python" and bool(self.python))
+
     @property
     def max_fetch_seconds(self) -> float:
         """How long an executor may take to download and unpack the environment."""
         size = sum(layer.size for layer in self.layers)
         return _MIN_FETCH_SECONDS + size / _MIN_FETCH_BYTES_PER_SECOND
+
+
+class Toolchain(ToolchainInfo, frozen=True, kw_only=True, omit_defaults=True):
+    """The toolchain that a task must use. A host toolchain has only a name and a version."""
+
+    architecture: str = ""
+    """The CPU architecture as OCI names it, such as amd64."""
+    layers: tuple[Content, ...] = ()
+    """Its files as tar archives, the lowest first. Only an image has several."""
+    env: Mapping[str, str] = {}
+    """Its environment variables, always with PATH."""
+    provided_by: str = ""
+    """The language for which its files were installed, if that is another: cpp also provides c."""
+    image_shell: str = ""
+    """If its files are an image, the shell in it: bash or sh. Otherwise they are added to the host's."""
+
+    @property
+    def is_installed(self) -> bool:
+        return bool(self.layers)
+
+    @property
+    def is_named_variant(self) -> bool:
+        """True for one such as python@pypy, which only tasks that name it get."""
+        return self.variant[:1].isalpha()
+
+    @property
+    def info(self) -> ToolchainInfo:
+        return ToolchainInfo(name=self.name, version=self.version, digest=self.digest)
+
+    @property
+    def environment(self) -> Environment:
+        """An installed toolchain's files. Executors fetch, unpack and cache them as they do an image."""
+        image = Image(
+            manifest=self.layers[-1],
+            architecture=self.architecture,
+            layers=self.layers,
+            env=self.env,
+            commands=(self.image_shell,),
+        )
+        return Environment(name=self.name, image=image)
 
 
 class Environments(msgspec.Struct, frozen=True, kw_only=True):
@@ -628,9 +676,35 @@ class Spec(Runnable, frozen=True, kw_only=True, omit_defaults=True, dict=True):
     """Once the wall times of the test cases add up to more than this many seconds, the next one gets the
     verdict time_limit and the rest are skipped.
     """
+    toolchain: Toolchain | None = None
+    """The program's toolchain. Set by Accord. If it is None, the executor chooses among its own."""
+    checker_toolchains: Mapping[str, Toolchain] = {}
+    """The installed toolchains of its checkers, interactor and comparator, by language. Set by Accord."""
+
+    @property
+    def problem(self) -> str:
+        """The problem that the task was submitted to, or an empty string."""
+        return self.case_pack.problem if self.case_pack else ""
+
+    @property
+    def has_own_toolchain(self) -> bool:
+        """True if the task's environment brings the compiler or the interpreter."""
+        if self.environment is None:
+            return False
+        has_python = self.environment.interpreter and self.language == "python"
+        return has_python or self.environment.image is not None
+
+    @property
+    def installed_toolchains(self) -> list[Toolchain]:
+        """The toolchains that an executor must fetch for the task."""
+        toolchains = (self.toolchain, *self.checker_toolchains.values())
+        return [toolchain for toolchain in toolchains if toolchain and toolchain.is_installed]
 
     @property
     def image(self) -> Image | None:
+        """The image that the program runs in, which its toolchain or its environment may be."""
+        if self.toolchain and self.toolchain.image_shell:
+            return self.toolchain.environment.image
         return self.environment.image if self.environment else None
 
     @functools.cached_property

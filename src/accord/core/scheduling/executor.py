@@ -16,6 +16,9 @@ from collections.abc import Iterable, Mapping
 import msgspec
 
 from accord.core.model.ids import ExecutorName, RegistrationId
+from accord.core.model.languages import HOST_SELECTORS
+from accord.core.model.result import ToolchainInfo
+from accord.core.model.spec import Spec
 from accord.core.scheduling import reputation
 from accord.core.scheduling.reputation import DAY_SECONDS, Reliability, TrustPolicy
 
@@ -79,6 +82,8 @@ class ExecutorInfo(msgspec.Struct, frozen=True, kw_only=True):
     """The CPU architecture of the images that the executor can run, such as amd64. Empty if it can
     run none.
     """
+    toolchain_architecture: str = ""
+    """The CPU architecture of the installed toolchains that it can run. Empty if it can run none."""
     no_images_reason: str = ""
     """Why the executor can run no images."""
     public: bool = False
@@ -158,7 +163,7 @@ def own_executors(executors: Iterable[Executor]) -> list[Executor]:
 # -- versions of toolchains --------------------------------------------------------------
 
 
-VERSION_CONSTRAINT_PATTERN = re.compile(r"\d{1,9}(\.\d{1,9}){0,7}|[A-Za-z0-9][A-Za-z0-9._-]{0,31}")
+VERSION_CONSTRAINT_PATTERN = re.compile(r"\d{1,9}(\.\d{1,9}){0,7}|[A-Za-z0-9][A-Za-z0-9._-]{0,63}")
 """A version that a task may require: dotted numbers, or the name of a toolchain."""
 
 _DOTTED_VERSION_PATTERN = re.compile(r"\d+(?:\.\d+)+")
@@ -221,12 +226,24 @@ def toolchain_for(languages: Mapping[str, str], language: str, constraint: str) 
     """
     if (exact_name := f"{language}@{constraint}") in languages:
         return exact_name
+    if constraint in HOST_SELECTORS:
+        constraint = ""
     matching = [
         name
         for name in languages
         if toolchain_language(name) == language and matches_version(languages[name], constraint)
     ]
     return min(matching, default=None)
+
+
+def host_selector(pinned: ToolchainInfo) -> str:
+    """Return the constraint for ``toolchain_for`` that selects a pinned host toolchain."""
+    return pinned.variant or extract_version(pinned.version)
+
+
+def required_host_version(spec: Spec) -> str:
+    """Return the constraint for ``toolchain_for`` of a task that uses a host toolchain."""
+    return host_selector(spec.toolchain) if spec.toolchain else spec.requires.language_version
 
 
 def versions_of(languages: Mapping[str, str], language: str) -> list[str]:

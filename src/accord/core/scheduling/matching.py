@@ -28,7 +28,13 @@ from accord.core.model.result import Content
 from accord.core.model.spec import ISOLATION_LEVELS, Spec, languages_of
 from accord.core.model.task import Task
 from accord.core.model.volunteers import barred_owners
-from accord.core.scheduling.executor import Executor, ExecutorInfo, ExecutorState, toolchain_for
+from accord.core.scheduling.executor import (
+    Executor,
+    ExecutorInfo,
+    ExecutorState,
+    required_host_version,
+    toolchain_for,
+)
 
 AVOIDANCE_TIMEOUT_SECONDS = 60.0
 """How long a task that failed on an executor waits for a better one to have capacity."""
@@ -54,6 +60,10 @@ class RequirementClass(msgspec.Struct, frozen=True, kw_only=True):
     """The CPU architecture of the task's image. The image has its languages, so ``language`` is
     then empty.
     """
+    toolchain_architectures: tuple[str, ...] = ()
+    """The CPU architectures of its installed toolchains, whose languages an executor need not have."""
+    is_pinned: bool = False
+    """True if the task's problem or batch has chosen ``version``. This only affects explanations."""
     platform: str = ""
     """The platform on which all of the task's replicas must run (rule S1). Until the first replica
     determines it, this only says what must match: ``os`` or ``os+cpu``.
@@ -88,8 +98,9 @@ def _class_key(needs: RequirementClass) -> str:
 
 def _key_fields(needs: RequirementClass) -> dict[str, object]:
     fields: dict[str, object] = msgspec.to_builtins(needs)
-    if not needs.checker_languages:
-        del fields["checker_languages"]  # the stored keys of earlier versions lack it
+    for name in ("checker_languages", "toolchain_architectures", "is_pinned"):
+        if not fields[name]:
+            del fields[name]  # the stored keys of earlier versions lack it
     return fields
 
 
@@ -106,7 +117,7 @@ def requirement_class(task: Task) -> RequirementClass:
     homogeneous = task.spec.redundancy.homogeneous
     platform = task.hr_class or ("" if homogeneous == "none" else homogeneous)
     retry_memory = failures.needed_memory(task) if task.spec.retry else 0
-    needs = _class_from_spec(
+    needs = class_from_spec(
         failures.with_memory(task.spec, retry_memory) if retry_memory else task.spec, platform
     )
     return (
@@ -119,7 +130,7 @@ def requirement_class(task: Task) -> RequirementClass:
 def comparison_class(task: Task) -> RequirementClass:
     """Return the requirement class of the task's comparison run."""
     return _with_exclusions(
-        _class_from_spec(base_spec(task), ""), task, lambda r: r.result is not None
+        class_from_spec(base_spec(task), ""), task, lambda r: r.result is not None
     )
 
 
@@ -173,7 +184,8 @@ def _with_exclusions(
     )
 
 
-def _class_from_spec(spec: Spec, platform: str) -> RequirementClass:
+def class_from_spec(spec: Spec, platform: str) -> RequirementClass:
+    """Return the requirement class of a spec, without any excluded executors."""
     steps = [s for s in (spec.compile, spec.execute) if s]
     required_memory = max(
         [spec.requires.memory, _concurrent_memory(spec), *(s.limits.memory for s in steps)]
@@ -181,15 +193,18 @@ def _class_from_spec(spec: Spec, platform: str) -> RequirementClass:
     memory = 512 * MIB
     while memory < required_memory:
         memory *= 2
-    image = spec.image
-    language = "" if image else spec.language or ""
+    installed = spec.installed_toolchains
+    language = "" if spec.image or spec.toolchain in installed else spec.language or ""
+    image = spec.image or next((t.environment.image for t in installed if t.image_shell), None)
     checker_languages = set(languages_of(*spec.check, spec.expected, spec.interactor))
     if spec.case_pack:
         checker_languages.update(spec.case_pack.checker_languages)
     return RequirementClass(
         language=language,
-        checker_languages=tuple(sorted(checker_languages - {language})),
-        version="" if image else spec.requires.language_version,
+        checker_languages=tuple(sorted(checker_languages - {language, *spec.checker_toolchains})),
+        version=required_host_version(spec) if language else "",
+        is_pinned=bool(language and spec.toolchain),
+        toolchain_architectures=tuple(sorted({toolchain.architecture for toolchain in installed})),
         image_architecture=image.architecture if image else "",
         tags=tuple(sorted(set(spec.requires.tags))),
         cpus=spec.requires.cpus,
@@ -238,6 +253,9 @@ def unmet_requirement(executor: Executor, needs: RequirementClass, min_isolation
         unmet.append("network")
     if needs.image_architecture not in ("", info.image_architecture):
         unmet.append(f"support for {needs.image_architecture} images")
+    for architecture in needs.toolchain_architectures:
+        if architecture != info.toolchain_architecture:
+            unmet.append(f"installed toolchains for {architecture}")
     if info.public and not needs.public:
         unmet.append("permission for tasks that are not public")
     level = needs.isolation or min_isolation

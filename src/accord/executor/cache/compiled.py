@@ -47,6 +47,7 @@ FIELDS_NOT_IN_KEY = frozenset(
         "check",
         "expected",
         "interactor",
+        "checker_toolchains",
         # These fields decide where, when and how often the task runs, and who is notified when it ends.
         "redundancy",
         "deadline",
@@ -57,6 +58,7 @@ FIELDS_NOT_IN_KEY = frozenset(
         "ttl",
         # This field chooses the executor and the toolchain, and that toolchain is in the key.
         "requires",
+        "toolchain",
     }
 )
 """Spec fields that cannot affect the compile step."""

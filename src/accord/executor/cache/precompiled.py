@@ -29,7 +29,7 @@ from accord.core.model.limits import MIB, Limits
 from accord.core.scheduling.executor import SETUP_SLOT
 from accord.executor.cache.disk import SingleFlight
 from accord.executor.toolchain_health import read_support_file
-from accord.executor.toolchains import Toolchain, sandbox_env
+from accord.executor.toolchains import SandboxSetup, sandbox_env
 from accord.ports.clock import Clock
 from accord.ports.sandbox import Command, Mount, OutputFile, Sandbox, SandboxProvider
 from accord.sandbox.guest.unzip import looks_executable
@@ -73,7 +73,7 @@ class LibraryRequest(msgspec.Struct, frozen=True):
     name: str
     preset: Preset
     flags: list[str]
-    toolchain: Toolchain
+    toolchain: SandboxSetup
 
 
 class LibraryCache:
@@ -112,7 +112,7 @@ class LibraryCache:
         self,
         preset: Preset,
         command: CommandLine,
-        toolchain: Toolchain,
+        toolchain: SandboxSetup,
         version: str,
         stop: threading.Event,
     ) -> str | None:
@@ -133,7 +133,8 @@ class LibraryCache:
         key = msgspec.json.encode(
             (
                 version,
-                toolchain,
+                toolchain.env,
+                [mount.target or mount.source for mount in toolchain.mounts],
                 library,
                 flags,
                 preset.helper_file and read_support_file(preset.helper_file),
@@ -192,7 +193,7 @@ class LibraryCache:
         directory: Path,
         preset: Preset,
         flags: list[str],
-        toolchain: Toolchain,
+        toolchain: SandboxSetup,
         stop: threading.Event,
     ) -> None:
         _log.info(

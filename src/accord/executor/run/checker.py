@@ -38,6 +38,9 @@ def run_checker(run: Run, request: CheckerRequest, *, keep_prepared: bool) -> Ch
     """
     spec = request.spec
     slot = run.slot + FIRST_CHECKER_SLOT
+    if not request.shares_toolchain:
+        toolchains = run.assignment.task.spec.checker_toolchains
+        spec = msgspec.structs.replace(spec, toolchain=toolchains.get(spec.language or ""))
     outputs = Outputs(run, f"checker-{slot}-")
     snapshot = _snapshot_path(run, request) if keep_prepared else None
     try:

@@ -63,6 +63,8 @@ class CheckerRequest(msgspec.Struct, frozen=True, kw_only=True):
     spec: Spec
     files: Mapping[str, ChunkSource]
     """The files to check, by path in the work directory."""
+    shares_toolchain: bool = False
+    """True if ``spec`` has the program's toolchain, as a function test must."""
     stdin: ChunkSource | None = None
     """Standard input, of at most ``max_stdin_bytes``."""
     max_stdin_bytes: int = 0
@@ -178,6 +180,7 @@ class CheckerRunner:
             return self._run(
                 CheckerRequest(
                     spec=tester_spec,
+                    shares_toolchain=True,
                     files=files,
                     pipes=pipes,
                     on_start=on_start,

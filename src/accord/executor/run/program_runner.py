@@ -6,6 +6,7 @@ import itertools
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from pathlib import Path
+from typing import cast
 
 import msgspec
 
@@ -13,7 +14,7 @@ from accord import logs
 from accord.core.grading.cases import limits_per_run
 from accord.core.grading.exposure import exposure_of
 from accord.core.lifecycle.admission import active_preset
-from accord.core.model.errors import Invalid, SandboxError
+from accord.core.model.errors import Invalid, SandboxError, ToolchainBroken
 from accord.core.model.languages import HELPER_DIR, PRESETS
 from accord.core.model.replica import Phase, is_comparison_number
 from accord.core.model.result import Content, StepResult, Verdict
@@ -40,7 +41,7 @@ from accord.executor.run.step import (
     verdict_of,
 )
 from accord.executor.toolchain_health import read_support_file
-from accord.executor.toolchains import go_memory_env, sandbox_env
+from accord.executor.toolchains import SandboxSetup, memory_env, sandbox_env
 from accord.ports.sandbox import (
     Command,
     CommandResult,
@@ -92,8 +93,9 @@ class ProgramRunner:
         self._spec = spec
         self._task = replace(run.assignment.task, spec=spec)
         self._slot = run.slot if slot is None else slot
-        toolchain = run.context.toolchains.for_task(spec)
-        self._toolchain = replace(toolchain, mounts=(*toolchain.mounts, *mounts))
+        self._mounts = mounts
+        self._toolchain = SandboxSetup()
+        self._toolchain_files: UnpackedEnvironment | None = None
         self._preload_module = preload_module
         step_limits = (step.limits for step in (spec.compile, spec.execute) if step)
         self._disk_bytes = max(limits.disk for limits in (*step_limits, *limits_per_run(spec)))
@@ -106,9 +108,11 @@ class ProgramRunner:
 
     def __exit__(self, *_: object) -> None:
         self.clean_up()
-        if self._environment is not None:
-            self._context.environments.release(self._environment)
-            self._environment = None
+        for unpacked in (self._environment, self._toolchain_files):
+            if unpacked is not None:
+                self._context.environments.release(unpacked)
+        self._environment = None
+        self._toolchain_files = None
 
     @property
     def is_open(self) -> bool:
@@ -141,8 +145,15 @@ class ProgramRunner:
             self._environment = context.environments.acquire(
                 spec.environment, self._slot, self._run.control.stop
             )
-        image = self._environment if isinstance(self._environment, ImageRoot) else None
-        mounts = [*self._toolchain.mounts, *(() if image else context.libraries.mounts)]
+        self._toolchain = self._acquire_toolchain()
+        image = self._toolchain.image
+        if isinstance(self._environment, ImageRoot):
+            image = self._environment
+        mounts = [
+            *self._toolchain.mounts,
+            *self._mounts,
+            *(() if image else context.libraries.mounts),
+        ]
         if isinstance(self._environment, Mount):
             mounts.append(self._environment)
         # Audits run programs of any user, so they must not reuse each other's sandboxes.
@@ -162,6 +173,22 @@ class ProgramRunner:
                 image=image,
             )
         self._run.control.attach(self._sandbox)
+
+    def _acquire_toolchain(self) -> SandboxSetup:
+        """Fetch the toolchain if it is an installed one. Raises ToolchainBroken if it is unusable."""
+        toolchains = self._context.toolchains
+        toolchain = self._spec.toolchain
+        if toolchain and toolchain.is_installed and self._toolchain_files is None:
+            try:
+                self._toolchain_files = self._context.environments.acquire(
+                    toolchain.environment, self._slot, self._run.control.stop
+                )
+            except Invalid as error:  # the archive is not the task's input, so it is not to blame
+                raise ToolchainBroken(error.message) from error
+            toolchains.attach(toolchain, cast(ImageRoot, self._toolchain_files))
+        if toolchain and toolchains.describe(self._spec) is None:
+            raise ToolchainBroken(f"The executor no longer has the toolchain {toolchain}.")
+        return toolchains.for_task(self._spec)
 
     def hand_over(self, run: Run) -> None:
         """Transfer the open sandbox to a later run, so that stopping that run kills it."""
@@ -315,7 +342,7 @@ class ProgramRunner:
         preset = PRESETS.get(self._spec.language or "")
         if preset is None or preset.library is None or self._spec.image:
             return ()
-        version = self._context.toolchains.version_for(self._spec)
+        version = str(self._context.toolchains.describe(self._spec))
         command = step.command if isinstance(step.command, str) else (*step.command, *step.args)
         path = self._context.libraries.get_or_build(
             preset, command, self._toolchain, version, self._run.control.stop
@@ -400,7 +427,7 @@ class ProgramRunner:
         mount = self._environment
         env = sandbox_env(
             self._toolchain.env,
-            go_memory_env(step.limits),
+            memory_env(self._spec.language, step.limits),
             live_output_env(in_image=image is not None) if is_live else {},
             {"ACCORD_TASK": self._task.id, "ACCORD_REPLICA": str(self._run.assignment.number)},
             package_variables(mount, path) if isinstance(mount, Mount) else {},

@@ -62,7 +62,11 @@ def run_replica(run: Run, warm: WarmWorkerHolder | None = None) -> RunOutcome:
             result = run_cases(run, outputs) if number_of_cases(spec) else _run_once(run, outputs)
         if not result.cases:  # each test case is confirmed on the slot that ran it
             confirm_verdict(run, result.verdict)
-        end = replace(result, fetch_time=(run.first_phase_at or start) - start)
+        end = replace(
+            result,
+            fetch_time=(run.first_phase_at or start) - start,
+            toolchain=run.context.toolchains.describe(spec),
+        )
     except Exception as error:  # noqa: BLE001 - every error becomes the run's outcome
         end = failure_from(run, error)
     finally:

@@ -1,9 +1,8 @@
-"""The cluster API: health, executors, judicators, languages, credit and storage."""
+"""The cluster API: health, executors, judicators, credit and storage."""
 
 from __future__ import annotations
 
 import re
-import statistics
 from collections.abc import Mapping
 from typing import Literal
 from urllib.parse import quote
@@ -23,9 +22,7 @@ from accord.core.model.user import Role
 from accord.core.scheduling.executor import (
     Credit,
     Executor,
-    ExecutorState,
     own_executors,
-    toolchain_language,
 )
 from accord.core.scheduling.matching import platform_of
 from accord.core.scheduling.reputation import ANY_TASK_CLASS
@@ -111,23 +108,6 @@ class JudicatorsOut(BaseModel):
     servers: list[StoreMemberOut] = Field(
         description="The etcd and MongoDB members. Empty on a single-machine server."
     )
-
-
-class LanguageOut(BaseModel):
-    """A language and the executors that support it."""
-
-    name: str
-    title: str
-    file: str = Field(description="The file name given to a single-file source.")
-    compiled: bool = Field(description="Whether its programs have a compile step.")
-    executors: dict[str, str] = Field(description="The language's version on each online executor.")
-    architecture: str = Field(description="That of most of them, such as x86_64. Empty if none.")
-
-
-class LanguagesOut(BaseModel):
-    """All languages that have a preset."""
-
-    items: list[LanguageOut]
 
 
 class ExecutorPath(BaseModel):
@@ -313,41 +293,3 @@ def judicators(query: NoQuery) -> Response:  # noqa: ARG001  # refuses parameter
             servers=[StoreMemberOut.from_sources(server) for server in servers],
         )
     )
-
-
-@api.get("/languages", responses={200: LanguagesOut}, operation_id="list_languages")
-def languages(query: NoQuery) -> Response:  # noqa: ARG001  # refuses parameters
-    """List the languages, each with the executors that run it."""
-    current_caller().require_role(Role.READER)
-    return json_response(
-        LanguagesOut(items=languages_out(current_services().judicator.executors()))
-    )
-
-
-def language_versions(languages: Mapping[str, str], language: str) -> list[str]:
-    return [version for name, version in languages.items() if toolchain_language(name) == language]
-
-
-def languages_out(all_executors: list[Executor]) -> list[LanguageOut]:
-    """Return each preset with the online executors that support it, except for volunteers'."""
-    online = [e for e in own_executors(all_executors) if e.state is ExecutorState.ONLINE]
-    return [
-        LanguageOut(
-            name=preset.name,
-            title=preset.title,
-            file=preset.file,
-            compiled=bool(preset.compile),
-            executors={
-                e.name: ", ".join(versions)
-                for e in online
-                if (versions := language_versions(e.info.languages, preset.name))
-            },
-            architecture=_most_common_architecture(online, preset.name),
-        )
-        for preset in PRESETS.values()
-    ]
-
-
-def _most_common_architecture(executors: list[Executor], language: str) -> str:
-    systems = (e.info.os for e in executors if language_versions(e.info.languages, language))
-    return statistics.mode([system.rpartition(" ")[2] for system in systems] or [""])

@@ -15,6 +15,7 @@ from collections.abc import Mapping
 from typing import Annotated, Any, ClassVar, Literal, NamedTuple, Self
 from urllib.parse import quote
 
+import msgspec
 from flask import Response
 from pydantic import BaseModel, BeforeValidator, ConfigDict, Field
 
@@ -42,10 +43,11 @@ from accord.core.model.result import (
     StackFrame,
     StepResult,
     TestIsolation,
+    ToolchainInfo,
     is_damaged,
 )
 from accord.core.model.serialization import to_builtins
-from accord.core.model.spec import SECRET_MASK, Case, CasePackRef, Secret, Spec
+from accord.core.model.spec import SECRET_MASK, Case, CasePackRef, Secret, Spec, Toolchain
 from accord.core.model.task import NewTask, Scalar, Task, quorum_of
 from accord.core.model.user import UserStorage
 from accord.core.scheduling.executor import Credit, Executor, ExecutorInfo, Reputation
@@ -210,6 +212,18 @@ class FeedbackOut(ApiDocument):
     )
     expected: str | None
     actual: str | None
+
+
+class ToolchainOut(ApiDocument):
+    """One exact installation of a language."""
+
+    SOURCES = (ToolchainInfo,)
+
+    name: str = Field(description="The language, or LANGUAGE@VARIANT.")
+    version: str = Field(description="The line that the language's version command prints.")
+    digest: str = Field(
+        description="The SHA-256 of its files. Empty for an executor's own toolchain."
+    )
 
 
 class TestIsolationOut(ApiDocument):
@@ -385,6 +399,9 @@ class TaskOut(ApiDocument):
     )
     test_isolation: TestIsolationOut | None = Field(
         description="With function tests: that of the first one that was not isolated, if any was not."
+    )
+    toolchain: ToolchainOut | None = Field(
+        description="What compiled and ran the program. Null without a result or a language."
     )
     score: float | None = Field(description="The points earned over all test cases.")
     max_score: float | None
@@ -700,6 +717,9 @@ class BatchOut(ApiDocument):
     id: str
     name: str
     user: str
+    toolchains: dict[str, ToolchainOut] = Field(
+        description="The toolchains that its tasks use, by the language that they ask for."
+    )
     labels: dict[str, str]
     source: BatchSource = Field(
         description="How its tasks were submitted: list, stream or template."
@@ -1022,6 +1042,8 @@ def _spec_value_json(value: object) -> object:
         return {
             name: getattr(value, name) for name in ("problem", "version", "case_count", "points")
         }
+    if isinstance(value, Toolchain):
+        return msgspec.to_builtins(value.info)
     return SECRET_MASK if isinstance(value, Secret) else None
 
 

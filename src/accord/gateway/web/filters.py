@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 import signal
 from collections.abc import Callable, Mapping
 from typing import Any
@@ -12,11 +11,9 @@ from markupsafe import Markup
 from accord.clock import format_timestamp
 from accord.core.grading.cases import format_points as points
 from accord.core.model.ids import index_and_attempt
-from accord.core.model.languages import PRESETS
 from accord.core.model.parameters import format_value
 from accord.core.model.replica import VALIDITY_LABELS
 from accord.core.model.units import format_age, format_duration, format_seconds, format_size
-from accord.core.scheduling.executor import extract_version
 
 _COLOR_BY_STATUS = {
     "success": "success",
@@ -168,37 +165,6 @@ def describe_quorum(task: Any) -> str:
     )
 
 
-def short_language_name(language: Any) -> str:
-    """Name a language with the version that its programmers go by, if all executors have the same.
-
-    >>> from types import SimpleNamespace as Language
-    >>> short_language_name(Language(name="cpp", executors={"a": "g++ (Debian 12.2.0-14) 12.2.0"}))
-    'C++ 20'
-    >>> short_language_name(Language(name="python", executors={"a": "Python 3.11.2"}))
-    'Python 3.11'
-    >>> short_language_name(Language(name="java", executors={"a": "javac 17.0.9", "b": "javac 21"}))
-    'Java'
-    """
-    preset = PRESETS[language.name]
-    if standard := re.search(r"-std=\D+(\d+)", " ".join(preset.compile)):
-        return f"{preset.title} {standard[1]}"
-    template = _LANGUAGE_NAME_TEMPLATES.get(preset.name, "{title} {major}.{minor}")
-    versions = [extract_version(text).split(".") for text in language.executors.values()]
-    names = {
-        template.format(title=preset.title, major=major, minor="".join(rest[:1])).rstrip(". ")
-        for major, *rest in versions
-    }
-    return names.pop() if len(names) == 1 else preset.title
-
-
-_LANGUAGE_NAME_TEMPLATES = {
-    "java": "{title} {major}",
-    "javascript": "{title} (Node {major})",
-    "csharp": "{title} (Mono)",
-    "sql": "{title}",
-}
-
-
 def percent_of(used: float | None, limit: float) -> int:
     """Return ``used`` as a percentage of ``limit``, from 0 to 100.
 
@@ -220,7 +186,6 @@ FILTERS: Mapping[str, Callable[..., Any]] = {
     "duration": _with_placeholder(format_duration),
     "rate": format_rate,
     "time_element": time_element,
-    "short_language_name": short_language_name,
     "percent_of": percent_of,
     "agreement": describe_agreement,
     "describe_comparator": describe_comparator,

@@ -32,6 +32,7 @@ from accord.core.model.health import describe_health_problem
 from accord.core.model.user import Role, hash_token
 from accord.core.scheduling.executor import Executor, ExecutorState
 from accord.core.scheduling.matching import accepts_work
+from accord.core.scheduling.toolchains import describe_host_differences
 from accord.gateway.api import dead_letters
 from accord.gateway.api.cluster import (
     ExecutorPath,
@@ -40,6 +41,7 @@ from accord.gateway.api.cluster import (
     visible_credit,
     visible_executors,
 )
+from accord.gateway.api.languages import current_installations
 from accord.gateway.api.responses import StoreMemberOut, executor_out, judicator_out
 from accord.gateway.api.tasks import get_task, get_task_for_update, send_input
 from accord.gateway.extension import current_extensions
@@ -240,6 +242,9 @@ def executors() -> PageResponse:
     return render_template(
         "executors.html",
         executors=rows,
+        differences=describe_host_differences(visible, current_installations().toolchains)
+        if len(visible) > 1
+        else [],
         owners=owners,
         joining=joining,
         data_dir=shlex.quote(settings.data),

@@ -40,6 +40,7 @@ from accord.core.model.ids import (
     parse_task_id,
 )
 from accord.core.model.parameters import check_axes, grid_size
+from accord.core.model.result import ToolchainInfo
 from accord.core.model.serialization import encode, finite_or_zero
 from accord.core.model.task import NewTask, Task
 from accord.judicator.context import JudicatorContext
@@ -82,6 +83,7 @@ class BatchHandler(BatchCalls):
         self._blobs = context.blobs
         self._storage = context.storage
         self._submissions = context.submissions
+        self._toolchains = context.toolchains
         self._ids = ids
         self._task_factory = task_factory
         self._watchers = context.watchers
@@ -93,6 +95,11 @@ class BatchHandler(BatchCalls):
         self._storage.check_capacity(new_batch.user)
         now = self._store.now()
         fields = {name: getattr(new_batch, name) for name in NewBatch.__struct_fields__}
+        pins: dict[str, ToolchainInfo] = {}
+        if new_batch.template is not None:
+            fields["template"] = self._toolchains.bind(new_batch.template, pins)
+        if new_batch.reduce is not None:  # it may need another executor, so it is not pinned
+            fields["reduce"] = self._toolchains.bind(new_batch.reduce)
         is_template = new_batch.source is BatchSource.TEMPLATE
         batch = Batch(
             id=self._ids.new_batch_id(now),
@@ -100,6 +107,7 @@ class BatchHandler(BatchCalls):
             last_added_at=now,
             total=grid_size(new_batch.axes) if is_template else 0,
             closed=now if is_template else None,
+            toolchains=pins,
             **fields,
         )
         stored = self._store.put_batch(batch)
@@ -206,9 +214,10 @@ class BatchHandler(BatchCalls):
         total = batch.total + len(new_tasks)
         if total > MAX_TASKS_PER_BATCH:
             raise Invalid(f"A batch has at most {MAX_TASKS_PER_BATCH:,} tasks.", field="tasks")
+        pins = dict(batch.toolchains)
         tasks = [
             self._task_factory.create(
-                new_task,
+                self._toolchains.bind(new_task, pins),
                 batch_task_id(batch.id, batch.total + offset),
                 now,
                 TaskOrigin(batch=batch.id),
@@ -224,6 +233,7 @@ class BatchHandler(BatchCalls):
             last_added_at=now,
             closed=closed_at,
             problems=problems,
+            toolchains=pins,
         ), tasks
 
     def _check_repeated_tasks(
@@ -393,9 +403,10 @@ class BatchHandler(BatchCalls):
             for task in tasks
         ]
         now = self._store.now()
+        pins = dict(self._get_batch(batch_id)[0].toolchains)
         replacements = [
             self._task_factory.create(
-                task,
+                self._toolchains.bind(task, pins),
                 next_attempt_id(original.id),
                 now,
                 TaskOrigin(batch=batch_id, parameters=original.parameters),

@@ -1,4 +1,4 @@
-"""The remote calls for environments: put, list, delete.
+"""The remote calls for environments and installed toolchains: put, list, delete.
 
 An environment is a key-value entry in the store that references blobs. Tasks reference them directly,
 so replacing an environment does not affect them.
@@ -7,14 +7,17 @@ so replacing an environment does not affect them.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 
 from accord.core.model import ids
 from accord.core.model.errors import Invalid, NotFound
 from accord.core.model.ids import UserName
+from accord.core.model.installations import Installation, Installations
+from accord.core.model.result import Content
 from accord.core.model.serialization import Decoder, encode
 from accord.core.model.spec import Environment, Environments
 from accord.judicator.context import JudicatorContext
+from accord.judicator.state.toolchains import toolchain_blobs
 from accord.judicator.state.versioned import scan_all, update_value
 from accord.ports.blobs import BlobUser
 from accord.ports.judicator import EnvironmentCalls
@@ -43,6 +46,7 @@ class EnvironmentHandler(EnvironmentCalls):
         self._store = context.store
         self._blobs = context.blobs
         self._storage = context.storage
+        self._toolchains = context.toolchains
 
     def put_environment(self, user: UserName, environment: Environment) -> None:
         ids.validate_name(environment.name)
@@ -60,12 +64,7 @@ class EnvironmentHandler(EnvironmentCalls):
             )
         if (environment.archive is None) == (environment.image is None):
             raise Invalid("An environment has either packages or an image.", field="image")
-        for blob in environment.contents:
-            # This lookup also restarts the blob's grace period.
-            if self._blobs.size_for(blob.digest, user) != blob.size:
-                raise NotFound(
-                    f"There is no blob {blob.digest}. Upload it first.", digest=blob.digest
-                )
+        self._require_blobs(user, environment.contents)
         if growth > 0:
             self._storage.charge(user, growth)
         self._set_or_delete(key, document)
@@ -91,6 +90,31 @@ class EnvironmentHandler(EnvironmentCalls):
             raise NotFound(f"There is no environment {name}.", name=name)
         self._set_or_delete(_key(user, name), None)
 
+    def put_toolchain(self, user: UserName, installation: Installation) -> None:
+        self._require_blobs(user, installation.toolchain.layers)
+        self._toolchains.update(lambda installations: installations.add(installation))
+
+    def list_toolchains(self) -> Installations:
+        return self._toolchains.read()
+
+    def delete_toolchain(self, reference: str) -> None:
+        def remove(installations: Installations) -> Installations:
+            if not (removed := installations.find(reference)):
+                raise NotFound(
+                    f"No toolchain {reference[:100]} is installed. See: accord language list"
+                )
+            return Installations(tuple(i for i in installations.all if i not in removed))
+
+        self._toolchains.update(remove)
+
+    def _require_blobs(self, user: UserName, blobs: Iterable[Content]) -> None:
+        """Restart the grace period of the user's blobs. Raises NotFound if one is missing."""
+        for blob in blobs:
+            if self._blobs.size_for(blob.digest, user) != blob.size:
+                raise NotFound(
+                    f"There is no blob {blob.digest}. Upload it first.", digest=blob.digest
+                )
+
     def _set_or_delete(self, key: str, value: bytes | None) -> None:
         update_value(self._store, key, lambda _: (value, None), subject="environment")
 
@@ -108,7 +132,8 @@ def environment_bytes(store: KeyValueStore) -> Counter[UserName]:
 
 
 def environment_blobs(store: KeyValueStore) -> Iterator[BlobUser]:
-    """Yield each environment with its blobs, which the file deleter must keep."""
+    """Yield each environment and toolchain with its blobs, which the file deleter must keep."""
+    yield from toolchain_blobs(store)
     for entry in scan_all(store, ENVIRONMENT_KEY_PREFIX):
         user = entry.name.split("/")[1]
         environment = _decode_environment(entry.value)

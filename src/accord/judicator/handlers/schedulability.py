@@ -48,6 +48,7 @@ class Schedulability:
         self._store = context.store
         self._executors = context.executors
         self._sessions = context.sessions
+        self._toolchains = context.toolchains
         self._policy = context.policy
         self._min_isolation = context.settings.min_isolation
         self._forecast = forecast
@@ -91,6 +92,13 @@ class Schedulability:
         ):
             return ""  # the usual case, which must not read the store
         reason = explain_unschedulable(needs, self._list_known_executors(), self._min_isolation)
+        if reason and needs.language and not needs.is_pinned:
+            present = self._toolchains.create_chooser().select(needs.language, needs.version)
+            if present and present.digest:
+                reason = (
+                    f"The toolchain {present.name} was installed after this task was submitted. Cancel "
+                    "the task, and submit it again."
+                )
         if not reason and self._has_only_pools():
             reason = _NO_POOL_REASON
         return reason if reason and needs not in self._forecast({needs}) else ""

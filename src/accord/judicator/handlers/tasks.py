@@ -31,12 +31,14 @@ from accord.core.model.task import NewTask, Scalar, Task
 from accord.core.model.volunteers import withhold_unconfirmed
 from accord.core.scheduling.activity import Backlog, PendingGroup
 from accord.core.scheduling.matching import Forecast, Queue, comparison_class, requirement_class
+from accord.core.scheduling.toolchains import unbind
 from accord.judicator.context import JudicatorContext
 from accord.judicator.handlers.executors import ExecutorAdminHandler
 from accord.judicator.handlers.task_reader import TaskReader
 from accord.judicator.scheduler.evaluator import Evaluator
 from accord.judicator.state.dependencies import DependencyTracker
 from accord.judicator.state.submissions import Change, SubmissionGate
+from accord.judicator.state.toolchains import ToolchainRegistry
 from accord.ports.assimilator import DEFAULT_ASSIMILATOR, Assimilator, awaits_delivery
 from accord.ports.blobs import BlobStore
 from accord.ports.clock import IdGenerator
@@ -62,7 +64,9 @@ class TaskFactory:
         charge_storage: Callable[[Sequence[NewTask]], None],
         submissions: SubmissionGate,
         dependencies: DependencyTracker,
+        toolchains: ToolchainRegistry,
     ) -> None:
+        self._toolchains = toolchains
         self._dependencies = dependencies
         self._charge_storage = charge_storage
         self._submissions = submissions
@@ -77,7 +81,10 @@ class TaskFactory:
         self.admit_all(new_tasks)
         _check_duplicate_keys(new_tasks)
         now = self._store.now()
-        tasks = [self.create(new_task, self._ids.new_task_id(now), now) for new_task in new_tasks]
+        tasks = [
+            self.create(self._toolchains.bind(new_task), self._ids.new_task_id(now), now)
+            for new_task in new_tasks
+        ]
         with self._submissions.admit(tasks, actor):
             stored = self._store.add(tasks) if tasks else []
         self._roll_back_if_key_reused(new_tasks, tasks, stored)
@@ -136,7 +143,7 @@ class TaskFactory:
         self._validate_spec(new_task)
         self._dependencies.validate(new_task)
         checked_blobs = set() if checked_blobs is None else checked_blobs
-        for field, content in contents_in(new_task.spec):
+        for field, content in contents_in(unbind(new_task.spec)):
             # A problem's test cases and environment belong to its author.
             may_be_authors = field.startswith(("case_pack.", "environment."))
             case_pack = new_task.spec.case_pack if may_be_authors else None
@@ -220,8 +227,10 @@ def _check_duplicate_keys(new_tasks: Sequence[NewTask]) -> None:
 
 
 def is_same_submission(new_task: NewTask, stored: Task) -> bool:
-    fields = {f: getattr(new_task, f) for f in NewTask.__struct_fields__}
-    return all(getattr(stored, f) == value for f, value in fields.items())
+    fields = (name for name in NewTask.__struct_fields__ if name != "spec")
+    return unbind(stored.spec) == unbind(new_task.spec) and all(
+        getattr(stored, name) == getattr(new_task, name) for name in fields
+    )
 
 
 def copy_for_retry(task: Task, retry_of: TaskId) -> NewTask:

@@ -31,7 +31,7 @@ from accord.programs.locate import BWRAP, find_program
 from accord.sandbox.accounting.disk import DiskMeter
 from accord.sandbox.guest.frames import ConnectionBroken, FrameSocket, SandboxFrame
 from accord.sandbox.guest.image_init import OVERLAY_INODES
-from accord.sandbox.launch import code_bundle, mounts, seccomp, spawner
+from accord.sandbox.launch import code_bundle, mounts, seccomp, spawner, toolchain_python
 from accord.sandbox.launch.code_bundle import open_native_library
 
 SYSTEM_PYTHON = "/usr/bin/python3"
@@ -261,8 +261,8 @@ class StartedSandbox(msgspec.Struct, frozen=True, kw_only=True):
     are only for watching.
     """
     disk_meter: DiskMeter = DiskMeter()
-    has_fork_server: bool = False
-    """True if Python programs can start as forks of the init."""
+    fork_server_env: Mapping[str, str] | None = None
+    """If Python programs can start as forks of the init, the variables that its Python started with."""
     preloaded_bytes: int = 0
     """Memory that a fork of the init inherits, and that no cgroup charges to it."""
 
@@ -305,6 +305,9 @@ class BwrapLauncher:
         self.use_fork_server = (
             use_fork_server and is_default_python and self._library_fd is not None
         )
+        self._may_fork = use_fork_server and self._library_fd is not None
+        self.toolchain_code: dict[str, toolchain_python.GuestCode] = {}
+        """The guest code for each installed Python, by the toolchain's directory."""
         self._owned_fds = [self._bundle_fd, *self._filter_fds.values()]
         if self._library_fd is not None:
             self._owned_fds.append(self._library_fd)
@@ -327,6 +330,7 @@ class BwrapLauncher:
         confidential: bool = False,
         image: ImageRoot | None = None,
     ) -> StartedSandbox:
+        toolchain_code = self.toolchain_code.get(toolchain_python.find_source(extra_mounts))
         bundle_fd = self._image_bundle_fd if image else self._bundle_fd
         host_socket, guest_socket = socket.socketpair()
         # The kernel then attaches the init's host pid and uid to its frames.
@@ -357,17 +361,23 @@ class BwrapLauncher:
             if network:
                 argv = [*argv, "--share-net"]
                 files = files | mounts.resolver_files()
-            contents = {
-                target: text.encode() for target, text in files.items()
-            } | self._runtime_pycs
+            contents = {target: text.encode() for target, text in files.items()} | (
+                toolchain_code.pycs if toolchain_code else self._runtime_pycs
+            )
             for target, content in contents.items():
                 child_fds.append(code_bundle.create_memfd(content))
                 fds_to_close.append(child_fds[-1])
                 argv += ["--file", f"@{len(child_fds) - 1}", target]
             use_fork_server = self.use_fork_server and not as_root and image is None
+            fork_env = mounts.FORK_SERVER_ENV
+            if toolchain_code and toolchain_code.bundle and self._may_fork and not as_root:
+                use_fork_server = True
+                fork_env = toolchain_python.FORK_SERVER_ENV
+                child_fds[2] = code_bundle.create_memfd(toolchain_code.bundle)
+                fds_to_close.append(child_fds[2])
             argv += ["--remount-ro", "/", "--chdir", mounts.WORK_DIR]
             argv += (
-                mounts.fork_server_args("@2", "@1", library_arg, preload_module)
+                mounts.fork_server_args("@2", "@1", library_arg, preload_module, fork_env)
                 if use_fork_server
                 else ["--", *self._init_command(), library_arg]
             )
@@ -388,7 +398,7 @@ class BwrapLauncher:
                 os.close(fd)
         return msgspec.structs.replace(
             wait_for_init(host_socket, child, stderr_read, uid),
-            has_fork_server=use_fork_server,
+            fork_server_env=fork_env if use_fork_server else None,
             disk_meter=DiskMeter(1 + OVERLAY_INODES) if image else DiskMeter(),
         )
 

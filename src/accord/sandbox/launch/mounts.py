@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import functools
 import os
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path, PurePosixPath
 
 import msgspec
@@ -61,6 +61,10 @@ _ETC_PATTERNS = (
     "php/*/cli",
     "php/*/mods-available",
     "R",
+    "fpc*.cfg",
+    "ldc2.conf",
+    "nim",
+    "racket",
 )
 """What programs need from /etc. Nothing here may reveal the host's users, secrets or network."""
 
@@ -232,12 +236,16 @@ def image_init_args(image: ImageRoot, mounts: Sequence[Mount], *, network: bool)
 
 
 def fork_server_args(
-    bundle_fd: str, socket_fd: str, library_fd: str, preload_module: str
+    bundle_fd: str,
+    socket_fd: str,
+    library_fd: str,
+    preload_module: str,
+    startup_env: Mapping[str, str],
 ) -> list[str]:
     """Return the arguments that start the init as a fork server (see guest/fork_server.py)."""
     settings = {"ACCORD_CODE": bundle_fd, "ACCORD_LINE": socket_fd, "ACCORD_LIBRARY": library_fd}
     settings["ACCORD_PRELOADS"] = preload_module
-    env = {**FORK_SERVER_ENV, "PYTHONPATH": RUNTIME_DIR, **settings}
+    env = {**startup_env, "PYTHONPATH": RUNTIME_DIR, **settings}
     variables = [word for pair in env.items() for word in ("--setenv", *pair)]
     return [*variables, "--", "python3", "main.py"]
 

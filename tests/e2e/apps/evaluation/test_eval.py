@@ -49,6 +49,7 @@ def test_results_keep_the_order_and_format_of_human_eval(server, tmp_path):
     assert summary["results"] == f"{files[1]}_results.jsonl"
     assert (round(summary["pass@1"], 6), summary["pass@2"]) == (round(7 / 12, 6), 1)
     assert [line["passed"] for line in lines] == [True, True, False, False, True]
+    assert lines[2].pop("toolchain")["name"] == "python"
     assert lines[2] == {
         "task_id": "Own/0",
         "completion": samples[2][1],

@@ -126,7 +126,7 @@ def test_language_that_no_executor_has_is_rejected(opened: Site) -> None:
     token = opened.token("ann", Role.SUBMITTER)
     opened.executor.register()
     body = opened.post("/run_code", json={**CODE, "language": "ruby"}, token=token).get_json()
-    assert "apt-get install ruby" in body["detail"][0]["msg"]
+    assert "accord language install ruby" in body["detail"][0]["msg"]
 
 
 def test_missing_language_gives_no_reward_even_if_the_request_is_repeated(opened: Site) -> None:
@@ -140,7 +140,7 @@ def test_missing_language_gives_no_reward_even_if_the_request_is_repeated(opened
     }
     response = opened.post("/common_evaluate_batch", **options)
     assert response.status_code == 422
-    assert "apt-get install ruby" in response.text
+    assert "accord language install ruby" in response.text
     assert opened.post("/common_evaluate_batch", **options).status_code == 409
 
 
@@ -150,7 +150,7 @@ def test_missing_language_is_an_mcp_tool_error(opened: Site) -> None:
     call = {"jsonrpc": "2.0", "id": 1, "method": "tools/call", "params": params}
     response = opened.post("/mcp", json=call, token=opened.token("ann", Role.SUBMITTER))
     assert response.get_json()["result"]["isError"]
-    assert "apt-get install ruby" in response.text
+    assert "accord language install ruby" in response.text
 
 
 def test_missing_test_framework_is_not_the_programs_fault(opened: Site) -> None:

@@ -90,7 +90,7 @@ def test_missing_language_is_named_with_the_available_ones() -> None:
     text = explanation(make_task(spec=make_spec(language="go")), now=NOW + 600)
     assert text == (
         "Waiting for an executor. No executor has language go. Available: c, cpp, python."
-        " On Debian: apt-get install golang-go."
+        " To install it: accord language install go."
         " If no such executor comes, the task fails as unsendable in 50 min."
     )
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from accord.core.model.errors import Invalid
-from accord.core.model.languages import PRESETS, get_preset
+from accord.core.model.languages import PRESETS, check_names_are_free, get_preset, parse_definition
 from accord.core.model.result import inline_content
 from tests.support.builders import spec_from_preset
 
@@ -54,6 +54,7 @@ def test_no_name_or_suffix_stands_for_two_languages() -> None:
         suffix for language_preset in PRESETS.values() for suffix in language_preset.suffixes
     ]
     assert len(set(names)) == len(names)
+    suffixes.remove(".cs")  # Mono and .NET share it
     assert len(set(suffixes)) == len(suffixes)
 
 
@@ -77,3 +78,42 @@ def test_one_file_is_compiled_by_its_name_and_several_all_together() -> None:
 )
 def test_missing_source_file_is_named(language: str, files: list[str], lacking: str) -> None:
     assert PRESETS[language].missing_file(files) == lacking
+
+
+DEFINITION = """
+name = "awk"
+title = "AWK"
+file = "main.awk"
+suffixes = [".awk"]
+run = ["awk", "-f", "main.awk"]
+probe = ["awk", "--version"]
+sample = "{}"
+"""
+
+
+@pytest.mark.parametrize(
+    ("text", "field"),
+    [
+        (DEFINITION + "x =", "TOML"),
+        (DEFINITION + "complie = []", "complie"),
+        (DEFINITION + 'install.conda = "gawk"', "install.conda"),
+        (DEFINITION + 'install.conda = ["other::gawk"]', "install.conda"),
+        (DEFINITION + 'mounts = ["/home"]', "mounts"),
+        (DEFINITION + 'aliases = ["pypy"]', "aliases"),
+        (DEFINITION + "judge0.ids = [71]", "judge0.ids"),
+        (DEFINITION + 'piston = {names = ["awk"], compile = "x"}', "piston.compile"),
+        (DEFINITION.replace('name = "awk"', 'name = "c"'), "name"),
+        (DEFINITION.replace('file = "', 'file = "../'), "file"),
+        (DEFINITION.replace('".awk"', '".gawk"'), "suffixes"),
+        (DEFINITION.replace("probe", "# probe"), "probe"),
+        (DEFINITION.replace("sample", "# sample"), "sample"),
+    ],
+)
+def test_a_bad_definition_is_refused_with_its_file_and_field(text, field):
+    with pytest.raises(Invalid, match=f"^awk.toml.*{field}"):
+        parse_definition(text, "awk.toml")
+
+
+def test_built_in_languages_share_no_name():
+    for name, preset in PRESETS.items():
+        check_names_are_free(preset, {n: p for n, p in PRESETS.items() if n != name}, name)

@@ -19,7 +19,7 @@ from accord.core.model.result import Content, ErrorClass, Verdict, inline_conten
 from accord.core.model.spec import Source, Spec
 from accord.executor.cache.compiled import FIELDS_NOT_IN_KEY, CompileCache
 from accord.executor.cache.disk import DiskCache, Stopped
-from accord.executor.toolchains import Toolchain, Toolchains
+from accord.executor.toolchains import SandboxSetup, Toolchains
 from accord.ports.sandbox import Command, Mount
 from tests.support.builders import make_compile_step, make_spec, make_step, make_task, make_task_id
 from tests.support.scripted_sandbox import ScriptedProgram
@@ -129,7 +129,7 @@ CONTENT = {"digest": "x", "size": 1}
 ENVIRONMENT = {"name": "x", "archive": CONTENT}
 VALUES = (
     *(True, 7, "eHh4", ["x"], {"x": "x"}, CONTENT, {"x": CONTENT}),
-    *([{"source": "x"}], ENVIRONMENT),
+    *([{"source": "x"}], ENVIRONMENT, {"directory": "x", "layers": []}),
 )
 """Every field type accepts at least one of these; ``eHh4`` is also valid base64."""
 
@@ -159,9 +159,9 @@ def values_of(type_: Any) -> Iterator[Any]:
 class OneToolchain(Toolchains):
     """Gives every task the same toolchain."""
 
-    toolchain = Toolchain()
+    toolchain = SandboxSetup()
 
-    def for_task(self, spec: Spec) -> Toolchain:
+    def for_task(self, spec: Spec) -> SandboxSetup:
         return self.toolchain
 
 
@@ -176,7 +176,7 @@ def test_every_field_that_the_compile_step_can_see_is_in_the_key(bench, tmp_path
         task.spec, FIELDS_NOT_IN_KEY | {"network"}
     ):  # with it nothing is cached
         keys[name] = compile_cache.key(msgspec.structs.replace(task, spec=spec), 1)
-    for name, toolchain in variants(Toolchain()):
+    for name, toolchain in variants(SandboxSetup()):
         tools.toolchain = toolchain
         keys[f"toolchain.{name}"] = compile_cache.key(task, 1)
     assert None not in keys.values()

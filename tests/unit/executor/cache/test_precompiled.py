@@ -12,7 +12,7 @@ import pytest
 from accord.core.model.languages import PRESETS, PrebuiltLibrary
 from accord.executor.cache import precompiled
 from accord.executor.cache.precompiled import LibraryCache
-from accord.executor.toolchains import Toolchain
+from accord.executor.toolchains import SandboxSetup
 from tests.support.clock import FakeClock
 from tests.support.scripted_sandbox import ScriptedProgram, ScriptedSandboxProvider
 from tests.support.waiting import poll_until
@@ -24,7 +24,7 @@ LIBRARY = PrebuiltLibrary(
     flags_pattern="-O.",
     wait_for_build=True,
 )
-TOOLCHAIN = Toolchain(env={"PATH": "/bin"})
+TOOLCHAIN = SandboxSetup(env={"PATH": "/bin"})
 
 
 def library_path(

@@ -259,4 +259,4 @@ def test_missing_language_ends_the_wait(site: Site) -> None:
     site.executor.register()
     response = site.post("/execute", data={"code": "1", "language": "ruby"})
     assert response.status_code == 409
-    assert "apt-get install ruby" in response.text
+    assert "accord language install ruby" in response.text

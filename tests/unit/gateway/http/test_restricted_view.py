@@ -26,6 +26,8 @@ def test_the_calls_about_machines_are_hidden():
             "activity",
             "backlog",
             "credit",
+            "put_toolchain",
+            "delete_toolchain",
             "cluster_stats",
             "judicators",
             "problems",

@@ -480,7 +480,9 @@ def test_language_list_shows_availability(site: Site) -> None:
     site.submit()
     site.executor.take()
     page = site.get("/submit").text
-    installed, _, missing = page.partition('<optgroup label="Not installed">')
+    installed, _, missing = page.partition(
+        '<optgroup label="Not installed (accord language install)">'
+    )
     assert " selected>Python 3.11</option>" in installed
     assert ">C++ 20</option>" in installed
     assert ">Rust</option>" in missing

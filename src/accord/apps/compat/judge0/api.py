@@ -20,10 +20,11 @@ from accord.apps.compat.common import (
 from accord.apps.compat.judge0 import submissions
 from accord.apps.compat.judge0.languages import (
     ABSENT_SHARED_LANGUAGES,
-    LANGUAGE_BY_ID,
-    LANGUAGES,
     UNKNOWN_ALIAS_ID,
+    find_language,
+    get_language,
     language_name,
+    list_languages,
 )
 from accord.apps.compat.judge0.results import (
     ALL_FIELDS,
@@ -96,12 +97,12 @@ def languages() -> Response:
     is_combined = request.path.startswith(f"{_COMBINED_PREFIX}/")
     names = {
         id_: language_name(entry, versions)
-        for entry in LANGUAGES
-        if is_combined or entry.runner.language in (None, *versions)
-        for id_ in (entry.extra_ids if _is_extra() else entry.ids)
+        for entry in list_languages()
+        if is_combined or entry.runner.language is None or entry.runner.list_versions(versions)
+        for id_ in entry.list_ids(extra=_is_extra())
     }
     if is_combined:
-        names[UNKNOWN_ALIAS_ID] = language_name(LANGUAGE_BY_ID[UNKNOWN_ALIAS_ID], versions)
+        names[UNKNOWN_ALIAS_ID] = language_name(get_language(UNKNOWN_ALIAS_ID), versions)
         names |= {id_: f"{title} (missing)" for id_, title in ABSENT_SHARED_LANGUAGES.items()}
     archived = {"is_archived": False} if request.path.endswith("/all") else {}
     return plain_json_response([{"id": id_, "name": n, **archived} for id_, n in names.items()])
@@ -110,7 +111,7 @@ def languages() -> Response:
 @_flavor.get("/languages/<int(signed=True):id_>")
 def language(id_: int) -> Response:
     """Return one language."""
-    if (entry := LANGUAGE_BY_ID.get(id_)) is None:
+    if (entry := find_language(id_)) is None:
         return _error("Not Found", 404)
     commands = {"compile_cmd": entry.runner.compile, "run_cmd": entry.runner.run}
     return plain_json_response(

@@ -10,7 +10,12 @@ import statistics
 from typing import Any
 
 from accord.apps.compat.common import explain_missing_result, installed_versions, read_output
-from accord.apps.compat.judge0.languages import LANGUAGE_BY_ID, MULTI_FILE_ID, language_name
+from accord.apps.compat.judge0.languages import (
+    MULTI_FILE_ID,
+    find_language,
+    get_language,
+    language_name,
+)
 from accord.apps.compat.judge0.submissions import API_NAME, KIB, LABELLED_FIELDS, Submission
 from accord.core.lifecycle.status import Status, result_of, status_of
 from accord.core.model.result import (
@@ -88,7 +93,7 @@ def render_submission(
     if view.unschedulable:  # clients poll until the status is final
         values |= {"status_id": 13, "status": status_object(13), "message": view.unschedulable}
     if "language" in fields:
-        name = language_name(LANGUAGE_BY_ID[values["language_id"]], installed_versions(API_NAME))
+        name = language_name(get_language(values["language_id"]), installed_versions(API_NAME))
         values["language"] = {"id": values["language_id"], "name": name}
     rendered = {name: values.get(name) for name in fields}
     for name in rendered.keys() & {*_TEXT_FIELDS, "additional_files", "message"}:
@@ -111,9 +116,9 @@ def _request_fields(task: Task) -> dict[str, Any]:
     spec = task.spec
     limits = task.spec.execute.limits
     labelled = {name: _parse_label(task.labels.get(f"judge0.{name}")) for name in LABELLED_FIELDS}
-    if labelled["language_id"] not in LANGUAGE_BY_ID:  # a task of another API
+    if find_language(labelled["language_id"]) is None:  # a task of another API
         labelled["language_id"] = MULTI_FILE_ID
-    file = LANGUAGE_BY_ID[labelled["language_id"]].runner.file
+    file = get_language(labelled["language_id"]).runner.file
     return {
         **labelled,
         "source_code": _whole(spec.source.files.get(file) if spec.source else None),

@@ -14,7 +14,11 @@ from pydantic import BaseModel, Field, ValidationError
 from pydantic_core import ErrorDetails
 
 from accord.apps.compat.common import build_limits, submit_compat_task
-from accord.apps.compat.judge0.languages import LANGUAGE_BY_ID, MULTI_FILE_ID
+from accord.apps.compat.judge0.languages import (
+    MULTI_FILE_ID,
+    find_language,
+    get_language,
+)
 from accord.core.model.errors import Invalid
 from accord.core.model.languages import HELPER_DIR, strip_top_directory
 from accord.core.model.task import Task
@@ -116,7 +120,7 @@ def _describe(error: ErrorDetails) -> str:
 def _find_errors(submission: Submission) -> dict[str, str]:
     settings = current_services().settings
     errors = {}
-    language = LANGUAGE_BY_ID.get(submission.language_id)
+    language = find_language(submission.language_id)
     if language is None:
         errors["language_id"] = f"language with id {submission.language_id} doesn't exist"
     elif submission.compiler_options.strip() and not (
@@ -145,7 +149,7 @@ def _find_errors(submission: Submission) -> dict[str, str]:
 
 
 def _task_document(submission: Submission) -> dict[str, Any]:
-    runner = LANGUAGE_BY_ID[submission.language_id].runner
+    runner = get_language(submission.language_id).runner
     requested = {
         limit: value * unit
         for field, (limit, unit) in _LIMIT_BY_FIELD.items()

@@ -15,9 +15,16 @@ from typing import Any, NamedTuple
 import msgspec
 
 from accord.apps.compat.common import MAX_OUTPUT_BYTES, build_limits
-from accord.apps.compat.runner import CSHARP_PROJECT, MISSING_TOOL_EXIT_CODE, NODE_ENV, Runner
+from accord.apps.compat.runner import (
+    CSHARP_PROJECT,
+    MISSING_TOOL_EXIT_CODE,
+    NODE_ENV,
+    Runner,
+    define_runner,
+    iter_presets,
+)
 from accord.core.model.errors import Invalid
-from accord.core.model.languages import HELPER_DIR, PRESETS
+from accord.core.model.languages import HELPER_DIR
 from accord.core.model.limits import MIB
 
 _CPUS_PER_PROGRAM = 4
@@ -43,13 +50,7 @@ def _require(test: str, name: str) -> str:
     return f"{test} &>/dev/null || {{ echo '{message}' >&2; exit {MISSING_TOOL_EXIT_CODE}; }}; "
 
 
-def _interpreted(language: str, env: Mapping[str, str] = MappingProxyType({})) -> Runner:
-    preset = PRESETS[language]
-    return Runner(language=language, file=preset.file, run=preset.run, env=dict(env))
-
-
 RUNNERS: Mapping[str, Runner] = {
-    "bash": _interpreted("bash"),
     "cpp": Runner(
         language="cpp",
         file="main.cpp",
@@ -109,10 +110,7 @@ RUNNERS: Mapping[str, Runner] = {
         run=("kotlinc", "-script", "main.kts"),
         hides_compile=True,
     ),
-    "lua": _interpreted("lua"),
-    "nodejs": _interpreted("javascript", NODE_ENV),
-    "perl": _interpreted("perl"),
-    "php": _interpreted("php"),
+    "nodejs": Runner(language="javascript", file="main.js", run=("node", "main.js"), env=NODE_ENV),
     "pytest": Runner(
         language="python",
         file="main.py",
@@ -120,13 +118,6 @@ RUNNERS: Mapping[str, Runner] = {
         run=("python3", "-m", "pytest", "main.py"),
         hides_compile=True,
     ),
-    "python": _interpreted("python"),
-    "R": _interpreted("r"),
-    "ruby": _interpreted("ruby"),
-    "rust": Runner(
-        language="rust", file="main.rs", compile=("rustc", "main.rs", "-o", "test"), run=("./test",)
-    ),
-    "sql": _interpreted("sql"),
     "typescript": Runner(
         language="typescript",
         file="main.ts",
@@ -137,7 +128,7 @@ RUNNERS: Mapping[str, Runner] = {
         env=NODE_ENV,
     ),
 }
-"""By SandboxFusion's name of the language."""
+"""The runners that need more than a language's definition can say, by SandboxFusion's name."""
 
 
 class Resources(msgspec.Struct, frozen=True):
@@ -159,10 +150,24 @@ class Program(NamedTuple):
 
 def check_language(name: str, field: str = "language") -> str:
     """Return the name if Accord runs this language of SandboxFusion. Raises Invalid."""
-    if name not in RUNNERS:
-        supported = ", ".join(RUNNERS)
-        raise Invalid(f"Accord does not run {name[:50]!r}. There are: {supported}.", field=field)
+    _find_runner(name, field)
     return name
+
+
+def _find_runner(name: str, field: str = "language") -> Runner:
+    if name in RUNNERS:
+        return RUNNERS[name]
+    supported = list(RUNNERS)
+    for preset in iter_presets():
+        if entry := preset.sandboxfusion:
+            if name in entry.names:
+                return define_runner(preset, entry)
+            supported += entry.names
+    raise Invalid(
+        f"Accord does not run {name[:50]!r}. There are: {', '.join(sorted(supported))}. To add "
+        "another: accord language install FILE.toml",
+        field=field,
+    )
 
 
 def build_program(
@@ -172,11 +177,11 @@ def build_program(
     files: Mapping[str, Any] = MappingProxyType({}),
     wrapper: str = "",
 ) -> Program:
-    """Return the task for code in a language of ``RUNNERS``.
+    """Return the task for code in a language of SandboxFusion.
 
     ``files`` are task contents by relative path. ``wrapper`` is a script as for ``Runner.wrap``.
     """
-    runner = RUNNERS[language]
+    runner = _find_runner(language)
     if language == "php":
         code = code.lstrip() if code.lstrip().startswith("<?php") else f"<?php\n{code.lstrip()}"
     if language == "java":

@@ -19,9 +19,21 @@ from accord.core.grading.function_tests import HELPERS_PATH
 from accord.core.model.errors import Invalid
 
 _FIELD = "config.provided_data.test_cases"
-_TRUNCATED_LANGUAGES = ("bash", "cpp", "csharp", "java", "rust")
+_TRUNCATED_LANGUAGES = ("bash", "cpp", "csharp", "java", "rust", "scala")
 """Their tests close the last function, so the code is cut at its stop tokens."""
-_WHOLE_LANGUAGES = ("go", "lua", "nodejs", "perl", "php", "R", "ruby", "typescript")
+_WHOLE_LANGUAGES = (
+    "D_ut",
+    "go",
+    "julia",
+    "lua",
+    "nodejs",
+    "perl",
+    "php",
+    "R",
+    "racket",
+    "ruby",
+    "typescript",
+)
 
 _PYTHON_PRELUDE = """\
 import math, re, sys, copy, datetime, itertools, collections, heapq, statistics, functools, hashlib, string

@@ -26,6 +26,11 @@ _TAGS_BY_LANGUAGE = {
     "html": "html Html HTML",
     "java": "java Java",
     "javascript": "javascript Javascript JavaScript",  # not the language of any request
+    "D": "d D",
+    "julia": "julia Julia jl",
+    "racket": "racket",
+    "scala": "scala Scala",
+    "verilog": "verilog Verilog VERILOG",
     "kotlin": "kotlin Kotlin",
     "lua": "lua Lua",
     "nodejs": "js JS",

@@ -98,6 +98,34 @@ _HARNESSES: Mapping[str, _Harness] = {
         "if (accord_test == @index) { var res = @name(@arguments); var expected = @expected; "
         'if (res != expected) throw new RuntimeException("Test failed"); }',
     ),
+    "D_ut": _Harness(
+        'import std.stdio;\n@code\nvoid main() { int accord_test; readf(" %d", &accord_test);\n'
+        '@tests\nwrite("@marker"); }',
+        'if (accord_test == @index && @name(@arguments) != @expected) throw new Exception("Test failed");',
+    ),
+    "julia": _Harness(
+        'accord_test = parse(Int, readline())\n@code\n@tests\nprint("@marker")',
+        'accord_test == @index && @name(@arguments) != @expected && error("Test failed")',
+    ),
+    "racket": _Harness(
+        '@code\n(define accord-test (read))\n@tests\n(display "@marker")',
+        '(when (= accord-test @index) (unless (equal? (@name @arguments) @expected) (error "Test failed")))',
+        ("#f", "#t"),
+        " ",
+    ),
+    "scala": _Harness(
+        "object Main {\n@code\ndef main(args: Array[String]): Unit = {\n"
+        'val accord_test = scala.io.StdIn.readInt()\n@tests\nprint("@marker") } }',
+        'if (accord_test == @index && @name(@arguments) != @expected) throw new Exception("Test failed")',
+    ),
+    "verilog": _Harness(
+        "module tb;\n@code\ninteger accord_test, res;\ninitial begin\n"
+        'res = $fscanf(32\'h8000_0000, "%d", accord_test);\n@tests\n$write("@marker"); $finish(0);\n'
+        "end\nendmodule",
+        "if (accord_test == @index) begin res = @name(@arguments); "
+        'if (res !== @expected) $fatal(1, "Test failed"); end',
+        ("0", "1"),
+    ),
     "kotlin_script": _Harness(
         '@code\nval accord_test = readLine()!!.toInt()\n@tests\nprint("@marker")',
         'if (accord_test == @index && @name(@arguments) != @expected) throw Exception("Test failed")',

@@ -89,7 +89,7 @@ def _run(client: Client, program: Document, **fields: Any) -> Task:
 def _run_on_cases(client: Client, program: Document, cases: Sequence[Document]) -> list[bool]:
     """Return whether the validator accepts each input. Raises _NotRun."""
     if (language := program.get("language")) and language not in client.languages():
-        raise _NotRun(f"no executor has {language}")
+        raise _NotRun(f"no executor has {language} (accord language install {language})")
     try:
         task = _run(client, program, cases=cases)
     except Invalid as error:

@@ -43,7 +43,10 @@ def read_in_sandbox(
     Raises Invalid, TooLarge or an ``AccordClientError``.
     """
     if "python" not in client.languages():
-        raise Invalid(f"No executor has Python, which reads packages. {_ADVICE}")
+        raise Invalid(
+            f"No executor has Python, which reads packages (accord language install python). "
+            f"{_ADVICE}"
+        )
     task = client.run(
         language="python",
         archive=client.upload(io.BytesIO(_bundle_reader())),

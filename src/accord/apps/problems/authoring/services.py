@@ -48,7 +48,14 @@ def push_package(
             problem["audience"] = client.problem(name).raw.get("audience") or {}
     if package.uses_pytest and "environment" not in problem:
         problem["environment"] = provide_pytest(client)
-    verifier_for = partial(Verifier, client, name, package, resolve_files, report)
+    pinned = {} if "environment" in problem else _read_pinned_toolchains(client, name)
+
+    def verifier_for(document: dict[str, Any]) -> Verifier:
+        """The examples run with the toolchains that submissions will get."""
+        if pinned and isinstance(chosen := document.get("toolchains", {}), dict):
+            document = {**document, "toolchains": pinned | chosen}
+        return Verifier(client, name, package, resolve_files, report, document)
+
     if package.unit_tests:
         problem = add_unit_tests(problem, package.unit_tests, verifier_for)
         case_counts = (f"{len(group['cases'])} {group['name']}" for group in problem["groups"])
@@ -63,6 +70,11 @@ def push_package(
         decide_isolation(problem, run_accepted)
     with verifier_for(problem) as verifier:
         trials = [*verifier.check_outputs(), *verifier.check_submissions()]
+    has_choice = "python" in pinned or problem.keys() & {"environment", "toolchains"}
+    if not (has_choice or has_function_tests(problem)) and _should_try_pypy(client, trials, report):
+        problem["toolchains"] = {"python": "pypy"}
+        with verifier_for(problem) as verifier:
+            trials = [*verifier.check_outputs(), *verifier.check_submissions()]
     if package.input_validators:
         report("Validating the inputs")
     trials += validate_inputs(client, package.input_validators, resolve_files)
@@ -74,6 +86,32 @@ def push_package(
     for warning in stored.warnings:
         report(warning.removesuffix("."))
     return stored, trials
+
+
+def _read_pinned_toolchains(client: Client, name: str) -> dict[str, str]:
+    """Return the selectors of the toolchains that an existing problem uses, by language."""
+    try:
+        choices = client.problem(name).raw.get("language_choices", ())
+    except (NotFound, Invalid):  # Invalid: the name is only that of others' assignments
+        return {}
+    return {c["language"]: c["selector"] for c in choices if c["pinned"] and c["available"]}
+
+
+def _should_try_pypy(
+    client: Client, trials: Sequence[Trial], report: Callable[[str], None]
+) -> bool:
+    """Return whether a Python example is too slow and the server has PyPy, for which contests set limits."""
+    if not any(
+        not trial.passed and trial.name.endswith((".py", ".py3")) and "time" in trial.actual.lower()
+        for trial in trials
+    ):
+        return False
+    toolchains = client.language_details().get("python", {}).get("toolchains", ())
+    if any(toolchain["name"] == "python@pypy" for toolchain in toolchains):
+        report("A Python example is too slow, so the problem uses PyPy. The examples run again")
+        return True
+    report("A Python example is too slow. It may need PyPy: accord language install pypy")
+    return False
 
 
 def _raise_full_score(

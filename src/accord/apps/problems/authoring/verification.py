@@ -35,7 +35,7 @@ _FUNCTION_TEST_WAIT_SECONDS = 30.0
 which takes seconds on a busy machine.
 """
 _STUDENT_ONLY_FIELDS = ("audience", "languages")
-_OUTPUT_CHECK_FIELDS = ("expected", "check", "requires", "unlisted")
+_OUTPUT_CHECK_FIELDS = ("expected", "check", "requires", "toolchains", "unlisted")
 _OUTPUT_FILE = "output"
 _MAX_QUOTED_CHARS = 1000
 
@@ -352,8 +352,11 @@ def _load_source(
     if language is None or example.language == "":
         return "its language is unknown"
     if language not in languages:
-        return f"{who_lacks} {language}"
-    preset = PRESETS[language]
+        can_install = language in PRESETS and who_lacks == "no executor has"
+        hint = f" (accord language install {language})" if can_install else ""
+        return f"{who_lacks} {language}{hint}"
+    if (preset := PRESETS.get(language)) is None:  # an administrator has defined it
+        return {"language": language, "files": files}
     sources = [name for name in files if name.endswith(preset.suffixes)]
     if len(files) > 1 and not preset.compile_all:
         entry = example.entrypoint or find_main_file(sources) or min(sources, default="")

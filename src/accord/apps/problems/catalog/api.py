@@ -5,12 +5,13 @@ from __future__ import annotations
 from functools import partial
 from typing import Any
 
+import msgspec
 from flask import Response, request
 from flask_openapi3.blueprint import APIBlueprint
 from flask_openapi3.models.tag import Tag
 from flask_openapi3.types import ResponseDict
 
-from accord.apps.problems.catalog.intake import ProblemIntake
+from accord.apps.problems.catalog.intake import ProblemIntake, normalize_toolchains
 from accord.apps.problems.catalog.schemas import (
     ActivateVersionIn,
     ProblemFilePath,
@@ -19,6 +20,7 @@ from accord.apps.problems.catalog.schemas import (
     ProblemsOut,
     ProblemsQuery,
     ReadQuery,
+    ToolchainsIn,
 )
 from accord.apps.problems.catalog.services import (
     entry_out,
@@ -177,6 +179,16 @@ def activate_version(path: ProblemPath, query: NoQuery, body: ActivateVersionIn)
     name = get_owned_target(path.problem).entry.name
     problem_client().activate_version(name, body.version)
     return json_response(stored_problem_out(problem_client().get_any_problem(name, 0)))
+
+
+@api.patch(
+    "/<problem>/toolchains", responses={200: ProblemOut}, operation_id="set_problem_toolchains"
+)
+def set_toolchains(path: ProblemPath, query: NoQuery, body: ToolchainsIn) -> Response:  # noqa: ARG001  # rejects query parameters
+    """Create and activate a version that differs from the active one only in its toolchains."""
+    active = problem_client().get_any_problem(get_owned_target(path.problem).entry.name, 0)
+    changed = msgspec.structs.replace(active, toolchains=normalize_toolchains(body.toolchains))
+    return json_response(stored_problem_out(problem_client().put_problem(changed)))
 
 
 @api.delete("/<problem>", responses={204: None}, operation_id="delete_problem")

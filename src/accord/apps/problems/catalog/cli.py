@@ -8,10 +8,18 @@ from typing import Annotated
 from typer import Argument
 
 from accord.apps.problems.cli_options import ProblemName, Reference
-from accord.cli.connection import connect
+from accord.cli.connection import connect, print_progress
+from accord.cli.errors import EXIT_USAGE, CliError
 from accord.cli.options import Json, SearchText, Token, Url
-from accord.cli.output import escape_unprintable, print_fields, print_json, print_json_or_table
+from accord.cli.output import (
+    escape_unprintable,
+    print_fields,
+    print_json,
+    print_json_or_table,
+    print_table,
+)
 from accord.client import Problem
+from accord.core.model.result import ToolchainInfo
 
 
 def list_problems(
@@ -65,6 +73,40 @@ def activate(
     with connect(url, token) as client:
         client.activate_problem_version(name, version)
     print(f"{name} version {version} is active")
+
+
+def toolchain(
+    name: ProblemName,
+    changes: Annotated[
+        list[str] | None,
+        Argument(
+            metavar="[LANGUAGE=VERSION]...", help="A version, a variant, a digest, or default."
+        ),
+    ] = None,
+    url: Url = None,
+    token: Token = None,
+) -> None:
+    """Show the toolchains that judge a problem, or choose others in a new version of it.
+
+    Example: accord problem toolchain two-sum cpp=16 python=pypy java=default
+    """
+    if not all("=" in change for change in changes or ()):
+        raise CliError("Write each change as LANGUAGE=VERSION, such as python=pypy.", EXIT_USAGE)
+    toolchains = dict(change.split("=", 1) for change in changes or ())
+    with connect(url, token) as client:
+        problem = (
+            client.set_problem_toolchains(name, toolchains) if changes else client.problem(name)
+        )
+    rows = []
+    for choice in problem.raw["language_choices"]:
+        state = "pinned" if choice["pinned"] else "not used yet"
+        described = str(ToolchainInfo(**choice["toolchain"]))
+        rows.append((choice["language"], state if choice["available"] else "gone", described))
+    print_table(
+        ("language", "state", "toolchain"), rows, shrink_column="toolchain", overflow="fold"
+    )
+    if changes:
+        print_progress(f"To judge earlier submissions with them: accord problem rejudge {name}")
 
 
 def delete(name: ProblemName, url: Url = None, token: Token = None) -> None:

@@ -13,11 +13,17 @@ from collections.abc import Iterator
 
 import msgspec
 
+from accord.apps.problems.catalog.toolchains import (
+    find_replaced_pins,
+    list_choices,
+    merge_toolchains,
+)
 from accord.apps.problems.courses.handler import CourseHandler
 from accord.apps.problems.interface import ProblemCalls
 from accord.apps.problems.model.assignment import Assignment
 from accord.apps.problems.model.problem import (
     MIN_CONFIDENTIAL_ISOLATION,
+    LanguageChoices,
     ProblemEntry,
     ProblemPage,
     ProblemQuery,
@@ -74,6 +80,7 @@ class ProblemHandler(ProblemCalls):
         self._store = context.store
         self._blobs = context.blobs
         self._storage = context.storage
+        self._toolchains = context.toolchains
         self._min_isolation = context.settings.min_isolation
 
     def put_problem(self, new: ProblemVersion) -> ProblemVersion:
@@ -85,12 +92,18 @@ class ProblemHandler(ProblemCalls):
         new = replace(new, audience=replace(new.audience, users=tuple(users.values()), courses=()))
         if new.exam and not new.requires.isolation:
             new = replace(new, requires=replace(new.requires, isolation=self._exam_isolation()))
+        chooser = self._toolchains.create_chooser()
+        pins = self._toolchains.read_pins(new.name)
+        replaced_pins = find_replaced_pins(new.toolchains, pins, chooser)
+        entry = find_entry(self._store, new.name)
+        active = find_version(self._store, new.name, entry.version) if entry else None
+        new = merge_toolchains(new, active, chooser)
         size = len(encode(new))
         self._validate(new, size)
         for course in courses:
             ids.validate_name(course, "audience")
         self._courses.check_assignable(assignment, new.owner, courses)
-        self._check_entry_size(build_entry(new, find_entry(self._store, new.name)))
+        self._check_entry_size(build_entry(new, entry))
         self._storage.charge(new.owner, size)
 
         def add_version(stored: bytes | None) -> tuple[bytes, ProblemVersion]:
@@ -105,6 +118,7 @@ class ProblemHandler(ProblemCalls):
             return encode(build_entry(version, previous, size)), version
 
         version = update_value(self._store, ENTRY_PREFIX + new.name, add_version, subject="problem")
+        self._toolchains.delete_pins(new.name, replaced_pins)
         self._courses.assign(assignment, new.owner, courses)
         return version
 
@@ -182,6 +196,12 @@ class ProblemHandler(ProblemCalls):
         entry = _require_entry(name, self._store.get_value(ENTRY_PREFIX + name))
         return replace(self._get_version(name, version or entry.version), audience=entry.audience)
 
+    def list_language_choices(self, name: str, version: int) -> LanguageChoices:
+        pins = self._toolchains.read_pins(name)
+        return list_choices(
+            self._get_version(name, version), pins, self._toolchains.create_chooser()
+        )
+
     def _get_version(self, name: str, number: int) -> ProblemVersion:
         if (version := find_version(self._store, name, number)) is None:
             raise NotFound(f"The problem {name} has no version {number}.", name=name)
@@ -240,6 +260,7 @@ class ProblemHandler(ProblemCalls):
             return encode(tombstone), None
 
         update_value(self._store, ENTRY_PREFIX + name, clear, subject="problem")
+        self._toolchains.delete_pins(name, self._toolchains.read_pins(name))
         for prefix in (VERSION_PREFIX, RESERVATION_PREFIX):
             for record in scan_all(self._store, f"{prefix}{name}/"):
                 self._store.compare_and_swap(record.name, None, record.value)

@@ -56,6 +56,8 @@ from accord.core.model.spec import (
     Submission,
 )
 from accord.core.model.task import MAX_INLINE_STREAM_BYTES, NewTask
+from accord.core.scheduling.executor import VERSION_CONSTRAINT_PATTERN
+from accord.core.scheduling.toolchains import pin_key
 from accord.gateway.api.intake.contents import ContentLoader, PendingBlobs
 from accord.gateway.api.intake.task import (
     convert_document,
@@ -64,6 +66,7 @@ from accord.gateway.api.intake.task import (
     fill_case_limits,
     fill_redundancy_defaults,
 )
+from accord.gateway.api.languages import find_language
 from accord.gateway.http.auth import Services
 from accord.gateway.http.fairness import yield_to_others
 
@@ -118,6 +121,11 @@ class ProblemIntake:
             ),
         )
         self._validate(problem)
+        problem = replace(
+            problem,
+            languages=tuple(map(_normalize_language, problem.languages)),
+            toolchains=normalize_toolchains(problem.toolchains),
+        )
         return self._pack(name, problem)
 
     def _expand_short_forms(self, document: Document) -> Document:
@@ -314,6 +322,30 @@ def _describe_unisolated_tests(tester: Interactor | None, cases: Sequence[Case])
         f"{count} of {len(cases)} tests run in the student's process, and can be read and cheated."
     )
     return (summary, *sentences) if names else ()
+
+
+def _normalize_language(name: str) -> str:
+    """Replace an alias. An unknown name stays, because packages list languages that a server lacks."""
+    try:
+        preset, variant = find_language(name)
+    except Invalid:
+        return name
+    return pin_key(preset.name, variant)
+
+
+def normalize_toolchains(toolchains: Mapping[str, str]) -> dict[str, str]:
+    """Return a problem's ``toolchains`` without aliases. Raises Invalid for a bad language or version."""
+    normalized = {}
+    for name, selector in toolchains.items():
+        preset, variant = find_language(name)
+        if not all(map(VERSION_CONSTRAINT_PATTERN.fullmatch, [selector, variant or selector])):
+            field = f"toolchains.{name[:100]}"
+            raise Invalid(
+                f"{field} must be a version such as 21, a variant, a digest, or default.",
+                field=field,
+            )
+        normalized[pin_key(preset.name, variant)] = selector
+    return normalized
 
 
 def _placeholder_step(problem: Problem) -> Step:

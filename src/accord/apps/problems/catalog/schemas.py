@@ -6,8 +6,13 @@ from typing import Any
 
 from pydantic import BaseModel, Field
 
-from accord.apps.problems.model.problem import GroupSummary, ProblemEntry, ProblemVersion
-from accord.gateway.api.responses import ApiDocument, Time
+from accord.apps.problems.model.problem import (
+    GroupSummary,
+    LanguageChoice,
+    ProblemEntry,
+    ProblemVersion,
+)
+from accord.gateway.api.responses import ApiDocument, Time, ToolchainOut
 from accord.gateway.http.parsing import QueryModel
 
 
@@ -45,6 +50,28 @@ class GroupOut(ApiDocument):
     case_count: int = Field(description="The number of its own test cases.")
 
 
+class ToolchainsIn(BaseModel, extra="forbid"):
+    """Changes to a problem's toolchains."""
+
+    toolchains: dict[str, str] = Field(
+        min_length=1,
+        max_length=64,
+        description="A version, a variant, a digest or default, by language.",
+    )
+
+
+class LanguageChoiceOut(ApiDocument):
+    """A language or variant that submitters can choose."""
+
+    SOURCES = (LanguageChoice,)
+
+    language: str = Field(description="The value for a submission, such as python@pypy.")
+    toolchain: ToolchainOut
+    selector: str = Field(description="The version with which other tasks get this toolchain.")
+    pinned: bool = Field(description="False until the owner or the first submission has fixed it.")
+    available: bool = Field(description="False if the toolchain is gone.")
+
+
 class ProblemOut(ApiDocument):
     """A problem as the caller may see it."""
 
@@ -60,6 +87,7 @@ class ProblemOut(ApiDocument):
             "max_score",
             "limits",
             "language_limits",
+            "language_choices",
             "audience",
             "assignment",
             "assignments",
@@ -82,6 +110,10 @@ class ProblemOut(ApiDocument):
     samples: list[SampleOut]
     groups: list[GroupOut]
     max_score: float
+    toolchains: dict[str, str] = Field(
+        description="The versions that the owner has chosen, by language."
+    )
+    language_choices: list[LanguageChoiceOut]
     languages: list[str] = Field(description="The allowed languages. Empty allows all.")
     environment: str | None = Field(
         description="The name of the environment that submissions run in."

@@ -15,6 +15,7 @@ from accord.apps.problems.catalog.statement import RenderedStatement, render_sta
 from accord.apps.problems.client import problem_client
 from accord.apps.problems.model.problem import (
     MIN_CONFIDENTIAL_ISOLATION,
+    LanguageChoice,
     ProblemEntry,
     ProblemPage,
     ProblemQuery,
@@ -24,12 +25,13 @@ from accord.apps.problems.model.problem import (
 from accord.apps.problems.model.target import Target, problem_target
 from accord.core.grading.case_pack import PackReader
 from accord.core.grading.function_tests import PYTHON_PROTOCOL
-from accord.core.model.errors import Forbidden, Invalid, NotFound
+from accord.core.model.errors import Forbidden, Invalid, NotFound, NotSupported
 from accord.core.model.ids import UserName
 from accord.core.model.result import Content
 from accord.core.model.spec import ISOLATION_LEVELS, CasePackRef
 from accord.core.model.user import Role
 from accord.core.scheduling.executor import ExecutorState, own_executors
+from accord.core.scheduling.toolchains import explain_missing_pin
 from accord.gateway.api.responses import (
     API_PREFIX,
     MAX_INLINE_OUTPUT_BYTES,
@@ -156,19 +158,30 @@ def stored_problem_out(version: ProblemVersion) -> ProblemOut:
     return problem_out(problem_target(build_entry(version, None)), version)
 
 
+def list_language_choices(version: ProblemVersion) -> list[LanguageChoice]:
+    """Return the languages and variants that a problem offers, with their toolchains."""
+    try:
+        return list(problem_client().list_language_choices(version.name, version.number).items)
+    except NotSupported:  # a judicator of version 0.2, during a rolling upgrade
+        return []
+
+
 def problem_out(target: Target, version: ProblemVersion) -> ProblemOut:
     """Return a problem as the caller may see it."""
     path = api_path(target)
     audience = version.audience
     teaches = caller_grades(target)
     statement = _read_text(version.statement) or ""
+    choices = list_language_choices(version)
     return ProblemOut.from_sources(
         version,
+        language_choices=choices,
         title=version.title or version.name,
         version=version.number,
         statement=statement,
         warnings=[
             *_function_test_warnings(version),
+            *(explain_missing_pin(version.name, c.toolchain) for c in choices if not c.available),
             *_isolation_warnings(version),
             *_statement_warnings(target, version, statement),
         ]

@@ -20,9 +20,9 @@ import msgspec
 from accord.core.grading.groups import MAX_GROUPS, GroupRules
 from accord.core.grading.included_code import IncludedCode
 from accord.core.model.ids import BatchId, Digest, ProblemName, TaskId, UserName
-from accord.core.model.languages import PRESETS
+from accord.core.model.languages import ANY_HOST, PRESETS
 from accord.core.model.limits import Limits
-from accord.core.model.result import Content
+from accord.core.model.result import Content, ToolchainInfo
 from accord.core.model.serialization import constraint
 from accord.core.model.spec import (
     Case,
@@ -41,6 +41,8 @@ from accord.core.model.spec import (
     Spec,
     contents_in,
 )
+from accord.core.scheduling.executor import host_selector
+from accord.core.scheduling.toolchains import pin_key
 
 MIN_CONFIDENTIAL_ISOLATION = "bwrap+cgv1"
 """The weakest isolation level that protects hidden test cases. Only a cgroup records which pages a
@@ -78,7 +80,11 @@ class ProblemSettings(msgspec.Struct, frozen=True, kw_only=True):
     title: Annotated[str, constraint(maxLength=200)] = ""
     """The title. By default the name."""
     languages: Annotated[tuple[str, ...], constraint(maxItems=64)] = ()
-    """The languages that are allowed. By default all."""
+    """The languages and variants that are allowed, such as python and python@pypy. By default all."""
+    toolchains: Annotated[Mapping[str, str], constraint(maxProperties=64)] = {}
+    """The version, variant or digest of the toolchain for a language, as in {"python": "pypy"}. Other
+    languages keep what they had, at first the toolchain of their first submission. "default" resets that.
+    """
     limits: Limits = Limits()
     """The resource limits per test case. A test case may override them."""
     language_limits: Annotated[Mapping[str, Limits], constraint(maxProperties=64)] = {}
@@ -281,25 +287,63 @@ def is_shared_with(
     return entry.audience.everyone or (user in entry.audience.users and may_list(entry.owner, user))
 
 
+class LanguageChoice(msgspec.Struct, frozen=True, kw_only=True):
+    """A value for a submission's ``language``, and the toolchain that judges it."""
+
+    language: str
+    toolchain: ToolchainInfo
+    pinned: bool
+    """False while nobody has chosen or used the toolchain, so that it follows the server's default."""
+    available: bool
+    """False if the toolchain has been removed, or no executor has it any longer."""
+
+    @property
+    def selector(self) -> str:
+        """The version with which another task or problem gets the same toolchain."""
+        return self.toolchain.digest or host_selector(self.toolchain) or ANY_HOST
+
+
+class LanguageChoices(msgspec.Struct, frozen=True):
+    """The languages and variants that a problem offers."""
+
+    items: tuple[LanguageChoice, ...] = ()
+
+
+def selector_for(version: ProblemVersion, language: str, variant: str) -> str:
+    """Return the ``requires.language_version`` of the submissions in a language or a variant of it."""
+    if version.environment and version.environment.decides_toolchain(language):
+        return version.environment.host_python
+    # Only problems that version 0.2 stored have a version in their requirements.
+    default = variant or version.requires.language_version
+    return version.toolchains.get(pin_key(language, variant), default)
+
+
 def apply_problem(spec: Spec, version: ProblemVersion) -> Spec:
     """Return a submission's spec with the command, limits and test cases of this problem version."""
     language = spec.language or ""
     default_command = PRESETS[language].run if language in PRESETS else spec.execute.command
+    submitted = spec.case_pack or version.case_pack
+    variant = spec.requires.language_version if submitted.variant is None else submitted.variant
+    choice = pin_key(language, variant)
     step = replace(
         spec.execute,
-        command=version.commands.get(language, default_command),
-        limits=version.language_limits.get(language, version.limits),
+        command=version.commands.get(choice) or version.commands.get(language, default_command),
+        limits=version.language_limits.get(choice)
+        or version.language_limits.get(language, version.limits),
     )
-    submitted = spec.case_pack or version.case_pack
-    requested_version = spec.requires.language_version
-    if version.environment and language == "python":
-        requested_version = version.environment.host_python
+    # A checker follows the choice of a version, but is not written for a variant such as PyPy.
+    checker_selectors = {
+        name: selector
+        for name, selector in version.toolchains.items()
+        if name in version.case_pack.checker_languages
+        and selector not in PRESETS[name].install.variants
+    }
     return replace(
         spec,
         execute=step,
-        requires=replace(version.requires, language_version=requested_version)
-        if requested_version
-        else version.requires,
+        requires=replace(
+            version.requires, language_version=selector_for(version, language, variant)
+        ),
         redundancy=version.redundancy,
         stop_at_failure=version.stop_at_failure,
         case_pack=replace(
@@ -307,6 +351,8 @@ def apply_problem(spec: Spec, version: ProblemVersion) -> Spec:
             source_name=submitted.source_name,
             assignment=submitted.assignment,
             submitted_by=submitted.submitted_by,
+            variant=variant,
+            checker_selectors=checker_selectors,
         ),
         environment=version.environment,
     )

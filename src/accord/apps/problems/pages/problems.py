@@ -16,6 +16,7 @@ from accord.apps.problems.assignments.services import (
     save_assignment,
     visible_assignments,
 )
+from accord.apps.problems.catalog.schemas import ProblemOut
 from accord.apps.problems.catalog.services import (
     caller_grades,
     caller_owns,
@@ -64,12 +65,13 @@ from accord.core.model.images import languages_in
 from accord.core.model.result import Verdict
 from accord.core.model.task import Task
 from accord.gateway.api.batches import get_batch
-from accord.gateway.api.cluster import languages_out
+from accord.gateway.api.languages import current_installations
 from accord.gateway.api.responses import batch_out
 from accord.gateway.api.tasks import get_task
 from accord.gateway.http.auth import current_caller, current_services
 from accord.gateway.http.errors import STATUS_BY_CODE
 from accord.gateway.web.pages import forms
+from accord.gateway.web.widgets.language_menu import LanguageOption
 
 MAX_LISTED_SUBMISSIONS = 25
 _PROBLEM_RULE = "/problems/<name>"
@@ -294,13 +296,6 @@ def _render_problem(reference: str, errors: Mapping[str, str] | None = None) -> 
         ScoresQuery(problems=(target.key,), user=student or current_caller().user)
     )
     members = list_members(get_graded_course(target.course)) if teaches and target.course else []
-    available = languages_out(current_services().judicator.executors())
-    if version.environment and version.environment.image:
-        available = [
-            language.model_copy(update={"executors": {"any": "from the problem's image"}})
-            for language in available
-            if language.name in languages_in(version.environment.image)
-        ]
     newest = next(iter(attempts.items), None)
     problem = problem_out(target, version)
     return render_template(
@@ -324,11 +319,7 @@ def _render_problem(reference: str, errors: Mapping[str, str] | None = None) -> 
         student=student,
         adjustment=adjustments.of(student),
         adjustments=sorted(adjustments.items.items()),
-        languages=[
-            language
-            for language in available
-            if not version.languages or language.name in version.languages
-        ],
+        languages=_list_language_options(version, problem),
         values=request.form,
         chosen=request.form.get("language") or (newest and newest.language) or "python",
         is_late=now >= target.own_deadline.due,
@@ -346,3 +337,21 @@ def _recent_submissions(target: Target, version: ProblemVersion, user: str) -> R
         verdicts=problem_client().verdicts(judged).items if judged else {},
         live=not all(summary.status.done for summary in summaries),
     )
+
+
+def _list_language_options(version: ProblemVersion, problem: ProblemOut) -> list[LanguageOption]:
+    """Return the allowed languages and variants, each with the version that the problem uses."""
+    presets = current_installations().presets
+    versions: dict[str, tuple[str, ...]] = dict.fromkeys(version.languages or presets, ())
+    environment = version.environment
+    if environment and environment.image:
+        versions = {name: ("",) for name in versions if name in languages_in(environment.image)}
+    elif environment and environment.interpreter and "python" in versions:
+        versions["python"] = (environment.python,)
+    for choice in problem.language_choices:
+        versions[choice.language] = (choice.toolchain.version,) if choice.available else ()
+    return [
+        LanguageOption(name=name, preset=preset, versions=versions[name])
+        for name in versions
+        if (preset := presets.get(name.partition("@")[0]))
+    ]

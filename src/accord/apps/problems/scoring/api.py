@@ -27,7 +27,6 @@ from accord.apps.problems.courses.services import (
     get_visible_course,
 )
 from accord.apps.problems.model.contest import ContestBoard, contest_minute
-from accord.apps.problems.model.problem import restore_source_name
 from accord.apps.problems.model.roster import Roster
 from accord.apps.problems.model.scoreboard import Scoreboard, Verdicts
 from accord.apps.problems.model.target import Target
@@ -179,7 +178,7 @@ def export_submissions(path: CoursePath, query: ExportParameters) -> Response:
     judicator = services.judicator
     archive = exports.zip_submissions(
         iter_course_submissions(course, list_scored_assignments(course, query.problem)),
-        lambda task: restore_source_name(judicator.get(task).task.spec),
+        lambda task: judicator.get(task).task,
         lambda content: iter_chunks(partial(read_content, judicator, content)),
     )
     slot = services.acquire_request_slot(current_caller().user)

@@ -13,14 +13,17 @@ import msgspec
 
 from accord.apps.problems.model.contest import ContestBoard
 from accord.apps.problems.model.deadlines import Adjustment, Adjustments
+from accord.apps.problems.model.problem import restore_source_name
 from accord.apps.problems.model.roster import Profile, Roster, escape_formulas
 from accord.apps.problems.model.scoreboard import Scoreboard, Verdicts
 from accord.apps.problems.model.scores import ExportedSubmission, Score
 from accord.core.grading.cases import format_points
+from accord.core.lifecycle.status import result_of
 from accord.core.model.errors import Corrupt, NotFound
 from accord.core.model.ids import TaskId, UserName
 from accord.core.model.result import Content, Verdict
 from accord.core.model.spec import Source
+from accord.core.model.task import Task
 
 _UNSAFE_NAME_PATTERN = re.compile(r"[\\:]|[. ](?=/|$)")
 """Matches the parts of a file name that are unsafe on Windows. Windows has more separators, and
@@ -39,6 +42,7 @@ _SUBMISSION_COLUMNS = (
     "counts",
     "task",
     "note",
+    "toolchain",
 )
 
 Row = Sequence[object]
@@ -176,12 +180,12 @@ class _Pipe(io.RawIOBase):
 
 def zip_submissions(
     submissions: Iterable[tuple[str, ExportedSubmission, bool]],
-    get_source: Callable[[TaskId], Source | None],
+    get_task: Callable[[TaskId], Task],
     read: Callable[[Content], Iterator[bytes]],
 ) -> Iterator[bytes]:
     """Yield a zip archive with a directory ``PROBLEM/USER/NUMBER`` per submission, and ``submissions.csv``.
 
-    Each submission comes with whether it counts. ``get_source`` and ``read`` may raise NotFound or Corrupt:
+    Each submission comes with whether it counts. ``get_task`` and ``read`` may raise NotFound or Corrupt:
     the table then notes that. A student's own zip archive is included unopened.
     """
     pipe = _Pipe()
@@ -195,8 +199,12 @@ def zip_submissions(
             number = numbers[problem, user] = numbers.get((problem, user), 0) + 1
             directory = f"{problem}/{user}/{number}"
             note = ""
+            toolchain = ""
             try:
-                for name, content in _source_files(get_source(task)).items():
+                stored = get_task(task)
+                if (judged := result_of(stored)) and judged.toolchain:
+                    toolchain = str(judged.toolchain)
+                for name, content in _source_files(restore_source_name(stored.spec)).items():
                     # A deleted or damaged file must fail before its entry exists.
                     chunks = read(content)
                     if len(first := next(chunks, b"")) < content.size:
@@ -225,6 +233,7 @@ def zip_submissions(
                     int(counts),
                     task,
                     note,
+                    toolchain,
                 )
             )
             yield pipe.drain()

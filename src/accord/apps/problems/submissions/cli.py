@@ -74,7 +74,7 @@ def _submit_file(
         source_fields["source"] = {fields["name"]: fields["source"]}
     return client.submit_to(
         problem,
-        language=fields["language"],
+        language=language or fields["language"],
         name=fields["name"],
         user=student,
         test_run=test_run,

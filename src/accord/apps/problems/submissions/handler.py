@@ -30,6 +30,7 @@ from accord.core.model.ids import BatchId, TaskId, UserName
 from accord.core.model.result import CaseResult, Verdict
 from accord.core.model.spec import MAX_CASES
 from accord.core.model.task import Task
+from accord.core.scheduling.toolchains import unbind
 from accord.judicator.context import JudicatorContext
 from accord.judicator.handlers.batches import BatchHandler
 from accord.judicator.handlers.tasks import MAX_TASKS_PER_CALL, copy_for_retry
@@ -106,7 +107,7 @@ class SubmissionHandler(SubmissionCalls):
         return RejudgeProgress(batch=batch_id, next=page[-1] if has_more else None)
 
     def _has_files(self, task: Task) -> bool:
-        contents = replace(task.spec, case_pack=None, environment=None).contents
+        contents = replace(unbind(task.spec), case_pack=None, environment=None).contents
         blobs = (content.digest for content in contents if content.inline is None)
         return all(self._blobs.size_for(digest, task.user) is not None for digest in blobs)
 

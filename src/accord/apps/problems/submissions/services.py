@@ -14,6 +14,7 @@ from accord.apps.problems.catalog.services import (
     get_owned_target,
     get_target,
     get_version,
+    list_language_choices,
     list_related_targets,
 )
 from accord.apps.problems.client import problem_client
@@ -31,8 +32,10 @@ from accord.core.lifecycle.status import TaskPage, TaskQuery
 from accord.core.model.errors import AlreadyDone, Forbidden, Invalid
 from accord.core.model.ids import BatchId, UserName
 from accord.core.model.serialization import encode
+from accord.core.model.spec import Spec
 from accord.core.model.task import NewTask, Task
 from accord.core.model.user import Role
+from accord.core.scheduling.toolchains import pin_key
 from accord.gateway.api.intake.task import TaskParser
 from accord.gateway.api.intake.uploads import new_pending_blobs
 from accord.gateway.http.auth import current_caller, current_services
@@ -150,14 +153,30 @@ def _build_submission(intake: TaskParser, version: ProblemVersion, document: obj
             )
     document, source_name = adapt_source(document, version)
     new_task = intake.parse(document)
-    allowed = version.languages
-    if new_task.spec.language is None or (allowed and new_task.spec.language not in allowed):
-        hint = f" It takes {', '.join(allowed)}." if allowed else ""
-        raise Invalid(f"Name a language that this problem takes.{hint}", field="language")
+    _check_language(new_task.spec, version)
     check_source_size(new_task.spec, version)
     case_pack = msgspec.structs.replace(version.case_pack, source_name=source_name)
     spec = apply_problem(msgspec.structs.replace(new_task.spec, case_pack=case_pack), version)
     return msgspec.structs.replace(new_task, spec=spec)
+
+
+def _check_language(spec: Spec, version: ProblemVersion) -> None:
+    """Raise Invalid unless the problem allows the submission's language, and its variant if it names one."""
+    variant = spec.requires.language_version
+    name = pin_key(spec.language or "", variant)
+    allowed = version.languages
+    if spec.language is None or (allowed and name not in allowed):
+        hint = f" It takes {', '.join(allowed)}." if allowed else ""
+        raise Invalid(f"Name a language that this problem takes.{hint}", field="language")
+    if variant:  # otherwise a submitter could get around the problem's toolchain
+        offered = [choice.language for choice in list_language_choices(version)]
+        if name not in offered:
+            similar = [other for other in offered if other.partition("@")[0] == spec.language]
+            raise Invalid(
+                f"This problem does not offer {name}. Use {' or '.join(similar) or spec.language}. An "
+                "administrator adds variants with: accord language install",
+                field="language",
+            )
 
 
 def list_visible_submissions(

@@ -8,9 +8,9 @@ from typing import Any
 from accord.apps.problems.model.problem import ProblemVersion
 from accord.core.grading.included_code import FILE_NAME_PATTERN
 from accord.core.model.errors import Invalid
-from accord.core.model.languages import get_preset
 from accord.core.model.spec import Spec, contents_in
 from accord.gateway.api.intake.contents import FilePart, is_content
+from accord.gateway.api.languages import find_language
 
 
 def adapt_source(document: dict[str, Any], version: ProblemVersion) -> tuple[dict[str, Any], str]:
@@ -23,7 +23,7 @@ def adapt_source(document: dict[str, Any], version: ProblemVersion) -> tuple[dic
     language = document.get("language")
     if not isinstance(language, str):
         return document, ""
-    preset = get_preset(language.partition("@")[0])
+    preset = find_language(language)[0]
     name = source.name if isinstance(source, FilePart) else ""
     if isinstance(source, dict) and not is_content(source):
         files = source.get("files", {})

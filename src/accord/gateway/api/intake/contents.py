@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 import base64
+import functools
 import hashlib
 import io
 import stat
@@ -21,8 +22,9 @@ from cachetools import LRUCache
 from accord.config import SandboxSettings
 from accord.core.lifecycle.admission import check_path, check_paths, normalize_path
 from accord.core.model import ids
-from accord.core.model.errors import Invalid, NotFound, TooLarge, Unavailable
+from accord.core.model.errors import Invalid, NotFound, NotSupported, TooLarge, Unavailable
 from accord.core.model.ids import MAX_NAME_CHARS, Digest, UserName
+from accord.core.model.installations import Installations
 from accord.core.model.result import Content, inline_content
 from accord.core.model.spec import Environment, Environments
 from accord.core.model.task import MAX_INLINE_STREAM_BYTES, MAX_INLINE_TOTAL_BYTES, NewTask
@@ -47,6 +49,7 @@ class BlobCalls(Protocol):
     def write_blob(self, upload: str, offset: int, data: bytes, /) -> object: ...
     def commit_blob(self, upload: str, user: UserName, /) -> object: ...
     def find_environments(self, user: UserName, name: str, cursor: str, /) -> Environments: ...
+    def list_toolchains(self) -> Installations: ...
 
 
 class ThreadSharing(msgspec.Struct, frozen=True):
@@ -132,6 +135,14 @@ class PendingBlobs:
                 field="environment",
             )
         return self._environments[name]
+
+    @functools.cached_property
+    def installations(self) -> Installations:
+        """The server's installed toolchains, with the languages that administrators have added."""
+        try:
+            return self._judicator.list_toolchains()
+        except NotSupported:  # a judicator of version 0.2, during a rolling upgrade
+            return Installations()
 
     def download(self, blob: Content, max_bytes: int, path: str) -> IO[bytes]:
         """Copy a stored blob to a temporary file, positioned at the start. Raises TooLarge above

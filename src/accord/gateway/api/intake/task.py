@@ -33,10 +33,22 @@ from accord.core.grading.function_tests import (
     apply_isolation_default,
     check_function_tests,
 )
-from accord.core.lifecycle.admission import active_preset, check_cases, check_task, normalize_path
+from accord.core.lifecycle.admission import (
+    active_preset,
+    check_cases,
+    check_preset_file,
+    check_task,
+    normalize_path,
+)
 from accord.core.model.errors import Invalid, NotFound
 from accord.core.model.ids import UserName
-from accord.core.model.languages import CommandLine, Preset, get_preset, strip_top_directory
+from accord.core.model.languages import (
+    PRESETS,
+    CommandLine,
+    Preset,
+    parse_language,
+    strip_top_directory,
+)
 from accord.core.model.limits import (
     DEFAULT_COMPILE_LIMITS,
     DEFAULT_EXECUTE_LIMITS,
@@ -128,9 +140,17 @@ class TaskParser:
                 "case_pack cannot be sent. Give cases, or submit the program to a problem.",
                 field="case_pack",
             )
+        for name in ("toolchain", "checker_toolchains"):
+            if name in document:
+                raise Invalid(
+                    f"{name} cannot be sent. Write the language as NAME@VERSION.", field=name
+                )
+        language = _resolve_language(document, "", self._list_presets)
         if "environment" in document:
             document = self._with_environment(document)
-        submission = self._to_submission(expand_short_form(document, self._settings.caps), lax=lax)
+        submission = self._to_submission(
+            expand_short_form(document, self._settings.caps, language), lax=lax
+        )
         if submission.interactor:
             is_default = self._settings.gateway.isolate_tests
             tester = apply_isolation_default(submission.interactor, is_default=is_default)
@@ -156,11 +176,14 @@ class TaskParser:
             )
         )
 
+    def _list_presets(self) -> Mapping[str, Preset]:
+        return self.blobs.installations.presets
+
     def _with_environment(self, document: Document) -> Document:
         """Replace the environment's name with its current value, and require its Python version if needed."""
         environment = self.blobs.environment(document["environment"])
         requires = document.get("requires") or {}
-        is_python = document.get("language") in ("python", "python3")
+        is_python = document.get("language") == "python"
         if is_python and environment.host_python and isinstance(requires, dict):
             requires = {"language_version": environment.host_python, **requires}
         return {**document, "environment": environment, "requires": requires}
@@ -225,8 +248,12 @@ class TaskParser:
     def _to_submission(self, document: Document, *, lax: bool) -> Submission:
         loader = ContentLoader(self.blobs, self._settings.sandbox)
         submission = convert_document(document, Submission, loader.load, lax=lax)
+        presets = PRESETS
+        if submission.language and submission.language not in PRESETS:
+            presets = self._list_presets()
+            check_preset_file(submission, "", presets)
         if (paths := loader.archives.get("source.zip")) is not None:
-            _check_main_file_in_zip(submission, paths)
+            _check_main_file_in_zip(submission, paths, presets)
         return submission
 
     def _validate(self, new_task: NewTask) -> NewTask:
@@ -241,12 +268,14 @@ class TaskParser:
         return replace(new_task, spec=pack_inline_cases(new_task.spec))
 
 
-def _check_main_file_in_zip(submission: Submission, paths: list[str]) -> None:
+def _check_main_file_in_zip(
+    submission: Submission, paths: list[str], presets: Mapping[str, Preset]
+) -> None:
     """Raise Invalid if the zip lacks the file that the language's command needs.
 
     The sandbox makes the same check for archives that were uploaded as blobs.
     """
-    language = active_preset(submission)
+    language = active_preset(submission, presets)
     loose_files = submission.source.files if submission.source else ()
     layouts = [*paths, *loose_files], [*strip_top_directory(paths), *loose_files]
     missing_file = (
@@ -280,11 +309,11 @@ def _require_object(document: object) -> Document:
     return {name: value for name, value in document.items() if value is not None}
 
 
-def expand_short_form(document: Document, caps: Limits) -> Document:
+def expand_short_form(document: Document, caps: Limits, language: Preset | None = None) -> Document:
     """Expand a document to the shape of a Submission. Wrong types are left for the conversion to reject."""
     if "interactor" not in document and _has_function_test(document.get("cases")):
         document = {**document, "interactor": {"protocol": PYTHON_PROTOCOL}}
-    expanded = expand_runnable(document, caps, "")
+    expanded = expand_runnable(document, caps, "", language)
     if "on_finish" in expanded:
         if "assimilate" in expanded:
             raise Invalid("Give either on_finish or assimilate.", field="on_finish")
@@ -379,7 +408,9 @@ def _as_dict(value: object) -> Document:
     return value if isinstance(value, dict) else {}
 
 
-def expand_runnable(document: Document, caps: Limits, field_prefix: str) -> Document:
+def expand_runnable(
+    document: Document, caps: Limits, field_prefix: str, language: Preset | None = None
+) -> Document:
     """Expand a program to complete steps and named files. Raises Invalid for a field under
     ``field_prefix``.
     """
@@ -394,7 +425,7 @@ def expand_runnable(document: Document, caps: Limits, field_prefix: str) -> Docu
                 f"{name} is both at the top level and in execute. Give it once.",
                 field=f"{field_prefix}{name}",
             )
-    language = _resolve_language(expanded, field_prefix)
+    language = language or _resolve_language(expanded, field_prefix, lambda: PRESETS)
     run_command = language.run if language else ()
     if language is None and document.get("protocol") == PYTHON_PROTOCOL:
         run_command = PYTHON_COMMAND
@@ -431,21 +462,30 @@ def expand_runnable(document: Document, caps: Limits, field_prefix: str) -> Docu
     return expanded
 
 
-def _resolve_language(document: Document, field_prefix: str) -> Preset | None:
+def _resolve_language(
+    document: Document, field_prefix: str, list_presets: Callable[[], Mapping[str, Preset]]
+) -> Preset | None:
     """Return the language's preset, and replace an alias in ``document`` with its canonical name.
 
     At the top level, ``python@3.12`` also adds a version requirement. Raises Invalid.
     """
     if not isinstance(language := document.get("language"), str):
         return None
-    name, _, version = language.partition("@") if not field_prefix else (language, "", "")
+    field = f"{field_prefix}language"
     try:
-        language_preset = get_preset(name)
+        language_preset, version = parse_language(language, list_presets)
     except Invalid as error:
-        raise Invalid(error.message, field=f"{field_prefix}language") from error
+        limitation = ". Checkers can use only built-in languages." if field_prefix else ""
+        raise Invalid(error.message + limitation, field=field) from error
+    if version and field_prefix:
+        raise Invalid(f"{field} cannot name a version. Use {language_preset.name}.", field=field)
     document["language"] = language_preset.name
     if version and isinstance(requires := document.get("requires", {}), dict):
-        document["requires"] = {"language_version": version, **requires}
+        if requires.get("language_version") not in (None, "", version):
+            raise Invalid(
+                "language and requires.language_version differ. Give one version.", field=field
+            )
+        document["requires"] = {**requires, "language_version": version}
     return language_preset
 
 
@@ -609,7 +649,8 @@ def _edit_source(spec: Spec, edit: Any) -> object:
     """
     source = spec.source or Source()
     if is_content(edit):
-        main_file = get_preset(spec.language).file if spec.language else ""
+        preset = PRESETS.get(spec.language or "")
+        main_file = preset.file if preset else ""
         names = [main_file] if main_file in source.files else list(source.files)
         if len(names) != 1:
             raise Invalid(

@@ -2,9 +2,6 @@
 
 from __future__ import annotations
 
-import functools
-from collections.abc import Mapping
-from pathlib import Path
 from typing import Any
 
 from flask import Blueprint, Request, redirect, render_template, request, url_for
@@ -12,13 +9,14 @@ from werkzeug.datastructures import MultiDict
 from werkzeug.wrappers import Response
 
 from accord.core.model.errors import AccordError, Invalid
-from accord.core.model.languages import language_from_files, language_from_suffix
+from accord.core.model.languages import PRESETS, language_from_files, language_from_suffix
 from accord.core.model.limits import MIB
 from accord.core.model.result import Content
 from accord.core.model.spec import type_tag
 from accord.core.model.task import Task
 from accord.gateway.api.intake.contents import FilePart
 from accord.gateway.api.intake.uploads import file_to_field_value
+from accord.gateway.api.languages import find_language
 from accord.gateway.api.responses import read_content
 from accord.gateway.api.tasks import get_task_for_update, retry_task
 from accord.gateway.http.auth import current_services
@@ -28,13 +26,6 @@ from accord.gateway.http.errors import STATUS_BY_CODE
 def normalize_newlines(text: str) -> str:
     """Convert the CRLF line endings that browsers submit to LF."""
     return text.replace("\r\n", "\n")
-
-
-@functools.cache
-def sample_programs() -> Mapping[str, str]:
-    """Return a sample program for each language. Each multiplies the two numbers on its stdin."""
-    directory = Path(__file__).parents[1] / "samples"
-    return {file.stem: file.read_text(encoding="utf-8") for file in directory.glob("*.txt")}
 
 
 def parse_program(request: Request) -> dict[str, Any]:
@@ -53,6 +44,10 @@ def parse_program(request: Request) -> dict[str, Any]:
     detected_language = (
         language_from_files(names) if len(files) > 1 else language_from_suffix(names[0])
     )
+    if language and detected_language:
+        suffixes = find_language(language)[0].suffixes
+        if PRESETS[detected_language].file.endswith(suffixes):  # it may be a variant, such as PyPy
+            detected_language = language
     source = file_to_field_value(files[0], "source")
     if len(files) > 1:
         source = {"files": {n: FilePart(f.stream) for n, f in zip(names, files, strict=True)}}

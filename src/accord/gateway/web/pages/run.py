@@ -12,16 +12,16 @@ from werkzeug.exceptions import BadRequest
 from werkzeug.wrappers import Response
 
 from accord.core.model.errors import AccordError, Invalid
-from accord.core.model.languages import get_preset
 from accord.core.model.limits import DEFAULT_EXECUTE_LIMITS
 from accord.core.model.spec import Comparator, ExpectedOutput, shorthand_types
 from accord.core.model.user import Role
-from accord.gateway.api.cluster import languages_out
+from accord.gateway.api.languages import current_installations, find_language
 from accord.gateway.api.tasks import submit_task
 from accord.gateway.http.auth import current_caller, current_services
 from accord.gateway.http.errors import STATUS_BY_CODE
 from accord.gateway.http.parsing import parse_json
 from accord.gateway.web.pages import forms
+from accord.gateway.web.widgets.language_menu import list_language_options
 
 _MAX_WORDS_CHARS = 4096
 """The maximum length of a field that is split into shell words. shlex takes quadratic time for a
@@ -74,14 +74,14 @@ def _render_form(values: MultiDict[str, str], error: str | None) -> str:
     services = current_services()
     return render_template(
         "submit.html",
-        languages=languages_out(services.judicator.executors()),
+        languages=list_language_options(),
         environments=services.judicator.environments(user).all,
         values=values,
         case_rows=_case_rows(values),
         error=error,
         defaults=DEFAULT_EXECUTE_LIMITS,
         caps=services.settings.caps,
-        samples=forms.sample_programs(),
+        samples={name: preset.sample for name, preset in current_installations().presets.items()},
         comparators=_comparison_choices(Comparator),
         output_comparisons=_comparison_choices(ExpectedOutput),
     )
@@ -102,7 +102,7 @@ def _parse_submission(form: MultiDict[str, str], language: str | None) -> dict[s
     if flags := _split_words(form, "flags", "Compiler flags"):
         if "compile" in submission:
             raise Invalid("Put the compiler flags into your compile command.", field="flags")
-        if not language or not get_preset(language).compile:
+        if not language or not find_language(language)[0].compile:
             raise Invalid("This language has no compiler. Remove the flags.", field="flags")
         submission["compile"] = {"args": flags}
     submission |= {

@@ -14,10 +14,10 @@ from accord.core.model.parameter_syntax import parse_parameters
 from accord.core.model.parameters import placeholder_names
 from accord.core.model.user import Role
 from accord.gateway.api.batches import create_sweep
-from accord.gateway.api.cluster import languages_out
-from accord.gateway.http.auth import current_caller, current_services
+from accord.gateway.http.auth import current_caller
 from accord.gateway.http.errors import STATUS_BY_CODE
 from accord.gateway.web.pages import forms
+from accord.gateway.web.widgets.language_menu import list_language_options
 
 _MAX_PARAMETERS_CHARS = 64 * 1024
 _EXAMPLE = {
@@ -57,7 +57,7 @@ def submit() -> Response | tuple[str, int]:
 def _render_form(values: MultiDict[str, str], error: str | None) -> str:
     return render_template(
         "sweep.html",
-        languages=languages_out(current_services().judicator.executors()),
+        languages=list_language_options(),
         values=values,
         error=error,
         defaults=DEFAULT_EXECUTE_LIMITS,

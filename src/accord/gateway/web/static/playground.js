@@ -61,7 +61,8 @@ const suffix = (name) => name.slice(name.lastIndexOf(".")).toLowerCase();
 // A single text file opens in the editor. Anything else is uploaded and replaces the editor's content.
 async function openFiles(list) {
   const [file] = list;
-  const match = options.find((option) => option.dataset.file && suffix(option.dataset.file) === suffix(file.name));
+  // The selected language comes first, because its variants have the same suffix.
+  const match = [...language.selectedOptions, ...options].find((option) => option.dataset.file && suffix(option.dataset.file) === suffix(file.name));
   if (match) language.value = match.value;
   editor.speak(language.value);
   const text = list.length === 1 && file.size <= MAX_EDITABLE_BYTES ? await file.text() : "\0";

@@ -20,6 +20,7 @@ from accord.core.model.ids import TaskId
 from accord.core.model.result import Content, inline_content
 from accord.core.model.spec import Source
 from accord.core.model.user import Role
+from tests.support.builders import make_spec, make_task
 from tests.support.site import Site
 from tests.unit.apps.problems.catalog.test_api import (
     PROBLEMS,
@@ -228,7 +229,11 @@ def test_zip_notes_deleted_files_and_has_no_way_out_on_windows() -> None:
         (SUM, ExportedSubmission(TaskId(t), SAM, 0, "success", 1, 0), True)
         for t in ("gone", "kept")
     ]
-    data = b"".join(zip_submissions(rows, get_source, lambda _: iter([b"x"])))
+    data = b"".join(
+        zip_submissions(
+            rows, lambda t: make_task(spec=make_spec(source=get_source(t))), lambda _: iter([b"x"])
+        )
+    )
     archive = zipfile.ZipFile(io.BytesIO(data))
     assert archive.namelist() == ["sum/sam/2/.._x", "sum/sam/2/.._/c_x_", "submissions.csv"]
     assert b"gone,files were deleted" in archive.read("submissions.csv")
@@ -243,7 +248,11 @@ def test_zip_has_no_part_of_a_damaged_file() -> None:
     rows = [
         (SUM, ExportedSubmission(TaskId(t), SAM, 0, "success", 1, 0), True) for t in ("xx", "x")
     ]
-    chunks = zip_submissions(rows, lambda t: Source(files={t: inline_content(t.encode())}), read)
+    chunks = zip_submissions(
+        rows,
+        lambda t: make_task(spec=make_spec(source=Source(files={t: inline_content(t.encode())}))),
+        read,
+    )
     archive = zipfile.ZipFile(io.BytesIO(b"".join(chunks)))
     assert archive.namelist() == ["sum/sam/2/x", "submissions.csv"]
     assert b"xx,files are damaged" in archive.read("submissions.csv")

@@ -1,0 +1,110 @@
+"""The toolchains of a problem: what its owner has chosen, and what submitters can choose from.
+
+The kernel pins a toolchain when a problem gets its first submission in a language
+(``core.scheduling.toolchains``).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from msgspec.structs import replace
+
+from accord.apps.problems.model.problem import (
+    LanguageChoice,
+    LanguageChoices,
+    ProblemVersion,
+    selector_for,
+)
+from accord.core.model.errors import Invalid
+from accord.core.model.languages import DEFAULT_SELECTOR, install_hint
+from accord.core.model.result import ToolchainInfo
+from accord.core.scheduling.executor import toolchain_language
+from accord.core.scheduling.toolchains import ToolchainChooser, pin_key
+
+
+def merge_toolchains(
+    new: ProblemVersion, previous: ProblemVersion | None, chooser: ToolchainChooser
+) -> ProblemVersion:
+    """Return a new version with the owner's earlier choices that it does not change. Raises Invalid."""
+    changes = {**_assign_language_version(new, chooser), **new.toolchains}
+    environment = new.environment
+    for name, selector in changes.items():
+        language = toolchain_language(name)
+        field = f"toolchains.{name}"
+        if selector == DEFAULT_SELECTOR:
+            continue
+        if environment and environment.decides_toolchain(language):
+            raise Invalid(
+                f"The environment {environment.name} decides the toolchain for {language}. Remove {field}.",
+                field=field,
+            )
+        # Without any executor, nothing is known about host toolchains yet.
+        if chooser.has_executors and chooser.select(language, selector) is None:
+            wanted = pin_key(language, selector)
+            raise Invalid(f"There is no toolchain {wanted}. {install_hint(wanted)}", field=field)
+    merged = {**(previous.toolchains if previous else {}), **changes}
+    return replace(
+        new,
+        toolchains={name: value for name, value in merged.items() if value != DEFAULT_SELECTOR},
+        requires=replace(new.requires, language_version=""),
+    )
+
+
+def _assign_language_version(new: ProblemVersion, chooser: ToolchainChooser) -> dict[str, str]:
+    """Return ``requires.language_version`` for each language that has it: GCC 12 implies no Python 12."""
+    selector = new.requires.language_version
+    if not selector or (new.environment and new.environment.image):
+        return {}
+    allowed = {toolchain_language(name) for name in new.languages or chooser.list_names()}
+    languages = [
+        name for name in allowed if len(new.languages) == 1 or chooser.select(name, selector)
+    ]
+    if not languages:
+        raise Invalid(
+            f"No language has the version {selector}. Name the language, as in "
+            f'"toolchains": {{"cpp": "{selector}"}}. To add a version: accord language install',
+            field="requires.language_version",
+        )
+    return dict.fromkeys(sorted(languages), selector)
+
+
+def find_replaced_pins(
+    changes: Mapping[str, str], pins: Mapping[str, ToolchainInfo], chooser: ToolchainChooser
+) -> list[str]:
+    """Return the keys of the pins that the owner resets, and of those in a changed language that are gone."""
+    languages = set(map(toolchain_language, changes))
+    return [
+        key
+        for key, pinned in pins.items()
+        if changes.get(key) == DEFAULT_SELECTOR
+        or (pinned.language in languages and not chooser.is_available(pinned))
+    ]
+
+
+def list_choices(
+    version: ProblemVersion, pins: Mapping[str, ToolchainInfo], chooser: ToolchainChooser
+) -> LanguageChoices:
+    """Return the allowed languages and variants that have a toolchain, or had one."""
+    names = chooser.list_names() | {pinned.name for pinned in pins.values()}
+    names |= set(map(toolchain_language, names))
+    choices = []
+    for name in sorted(version.languages or names):
+        language, _, variant = name.partition("@")
+        environment = version.environment
+        is_decided = environment and environment.decides_toolchain(language)
+        if environment and is_decided and (variant or not environment.host_python):
+            continue
+        selector = selector_for(version, language, variant)
+        pinned = pins.get(pin_key(language, selector))
+        if toolchain := pinned or chooser.select(language, selector):
+            is_available = pinned is None or chooser.is_available(pinned)
+            choices.append(
+                LanguageChoice(
+                    language=name,
+                    toolchain=toolchain,
+                    pinned=pinned is not None or name in version.toolchains,
+                    available=is_available,
+                )
+            )
+    return LanguageChoices(tuple(choices))

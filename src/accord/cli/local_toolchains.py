@@ -1,0 +1,148 @@
+"""The toolchains that the current user has installed on this machine.
+
+``accord run`` uses them without a server, and a standalone server imports them when it starts. Each is one
+directory with its archives and their unpacked files. It is built under another name and then renamed, so an
+interrupted installation is never visible.
+"""
+
+from __future__ import annotations
+
+import glob
+import shutil
+import tempfile
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import contextmanager
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+import msgspec
+
+from accord.cli.connection import default_data_dir, print_progress
+from accord.cli.errors import CliError
+from accord.clock import SystemIds
+from accord.core.model.ids import Digest
+from accord.core.model.installations import Installation, Installations
+from accord.core.model.languages import Preset
+from accord.core.model.user import LOCAL_USER
+
+if TYPE_CHECKING:
+    from accord.ports.judicator import Judicator
+
+_RECORD_FILE = "installation.json"
+_STAGING_PREFIX = ".partial-"
+_IMPORT_LOG_FILE = "imported-toolchains"
+"""In a server's data directory, this lists what was imported, so that a removed toolchain stays removed."""
+_CHUNK_BYTES = 1 << 20
+
+
+class LocalToolchain(msgspec.Struct, frozen=True, kw_only=True):
+    """An installation in a directory of this machine."""
+
+    directory: str
+    installation: Installation
+    layer_names: tuple[str, ...] = ()
+    """The unpacked layers in the subdirectory ``layers``, the lowest first."""
+    installed_at: float = 0.0
+    """The time in seconds since the epoch."""
+
+    def blob_path(self, digest: Digest) -> Path:
+        return Path(self.directory, "blobs", digest)
+
+    def read_blob(self, digest: Digest, offset: int, size: int) -> bytes:
+        with self.blob_path(digest).open("rb") as file:
+            file.seek(offset)
+            return file.read(size)
+
+
+def _store_dir() -> Path:
+    return default_data_dir().with_name("accord-toolchains").absolute()
+
+
+def list_local() -> list[LocalToolchain]:
+    """Return the user's toolchains, the newest first. Raises CliError if one is damaged."""
+    toolchains = []
+    # Unlike Path.glob, this skips hidden directories, and a home that the user cannot read.
+    for name in glob.glob(f"*/{_RECORD_FILE}", root_dir=_store_dir()):  # noqa: PTH207
+        path = _store_dir() / name
+        try:
+            stored = msgspec.json.decode(path.read_bytes(), type=LocalToolchain)
+        except msgspec.MsgspecError as error:
+            raise CliError(
+                f"The toolchain in {path.parent} is damaged. Delete that directory, and run accord "
+                "language install again."
+            ) from error
+        toolchains.append(msgspec.structs.replace(stored, directory=str(path.parent)))
+    return sorted(toolchains, key=lambda toolchain: toolchain.installed_at, reverse=True)
+
+
+def to_installations(toolchains: Iterable[LocalToolchain]) -> Installations:
+    return Installations(tuple(toolchain.installation for toolchain in toolchains))
+
+
+def list_local_presets() -> Mapping[str, Preset]:
+    """Return the built-in languages and those that the user has added, by name."""
+    return to_installations(list_local()).presets
+
+
+@contextmanager
+def open_staging() -> Iterator[Path]:
+    """Wait for other installations, delete what interrupted ones left, and yield an empty directory."""
+    import fcntl  # Windows lacks it, and only lists toolchains
+
+    _store_dir().mkdir(mode=0o700, parents=True, exist_ok=True)
+    with (_store_dir() / ".lock").open("w") as lock:
+        try:
+            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            print_progress("Waiting for another installation to end")
+            fcntl.flock(lock, fcntl.LOCK_EX)
+        for leftover in _store_dir().glob(f"{_STAGING_PREFIX}*"):
+            shutil.rmtree(leftover, ignore_errors=True)
+        with tempfile.TemporaryDirectory(
+            prefix=_STAGING_PREFIX, dir=_store_dir(), ignore_cleanup_errors=True
+        ) as staging:
+            yield Path(staging)
+
+
+def keep_local(built: LocalToolchain) -> None:
+    """Move a toolchain from within ``open_staging`` to its final place. It replaces an identical one."""
+    from accord.disk import open_replacement
+
+    toolchain = built.installation.toolchain
+    source = Path(built.directory)
+    target = _store_dir() / f"{toolchain.name}-{toolchain.digest}"
+    with open_replacement(source / _RECORD_FILE) as file:
+        file.write(msgspec.json.encode(built))
+    if target.exists():
+        target.rename(source.with_name("replaced"))
+    source.rename(target)
+
+
+def remove_local(reference: str) -> bool:
+    """Delete the toolchains with this name or ``LANGUAGE@DIGEST``. Return whether there were any."""
+    matches = [local for local in list_local() if to_installations([local]).find(reference)]
+    for local in matches:
+        with open_staging() as staging:
+            Path(local.directory).rename(staging / "removed")
+    return bool(matches)
+
+
+def import_into_server(judicator: Judicator, data_dir: Path, report: Callable[[str], None]) -> None:
+    """Give a server the toolchains that it has never had. Raises AccordError, CliError or OSError."""
+    log = data_dir / _IMPORT_LOG_FILE
+    imported = log.read_text(encoding="utf-8").split() if log.exists() else []
+    for local in reversed(list_local()):
+        key = f"{Path(local.directory).name}-{local.installed_at}"
+        if key in imported:
+            continue
+        if local.installation not in judicator.list_toolchains().all:
+            report(f"Importing the toolchain {local.installation.toolchain.name}")
+            for layer in local.installation.toolchain.layers:
+                upload = f"user/{LOCAL_USER}/{SystemIds().random_string()}"
+                for offset in range(0, layer.size, _CHUNK_BYTES):
+                    chunk = local.read_blob(layer.digest, offset, _CHUNK_BYTES)
+                    judicator.write_blob(upload, offset, chunk)
+                judicator.commit_blob(upload, LOCAL_USER, layer.digest)
+            judicator.put_toolchain(LOCAL_USER, local.installation)
+        with log.open("a", encoding="utf-8") as file:
+            print(key, file=file)

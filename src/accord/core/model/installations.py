@@ -1,0 +1,119 @@
+"""The record of an installed toolchain, as a server and ``accord language install`` store it."""
+
+from __future__ import annotations
+
+import functools
+import hashlib
+import re
+from collections.abc import Iterator, Mapping
+from typing import Any
+
+import msgspec
+
+from accord.core.model.errors import Invalid
+from accord.core.model.languages import PRESETS, Preset, check_names_are_free, check_variant
+from accord.core.model.result import SHORT_DIGEST_CHARS
+from accord.core.model.spec import Toolchain
+
+MIN_GLIBC_VERSION = (2, 28)
+"""Packages are chosen to run with this C library, which Debian 10 and RHEL 8 have."""
+
+_definition_decoder = msgspec.json.Decoder(Preset | None)
+
+
+class Installation(msgspec.Struct, frozen=True, kw_only=True):
+    """An installed toolchain, with the facts about it that its tasks do not need."""
+
+    toolchain: Toolchain
+    packages: tuple[str, ...] = ()
+    """The exact packages that it was built from, or the reference of its image."""
+    definition_json: bytes = b"null"
+    """The encoded ``definition``. Its strict rules must not apply whenever the installations are read."""
+
+    @property
+    def definition(self) -> Preset | None:
+        """The language, unless it is built in."""
+        definition: Preset | None = _definition_decoder.decode(self.definition_json)
+        return definition
+
+
+class Installations(msgspec.Struct, frozen=True, dict=True):
+    """All installed toolchains of a server or a user."""
+
+    all: tuple[Installation, ...] = ()
+    """The newest comes first. It hides older ones of the same name, except from those who pinned them."""
+
+    @functools.cached_property
+    def offered(self) -> list[Installation]:
+        """The installations, followed by one for each other language that they provide."""
+        return [*self.all, *(other for entry in self.all for other in _derive_provided(entry))]
+
+    @functools.cached_property
+    def toolchains(self) -> list[Toolchain]:
+        return [installation.toolchain for installation in self.offered]
+
+    @functools.cached_property
+    def presets(self) -> Mapping[str, Preset]:
+        """The built-in languages, and the newest definition of each other one, by name."""
+        definitions = [entry.definition for entry in reversed(self.all) if entry.definition]
+        return {**{definition.name: definition for definition in definitions}, **PRESETS}
+
+    def add(self, new: Installation) -> Installations:
+        """Return the installations with ``new`` as the newest. Raises Invalid if its names are unusable."""
+        toolchain = new.toolchain
+        if "@" in toolchain.name:
+            check_variant(toolchain.variant)
+        if new.definition is not None:
+            check_names_are_free(new.definition, self.presets, "definition")
+        if toolchain.language not in ([new.definition.name] if new.definition else PRESETS):
+            raise Invalid(
+                f"The toolchain {toolchain.name} needs the definition of its language. Add it.",
+                field="definition",
+            )
+        others = (entry for entry in self.all if entry.toolchain.info != toolchain.info)
+        return Installations((new, *others))
+
+    def find(self, reference: str) -> list[Installation]:
+        """Return the installations with this name, or that ``LANGUAGE@DIGEST`` identifies."""
+        language, _, digest = reference.partition("@")
+
+        def matches(toolchain: Toolchain) -> bool:
+            has_digest = len(digest) >= SHORT_DIGEST_CHARS and toolchain.digest.startswith(digest)
+            return toolchain.name == reference or (toolchain.language == language and has_digest)
+
+        return [entry for entry in self.all if matches(entry.toolchain)]
+
+
+def _derive_provided(installation: Installation) -> Iterator[Installation]:
+    """Yield one such as c@16 for cpp. With a version in its name, it replaces no executor's own."""
+    toolchain = installation.toolchain
+    preset = PRESETS.get(toolchain.language)
+    major = re.search(r"\d+(?=\.)", toolchain.version)
+    is_from_conda = installation.packages and not toolchain.image_shell
+    if preset and major and is_from_conda and not toolchain.is_named_variant:
+        for language in preset.install.provides:
+            provided = msgspec.structs.replace(
+                toolchain, name=f"{language}@{major[0]}", provided_by=preset.name
+            )
+            yield msgspec.structs.replace(installation, toolchain=provided)
+
+
+def with_digest(toolchain: Toolchain) -> Toolchain:
+    """Return an installed toolchain with the digest of its files and its environment variables."""
+    layers = [layer.digest for layer in toolchain.layers]
+    content = msgspec.json.encode([layers, toolchain.env, toolchain.image_shell], order="sorted")
+    return msgspec.structs.replace(toolchain, digest=hashlib.sha256(content).hexdigest())
+
+
+def describe_installation(installation: Installation) -> dict[str, Any]:
+    """Return the body of the HTTP request that stores an installation."""
+    toolchain = installation.toolchain
+    return {
+        "version": toolchain.version,
+        "architecture": toolchain.architecture,
+        "layers": [layer.digest for layer in toolchain.layers],
+        "env": dict(toolchain.env),
+        "image_shell": toolchain.image_shell,
+        "packages": list(installation.packages),
+        "definition": msgspec.to_builtins(installation.definition),
+    }

@@ -1,0 +1,254 @@
+"""Decides which toolchain compiles and runs a program.
+
+A task names a language and, in ``requires.language_version``, a *selector*: a version prefix, the name of a
+variant such as pypy, the start of a digest, or one of ``HOST_SELECTORS``. The toolchain is then either an
+*installed* one, whose files executors fetch from the server, or a *host* toolchain of the executor.
+
+A problem or a batch has *pins*: the toolchain that each selector got the first time. Its later tasks get the
+same one, whatever has been installed or has joined since.
+"""
+
+from __future__ import annotations
+
+import functools
+from collections import Counter
+from collections.abc import Callable, Collection, Iterable, MutableMapping, Sequence
+
+import msgspec
+
+from accord.core.model.errors import Invalid
+from accord.core.model.languages import ANY_HOST, HOST_SELECTORS, PRESETS, get_preset
+from accord.core.model.result import SHORT_DIGEST_CHARS, ToolchainInfo
+from accord.core.model.spec import Spec, Toolchain, auxiliary_programs, languages_of
+from accord.core.scheduling.executor import (
+    Executor,
+    extract_version,
+    host_selector,
+    matches_version,
+    own_executors,
+    toolchain_for,
+)
+from accord.core.scheduling.matching import accepts_work, class_from_spec, satisfies
+
+Pins = MutableMapping[str, ToolchainInfo]
+"""The pinned toolchains by ``pin_key``."""
+
+replace = msgspec.structs.replace
+
+
+def pin_key(language: str, selector: str) -> str:
+    return f"{language}@{selector}" if selector else language
+
+
+def select_installed(
+    language: str,
+    selector: str,
+    installed: Sequence[Toolchain],
+    has_host_toolchain: Callable[[str, str], bool],
+) -> Toolchain | None:
+    """Return the installed toolchain for a selector, or None if a host toolchain is to be used.
+
+    ``installed`` has the newest first. A name or digest wins, then the toolchain that was installed under
+    the language's plain name, then the hosts', then one that was installed with a version. So installing
+    ``java@21`` changes nothing for tasks that already had a Java.
+    """
+    if selector in HOST_SELECTORS:
+        return None
+    candidates = [toolchain for toolchain in installed if toolchain.language == language]
+    for toolchain in candidates:
+        is_digest = len(selector) >= SHORT_DIGEST_CHARS and toolchain.digest.startswith(selector)
+        if is_digest or toolchain.variant == selector:
+            return toolchain
+    matching = [
+        toolchain
+        for toolchain in candidates
+        if not toolchain.is_named_variant and matches_version(toolchain.version, selector)
+    ]
+    for toolchain in matching:
+        if not toolchain.variant:
+            return toolchain
+    return matching[0] if matching and not has_host_toolchain(language, selector) else None
+
+
+class ToolchainChooser:
+    """Chooses among the ``installed`` toolchains, newest first, and those of the cluster's own executors."""
+
+    def __init__(
+        self,
+        installed: Sequence[Toolchain],
+        list_executors: Callable[[], Iterable[Executor]],
+        min_isolation: str,
+    ) -> None:
+        self._installed = installed
+        self._list_executors = list_executors
+        self._min_isolation = min_isolation
+
+    @functools.cached_property
+    def _executors(self) -> list[Executor]:
+        """The executors are listed on demand, because most tasks are bound without them."""
+        return own_executors(self._list_executors())
+
+    @property
+    def has_executors(self) -> bool:
+        return bool(self._executors)
+
+    def bind(self, spec: Spec, pins: Pins | None = None) -> Spec:
+        """Return the spec with the toolchains of its program and its checkers.
+
+        ``pins`` are those of the task's problem or batch, and new ones are added to them. Raises Invalid if
+        a language is unknown, or a pinned toolchain has been removed.
+        """
+        spec = unbind(spec)
+        toolchain = None
+        if spec.language and not spec.has_own_toolchain:
+            toolchain = self._choose(spec, spec.language, spec.requires.language_version, pins)
+        languages = set(languages_of(*auxiliary_programs(spec).values()))
+        checker_selectors = spec.case_pack.checker_selectors if spec.case_pack else {}
+        if spec.case_pack:
+            languages.update(spec.case_pack.checker_languages)
+        checker_toolchains = {}
+        for language in sorted(languages):
+            chosen = self._choose(spec, language, checker_selectors.get(language, ""), pins)
+            # A checker takes any host toolchain, because it must run on the program's executor.
+            if chosen and chosen.is_installed:
+                checker_toolchains[language] = chosen
+        if toolchain is None and not checker_toolchains:
+            return spec
+        return replace(spec, toolchain=toolchain, checker_toolchains=checker_toolchains)
+
+    def select(self, language: str, selector: str) -> ToolchainInfo | None:
+        """Return the toolchain that a new problem would get, or None if none matches."""
+        installed = select_installed(language, selector, self._installed, self._has_host_toolchain)
+        if installed:
+            return installed.info
+        return _find_most_common(self._executors, language, selector)
+
+    def is_available(self, pinned: ToolchainInfo) -> bool:
+        """Return whether a pinned toolchain is still installed, or an executor still has it."""
+        if pinned.digest:
+            return self._find_installed(pinned) is not None
+        # Without any online executor, as during a restart, the last known ones count.
+        executors = list(filter(accepts_work, self._executors)) or self._executors
+        return not executors or bool(
+            _find_most_common(executors, pinned.language, host_selector(pinned))
+        )
+
+    def list_names(self) -> set[str]:
+        """Return the names of all toolchains, such as cpp and python@pypy."""
+        names = {name for executor in self._executors for name in executor.info.languages}
+        return names | {toolchain.name for toolchain in self._installed}
+
+    def _choose(
+        self, spec: Spec, language: str, selector: str, pins: Pins | None
+    ) -> Toolchain | None:
+        key = pin_key(language, selector)
+        if pins is not None and key in pins:
+            return self._load_pinned(spec, pins[key])
+        installed = select_installed(language, selector, self._installed, self._has_host_toolchain)
+        if installed is None and language not in PRESETS:
+            self._refuse_custom_language(language, selector)
+        if pins is None:
+            return installed
+        chosen = installed.info if installed else self._choose_host(spec, language, selector)
+        if chosen is None:
+            return None
+        pins[key] = chosen
+        return self._load_pinned(spec, chosen)
+
+    def _choose_host(self, spec: Spec, language: str, selector: str) -> ToolchainInfo | None:
+        """Return the host toolchain to pin. It has no version if any that matches the selector will do."""
+        # A batch's owner who names a version accepts all that match. Volunteers have all kinds.
+        if selector == ANY_HOST or spec.public or (selector[:1].isdigit() and not spec.problem):
+            is_present = self._has_host_toolchain(language, selector)
+            return ToolchainInfo(name=language) if is_present else None
+        needs = replace(class_from_spec(spec, ""), checker_languages=())
+        suitable = [e for e in self._executors if satisfies(e, needs, self._min_isolation)]
+        return _find_most_common(suitable, language, selector)
+
+    def _load_pinned(self, spec: Spec, pinned: ToolchainInfo) -> Toolchain | None:
+        if not pinned.digest:
+            return Toolchain(name=pinned.name, version=pinned.version) if pinned.version else None
+        if installed := self._find_installed(pinned):
+            return installed
+        if spec.problem:
+            raise Invalid(explain_missing_pin(spec.problem, pinned), field="language")
+        raise Invalid(
+            f"This batch uses the toolchain {pinned}, which has been removed. Submit a new batch, or "
+            "name another toolchain as LANGUAGE@VERSION. To add one: accord language install "
+            f"{pinned.name}",
+            field="language",
+        )
+
+    def _find_installed(self, pinned: ToolchainInfo) -> Toolchain | None:
+        return next((t for t in self._installed if t.info == pinned), None)
+
+    def _has_host_toolchain(self, language: str, selector: str) -> bool:
+        return any(toolchain_for(e.info.languages, language, selector) for e in self._executors)
+
+    def _refuse_custom_language(self, language: str, selector: str) -> None:
+        """Raise Invalid. No executor can have a host toolchain for a language that is not built in."""
+        names = sorted({t.name for t in self._installed if t.language == language})
+        if not names:
+            raise Invalid(f"Use the name {get_preset(language).name}.", field="language")
+        raise Invalid(
+            f"There is no toolchain {pin_key(language, selector)}. Use {' or '.join(names)}, or add "
+            "it with: accord language install",
+            field="language",
+        )
+
+
+def unbind(spec: Spec) -> Spec:
+    """Return the spec as it was submitted, without the toolchains that were chosen for it."""
+    if spec.toolchain is None and not spec.checker_toolchains:
+        return spec
+    return replace(spec, toolchain=None, checker_toolchains={})
+
+
+def explain_missing_pin(problem: str, pinned: ToolchainInfo) -> str:
+    return (
+        f"The problem uses the toolchain {pinned}, which is gone. Its owner can choose another: "
+        f"accord problem toolchain {problem} {pinned.language}=default (or a version). To add one: "
+        f"accord language install {pinned.name}"
+    )
+
+
+def _find_most_common(
+    executors: Collection[Executor], language: str, selector: str
+) -> ToolchainInfo | None:
+    """Return the matching host toolchain with the most slots, preferably among the online executors."""
+    for candidates in (filter(accepts_work, executors), executors):
+        slots: Counter[ToolchainInfo] = Counter()
+        for executor in candidates:
+            languages = executor.info.languages
+            if name := toolchain_for(languages, language, selector):
+                slots[ToolchainInfo(name=name, version=languages[name])] += executor.info.slots
+        if slots:
+            return max(sorted(slots, key=str), key=slots.__getitem__)
+    return None
+
+
+def describe_host_differences(
+    executors: Iterable[Executor], installed: Iterable[Toolchain]
+) -> list[str]:
+    """Describe each host toolchain whose version differs, unless an installed one replaces it."""
+    holders: dict[str, dict[str, list[str]]] = {}
+    for executor in filter(accepts_work, own_executors(executors)):
+        for name, version in executor.info.languages.items():
+            by_version = holders.setdefault(name, {})
+            by_version.setdefault(extract_version(version), []).append(executor.name)
+    sentences = []
+    for name in sorted(holders.keys() - {toolchain.name for toolchain in installed}):
+        if len(holders[name]) > 1:
+            places = "; ".join(
+                f"{version} on {_abbreviate(sorted(names))}"
+                for version, names in sorted(holders[name].items())
+            )
+            sentences.append(
+                f"Executors differ in {name}: {places}. To give all the same: accord language "
+                f"install {name}"
+            )
+    return sentences
+
+
+def _abbreviate(names: Sequence[str]) -> str:
+    return ", ".join(names) if len(names) <= 3 else f"{names[0]} and {len(names) - 1} others"

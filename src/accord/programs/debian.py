@@ -1,0 +1,73 @@
+"""Unpacks Debian packages and their dependencies into a root file system, without root.
+
+This machine's apt downloads and verifies them, with a state directory of its own. The packages' installation
+scripts do not run.
+"""
+
+from __future__ import annotations
+
+import shutil
+import subprocess
+import tempfile
+from collections.abc import Sequence
+from pathlib import Path
+from urllib.parse import unquote
+
+from accord.core.model.errors import Unavailable
+
+_BASE_PACKAGES = ("bash", "coreutils", "dash", "grep", "libc-bin", "sed")
+"""Other packages use these without declaring it."""
+_APT_CONFIG = """
+#clear APT::Update;
+#clear DPkg::Post-Invoke;
+Dir::State "{state}";
+Dir::State::status "{state}/status";
+Dir::Cache "{state}";
+APT::Install-Recommends "false";
+APT::Sandbox::User "root";
+Acquire::Languages "none";
+Acquire::Retries "3";
+Debug::NoLocking "true";
+"""
+_EXTRACT_SCRIPT = 'dpkg-deb --fsys-tarfile "$0" | tar -x --keep-directory-symlink -C "$1"'
+
+
+def unpack_packages(names: Sequence[str], root: Path) -> list[str]:
+    """Create ``root`` with the packages. Return each as ``NAME=VERSION``. Raises Unavailable."""
+    if not shutil.which("apt-get"):
+        raise Unavailable(
+            f"The package {names[0]} comes from Debian, but this machine has no apt-get. Run the command "
+            "on Debian or Ubuntu, or use --image."
+        )
+    for name in ("bin", "sbin", "lib", "lib64"):
+        (root / "usr" / name).mkdir(parents=True)
+        (root / name).symlink_to(f"usr/{name}")
+    with tempfile.TemporaryDirectory(dir=root.parent) as directory:
+        state = Path(directory)
+        for name in ("lists", "archives"):
+            (state / name / "partial").mkdir(parents=True)
+        (state / "status").touch()
+        (state / "apt.conf").write_text(_APT_CONFIG.format(state=state), encoding="utf-8")
+        apt = ("apt-get", "-qq", "-c", state / "apt.conf")
+        _run(*apt, "update")
+        _run(*apt, "install", "--download-only", "--", *_BASE_PACKAGES, *names)
+        archives = sorted(state.glob("archives/*.deb"))
+        for archive in archives:
+            _run("bash", "-o", "pipefail", "-c", _EXTRACT_SCRIPT, archive, root)
+    return ["=".join(unquote(archive.name).split("_")[:2]) for archive in archives]
+
+
+def _run(*argv: str | Path) -> None:
+    completed = subprocess.run(
+        argv,
+        stdin=subprocess.DEVNULL,
+        capture_output=True,
+        text=True,
+        errors="replace",
+        check=False,
+    )
+    if completed.returncode:
+        reason = " ".join(completed.stderr.split())[-600:].rstrip(".")
+        raise Unavailable(
+            f"Cannot get the packages from Debian: {reason}. Check their names and the network."
+        )

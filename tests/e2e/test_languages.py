@@ -1,0 +1,80 @@
+"""``accord language`` with a tiny language of its own, which needs no download."""
+
+from __future__ import annotations
+
+import signal
+
+import pytest
+
+from accord.client import Client
+from tests.support.command_line import accord, run_accord, start_accord
+from tests.support.images import build_image
+from tests.support.running_server import RunningServer
+
+DEFINITION = """
+name = "tiny"
+title = "Tiny"
+file = "main.tiny"
+suffixes = [".tiny"]
+run = ["tiny", "main.tiny"]
+probe = ["tiny", "-c", "echo tiny 1.0"]
+sample = 'read a b; echo "$a times $b is $((a * b))"'
+"""
+
+
+@pytest.fixture
+def install(tmp_path, monkeypatch):
+    """Return the arguments that install the language from the current directory."""
+    monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path / "home"))
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "files/bin").mkdir(parents=True)
+    for name in ("tiny", "python3"):
+        (tmp_path / "files/bin" / name).symlink_to("/bin/sh")
+    (tmp_path / "tiny.toml").write_text(DEFINITION)
+    (tmp_path / "a.tiny").write_text("command -v python3")
+    return ("language", "install", "tiny.toml", "--directory", "files")
+
+
+def test_a_language_works_without_a_server_and_on_one_that_starts_later(install, tmp_path):
+    installed = run_accord(None, *install)
+    assert installed.returncode == 0, installed.stderr
+    assert run_accord(None, "run", "a.tiny").stdout == b"/toolchains/tiny/bin/python3\n"
+    server = RunningServer(tmp_path / "data", ["--slots", "1"])
+    server.start()
+    try:
+        with Client(server.url) as client:
+            task = client.run("touch /toolchains/tiny/x || echo read-only", language="tiny")
+            assert task.stdout == "read-only\n"
+            assert task.raw["toolchain"]["digest"][:12] in installed.stdout.decode()
+            other = client.run("print(6 * 7)", language="python")
+            assert (other.stdout, other.raw["toolchain"]["digest"]) == ("42\n", "")
+        assert accord(server, "language", "remove", "tiny").returncode == 0
+        server.start()
+        assert b"tiny" not in accord(server, "language", "list").stdout
+    finally:
+        server.stop()
+
+
+def test_a_failed_or_interrupted_installation_leaves_nothing(install, tmp_path):
+    (tmp_path / "tiny.toml").write_text(DEFINITION.replace("read a b", "sleep 60"))
+    with start_accord(None, *install) as process:
+        assert any(b"sample program" in line for line in process.stderr or ())
+        process.send_signal(signal.SIGKILL)
+    (tmp_path / "tiny.toml").write_text(DEFINITION.replace("a * b", "a + b"))
+    failed = run_accord(None, *install)
+    assert failed.returncode == 1
+    assert b"6 times 7 is 13" in failed.stderr
+    assert [path.name for path in (tmp_path / "home/accord-toolchains").iterdir()] == [".lock"]
+
+
+@pytest.mark.usefixtures("install")
+def test_an_image_becomes_a_toolchain_of_a_running_server(server, client, tmp_path):
+    (tmp_path / "tiny.toml").write_text(DEFINITION.replace('["tiny",', '["sh",'))
+    image = build_image(tmp_path)
+    installed = run_accord(server, "language", "install", "tiny.toml@1", "--image", image)
+    assert installed.returncode == 0, installed.stderr
+    try:
+        task = client.run("command -v bash || echo none", language="tiny")
+        assert (task.stdout, task.toolchain["name"]) == ("none\n", "tiny@1")
+    finally:
+        client.delete_toolchain("tiny@1")
