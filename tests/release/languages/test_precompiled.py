@@ -14,7 +14,7 @@ from accord.core.model.languages import HELPER_DIR, PRESETS
 from accord.core.model.limits import DEFAULT_COMPILE_LIMITS
 from accord.executor.cache.precompiled import HEADER_LIST_FILE, LibraryCache
 from accord.executor.toolchain_health import read_support_file
-from accord.executor.toolchains import Toolchain, sandbox_env
+from accord.executor.toolchains import SandboxSetup, sandbox_env
 from accord.ports.sandbox import Command, OutputFile
 from accord.sandbox.linux import LinuxSandboxProvider
 from tests.support.requirements import require
@@ -45,7 +45,7 @@ def test_precompiled_library_does_not_change_compiler_output(language, tmp_path)
     try:
         libraries = LibraryCache(tmp_path / "libraries", provider, SystemClock())
         library_path = libraries.get_or_build(
-            preset, preset.compile, Toolchain(), "1", threading.Event()
+            preset, preset.compile, SandboxSetup(), "1", threading.Event()
         )
         assert library_path is not None
         (watched,) = tmp_path.glob(f"libraries/*/{HEADER_LIST_FILE}")
