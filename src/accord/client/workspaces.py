@@ -11,6 +11,7 @@ from urllib.parse import quote
 from accord.client.api import Client
 from accord.client.errors import Unavailable, Unreachable
 
+_BUILD_POLL_SECONDS = 0.5
 _START_SECONDS = 3600.0
 """The timeout for starting a workspace. The first workspace on an executor waits for its image."""
 _CALL_SECONDS = 60.0
@@ -33,6 +34,14 @@ class WorkspaceClient:
             method, _path(*parts), idempotent=method == "GET", extra_time=_START_SECONDS, **options
         )
         return json.loads(response.content) if response.content else None
+
+    def build(self, snapshot: str, **fields: Any) -> Any:
+        """Build a snapshot, and return the build's JSON once it is ready or has failed."""
+        build = self.call("POST", "snapshots", snapshot, "builds", **fields)
+        while build["status"] == "building":
+            self._http.sleep(_BUILD_POLL_SECONDS)
+            build = self.call("GET", "snapshots", snapshot, "builds", build["id"])
+        return build
 
     def start(self, workspace: str, command: str, **fields: Any) -> str:
         """Start a command, and return the ID of its process."""

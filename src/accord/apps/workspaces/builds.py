@@ -391,6 +391,13 @@ class Build:
         return None
 
 
+def describe_failure(snapshot: Snapshot, now: float) -> str:
+    """Return why a build has failed, or "" if it has not."""
+    if not snapshot.error and snapshot.expires_at is not None and snapshot.expires_at < now:
+        return "The gateway that ran the build has stopped. Build again."
+    return snapshot.error
+
+
 def _derive_step_key(previous_key: str, step: Step) -> str:
     return derive_key(previous_key, replace(step, skips_cache=False))
 

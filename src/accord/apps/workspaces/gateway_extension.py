@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 
-from accord.apps.workspaces import api, mcp_tools, pages
+from accord.apps.workspaces import api, builds_api, mcp_tools, pages
 from accord.apps.workspaces.e2b import control, sandbox_app
 from accord.apps.workspaces.interface import WorkspaceCalls
 from accord.apps.workspaces.services import describe_state
@@ -28,7 +28,7 @@ def _collect_metrics() -> list[Sample]:
 
 
 WORKSPACES = GatewayExtension(
-    apis=[api.api],
+    apis=[api.api, builds_api.api],
     compat_apis=[control.blueprint],
     pages=[pages.blueprint],
     menu=[

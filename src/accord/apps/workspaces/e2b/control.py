@@ -464,7 +464,9 @@ def list_tags(name: str) -> Response:
     """List a template's tags, each with its latest build that has not failed."""
     now = current_services().clock.now()
     usable = [
-        s for s in _find_snapshots(name) if s.is_ready or (s.log and not _describe_failure(s, now))
+        s
+        for s in _find_snapshots(name)
+        if s.is_ready or (s.log and not builds.describe_failure(s, now))
     ]
     if not usable:
         raise NotFound(f"The template {name[:200]} was not found.")
@@ -563,18 +565,11 @@ def _convert_step(step: _Step) -> builds.Step:
     )
 
 
-def _describe_failure(snapshot: Snapshot, now: float) -> str:
-    """Return why a build has failed, or "" if it has not."""
-    if not snapshot.error and snapshot.expires_at is not None and snapshot.expires_at < now:
-        return "The gateway that ran the build has stopped. Build again."
-    return snapshot.error
-
-
 @blueprint.get("/templates/<name>/builds/<build_id>/status")
 def show_build(name: str, build_id: str) -> Response:
     """Return a build's status and log."""
     snapshot = _find_build(name, build_id)
-    failure = _describe_failure(snapshot, current_services().clock.now())
+    failure = builds.describe_failure(snapshot, current_services().clock.now())
     unfinished = "error" if failure else "building" if snapshot.log else "waiting"
     lines = snapshot.log[max(0, request.args.get("logsOffset", 0, type=int)) :]
     return plain_json_response(
