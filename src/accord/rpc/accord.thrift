@@ -235,6 +235,8 @@ struct Result {
   8: optional double fetch_time
   /** The score, if the test cases come from a case pack. */
   9: optional double points
+  /** When students may see the score: visible, after_due_date or after_published. */
+  60: optional string score_visibility
   /** A msgpack document of SpilledCases of accord.core. */
   10: optional binary spilled_cases
   /** The score of each group of the case pack that was judged, by its position from 0. */

@@ -156,10 +156,13 @@ def case_points(case: Case, run: CaseResult) -> float:
     return case.points * run.share if run.verdict is Verdict.OK else 0.0
 
 
-def score_of(spec: Spec, result: Result | None) -> tuple[float, float] | None:
-    """Return (points earned, maximum points), or None if the task has no test cases."""
+def score_of(spec: Spec, result: Result | None) -> tuple[float | None, float] | None:
+    """Return (points earned, maximum points), or None if the task has no test cases.
+
+    The points are None if an autograder gave none, or if they were redacted.
+    """
     if spec.case_pack:
-        return (result.points or 0.0) if result else 0.0, spec.case_pack.points
+        return result.points if result else 0.0, spec.case_pack.points
     if not spec.cases:
         return None
     earned = sum(points_per_case(spec, result)) if result else 0.0

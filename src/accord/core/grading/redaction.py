@@ -109,6 +109,7 @@ def _redact_result(result: Result, case_pack: CasePackRef) -> Result:
         result,
         execute=result.execute
         and _redact_step(result.execute, samples, decided_by_sample=decided_by_sample),
+        points=result.points if result.score_visibility == "visible" else None,
         group_points={},
         output_files={},
         dropped_output_files=(),

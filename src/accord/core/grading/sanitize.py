@@ -10,6 +10,7 @@ from collections.abc import Mapping
 
 import msgspec
 
+from accord.core.grading.autograder import MAX_SCORE
 from accord.core.grading.cases import count_runs_by_limits, number_of_cases
 from accord.core.grading.groups import MAX_GROUPS, MAX_POINTS
 from accord.core.model.failures import truncate_exception_info
@@ -31,6 +32,7 @@ from accord.core.model.result import (
 )
 from accord.core.model.spec import (
     MAX_INLINE_CASES,
+    CasePackRef,
     Spec,
 )
 
@@ -85,7 +87,7 @@ def sanitize_result(result: Result, spec: Spec, cores: int, elapsed: float) -> R
     test_isolation = sanitize_test_isolation(result.test_isolation)
     output_files = _requested_files(result.output_files, spec)
     pack = spec.case_pack
-    points = clamp(result.points or 0.0, pack.score_limit or pack.points) if pack else None
+    points = _sanitize_points(result.points, pack) if pack else None
     group_points = {
         position: clamp(score, MAX_POINTS)
         for position, score in result.group_points.items()
@@ -118,6 +120,12 @@ def sanitize_result(result: Result, spec: Spec, cores: int, elapsed: float) -> R
         group_points=group_points,
         spilled_cases=spilled,
     )
+
+
+def _sanitize_points(points: float | None, pack: CasePackRef) -> float | None:
+    if pack.is_autograder:
+        return points if points is not None and abs(points) <= MAX_SCORE else None
+    return clamp(points or 0.0, pack.score_limit or pack.points)
 
 
 def _limit_cases(cases: EncodedCases | None, case_count: int) -> EncodedCases | None:

@@ -600,6 +600,10 @@ def _describe_result(task: Task, result: Result, location: str) -> str:
 def _describe_problem_result(task: Task, result: Result) -> str:
     """Describe a submission to a problem: its score, and the first failed test case if that may be shown."""
     score, max_score = score_of(task.spec, result) or (0.0, 0.0)
+    if score is None and result.score_visibility != "visible":
+        return "It was graded. The autograder's report has the results that you may see."
+    if score is None:
+        return "The autograder gave no result, so it has no score."
     text = f"It got {format_points(score)} of {format_points(max_score)} points."
     failed_indexes = [n for n, case in enumerate(result.cases) if case.verdict is not Verdict.OK]
     if repeated := sum(case.runs > 1 for case in result.cases):
@@ -628,7 +632,7 @@ def _describe_case_results(task: Task, result: Result, location: str) -> str:
     run_count, passed = count_cases(result)
     total = number_of_cases(task.spec) or run_count
     score, max_score = score_of(task.spec, result) or (0.0, 0.0)
-    points = f"{format_points(score)} of {format_points(max_score)} points"
+    points = f"{format_points(score or 0.0)} of {format_points(max_score)} points"
     text = f"The program was right in {passed} of {_pluralize(total, 'case')}{location}: {points}."
     if result.verdict is Verdict.OK:
         return text

@@ -264,7 +264,8 @@ def _on_reported(task: Task, event: Reported, now: float, policy: Policy) -> Tas
     if replica.state is ReplicaState.OVER and (task.error_mask or task.canonical is not None):
         return "too late: the task no longer wants a result"
     over = _end_replica(replica, now, received_time=now)
-    if isinstance(event.end, Result) and task.spec.case_pack and event.end.points is None:
+    needs_points = task.spec.case_pack and not task.spec.case_pack.is_autograder
+    if isinstance(event.end, Result) and needs_points and event.end.points is None:
         event = replace(event, end=_EXECUTOR_TOO_OLD)
     if isinstance(event.end, Result):
         elapsed = now - (replica.sent_time or now)

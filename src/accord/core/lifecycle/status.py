@@ -312,7 +312,7 @@ def summary_of(task: Task, phases: Mapping[int, Phase] | None = None) -> TaskSum
         parameters=task.parameters and _truncate_parameters(task.parameters),
         problem=ProblemName(case_pack.problem) if case_pack else None,
         problem_version=case_pack.version if case_pack else None,
-        score=_score(task, result) if result else None,
+        score=_score(task, result) if result and result.score_visibility == "visible" else None,
         assignment=(case_pack.assignment or None) if case_pack else None,
     )
 
@@ -511,6 +511,15 @@ def _uses_attempt_without_verdict(task: Task) -> bool:
     return sum(r.result is not None for r in task.replicas) > 1
 
 
+def _indexed_points(task: Task, summary: TaskSummary) -> float | None:
+    if not summary.problem:
+        return summary.score
+    if _uses_attempt_without_verdict(task):
+        return 0.0
+    result = result_of(task)  # the summary omits a score that is hidden from students
+    return result.points if result else None
+
+
 def index_of(task: Task) -> TaskIndex:
     needs = next_sendable_class(task)
     boost = max([r.priority for r in task.replicas if r.sendable], default=0) if needs else 0
@@ -533,5 +542,5 @@ def index_of(task: Task) -> TaskIndex:
         status=summary.status,
         batch=None if task.retried_by else task.batch,
         summary=summary,
-        points=0.0 if summary.problem and _uses_attempt_without_verdict(task) else summary.score,
+        points=_indexed_points(task, summary),
     )

@@ -311,6 +311,8 @@ class Result(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=
     """
     points: float | None = None
     """The score, if the test cases are in a pack (``Spec.case_pack``)."""
+    score_visibility: str = "visible"
+    """When students may see ``points``. Unless it is ``visible``, summaries and redacted tasks omit them."""
     group_points: Mapping[int, float] = {}
     """The score of each of the pack's groups that was judged, by its position from 0."""
     fetch_time: float = 0.0

@@ -398,6 +398,10 @@ class CasePackRef(msgspec.Struct, frozen=True, kw_only=True):
     """How much submitters see, copied from the problem's rules."""
     exam: bool = False
     """True if the problem is an exam."""
+    is_autograder: bool = False
+    """True if an autograder in the task's image decides the score. ``pack`` is then not a case pack, but
+    the metadata that the autograder gets.
+    """
     reader: UserName = UserName("")
     """The submitter, if they may read the hidden test cases anyway."""
     source_name: str = ""

@@ -160,6 +160,11 @@ def referenced_blobs(task: Task) -> frozenset[Digest]:
         contents = [content for _, content in contents_in(task.spec.source)]
     else:
         contents = []
+    if pack and pack.assignment and pack.is_autograder:
+        # Rejudging needs the metadata, and hidden results may be published at the end of the term.
+        contents.append(pack.pack)
+        for replica in task.replicas:
+            contents += replica.result.contents() if replica.result else ()
     for replica in task.replicas:
         if replica.result and replica.file_delete_state is not Stage.DONE:
             contents += replica.result.contents()

@@ -19,6 +19,7 @@ import msgspec
 from flask import Response
 from pydantic import BaseModel, BeforeValidator, ConfigDict, Field
 
+from accord.core.grading.autograder import has_autograder
 from accord.core.grading.case_pack import PackReader, unpack_inline_cases
 from accord.core.grading.cases import case_points, number_of_cases, score_of, spec_index_of
 from accord.core.lifecycle.batch import Batch, BatchPage, BatchSource, BatchStatus, BatchView
@@ -329,6 +330,7 @@ class TaskOut(ApiDocument):
             "problem_version",
             "assignment",
             "submitted_by",
+            "autograder",
             "test_run",
             "unstable",
             "cases",
@@ -415,6 +417,9 @@ class TaskOut(ApiDocument):
     assignment: str | None = Field(description="The assignment that it counts for: COURSE/NAME.")
     test_run: bool = Field(
         description="Whether it runs only the visible tests, and does not count."
+    )
+    autograder: bool = Field(
+        description="Whether an autograder grades it. Its tests are then at /tasks/ID/autograder."
     )
     submitted_by: str | None = Field(description="Who submitted it for its user, if anyone did.")
     unstable: bool = Field(description="Whether its replicas produced different results.")
@@ -877,6 +882,7 @@ def task_out(view: TaskView, judicator: Judicator) -> TaskOut:
         assignment=pack_ref and (pack_ref.assignment.rpartition("/")[0] or None),
         test_run=bool(pack_ref and pack_ref.is_test_run),
         submitted_by=pack_ref and (pack_ref.submitted_by or None),
+        autograder=has_autograder(task.spec),
         unstable=any(r.validity in _MISMATCH_VALIDITIES for r in task.replicas),
         cases=cases_out(spec, result, judicator, _cases_to_inline(spec, result)),
         case_count=number_of_cases(task.spec),

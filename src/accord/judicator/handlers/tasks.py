@@ -227,8 +227,14 @@ def _check_duplicate_keys(new_tasks: Sequence[NewTask]) -> None:
 
 
 def is_same_submission(new_task: NewTask, stored: Task) -> bool:
+    spec = new_task.spec
+    pack = spec.case_pack
+    if pack and pack.is_autograder and stored.spec.case_pack:
+        # An autograder's metadata has the time of the request, so it differs in a retry.
+        pack = msgspec.structs.replace(pack, pack=stored.spec.case_pack.pack)
+        spec = msgspec.structs.replace(spec, case_pack=pack)
     fields = (name for name in NewTask.__struct_fields__ if name != "spec")
-    return unbind(stored.spec) == unbind(new_task.spec) and all(
+    return unbind(stored.spec) == unbind(spec) and all(
         getattr(stored, name) == getattr(new_task, name) for name in fields
     )
 

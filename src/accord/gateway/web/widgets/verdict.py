@@ -71,6 +71,8 @@ def label_status(task: TaskSummary | SummaryOut | TaskOut) -> str:
     status = Status(task.status)
     if status is Status.FAILED:
         return _LABEL_BY_REASON[Reason(task.reason)] if task.reason else "no result"
+    if task.problem and task.score is None and status is Status.SUCCESS:
+        return "graded"  # an autograder's hidden tests may have failed
     if task.verdict and status.done and status is not Status.CANCELLED:
         return _HEADLINE_BY_VERDICT[Verdict(task.verdict)].lower()
     return humanize(status)
@@ -93,6 +95,10 @@ def describe_result(task: Task, shown: TaskOut, errors: Sequence[Location]) -> V
     result = result_of(task)
     if result is None or shown.verdict is None or not shown.done:
         return None
+    if result.score_visibility != "visible":
+        return VerdictText("Graded", "It has tests that students do not see at once.")
+    if shown.autograder and result.points is None:
+        return VerdictText(_HEADLINE_BY_VERDICT[result.verdict], "It has no score.")
     step = displayed_step(result) or StepResult()
     if result.execute and (shown.case_count or shown.problem):
         sentences = _describe_cases(shown, result)
