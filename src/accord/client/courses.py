@@ -60,7 +60,7 @@ class CourseMethods(ProblemMethods):
 
         The fields are ``problem`` (by default ``NAME``), ``version``, ``title``, ``hidden``, ``opens``,
         ``closes``, ``late_days``, ``late_penalty``, ``max_attempts``, ``max_manual_points``,
-        ``count_compile_errors`` and
+        ``count_compile_errors``, ``grades_published`` and
         ``scoring_submission``. Omitted ones are unchanged, and None removes a value. Times are seconds since
         the epoch, or ISO 8601, by default in the course's time zone.
         """

@@ -325,6 +325,8 @@ class Problem(_ApiModel):
     version: int = 0
     statement: str = ""
     """The problem statement, in Markdown."""
+    autograder: bool = False
+    """Whether a Gradescope autograder grades the problem."""
     warnings: Sequence[str] = ()
     """Warnings for the problem's teachers: risks to its hidden test cases, and parts of the
     statement that cannot be shown.
@@ -377,6 +379,8 @@ class Assignment(_ApiModel):
     """The part of ``max_score`` that the staff award by hand."""
     count_compile_errors: bool = False
     """Whether a program that does not compile uses an attempt."""
+    grades_published: bool = False
+    """Whether students see the scores and tests that an autograder hides until then."""
     scoring_submission: str = "best"
     """The submission that counts: best or last."""
 

@@ -32,6 +32,21 @@ class ProblemMethods(BatchMethods):
             "PUT", _problem_path(name), json=document, extra_time=STORE_TIMEOUT_SECONDS
         )
 
+    def put_autograder(self, name: str, problem: Mapping[str, Any]) -> Problem:
+        """Create a problem that a Gradescope autograder grades, or a new version of it, and return it.
+
+        ``problem`` has ``points``, and the ``environment`` whose image has ``/autograder/run_autograder``.
+        """
+        return self._request_problem("PUT", f"{_problem_path(name)}/autograder", json=dict(problem))
+
+    def autograder_report(self, task_id: str) -> Mapping[str, Any]:
+        """Return the ``score``, ``tests``, ``output`` and ``error`` of a submission to an autograder.
+
+        What is hidden from you is left out. Raises NotFound until the task has a verdict.
+        """
+        path = f"/api/v1/tasks/{quote(task_id, safe='')}/autograder"
+        return dict(self._http.json("GET", path, idempotent=True))
+
     def problems(self, *, limit: int | None = None, **filters: Any) -> Iterator[Problem]:
         """Yield the problems visible to you, sorted by name, fetching pages as needed. Filter: ``search``."""
         for item in paginate(self._http, _PROBLEMS_PATH, limit, filters):
@@ -60,7 +75,7 @@ class ProblemMethods(BatchMethods):
         problem: str,
         source: Source | None = None,
         *,
-        language: str,
+        language: str | None = None,
         archive: bytes | UploadRef | None = None,
         name: str = "",
         labels: Mapping[str, str] | None = None,
@@ -69,6 +84,8 @@ class ProblemMethods(BatchMethods):
         test_run: bool = False,
     ) -> Task:
         """Submit a program to a problem and return the task, usually still pending.
+
+        An autograder takes named files or an archive. All other problems need a ``language``.
 
         The arguments are as in ``submit``. The task's ``score`` is None until there is a verdict. Teachers
         and assistants can submit to an assignment for the student ``user``. A program that the student has

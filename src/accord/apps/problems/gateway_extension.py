@@ -5,6 +5,8 @@ from __future__ import annotations
 from accord.apps.problems.assignments import api as assignments_api
 from accord.apps.problems.catalog import api as catalog_api
 from accord.apps.problems.courses import api as courses_api
+from accord.apps.problems.gradescope import api as gradescope_api
+from accord.apps.problems.gradescope import display as gradescope_display
 from accord.apps.problems.model.problem import Problem, ProblemSubmission
 from accord.apps.problems.pages import courses as courses_pages
 from accord.apps.problems.pages import problems as catalog_pages
@@ -29,6 +31,7 @@ PROBLEMS = GatewayExtension(
     apis=[
         catalog_api.api,
         submissions_api.api,
+        gradescope_api.api,
         scoring_api.problems_api,
         courses_api.api,
         assignments_api.api,
@@ -47,6 +50,7 @@ PROBLEMS = GatewayExtension(
         scoring_pages.blueprint,
         review_pages.blueprint,
         authoring_pages.blueprint,
+        gradescope_display.blueprint,
     ],
     menu=[
         # Teachers and students come for these pages, so their menu begins with them.
@@ -71,6 +75,7 @@ PROBLEMS = GatewayExtension(
     ],
     includes={
         "task.html": "task_problem.html",
+        "task.html#result": "task_autograder.html",
         "users.html": "student_tokens.html",
         "welcome.html": "welcome_step.html",
     },

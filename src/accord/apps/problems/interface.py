@@ -214,6 +214,10 @@ class ScoreCalls(Protocol):
         """
 
     @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
+    def list_user_submissions(self, key: str, user: str) -> SubmissionList:
+        """Return one user's submissions, oldest first, including hidden scores. Raises NotFound."""
+
+    @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
     def submissions(self, key: str) -> SubmissionList:
         """Return the students' submissions, each once however often it was rejudged. Raises NotFound."""
 

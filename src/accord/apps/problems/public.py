@@ -113,7 +113,7 @@ class CourseDirectory:
             or not (target := self._assignments.build_target(current, rules)).is_active
         ):
             return {}
-        scores = self._scores.scores(ScoresQuery(problems=(target.key,))).items
+        scores = self._scores.scores(ScoresQuery(problems=(target.key,), for_student=True)).items
         grades = {
             entry.user: Grade(
                 points=entry.score, max_points=target.points, submitted=entry.submitted

@@ -251,7 +251,7 @@ def program_fields(
         )
     if file != "-":
         Path(file).stat()  # report a missing file before an unknown language
-    archive = _read_as_zip(Path(file))
+    archive = read_as_zip(Path(file))
     if archive is None:
         language = language or detect_language(file)
     elif not commands:
@@ -314,7 +314,7 @@ def _path_in_sandbox(path: Path) -> Path:
     return Path(path.resolve().name) if is_outside_cwd else path
 
 
-def _read_as_zip(path: Path) -> bytes | None:
+def read_as_zip(path: Path) -> bytes | None:
     """Zip a directory or read a zip file. Return None for any other file."""
     if not path.is_dir():
         return path.read_bytes() if path.suffix.lower() == ".zip" else None

@@ -68,6 +68,13 @@ def set_assignment(
     hidden: Annotated[
         bool | None, Option("--hidden/--visible", help="Hide it from students, or show it.")
     ] = None,
+    grades_published: Annotated[
+        bool | None,
+        Option(
+            "--publish-grades/--unpublish-grades",
+            help="Show the scores and tests that an autograder hides until then.",
+        ),
+    ] = None,
     problem_version: Annotated[
         str | None,
         Option(metavar="NUMBER", help="Keep this version. 'none' follows the active one."),
@@ -90,6 +97,7 @@ def set_assignment(
         count_compile_errors=count_compile_errors,
         scoring_submission=scoring_submission,
         hidden=hidden,
+        grades_published=grades_published,
         version=problem_version,
     )
     with connect(url, token) as client:

@@ -45,6 +45,10 @@ class AssignmentIn(BaseModel):
     count_compile_errors: bool = Field(
         default=False, description="Whether a program that does not compile uses an attempt."
     )
+    grades_published: bool = Field(
+        default=False,
+        description="Whether students see the scores and tests that an autograder hides until then.",
+    )
     scoring_submission: Literal["best", "last"] = Field(
         default="best", description="The submission whose score counts."
     )
@@ -77,6 +81,7 @@ class AssignmentOut(ApiDocument):
     max_attempts: int | None
     max_manual_points: float
     count_compile_errors: bool
+    grades_published: bool
     scoring_submission: str
 
 

@@ -8,6 +8,7 @@ from typing import Annotated
 
 from typer import Argument, Option
 
+from accord.apps.problems.authoring.gradescope import AutograderOptions, apply_options
 from accord.apps.problems.authoring.packages.package import read_package
 from accord.apps.problems.authoring.services import push_package
 from accord.apps.problems.authoring.trials import Trial
@@ -22,7 +23,8 @@ def push(
     directory: Annotated[
         Path,
         Argument(
-            help="A directory or zip: tests (1.in, 1.ans), or a Kattis, DOMjudge or Polygon package."
+            help="A directory or zip: tests (1.in, 1.ans), "
+            "or a Kattis, DOMjudge, Polygon or Gradescope package."
         ),
     ],
     name: Annotated[
@@ -36,6 +38,18 @@ def push(
         bool,
         Option("--force", help="Store it even if an example submission gets the wrong verdict."),
     ] = False,
+    solution: Annotated[
+        Path | None,
+        Option(
+            exists=True, help="For Gradescope: a correct submission, as a file, directory or zip."
+        ),
+    ] = None,
+    points: Annotated[
+        float | None, Option(help="For Gradescope: the full score. Default: the solution's.")
+    ] = None,
+    base_image: Annotated[
+        str | None, Option(help="For Gradescope: the environment or image on which setup.sh runs.")
+    ] = None,
     json: Json = False,
     url: Url = None,
     token: Token = None,
@@ -53,6 +67,8 @@ def push(
         package = read_package(directory)
     except ValueError as error:
         raise CliError(str(error)) from error
+    options = AutograderOptions(points=points, solution=solution, base_image=base_image)
+    package = apply_options(package, options)
     for note in package.notes:
         print_progress(note.removesuffix("."))
     audience = {"courses": course or [], "everyone": everyone} if course or everyone else None
@@ -79,8 +95,9 @@ def push(
         )
     if not json:
         case_count = sum(group["case_count"] for group in stored.groups)
-        points = "1 point" if stored.max_score == 1 else f"{stored.max_score:g} points"
-        print(f"{stored.name} version {stored.version}: {case_count} tests, {points}")
+        tests = "an autograder" if stored.autograder else f"{case_count} tests"
+        worth = "1 point" if stored.max_score == 1 else f"{stored.max_score:g} points"
+        print(f"{stored.name} version {stored.version}: {tests}, {worth}")
     if has_submissions:
         print_progress(
             f"To judge earlier submissions by this version: accord problem rejudge {name}"

@@ -10,6 +10,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
+from accord.apps.problems.authoring.gradescope import push_autograder
 from accord.apps.problems.authoring.input_validation import validate_inputs
 from accord.apps.problems.authoring.isolation import decide_isolation, has_function_tests
 from accord.apps.problems.authoring.packages.model import ProblemPackage
@@ -46,6 +47,10 @@ def push_package(
     elif "audience" not in problem:
         with suppress(NotFound, Invalid):  # Invalid: the name is only that of others' assignments
             problem["audience"] = client.problem(name).raw.get("audience") or {}
+    if package.autograder:
+        return push_autograder(
+            client, name, problem, package.autograder, force=force, report=report
+        )
     if package.uses_pytest and "environment" not in problem:
         problem["environment"] = provide_pytest(client)
     pinned = {} if "environment" in problem else _read_pinned_toolchains(client, name)

@@ -114,6 +114,12 @@ class ProblemHandler(ProblemCalls):
                     f"The problem name {new.name} belongs to another user. Choose another name.",
                     name=new.name,
                 )
+            if previous and previous.is_autograder != new.case_pack.is_autograder:
+                raise Invalid(
+                    f"{new.name} cannot change between an autograder and test cases, because its "
+                    "submissions could not be rejudged. Choose another name.",
+                    field="name",
+                )
             version = self._store_version(new, previous.latest_version + 1 if previous else 1)
             return encode(build_entry(version, previous, size)), version
 
@@ -255,7 +261,11 @@ class ProblemHandler(ProblemCalls):
         def clear(stored: bytes | None) -> tuple[bytes, None]:
             entry = _require_entry(name, stored)
             tombstone = ProblemEntry(
-                name=entry.name, owner=entry.owner, version=0, latest_version=entry.latest_version
+                name=entry.name,
+                owner=entry.owner,
+                version=0,
+                latest_version=entry.latest_version,
+                is_autograder=entry.is_autograder,
             )
             return encode(tombstone), None
 

@@ -92,6 +92,7 @@ class ProblemOut(ApiDocument):
             "assignment",
             "assignments",
             "environment",
+            "autograder",
             "links",
         }
     )
@@ -126,6 +127,7 @@ class ProblemOut(ApiDocument):
         description="What submitters see: score (only the score), tests (also each test case's verdict) or "
         "differences (also the first difference)."
     )
+    autograder: bool = Field(description="Whether a Gradescope autograder grades it.")
     exam: bool = Field(description="Whether hidden test cases run apart from all other programs.")
     audience: dict[str, Any] | None = Field(
         description="The users with whom the problem is shared. Only its owner sees them."

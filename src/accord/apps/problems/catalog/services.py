@@ -201,6 +201,7 @@ def problem_out(target: Target, version: ProblemVersion) -> ProblemOut:
             for sample in version.samples
         ],
         max_score=version.case_pack.points,
+        autograder=version.case_pack.is_autograder,
         environment=version.environment.name if version.environment else None,
         limits=msgspec.to_builtins(version.limits),
         language_limits=msgspec.to_builtins(version.language_limits),

@@ -33,6 +33,7 @@ class Assignment(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     max_attempts: Annotated[int | None, constraint(minimum=1, maximum=1_000_000)] = None
     max_manual_points: Annotated[float, constraint(minimum=0, maximum=1_000_000)] = 0.0
     count_compile_errors: bool = False
+    grades_published: bool = False
     scoring_submission: Annotated[str, constraint(enum=("best", "last"))] = "best"
 
     def is_published(self, now: float) -> bool:
@@ -84,6 +85,8 @@ def copy_assignment(assignment: Assignment, shift_days: int, zone: str) -> Assig
         None if time is None else add_days(time, shift_days, zone)
         for time in (assignment.opens, assignment.closes)
     )
-    copy = msgspec.structs.replace(assignment, opens=opens, closes=closes, version=None)
+    copy = msgspec.structs.replace(
+        assignment, opens=opens, closes=closes, version=None, grades_published=False
+    )
     check_constraints(copy)
     return copy

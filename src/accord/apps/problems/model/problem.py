@@ -144,8 +144,8 @@ class ProblemSubmission(msgspec.Struct, frozen=True, kw_only=True):
 
     source: Source
     """A string, files by path, or a zip archive."""
-    language: str
-    """The program's language."""
+    language: str | None = None
+    """The program's language. It is required, unless the problem has an autograder."""
     name: Name = ""
     """A display name."""
     labels: Labels = {}
@@ -210,6 +210,8 @@ class ProblemEntry(msgspec.Struct, frozen=True, kw_only=True):
     points: float = 0.0
     audience: Audience = Audience()
     unlisted: bool = False
+    is_autograder: bool = False
+    """True if a Gradescope autograder grades all versions of the problem."""
     blobs: tuple[Digest, ...] = ()
     """The blobs that any version references. They are retained until the problem is deleted."""
     size: int = 0
@@ -260,6 +262,7 @@ def build_entry(
         points=case_pack.points,
         audience=version.audience,
         unlisted=version.unlisted,
+        is_autograder=case_pack.is_autograder,
         blobs=tuple(sorted(blobs | set(previous.blobs if previous else ()))),
         size=size + (previous.size if previous else 0),
     )
@@ -348,6 +351,8 @@ def apply_problem(spec: Spec, version: ProblemVersion) -> Spec:
         stop_at_failure=version.stop_at_failure,
         case_pack=replace(
             version.case_pack,
+            # An autograder gets the same metadata when it grades a submission again.
+            pack=submitted.pack if submitted.is_autograder else version.case_pack.pack,
             source_name=submitted.source_name,
             assignment=submitted.assignment,
             submitted_by=submitted.submitted_by,

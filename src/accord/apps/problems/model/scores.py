@@ -31,6 +31,8 @@ class ScoresQuery(msgspec.Struct, frozen=True, kw_only=True):
     """The keys of the problems or assignments whose scores are selected."""
     user: UserName | None = None
     """The user whose scores are selected, or None for all users."""
+    for_student: bool = False
+    """If True, withhold the scores that an autograder hides from students."""
     versions: bool = False
     """If True, also return the scores for each problem version."""
 
@@ -54,6 +56,8 @@ class Score(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     days_late: int = 0
     """The days that had begun between the user's deadline and the counted submission."""
     manual_points: float | None = None
+    state: str = ""
+    """``hidden`` if an autograder hides the score, or ``ungraded`` if it gave no result. Otherwise empty."""
     attempts: int = 1
     """The number of attempts used. Rejudging does not increase it."""
     versions: Mapping[int, float] = {}
@@ -232,6 +236,7 @@ def score_submissions(
         days_late=count_days_late(counted.add_time, due, zone),
         manual_points=manual,
         attempts=used,
+        state="ungraded" if points is None and counted.status == Status.RUN_FAILED else "",
     )
 
 
@@ -291,8 +296,9 @@ def _rank(attempt: TaskScore, active_version: int) -> tuple[bool, bool, bool, in
     """Return a sort key among the tasks of one submission. The task with the highest key counts."""
     not_newer = attempt.version <= active_version
     closeness = attempt.version if not_newer else -attempt.version
+    # An autograder's run without points counts too, or an older score would conceal the error.
     return (
-        attempt.points is not None,
+        attempt.points is not None or attempt.status == Status.RUN_FAILED,
         attempt.status not in UNCOUNTED_STATUSES,
         not_newer,
         closeness,

@@ -83,6 +83,16 @@ class Target(msgspec.Struct, frozen=True, kw_only=True):
         end = max(self.contest.ends, adjustment.extension or 0) if self.contest else math.inf
         return Deadline(min(due, end), min(add_days(due, self.rules.late_days, self.timezone), end))
 
+    def list_released(self, adjustment: Adjustment, now: float) -> set[str]:
+        """Return the visibilities of an autograder's tests and scores that a student may see now."""
+        released = {"visible"}
+        cutoff = self.deadline(adjustment).cutoff
+        if self.rules.grades_published:
+            released.add("after_published")
+        if now >= cutoff or (self.rules.grades_published and math.isinf(cutoff)):
+            released.add("after_due_date")
+        return released
+
     def max_attempts(self, adjustment: Adjustment) -> int | None:
         """Return a student's number of attempts, or None if it is unlimited."""
         return self.rules.max_attempts and self.rules.max_attempts + adjustment.extra_attempts

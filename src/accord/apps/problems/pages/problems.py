@@ -39,6 +39,7 @@ from accord.apps.problems.courses.services import (
     visible_courses,
 )
 from accord.apps.problems.forms import format_local, read_integer, read_number
+from accord.apps.problems.gradescope.report import add_released_scores, list_ungraded
 from accord.apps.problems.model.contest import problem_label
 from accord.apps.problems.model.course import Course
 from accord.apps.problems.model.problem import (
@@ -65,6 +66,7 @@ from accord.core.model.images import languages_in
 from accord.core.model.result import Verdict
 from accord.core.model.task import Task
 from accord.gateway.api.batches import get_batch
+from accord.gateway.api.intake.contents import FilePart
 from accord.gateway.api.languages import current_installations
 from accord.gateway.api.responses import batch_out
 from accord.gateway.api.tasks import get_task
@@ -136,7 +138,9 @@ def _course_section(course: Course) -> Section:
 def _own_scores(names: Sequence[ProblemName]) -> Mapping[str, Score]:
     if not names:
         return {}
-    query = ScoresQuery(problems=tuple(dict.fromkeys(names)), user=current_caller().user)
+    query = ScoresQuery(
+        problems=tuple(dict.fromkeys(names)), user=current_caller().user, for_student=True
+    )
     return {score.problem: score for score in problem_client().scores(query).items}
 
 
@@ -196,11 +200,24 @@ def start_test_run(name: str, course: str | None = None) -> Response | tuple[str
 
 def _read_program() -> dict[str, Any]:
     """Return the language and source of the posted form. Raises Invalid if the editor is blank."""
+    if "submission" in request.files:
+        return {"source": _read_named_files()}
     program = forms.parse_program(request)
     source = program.get("source", "")
     if isinstance(source, str) and not source.strip():
         raise Invalid("The editor is empty. Write your program, or open its file.", field="source")
     return program
+
+
+def _read_named_files() -> dict[str, Any]:
+    """Return the files that were posted for an autograder. A single zip archive is unpacked."""
+    uploads = [file for file in request.files.getlist("submission") if file.filename]
+    files = {(file.filename or "").rpartition("/")[2]: FilePart(file.stream) for file in uploads}
+    if len(files) < len(uploads):
+        raise Invalid("Two files have the same name. Submit a zip archive instead.", field="source")
+    if len(files) == 1 and (name := next(iter(files))).lower().endswith(".zip"):
+        return {"zip": files[name]}
+    return {"files": files}
 
 
 def _find_confirmed_submission(target: Target) -> Task | None:
@@ -238,7 +255,10 @@ def change_rules(course: str, name: str) -> Response | tuple[str, int]:
                 for field in ("late_days", "late_penalty", "max_manual_points")
             },
             **{field: read_integer(field) for field in ("max_attempts", "version")},
-            **{field: field in form for field in ("hidden", "count_compile_errors")},
+            **{
+                field: field in form
+                for field in ("hidden", "count_compile_errors", "grades_published")
+            },
             "scoring_submission": form.get("scoring_submission", "best"),
         }
         save_assignment(course, get_target(_reference(course, name)).name, fields)
@@ -293,7 +313,9 @@ def _render_problem(reference: str, errors: Mapping[str, str] | None = None) -> 
     attempts = _recent_submissions(target, version, student)
     adjustments = visible_adjustments(target, is_staff=teaches)
     own = problem_client().scores(
-        ScoresQuery(problems=(target.key,), user=student or current_caller().user)
+        ScoresQuery(
+            problems=(target.key,), user=student or current_caller().user, for_student=not teaches
+        )
     )
     members = list_members(get_graded_course(target.course)) if teaches and target.course else []
     newest = next(iter(attempts.items), None)
@@ -315,6 +337,7 @@ def _render_problem(reference: str, errors: Mapping[str, str] | None = None) -> 
         above_maximum=list_scores_above_maximum(target) if teaches else [],
         students=[member for member in members if member.role == "student"],
         attempts=attempts,
+        ungraded=list_ungraded(target),
         own=next(iter(own.items), None),
         student=student,
         adjustment=adjustments.of(student),
@@ -333,7 +356,7 @@ def _recent_submissions(target: Target, version: ProblemVersion, user: str) -> R
     show_verdicts = version.show != "score" or caller_grades(target)
     judged = [summary.id for summary in summaries if summary.status.done] if show_verdicts else []
     return RecentSubmissions(
-        items=summaries,
+        items=add_released_scores(target, summaries),
         verdicts=problem_client().verdicts(judged).items if judged else {},
         live=not all(summary.status.done for summary in summaries),
     )

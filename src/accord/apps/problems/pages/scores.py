@@ -89,7 +89,7 @@ def _render_score_cells(tasks_url: str, row: Standing) -> Markup:
 
 
 def _render_score_cell(tasks_url: str, score: Score) -> str:
-    text = "…" if score.score is None else format_points(score.score)
+    text = (score.state or "…") if score.score is None else format_points(score.score)
     if score.task:
         text = f'<a href="{tasks_url}{score.task}">{text}</a>'
     return f'<td class="text-end">{"<small>late</small> " if score.days_late else ""}{text}</td>'

@@ -21,6 +21,7 @@ from flask import Blueprint, Response, render_template, request, stream_template
 from werkzeug.datastructures import FileStorage
 
 from accord import logs
+from accord.apps.problems.authoring.gradescope import AutograderOptions, apply_options
 from accord.apps.problems.authoring.local_client import make_local_client
 from accord.apps.problems.authoring.reader import read_in_sandbox
 from accord.apps.problems.authoring.services import push_package
@@ -30,9 +31,11 @@ from accord.apps.problems.courses.services import (
     get_editable_course,
     visible_courses,
 )
+from accord.apps.problems.forms import read_number
 from accord.client import AccordClientError, Client, NotFound, Problem
 from accord.client import Invalid as ClientInvalid
 from accord.config import Settings
+from accord.core.lifecycle.admission import check_path
 from accord.core.model.errors import AccordError, Invalid
 from accord.core.model.ids import validate_name
 from accord.core.model.user import Role
@@ -83,14 +86,12 @@ def upload() -> Response | tuple[str, int]:
     course = request.form.get("course", "")
     try:
         files = _name_packages(request.files.getlist("packages"), request.form.get("name", ""))
+        points = read_number("points")
         if course:
             get_editable_course(course)
     except AccordError as error:
         return _render_form(error.message), STATUS_BY_CODE.get(error.code, 500)
     events: queue.Queue[Event | None] = queue.Queue()
-    push = partial(
-        _push, make_local_client(), services.settings, events.put, course, "force" in request.form
-    )
     with ExitStack() as stack:
         stack.callback(events.put, None)
         stack.enter_context(services.acquire_request_slot(who.user))
@@ -98,10 +99,30 @@ def upload() -> Response | tuple[str, int]:
         # Copy the uploaded files, because they are closed when the request ends.
         for name, file in files.items():
             run_in_thread(partial(file.save, directory / name))
+        options = AutograderOptions(
+            points=points,
+            solution=_save_solution(Path(tempfile.mkdtemp(dir=directory))),
+            base_image=request.form.get("base_image", "").strip() or None,
+        )
+        force = "force" in request.form
+        push = partial(
+            _push, make_local_client(), services.settings, events.put, course, options, force
+        )
         arguments = (push, [directory / name for name in files], events.put, stack.pop_all())
         threading.Thread(target=_push_all, args=arguments, name="upload", daemon=True).start()
     page = stream_template("upload_result.html", events=_follow(events), course=course)
     return Response(page, headers={"X-Accel-Buffering": "no"})
+
+
+def _save_solution(directory: Path) -> Path | None:
+    """Save the file that was posted as an autograder's solution, under its own name. Raises Invalid."""
+    file = request.files.get("solution")
+    if file is None or not file.filename:
+        return None
+    name = file.filename.rpartition("/")[2]
+    check_path(name, "solution")
+    run_in_thread(partial(file.save, directory / name))
+    return directory / name
 
 
 def _name_packages(files: Sequence[FileStorage], name: str) -> dict[str, FileStorage]:
@@ -152,6 +173,7 @@ def _push(
     settings: Settings,
     emit: Callable[[Event], None],
     course: str,
+    options: AutograderOptions,
     force: bool,  # noqa: FBT001  # bound by partial
     archive: Path,
 ) -> None:
@@ -163,7 +185,7 @@ def _push(
     directory = Path(tempfile.mkdtemp(dir=archive.parent))
     try:
         with archive.open("rb") as file:
-            package = read_in_sandbox(client, file, directory, settings)
+            package = apply_options(read_in_sandbox(client, file, directory, settings), options)
         for note in package.notes:
             report(note)
         audience = _audience_with(client, archive.name, course) if course else None

@@ -94,6 +94,8 @@ class ScoreHandler(ScoreCalls):
         """Results for one target, each with the inputs that it was computed from."""
         self._group_points: LRUCache[TaskId, GroupPoints] = LRUCache(_MAX_CACHED_RESULTS)
         """The points per test group of judged submissions, which never change."""
+        self._score_visibilities: LRUCache[TaskId, str] = LRUCache(_MAX_CACHED_RESULTS)
+        """When students may see the score of each graded submission, which never changes."""
 
     def get_target(self, key: str) -> Target:
         """Return an active assignment or a problem. Raises NotFound."""
@@ -131,10 +133,52 @@ class ScoreHandler(ScoreCalls):
         for key in query.problems:
             if target := self._assignments.find_by_key(key):
                 single = replace(query, problems=(key,))
-                scores += self._cached(
+                computed = self._cached(
                     single, target, partial(self._compute_scores, single, target)
                 )
+                hidden = (
+                    self._list_users_with_hidden_scores(target, query.user)
+                    if query.for_student
+                    else ()
+                )
+                scores += [_hide(score) if score.user in hidden else score for score in computed]
         return ScoreList(items=tuple(sorted(scores, key=attrgetter("user"))))
+
+    def _list_users_with_hidden_scores(
+        self, target: Target, user: UserName | None
+    ) -> frozenset[UserName]:
+        """Return the users who have a submission whose score an autograder still hides from them."""
+        if not target.entry.is_autograder:
+            return frozenset()
+
+        def list_visibilities(_: Adjustments) -> dict[UserName, set[str]]:
+            by_user = group_submissions(self.read_attempts(target, user), target.entry.version)
+            return {
+                name: {
+                    self._read_score_visibility(s.task) for s in submissions if s.points is not None
+                }
+                for name, submissions in by_user.items()
+            }
+
+        visibilities = self._cached(("visibilities", target.key, user), target, list_visibilities)
+        adjustments = find_adjustments(self._store, target.key)
+        now = self._store.now()
+        return frozenset(
+            name
+            for name, used in visibilities.items()
+            if not used <= target.list_released(adjustments.of(name), now)
+        )
+
+    def _read_score_visibility(self, task_id: TaskId) -> str:
+        with self._lock:
+            visibility = self._score_visibilities.get(task_id)
+        if visibility is None:
+            task = self._store.get([task_id]).get(task_id)
+            result = result_of(task) if task else None
+            visibility = result.score_visibility if result else "after_published"
+            with self._lock:
+                self._score_visibilities[task_id] = visibility
+        return visibility
 
     def _compute_scores(
         self, query: ScoresQuery, target: Target, adjustments: Adjustments
@@ -185,8 +229,14 @@ class ScoreHandler(ScoreCalls):
         return points
 
     def submissions(self, key: str) -> SubmissionList:
+        return self._list_submissions(key, None)
+
+    def list_user_submissions(self, key: str, user: str) -> SubmissionList:
+        return self._list_submissions(key, UserName(user))
+
+    def _list_submissions(self, key: str, user: UserName | None) -> SubmissionList:
         target = self.get_target(key)
-        by_user = group_submissions(self.read_attempts(target, None), target.entry.version)
+        by_user = group_submissions(self.read_attempts(target, user), target.entry.version)
         return list_submissions(by_user, target, find_adjustments(self._store, key))
 
     def contest_board(self, name: str, user: str) -> ContestBoard:
@@ -202,12 +252,12 @@ class ScoreHandler(ScoreCalls):
         now = self._store.now()
         assigned = (self._assignments.build_target(course, a) for a in course.assignments)
         targets = [t for t in assigned if (t.is_active if jury else t.is_published(now))]
-        columns = [
-            self._cached(
-                (target.key, jury), target, partial(self._compute_cells, contest, target, jury=jury)
-            )
-            for target in targets
-        ]
+        columns = []
+        for target in targets:
+            compute = partial(self._compute_cells, contest, target, jury=jury)
+            cells = self._cached((target.key, jury), target, compute)
+            hidden = () if jury else self._list_users_with_hidden_scores(target, None)
+            columns.append({user: cell for user, cell in cells.items() if user not in hidden})
         return ContestBoard(
             contest=contest,
             frozen=not jury and contest.freezes <= now,
@@ -273,6 +323,11 @@ class ScoreHandler(ScoreCalls):
                 "This assignment has unlimited attempts. Set its max_attempts first.",
                 field="extra_attempts",
             )
+
+
+def _hide(score: Score) -> Score:
+    """Remove the points, and which submission counts, because that tells which one was best."""
+    return Score(user=score.user, problem=score.problem, attempts=score.attempts, state="hidden")
 
 
 def _select(adjustments: Adjustments, users: Iterable[UserName]) -> Adjustments:

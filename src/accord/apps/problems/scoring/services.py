@@ -46,7 +46,9 @@ def scores_out(target: Target) -> ScoresOut:
     """Return the caller's own score, or all for staff. A problem's owner also gets its assignments'."""
     user = None if caller_grades(target) else current_caller().user
     targets = {related.key: related for related in list_related_targets(target)}
-    query = ScoresQuery(problems=tuple(targets), user=user, versions=True)
+    query = ScoresQuery(
+        problems=tuple(targets), user=user, versions=True, for_student=user is not None
+    )
     items = []
     for score in problem_client().scores(query).items:
         scored = targets[score.problem]
@@ -125,7 +127,9 @@ def build_scoreboard(course: Course, problem: str = "", section: str = "") -> Sc
     user = None if caller_grades_course(course) else current_caller().user
     problems = list_scored_assignments(course, problem)
     students = _select_students(course, section)
-    query = ScoresQuery(problems=tuple(target.key for target in problems), user=user)
+    query = ScoresQuery(
+        problems=tuple(target.key for target in problems), user=user, for_student=user is not None
+    )
     scores = problem_client().scores(query).items if problems else ()
     rows = standings(students if user is None else [user], problems, scores)
     return Scoreboard(problems=problems, rows=rows)

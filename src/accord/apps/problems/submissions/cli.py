@@ -8,6 +8,7 @@ from typing import Annotated
 from typer import Argument, Exit, Option
 
 from accord.apps.problems.cli_options import Reference
+from accord.apps.problems.gradescope.terminal import print_report, upload_files
 from accord.cli.connection import connect
 from accord.cli.errors import EXIT_FAILURE
 from accord.cli.options import Json, Language, Token, Url, UserFilter, Wait
@@ -36,15 +37,27 @@ def submit(
 ) -> None:
     """Submit programs to a problem or an assignment, wait, and show their scores.
 
-    Each file is a program. The exit code is that of accord run, or 1 if one of several programs failed.
+    Each file is a program, but for a Gradescope autograder all files are one submission.
+    The exit code is that of accord run, or 1 if one of several programs failed.
 
     Example: accord problem submit two-sum main.py
     """
     with connect(url, token) as client:
-        submitted = [
-            _submit_file(client, name, path, language, student, test_run=test_run) for path in files
-        ]
+        has_autograder = client.problem(name).autograder
+        if has_autograder:
+            source = upload_files(client, files)
+            submitted = [
+                client.submit_to(name, language=language, user=student, test_run=test_run, **source)
+            ]
+        else:
+            submitted = [
+                _submit_file(client, name, path, language, student, test_run=test_run)
+                for path in files
+            ]
         done = [wait_for_task(client, task.id) for task in submitted]
+        if has_autograder and not json:
+            print_report(client, done[0])
+            raise Exit(exit_code_of(done[0]))
     if json:
         print_json([task.raw for task in done])
     elif len(done) == 1:

@@ -107,6 +107,9 @@ class SubmissionHandler(SubmissionCalls):
         return RejudgeProgress(batch=batch_id, next=page[-1] if has_more else None)
 
     def _has_files(self, task: Task) -> bool:
+        pack = task.spec.case_pack
+        if pack and pack.is_autograder and not self._blobs.size_for(pack.pack.digest, pack.owner):
+            return False
         contents = replace(unbind(task.spec), case_pack=None, environment=None).contents
         blobs = (content.digest for content in contents if content.inline is None)
         return all(self._blobs.size_for(digest, task.user) is not None for digest in blobs)

@@ -137,6 +137,8 @@ class ProblemRules(SubmissionRules):
             return "every submission counts in a contest"
         if task is not None and task.retry_of:
             return "it judges an earlier submission again"
+        if target.entry.is_autograder and change is Change.PURGE:
+            return "the autograder may count earlier submissions"
         is_limited = target.rules.max_attempts and change is not Change.CANCEL
         return "attempts are limited" if is_limited else ""
 

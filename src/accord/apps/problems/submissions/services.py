@@ -19,6 +19,7 @@ from accord.apps.problems.catalog.services import (
 )
 from accord.apps.problems.client import problem_client
 from accord.apps.problems.courses.services import get_graded_course
+from accord.apps.problems.gradescope import submission as gradescope
 from accord.apps.problems.model.problem import (
     ProblemSubmission,
     ProblemVersion,
@@ -81,6 +82,8 @@ def add_submission(
             return Receipt(earlier, is_duplicate=key is None or earlier.key != key)
         # Two equal requests at the same time get the same key, so the store keeps only one.
         key = key or hashlib.sha256(encode((new_task, search.latest))).hexdigest()
+    if version.case_pack.is_autograder:
+        new_task = gradescope.attach_metadata(new_task, target, version)
     (task,) = services.judicator.add([msgspec.structs.replace(new_task, key=key)])
     return Receipt(task)
 
@@ -112,6 +115,8 @@ def submission_factory(reference: str) -> Factory:
     Raises NotFound, Forbidden or Invalid. The judicator enforces the deadline and the attempt limit.
     """
     version = _get_version_for_caller(get_target(reference))
+    if version.case_pack.is_autograder:
+        raise Invalid("This problem has an autograder. Submit one program at a time.")
     return lambda intake: partial(_build_submission, intake, version)
 
 
@@ -151,6 +156,10 @@ def _build_submission(intake: TaskParser, version: ProblemVersion, document: obj
                 f"{', '.join(SUBMISSION_FIELDS)}.",
                 field=name[:100],
             )
+    if version.case_pack.is_autograder:
+        new_task = gradescope.build_task(intake, version, document)
+        check_source_size(new_task.spec, version)
+        return new_task
     document, source_name = adapt_source(document, version)
     new_task = intake.parse(document)
     _check_language(new_task.spec, version)

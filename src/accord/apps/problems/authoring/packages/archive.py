@@ -29,8 +29,12 @@ def unpack_package(archive: Path, target: Path) -> Path:
                     f"{archive} holds more than {MAX_ENTRIES} files or {MAX_UNPACKED_BYTES >> 30} GiB. "
                     "Unpack it yourself, and pass the directory."
                 )
+            # An autograder's scripts may write to an empty directory. In other formats, one would
+            # look like a test group or a program.
+            is_autograder = any(PurePosixPath(e.filename).name == "run_autograder" for e in entries)
             for entry in sorted(entries, key=_is_link):
-                _unpack_entry(file, entry, target)
+                if is_autograder or not entry.filename.endswith(("/", "\\")):
+                    _unpack_entry(file, entry, target)
     except (zipfile.BadZipFile, zlib.error, EOFError, RuntimeError, OSError) as error:
         raise ValueError(
             f"{archive} cannot be unpacked: {error}. Pass a problem's directory, or a zip file of it."
@@ -47,7 +51,7 @@ def _is_link(entry: zipfile.ZipInfo) -> bool:
 def _unpack_entry(file: zipfile.ZipFile, entry: zipfile.ZipInfo, target: Path) -> None:
     text = entry.filename.replace("\\", "/")
     name = PurePosixPath(text)
-    if text.endswith("/") or _METADATA_DIRECTORY in name.parts:
+    if _METADATA_DIRECTORY in name.parts:
         return
     path = target / name
     is_inside = not (name.is_absolute() or ".." in name.parts) and path.is_relative_to(target)
@@ -55,6 +59,9 @@ def _unpack_entry(file: zipfile.ZipFile, entry: zipfile.ZipInfo, target: Path) -
         raise ValueError(
             f"{file.filename} has the entry {text}, which leaves the package. Remove it."
         )
+    if text.endswith("/"):
+        path.mkdir(parents=True, exist_ok=True)
+        return
     path.parent.mkdir(parents=True, exist_ok=True)
     with file.open(entry) as source:
         if _is_link(entry):
@@ -62,3 +69,5 @@ def _unpack_entry(file: zipfile.ZipFile, entry: zipfile.ZipInfo, target: Path) -
         else:
             with path.open("wb") as copy:
                 shutil.copyfileobj(source, copy)
+            if (entry.external_attr >> 16) & stat.S_IXUSR:
+                path.chmod(0o755)

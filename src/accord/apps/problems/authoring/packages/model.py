@@ -125,6 +125,22 @@ class UnitTests:
 
 
 @dataclasses.dataclass(frozen=True, kw_only=True)
+class Autograder:
+    """A Gradescope autograder."""
+
+    archive: Path
+    """A tar archive of the files that belong in ``/autograder/source``."""
+    base_image: str = ""
+    """The environment or image on which ``setup.sh`` runs. Empty for the default."""
+    points: float | None = None
+    """The full score. If None, it is the solution's score."""
+    solution: Path | None = None
+    """A correct submission: a file, a directory or a zip archive."""
+    privileged_commands: Sequence[str] = ()
+    """The commands in ``run_autograder`` that usually need root or the network."""
+
+
+@dataclasses.dataclass(frozen=True, kw_only=True)
 class ProblemPackage:
     """A problem loaded from a directory or an archive."""
 
@@ -142,4 +158,6 @@ class ProblemPackage:
     """True if the expectations concern even the test cases that follow a failure."""
     unit_tests: UnitTests | None = None
     """If given, ``problem`` has no test cases yet."""
+    autograder: Autograder | None = None
+    """If given, the autograder grades submissions, and ``problem`` has no test cases."""
     uses_pytest: bool = False

@@ -36,12 +36,13 @@ _ASSIGNMENT_KEYS = (
 
 
 def read_package(path: str | Path, scratch: Path | None = None) -> ProblemPackage:
-    """Load a Kattis, DOMjudge or Polygon package, or a directory of tests or unit tests. It may be zipped.
+    """Load a Kattis, DOMjudge, Polygon or Gradescope package, or a directory of tests. It may be zipped.
 
     Archives and packages with constants are unpacked to the empty directory ``scratch``, by default one
     that is deleted at exit. Raises ValueError, naming the file and the fix, if Accord cannot judge the
     package as its format specifies, or if a link leaves its repository.
     """
+    from accord.apps.problems.authoring.packages import gradescope
     from accord.apps.problems.authoring.packages.archive import unpack_package
 
     path = root = Path(path)
@@ -54,6 +55,9 @@ def read_package(path: str | Path, scratch: Path | None = None) -> ProblemPackag
         root = unpack_package(path, scratch / "unpacked")
     try:
         shared = check_package_links(root, find_repository(root) if path.is_dir() else None)
+        if gradescope.is_autograder(root):
+            return gradescope.read_autograder(root, scratch)
+        gradescope.reject_decorators(root)
         package = _with_overrides(_read_directory(root, scratch), root)
         notes = [
             f"A link leaves the package for its repository's {name}." for name in sorted(shared)

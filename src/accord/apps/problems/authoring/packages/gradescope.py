@@ -1,0 +1,93 @@
+"""Reads a Gradescope autograder: ``setup.sh``, ``run_autograder``, and whatever they use."""
+
+from __future__ import annotations
+
+import re
+import tarfile
+from pathlib import Path
+
+from accord.apps.problems.authoring.packages.model import Autograder, ProblemPackage
+from accord.apps.problems.authoring.packages.settings import Settings
+from accord.apps.problems.authoring.packages.statements import read_statement
+
+_PROBLEM_KEYS = ("title", "limits", "audience", "requires", "max_source_bytes", "exam")
+_OWN_KEYS = ("points", "base_image")
+_FILE_TIME = 1_577_836_800
+"""All files get this time, so that the same files reuse a build. Wheels reject times before 1980."""
+_PRIVILEGED_COMMAND_PATTERN = re.compile(
+    r"^[^#\n]*?(?<![\w.-])(sudo|su|runuser|setpriv|chown|useradd|service|apt(?:-get)?|curl|wget|"
+    r"git (?:pull|clone|fetch)|pip3? install) ",
+    re.MULTILINE,
+)
+_DECORATOR_PATTERN = re.compile(
+    rb"^[ \t]*(?:(?:from|import)[ \t]+(?:gradescope_utils|pytest_utils\.decorators)\b"
+    rb"|@(?:\w+\.)*(?:weight|partial_credit|max_score|visibility|hide_errors|GradedTest)\b)",
+    re.MULTILINE,
+)
+
+
+def is_autograder(root: Path) -> bool:
+    """Return whether a directory is the root of an autograder."""
+    return (root / "run_autograder").is_file()
+
+
+def read_autograder(root: Path, scratch: Path) -> ProblemPackage:
+    """Load an autograder, and pack its files in ``scratch``. Raises ValueError, naming the fix."""
+    if not (root / "setup.sh").is_file():
+        raise ValueError(
+            f"{root} has run_autograder, but no setup.sh. Add it, even if it is empty."
+        )
+    settings = Settings.load(root / "accord.yaml")
+    settings.reject_unknown((*_PROBLEM_KEYS, *_OWN_KEYS))
+    problem = {key: value for key, value in settings.values.items() if key in _PROBLEM_KEYS}
+    notes = []
+    # An autograder's other documents, such as its README, were not written for students.
+    if (root / "statement.md").is_file():
+        statement = read_statement(root, {})
+        problem = {**statement.fields, **problem}
+        notes += statement.notes
+    script = (root / "run_autograder").read_text(encoding="utf-8", errors="replace")
+    autograder = Autograder(
+        archive=_pack_files(root, scratch / "autograder.tar"),
+        base_image=settings.text("base_image"),
+        points=settings.number("points") if "points" in settings else None,
+        solution=root / "solution" if (root / "solution").is_dir() else None,
+        privileged_commands=sorted(set(_PRIVILEGED_COMMAND_PATTERN.findall(script))),
+    )
+    return ProblemPackage(problem=problem, autograder=autograder, notes=notes)
+
+
+def _pack_files(root: Path, archive: Path) -> Path:
+    def normalize(entry: tarfile.TarInfo) -> tarfile.TarInfo | None:
+        # Changing the title or the limits must not repeat the build.
+        if entry.name in ("./.git", "./accord.yaml", "./statement.md"):
+            return None
+        path = root / entry.name
+        is_inside = path.resolve().is_relative_to(root.resolve())
+        if entry.issym() and (entry.linkname.startswith("/") or not is_inside):
+            raise ValueError(
+                f"The link {path} would not work in the image. Replace it with a copy."
+            )
+        entry.uid = entry.gid = 0
+        entry.uname = entry.gname = ""
+        entry.mtime = _FILE_TIME
+        entry.mode = 0o755 if entry.mode & 0o100 else 0o644
+        return entry
+
+    with tarfile.open(archive, "w") as file:
+        file.add(root.resolve(), ".", filter=normalize)
+    return archive
+
+
+def reject_decorators(root: Path) -> None:
+    """Raise ValueError if the tests of another format set their points or visibility for Gradescope."""
+    for directory in ("unit_tests", "include", "tests"):
+        for path in sorted((root / directory).rglob("*")):
+            is_source = path.suffix in (".py", ".java") and path.is_file()
+            if is_source and (match := _DECORATOR_PATTERN.search(path.read_bytes())):
+                raise ValueError(
+                    f"{path} uses Gradescope's decorators ({match[0].decode().strip()}), whose points and "
+                    "visibility would have no effect here. Push the whole autograder, with setup.sh and "
+                    "run_autograder. Or remove them, and set unit_tests.points and unit_tests.visible in "
+                    "accord.yaml."
+                )

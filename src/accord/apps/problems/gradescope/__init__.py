@@ -1,0 +1,5 @@
+"""Problems that a Gradescope autograder grades: storing them, submitting to them, and their reports.
+
+``authoring/packages/gradescope.py`` reads the zip, ``authoring/gradescope.py`` builds its image, and the
+kernel's ``executor/run/autograder.py`` runs it.
+"""

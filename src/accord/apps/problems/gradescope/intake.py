@@ -1,0 +1,72 @@
+"""Validate the document of a problem with an autograder."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from msgspec.structs import replace
+from pydantic import BaseModel, ConfigDict, Field
+
+from accord.apps.problems.catalog.intake import ProblemIntake
+from accord.apps.problems.model.problem import ProblemVersion
+from accord.core.grading.autograder import NOT_ISOLATED_REASON
+from accord.core.model.errors import Invalid
+from accord.core.model.ids import ProblemName, UserName
+from accord.core.model.limits import MIB, override_limits
+from accord.core.model.result import inline_content
+from accord.gateway.api.intake.uploads import new_pending_blobs
+from accord.gateway.http.auth import current_services
+
+_DEFAULT_LIMITS = {
+    "wall": 600,
+    "cpu": 600,
+    "memory": 1024 * MIB,
+    "disk": 1024 * MIB,
+    "file": 256 * MIB,
+    "processes": 512,
+    "open_files": 1024,
+}
+"""Gradescope's defaults are 10 minutes and 768 MB. Here, written files use memory too."""
+
+
+class AutograderIn(BaseModel):
+    """A problem whose image has /autograder/run_autograder. Other fields are as in any problem."""
+
+    model_config = ConfigDict(extra="forbid")
+
+    environment: str = Field(description="The name of your environment with the image.")
+    points: float = Field(ge=0, le=1_000_000, description="The full score.")
+    limits: dict[str, Any] = Field(
+        default={}, description="The limits of one run of the autograder."
+    )
+    title: str = ""
+    statement: Any = None
+    pictures: dict[str, Any] = {}
+    attachments: dict[str, Any] = {}
+    audience: dict[str, Any] = {}
+    requires: dict[str, Any] = {}
+    max_source_bytes: int | None = None
+    exam: bool = False
+    unlisted: bool = False
+
+
+def build_version(name: ProblemName, owner: UserName, body: AutograderIn) -> ProblemVersion:
+    """Return the version that a request describes. Raises Invalid or NotFound."""
+    services = current_services()
+    caps = services.settings.caps
+    defaults = {key: min(value, getattr(caps, key)) for key, value in _DEFAULT_LIMITS.items()}
+    document = body.model_dump(exclude={"points"}) | {
+        "limits": override_limits(defaults, body.limits, caps),
+        # For scheduling and confidentiality, the whole run is one hidden test case.
+        "groups": [{"cases": [{"points": body.points, "expected": ""}]}],
+        # An audit must compare only the verdict and the score, because the files contain timings.
+        "redundancy": {"comparator": "exact"},
+    }
+    version = ProblemIntake(services, new_pending_blobs(owner), owner).build_version(name, document)
+    if version.environment is None or version.environment.image is None:
+        raise Invalid("An autograder needs an environment that is an image.", field="environment")
+    return replace(
+        version,
+        unisolated_tests=(f"Not isolated. {NOT_ISOLATED_REASON}",),
+        case_pack=replace(version.case_pack, is_autograder=True, pack=inline_content(b"{}")),
+    )

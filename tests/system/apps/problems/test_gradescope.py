@@ -1,0 +1,253 @@
+"""A Gradescope autograder from its package to the scores, on a real server with a busybox image.
+
+The autograder runs the submitted ``answer.sh``, so each test decides what ``results.json`` contains.
+"""
+
+from __future__ import annotations
+
+import json
+import shutil
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import httpx
+import pytest
+
+from accord.client import Client, Forbidden, Invalid, NotFound, Task
+from tests.support.command_line import accord
+from tests.support.images import build_image, entry
+from tests.support.running_server import RunningServer
+
+pytestmark = pytest.mark.requires("root", "skopeo", "umoci", "busybox")
+
+PACKAGE = {
+    "setup.sh": "echo 10 > /etc/points\r\n",
+    "run_autograder": "#!/bin/sh\r\ncat source/secret\r\nsh submission/answer.sh\r\nexit 3\r\n",
+    "secret": "SECRET-LOG\n",
+    "accord.yaml": "limits: {wall: 2}",
+    "solution/answer.sh": 'echo "{\\"score\\": $(cat /etc/points)}" > results/results.json',
+}
+
+
+class School:
+    """A server with the teacher tina, her problem ``homework``, and the students of her course."""
+
+    def __init__(self, directory: Path) -> None:
+        data = directory / "data"
+        data.mkdir()
+        created = accord(None, "token", "create", "--user=tina", "--role=teacher", f"--data={data}")
+        self.tokens = {"tina": created.stdout.decode().strip()}
+        self.server = RunningServer(data, ["--gateway-tokens"])
+
+    def connect(self, user: str) -> Client:
+        return Client(self.server.url, token=self.tokens[user])
+
+    def run(self, *argv: str) -> str:
+        """Run a command as the teacher, and return all that it prints."""
+        done = accord(None, *argv, ACCORD_URL=self.server.url, ACCORD_TOKEN=self.tokens["tina"])
+        return " ".join((done.stdout + done.stderr).decode().split())
+
+    def fetch(self, user: str, path: str, method: str = "GET", **options: Any) -> str:
+        headers = {"Authorization": f"Bearer {self.tokens[user]}"}
+        return httpx.request(
+            method, self.server.url + path, headers=headers, timeout=90, **options
+        ).text
+
+
+def write_package(directory: Path, files: dict[str, str]) -> str:
+    for name, text in files.items():
+        (directory / name).parent.mkdir(parents=True, exist_ok=True)
+        (directory / name).write_text(text)
+    return shutil.make_archive(str(directory), "zip", directory)
+
+
+@pytest.fixture(scope="module")
+def school(tmp_path_factory: pytest.TempPathFactory) -> Iterator[School]:
+    directory = tmp_path_factory.mktemp("gradescope")
+    image = build_image(directory, [entry("usr/bin/bash", '#!/bin/sh\nexec sh "$@"', mode=0o755)])
+    school = School(directory)
+    school.server.start()
+    try:
+        school.run("env", "create", "autograder-base", "--image", image)
+        output = school.run("problem", "push", write_package(directory / "homework", PACKAGE))
+        assert "version 1: an autograder, 10 points" in output
+        assert "Not isolated" in output
+        with school.connect("tina") as teacher:
+            for added in teacher.add_students("cs1", ["sam", "kim"]):
+                school.tokens[str(added["user"])] = str(added["token"])
+        yield school
+    finally:
+        school.server.stop()
+
+
+@pytest.fixture
+def teacher(school: School) -> Iterator[Client]:
+    with school.connect("tina") as client:
+        yield client
+
+
+@pytest.fixture
+def student(school: School) -> Iterator[Client]:
+    with school.connect("sam") as client:
+        yield client
+
+
+def submit(client: Client, assignment: str, script: str) -> Task:
+    return client.wait(client.submit_to(assignment, {"answer.sh": script}).id)
+
+
+def write_results(**results: Any) -> str:
+    """Return a script that writes these results. Its own text has neither SECRET nor their total."""
+    text = json.dumps(results).replace("SECRET", "SEC''RET")
+    return f"printf %s '{text}' > /autograder/results/results.json"
+
+
+def test_hidden_tests_and_the_total_reach_students_only_when_they_are_released(
+    school: School, teacher: Client, student: Client
+) -> None:
+    teacher.put_assignment("cs1/hidden", problem="homework", closes="2099-01-01 00:00")
+    tests = [{"name": "shown", "score": 1.03125, "max_score": 1}] + [
+        {"name": f"SECRET-{when}", "score": 2, "max_score": 3, "visibility": when}
+        for when in ("after_due_date", "after_published", "hidden")
+    ]
+    submit(student, "cs1/hidden", write_results(tests=tests, output="quoted in the next metadata"))
+    task = submit(student, "cs1/hidden", write_results(tests=tests))
+    task_parts = (
+        "",
+        "/autograder",
+        "/cases",
+        "/events",
+        "/files/stdout",
+        "/files/stdin",
+        "/files/outputs/autograder/results.json",
+    )
+    paths = [
+        *(f"/api/v1/tasks/{task.id}{part}" for part in task_parts),
+        *(f"/api/v1/courses/cs1/assignments/hidden/{part}" for part in ("scores", "submissions")),
+        *("/api/v1/tasks", "/api/v1/courses/cs1/scores", "/api/v1/courses/cs1/scores?format=csv"),
+        *(f"/tasks/{task.id}", "/problems", "/courses/cs1/assignments/hidden"),
+    ]
+    secrets = [
+        "SECRET-after_due_date",
+        "SECRET-after_published",
+        "7.03125",
+        "SECRET-hidden",
+        "SECRET-LOG",
+    ]
+
+    def list_seen(user: str) -> list[str]:
+        text = "".join(school.fetch(user, path) for path in paths)
+        return [secret for secret in secrets if secret in text]
+
+    assert list_seen("tina") == secrets
+    assert teacher.scores("cs1/hidden")[0].score == 7.03125
+    assert list_seen("sam") == []
+    teacher.put_assignment("cs1/hidden", closes="2001-01-01 00:00")
+    assert list_seen("sam") == secrets[:1]
+    teacher.put_assignment("cs1/hidden", grades_published=True)
+    assert list_seen("sam") == secrets[:3]
+    assert student.scores("cs1/hidden")[0].score == 7.03125
+    with school.connect("kim") as classmate, pytest.raises(NotFound):
+        classmate.autograder_report(task.id)
+
+
+def test_a_missing_or_malformed_result_has_no_score_and_is_shown_to_the_teacher(
+    school: School, teacher: Client, student: Client
+) -> None:
+    teacher.put_assignment("cs1/broken", problem="homework")
+    reasons = {
+        "true": "without writing",
+        "echo { > results/results.json": "not valid",
+        write_results(score=10) + "; sleep 60": "wall limit",
+    }
+    for script, reason in reasons.items():
+        task = submit(student, "cs1/broken", script)
+        assert (task.status, task.score) == ("run_failed", None)
+        report = teacher.autograder_report(task.id)
+        assert reason in report["error"]
+        assert "SECRET-LOG" in report["stdout"]
+        assert student.autograder_report(task.id)["stdout"] == ""
+    assert teacher.scores("cs1/broken")[0].score is None
+    assert "no score, for 3 submissions" in school.fetch("tina", "/courses/cs1/assignments/broken")
+
+
+def test_the_metadata_lists_earlier_submissions_and_is_kept_for_a_rejudge(
+    school: School, teacher: Client, student: Client, tmp_path: Path
+) -> None:
+    teacher.put_assignment("cs1/history", problem="homework", closes="2099-01-01 00:00")
+    first = submit(student, "cs1/history", write_results(score=12, extra_data={"tokens": 2}))
+    script = "cat submission_metadata.json; " + write_results(score=-1, stdout_visibility="visible")
+    task = submit(student, "cs1/history", script)
+    assert (first.score, task.score) == (12, -1)
+    assert submit(student, "cs1/history", script).id == task.id
+    log = student.autograder_report(task.id)["stdout"]
+    metadata, _ = json.JSONDecoder().raw_decode(log, log.index("{"))
+    assert metadata["assignment"]["due_date"] == "2099-01-01T00:00:00.000000+00:00"
+    assert metadata["assignment"]["total_points"] == "10.0"
+    (previous,) = metadata["previous_submissions"]
+    assert (previous["score"], previous["results"]["extra_data"]) == (12, {"tokens": 2})
+    with pytest.raises(Forbidden, match="earlier submissions"):
+        student.purge(first.id)
+
+    archive = Path(write_package(tmp_path / "homework", PACKAGE))
+    files = {"packages": (archive.name, archive.read_bytes())}
+    assert "as version 2" in school.fetch("tina", "/upload-problem", "POST", files=files)
+    teacher.wait_batch(teacher.rejudge("cs1/history").id)
+    rejudged = next(
+        t for t in teacher.submissions("cs1/history") if t.score == -1 and t.id != task.id
+    )
+    assert student.autograder_report(rejudged.id)["stdout"] == log
+
+    broken = {"points": 10, "environment": "autograder-base"}
+    teacher.put_assignment(
+        "cs1/history", version=teacher.put_autograder("homework", broken).version
+    )
+    teacher.activate_problem_version("homework", 2)
+    teacher.wait_batch(teacher.rejudge("cs1/history").id)
+    assert "no score, for 2 submissions" in school.fetch("tina", "/courses/cs1/assignments/history")
+
+
+def test_formatted_output_is_rendered_without_scripts(
+    school: School, teacher: Client, student: Client
+) -> None:
+    teacher.put_assignment("cs1/formats", problem="homework")
+    tests = [
+        {"score": 1, "output": f"<b onclick=harm()>{name}</b>\n\n*{name}*", "output_format": name}
+        for name in ("text", "html", "md")
+    ]
+    files = {"submission": ("answer.sh", write_results(tests=tests))}
+    school.fetch("sam", "/courses/cs1/assignments/formats", "POST", files=files)
+    task = student.wait(next(student.submissions("cs1/formats")).id)
+    page = school.fetch("sam", f"/tasks/{task.id}")
+    assert "<b onclick" not in page
+    for html in ("&gt;text&lt;/b&gt;", "<b>html</b>\n\n*html*", "<em>md</em>"):
+        assert html in page
+
+
+def test_a_broken_autograder_is_not_stored(school: School, teacher: Client, tmp_path: Path) -> None:
+    failing = write_package(tmp_path / "a", PACKAGE | {"setup.sh": "seq 9999; echo no java; false"})
+    assert "9999 no java" in school.run("problem", "push", failing)
+    correct = write_package(tmp_path / "b", PACKAGE)
+    assert "was not stored" in school.run("problem", "push", correct, "--points=11")
+    bare = write_package(tmp_path / "c", {"setup.sh": "", "run_autograder": "service mysql start"})
+    assert "full score" in school.run("problem", "push", bare)
+    assert "is not root. Move" in school.run("problem", "push", bare, "--points=1")
+    assert [problem.name for problem in teacher.problems()] == ["homework"]
+    assert len(teacher.environments()) == 1
+
+
+def test_input_that_an_autograder_would_ignore_is_refused(teacher: Client) -> None:
+    with pytest.raises(Invalid, match="by name"):
+        teacher.submit_to("homework", "true")
+    with pytest.raises(Invalid, match="Omit the language"):
+        teacher.submit_to("homework", {"main.py": "pass"}, language="python")
+    with pytest.raises(Invalid, match="one program at a time"):
+        teacher.submit_all_to("homework", [{"source": {"files": {"answer.sh": "true"}}}])
+    with pytest.raises(Invalid, match="Choose another name"):
+        teacher.put_problem("homework", {"groups": [{"cases": [{"expected": "1"}]}]})
+
+
+def test_a_retried_request_stores_one_submission(teacher: Client) -> None:
+    tasks = [teacher.submit_to("homework", {"answer.sh": "true"}, key="once") for _ in range(2)]
+    assert tasks[0].id == tasks[1].id
