@@ -15,7 +15,7 @@ from accord.executor.workers.messages import Interrupt
 from accord.ports.reports import AssignedReplica, FinishedReplica
 
 
-class Activity:
+class SlotActivity:
     """What one slot does for a job: run it, or help with its test cases. Guarded by the table's lock."""
 
     def __init__(self, job: Job) -> None:
@@ -71,9 +71,9 @@ class Job:
         """The slots and memory that the job occupies."""
         self.since = 0.0
         """When (monotonic) the job was queued or, once it runs, entered its slot."""
-        self.activity: Activity | None = None
+        self.activity: SlotActivity | None = None
         """The slot's activity that is running the job, if any."""
-        self.helpers: list[Activity] = []
+        self.helpers: list[SlotActivity] = []
         """The other slots that run the job's test cases."""
         self.phase: Phase | None = None
         self.unsent_phase: Phase | None = None

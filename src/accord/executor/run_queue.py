@@ -7,7 +7,7 @@ from collections.abc import Callable
 
 from accord.core.scheduling.executor import PrefetchController
 from accord.core.scheduling.matching import ExecutorResources, Resources
-from accord.executor.job import Activity, Job
+from accord.executor.job import Job, SlotActivity
 from accord.ports.clock import Clock
 
 
@@ -31,7 +31,7 @@ class RunQueue:
         """The bytes that apps have reserved."""
         self._in_use = Resources(0, 0)
         """Resources of running jobs and helpers."""
-        self._helpers: list[Activity] = []
+        self._helpers: list[SlotActivity] = []
         """The activities that help other jobs with test cases. They use otherwise idle slots, which
         count as free: a waiting job preempts them.
         """
@@ -65,11 +65,11 @@ class RunQueue:
         all_single_slot = needed.slots == len(self.running) + len(self._helpers) + 1
         return needed.memory <= self.memory and (all_single_slot or needed.slots <= self.slots)
 
-    def start_next(self) -> Activity:
+    def start_next(self) -> SlotActivity:
         job = self.waiting.popleft()
         self.running[job] = None
         self._in_use = self._in_use.plus(job.resources)
-        job.activity = Activity(job)
+        job.activity = SlotActivity(job)
         return job.activity
 
     def can_help(self, job: Job) -> bool:
@@ -80,14 +80,14 @@ class RunQueue:
         """Return whether a job like this one would fit beside the running ones."""
         return self._fits(self._in_use.plus(job.resources))
 
-    def start_helper(self, job: Job) -> Activity:
-        helper = Activity(job)
+    def start_helper(self, job: Job) -> SlotActivity:
+        helper = SlotActivity(job)
         job.helpers.append(helper)
         self._helpers.append(helper)
         self._in_use = self._in_use.plus(job.resources)
         return helper
 
-    def finish(self, activity: Activity, *, reusable: bool) -> None:
+    def finish(self, activity: SlotActivity, *, reusable: bool) -> None:
         """Free an activity's resources. Its slot goes out of service unless it is ``reusable``."""
         job = activity.job
         self._in_use = self._in_use.minus(job.resources)
@@ -101,7 +101,7 @@ class RunQueue:
             job.activity = None
             self.reserved = self.reserved.minus(job.resources)
 
-    def helpers_to_preempt(self) -> list[Activity]:
+    def helpers_to_preempt(self) -> list[SlotActivity]:
         """Return the helpers that must stop for the waiting jobs to fit."""
         usage = self.reserved
         surplus = []

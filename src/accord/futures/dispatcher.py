@@ -30,7 +30,7 @@ from accord.futures.cache import CACHE_LABEL, EarlierCall
 from accord.futures.calls import Call, RemoteTraceback, TaskFailed
 from accord.futures.grouping import Grouper
 from accord.futures.outcomes import Deliverer, OutputForwarder, print_notice
-from accord.futures.pickling import BlobStore
+from accord.futures.pickling import BlobUploader
 from accord.futures.refresh import ProjectRefresher
 from accord.futures.task_template import upload_if_large
 from accord.futures.worker import wire
@@ -79,7 +79,7 @@ class Dispatcher:
     def __init__(
         self,
         client: Client,
-        blobs: BlobStore,
+        blobs: BlobUploader,
         grouper: Grouper,
         refresher: ProjectRefresher,
         deliverer: Deliverer,

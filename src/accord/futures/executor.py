@@ -33,7 +33,7 @@ from accord.futures.dispatcher import Dispatcher
 from accord.futures.fingerprint import fingerprint, hash_parts
 from accord.futures.grouping import Grouper
 from accord.futures.outcomes import Deliverer, is_reusable, print_notice
-from accord.futures.pickling import BlobStore, wrap_large_bytes
+from accord.futures.pickling import BlobUploader, wrap_large_bytes
 from accord.futures.progress import ProgressBar
 from accord.futures.refresh import ProjectRefresher
 from accord.futures.task_template import Content, TemplateBuilder, TemplateOptions
@@ -154,7 +154,7 @@ class Executor(futures.Executor):
             fields={field: value for field, value in fields.items() if value},
         )
         self._client = Client(url, token)
-        self._blobs = BlobStore(self._client)
+        self._blobs = BlobUploader(self._client)
         try:
             self._templates = TemplateBuilder(self._client, self._blobs, options)
             self._cache = (

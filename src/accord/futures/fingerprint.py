@@ -16,7 +16,7 @@ from typing import Any, NamedTuple
 
 from accord.futures.pickling import (
     MAX_INLINE_BYTES,
-    BlobStore,
+    BlobUploader,
     SharedReducers,
     is_importable,
 )
@@ -38,7 +38,7 @@ def hash_parts(*parts: object) -> str:
     return hashlib.sha256(repr(parts).encode()).hexdigest()[:32]
 
 
-def fingerprint(value: object, blobs: BlobStore) -> Fingerprint:
+def fingerprint(value: object, blobs: BlobUploader) -> Fingerprint:
     try:
         return _Walk(blobs, has_cycles=False).run(value)
     except (ValueError, RecursionError, pickle.PicklingError):  # how the pickler reports a cycle
@@ -46,7 +46,7 @@ def fingerprint(value: object, blobs: BlobStore) -> Fingerprint:
 
 
 class _Walk:
-    def __init__(self, blobs: BlobStore, *, has_cycles: bool) -> None:
+    def __init__(self, blobs: BlobUploader, *, has_cycles: bool) -> None:
         self._blobs = blobs
         self._has_cycles = has_cycles
         self._data: set[tuple[str, str]] = set()

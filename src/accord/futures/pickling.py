@@ -56,7 +56,7 @@ class Blob:
     """
 
 
-class BlobStore:
+class BlobUploader:
     """Uploads content once. Thread-safe. The server keeps a blob for as long as a task refers to it."""
 
     def __init__(self, client: Client) -> None:
@@ -137,7 +137,7 @@ class CallPickler:
     """
 
     def __init__(
-        self, blobs: BlobStore, directories: Mapping[str, str], future: Future[Any] | None
+        self, blobs: BlobUploader, directories: Mapping[str, str], future: Future[Any] | None
     ) -> None:
         self._blobs = blobs
         self._directories = directories

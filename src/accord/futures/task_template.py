@@ -27,7 +27,7 @@ from accord.futures.environment import (
     locate_module,
 )
 from accord.futures.fingerprint import Fingerprint, fingerprint, hash_parts
-from accord.futures.pickling import MAX_INLINE_BYTES, BlobStore, CallPickler, get_main_package
+from accord.futures.pickling import MAX_INLINE_BYTES, BlobUploader, CallPickler, get_main_package
 from accord.futures.project import RUNTIME_DIR, WORKER_PACKAGE, Project, is_hidden, to_portable
 from accord.futures.worker import wire
 
@@ -91,7 +91,7 @@ class TemplateBuilder:
     version of Python.
     """
 
-    def __init__(self, client: Client, blobs: BlobStore, options: TemplateOptions) -> None:
+    def __init__(self, client: Client, blobs: BlobUploader, options: TemplateOptions) -> None:
         self._client = client
         self._blobs = blobs
         self._options = options
@@ -306,7 +306,7 @@ class TemplateBuilder:
 
 
 def upload_if_large(
-    blobs: BlobStore, content: Content, max_bytes: int = MAX_INLINE_BYTES
+    blobs: BlobUploader, content: Content, max_bytes: int = MAX_INLINE_BYTES
 ) -> Content:
     data = content.encode() if isinstance(content, str) else content
     if isinstance(data, Mapping) or len(data) <= max_bytes:

@@ -85,7 +85,7 @@ from accord.core.model.spec import (
 )
 from accord.core.model.task import NewTask
 from accord.core.model.user import Role, Token, User, hash_token
-from accord.core.scheduling.activity import RunOutcome
+from accord.core.scheduling.activity import RunCategory
 from accord.core.scheduling.executor import MAX_PREFETCH_PER_SLOT, Credit, ExecutorState, Isolation
 from accord.ports.judicator import ClusterStats, Judicator
 from accord.ports.reports import (
@@ -504,8 +504,8 @@ class _Listing:
         machine.take()
         runs = {run.task: run for run in judicator.activity(True).runs}
         assert {task_id: run.outcome for task_id, run in runs.items()} == {
-            ended.id: RunOutcome.SUCCESS,
-            running.id: RunOutcome.RUNNING,
+            ended.id: RunCategory.SUCCESS,
+            running.id: RunCategory.RUNNING,
         }
         assert {run.executor for run in runs.values()} == {"e1"}
 

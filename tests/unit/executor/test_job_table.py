@@ -9,7 +9,7 @@ import pytest
 from accord.core.model.ids import RegistrationId
 from accord.core.model.replica import Phase
 from accord.core.scheduling.matching import ExecutorResources
-from accord.executor.job import Activity
+from accord.executor.job import SlotActivity
 from accord.executor.job_table import JobTable
 from accord.executor.slots.dispatcher import Dispatcher
 from accord.ports.reports import AssignedReplica, FinishedReplica
@@ -23,7 +23,7 @@ def make_table(clock: FakeClock, slots: int = 2, spool_full=lambda: False) -> Jo
     return JobTable(clock, ExecutorResources(slots, slots, 0), spool_full)
 
 
-def take(dispatcher: Dispatcher) -> Activity:
+def take(dispatcher: Dispatcher) -> SlotActivity:
     activity = dispatcher.take()
     assert activity is not None
     return activity

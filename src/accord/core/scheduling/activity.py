@@ -17,7 +17,7 @@ _MAX_TIME_BUCKETS = 800
 """The maximum number of time buckets for all executors together."""
 
 
-class RunOutcome(enum.StrEnum):
+class RunCategory(enum.StrEnum):
     """How a run ended."""
 
     RUNNING = "running"
@@ -44,7 +44,7 @@ class Run(msgspec.Struct, frozen=True, kw_only=True):
     begin: float
     end: float
     """When the run ended, or the current time if it is still running."""
-    outcome: RunOutcome
+    outcome: RunCategory
     count: int = 1
     seconds: float = 0.0
     """The total run time."""
@@ -59,7 +59,7 @@ class RunAggregate(msgspec.Struct, frozen=True, kw_only=True):
     executor: ExecutorName
     begin: float
     end: float
-    outcome: RunOutcome
+    outcome: RunCategory
     count: int
     seconds: float
 
@@ -68,7 +68,7 @@ class RunCount(msgspec.Struct, frozen=True, kw_only=True):
     """The number of runs with one outcome that ended in the interval that starts at ``begin``."""
 
     begin: int
-    outcome: RunOutcome
+    outcome: RunCategory
     count: int
 
 
@@ -80,7 +80,7 @@ class RunHistory(msgspec.Struct, frozen=True, kw_only=True):
 
 def compact_counts(counts: Iterable[RunCount], now: float) -> tuple[RunCount, ...]:
     """Add up equal intervals, widen those older than an hour, and drop those older than a day."""
-    sums = Counter[tuple[int, RunOutcome]]()
+    sums = Counter[tuple[int, RunCategory]]()
     for entry in counts:
         is_coarse = now - entry.begin > 3600
         begin = entry.begin - entry.begin % COARSE_COUNT_SECONDS if is_coarse else entry.begin
@@ -117,8 +117,8 @@ def aggregate_runs(runs: Sequence[Run], now: float) -> tuple[RunAggregate, ...]:
         ),
         20,
     )
-    seconds: defaultdict[tuple[ExecutorName, int, RunOutcome], float] = defaultdict(float)
-    counts: defaultdict[tuple[ExecutorName, int, RunOutcome], int] = defaultdict(int)
+    seconds: defaultdict[tuple[ExecutorName, int, RunCategory], float] = defaultdict(float)
+    counts: defaultdict[tuple[ExecutorName, int, RunCategory], int] = defaultdict(int)
     for run in runs:
         begin = max(run.begin, now - ACTIVITY_WINDOW_SECONDS)
         end = run.end

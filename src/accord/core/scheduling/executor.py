@@ -321,7 +321,7 @@ def format_future_time(time: float, now: float) -> str:
 # -- when its registration is lost ------------------------------------------------------------
 
 
-class Lease(msgspec.Struct, frozen=True, kw_only=True):
+class LeaseTimeouts(msgspec.Struct, frozen=True, kw_only=True):
     """The timeouts after which an executor is lost, in seconds."""
 
     lease: float = 15.0
@@ -342,7 +342,7 @@ class LastContact(msgspec.Struct, frozen=True, kw_only=True):
     """When the registration's last connection broke. None while one is open, or if none is known."""
 
 
-def lease_expires_at(contact: LastContact, lease: Lease, up_since: float) -> float:
+def lease_expires_at(contact: LastContact, lease: LeaseTimeouts, up_since: float) -> float:
     """Return when the registration is lost. ``up_since`` is when the judicators last became reachable."""
     report_deadline = contact.last_report + lease.lease
     broken_since = contact.broken_since
@@ -356,13 +356,13 @@ def lease_expires_at(contact: LastContact, lease: Lease, up_since: float) -> flo
     )
 
 
-def is_lost(contact: LastContact, lease: Lease, up_since: float, now: float) -> bool:
+def is_lost(contact: LastContact, lease: LeaseTimeouts, up_since: float, now: float) -> bool:
     """Return whether the registration's lease has expired.
 
     >>> quiet = LastContact(last_report=100.0)
-    >>> is_lost(quiet, Lease(), up_since=0.0, now=114.9), is_lost(quiet, Lease(), up_since=0.0, now=115.0)
+    >>> is_lost(quiet, LeaseTimeouts(), up_since=0.0, now=114.9), is_lost(quiet, LeaseTimeouts(), up_since=0.0, now=115.0)
     (False, True)
-    >>> is_lost(quiet, Lease(), up_since=110.0, now=124.9)
+    >>> is_lost(quiet, LeaseTimeouts(), up_since=110.0, now=124.9)
     False
     """
     return now >= lease_expires_at(contact, lease, up_since)

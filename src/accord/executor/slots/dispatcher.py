@@ -10,7 +10,7 @@ from prometheus_client import CollectorRegistry
 from accord.core.grading.redaction import has_hidden_cases
 from accord.core.model.replica import Phase
 from accord.core.model.result import Result
-from accord.executor.job import Activity, Job
+from accord.executor.job import Job, SlotActivity
 from accord.executor.job_table import JobTable
 from accord.executor.run.context import StopReason
 from accord.executor.spool import SpoolEntry, StreamMirror
@@ -42,7 +42,7 @@ class Dispatcher:
         self.metrics_registry = CollectorRegistry()
         self._run_metrics = SlotMetrics(self.metrics_registry)
 
-    def take(self, timeout: float | None = None) -> Activity | None:
+    def take(self, timeout: float | None = None) -> SlotActivity | None:
         """Block until there is work for the calling slot. Return None if the table is closed.
 
         A slot with a running worker passes a ``timeout``, after which it gets None too.
@@ -66,7 +66,7 @@ class Dispatcher:
                 self._jobs.idle_slots.wait(seconds, is_warm=timeout is not None)
         return None
 
-    def _start_next(self) -> Activity:
+    def _start_next(self) -> SlotActivity:
         activity = self._queue.start_next()
         activity.job.phase = Phase.FETCHING
         activity.job.since = self._clock.monotonic()
@@ -78,7 +78,7 @@ class Dispatcher:
             self._jobs.changed.notify_all()
         return activity
 
-    def _start_helper(self) -> Activity | None:
+    def _start_helper(self) -> SlotActivity | None:
         job = next(filter(self._queue.can_help, self._offers), None)
         if job is None:
             return None
@@ -127,13 +127,13 @@ class Dispatcher:
             while job.helpers:
                 self._clock.wait(self._jobs.job_done, None)
 
-    def finish_helper(self, helper: Activity, *, reusable: bool) -> None:
+    def finish_helper(self, helper: SlotActivity, *, reusable: bool) -> None:
         with self._jobs.lock:
             self._release(helper, reusable=reusable)
 
     def finish(
         self,
-        activity: Activity,
+        activity: SlotActivity,
         finished: FinishedReplica,
         spooled: SpoolEntry | None = None,
         *,
@@ -157,7 +157,7 @@ class Dispatcher:
             if self._jobs.demand.vacant_slots() > self._jobs.requested_count:
                 self._jobs.changed.notify_all()
 
-    def _release(self, activity: Activity, *, reusable: bool) -> None:
+    def _release(self, activity: SlotActivity, *, reusable: bool) -> None:
         self._queue.finish(activity, reusable=reusable)
         if not reusable:  # this slot's thread exits, so another must check the queue
             self._jobs.idle_slots.wake()

@@ -20,7 +20,7 @@ from accord.core.grading.exposure import exposure_of, starts_confidential
 from accord.core.model import serialization
 from accord.core.model.result import ErrorClass, Failure, Result
 from accord.executor.exposure_gate import ExposureGate, GatePass
-from accord.executor.job import Activity, Job
+from accord.executor.job import Job, SlotActivity
 from accord.executor.job_table import JobTable
 from accord.executor.run.cases import ChunkReport
 from accord.executor.run.context import CaseChunk, StopReason
@@ -102,7 +102,7 @@ class Slot:
         self._stop_warm_worker()
         self._close_worker()
 
-    def _take_while_warm(self) -> Activity | None:
+    def _take_while_warm(self) -> SlotActivity | None:
         """Wait for work while there is a warm worker, and stop that worker unless it can do the work."""
         if self._warm_job is None:
             return None
@@ -130,7 +130,7 @@ class Slot:
         self._held.close()
         self._parts.gate.leave(self._gate_pass)
 
-    def _run_job(self, activity: Activity) -> bool:
+    def _run_job(self, activity: SlotActivity) -> bool:
         """Run a job and record its outcome. Return whether the slot can be reused."""
         job = activity.job
         confidential = starts_confidential(job.required_assignment.task)
@@ -170,11 +170,11 @@ class Slot:
                 extra={"action": "spool_failed", "task": entry.key[0], "reason": error.strerror},
             )
 
-    def _enter_gate(self, activity: Activity, *, confidential: bool) -> bool:
+    def _enter_gate(self, activity: SlotActivity, *, confidential: bool) -> bool:
         exposure = exposure_of(activity.job.required_assignment.task, confidential=confidential)
         return self._parts.gate.enter(self._gate_pass, exposure, activity.stop)
 
-    def _help(self, helper: Activity) -> bool:
+    def _help(self, helper: SlotActivity) -> bool:
         """Borrow a chunk of test cases, run it and return it. Return whether the slot can be reused."""
         job = helper.job
         reusable = True
@@ -201,7 +201,9 @@ class Slot:
             self._dispatcher.offer_cases(job)
         return loan.chunk
 
-    def _run_work(self, activity: Activity, chunk: CaseChunk | None = None) -> WorkDone | Failure:
+    def _run_work(
+        self, activity: SlotActivity, chunk: CaseChunk | None = None
+    ) -> WorkDone | Failure:
         """Have the worker run an activity. Return a Failure if it cannot start or dies."""
         done = self._start_and_serve(activity, chunk)
         if isinstance(done, WorkDone) and done.has_warm_worker:
@@ -212,7 +214,9 @@ class Slot:
             self._held.close()
         return done
 
-    def _start_and_serve(self, activity: Activity, chunk: CaseChunk | None) -> WorkDone | Failure:
+    def _start_and_serve(
+        self, activity: SlotActivity, chunk: CaseChunk | None
+    ) -> WorkDone | Failure:
         try:
             worker = self._send_work(activity.job, chunk)
         except Exception as error:  # noqa: BLE001 - otherwise the slot would stay busy forever
@@ -249,7 +253,7 @@ class Slot:
         return _start_work(self._worker, work)
 
     def _serve_worker(
-        self, activity: Activity, worker: WorkerHandle, calls: SharedCalls
+        self, activity: SlotActivity, worker: WorkerHandle, calls: SharedCalls
     ) -> WorkDone:
         job = activity.job
         with self._jobs.lock:
@@ -276,7 +280,7 @@ class Slot:
         if worker is not None:
             worker.close(kill=kill)
 
-    def _log_failure(self, message: str, activity: Activity, error: Exception) -> None:
+    def _log_failure(self, message: str, activity: SlotActivity, error: Exception) -> None:
         fields = {"task": activity.job.key[0], "slot": self._number, "reason": repr(error)}
         _log.error(message, extra={"action": "worker_failed", **fields})
 

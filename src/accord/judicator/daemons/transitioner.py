@@ -13,7 +13,7 @@ from accord.core.model.errors import AccordError, NotRegistered
 from accord.core.model.ids import ExecutorName, TaskId
 from accord.core.model.replica import ComparisonState, ReplicaState
 from accord.core.model.task import Task
-from accord.core.scheduling.executor import Executor, ExecutorState, Lease, is_lost
+from accord.core.scheduling.executor import Executor, ExecutorState, LeaseTimeouts, is_lost
 from accord.core.scheduling.matching import Forecast, Queue, pending_since, satisfies
 from accord.judicator.context import JudicatorContext
 from accord.judicator.daemons.periodic import UptimeTracker
@@ -115,7 +115,9 @@ class ExpireExecutors:
         self._executors = context.executors
         self._sessions = context.sessions
         self._polls = context.polls
-        self._lease = Lease(lease=context.settings.lease, reconnect=context.settings.reconnect)
+        self._lease = LeaseTimeouts(
+            lease=context.settings.lease, reconnect=context.settings.reconnect
+        )
         self._uptime = UptimeTracker(outage_gap)
         self._seen_empty_at: dict[tuple[ExecutorName, float], tuple[float, float]] = {}
         """By name and last report: when a lost executor was first and last seen to hold no runs."""

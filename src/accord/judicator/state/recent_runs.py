@@ -21,7 +21,7 @@ from accord.core.scheduling.activity import (
     ACTIVITY_WINDOW_SECONDS,
     Activity,
     Run,
-    RunOutcome,
+    RunCategory,
     aggregate_runs,
 )
 from accord.core.scheduling.executor import Executor
@@ -60,7 +60,7 @@ class _SlotHistory:
     def __init__(self, number: int) -> None:
         self.end = 0.0
         self._number = number
-        self._runs: dict[RunOutcome, deque[Run]] = {}
+        self._runs: dict[RunCategory, deque[Run]] = {}
 
     def add(self, run: Run) -> None:
         runs = self._runs.setdefault(run.outcome, deque(maxlen=_MAX_BARS_PER_SLOT))
@@ -95,7 +95,7 @@ class RecentRunTracker:
         self,
         get_executor: Callable[[ExecutorName], Executor | None],
         next_observer: Callable[[Task, Task, float], None],
-        on_run_ended: Callable[[RunOutcome, float], None],
+        on_run_ended: Callable[[RunCategory, float], None],
     ) -> None:
         self._get_executor = get_executor
         self._on_run_ended = on_run_ended
@@ -200,8 +200,8 @@ class RecentRunTracker:
             self._drop_idle_executors(now)
         if len(recent) <= _MAX_BARS:
             return Activity(now=now, runs=(*recent, *self._place_running(running, recent, now)))
-        faults = sorted((run for run in recent if run.outcome is RunOutcome.FAULT), key=_end_time)
-        others = [run for run in recent if run.outcome is not RunOutcome.FAULT] + faults[
+        faults = sorted((run for run in recent if run.outcome is RunCategory.FAULT), key=_end_time)
+        others = [run for run in recent if run.outcome is not RunCategory.FAULT] + faults[
             :-_MAX_FAULT_BARS
         ]
         runs = (*faults[-_MAX_FAULT_BARS:], *self._place_running(running, [], now))
@@ -235,10 +235,10 @@ class RecentRunTracker:
             }
 
 
-_KIND_BY_OUTCOME: Mapping[Outcome | None, RunOutcome] = {
-    None: RunOutcome.RUNNING,
-    Outcome.ABORTED: RunOutcome.CANCELLED,
-    Outcome.DIDNT_NEED: RunOutcome.CANCELLED,
+_KIND_BY_OUTCOME: Mapping[Outcome | None, RunCategory] = {
+    None: RunCategory.RUNNING,
+    Outcome.ABORTED: RunCategory.CANCELLED,
+    Outcome.DIDNT_NEED: RunCategory.CANCELLED,
 }
 
 
@@ -246,12 +246,12 @@ def _is_in_progress(replica: Replica) -> bool:
     return replica.state is ReplicaState.IN_PROGRESS
 
 
-def _run_kind(task: Task, replica: Replica) -> RunOutcome:
+def _run_kind(task: Task, replica: Replica) -> RunCategory:
     if replica.result is not None and has_hidden_cases(task):
-        return RunOutcome.JUDGED
+        return RunCategory.JUDGED
     if replica.result is not None:
-        return RunOutcome.SUCCESS if replica.result.verdict is Verdict.OK else RunOutcome.FAILED
-    return _KIND_BY_OUTCOME.get(replica.outcome, RunOutcome.FAULT)
+        return RunCategory.SUCCESS if replica.result.verdict is Verdict.OK else RunCategory.FAILED
+    return _KIND_BY_OUTCOME.get(replica.outcome, RunCategory.FAULT)
 
 
 def _run_seconds(replica: Replica, now: float) -> float:

@@ -7,7 +7,7 @@ from collections import Counter
 from collections.abc import Mapping
 
 from accord.core.model.serialization import Decoder, encode
-from accord.core.scheduling.activity import RunCount, RunHistory, RunOutcome, compact_counts
+from accord.core.scheduling.activity import RunCategory, RunCount, RunHistory, compact_counts
 from accord.judicator.state.versioned import update_value
 from accord.ports.store import KeyValueStore
 
@@ -24,9 +24,9 @@ class RunCounter:
     def __init__(self, store: KeyValueStore) -> None:
         self._store = store
         self._lock = threading.Lock()
-        self._unsaved = Counter[tuple[int, RunOutcome]]()
+        self._unsaved = Counter[tuple[int, RunCategory]]()
 
-    def count(self, outcome: RunOutcome, now: float) -> None:
+    def count(self, outcome: RunCategory, now: float) -> None:
         """Count a run that has just ended."""
         with self._lock:
             self._unsaved[int(now // 60) * 60, outcome] += 1
@@ -57,7 +57,7 @@ class RunCounter:
         return 0
 
 
-def _to_counts(counts: Mapping[tuple[int, RunOutcome], int]) -> tuple[RunCount, ...]:
+def _to_counts(counts: Mapping[tuple[int, RunCategory], int]) -> tuple[RunCount, ...]:
     return tuple(
         RunCount(begin=begin, outcome=outcome, count=count)
         for (begin, outcome), count in counts.items()

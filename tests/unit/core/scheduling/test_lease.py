@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from accord.core.scheduling.executor import LastContact, Lease, is_lost
+from accord.core.scheduling.executor import LastContact, LeaseTimeouts, is_lost
 
-LEASE = Lease(lease=15.0, reconnect=3.0)
+LEASE = LeaseTimeouts(lease=15.0, reconnect=3.0)
 
 
 @pytest.mark.parametrize(

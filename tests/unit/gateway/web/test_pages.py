@@ -15,7 +15,7 @@ from markupsafe import Markup
 from accord.core.model.result import CaseResult, ExceptionInfo, StepResult, Verdict, inline_content
 from accord.core.model.spec import NumbersComparator
 from accord.core.model.user import Role, hash_token
-from accord.core.scheduling.activity import Activity, Run, RunAggregate, RunOutcome
+from accord.core.scheduling.activity import Activity, Run, RunAggregate, RunCategory
 from accord.gateway.web.pages import task_list
 from tests.support.builders import make_result, make_step_result
 from tests.support.site import Executor, Site
@@ -46,9 +46,9 @@ def test_the_activity_chart_covers_an_hour_and_a_day(
 ) -> None:
     counter, now = site.judicator.context.run_counter, site.store.now()
     for age in (1800, *[7200] * 5, 90000):
-        counter.count(RunOutcome.FAILED, now - age)
+        counter.count(RunCategory.FAILED, now - age)
     counter.run(now)
-    counter.count(RunOutcome.CANCELLED, now + 900)  # a clock that is ahead
+    counter.count(RunCategory.CANCELLED, now + 900)  # a clock that is ahead
     site.submit(execute={"command": "true"})
     site.executor.finish(site.executor.take(), make_result())
     page = site.get(f"/?period={period}").text
@@ -524,11 +524,11 @@ def test_timeline_draws_aggregates_as_columns_and_links_a_fault_to_its_retry(
     site.submit()
     task, name = site.executor.take().task, site.executor.name
     fault = Run(
-        executor=name, begin=0, end=6, outcome=RunOutcome.FAULT, task=task.id, user=task.user
+        executor=name, begin=0, end=6, outcome=RunCategory.FAULT, task=task.id, user=task.user
     )
-    retry = msgspec.structs.replace(fault, begin=30, end=60, outcome=RunOutcome.RUNNING)
+    retry = msgspec.structs.replace(fault, begin=30, end=60, outcome=RunCategory.RUNNING)
     aggregate = RunAggregate(
-        executor=name, begin=12, end=15, outcome=RunOutcome.SUCCESS, count=999, seconds=6
+        executor=name, begin=12, end=15, outcome=RunCategory.SUCCESS, count=999, seconds=6
     )
     activity = Activity(now=60, runs=(fault, retry), aggregates=(aggregate,))
     monkeypatch.setattr(site.judicator.context.recent_runs, "activity", lambda _: activity)

@@ -7,7 +7,7 @@ import pytest
 
 from accord.core.model.replica import Outcome, ReplicaState
 from accord.core.model.result import Verdict
-from accord.core.scheduling.activity import ACTIVITY_WINDOW_SECONDS, RunOutcome
+from accord.core.scheduling.activity import ACTIVITY_WINDOW_SECONDS, RunCategory
 from accord.judicator.state.recent_runs import RecentRunTracker
 from tests.support.builders import (
     NOW,
@@ -44,8 +44,8 @@ def test_a_thousand_short_runs_are_a_few_bars_and_long_ones_stay_apart() -> None
     run(recent, 1002, NOW + 26, 2.0, Verdict.WRONG_ANSWER)
     activity = recent.activity(NOW + 26).runs
     assert len(activity) < 10
-    assert sum(bar.count for bar in activity if bar.outcome is RunOutcome.SUCCESS) == 1000
-    assert [bar.count for bar in activity if bar.outcome is RunOutcome.FAILED] == [1, 1]
+    assert sum(bar.count for bar in activity if bar.outcome is RunCategory.SUCCESS) == 1000
+    assert [bar.count for bar in activity if bar.outcome is RunCategory.FAILED] == [1, 1]
     assert recent.activity(NOW + 26 + ACTIVITY_WINDOW_SECONDS).runs == ()
 
 

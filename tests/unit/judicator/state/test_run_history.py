@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from accord.core.scheduling.activity import RunOutcome
+from accord.core.scheduling.activity import RunCategory
 from accord.judicator.state.run_history import RunCounter
 from tests.support.builders import NOW, make_result
 from tests.support.site import Site, open_site
@@ -10,7 +10,7 @@ from tests.support.site import Site, open_site
 
 def test_judicators_add_their_counts_once(site: Site) -> None:
     for counter in (RunCounter(site.store), RunCounter(site.store)):
-        counter.count(RunOutcome.SUCCESS, NOW)
+        counter.count(RunCategory.SUCCESS, NOW)
         counter.run(NOW)
         counter.run(NOW)
         assert counter.unsaved_counts() == ()
@@ -20,7 +20,7 @@ def test_judicators_add_their_counts_once(site: Site) -> None:
 def test_only_a_day_is_kept_and_only_its_last_hour_by_the_minute(site: Site) -> None:
     counter = RunCounter(site.store)
     for minute in range(2 * 1440):
-        counter.count(RunOutcome.SUCCESS, NOW - 60 * minute)
+        counter.count(RunCategory.SUCCESS, NOW - 60 * minute)
     counter.run(NOW)
     counts = counter.stored_counts()
     assert 1440 - 15 <= sum(entry.count for entry in counts) <= 1440

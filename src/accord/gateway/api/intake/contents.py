@@ -40,7 +40,7 @@ _MAX_SENT_DIGESTS = 1024
 """How many uploaded blobs one request remembers, to avoid sending them twice."""
 
 
-class BlobCalls(Protocol):
+class ContentCalls(Protocol):
     """The calls of a judicator that a submission's contents need; see ``ports.judicator``."""
 
     def blob_size_for(self, digest: Digest, user: UserName, /) -> int | None: ...
@@ -71,7 +71,7 @@ class PendingBlobs:
 
     def __init__(
         self,
-        judicator: BlobCalls,
+        judicator: ContentCalls,
         ids_: IdGenerator,
         user: UserName,
         sharing: ThreadSharing,

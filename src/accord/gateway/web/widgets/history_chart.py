@@ -8,14 +8,14 @@ from collections.abc import Mapping, Sequence
 
 import msgspec
 
-from accord.core.scheduling.activity import COARSE_COUNT_SECONDS, Activity, RunOutcome
+from accord.core.scheduling.activity import COARSE_COUNT_SECONDS, Activity, RunCategory
 
 _STACK_ORDER = (
-    RunOutcome.SUCCESS,
-    RunOutcome.JUDGED,
-    RunOutcome.CANCELLED,
-    RunOutcome.FAILED,
-    RunOutcome.FAULT,
+    RunCategory.SUCCESS,
+    RunCategory.JUDGED,
+    RunCategory.CANCELLED,
+    RunCategory.FAILED,
+    RunCategory.FAULT,
 )
 """The order of the outcomes in a column, from the bottom up."""
 _MIN_SEGMENT_PERCENT = 1.5
@@ -51,7 +51,7 @@ PERIODS: Mapping[str, Period] = {
 class Segment(msgspec.Struct, frozen=True, kw_only=True):
     """The runs of one column with one outcome. Positions are in percent, from the top left."""
 
-    outcome: RunOutcome
+    outcome: RunCategory
     count: int
     age_seconds: int
     """How long before the newest column this one begins."""
@@ -67,14 +67,14 @@ class HistoryChart(msgspec.Struct, frozen=True, kw_only=True):
     segments: Sequence[Segment]
     axis_max: int
     """The number of runs at the top of the vertical axis. It is even, so that the middle has a label."""
-    totals: Mapping[RunOutcome, int]
+    totals: Mapping[RunCategory, int]
 
 
 def build_history_chart(activity: Activity, period: Period) -> HistoryChart:
     """Build the chart of the period that ends now. Its last column is still filling."""
     width = period.column_seconds
     newest = int(activity.now // period.column_seconds)
-    columns = [Counter[RunOutcome]() for _ in range(period.column_count)]
+    columns = [Counter[RunCategory]() for _ in range(period.column_count)]
     for entry in activity.history:
         if (age := max(0, newest - entry.begin // width)) < len(columns):
             columns[age][entry.outcome] += entry.count
@@ -95,7 +95,7 @@ def build_history_chart(activity: Activity, period: Period) -> HistoryChart:
                     height=round(height, 2),
                 )
             )
-    totals = sum(columns, Counter[RunOutcome]())
+    totals = sum(columns, Counter[RunCategory]())
     return HistoryChart(period=period, segments=segments, axis_max=axis_max, totals=totals)
 
 

@@ -14,19 +14,19 @@ from accord.core.scheduling.activity import (
     Activity,
     Run,
     RunAggregate,
-    RunOutcome,
+    RunCategory,
 )
 from accord.core.scheduling.executor import Executor
 from accord.core.scheduling.matching import accepts_work
 from accord.gateway.http.overview import ClusterOverview
 
 _DRAW_ORDER = (
-    RunOutcome.SUCCESS,
-    RunOutcome.JUDGED,
-    RunOutcome.CANCELLED,
-    RunOutcome.FAILED,
-    RunOutcome.FAULT,
-    RunOutcome.RUNNING,
+    RunCategory.SUCCESS,
+    RunCategory.JUDGED,
+    RunCategory.CANCELLED,
+    RunCategory.FAILED,
+    RunCategory.FAULT,
+    RunCategory.RUNNING,
 )
 """The order in which runs are drawn. Later entries are drawn on top."""
 _COLUMN_HEIGHT_FRACTION = 0.85
@@ -73,7 +73,7 @@ class SlotChart(msgspec.Struct, frozen=True, kw_only=True):
     machines: Sequence[ExecutorLane]
     bars: Sequence[RunBar]
     connectors: Sequence[Connector]
-    columns: Mapping[RunOutcome, str]
+    columns: Mapping[RunCategory, str]
     """Aggregated runs, as one SVG path per outcome."""
     rows: int
     slots: int
@@ -92,7 +92,7 @@ def build_slot_chart(overview: ClusterOverview, user: str, *, admin: bool) -> Sl
         for run in activity.runs
         if run.executor in machines
     ]
-    counts = Counter[RunOutcome]()
+    counts = Counter[RunCategory]()
     for run in _runs_and_sums(activity):
         counts[run.outcome] += run.count
     return SlotChart(
@@ -102,9 +102,9 @@ def build_slot_chart(overview: ClusterOverview, user: str, *, admin: bool) -> Sl
         columns=_column_paths(activity, machines),
         rows=sum(entry.slots for entry in machines.values()),
         slots=sum(entry.info.slots for entry in overview.executors if accepts_work(entry)),
-        running=counts.pop(RunOutcome.RUNNING, 0),
+        running=counts.pop(RunCategory.RUNNING, 0),
         ended=counts.total(),
-        faults=counts[RunOutcome.FAULT],
+        faults=counts[RunCategory.FAULT],
     )
 
 
@@ -157,9 +157,9 @@ def _layout_lanes(
 
 def _column_paths(
     activity: Activity, machines: Mapping[ExecutorName, ExecutorLane]
-) -> dict[RunOutcome, str]:
+) -> dict[RunCategory, str]:
     """Draw aggregated runs as stacked columns whose height is the number of busy slots."""
-    paths: defaultdict[RunOutcome, list[str]] = defaultdict(list)
+    paths: defaultdict[RunCategory, list[str]] = defaultdict(list)
     stacked: defaultdict[tuple[ExecutorName, float], float] = defaultdict(float)
     for run_sum in sorted(
         activity.aggregates, key=lambda run_sum: -_DRAW_ORDER.index(run_sum.outcome)
