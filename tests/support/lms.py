@@ -30,6 +30,7 @@ from werkzeug.serving import WSGIRequestHandler, make_server
 
 from accord.apps.sign_in.settings import PlatformSettings
 
+_MOODLE_SERVICES = "/mod/lti/services.php"
 ROLE = "http://purl.imsglobal.org/vocab/lis/v2/membership#"
 CLIENT_ID, DEPLOYMENT = "accord-tool", "7"
 
@@ -88,7 +89,31 @@ class _Launch(LTIAdvantageMessageLaunchAbstract):
 
 
 class _Grades(AssignmentsGradesService):
-    find_lineitem = create_lineitem = update_lineitem = delete_lineitem = get_results = None
+    create_lineitem = delete_lineitem = None
+
+    def find_lineitem(self, line_item_id):
+        return self.platform_config.links[line_item_id]["lineItem"]
+
+    def update_lineitem(self, item):
+        self.platform_config.links[item["id"]]["lineItem"] = item
+        for score in self.platform_config.scores.values():
+            score.setdefault("scoreGiven", 0)  # as Moodle does when it rescales a column
+        return item
+
+    def get_results(self, line_item_id, **_):
+        """Scale the scores to the column and cut them off, and prefer overridden grades, as Moodle does."""
+        lms = self.platform_config
+        maximum = self.find_lineitem(line_item_id)["scoreMaximum"]
+        grades = {
+            user: min(1, score["scoreGiven"] / score.get("scoreMaximum", 1)) * maximum
+            for (link, user), score in lms.scores.items()
+            if link == line_item_id and "scoreGiven" in score
+        }
+        results = [
+            {"userId": user, "resultScore": points, "resultMaximum": maximum}
+            for user, points in (grades | lms.overridden).items()
+        ]
+        return {"content": results, "has_next": False}
 
     def find_lineitems(self, **_):
         lms = self.platform_config
@@ -118,7 +143,7 @@ class _Members(NamesRoleProvisioningService):
         listed = [
             {
                 "user_id": f"id-{name}",
-                "roles": [role],
+                "roles": ["Learner" if name in lms.non_editing_teachers else role],
                 "name": name.title(),
                 "email": f"{name}@uni.example",
             }
@@ -140,6 +165,10 @@ class Lms(LTI1P3PlatformConfAbstract):
         self.links: dict[int, dict[str, Any]] = {}
         self.scores: dict[tuple[int, str], dict[str, Any]] = {}
         self.ungradable: set[str] = set()
+        self.overridden: dict[str, float] = {}
+        self.non_editing_teachers: set[str] = set()
+        """The instructors whom the class list calls learners."""
+        self.has_moodle_urls = False
         self.is_down = False
         self.shares_members = True
         self.score_requests = 0
@@ -185,8 +214,11 @@ class Lms(LTI1P3PlatformConfAbstract):
             f"id-{name}", [ROLE + self.members[name]], name.title(), f"{name}@uni.example"
         )
         launch.set_launch_context_claim(hint["context"], context_title="Algorithms, autumn term")
-        launch.set_ags(f"{self.url}/lineitems?type_id=7", link and self.line_item_url(link))
-        launch.set_nrps(f"{self.url}/members")
+        prefix = f"{_MOODLE_SERVICES}/2" if self.has_moodle_urls else ""
+        launch.set_ags(f"{self.url}{prefix}/lineitems?type_id=7", link and self.line_item_url(link))
+        # Moodle offers no class list to a course without an activity.
+        if self.links or not self.has_moodle_urls:
+            launch.set_nrps(f"{self.url}/members")
         if link:
             launch.set_resource_link_claim(str(link))
             launch.set_custom_parameters_claim(self.links.get(link, {}).get("custom", {}))
@@ -215,8 +247,15 @@ class Lms(LTI1P3PlatformConfAbstract):
             "application/vnd.ims.lis.v1.score+json",
         )
         self.score_requests += 1
+        if request.get_json()["userId"].removeprefix("id-") in self.non_editing_teachers:
+            abort(400)
         result = self._grades().handle_update_score(link)
         return Response(status=result.code)
+
+    def _serve_line_item(self, link: int) -> Any:
+        if request.method == "PUT":
+            return self._grades().handle_update_lineitem(link).result
+        return self._grades().handle_get_lineitem(link).result
 
     def _list_members(self) -> Any:
         if not self.shares_members:
@@ -245,11 +284,17 @@ class Lms(LTI1P3PlatformConfAbstract):
             "/return": self._accept_link,
             "/lineitems": lambda: self._grades().handle_get_lineitems().result["content"],
             "/lineitems/<int:link>/lineitem/scores": self._post_score,
+            "/lineitems/<int:link>/lineitem": self._serve_line_item,
+            "/lineitems/<int:link>/lineitem/results": lambda link: (
+                self._grades().handle_get_results(link).result["content"]
+            ),
+            f"{_MOODLE_SERVICES}/CourseSection/2/bindings/7/memberships": self._list_members,
             "/members": self._list_members,
             "/course/<name>": self._show_frame,
         }
+        routes[f"{_MOODLE_SERVICES}/2/lineitems"] = routes["/lineitems"]
         for path, view in routes.items():
-            app.add_url_rule(path, path, view, methods=["GET", "POST"])
+            app.add_url_rule(path, path, view, methods=["GET", "POST", "PUT"])
         return app
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Sequence
 
 from flask import Blueprint, redirect, render_template, url_for
@@ -31,14 +32,22 @@ def list_lms_connections() -> Sequence[ConnectionStatus]:
 @blueprint.get("")
 def index() -> str:
     """Show the caller's connections, and to an administrator what an LMS needs to know."""
-    return render_template("lms.html", connections=list_lms_connections())
+    keys = json.loads(lti_client().tool_keys())["keys"] if current_caller().admin else []
+    return render_template("lms.html", connections=list_lms_connections(), keys=keys)
 
 
 @blueprint.post("/<connection_id>/resync")
 def resync(connection_id: str) -> Response:
     """Read the class list again, and send all grades again."""
     lti_client().resync_connection(connection_id, current_caller().user)
-    return redirect(url_for(".index", done="resync"), 303)
+    return redirect(url_for(".index"), 303)
+
+
+@blueprint.post("/<connection_id>/maximum/<assignment>")
+def copy_maximum(connection_id: str, assignment: str) -> Response:
+    """Give the LMS's column the maximum of its assignment."""
+    lti_client().copy_maximum(connection_id, current_caller().user, assignment)
+    return redirect(url_for(".index"), 303)
 
 
 @blueprint.post("/<connection_id>/disconnect")
@@ -53,4 +62,4 @@ def rotate_key() -> Response:
     """Replace the key that signs Accord's messages."""
     current_caller().require_role(Role.ADMIN)
     lti_client().rotate_tool_key()
-    return redirect(url_for(".index", done="key"), 303)
+    return redirect(url_for(".index", _anchor="key"), 303)

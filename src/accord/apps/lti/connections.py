@@ -11,7 +11,7 @@ from urllib.parse import urlsplit
 
 import msgspec
 
-from accord.apps.lti.messages import GradeEndpoint, Launch
+from accord.apps.lti.messages import GradeEndpoint, Launch, LmsResult
 from accord.apps.problems.public import CourseDirectory, CourseSummary, Grade
 from accord.apps.sign_in.settings import PlatformSettings
 from accord.core.model.ids import UserName
@@ -53,6 +53,14 @@ class Connection(msgspec.Struct, frozen=True, kw_only=True):
     """The gradebook columns that receive grades, by ``column_key``."""
     students: Mapping[str, UserName] = {}
     """The students' Accord user names, by their id in the LMS (the ``sub`` claim)."""
+    instructors: tuple[str, ...] = ()
+    """The subjects whose last launch was an instructor's. They are no students, whatever the list says."""
+    ungraded: tuple[str, ...] = ()
+    """The names of the listed learners who were not enrolled, because the LMS takes no grades for them."""
+    requested_maximums: Mapping[str, float] = {}
+    """The maximums that a teacher has asked to set in the LMS, by ``column_key``."""
+    awaits_column_until: float = 0.0
+    """A teacher has chosen an assignment, and may save its link until this time, which adds a column."""
     sync_due: float = 0.0
     synced: float | None = None
     sync_error: str = ""
@@ -66,11 +74,24 @@ class Delivery(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The grade to send. None clears the LMS's grade."""
     timestamp: float
     """When this grade was first seen. Retries keep it, so the LMS refuses them if it has a newer one."""
+    comment: str = ""
     is_sent: bool = False
     attempted: float = 0.0
     """When the last attempt ended."""
     failures: int = 0
     error: str = ""
+
+
+class Readback(msgspec.Struct, frozen=True, kw_only=True):
+    """What the LMS had in one column when Accord last asked."""
+
+    time: float = 0.0
+    """When Accord asked, in seconds since the epoch; 0 if it has yet to."""
+    results: tuple[LmsResult, ...] | None = None
+    """The grades in the LMS, or None if they could not be read."""
+    error: str = ""
+    max_points: float | None = None
+    """The column's maximum in the LMS, if it is known."""
 
 
 class _Deliveries(msgspec.Struct, frozen=True):
@@ -79,6 +100,7 @@ class _Deliveries(msgspec.Struct, frozen=True):
 
 _read_connection = Decoder(Connection)
 _read_deliveries = Decoder(_Deliveries)
+_decode_readback = Decoder(Readback)
 
 
 def connection_id_of(platform: PlatformSettings, launch: Launch) -> str:
@@ -108,6 +130,7 @@ def apply_launch(connection: Connection, launch: Launch) -> Connection:
         line_items_url=grades.lineitems or connection.line_items_url,
         scopes=grades.scope or connection.scopes,
         columns=columns,
+        sync_due=0.0 if members_url and not connection.members_url else connection.sync_due,
     )
 
 
@@ -175,6 +198,13 @@ class ConnectionStore:
             return encode(_Deliveries(deliveries)) if deliveries else None
 
         self._update(_deliveries_key(connection, column), apply)
+
+    def get_readback(self, connection: Connection, column: str) -> Readback:
+        stored = self._store.get_value(f"{_deliveries_key(connection, column)}/readback")
+        return _decode_readback(stored) if stored else Readback()
+
+    def put_readback(self, connection: Connection, column: str, readback: Readback) -> None:
+        self._update(f"{_deliveries_key(connection, column)}/readback", lambda _: encode(readback))
 
     def _update(self, key: str, change: Callable[[bytes | None], bytes | None]) -> None:
         stored = self._store.get_value(key)

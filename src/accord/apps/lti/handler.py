@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Mapping, Sequence
+from functools import partial
 from typing import Any
 
 import msgspec
@@ -16,7 +17,7 @@ from pylti1p3.message_validators.resource_message import ResourceMessageValidato
 from accord.apps.lti.connections import (
     Connection,
     ConnectionStore,
-    Delivery,
+    Readback,
     apply_launch,
     connection_id_of,
 )
@@ -26,14 +27,15 @@ from accord.apps.lti.interface import (
     Connections,
     ConnectionStatus,
     DeepLinkResponse,
-    GradeFailure,
     LaunchResult,
     LtiCalls,
     PassbackStatus,
     derive_nonce,
 )
 from accord.apps.lti.messages import Launch, read_access
+from accord.apps.lti.passback import renew_deliveries
 from accord.apps.lti.platforms import Platforms
+from accord.apps.lti.readback import describe_column
 from accord.apps.problems.public import AssignmentSummary, CourseDirectory
 from accord.apps.sign_in.id_tokens import IdTokenVerifier, limit_concurrency, refusal
 from accord.apps.sign_in.identities import STUDENT, TEACHER, Identities
@@ -50,7 +52,8 @@ _VALIDATORS = {
     _DEEP_LINKING: DeepLinkMessageValidator(),
 }
 _TICKET_TTL_SECONDS = 1800.0
-_MAX_FAILURES_SHOWN = 20
+_LINK_TIMEOUT_SECONDS = 900.0
+"""How long a teacher may take to save a link in the LMS after choosing its assignment."""
 replace = msgspec.structs.replace
 
 
@@ -148,7 +151,9 @@ class LtiHandler(LtiCalls):
         self._connections.update(
             connection.id,
             lambda old: replace(
-                apply_launch(old, launch), students={**old.students, launch.sub: user}
+                apply_launch(old, launch),
+                students={**old.students, launch.sub: user},
+                instructors=tuple(s for s in old.instructors if s != launch.sub),
             ),
         )
         return LaunchResult(path=assignment.path if assignment else "/")
@@ -163,6 +168,7 @@ class LtiHandler(LtiCalls):
                 "Then select it as the content of an activity in your LMS.",
             )
         user = self._identities.ensure_user(launch.person(platform))
+        self._record_instructor(connection, launch.sub)
         assignment = self._find_assignment(course.name, launch.assignment)
         if assignment:
             self._connections.update(connection.id, lambda old: apply_launch(old, launch))
@@ -173,6 +179,16 @@ class LtiHandler(LtiCalls):
             notice = f"{course.title} has no assignment {launch.assignment[:100]}. Edit the link."
             return LaunchResult(path="/", notice=notice)
         return LaunchResult(path=assignment.path if assignment else "/")
+
+    def _record_instructor(self, connection: Connection, subject: str) -> None:
+        """Keep an instructor from being a student. Moodle's class list may call them a learner."""
+        if subject in connection.instructors:
+            return
+        self._connections.update(
+            connection.id, lambda old: replace(old, instructors=(*old.instructors, subject))
+        )
+        if subject in connection.students:  # the next synchronization removes them
+            self._connections.set_fields(connection.id, sync_due=0.0)
 
     def _find_assignment(self, course: str, name: str) -> AssignmentSummary | None:
         assignments = self._courses.list_assignments(course)
@@ -231,6 +247,11 @@ class LtiHandler(LtiCalls):
                 f"This course is connected to {connection.course}. Disconnect it first."
             )
         self._connections.update(connection.id, lambda old: apply_launch(old, services))
+        self._connections.set_fields(
+            connection.id,
+            sync_due=0.0,
+            awaits_column_until=self._store.now() + _LINK_TIMEOUT_SECONDS,
+        )
         return DeepLinkResponse(
             return_url=(request.deep_linking or {})["deep_link_return_url"],
             jwt=self._platforms.sign_deep_link(platform, request, chosen, launch_url),
@@ -249,8 +270,12 @@ class LtiHandler(LtiCalls):
         )
 
     def _describe(self, connection: Connection) -> ConnectionStatus:
-        active = {a.name for a in self._courses.list_assignments(connection.course)}
-        missing = {column.assignment[:100] for column in connection.columns.values()} - active
+        max_points = {
+            a.name: a.max_points for a in self._courses.list_assignments(connection.course)
+        }
+        missing = {column.assignment[:100] for column in connection.columns.values()} - set(
+            max_points
+        )
         errors = {
             "These linked assignments are missing or inactive, so they get no grades. Restore them, "
             "or remove their links in the LMS:": ", ".join(sorted(missing)),
@@ -266,37 +291,46 @@ class LtiHandler(LtiCalls):
             students=len(connection.students),
             synced=connection.synced,
             errors=tuple(f"{what} {why}" for what, why in errors.items() if why),
-            assignments=tuple(self._describe_column(connection, key) for key in columns),
+            assignments=tuple(
+                self._describe_column(connection, key, max_points) for key in columns
+            ),
+            ungraded=connection.ungraded,
+            is_sync_requested=not connection.sync_due or bool(connection.requested_maximums),
         )
 
-    def _describe_column(self, connection: Connection, key: str) -> PassbackStatus:
-        stored = self._connections.read_deliveries(connection, key)
-        students = connection.students
-        deliveries = {students[s]: delivery for s, delivery in stored.items() if s in students}
-        failures = [GradeFailure(user=u, error=d.error) for u, d in deliveries.items() if d.error]
-        sent = sum(delivery.is_sent for delivery in deliveries.values())
-        return PassbackStatus(
-            assignment=connection.columns[key].assignment,
-            sent=sent,
-            waiting=len(deliveries) - sent - len(failures),
-            failed=len(failures),
-            failures=tuple(failures[:_MAX_FAILURES_SHOWN]),
+    def _describe_column(
+        self, connection: Connection, key: str, max_points: Mapping[str, float]
+    ) -> PassbackStatus:
+        assignment = connection.columns[key].assignment
+        return describe_column(
+            assignment,
+            max_points.get(assignment),
+            connection.students,
+            self._connections.read_deliveries(connection, key),
+            self._connections.get_readback(connection, key),
         )
 
     def resync_connection(self, connection_id: str, user: str) -> None:
         connection = self._get_taught_connection(connection_id, user)
-        now = self._store.now()
-
-        def renew(deliveries: Mapping[str, Delivery]) -> dict[str, Delivery]:
-            return {
-                subject: Delivery(grade=old.grade, timestamp=max(now, old.timestamp + 1))
-                for subject, old in deliveries.items()
-                if old.grade or not old.is_sent  # a grade is cleared only once
-            }
-
+        renew = partial(renew_deliveries, self._store.now(), ())
         for key in connection.columns:
             self._connections.update_deliveries(connection, key, renew)
+            self._connections.put_readback(connection, key, Readback())
         self._connections.set_fields(connection_id, sync_due=0.0)
+
+    def copy_maximum(self, connection_id: str, user: str, assignment: str) -> None:
+        connection = self._get_taught_connection(connection_id, user)
+        summary = self._find_assignment(connection.course, assignment)
+        keys = [
+            key for key, column in connection.columns.items() if column.assignment == assignment
+        ]
+        if summary is None or not keys:
+            raise NotFound("This assignment is not linked in the LMS any more. Reload the page.")
+        requested = dict.fromkeys(keys, summary.max_points)
+        self._connections.update(
+            connection_id,
+            lambda old: replace(old, requested_maximums={**old.requested_maximums, **requested}),
+        )
 
     def delete_connection(self, connection_id: str, user: str) -> None:
         self._connections.delete(self._get_taught_connection(connection_id, user).id)

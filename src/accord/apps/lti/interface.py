@@ -46,6 +46,16 @@ class GradeFailure(msgspec.Struct, frozen=True, kw_only=True):
     error: str
 
 
+class GradeDifference(msgspec.Struct, frozen=True, kw_only=True):
+    """A student whose grade in the LMS is not Accord's. The points are None on a side that has no grade."""
+
+    user: str
+    points: float | None
+    max_points: float | None
+    lms_points: float | None
+    lms_max_points: float
+
+
 class PassbackStatus(msgspec.Struct, frozen=True, kw_only=True):
     """How many grades of one assignment the LMS has."""
 
@@ -55,6 +65,17 @@ class PassbackStatus(msgspec.Struct, frozen=True, kw_only=True):
     failed: int
     failures: tuple[GradeFailure, ...]
     """The first few grades that the LMS has refused."""
+    confirmed: int = 0
+    """How many of the sent grades were equal when they were read back."""
+    different: int = 0
+    differences: tuple[GradeDifference, ...] = ()
+    """The first of the grades that differ."""
+    read_time: float | None = None
+    """When the grades were read back, in seconds since the epoch."""
+    read_error: str = ""
+    max_points: float | None = None
+    lms_max_points: float | None = None
+    """The maximum of the LMS's column, to which the LMS scales the grades."""
 
 
 class ConnectionStatus(msgspec.Struct, frozen=True, kw_only=True):
@@ -69,6 +90,9 @@ class ConnectionStatus(msgspec.Struct, frozen=True, kw_only=True):
     """When the LMS course's class list was last read, in seconds since the epoch."""
     errors: tuple[str, ...]
     assignments: tuple[PassbackStatus, ...]
+    ungraded: tuple[str, ...] = ()
+    """The names of the listed learners who were not enrolled, because the LMS takes no grades for them."""
+    is_sync_requested: bool = False
 
 
 class Connections(msgspec.Struct, frozen=True, kw_only=True):
@@ -114,6 +138,10 @@ class LtiCalls(Protocol):
     @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
     def resync_connection(self, connection_id: str, user: str) -> None:
         """Have the class list read and all grades sent again. Raises NotFound unless ``user`` teaches it."""
+
+    @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
+    def copy_maximum(self, connection_id: str, user: str, assignment: str) -> None:
+        """Have an assignment's maximum set in the LMS. Raises NotFound unless ``user`` teaches the course."""
 
     @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
     def delete_connection(self, connection_id: str, user: str) -> None:

@@ -17,6 +17,7 @@ def extend(settings: Settings, kernel: Kernel) -> JudicatorExtension:
     from accord.apps.lti.handler import LtiHandler
     from accord.apps.lti.passback import SendGrades
     from accord.apps.lti.platforms import Platforms
+    from accord.apps.lti.readback import ReadBackGrades
     from accord.apps.lti.rosters import SyncRosters
 
     courses = CourseDirectory(settings, kernel)
@@ -31,6 +32,7 @@ def extend(settings: Settings, kernel: Kernel) -> JudicatorExtension:
         leader_jobs=[
             SyncRosters(kernel, courses, connections, platforms),
             SendGrades(kernel, courses, connections, platforms),
+            ReadBackGrades(kernel, connections, platforms),
             handler.nonces,
             handler.tickets,
         ],

@@ -17,6 +17,8 @@ service Lti {
   /** Reads the class list again, and sends all grades again. `user` must teach the course. */
   void resync_connection(1: string connection_id, 2: string user) throws (1: accord.Fault fault)
 
+  void copy_maximum(1: string connection_id, 2: string user, 3: string assignment) throws (1: accord.Fault fault)
+
   /** Disconnects an LMS course. `user` must teach the course. */
   void delete_connection(1: string connection_id, 2: string user) throws (1: accord.Fault fault)
 

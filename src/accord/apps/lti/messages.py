@@ -95,6 +95,15 @@ class LineItem(msgspec.Struct, frozen=True, kw_only=True, rename="camel"):
     resource_id: str | None = None
 
 
+class LmsResult(msgspec.Struct, frozen=True, kw_only=True, rename="camel"):
+    """The grade that the LMS's gradebook has for one student in one column."""
+
+    user_id: str | int
+    result_score: float | None = None
+    result_maximum: float | None = None
+    """The scale of ``result_score``. LTI defines the default as 1."""
+
+
 def describe_person(
     platform: PlatformSettings, subject: str, name: str | None, email: str | None
 ) -> Person:

@@ -7,13 +7,14 @@ and marked as sent afterwards. A crash in between repeats the same message.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from functools import partial
 
 import msgspec
 
 from accord import logs
-from accord.apps.lti.connections import Connection, ConnectionStore, Delivery
+from accord.apps.lti.connections import Connection, ConnectionStore, Delivery, Readback
+from accord.apps.lti.moodle import is_moodle
 from accord.apps.lti.platforms import AccessTokens, CourseServices, Platforms
 from accord.apps.problems.public import CourseDirectory, Grade
 from accord.core.model.errors import Invalid, Unavailable
@@ -38,7 +39,10 @@ replace = msgspec.structs.replace
 
 
 def plan_deliveries(
-    grades: Mapping[str, Grade | None], now: float, deliveries: Mapping[str, Delivery]
+    grades: Mapping[str, Grade | None],
+    comments: Mapping[str, str],
+    now: float,
+    deliveries: Mapping[str, Delivery],
 ) -> dict[str, Delivery]:
     """Return the deliveries for the grades that were read at ``now``. Both are by subject.
 
@@ -47,11 +51,25 @@ def plan_deliveries(
     planned = dict(deliveries)
     for subject, grade in grades.items():
         last = deliveries.get(subject)
-        if grade == (last.grade if last else None):
+        comment = comments.get(subject, "")
+        if (grade, comment) == ((last.grade, last.comment) if last else (None, "")):
             continue
         if last is None or now >= max(last.timestamp, last.attempted) + MIN_CHANGE_INTERVAL_SECONDS:
-            planned[subject] = Delivery(grade=grade, timestamp=now)
+            planned[subject] = Delivery(grade=grade, comment=comment, timestamp=now)
     return planned
+
+
+def renew_deliveries(
+    timestamp: float, cleared: Iterable[str], deliveries: Mapping[str, Delivery]
+) -> dict[str, Delivery]:
+    """Return deliveries that send all grades again. The ``cleared`` subjects without one get an empty one."""
+    renewed = {subject: Delivery(grade=None, timestamp=timestamp) for subject in cleared}
+    for subject, old in deliveries.items():
+        if old.grade or old.comment or not old.is_sent:  # otherwise a grade is cleared only once
+            renewed[subject] = Delivery(
+                grade=old.grade, comment=old.comment, timestamp=max(timestamp, old.timestamp + 1)
+            )
+    return renewed
 
 
 def record_attempts(
@@ -100,6 +118,13 @@ class SendGrades:
         )
 
     def _serve(self, connection: Connection) -> int:
+        if connection.requested_maximums:
+            return self._backoff.attempt(
+                connection.id,
+                self._store.now(),
+                partial(self._set_maximum, connection),
+                partial(self._record_outage, connection),
+            )
         due = {key: self._plan(connection, key) for key in connection.columns}
         if not any(due.values()):
             if connection.passback_error:
@@ -112,6 +137,37 @@ class SendGrades:
             partial(self._record_outage, connection),
         )
 
+    def _set_maximum(self, connection: Connection) -> int:
+        """Carry out one request to change a column's maximum, and return 1. Raises Unavailable.
+
+        The request is removed last, so a crash repeats all of it.
+        """
+        key, max_points = next(iter(connection.requested_maximums.items()))
+        if key in connection.columns:
+            readback = Readback()
+            try:
+                with self._platforms.connect(connection, self._tokens) as services:
+                    services.set_maximum(connection.columns[key].url, max_points)
+            except Invalid as error:
+                readback = Readback(
+                    time=self._store.now(), error=f"The maximum was not changed. {error.message}"
+                )
+            else:
+                # Moodle rescales the column, and turns every empty grade into a zero while it does.
+                cleared = connection.students if is_moodle(connection.line_items_url) else ()
+                timestamp = self._store.now() + MIN_CHANGE_INTERVAL_SECONDS
+                self._connections.update_deliveries(
+                    connection, key, partial(renew_deliveries, timestamp, cleared)
+                )
+            self._connections.put_readback(connection, key, readback)
+
+        def remove_request(stored: Connection) -> Connection:
+            others = {k: points for k, points in stored.requested_maximums.items() if k != key}
+            return replace(stored, requested_maximums=others)
+
+        self._connections.update(connection.id, remove_request)
+        return 1
+
     def _plan(self, connection: Connection, key: str) -> dict[str, Delivery]:
         """Store the grades that have changed in a column, and return the deliveries that are due."""
         # Read the time first, so that a grade's timestamp is never later than the moment it was read.
@@ -119,7 +175,11 @@ class SendGrades:
         assignment = connection.columns[key].assignment
         by_user = self._courses.read_grades(connection.course, assignment)
         grades = {s: by_user[user] for s, user in connection.students.items() if user in by_user}
-        self._connections.update_deliveries(connection, key, partial(plan_deliveries, grades, now))
+        written = self._courses.read_comments(connection.course, assignment)
+        comments = {s: written[user] for s, user in connection.students.items() if user in written}
+        self._connections.update_deliveries(
+            connection, key, partial(plan_deliveries, grades, comments, now)
+        )
         return {
             subject: delivery
             for subject, delivery in self._connections.read_deliveries(connection, key).items()

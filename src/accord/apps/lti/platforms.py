@@ -30,6 +30,7 @@ from accord.apps.lti.messages import (
     Launch,
     LineItem,
     LmsMember,
+    LmsResult,
 )
 from accord.apps.problems.public import AssignmentSummary
 from accord.apps.sign_in.http import open_session
@@ -41,6 +42,10 @@ from accord.ports.store import Store
 
 SERVICE_TIMEOUT_SECONDS = 20.0
 SCORE_SCOPE = "https://purl.imsglobal.org/spec/lti-ags/scope/score"
+RESULT_SCOPE = "https://purl.imsglobal.org/spec/lti-ags/scope/result.readonly"
+LINE_ITEM_SCOPE = "https://purl.imsglobal.org/spec/lti-ags/scope/lineitem"
+_LINE_ITEM_TYPE = "application/vnd.ims.lis.v2.lineitem+json"
+_MAX_RESULTS = 20_000
 _KEYS_STORE_KEY = "lti-keys"
 _KEY_BITS = 2048
 _MAX_PAGES = 1000
@@ -166,6 +171,17 @@ class _Connector(ServiceConnector):
         except LtiServiceException as error:
             raise Unavailable(f"The LMS gave Accord no access token. {_describe(error)}") from error
 
+    def change_line_item(self, url: str, changes: dict[str, Any]) -> None:
+        """Change fields of a line item, which the library has no call for. Raises LtiServiceException."""
+        item: Any = self.make_service_request([LINE_ITEM_SCOPE], url, accept=_LINE_ITEM_TYPE)[
+            "body"
+        ]
+        token = self.get_access_token([LINE_ITEM_SCOPE])
+        headers = {"Authorization": f"Bearer {token}", "Content-Type": _LINE_ITEM_TYPE}
+        response = self._requests_session.put(url, data=json.dumps(item | changes), headers=headers)
+        if not response.ok:
+            raise LtiServiceException("The line item was not changed.", response)
+
 
 class CourseServices:
     """Calls the LMS about one of its courses.
@@ -177,11 +193,11 @@ class CourseServices:
         self._connection = connection
         self._connector = connector
 
-    def list_members(self) -> list[LmsMember]:
+    def list_members(self, members_url: str) -> list[LmsMember]:
         """Return the whole class list."""
         service = NamesRolesProvisioningService(self._connector, {})
         members: list[LmsMember] = []
-        url: str | None = self._connection.members_url
+        url: str | None = members_url
         with self._translate_errors():
             for _ in range(_MAX_PAGES):
                 page = service.get_nrps_data(url)
@@ -215,9 +231,62 @@ class CourseServices:
             score.set_score_given(max(0.0, grade.points)).set_score_maximum(grade.max_points)
             if grade.submitted:  # otherwise Canvas mistakes a rejudging for a late submission
                 score.set_submitted_at(_format_time(grade.submitted))
-        endpoint = cast(Any, {"scope": [SCORE_SCOPE], "lineitem": url})
+        if delivery.comment:
+            score.set_comment(delivery.comment)
         with self._translate_errors():
-            AssignmentsGradesService(self._connector, endpoint).put_grade(score)
+            self._open_column(url, [SCORE_SCOPE]).put_grade(score)
+
+    def is_graded_in_moodle(self, url: str, subject: str) -> bool:
+        """Return whether Moodle takes grades for a member, by sending one that changes nothing.
+
+        Moodle's class list calls everyone who cannot edit the course a learner, also a non-editing teacher.
+        Only its gradebook tells them apart. The score is empty, and too old to replace an existing one.
+        """
+        score = Score().set_user_id(subject).set_timestamp(_format_time(0.0))
+        score.set_activity_progress("Initialized").set_grading_progress("NotReady")
+        with self._translate_errors():
+            try:
+                self._open_column(url, [SCORE_SCOPE]).put_grade(score)
+            except LtiServiceException as error:
+                status: int = error.response.status_code
+                if status in _OUTAGE_STATUSES:
+                    raise
+                return status != HTTPStatus.BAD_REQUEST
+        return True
+
+    def list_results(self, url: str) -> tuple[LmsResult, ...]:
+        """Return the grades that the LMS has in the line item at ``url``."""
+        if RESULT_SCOPE not in self._connection.scopes:
+            raise Invalid(
+                "The LMS does not let Accord read grades. Ask its administrator to allow that."
+            )
+        with self._translate_errors():
+            results = itertools.islice(
+                self._open_column(url, [RESULT_SCOPE]).get_grades(), _MAX_RESULTS
+            )
+            return msgspec.convert(list(results), tuple[LmsResult, ...])
+
+    def read_maximum(self, url: str) -> float | None:
+        """Return the maximum of the line item at ``url``, or None if the LMS does not let Accord read it."""
+        column = self._open_column(url, self._connection.scopes)
+        if not column.can_read_lineitem():
+            return None
+        with self._translate_errors():
+            return float(column.get_lineitem().get_score_maximum())
+
+    def set_maximum(self, url: str, max_points: float) -> None:
+        """Change the maximum of the line item at ``url``."""
+        if LINE_ITEM_SCOPE not in self._connection.scopes:
+            raise Invalid(
+                "Ask the LMS's administrator to let Accord manage grade columns. Then open a link once."
+            )
+        with self._translate_errors():
+            self._connector.change_line_item(url, {"scoreMaximum": max_points})
+
+    def _open_column(self, url: str, scopes: Sequence[str]) -> AssignmentsGradesService:
+        return AssignmentsGradesService(
+            self._connector, cast(Any, {"scope": scopes, "lineitem": url})
+        )
 
     @contextmanager
     def _translate_errors(self) -> Iterator[None]:

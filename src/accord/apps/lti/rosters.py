@@ -8,6 +8,7 @@ from functools import partial
 import msgspec
 
 from accord import logs
+from accord.apps.lti import moodle
 from accord.apps.lti.connections import Column, Connection, ConnectionStore, column_key
 from accord.apps.lti.messages import (
     RESOURCE_ID_PREFIX,
@@ -16,16 +17,19 @@ from accord.apps.lti.messages import (
     describe_person,
     read_access,
 )
-from accord.apps.lti.platforms import AccessTokens, Platforms
+from accord.apps.lti.platforms import AccessTokens, CourseServices, Platforms
 from accord.apps.problems.public import CourseDirectory
+from accord.apps.sign_in.addresses import Person
 from accord.apps.sign_in.identities import STUDENT, Identities
-from accord.core.model.errors import AccordError, Invalid
+from accord.core.model.errors import AccordError, Invalid, Unavailable
 from accord.core.model.ids import UserName
 from accord.judicator.extension import Kernel
 
 SYNC_INTERVAL_SECONDS = 900.0
 RETRY_SECONDS = 120.0
 MAX_STUDENTS = 10_000
+_NEW_COLUMN_POLL_SECONDS = 15.0
+_MAX_UNGRADED_SHOWN = 50
 
 _log = logs.get_logger("lti")
 
@@ -62,37 +66,47 @@ class SyncRosters:
         # their turn.
         self._connections.set_fields(connection.id, sync_due=now + RETRY_SECONDS)
         try:
-            self._sync(connection)
+            has_list = self._sync(connection)
         except AccordError as error:
             extra = {"action": "sync_failed", "course": connection.course, "reason": error.message}
             _log.warning("A class list was not read and will be retried", extra=extra)
             self._connections.set_fields(connection.id, sync_error=error.message)
         else:
-            synced = now if connection.members_url else None
-            self._connections.set_fields(
-                connection.id, sync_error="", synced=synced, sync_due=now + SYNC_INTERVAL_SECONDS
-            )
+            self._connections.update(connection.id, partial(_record_sync, now, has_list=has_list))
         return 1
 
-    def _sync(self, connection: Connection) -> None:
+    def _sync(self, connection: Connection) -> bool:
+        """Read the columns and the class list. Return whether the LMS offered a class list."""
         with self._platforms.connect(connection, self._tokens) as services:
             try:
-                if connection.members_url:
-                    self._sync_students(connection, services.list_members())
-            finally:  # an LMS may allow one service and refuse the other
                 if (items := services.list_line_items()) is not None:
-                    merge = partial(merge_columns, connection, items)
-                    self._connections.update(connection.id, merge)
+                    self._connections.update(
+                        connection.id, partial(merge_columns, connection, items)
+                    )
+                    connection = merge_columns(connection, items, connection)
+            finally:  # an LMS may allow one service and refuse the other
+                members = _list_members(connection, services)
+                if members is not None:
+                    self._sync_students(connection, services, members)
+        return members is not None
 
-    def _sync_students(self, connection: Connection, members: Sequence[LmsMember]) -> None:
+    def _sync_students(
+        self, connection: Connection, services: CourseServices, members: Sequence[LmsMember]
+    ) -> None:
         platform = self._platforms.get(connection.issuer, connection.client_id)
         people = [
             describe_person(platform, str(member.user_id), member.name, member.email)
             for member in members
-            if member.status == "Active" and read_access(member.roles) == STUDENT
+            if member.status == "Active"
+            and read_access(member.roles) == STUDENT
+            and str(member.user_id) not in connection.instructors
         ]
         if len(people) > MAX_STUDENTS:
             raise Invalid(f"A course can have {MAX_STUDENTS:,} students. Split it in the LMS.")
+        ungraded = _find_ungraded(connection, services, people)
+        people = [person for person in people if person not in ungraded]
+        names = sorted(person.name[:100] or person.subject for person in ungraded)
+        self._connections.set_fields(connection.id, ungraded=tuple(names[:_MAX_UNGRADED_SHOWN]))
         students = {
             person.subject: connection.students.get(person.subject)
             or self._identities.find_listed_user(person)
@@ -105,6 +119,49 @@ class SyncRosters:
                     departed -= {*other.students.values()}
             self._courses.remove_students(connection.course, departed)
         self._connections.update(connection.id, partial(merge_students, connection, students))
+
+
+def _list_members(connection: Connection, services: CourseServices) -> list[LmsMember] | None:
+    """Return the class list, or None if the LMS offers none. Raises Invalid or Unavailable."""
+    if connection.members_url:
+        return services.list_members(connection.members_url)
+    url = moodle.derive_members_url(connection.line_items_url)
+    if not (url and connection.columns):
+        return None
+    try:
+        return services.list_members(url)
+    except (Invalid, Unavailable):
+        if connection.synced:
+            raise
+        return None  # the tool's registration may not allow it
+
+
+def _find_ungraded(
+    connection: Connection, services: CourseServices, learners: Sequence[Person]
+) -> set[Person]:
+    """Return the new learners whom Moodle does not grade, such as non-editing teachers."""
+    column = next(iter(connection.columns.values()), None)
+    if column is None or not moodle.is_moodle(connection.line_items_url):
+        return set()
+    return {
+        person
+        for person in learners
+        if person.subject not in connection.students
+        and not services.is_graded_in_moodle(column.url, person.subject)
+    }
+
+
+def _record_sync(now: float, connection: Connection, *, has_list: bool) -> Connection:
+    """Return the connection after a successful synchronization, with the time of the next one."""
+    if not connection.sync_due:  # another one was requested meanwhile
+        due = 0.0
+    elif now < connection.awaits_column_until:
+        due = now + _NEW_COLUMN_POLL_SECONDS
+    else:
+        due = now + SYNC_INTERVAL_SECONDS
+    return msgspec.structs.replace(
+        connection, sync_error="", synced=now if has_list else None, sync_due=due
+    )
 
 
 def merge_students(
@@ -124,4 +181,6 @@ def merge_columns(before: Connection, items: Sequence[LineItem], current: Connec
         if item.resource_id and item.resource_id.startswith(RESOURCE_ID_PREFIX)
     }
     kept = {k: c for k, c in current.columns.items() if k in listed or k not in before.columns}
+    if found.keys() - before.columns.keys():
+        current = msgspec.structs.replace(current, awaits_column_until=0.0)
     return msgspec.structs.replace(current, columns=found | kept)

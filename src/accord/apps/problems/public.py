@@ -7,9 +7,10 @@ from collections.abc import Collection, Mapping
 import msgspec
 
 from accord.apps.problems.assignments.handler import AssignmentHandler
-from accord.apps.problems.courses.handler import make_course_handler
+from accord.apps.problems.courses.handler import find_adjustments, make_course_handler
 from accord.apps.problems.model.course import Course, Member, Members
 from accord.apps.problems.model.scores import ScoresQuery
+from accord.apps.problems.model.target import assignment_key
 from accord.apps.problems.scoring.handler import ScoreHandler
 from accord.config import Settings
 from accord.core.model.ids import UserName
@@ -55,6 +56,7 @@ class CourseDirectory:
     """Reads courses and changes their members, in the judicator. It checks no permissions."""
 
     def __init__(self, settings: Settings, kernel: Kernel) -> None:
+        self._store = kernel.context.store
         self._courses = make_course_handler(settings, kernel)
         self._assignments = AssignmentHandler(kernel.context.store, self._courses)
         self._scores = ScoreHandler(kernel.context, self._courses, self._assignments)
@@ -122,6 +124,14 @@ class CourseDirectory:
             if entry.score is not None
         }
         return {user: grades.get(user) for user in current.students}
+
+    def read_comments(self, course: str, assignment: str) -> dict[UserName, str]:
+        """Return the staff's comments by student. Raises NotFound if there is no such course."""
+        current = self._courses.get_course(course)
+        if (rules := current.find(assignment)) is None:
+            return {}
+        adjustments = find_adjustments(self._store, assignment_key(current, rules))
+        return {user: adjustment.comment for user, adjustment in adjustments.items.items()}
 
 
 def _summarize(course: Course) -> CourseSummary:

@@ -15,6 +15,7 @@ from werkzeug.test import TestResponse
 from accord.apps.lti.connections import Delivery
 from accord.apps.lti.instructors import ROLE_TTL_SECONDS
 from accord.apps.lti.passback import plan_deliveries, record_attempts
+from accord.apps.lti.readback import READBACK_INTERVAL_SECONDS
 from accord.apps.lti.rosters import SYNC_INTERVAL_SECONDS
 from accord.apps.problems.public import Grade
 from accord.apps.sign_in.settings import LtiSettings
@@ -265,6 +266,7 @@ def test_grades_follow_adjustments_and_are_sent_once(campus, lms):
 
 
 def test_grades_outlast_an_outage_and_the_teacher_sees_it(campus, lms):
+    campus.teacher.put(ASSIGNMENT, json={"max_manual_points": 1})
     lms.is_down = True
     for points in (1, 2):
         campus.give_points("sam", points)
@@ -306,7 +308,7 @@ def test_retry_leaves_a_newer_grade_in_the_lms_until_the_teacher_asks(campus, lm
 def test_former_leader_neither_restores_an_old_grade_nor_marks_a_new_one_as_sent():
     old, new = (Grade(points=points, max_points=9) for points in (1, 2))
     stored = {"s": Delivery(grade=new, timestamp=100)}
-    assert plan_deliveries({"s": old}, 90, stored) == stored
+    assert plan_deliveries({"s": old}, {}, 90, stored) == stored
     assert record_attempts({"s": Delivery(grade=old, timestamp=90, is_sent=True)}, stored) == stored
 
 
@@ -318,3 +320,75 @@ def test_later_course_of_the_same_name_leaves_the_lms_alone(campus, lms):
     assert campus.launch("sam").status_code == 404
     campus.cluster.run_jobs(SYNC_INTERVAL_SECONDS)
     assert (lms.grade("sam"), campus.students()) == (1, set())
+
+
+def test_grade_that_was_cut_off_is_shown_until_the_maximum_includes_manual_points(campus, lms):
+    campus.give_points("sam", 3)
+    campus.cluster.run_jobs()
+    assert "3 of 1 here, 1 of 1 in the LMS" in campus.teacher.get("/lms").text
+    campus.teacher.put(ASSIGNMENT, json={"max_manual_points": 4})
+    campus.cluster.run_jobs()
+    assert lms.scores[1, "id-sam"]["scoreMaximum"] == 5
+    assert "is not up to date" not in campus.teacher.get("/courses/algo").text
+
+
+def test_column_with_another_maximum_is_named_and_compared_by_its_scale(campus, lms):
+    lms.links[1]["lineItem"]["scoreMaximum"] = 100
+    campus.give_points("sam", 0.5)
+    campus.cluster.run_jobs()
+    assert "The maximum is 1 here and 100 in the LMS" in campus.teacher.get("/lms").text
+    assert "is not up to date" not in campus.teacher.get("/courses/algo").text
+
+
+def test_grades_that_were_overridden_in_the_lms_are_shown(campus, lms):
+    campus.give_points("sam", 1)
+    campus.cluster.run_jobs()
+    lms.overridden = {"id-sam": 0.5, "id-sue": 0}
+    campus.cluster.run_jobs(READBACK_INTERVAL_SECONDS)
+    page = campus.teacher.get("/lms").text
+    assert "sam@uni.example: 1 of 1 here, 0.5 of 1 in the LMS" in page
+    assert "sue@uni.example: no grade here, 0 of 1 in the LMS" in page
+    assert "is not up to date" in campus.teacher.get("/courses/algo").text
+
+
+def test_changed_comment_is_sent_also_without_a_new_score(campus, lms):
+    for change in ({"comment": "See me."}, {"points": 1, "comment": "Good."}, {"comment": ""}):
+        campus.teacher.patch(f"{ASSIGNMENT}/adjustments/sam@uni.example", json=change)
+        campus.cluster.run_jobs()
+        assert lms.scores[1, "id-sam"].get("comment", "") == change["comment"]
+
+
+def test_first_link_in_moodle_enrolls_the_students_and_no_non_editing_teacher(tmp_path, lms):
+    lms.has_moodle_urls = True
+    lms.non_editing_teachers = {"ian"}
+    campus = Campus(tmp_path, lms)
+    form = {"JWT": read_field(campus.choose(), "JWT")}
+    campus.cluster.run_jobs()  # the teacher has not saved the activity yet
+    lms.app.test_client().post("/return", data=form)
+    campus.cluster.run_jobs(20)
+    assert campus.students() == {"sam@uni.example", "sue@uni.example"}
+    assert "takes no grades for them: Ian" in campus.teacher.get("/lms").text
+
+
+def test_listed_learner_who_launches_as_an_instructor_is_no_student(campus, lms):
+    lms.non_editing_teachers = {"ian"}
+    campus.press("resync")
+    campus.cluster.run_jobs()
+    assert "ian@uni.example" in campus.students()
+    campus.launch("ian")
+    campus.cluster.run_jobs()
+    assert "ian@uni.example" not in campus.students()
+
+
+def test_copying_the_maximum_to_moodle_leaves_empty_grades_empty(tmp_path, lms):
+    lms.has_moodle_urls = True
+    campus = Campus(tmp_path, lms)
+    campus.link()
+    campus.teacher.put(ASSIGNMENT, json={"max_manual_points": 4})
+    campus.give_points("sam", 3)
+    campus.cluster.run_jobs()
+    campus.press("maximum/hw1")
+    campus.cluster.run_jobs()
+    campus.cluster.run_jobs()
+    assert lms.links[1]["lineItem"]["scoreMaximum"] == 5
+    assert (lms.grade("sam"), lms.grade("sue")) == (3, None)
