@@ -314,7 +314,7 @@ def test_text_survives_the_end_of_a_login(school: School, browser: Browser) -> N
     (school.directory / "kim.csv").write_text("E-Mail\nkim@uni.example\n")
     school.accord("course", "add", "logins", "--from", "kim.csv", "-o", "kim-token.csv")
     files = {"course_lib.py": "add = sum"}
-    school.put("add", {**PROBLEM, "files": files, "audience": {"courses": ["logins"]}})
+    school.put("library", {**PROBLEM, "files": files, "audience": {"courses": ["logins"]}})
     (row,) = csv.DictReader(io.StringIO((school.directory / "kim-token.csv").read_text()))
 
     def sign_in_again(page: Page, token: str) -> None:
@@ -323,7 +323,7 @@ def test_text_survives_the_end_of_a_login(school: School, browser: Browser) -> N
         expect(page.get_by_text("This has not been sent yet")).to_be_visible()
 
     student = sign_in(browser, f"{school.site}/sign-in#{row['token']}")
-    student.goto("/courses/logins/assignments/add")
+    student.goto("/courses/logins/assignments/library")
     student.locator("form[data-ready]").wait_for()
     source = "import course_lib; print(abs(course_lib.add(map(int, input().split()))))"
     student.get_by_label("Program", exact=True).fill(source)
@@ -337,10 +337,12 @@ def test_text_survives_the_end_of_a_login(school: School, browser: Browser) -> N
     student.get_by_role("button", name="Submit", exact=True).click()
     expect(student.locator("#score")).to_contain_text("40 of 100")
     expect(student.get_by_text("This has not been sent yet")).to_have_count(0)
+    student.get_by_role("button", name="Submit", exact=True).click()
+    expect(student.locator("#result")).to_contain_text("already stored")
 
     token = school.teacher["ACCORD_TOKEN"]
     teacher = sign_in(browser, f"{school.site}/sign-in#{token}")
-    teacher.goto("/courses/logins/assignments/add/review")
+    teacher.goto("/courses/logins/assignments/library/review")
     expect(teacher.get_by_label("Input of Test case 3")).to_contain_text("-5 -6")
     teacher.get_by_label("Comment for the student").fill("Mind the sign.")
     teacher.context.clear_cookies()
