@@ -378,6 +378,10 @@ class Examples:
     def verdicts(self) -> None:
         assert msgpack.decode(self.client.verdicts([self.make_task()])) == {"items": {}}
 
+    def find_duplicate(self) -> None:
+        response = msgpack.decode(self.client.find_duplicate(self.make_problem(), "alice", "0"))
+        assert response == {"duplicate": None, "latest": None}
+
     def rejudge(self) -> None:
         response = msgpack.decode(self.client.rejudge([self.make_problem()], "", "", ""))
         assert response == {"batch": None, "next": None}
@@ -629,6 +633,9 @@ class Examples:
 
     def list_connections(self) -> None:
         assert msgpack.decode(self.client.list_connections("alice")) == {"items": []}
+
+    def copy_maximum(self) -> None:
+        self.expect_code("not_found", self.client.copy_maximum, "1", "alice", "sum")
 
     def resync_connection(self) -> None:
         self.expect_code("not_found", self.client.resync_connection, "1", "alice")
