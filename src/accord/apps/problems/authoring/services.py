@@ -77,9 +77,14 @@ def push_package(
         trials = [*verifier.check_outputs(), *verifier.check_submissions()]
     has_choice = "python" in pinned or problem.keys() & {"environment", "toolchains"}
     if not (has_choice or has_function_tests(problem)) and _should_try_pypy(client, trials, report):
-        problem["toolchains"] = {"python": "pypy"}
-        with verifier_for(problem) as verifier:
-            trials = [*verifier.check_outputs(), *verifier.check_submissions()]
+        with_pypy = {**problem, "toolchains": {"python": "pypy"}}
+        with verifier_for(with_pypy) as pypy_verifier:
+            pypy_trials = [*pypy_verifier.check_outputs(), *pypy_verifier.check_submissions()]
+        if sum(trial.passed for trial in pypy_trials) > sum(trial.passed for trial in trials):
+            report("The problem uses PyPy for Python programs")
+            problem = with_pypy
+            verifier = pypy_verifier
+            trials = pypy_trials
     if package.input_validators:
         report("Validating the inputs")
     trials += validate_inputs(client, package.input_validators, resolve_files)
@@ -105,17 +110,22 @@ def _read_pinned_toolchains(client: Client, name: str) -> dict[str, str]:
 def _should_try_pypy(
     client: Client, trials: Sequence[Trial], report: Callable[[str], None]
 ) -> bool:
-    """Return whether a Python example is too slow and the server has PyPy, for which contests set limits."""
+    """Return whether a Python example may need PyPy, and the server has it.
+
+    Most contests judge with PyPy, which is faster and allows deeper recursion.
+    """
     if not any(
-        not trial.passed and trial.name.endswith((".py", ".py3")) and "time" in trial.actual.lower()
+        not trial.passed
+        and trial.name.endswith((".py", ".py3"))
+        and trial.verdict != "wrong_answer"
         for trial in trials
     ):
         return False
     toolchains = client.language_details().get("python", {}).get("toolchains", ())
     if any(toolchain["name"] == "python@pypy" for toolchain in toolchains):
-        report("A Python example is too slow, so the problem uses PyPy. The examples run again")
+        report("A Python example has failed, so the examples run again with PyPy")
         return True
-    report("A Python example is too slow. It may need PyPy: accord language install pypy")
+    report("A Python example has failed. If it was written for PyPy: accord language install pypy")
     return False
 
 
