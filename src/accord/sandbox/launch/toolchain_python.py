@@ -15,6 +15,7 @@ from contextlib import closing
 import msgspec
 
 from accord import user_cache
+from accord.core.model.errors import Starved
 from accord.core.model.languages import TOOLCHAINS_DIR
 from accord.core.model.limits import Limits
 from accord.ports.sandbox import Command, Mount, Sandbox
@@ -68,7 +69,9 @@ def compile_guest_code(source: str, open_sandbox: Callable[[Mount], Sandbox]) ->
         output = bytearray()
         with closing(open_sandbox(Mount(source=source, target=MOUNT_POINT))) as sandbox:
             sandbox.write("sources.json", [json.dumps([modules, files]).encode()])
-            sandbox.run(command, output.extend, lambda _: None, threading.Event())
+            result = sandbox.run(command, output.extend, lambda _: None, threading.Event())
+        if result.exit_code is None:  # this must not be cached as the toolchain's answer
+            raise Starved("The installed Python was stopped while it compiled Accord's code.")
         return bytes(output)
 
     key = (source, _COMPILE_SCRIPT, modules, files)  # the name of a layer is never reused
