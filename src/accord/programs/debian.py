@@ -1,4 +1,4 @@
-"""Unpacks Debian packages and their dependencies into a root file system, without root.
+"""Gets Debian packages and their dependencies for a root file system, without root.
 
 This machine's apt downloads and verifies them, with a state directory of its own. The packages' installation
 scripts do not run.
@@ -24,26 +24,34 @@ Dir::State "{state}";
 Dir::State::status "{state}/status";
 Dir::Cache "{state}";
 APT::Install-Recommends "false";
-APT::Sandbox::User "root";
 Acquire::Languages "none";
 Acquire::Retries "3";
 Debug::NoLocking "true";
 """
-_EXTRACT_SCRIPT = 'dpkg-deb --fsys-tarfile "$0" | tar -x --keep-directory-symlink -C "$1"'
+EXTRACT_SCRIPT = """
+set -o pipefail
+for name in bin sbin lib lib64; do mkdir -p usr/$name; ln -s usr/$name $name; done
+for archive in *.deb; do
+    dpkg-deb --fsys-tarfile "$archive" | tar -x --keep-directory-symlink
+    rm "$archive"
+done
+"""
+"""This script turns the downloaded packages into a root file system. It must run in a sandbox, because
+one package's files may lie behind an absolute link of another.
+"""
 
 
-def unpack_packages(names: Sequence[str], root: Path) -> list[str]:
-    """Create ``root`` with the packages. Return each as ``NAME=VERSION``. Raises Unavailable."""
+def download_packages(names: Sequence[str], root: Path) -> list[str]:
+    """Create ``root`` with the packages' archives. Return each as ``NAME=VERSION``. Raises Unavailable."""
     if not shutil.which("apt-get"):
         raise Unavailable(
             f"The package {names[0]} comes from Debian, but this machine has no apt-get. Run the command "
             "on Debian or Ubuntu, or use --image."
         )
-    for name in ("bin", "sbin", "lib", "lib64"):
-        (root / "usr" / name).mkdir(parents=True)
-        (root / name).symlink_to(f"usr/{name}")
-    with tempfile.TemporaryDirectory(dir=root.parent) as directory:
+    root.mkdir()
+    with tempfile.TemporaryDirectory(prefix="accord-apt-") as directory:
         state = Path(directory)
+        state.chmod(0o755)  # under root, apt downloads as a user of its own
         for name in ("lists", "archives"):
             (state / name / "partial").mkdir(parents=True)
         (state / "status").touch()
@@ -53,7 +61,7 @@ def unpack_packages(names: Sequence[str], root: Path) -> list[str]:
         _run(*apt, "install", "--download-only", "--", *_BASE_PACKAGES, *names)
         archives = sorted(state.glob("archives/*.deb"))
         for archive in archives:
-            _run("bash", "-o", "pipefail", "-c", _EXTRACT_SCRIPT, archive, root)
+            shutil.move(archive, root)
     return ["=".join(unquote(archive.name).split("_")[:2]) for archive in archives]
 
 

@@ -23,7 +23,7 @@ from accord.cli.output import escape_unprintable, print_json, print_table
 from accord.cli.server_extra import has_server_extra, server_extra_hint
 from accord.client import Client, NotFound
 from accord.core.model.errors import Invalid
-from accord.core.model.installations import describe_installation
+from accord.core.model.installations import check_same_commands, describe_installation
 from accord.core.model.languages import (
     Preset,
     check_names_are_free,
@@ -168,6 +168,9 @@ def _install(request: BuildRequest, client: Client | None, *, keep: bool, upgrad
         print(f"{request.name} is already installed: {version}. To replace it, add --upgrade")
         return
     with local_toolchains.open_staging() as staging:
+        if keep:
+            installed = local_toolchains.list_local_presets().get(request.preset.name)
+            check_same_commands(request.preset, installed)
         existing = _find_local(request) if may_reuse else None
         local = existing or build_toolchain(request, staging)
         if client:

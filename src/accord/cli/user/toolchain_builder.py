@@ -136,7 +136,7 @@ class _Builder:
         )
         local = LocalToolchain(directory=str(self._directory), installation=installation)
         unpacked = self._unpack(local)
-        toolchain = with_digest(self._probe(toolchain, unpacked))
+        toolchain = with_digest(self._probe(toolchain, unpacked), definition)
         return replace(
             local,
             installation=replace(installation, toolchain=toolchain),
@@ -174,16 +174,16 @@ class _Builder:
             if recipe.conda or recipe.debian:  # the recipe describes the layout of its packages
                 env = {"PATH": f"{self._mount_point}/bin:{self._mount_point}"}
             else:
-                self._run_setup(env)
+                self._run_setup(recipe.setup, env)
         elif specs := request.list_conda_packages():
             packages = self._install_conda_packages(specs)
             env["CONDA_PREFIX"] = self._mount_point
-            self._run_setup(env)
+            self._run_setup(recipe.setup, env)
         else:
             names = [*recipe.debian, *request.extra_packages]
             self._report(f"downloading {', '.join(names)} from Debian")
-            packages = debian.unpack_packages(names, self._files)
-            self._run_setup({"PATH": DEFAULT_PATH})
+            packages = debian.download_packages(names, self._files)
+            self._run_setup(debian.EXTRACT_SCRIPT + recipe.setup, {"PATH": DEFAULT_PATH})
             path = ":".join([*(f"/{directory}" for directory in recipe.path), DEFAULT_IMAGE_PATH])
             env = {**self._expand_variables(""), "PATH": path}
             image_shell = "bash"
@@ -208,10 +208,10 @@ class _Builder:
                     shutil.rmtree(directory, ignore_errors=True)
         return sorted("{name}={version}={build}".format_map(record) for record in records)
 
-    def _run_setup(self, env: dict[str, str]) -> None:
-        if not (script := self._preset.install.setup):
+    def _run_setup(self, script: str, env: dict[str, str]) -> None:
+        if not script:
             return
-        self._report("running the setup script")
+        self._report("setting up the files")
         if os.geteuid() == 0:  # the sandbox then has a user of its own
             uid = self._settings.executor.first_uid
             for path in (self._files, *_list_tree(self._files)):

@@ -329,6 +329,8 @@ def _explain_matching(task: Task, needs: RequirementClass, cluster: ClusterSnaps
     capable = [executor for executor in cluster.executors if not unmet[executor.name]]
     if not capable:
         reason = _explain_unmet_requirements(cluster.executors, unmet)
+        if needs.is_pinned:
+            reason = explain_unschedulable(needs, cluster.executors, cluster.min_isolation)
         return f"{reason}{_unsendable_warning(task, cluster)}"
     matching = [executor for executor in capable if not violates_anti_affinity(executor, needs)]
     if not matching:

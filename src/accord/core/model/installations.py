@@ -65,6 +65,7 @@ class Installations(msgspec.Struct, frozen=True, dict=True):
             check_variant(toolchain.variant)
         if new.definition is not None:
             check_names_are_free(new.definition, self.presets, "definition")
+            check_same_commands(new.definition, self.presets.get(new.definition.name))
         if toolchain.language not in ([new.definition.name] if new.definition else PRESETS):
             raise Invalid(
                 f"The toolchain {toolchain.name} needs the definition of its language. Add it.",
@@ -98,10 +99,29 @@ def _derive_provided(installation: Installation) -> Iterator[Installation]:
             yield msgspec.structs.replace(installation, toolchain=provided)
 
 
-def with_digest(toolchain: Toolchain) -> Toolchain:
-    """Return an installed toolchain with the digest of its files and its environment variables."""
+def _list_commands(definition: Preset) -> list[object]:
+    """Return the fields of a definition that decide how its tasks are compiled and run."""
+    return [definition.file, definition.compile, definition.compile_all, definition.run]
+
+
+def check_same_commands(new: Preset, installed: Preset | None) -> None:
+    """Raise Invalid if a definition would change the commands of those who use the installed one."""
+    if installed and _list_commands(new) != _list_commands(installed):
+        raise Invalid(
+            f"The language {new.name} is installed with other commands, which problems may rely on. "
+            "Give the new definition another name, or first remove the language's toolchains with: "
+            "accord language remove",
+            field="definition",
+        )
+
+
+def with_digest(toolchain: Toolchain, definition: Preset | None) -> Toolchain:
+    """Return an installed toolchain with the digest of its files, variables and any own commands."""
     layers = [layer.digest for layer in toolchain.layers]
-    content = msgspec.json.encode([layers, toolchain.env, toolchain.image_shell], order="sorted")
+    commands = _list_commands(definition) if definition else []
+    content = msgspec.json.encode(
+        [layers, toolchain.env, toolchain.image_shell, *commands], order="sorted"
+    )
     return msgspec.structs.replace(toolchain, digest=hashlib.sha256(content).hexdigest())
 
 

@@ -247,7 +247,7 @@ def put(path: ToolchainPath, body: InstallationIn) -> Response:
     if body.definition is not None:
         definition = convert_definition(body.definition, "definition")
     installation = Installation(
-        toolchain=with_digest(toolchain),
+        toolchain=with_digest(toolchain, definition),
         packages=tuple(body.packages),
         definition_json=msgspec.json.encode(definition),
     )

@@ -145,9 +145,13 @@ def test_a_submitter_chooses_only_among_the_allowed_variants(site):
     put_problem(site)
     assert 'value="python@pypy"' in site.get("/problems/p").text
     assert version_of(submit_to_problem(site, "python@pypy")) == "Python 3.9"
-    for other in ("python@any", "python@3.11"):
+    install(site, "python@3.13", "Python 3.13")
+    for other in ("python@any", "python@3.11", "python@3.13"):
         assert "does not offer" in str(submit_to_problem(site, other))
-    put_problem(site, languages=["python"])
+    change_toolchains(site, python="3.11")
+    assert "does not offer" in str(submit_to_problem(site, "pypy"))
+    put_problem(site, languages=["python", "python@3.13"])
+    assert version_of(submit_to_problem(site, "python@3.13")) == "Python 3.13"
     assert 'option value="python@pypy"' not in site.get("/problems/p").text
     assert "It takes python" in str(submit_to_problem(site, "pypy"))
 
@@ -225,6 +229,8 @@ def test_an_added_language_is_known_to_tasks_pages_and_compatible_apis(tmp_path)
         for wrong in ({"language": "awk@4"}, {"source": {"files": {"a.awk": ""}}}):
             document = {"language": "awk", "source": "{}", **wrong}
             assert site.post("/api/v1/tasks", json=document).status_code == 422
+        changed = put_toolchain(site, "awk@6", "awk 6", definition=AWK | {"run": ["gawk"]})
+        assert "other commands" in changed.text
         clash = put_toolchain(site, "mawk", "1", definition=AWK | {"name": "mawk"})
         assert "belongs to the language awk" in clash.text
 

@@ -91,6 +91,10 @@ def list_choices(
     choices = []
     for name in sorted(version.languages or names):
         language, _, variant = name.partition("@")
+        # Unless the owner lists it, no variant may get around the one version that the problem uses.
+        is_other_version = variant[:1].isdigit() or (variant and language in version.toolchains)
+        if is_other_version and not version.languages:
+            continue
         environment = version.environment
         is_decided = environment and environment.decides_toolchain(language)
         if environment and is_decided and (variant or not environment.host_python):
