@@ -142,6 +142,7 @@ def test_the_attacks_on_tasks_fail_here_too(runtime):
         "echo 1000 > /proc/1/oom_score_adj",
         "ls /proc/1/fd/",
         "cat /proc/1/exe",
+        python("import ctypes; assert ctypes.CDLL(None).ptrace(0x4206, 1, 0, 0) == 0"),
         "mknod disk b 8 0",
         "mount -t tmpfs none /tmp",
         "touch /usr/file",
@@ -176,7 +177,7 @@ open('/sys/devices/system/cpu/online'); socket.gethostbyname(socket.gethostname(
 for _ in range(600): threading.Thread(target=threading.Event().wait, daemon=True).start()
 """
     box.run(python(code))
-    assert box.run("grep CapEff /proc/self/status").split()[1] == "00000000a80425fb"
+    assert box.run("grep CapEff /proc/self/status").split()[1] == "00000000a80c25fb"
 
 
 def test_output_that_follows_the_exit_is_complete(box):

@@ -48,7 +48,7 @@ if TYPE_CHECKING:
     from typing import Any, NoReturn
 
 _FILE_CAPABILITIES = {"CHOWN": 0, "DAC_OVERRIDE": 1, "FOWNER": 3, "FSETID": 4, "SETFCAP": 31}
-_DOCKER_CAPABILITIES = {
+_CONTAINER_CAPABILITIES = {
     **_FILE_CAPABILITIES,
     "KILL": 5,
     "SETGID": 6,
@@ -57,10 +57,15 @@ _DOCKER_CAPABILITIES = {
     "NET_BIND_SERVICE": 10,
     "NET_RAW": 13,
     "SYS_CHROOT": 18,
+    "SYS_PTRACE": 19,
     "MKNOD": 27,
     "AUDIT_WRITE": 29,
 }
-"""Docker's default capabilities, with their numbers from linux/capability.h."""
+"""Docker's default capabilities and SYS_PTRACE, with their numbers from linux/capability.h.
+
+Without SYS_PTRACE, ``service NAME stop`` does not find a daemon that runs as another user. The capability
+does not apply to the agent, which is undumpable and was executed outside the user namespace.
+"""
 _PR_SET_NAME = 15
 _PR_SET_CHILD_SUBREAPER = 36
 _MAX_JOB_MEMORY_BYTES = 2 << 30
@@ -107,7 +112,7 @@ def _run_init(
     protect_init()
     # With CAP_SYS_ADMIN a filter needs no no_new_privs, which would disable sudo.
     load_filter(inotify_filter_fd if is_inotify_safe else filter_fd)
-    drop_capabilities([*_DOCKER_CAPABILITIES.values()])
+    drop_capabilities([*_CONTAINER_CAPABILITIES.values()])
     own_fd = connection.socket.fileno()
     os.dup2(0, 2)
     os.closerange(3, own_fd)
