@@ -48,11 +48,13 @@ def application() -> Any:
         IS_EVICTED_KEY,
         MARK_AUTHENTICATED_KEY,
         MARK_STREAM_KEY,
+        WAIT_WRITABLE_KEY,
         SlowClientReaper,
         accept_queue_length,
         is_disconnected,
         listening_sockets,
         proxied_client_host,
+        wait_writable,
     )
     from accord.rpc.discovery import connect
 
@@ -100,6 +102,7 @@ def application() -> Any:
             MARK_AUTHENTICATED_KEY: on_authenticated,
             MARK_STREAM_KEY: partial(reaper.mark_stream, fd),
             IS_DISCONNECTED_KEY: partial(is_disconnected, fd),
+            WAIT_WRITABLE_KEY: partial(wait_writable, fd),
             IS_EVICTED_KEY: partial(reaper.is_evicted, fd),
         }
         return app(environ | connection, start_response)

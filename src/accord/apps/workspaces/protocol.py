@@ -18,6 +18,8 @@ from accord.core.model.result import Content
 MAX_CHUNK_BYTES = 256 << 10
 """The most input or output of a process that one call carries."""
 READ_WAIT_SECONDS = 3.0
+MAX_STREAM_STALL_SECONDS = 900.0
+"""For this long, output is kept for a client that has an open stream but does not read it."""
 OUT_OF_MEMORY_NOTE = "out of memory: a process was killed at the workspace's limit"
 
 

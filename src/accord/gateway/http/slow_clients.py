@@ -7,6 +7,7 @@ the client with the most connections loses its oldest.
 from __future__ import annotations
 
 import os
+import select
 import socket
 import stat
 import sys
@@ -29,6 +30,10 @@ caller must keep to ``config.MAX_STREAMS_PER_PROCESS``.
 """
 IS_DISCONNECTED_KEY = "accord.is_disconnected"
 """The WSGI environ key of a function that returns whether the client has disconnected."""
+WAIT_WRITABLE_KEY = "accord.wait_writable"
+"""The WSGI environ key of a function that waits, for the given seconds at most, until the client can receive
+more. uWSGI itself closes a connection after a write has stalled for a few seconds.
+"""
 IS_EVICTED_KEY = "accord.is_evicted"
 """The WSGI environ key of a function that returns whether this process has closed the connection."""
 AUTH_TIMEOUT_SECONDS = 15.0
@@ -51,6 +56,13 @@ def is_disconnected(fd: int) -> bool:
         return False
     except OSError:
         return True
+
+
+def wait_writable(fd: int, timeout: float) -> None:
+    """Wait until a connection can take more data or is closed, or until the timeout in seconds."""
+    poll = select.poll()
+    poll.register(fd, select.POLLOUT)
+    poll.poll(1000 * timeout)
 
 
 def proxied_client_host(fd: int) -> str:

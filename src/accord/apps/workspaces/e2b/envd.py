@@ -38,7 +38,7 @@ from accord.apps.workspaces.session import (
 from accord.core.model.errors import AccordError, Invalid, NameTaken, NotDone, NotFound
 from accord.gateway.api.responses import plain_json_response
 from accord.gateway.buffers import REQUEST_MEMORY, Buffer
-from accord.gateway.http.slow_clients import IS_DISCONNECTED_KEY
+from accord.gateway.http.slow_clients import IS_DISCONNECTED_KEY, WAIT_WRITABLE_KEY
 
 blueprint = Blueprint("envd", __name__)
 _XATTR_PREFIX = "user.e2b."
@@ -106,8 +106,11 @@ def _parse_stream_request(body_type: type[Any]) -> Any:
 def _stream(make_messages: Callable[[], Generator[dict[str, Any]]]) -> Response:
     """Respond with a stream, whose last message has the error, if there is one."""
     is_disconnected = request.environ.get(IS_DISCONNECTED_KEY, lambda: False)
+    wait_writable = request.environ.get(WAIT_WRITABLE_KEY, lambda _: None)
 
     def envelope(message: dict[str, Any], flags: int = 0) -> bytes:
+        # A client reads the output of a background command only when its caller waits for that.
+        wait_writable(protocol.MAX_STREAM_STALL_SECONDS)
         data = json.dumps(message).encode()
         return _ENVELOPE.pack(flags, len(data)) + data
 

@@ -32,7 +32,7 @@ _MEMORY_BYTES_PER_VISITOR = 16 * MIB
 _BUFFER_MEMORY_DIVISOR = 8
 """The executor keeps at most 1/N of a workspace's memory in output, and as much in command lines."""
 _DESCRIPTORS_PER_PROCESS = 4
-_ENDED_PROCESS_TTL_SECONDS = 120.0
+_ENDED_PROCESS_TTL_SECONDS = protocol.MAX_STREAM_STALL_SECONDS
 _MAX_TEXT_CHARS = 200
 
 

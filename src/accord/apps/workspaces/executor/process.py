@@ -17,6 +17,7 @@ import msgspec
 
 from accord.apps.workspaces.protocol import (
     MAX_CHUNK_BYTES,
+    MAX_STREAM_STALL_SECONDS,
     READ_WAIT_SECONDS,
     End,
     Output,
@@ -30,8 +31,6 @@ _READ_BYTES = 64 << 10
 _CHUNK_OVERHEAD_BYTES = 128
 _READER_TIMEOUT_SECONDS = 30.0
 """For this long after a read, a full buffer makes the process wait. After that, old output is dropped."""
-_STREAM_READER_TIMEOUT_SECONDS = 900.0
-"""The timeout for a client with an open stream. Its gateway says when it disconnects, unless that crashes."""
 _OUTPUT_GRACE_SECONDS = 2.0
 """A process's children, such as a tee, get this long to close its output after it exits, as in Docker.
 
@@ -185,9 +184,7 @@ class Process:
 
     def _make_room(self) -> bool:
         """Drop output that has been read, or that nobody waits for. Return whether there is room."""
-        timeout = (
-            _STREAM_READER_TIMEOUT_SECONDS if self.start.is_streamed else _READER_TIMEOUT_SECONDS
-        )
+        timeout = MAX_STREAM_STALL_SECONDS if self.start.is_streamed else _READER_TIMEOUT_SECONDS
         has_reader = self._clock.monotonic() < self._read_at + timeout
         while (
             self._next_offset - self._first_offset >= self._max_buffered_bytes
