@@ -14,7 +14,7 @@ DEFAULT_USER = "user"
 """The account that E2B's clients expect. If an image lacks it, it is created when it is first needed."""
 DEFAULT_USER_ID = 60_100
 """This uid is above those that useradd assigns, so the image's own accounts get their usual numbers."""
-_DEFAULT_HOME = f"/home/{DEFAULT_USER}"
+DEFAULT_HOME = f"/home/{DEFAULT_USER}"
 _MAX_FILE_BYTES = 4 << 20
 
 
@@ -57,9 +57,9 @@ def find_single_account(name: str, *, is_default: bool) -> Account:
     Root stands in for the default user, unless a request has named that user.
     """
     if name == DEFAULT_USER and is_default:
-        os.makedirs(_DEFAULT_HOME, exist_ok=True)
+        os.makedirs(DEFAULT_HOME, exist_ok=True)
         account = Account("root")
-        account.home = _DEFAULT_HOME
+        account.home = DEFAULT_HOME
         return account
     if not set(name.split(":")) <= {"root", "0"}:
         raise PermissionError(
@@ -117,14 +117,14 @@ def append_line(path: str, line: str, mode: int = 0o644) -> None:
 def _create_default_user() -> None:
     """Add the default user, who may use sudo without a password, as at E2B."""
     name = DEFAULT_USER
-    os.makedirs(_DEFAULT_HOME, exist_ok=True)
-    os.lchown(_DEFAULT_HOME, DEFAULT_USER_ID, DEFAULT_USER_ID)
+    os.makedirs(DEFAULT_HOME, exist_ok=True)
+    os.lchown(DEFAULT_HOME, DEFAULT_USER_ID, DEFAULT_USER_ID)
     append_line(f"/etc/sudoers.d/{name}", f"{name} ALL=(ALL:ALL) NOPASSWD: ALL", 0o440)
     if not _find_entry("/etc/group", name):
         append_line("/etc/group", f"{name}:x:{DEFAULT_USER_ID}:")
     # With "x" as the password, PAM would look for it in /etc/shadow, and su would fail.
     append_line(
-        "/etc/passwd", f"{name}:*:{DEFAULT_USER_ID}:{DEFAULT_USER_ID}::{_DEFAULT_HOME}:/bin/bash"
+        "/etc/passwd", f"{name}:*:{DEFAULT_USER_ID}:{DEFAULT_USER_ID}::{DEFAULT_HOME}:/bin/bash"
     )
 
 

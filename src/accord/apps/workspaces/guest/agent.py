@@ -19,7 +19,12 @@ import tarfile
 import termios
 import warnings  # noqa: F401 - os.execvpe imports it
 
-from accord.apps.workspaces.guest.accounts import Account, append_line, find_single_account
+from accord.apps.workspaces.guest.accounts import (
+    DEFAULT_HOME,
+    Account,
+    append_line,
+    find_single_account,
+)
 from accord.apps.workspaces.guest.helpers import run_helper
 from accord.apps.workspaces.guest.layers import apply_layer
 from accord.sandbox.guest.frames import FrameSocket, SandboxFrame
@@ -137,6 +142,8 @@ class Agent:
         else:
             account = Account(options["user"])
         options["cwd"] = account.expand_home(options["cwd"])
+        if options["cwd"].rstrip("/.") == DEFAULT_HOME:  # clients assume that it exists
+            os.makedirs(DEFAULT_HOME, exist_ok=True)
         if not os.path.isdir(options["cwd"]):
             raise NotADirectoryError(f"The working directory {options['cwd']} does not exist")
         self._add_pipe(child_fds)

@@ -179,7 +179,7 @@ class WorkspaceHandler(WorkspaceCalls):
         host = placement.choose_host(workspace, executors, hosts, self._min_isolation)
         if host is not None:
             return replace(
-                workspace,
+                _migrate_user(workspace),
                 generation=workspace.generation + 1,
                 executor=host.name,
                 session=host.session,
@@ -346,6 +346,22 @@ class WorkspaceHandler(WorkspaceCalls):
 
     def delete_snapshot(self, user: UserName, name: str, snapshot_id: str) -> None:
         self._delete(_snapshot_key(user, name, snapshot_id))
+
+
+def _migrate_user(workspace: Workspace) -> Workspace:
+    """Let a workspace that last ran under version 0.2 go on as root, who owns all of its files."""
+    setup = workspace.setup
+    if (
+        not workspace.generation
+        or workspace.is_single_user is not None
+        or setup.user in ("root", "0")
+    ):
+        return workspace
+    if not setup.layers:  # it has no files of its own
+        return workspace
+    home = f"/home/{setup.user}"
+    env = {"HOME": home, **setup.env}
+    return replace(workspace, setup=replace(setup, user="root", cwd=setup.cwd or home, env=env))
 
 
 def _release_blobs(context: JudicatorContext, document: Workspace | Snapshot) -> None:
