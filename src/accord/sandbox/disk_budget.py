@@ -28,7 +28,7 @@ _ROUTINE_BACKOFF_FACTOR = 100.0
 """The pause between two routine measurements of a directory, as a multiple of one's duration."""
 _MAX_ROUTINE_INTERVAL_SECONDS = 60.0
 _MAX_MEASURE_WAIT_SECONDS = 1.0
-"""While the disk is short of space, a directory that takes longer to measure counts with its upper bound."""
+"""While the disk is short of space, evictions wait this long for the measurements in progress."""
 _RESERVE_FACTOR = 3
 """Sandboxes must leave this multiple of the disk's reserve free, so that they give way before tasks do."""
 _MIN_PENALIZED_BYTES = 1 << 20
@@ -60,15 +60,14 @@ class BoundedDirectory(msgspec.Struct, kw_only=True, eq=False):
     used_bytes: int = 0
     possible_growth_bytes: int = 0
     """How far the disk's free space has fallen since the last measurement, while programs ran."""
-    possibly_hidden_bytes: int = 0
-    """The sum of that growth over the latest incomplete measurements."""
+    is_incomplete: bool = False
+    """True if the latest measurement may have missed files."""
+    unexplained_baseline_bytes: int = 0
+    """The disk's usage outside all directories when this one was last measured completely."""
     is_measuring: bool = False
+    measure_started_at: float = 0.0
     next_routine_at: float = 0.0
     is_evicted: bool = False
-
-    @property
-    def upper_bound_bytes(self) -> int:
-        return self.used_bytes + self.possible_growth_bytes + self.possibly_hidden_bytes
 
 
 def count_spare_bytes(space: DiskSpace) -> float:
@@ -96,6 +95,7 @@ class DiskBudget:
 
     def add(self, directory: BoundedDirectory) -> None:
         with self._lock:
+            directory.unexplained_baseline_bytes = self._count_unexplained_bytes()
             self._directories.append(directory)
 
     def remove(self, directory: BoundedDirectory) -> None:
@@ -139,6 +139,7 @@ class DiskBudget:
             is_urgent = item.possible_growth_bytes > (0 if is_short else room)
             if is_urgent or (item.may_have_changed and now >= item.next_routine_at):
                 item.is_measuring = True
+                item.measure_started_at = now
                 due.append(item)
         if due:
             call_in_thread(partial(self._measure_all, due))
@@ -164,27 +165,45 @@ class DiskBudget:
             directory.next_routine_at = now + min(pause, _MAX_ROUTINE_INTERVAL_SECONDS)
             directory.used_bytes = measurement.used_bytes
             directory.possible_growth_bytes -= growth
-            if measurement.is_incomplete:
-                directory.possibly_hidden_bytes += growth
-            else:
-                directory.possibly_hidden_bytes = 0
+            directory.is_incomplete = measurement.is_incomplete
+            if not measurement.is_incomplete:
+                directory.unexplained_baseline_bytes = self._count_unexplained_bytes()
+
+    def _count_unexplained_bytes(self) -> int:
+        """Return how much of the disk's usage no measurement accounts for."""
+        space = disk.measure(self._path)
+        return space.size - space.free - sum(item.used_bytes for item in self._directories)
 
     def _relieve_disk(self, now: float) -> None:
-        """Evict the largest directory of the user who has the most."""
+        """Evict the largest directory of the user who has the most.
+
+        A directory that cannot be measured completely and in time is blamed for the unexplained growth.
+        """
         directories = self._directories
         is_measuring = any(item.is_measuring for item in directories)
         if is_measuring and now < self._short_since + _MAX_MEASURE_WAIT_SECONDS:
             return
-        totals: Counter[str] = Counter()
+        unexplained_bytes = self._count_unexplained_bytes()
+        measured: Counter[str] = Counter()
+        suspected: Counter[str] = Counter()
+        sizes: dict[BoundedDirectory, int] = {}
         for item in directories:
-            totals[item.user] += item.upper_bound_bytes
-        for user, total in totals.most_common(1):
+            is_late = (
+                item.is_measuring and now >= item.measure_started_at + _MAX_MEASURE_WAIT_SECONDS
+            )
+            hidden_bytes = 0
+            if item.is_incomplete or is_late:
+                hidden_bytes = max(0, unexplained_bytes - item.unexplained_baseline_bytes)
+            measured[item.user] += item.used_bytes
+            suspected[item.user] = max(suspected[item.user], hidden_bytes)
+            sizes[item] = item.used_bytes + hidden_bytes
+        for user, total in (measured + suspected).most_common(1):
             own = [item for item in directories if item.user == user]
             # While a directory is being deleted, only those that may still grow have to go as well.
             if any(item.is_evicted for item in own):
                 own = [item for item in own if item.possible_growth_bytes and not item.is_evicted]
             if own and total >= _MIN_PENALIZED_BYTES:
-                largest = max(own, key=lambda item: item.upper_bound_bytes)
+                largest = max(own, key=sizes.__getitem__)
                 _evict(largest, "Its executor's disk was almost full, and its owner used the most.")
 
 

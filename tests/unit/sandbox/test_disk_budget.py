@@ -81,3 +81,13 @@ def test_evading_the_measurement_does_not_shift_the_penalty(shared, evasion):
     shared.budget.enforce()
     may_finish.set()
     assert (honest.is_evicted, evader.is_evicted) == (False, True)
+
+
+def test_an_incomplete_measurement_is_not_blamed_for_what_others_wrote(shared):
+    honest = shared.write("bob", 20, lambda: Measurement(20 * MIB, is_incomplete=True))
+    poll_until(lambda: not honest.is_measuring)
+    honest.may_have_changed = True
+    greedy = shared.write("ann", 850, max_bytes=1000 * MIB)
+    shared.clock.advance(1)
+    shared.budget.enforce()
+    assert (honest.is_evicted, greedy.is_evicted) == (False, True)

@@ -15,10 +15,13 @@ import stat
 MIN_ENTRY_BYTES = 4096
 """Each name counts as at least this much, so that a limit on bytes also bounds inodes."""
 MAX_DIRECTORY_DEPTH = 3000
+_MAX_THREAD_DESCRIPTORS = 20_000
+"""After this many descriptors, only the main thread of each process is examined."""
 _STAT_BLOCK_BYTES = 512
 _CHUNK_BYTES = 1 << 20
 _DIRECTORY_FLAGS = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW
-_DELETED_MAPPING_PATTERN = re.compile(rb" /(?!dev/|memfd:|SYSV|\[aio\]).* \(deleted\)$")
+_DELETED_MAPPING_PATTERN = re.compile(rb"^(?:\S+ ){3}(?!00:01 )\S+ \d+ +/(?!dev/).* \(deleted\)$")
+"""Matches a mapping of a deleted file. The device 00:01 holds memfds and anonymous shared memory."""
 _QUEUED_DESCRIPTORS_PATTERN = re.compile(rb"^scm_fds: [1-9]")
 
 
@@ -76,16 +79,27 @@ class DeletedFiles:
         self.is_incomplete = False
         """True if a process may hold a file whose size cannot be read: in a mapping, or in a socket."""
         self._seen: set[tuple[int, int]] = set()
+        self._descriptor_count = 0
         for name in os.listdir(proc_dir):
             if name.isdigit() and name != "1":
-                with contextlib.suppress(OSError):  # the process has ended, or is Accord's helper
+                with contextlib.suppress(OSError):  # the process has ended
                     self._add_process(f"{proc_dir}/{name}")
 
     def _add_process(self, process_dir: str) -> None:
-        for fd in os.listdir(f"{process_dir}/fd"):
-            with contextlib.suppress(FileNotFoundError):  # it has just been closed
-                self._add_descriptor(process_dir, fd)
-        self._check_for(_DELETED_MAPPING_PATTERN, f"{process_dir}/maps")
+        # A thread can have descriptors of its own, and the main thread has none once it has ended.
+        threads = os.listdir(f"{process_dir}/task")
+        for number, thread in enumerate(threads):
+            if number and self._descriptor_count > _MAX_THREAD_DESCRIPTORS:
+                self.is_incomplete = True
+                return
+            thread_dir = f"{process_dir}/task/{thread}"
+            with contextlib.suppress(OSError):  # the thread has ended, or is Accord's helper
+                for fd in os.listdir(f"{thread_dir}/fd"):
+                    self._descriptor_count += 1
+                    with contextlib.suppress(OSError):  # it has just been closed
+                        self._add_descriptor(thread_dir, fd)
+                if number < 2:  # all live threads have the same mappings
+                    self._check_for(_DELETED_MAPPING_PATTERN, f"{thread_dir}/maps")
 
     def _add_descriptor(self, process_dir: str, fd: str) -> None:
         link = f"{process_dir}/fd/{fd}"

@@ -337,6 +337,30 @@ def test_killing_measuring_and_saving_need_no_help_from_inside(box):
     assert not any(Path(f"/proc/{pid}").exists() for pid in pids)
 
 
+@pytest.mark.parametrize(
+    ("hiding", "is_incomplete"),
+    [
+        ("shared = mmap.mmap(-1, 9)", False),
+        ("end = libc.pthread_exit", False),
+        ("libc.mmap(0, 1, 1, 1, fd, 0); os.close(fd)", True),
+        ("pair = socket.socketpair(); socket.send_fds(pair[0], [b'x'], [fd]); os.close(fd)", True),
+    ],
+)
+def test_a_deleted_file_is_counted_or_makes_the_measurement_incomplete(box, hiding, is_incomplete):
+    code = f"""
+import ctypes, mmap, os, signal, socket, threading
+libc = ctypes.CDLL(None); end = int
+fd = os.open('/memfd:x', os.O_CREAT | os.O_RDWR); os.write(fd, bytes(2 << 20)); os.remove('/memfd:x')
+{hiding}
+threading.Thread(target=signal.pause).start(); os.mkdir('ready'); end(0)
+"""
+    box.start(python(code))
+    box.run("until [ -e ready ]; do :; done")
+    measurement = box.container.measure_disk()
+    assert measurement.is_incomplete == is_incomplete
+    assert is_incomplete or measurement.used_bytes >= 2 * MIB
+
+
 def test_the_descriptors_of_all_commands_are_bounded(box):
     for _ in range(10):
         box.start("sleep 600")
