@@ -14,9 +14,12 @@ from accord.apps.autoscale.controller import MAX_COUNTED_QUEUES
 from accord.apps.autoscale.handler import PoolHandler
 from accord.apps.autoscale.planner import PoolRecord, ScalingDecision
 from accord.apps.autoscale.settings import PoolSettings
+from accord.apps.workspaces.interface import WorkspaceCalls
+from accord.apps.workspaces.model import Setup, Workspace
 from accord.core.model.errors import Invalid, NotFound, Unavailable
 from accord.core.model.ids import ExecutorName
 from accord.core.model.spec import Redundancy, Requirements
+from accord.core.model.user import LOCAL_USER
 from accord.core.scheduling.executor import ExecutorState
 from accord.ports.reports import AssignedReplica
 from tests.support.judicator_harness import JudicatorHarness
@@ -130,6 +133,31 @@ def test_busy_executor_is_never_removed(lab: Lab) -> None:
     assert lab.world.executor("lab-1").state is ExecutorState.DRAINING
     assert lab.scaler.removed == []
     lab.running["lab-1"].finish(*assigned)
+    lab.pass_time(LEASE_SECONDS + 3)
+    assert lab.scaler.removed == ["lab-1"]
+
+
+def test_executor_with_a_workspace_is_not_removed(lab: Lab) -> None:
+    channel = lab.world.judicator.channel
+    lab.pass_time(1)
+    PoolStub(channel).pin_pool_size("lab", 1)
+    lab.pass_time(SCALE_UP_SECONDS)
+    lab.boot()
+    workspace = Workspace(
+        id="w",
+        user=LOCAL_USER,
+        secret="",
+        template="",
+        setup=Setup(),
+        executor="lab-1",
+        session="s1",
+    )
+    channel.call(WorkspaceCalls.create_workspace, workspace)
+    PoolStub(channel).pin_pool_size("lab", 0)
+    lab.pass_time(50)
+    assert lab.scaler.removed == []
+    assert channel.call(WorkspaceCalls.open_workspace, "lab-1", "w", 0).lease.is_draining
+    channel.call(WorkspaceCalls.delete_workspace, "w")
     lab.pass_time(LEASE_SECONDS + 3)
     assert lab.scaler.removed == ["lab-1"]
 
