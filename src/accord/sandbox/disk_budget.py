@@ -64,6 +64,8 @@ class BoundedDirectory(msgspec.Struct, kw_only=True, eq=False):
     """True if the latest measurement may have missed files."""
     unexplained_baseline_bytes: int = 0
     """The disk's usage outside all directories when this one was last measured completely."""
+    initial_unexplained_bytes: int = 0
+    """The disk's usage outside all directories when this one was added."""
     is_measuring: bool = False
     measure_started_at: float = 0.0
     next_routine_at: float = 0.0
@@ -96,6 +98,7 @@ class DiskBudget:
     def add(self, directory: BoundedDirectory) -> None:
         with self._lock:
             directory.unexplained_baseline_bytes = self._count_unexplained_bytes()
+            directory.initial_unexplained_bytes = directory.unexplained_baseline_bytes
             self._directories.append(directory)
 
     def remove(self, directory: BoundedDirectory) -> None:
@@ -197,7 +200,15 @@ class DiskBudget:
             measured[item.user] += item.used_bytes
             suspected[item.user] = max(suspected[item.user], hidden_bytes)
             sizes[item] = item.used_bytes + hidden_bytes
-        for user, total in (measured + suspected).most_common(1):
+        totals = measured + suspected
+        # If far more has appeared than any user seems to have, a running program may have hidden it.
+        threshold = max(2 * max(totals.values(), default=0), disk.measure(self._path).reserve())
+        for item in reversed(directories):
+            is_active = item.may_have_changed or item.is_measuring or item.is_evicted
+            if is_active and unexplained_bytes - item.initial_unexplained_bytes > threshold:
+                _evict(item, "Its executor's disk filled up while it was running.")
+                return
+        for user, total in totals.most_common(1):
             own = [item for item in directories if item.user == user]
             # While a directory is being deleted, only those that may still grow have to go as well.
             if any(item.is_evicted for item in own):

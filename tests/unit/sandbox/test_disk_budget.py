@@ -91,3 +91,13 @@ def test_an_incomplete_measurement_is_not_blamed_for_what_others_wrote(shared):
     shared.clock.advance(1)
     shared.budget.enforce()
     assert (honest.is_evicted, greedy.is_evicted) == (False, True)
+
+
+def test_files_that_escape_all_notice_cost_running_sandboxes_before_idle_ones(shared):
+    idle = shared.write("bob", 200)
+    evader = shared.write("ann", 0)
+    shared.free_mib -= 700
+    shared.budget._free_bytes = 0  # as if the evader had just been measured again
+    evader.may_have_changed = True
+    shared.budget.enforce()
+    assert (idle.is_evicted, evader.is_evicted) == (False, True)

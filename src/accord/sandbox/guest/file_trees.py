@@ -11,32 +11,39 @@ import hashlib
 import os
 import re
 import stat
+import time
 
 MIN_ENTRY_BYTES = 4096
 """Each name counts as at least this much, so that a limit on bytes also bounds inodes."""
 MAX_DIRECTORY_DEPTH = 3000
 _MAX_THREAD_DESCRIPTORS = 20_000
 """After this many descriptors, only the main thread of each process is examined."""
+_CLOCK_REALTIME_COARSE = 5
 _STAT_BLOCK_BYTES = 512
 _CHUNK_BYTES = 1 << 20
 _DIRECTORY_FLAGS = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW
 _DELETED_MAPPING_PATTERN = re.compile(rb"^(?:\S+ ){3}(?!00:01 )\S+ \d+ +/(?!dev/).* \(deleted\)$")
 """Matches a mapping of a deleted file. The device 00:01 holds memfds and anonymous shared memory."""
+_LIVE_STATE_PATTERN = re.compile(rb"^State:\t[^ZX]")
 _QUEUED_DESCRIPTORS_PATTERN = re.compile(rb"^scm_fds: [1-9]")
 
 
-def measure_tree(path: str, max_bytes: int) -> int:
-    """Return the bytes that a directory takes on the disk. Counting stops soon after ``max_bytes``.
+def measure_tree(path: str, max_bytes: int) -> tuple[int, bool]:
+    """Return the bytes that a directory takes on the disk, and whether a rename may have hidden some.
 
+    Counting stops soon after ``max_bytes``.
     Raises OSError, also if the tree is deeper than ``MAX_DIRECTORY_DEPTH``.
     """
     total = 0
+    has_changed = False
+    started_at_ns = time.clock_gettime_ns(_CLOCK_REALTIME_COARSE)  # the clock of ctimes
     # Each item is an open directory, and the names of its subdirectories that are still to be visited.
     stack = [(os.open(path, _DIRECTORY_FLAGS), ["."])]
     try:
         while stack and total <= max_bytes:
             parent_fd, names = stack[-1]
             if not names:
+                has_changed |= os.fstat(parent_fd).st_ctime_ns >= started_at_ns
                 os.close(stack.pop()[0])
                 continue
             if len(stack) > MAX_DIRECTORY_DEPTH:
@@ -49,7 +56,7 @@ def measure_tree(path: str, max_bytes: int) -> int:
     finally:
         for fd, _ in stack:
             os.close(fd)
-    return total
+    return total, has_changed
 
 
 def _measure_entries(directory_fd: int, subdirectories: list[str]) -> int:
@@ -93,13 +100,17 @@ class DeletedFiles:
                 self.is_incomplete = True
                 return
             thread_dir = f"{process_dir}/task/{thread}"
-            with contextlib.suppress(OSError):  # the thread has ended, or is Accord's helper
+            try:
                 for fd in os.listdir(f"{thread_dir}/fd"):
                     self._descriptor_count += 1
                     with contextlib.suppress(OSError):  # it has just been closed
                         self._add_descriptor(thread_dir, fd)
                 if number < 2:  # all live threads have the same mappings
                     self._check_for(_DELETED_MAPPING_PATTERN, f"{thread_dir}/maps")
+            except PermissionError:  # a zombie, which holds nothing, or one of Accord's helpers
+                self._check_for(_LIVE_STATE_PATTERN, f"{thread_dir}/status")
+            except OSError:  # the thread has ended
+                continue
 
     def _add_descriptor(self, process_dir: str, fd: str) -> None:
         link = f"{process_dir}/fd/{fd}"

@@ -51,6 +51,8 @@ _CHATTR_IOCTLS = (0x4008_6602, 0x401C_5820, 0x4008_7602, 0x4008_6604)
 """FS_IOC_SETFLAGS, FS_IOC_FSSETXATTR and both SETVERSION ioctls set attributes that the next program would
 see.
 """
+_PREALLOCATION_IOCTLS = (0x4030_5828, 0x4030_582A, 0x4030_5839)
+"""FS_IOC_RESVSP, FS_IOC_RESVSP64 and FS_IOC_ZERO_RANGE reserve disk space at once, like fallocate."""
 _DENIED_FCNTLS = (1024, 1026, 1036, 1040)
 """F_SETLEASE and F_SETDELEG delay everyone who opens the file. F_NOTIFY reveals accesses to a directory.
 F_SET_RW_HINT stores a value that the next test case could read.
@@ -240,7 +242,7 @@ def _emit_argument_checks(asm: _Assembler, families: tuple[int, ...]) -> None:
     asm.ret(_RET_ERRNO | errno.EAFNOSUPPORT)
     asm.label("ioctl")
     asm.load(_OFFSET_ARG1)
-    for request in (*_TTY_INJECTION_IOCTLS, *_CHATTR_IOCTLS):
+    for request in (*_TTY_INJECTION_IOCTLS, *_CHATTR_IOCTLS, *_PREALLOCATION_IOCTLS):
         asm.jump_if_equal(request, "eperm")
     asm.ret(_RET_ALLOW)
     asm.label("futex")

@@ -143,6 +143,11 @@ def test_the_attacks_on_tasks_fail_here_too(runtime):
         "ls /proc/1/fd/",
         "cat /proc/1/exe",
         python("import ctypes; assert ctypes.CDLL(None).ptrace(0x4206, 1, 0, 0) == 0"),
+        "fallocate -l 1M large",
+        python(
+            "import fcntl, struct; "
+            "fcntl.ioctl(open('f', 'w'), 0x40305828, struct.pack('6q', 0, 0, 9, 0, 0, 0))"
+        ),
         "mknod disk b 8 0",
         "mount -t tmpfs none /tmp",
         "touch /usr/file",
@@ -356,7 +361,7 @@ threading.Thread(target=signal.pause).start(); os.mkdir('ready'); end(0)
 """
     box.start(python(code))
     box.run("until [ -e ready ]; do :; done")
-    measurement = box.container.measure_disk()
+    measurement = box.container.measure_deleted_files()
     assert measurement.is_incomplete == is_incomplete
     assert is_incomplete or measurement.used_bytes >= 2 * MIB
 

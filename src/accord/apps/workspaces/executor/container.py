@@ -337,13 +337,15 @@ class Container:
     def measure_disk(self) -> Measurement:
         """Return what its files take on the executor's disk. Raises SandboxError or OSError."""
         try:
-            used_bytes = self.group.zygote.run(
+            used_bytes, has_changed = self.group.zygote.run(
                 "measure", path=self._state_dir, max_bytes=self.spec.disk_bytes
             )
-            deleted = self.measure_deleted_files() if self.count_process_trees() else Measurement(0)
+            if not self.count_process_trees():
+                return Measurement(used_bytes)
+            deleted = self.measure_deleted_files()
         except Invalid as error:
             raise SandboxError(error.message) from error
-        return Measurement(used_bytes + deleted.used_bytes, deleted.is_incomplete)
+        return Measurement(used_bytes + deleted.used_bytes, has_changed or deleted.is_incomplete)
 
     def create_temp_file(self) -> IO[bytes]:
         """Return a nameless file on the executor's disk, which the container cannot reach."""
