@@ -37,10 +37,7 @@ class Start(_Operation, frozen=True, kw_only=True):
     env: Mapping[str, str] = {}
     is_helper: bool = False
     user: str = ""
-    """The account to run as, or empty for the workspace's default.
-
-    A helper then has root's access to files.
-    """
+    """The account to run as, or empty for the workspace's default."""
     is_read_only: bool = False
     """True for a helper that changes nothing, and so leaves the checkpoint current."""
     is_streamed: bool = False

@@ -248,14 +248,15 @@ def set_network_rules(session: Session, rules: NetworkRules) -> None:
 
 def pause(session: Session, *, keeps_processes: bool) -> None:
     """Pause a workspace, and return once its files are stored."""
-    if session.workspace.executor and keeps_processes:
+    if session.workspace.executor:
         usage = session.call(Measure(), Usage)
-        if usage.has_processes and not usage.can_freeze:
+        if usage.can_freeze or not usage.has_processes:
+            session.checkpoint()  # if the files cannot be stored, the workspace goes on running
+        elif keeps_processes:
             raise NotSupported(
                 "The workspace's executor has no cgroups, so it cannot suspend processes. End them first, "
                 "or pause without keeping the memory."
             )
-    session.checkpoint()  # if the files cannot be stored, the workspace goes on running
     session.move_deadline(
         Deadline(seconds=0.0, pause=Expiry.FREEZE if keeps_processes else Expiry.STOP)
     )

@@ -98,7 +98,7 @@ class Session:
         self.workspace = workspace
         self._loss_count = workspace.loss_count
         self.file_user = ""
-        """The account whose permissions apply to file operations. If it is empty, none do."""
+        """The account under which file operations run, or empty for the workspace's default."""
         self.payer = workspace.user
         """The user toward whose limits the request's memory counts."""
         self._channel = services.judicator.channel

@@ -88,12 +88,19 @@ class _Layer(msgspec.Struct):
     """When (monotonic) the layer's files must be checked again."""
 
 
+def read_layer_size(name: str) -> int:
+    """Return the size in bytes of one of an ``ImageRoot``'s layers, which is part of its name."""
+    return int(name.split("-")[1])
+
+
 class LayerFiles:
     """Writes, hashes and deletes the files of layers, which all belong to one uid.
 
     A subclass can give them several owners.
     """
 
+    reserve_factor = 1
+    """Unpacking leaves this multiple of the disk's reserve free."""
     key_prefix = ""
     """Is part of each layer's key, so that layers with other owners are never reused."""
 
@@ -362,7 +369,7 @@ class EnvironmentCache:
         A missing inode counts as one block.
         """
         disk = os.statvfs(self._layers_dir)
-        reserve = min(
+        reserve = self._files.reserve_factor * min(
             _MAX_DISK_RESERVE_BYTES, disk.f_blocks * disk.f_frsize // _DISK_RESERVE_DIVISOR
         )
         with self._lock:
@@ -372,10 +379,10 @@ class EnvironmentCache:
         lacking_inodes = inodes + _RESERVED_INODES - free_inodes
         return max(size + reserve - disk.f_bavail * disk.f_frsize, lacking_inodes * disk.f_frsize)
 
-    def shrink(self) -> None:
-        """Delete idle layers if that restores the disk's minimum free space."""
+    def shrink(self, extra_bytes: int = 0) -> None:
+        """Delete idle layers if that restores the disk's minimum free space, plus ``extra_bytes``."""
         # OSError means that deleting all idle layers would not be enough.
-        with suppress(OSError), self._reserve(DiskNeed(0)):
+        with suppress(OSError), self._reserve(DiskNeed(extra_bytes)):
             pass
 
     def _evict_to_limit(self, incoming_bytes: int = 0) -> None:

@@ -11,7 +11,6 @@ import os
 from collections.abc import Sequence
 from pathlib import Path
 
-from accord.core.model.limits import MIB
 from accord.ports.clock import Clock
 from accord.sandbox.accounting.base import Accounting
 from accord.sandbox.accounting.cgroup import CgroupManager, CgroupV1
@@ -40,6 +39,8 @@ class ContainerCgroup:
         self._manager = manager
         self._paths = paths
         self._is_v2 = len(paths) == 1
+        self._oom_event_counts: dict[int, int] = {}
+        """With version 1, the total of each eventfd that ``_watch_oom_events`` has registered."""
 
     @classmethod
     def create_parent(cls, manager: CgroupManager, name: str) -> ContainerCgroup:
@@ -56,6 +57,8 @@ class ContainerCgroup:
         return ContainerCgroup(self._manager, [path / name for path in self._paths])
 
     def remove(self) -> None:
+        while self._oom_event_counts:
+            os.close(self._oom_event_counts.popitem()[0])
         for path in self._paths:
             self._manager.remove_dir(path)
 
@@ -77,6 +80,7 @@ class ContainerCgroup:
             self._write("memory.limit_in_bytes", memory_bytes)
             self._write("memory.memsw.limit_in_bytes", memory_bytes)
             self._write("memory.kmem.tcp.limit_in_bytes", memory_bytes)
+            self._watch_oom_events()
 
     def limit_cpus(self, count: int) -> None:
         """Allow as much CPU time as this many cores have. 0 removes the limit."""
@@ -121,12 +125,24 @@ class ContainerCgroup:
             "oom_kill"
         ]
 
-    def has_reached_memory_limit(self) -> bool:
-        """Return whether its own limit has ever been reached. If not, a kill was the machine's fault."""
+    def count_limit_events(self) -> int:
+        """Return how often its own memory limit, and not the machine's, has caused a kill."""
         if self._is_v2:
-            return self._read_fields("memory.events")["oom"] > 0
-        peak = int(self._read("memory.max_usage_in_bytes"))
-        return peak > int(self._read("memory.limit_in_bytes")) - MIB
+            return self._read_fields("memory.events")["oom"]
+        for fd in self._oom_event_counts:
+            with contextlib.suppress(BlockingIOError):  # there is no new event
+                self._oom_event_counts[fd] += os.eventfd_read(fd)
+        own_count, parent_count = self._oom_event_counts.values()
+        return own_count - parent_count
+
+    def _watch_oom_events(self) -> None:
+        """Count events with version 1. It also reports those of ancestors, which the parent gets too."""
+        own = next(path for path in self._paths if (path / "memory.oom_control").exists())
+        for path in (own, own.parent):
+            fd = os.eventfd(0, os.EFD_CLOEXEC | os.EFD_NONBLOCK)
+            self._oom_event_counts[fd] = 0
+            with (path / "memory.oom_control").open() as control:
+                (path / "cgroup.event_control").write_text(f"{fd} {control.fileno()}")
 
     def _write(self, name: str, value: object) -> None:
         """Write a control file. Nothing happens if this kernel or cgroup version lacks it."""

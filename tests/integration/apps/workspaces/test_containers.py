@@ -9,6 +9,7 @@ import threading
 from pathlib import Path
 
 import pytest
+from msgspec.structs import replace
 
 from accord.apps.workspaces.executor.checkpoints import Checkpoints
 from accord.apps.workspaces.executor.container import Container, ContainerSpec
@@ -174,6 +175,14 @@ def test_users_are_real(box):
         box.run("true", "absent")
 
 
+def test_file_operations_do_not_raise_the_privileges_of_a_templates_user(box):
+    box.run("echo answer > /root/key; ln -s /root/key out")
+    workspace = box.instance.workspace
+    box.instance.workspace = replace(workspace, setup=replace(workspace.setup, user="1000"))
+    box.instance.perform("read", Start(argv=("read", '["/tmp/out"]'), cwd="/", is_helper=True))
+    assert "denied" in box.wait("read")[0]
+
+
 def test_what_works_in_docker_works(box):
     code = """
 import os, socket, threading
@@ -246,7 +255,9 @@ def test_a_command_stores_nothing_and_a_checkpoint_only_the_changes(box, world):
         assert not world.read().is_checkpoint_current
 
 
-@pytest.mark.parametrize("command", [DAEMON, "touch /dev/shm/state", "ipcmk -M 4096"])
+@pytest.mark.parametrize(
+    "command", [DAEMON, "touch /dev/shm/state", "touch /dev/own", "ipcmk -M 4096"]
+)
 def test_a_checkpoint_is_not_current_beside_what_it_cannot_hold(box, world, command):
     box.run(command)
     box.instance.save()
@@ -364,6 +375,26 @@ threading.Thread(target=signal.pause).start(); os.mkdir('ready'); end(0)
     measurement = box.container.measure_deleted_files()
     assert measurement.is_incomplete == is_incomplete
     assert is_incomplete or measurement.used_bytes >= 2 * MIB
+
+
+@pytest.mark.requires("root")
+def test_a_kill_for_memory_is_blamed_on_the_limit_that_caused_it(box, create):
+    hog = python("b'x' * (200 << 20)")
+    assert box.wait(box.start(hog))[1].out_of_memory
+    other = create(user="squeezed")
+    other.run("head -c 150M /dev/zero > fills-the-page-cache; rm fills-the-page-cache")
+    other.container.group.cgroup.set_limits(memory_bytes=64 * MIB, processes=100)
+    reasons: list[str] = []
+    other.instance._fail = reasons.append
+    with pytest.raises(SandboxError):
+        other.run(hog)
+    assert reasons == ["Its executor ran out of memory."]
+
+
+@pytest.mark.requires("root")
+def test_timeouts_stand_still_while_the_container_is_frozen(box):
+    with box.container.freeze():
+        assert box.container.read_running_time() == box.container.read_running_time()
 
 
 def test_the_descriptors_of_all_commands_are_bounded(box):

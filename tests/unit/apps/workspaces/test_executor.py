@@ -53,6 +53,22 @@ def test_one_user_always_leaves_room_for_another():
     assert pool.list_reserved() == {}
 
 
+def test_an_image_counts_once_for_all_workspaces_of_a_user():
+    pool = SharedPool("space for images", 100, 0.75)
+    with pool.reserve("ann", 70, "layer"):
+        with pool.reserve("ann", 70, "layer"):
+            assert pool.list_reserved() == {"ann": 70}
+        assert pool.list_reserved() == {"ann": 70}
+
+
+def test_a_call_is_remembered_for_as_long_as_it_is_repeated():
+    ledger = CallLedger(clock := FakeClock())
+    ledger.perform_once("c", lambda: DONE, is_repeatable=False)
+    for _ in range(10):
+        clock.advance(100)
+        assert ledger.perform_once("c", pytest.fail, is_repeatable=False)
+
+
 @pytest.mark.requires("two CPUs")
 def test_a_workspace_gets_the_least_used_core():
     pool = CorePool()

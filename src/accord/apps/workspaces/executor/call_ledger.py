@@ -13,7 +13,7 @@ from accord.core.model.errors import Unavailable
 from accord.ports.clock import Clock
 
 _TTL_SECONDS = 300.0
-"""A gateway stops repeating a call long before this."""
+"""A gateway that has not reached the executor for this long has given its call up."""
 _MAX_REPLY_BYTES = 16 << 20
 _REPLY_OVERHEAD_BYTES = 400
 
@@ -37,6 +37,7 @@ class CallLedger:
             if call_id in self._running:
                 return None
             if call_id in self._performed:
+                self._performed[call_id] = True  # renews the entry
                 return self._replies.get(call_id) or _describe_forgotten(call_id)
             self._running.add(call_id)
         reply = _describe_forgotten(call_id)

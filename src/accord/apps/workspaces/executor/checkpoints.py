@@ -69,7 +69,7 @@ class Checkpoints:
         self._base_index = container.create_temp_file()
         """The next layer holds the changes since this index, whose files are those of the base layers."""
         if self._base_layers:
-            with container.create_temp_file() as empty_index:
+            with container.group.save_permits, container.create_temp_file() as empty_index:
                 container.save(empty_index, self._base_index, None)
 
     def close(self) -> None:
@@ -118,10 +118,10 @@ class Checkpoints:
             index = stack.enter_context(container.create_temp_file())
             layer = stack.enter_context(container.create_temp_file())
             before = observe()
-            with (
-                container.freeze() if before.is_running and may_freeze else contextlib.nullcontext()
-            ):
-                has_changes = container.save(self._base_index, index, layer)
+            with container.freeze() if may_freeze else contextlib.nullcontext():
+                has_changes = container.save(
+                    self._base_index, index, layer, verifies=may_freeze and not container.can_freeze
+                )
             is_exact = not before.is_running and observe() == before
             if not is_exact and not may_freeze:
                 return

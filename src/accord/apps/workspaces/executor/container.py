@@ -33,6 +33,8 @@ from accord.sandbox.pool import wait_for_exit
 
 _AGENT_MEMORY_BYTES = 8 * MIB
 _KILL_INTERVAL_SECONDS = 0.05
+_KILL_BURST_SECONDS = 2.0
+"""Reaching the memory limit once explains all kills within this time."""
 _FREEZE_TIMEOUT_SECONDS = 30.0
 _FREEZE_POLL_SECONDS = 0.002
 
@@ -69,6 +71,11 @@ class Container:
         self._is_closed = False
         self._is_killed = False
         self._freeze_count = 0
+        self._frozen_at = 0.0
+        self._frozen_seconds = 0.0
+        self._explained_kill_count = 0
+        self._explained_event_count = 0
+        self._explained_until = 0.0
         self._memfd_bytes = 0
         self._polled_kill_count = 0
         self._cgroup: ContainerCgroup | None = None
@@ -100,9 +107,7 @@ class Container:
                 stack.enter_context(self._runtime.open_filter(allow_inotify=allow))
                 for allow in (False, True)
             ]
-            for fd in self._cgroup.open_entry_files() if self._cgroup else ():
-                stack.callback(os.close, fd)
-                fds.append(fd)
+            fds += _open_entry_files(self._cgroup, stack)
             try:
                 response = send_request(self._connection, "start", fds, self._describe_options())
             except Invalid as error:
@@ -111,6 +116,7 @@ class Container:
                 ) from error
         cleanup.callback(response.close)
         self._observed_fds = dict(zip(OBSERVED_PATHS, response.fds, strict=True))
+        self._free_dev_inodes = os.statvfs(self._observed_fds["/dev"]).f_ffree
         self.pid = response.pid
         self._pidfd = syscalls.pidfd_open(self.pid)
         cleanup.callback(os.close, self._pidfd)
@@ -182,9 +188,11 @@ class Container:
         except (FileNotFoundError, ProcessLookupError):
             return 0
 
-    def has_ipc_objects(self) -> bool:
-        """Return whether it has shared memory, queues or semaphores, which no checkpoint can hold."""
+    def has_memory_objects(self) -> bool:
+        """Return whether it has IPC objects or its own files in /dev, which no checkpoint can hold."""
         with self._while_open():
+            if os.statvfs(self._observed_fds["/dev"]).f_ffree != self._free_dev_inodes:
+                return True
             for path in ("/dev/shm", "/dev/mqueue"):  # noqa: S108 - the container's
                 with os.scandir(self._observed_fds[path]) as entries:
                     if any(entries):
@@ -209,6 +217,8 @@ class Container:
             yield
             return
         with self._lock:
+            if not self._freeze_count:
+                self._frozen_at = self._clock.monotonic()
             self._freeze_count += 1
         try:
             self._wait_until_frozen(cgroup)
@@ -216,8 +226,16 @@ class Container:
         finally:
             with self._lock:
                 self._freeze_count -= 1
-                if not self._freeze_count and not self._is_killed:
-                    cgroup.thaw()
+                if not self._freeze_count:
+                    self._frozen_seconds += self._clock.monotonic() - self._frozen_at
+                    if not self._is_killed:
+                        cgroup.thaw()
+
+    def read_running_time(self) -> float:
+        """Return monotonic seconds that stand still while the container is frozen."""
+        with self._lock:
+            now = self._frozen_at if self._freeze_count else self._clock.monotonic()
+            return now - self._frozen_seconds
 
     def _wait_until_frozen(self, cgroup: ContainerCgroup) -> None:
         deadline = self._clock.monotonic() + _FREEZE_TIMEOUT_SECONDS
@@ -316,8 +334,14 @@ class Container:
             return self._polled_kill_count
         with self._while_open():
             count = self._cgroup.count_oom_kills()
-            if count and not self._cgroup.has_reached_memory_limit():
-                raise SandboxError("Its executor ran out of memory.")
+            if count > self._explained_kill_count:
+                now = self._clock.monotonic()
+                if (events := self._cgroup.count_limit_events()) > self._explained_event_count:
+                    self._explained_event_count = events
+                    self._explained_until = now + _KILL_BURST_SECONDS
+                if now >= self._explained_until:
+                    raise SandboxError("Its executor ran out of memory.")
+                self._explained_kill_count = count
         return count
 
     # -- files -------------------------------------------------------------------------------
@@ -351,24 +375,42 @@ class Container:
         """Return a nameless file on the executor's disk, which the container cannot reach."""
         return tempfile.TemporaryFile(dir=self._runtime.directory)
 
-    def save(self, old_index: IO[bytes], new_index: IO[bytes], layer: IO[bytes] | None) -> bool:
+    def save(
+        self,
+        old_index: IO[bytes],
+        new_index: IO[bytes],
+        layer: IO[bytes] | None,
+        *,
+        verifies: bool = False,
+    ) -> bool:
         """Write an index of its files, and a layer with the changes since the old index, which may be empty.
 
-        Return whether there are changes. Raises AccordError or OSError.
+        Return whether there are changes. Raises AccordError or OSError, with ``verifies`` also if a
+        directory changes meanwhile.
         """
         space = disk.measure(self._runtime.directory)
         max_bytes = int(min(2 * self.spec.disk_bytes, max(MIB, count_spare_bytes(space))))
         os.lseek(old_index.fileno(), 0, os.SEEK_SET)
         fds = [file.fileno() for file in (old_index, new_index, layer) if file is not None]
-        with self._runtime.open_filter() as filter_fd:
+        with self._runtime.open_filter() as filter_fd, contextlib.ExitStack() as stack:
+            cgroup_fds = _open_entry_files(self.group.jobs_cgroup, stack)
             return bool(
                 self.group.zygote.run(
                     "save",
-                    [filter_fd, *fds],
+                    [filter_fd, *fds, *cgroup_fds],
+                    cgroup_count=len(cgroup_fds),
+                    verifies=verifies,
                     upper_dir=f"{self._state_dir}/upper",
                     max_bytes=max_bytes,
                 )
             )
+
+
+def _open_entry_files(cgroup: ContainerCgroup | None, cleanup: contextlib.ExitStack) -> list[int]:
+    fds = cgroup.open_entry_files() if cgroup else []
+    for fd in fds:
+        cleanup.callback(os.close, fd)
+    return fds
 
 
 def _list_system_paths() -> tuple[list[str], dict[str, str]]:

@@ -95,6 +95,9 @@ class WorkspaceHost:
         self._has_passed_self_test = False
         max_memory = int(self._settings.memory_share * kernel.info.memory)
         max_descriptors = int(_DESCRIPTOR_SHARE * resource.getrlimit(resource.RLIMIT_NOFILE)[0])
+        max_image_bytes = settings.executor.environment_bytes
+        if disk_size := disk.measure(directory).size:
+            max_image_bytes = min(max_image_bytes, disk_size // 2)
         self._parts = HostParts(
             settings=settings,
             kernel=kernel,
@@ -105,6 +108,11 @@ class WorkspaceHost:
                 "memory", max_memory, self._settings.user_share, kernel.withhold_memory
             ),
             descriptors=SharedPool("file descriptors", max_descriptors, self._settings.user_share),
+            images=SharedPool(
+                "space for images (executor.environment_bytes)",
+                max_image_bytes,
+                self._settings.user_share,
+            ),
             cores=CorePool(),
             disk_budget=DiskBudget(directory, clock),
             download_permits=FairSemaphore(_MAX_CONCURRENT_DOWNLOADS, clock),
@@ -294,8 +302,13 @@ class WorkspaceHost:
         for user, polled in polled_by_user.items():
             self._act((user, "memory"), partial(_enforce_without_cgroups, polled))
             self._act((user, "memfds"), partial(self._measure_memfds, polled))
-        if self._runtime is not None and self._is_short_of_disk():
+        space = disk.measure(self._directory)
+        if self._runtime is not None and count_spare_bytes(space) < space.reserve():
+            # Idle images give way before any workspace has to.
             self._act("images", self._images.shrink)
+            if tenants:
+                extra_bytes = (Runtime.reserve_factor - 1) * space.reserve()
+                self._act("environments", partial(self._kernel.environments.shrink, extra_bytes))
         self._parts.disk_budget.enforce()
         return _WATCH_INTERVAL_SECONDS if tenants else _IDLE_WATCH_INTERVAL_SECONDS
 

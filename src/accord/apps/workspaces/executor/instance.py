@@ -68,6 +68,8 @@ class Instance:
         self._fail = fail
         self._spawn_lock = threading.Lock()
         self._processes: dict[str, Process] = {}
+        self._followed: set[Process] = set()
+        """The processes that have a thread, because they or their children can still write output."""
         self._cpu_sample = clock.monotonic(), 0.0
         self._freezer = contextlib.ExitStack()
         self._lock = threading.RLock()
@@ -121,7 +123,7 @@ class Instance:
             if self._final_activity is not None:
                 return self._final_activity
             has_processes = self._has_processes()
-            has_only_files = not has_processes and not self.container.has_ipc_objects()
+            has_only_files = not has_processes and not self.container.has_memory_objects()
             # This is checked last: processes that have been killed must not count as having ended.
             is_intact = self.container.is_alive and not self.is_stopping
             return Activity(
@@ -175,6 +177,7 @@ class Instance:
         self.container.kill()
         with self._lock:
             self._final_activity = final
+        self._freezer.close()
         for process in [*self._processes.values()]:
             process.detach()
         return True
@@ -234,6 +237,8 @@ class Instance:
                 self._descriptors.reserve(self.workspace.user, _DESCRIPTORS_PER_PROCESS)
             )
             process = self._processes[process_id] = self._spawn(process_id, start)
+            self._followed.add(process)
+            stack.callback(self._followed.discard, process)
             reservation = stack.pop_all()
 
         def follow() -> None:
@@ -250,7 +255,7 @@ class Instance:
         for process in ended:
             is_old = self._clock.monotonic() > process.ended_at + _ENDED_PROCESS_TTL_SECONDS
             if is_old or (len(self._processes) >= _MAX_PROCESSES and process.ended_at < math.inf):
-                del self._processes[process.id]
+                self._processes.pop(process.id).drop_output()
 
     def _check_room(self, start: Start) -> None:
         """Raise TooLarge if another process would exceed what the executor keeps for a workspace."""
@@ -259,7 +264,7 @@ class Instance:
         max_visitors = min(_MAX_VISITORS, memory // _MEMORY_BYTES_PER_VISITOR)
         if start.is_visitor and sum(p.start.is_visitor for p in running) >= max_visitors:
             raise TooLarge(f"The sandbox's public ports serve {max_visitors} requests at a time.")
-        if len(self._processes) >= _MAX_PROCESSES:
+        if max(len(self._processes), len(self._followed)) >= _MAX_PROCESSES:
             raise TooLarge(f"The workspace runs {_MAX_PROCESSES} commands already. End some first.")
         if len(start.tag) > _MAX_TEXT_CHARS or len(start.user) > _MAX_TEXT_CHARS:
             raise TooLarge(f"A tag or a user's name can have {_MAX_TEXT_CHARS} characters.")
@@ -288,6 +293,7 @@ class Instance:
             pid,
             start,
             self._clock,
+            self.container,
             fds=fds,
             max_buffered_bytes=min(buffer_bytes, 2 * MAX_CHUNK_BYTES),
         )
@@ -359,10 +365,14 @@ class Instance:
         now = self._clock.monotonic()
         cpu = container.read_cpu_seconds()
         self._cpu_sample = now, cpu
+        disk_bytes = 0
+        if has_disk:
+            with container.group.save_permits:
+                disk_bytes = container.measure_disk().used_bytes
         helper_count = sum(process.start.is_helper for process in self._list_running())
         return Usage(
             memory=container.read_memory_bytes(),
-            disk=container.measure_disk().used_bytes if has_disk else 0,
+            disk=disk_bytes,
             max_disk=container.spec.disk_bytes,
             cpus=cpus,
             cpu_load=max(0.0, min(1.0, (cpu - sampled_cpu) / (now - sampled_at) / cpus)),

@@ -15,6 +15,7 @@ from collections.abc import Callable, Sequence
 
 import msgspec
 
+from accord.apps.workspaces.executor.container import Container
 from accord.apps.workspaces.protocol import (
     MAX_CHUNK_BYTES,
     MAX_STREAM_STALL_SECONDS,
@@ -34,11 +35,11 @@ _READER_TIMEOUT_SECONDS = 30.0
 _OUTPUT_GRACE_SECONDS = 2.0
 """A process's children, such as a tee, get this long to close its output after it exits, as in Docker.
 
-Time in which they wait for the reader does not count.
+Time in which they wait for the reader, or are frozen, does not count.
 """
 _MAX_GRACE_BYTES = 64 << 20
 _DISCARD_PAUSE_SECONDS = 0.002
-"""Limits the executor's work for output that nobody reads."""
+"""A user's processes take turns of this length to drop unread output, which limits the executor's work."""
 _INPUT_TIMEOUT_SECONDS = 30.0
 _POLL_SECONDS = 0.5
 _LINGER_SECONDS = 0.02
@@ -59,6 +60,7 @@ class Process:
         pid: int,
         start: Start,
         clock: Clock,
+        container: Container,
         *,
         fds: Sequence[int],
         max_buffered_bytes: int,
@@ -69,6 +71,8 @@ class Process:
         """The whole request, until the process ends. Decoded, it could take many times the memory."""
         self.start = msgspec.structs.replace(start, argv=(), env={})
         self._clock = clock
+        self._container = container
+        self._has_dropped_output = False
         self._max_buffered_bytes = max_buffered_bytes
         self._status_fd, input_fd, *output_fds = fds
         self._input_fd: int | None = input_fd
@@ -88,7 +92,7 @@ class Process:
         self._taken_offset = 0
         self._read_at = clock.monotonic()
         self.started_at = clock.now()
-        self._kill_at = self._read_at + start.timeout if start.timeout else math.inf
+        self._kill_at = container.read_running_time() + start.timeout if start.timeout else math.inf
         self._has_timed_out = False
         self._is_lost = False
         self.has_exited = False
@@ -134,7 +138,7 @@ class Process:
     def _wait_for_exit(self, kill: Callable[[], object]) -> End | None:
         """Return None if the agent has ended."""
         while True:
-            now = self._clock.monotonic()
+            now = self._container.read_running_time()
             if now >= self._kill_at:
                 self._kill_at = math.inf
                 self._has_timed_out = True
@@ -154,10 +158,10 @@ class Process:
         last_offset = self._next_offset + _MAX_GRACE_BYTES
         while self._streams and seconds_left > 0 and self._next_offset < last_offset:
             if self._wait_for_room():
-                started_at = self._clock.monotonic()
+                started_at = self._container.read_running_time()
                 for fd in _poll([*self._streams], seconds_left):
                     self._read_chunk(fd)
-                seconds_left -= self._clock.monotonic() - started_at
+                seconds_left -= self._container.read_running_time() - started_at
 
     def _drain_streams(self) -> None:
         """Buffer what has been written so far. A stalled executor may have missed the grace period."""
@@ -169,6 +173,9 @@ class Process:
 
     def _wait_for_room(self) -> bool:
         """Return whether the buffer has room. If not, wait briefly for a reader first."""
+        if self._has_dropped_output:
+            self._has_dropped_output = False
+            self._wait_for_turn_to_drop()
         with self._changed:
             if not self._make_room():
                 self._clock.wait(self._changed, _POLL_SECONDS)
@@ -193,6 +200,7 @@ class Process:
             size = len(self._chunks[0][1])
             if has_reader and self._first_offset + size > self._read_offset:
                 return False
+            self._has_dropped_output = not has_reader
             self._chunks.popleft()
             self._first_offset += size
         return True
@@ -218,10 +226,14 @@ class Process:
             self._changed.notify_all()
         return size
 
+    def _wait_for_turn_to_drop(self) -> None:
+        with self._container.group.discard_lock:
+            self._clock.wait_event(threading.Event(), _DISCARD_PAUSE_SECONDS)
+
     def _discard_output(self) -> None:
         """Read and drop the output of background children, which must neither block nor get SIGPIPE."""
         while self._streams:
-            self._clock.wait_event(threading.Event(), _DISCARD_PAUSE_SECONDS)
+            self._wait_for_turn_to_drop()
             for fd in _poll([*self._streams], 3600.0):
                 with contextlib.suppress(BlockingIOError):
                     if not _read_or_end(fd):
@@ -277,6 +289,12 @@ class Process:
             data = data if output.end else data[: data.rfind(b"\n") + 1]
             self._taken_offset += len(data)
             return msgspec.structs.replace(output, chunks=(("stdout", data),))
+
+    def drop_output(self) -> None:
+        """Free the buffer of an ended process. Its thread lives on while children keep the pipes open."""
+        with self._changed:
+            self._chunks.clear()
+            self._first_offset = self._next_offset
 
     def detach(self) -> None:
         with self._changed:

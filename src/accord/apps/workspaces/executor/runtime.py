@@ -35,11 +35,15 @@ class UserGroup(msgspec.Struct, kw_only=True):
 
     zygote: Zygote
     cgroup: ContainerCgroup | None
+    jobs_cgroup: ContainerCgroup | None
+    """A child of ``cgroup`` in which files are saved, so that this uses the user's share of the CPU."""
     cleanup: contextlib.ExitStack
     save_permits: threading.Semaphore
-    """A checkpoint holds one while its layer takes space on the executor's disk."""
+    """Each job on files that the user asks for holds one, and a checkpoint until its layer is uploaded."""
     cpu_balancer: CpuBalancer = msgspec.field(default_factory=CpuBalancer)
     """Stands in for the cgroup if there is none."""
+    discard_lock: threading.Lock = msgspec.field(default_factory=threading.Lock)
+    """Paces the reading of output that nobody wants."""
     container_count: int = 0
 
 
@@ -48,6 +52,9 @@ class Runtime(LayerFiles):
 
     ``ids`` owns the images. The containers' files are kept in ``directory``, which is emptied first.
     """
+
+    reserve_factor = 4
+    """This is above the factor of the disk budget, so that an image never displaces a workspace."""
 
     def __init__(
         self,
@@ -116,6 +123,9 @@ class Runtime(LayerFiles):
                     self._cgroups, f"user{next(self._group_numbers)}"
                 )
                 stack.callback(cgroup.remove)
+            jobs_cgroup = cgroup.create_child("checkpoints") if cgroup else None
+            if jobs_cgroup is not None:
+                stack.callback(jobs_cgroup.remove)
             zygote = Zygote(
                 self.launcher, ids, ids.first_uid if os.geteuid() == 0 else os.geteuid()
             )
@@ -123,6 +133,7 @@ class Runtime(LayerFiles):
             return UserGroup(
                 zygote=zygote,
                 cgroup=cgroup,
+                jobs_cgroup=jobs_cgroup,
                 cleanup=stack.pop_all(),
                 save_permits=threading.Semaphore(2),
             )

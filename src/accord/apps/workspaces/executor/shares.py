@@ -1,4 +1,4 @@
-"""Divides an executor's memory, descriptors and cores among the users of workspaces."""
+"""Divides an executor's memory, descriptors, images and cores among the users of workspaces."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import contextlib
 import os
 import threading
 from collections import Counter
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Hashable, Iterator, Sequence
 
 from accord.apps.workspaces.model import count_available
 from accord.core.model.errors import Unavailable
@@ -31,6 +31,7 @@ class SharedPool:
         self._on_change = on_change
         self._lock = threading.Lock()
         self._reserved: Counter[str] = Counter()
+        self._holder_counts: Counter[tuple[str, Hashable]] = Counter()
 
     def list_reserved(self) -> dict[str, int]:
         """Return the amount that each user holds."""
@@ -38,21 +39,32 @@ class SharedPool:
             return dict(self._reserved)
 
     @contextlib.contextmanager
-    def reserve(self, user: str, amount: int) -> Iterator[None]:
-        """Hold an amount during the block. Raises Unavailable if that would exceed the user's share."""
+    def reserve(self, user: str, amount: int, key: Hashable = None) -> Iterator[None]:
+        """Hold an amount during the block. Raises Unavailable if that would exceed the user's share.
+
+        A user's reservations with the same key count only once.
+        """
+        holder = user, key or object()
         with self._lock:
-            if amount > count_available(self.capacity, self._user_share, self._reserved, user):
+            added = 0 if self._holder_counts[holder] else amount
+            if added and added > count_available(
+                self.capacity, self._user_share, self._reserved, user
+            ):
                 raise Unavailable(
                     f"Your workspaces use your share of the executor's {self._subject}. "
                     "End some commands or workspaces first."
                 )
-            self._reserved[user] += amount
+            self._reserved[user] += added
+            self._holder_counts[holder] += 1
             self._on_change(self._reserved.total())
         try:
             yield
         finally:
             with self._lock:
-                self._reserved -= Counter({user: amount})
+                self._holder_counts[holder] -= 1
+                if not self._holder_counts[holder]:
+                    del self._holder_counts[holder]
+                    self._reserved -= Counter({user: amount})
                 self._on_change(self._reserved.total())
 
 

@@ -8,6 +8,7 @@ import threading
 import zlib
 from collections.abc import Callable
 from functools import partial
+from pathlib import Path
 from typing import IO
 
 import msgspec
@@ -38,7 +39,7 @@ from accord.core.model.errors import (
 from accord.core.model.network import HostRules
 from accord.core.model.result import Content
 from accord.core.scheduling.executor import SETUP_SLOT
-from accord.executor.cache.environments import EnvironmentCache
+from accord.executor.cache.environments import EnvironmentCache, read_layer_size
 from accord.executor.cache.unpacking import package_variables
 from accord.executor.exposure_gate import GatePass
 from accord.executor.extension import ExecutorKernel
@@ -49,7 +50,7 @@ from accord.sandbox import egress
 from accord.sandbox.disk_budget import BoundedDirectory, DiskBudget
 from accord.sandbox.launch.mounts import DEFAULT_PATH
 
-_DESCRIPTORS_PER_CONTAINER = 12
+_DESCRIPTORS_PER_CONTAINER = 14
 _DESCRIPTORS_PER_CONNECTION = 2
 _DRAINING_IDLE_SECONDS = 5.0
 """On a draining executor, a workspace without processes moves after this long without requests."""
@@ -68,6 +69,8 @@ class HostParts(msgspec.Struct, frozen=True, kw_only=True):
     """Returns the runtime and its images. Raises Unavailable if workspaces fail the self-test."""
     memory: SharedPool
     descriptors: SharedPool
+    images: SharedPool
+    """The bytes of the unpacked environments that workspaces keep from being evicted."""
     cores: CorePool
     disk_budget: DiskBudget
     download_permits: FairSemaphore
@@ -146,6 +149,12 @@ class Tenant:
             cache = images if setup.environment.image else parts.kernel.environments
             unpacked = cache.acquire(setup.environment, SETUP_SLOT + 1, self._cancel)
             self._file_resources.callback(cache.release, unpacked)
+            for name in (
+                unpacked.layers if isinstance(unpacked, ImageRoot) else [Path(unpacked.source).name]
+            ):
+                self._file_resources.enter_context(
+                    parts.images.reserve(workspace.user, read_layer_size(name), name)
+                )
         mounts = list(parts.settings.sandbox.mounts)
         if isinstance(unpacked, Mount):
             mounts.append(unpacked)

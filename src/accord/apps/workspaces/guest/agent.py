@@ -21,6 +21,7 @@ import warnings  # noqa: F401 - os.execvpe imports it
 
 from accord.apps.workspaces.guest.accounts import (
     DEFAULT_HOME,
+    DEFAULT_USER_ID,
     Account,
     append_line,
     find_single_account,
@@ -37,6 +38,7 @@ if TYPE_CHECKING:
 
 OBSERVED_PATHS = (
     "/proc",
+    "/dev",
     "/dev/shm",
     "/dev/mqueue",
     "/proc/sysvipc/shm",
@@ -182,8 +184,12 @@ class Agent:
             _detach_from_agent(streams)
             _set_limits(self._max_processes)
             os.chdir(options["cwd"])
-            if options["is_helper"] and options["is_default_user"]:
-                # Like docker cp, a file operation that names no user may access any file.
+            if (
+                options["is_helper"]
+                and options["is_default_user"]
+                and account.uid == DEFAULT_USER_ID
+            ):
+                # E2B's clients expect access to any file. This account may use sudo anyway.
                 call_libc("prctl", _PR_SET_SECUREBITS, _SECBIT_NO_SETUID_FIXUP, 0, 0, 0)
             os.setgroups(account.groups)
             os.setresgid(account.gid, account.gid, account.gid)

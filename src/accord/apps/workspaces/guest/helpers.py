@@ -7,6 +7,7 @@ the error's number, after writing the message to standard error.
 from __future__ import annotations
 
 import _socket
+import contextlib
 import errno
 import functools
 import json
@@ -139,8 +140,22 @@ def _move(path: str, destination: str) -> None:
     except OSError as error:
         if error.errno != errno.EXDEV:  # overlayfs cannot rename a directory of the image
             raise
-        shutil.move(path, destination)
+        _copy_with_owners(path, destination)
+        remove(path)
     _print(_describe(destination))
+
+
+def _copy_with_owners(source: str, target: str) -> None:
+    status = os.lstat(source)
+    if stat.S_ISDIR(status.st_mode):
+        os.makedirs(target, exist_ok=True)
+        for name in os.listdir(source):
+            _copy_with_owners(os.path.join(source, name), os.path.join(target, name))
+    else:
+        shutil.copyfile(source, target, follow_symlinks=False)
+    with contextlib.suppress(PermissionError):  # like mv, an ordinary user becomes the owner
+        os.lchown(target, status.st_uid, status.st_gid)
+    shutil.copystat(source, target, follow_symlinks=False)
 
 
 def _watch(path: str, is_recursive: bool) -> None:

@@ -39,6 +39,9 @@ _MAX_TICK_SECONDS = 0.02
 _CHUNK_BYTES = 1 << 20
 MAX_PATH_CHARS = 16_384
 """The paths of a chain of directories take memory and time with the square of its length."""
+_MAX_MEAN_PATH_CHARS = 512
+_MIN_COUNTED_PATHS = 10_000
+"""The mean is taken over at least this many paths. It keeps an index far smaller than its files."""
 _STEP_CHARS = 700
 """A path of this length and one more name stays below PATH_MAX in any encoding."""
 _MAX_SPARSE_DATA_BYTES = 8**11 - 1
@@ -68,16 +71,27 @@ def index_files() -> Index:
     """Return the index of all entries below the root. Raises OSError."""
     index = {".": _describe_entry(".", os.lstat("."))}
     pending = [""]
+    total_chars = 0
     while pending:
         prefix = pending.pop()
         for name, status in list(_list_directory(f"{prefix}.")):
             if len(path := prefix + name) > MAX_PATH_CHARS:
                 raise OSError(f"A path exceeded the limit of {MAX_PATH_CHARS:,} characters")
+            total_chars += len(path)
+            if total_chars > _MAX_MEAN_PATH_CHARS * max(len(index), _MIN_COUNTED_PATHS):
+                raise OSError(f"Paths have more than {_MAX_MEAN_PATH_CHARS} characters on average")
             index[path] = _describe_entry(path, status)
             if stat.S_ISDIR(status.st_mode):
                 pending.append(f"{path}/")
     _wait_for_next_tick(max(ctime_ns for _, _, _, ctime_ns in index.values()))
     return index
+
+
+def has_same_entries(first: Index, second: Index) -> bool:
+    """Return whether no directory has changed between two indexes. The contents of files may have."""
+    return first.keys() == second.keys() and all(
+        entry == second[path] for path, entry in first.items() if entry[1] == stat.S_IFDIR
+    )
 
 
 def _describe_entry(path: str, status: os.stat_result) -> tuple[int, int, bool, int]:

@@ -23,7 +23,7 @@ import signal
 import sys
 
 from accord.apps.workspaces.guest.agent import Agent, lower_limit, set_dumpable
-from accord.apps.workspaces.guest.layers import index_files, write_layer
+from accord.apps.workspaces.guest.layers import has_same_entries, index_files, write_layer
 from accord.apps.workspaces.guest.root import (
     BUILD_DIR,
     become_root,
@@ -142,8 +142,16 @@ def _confine(root: str, filter_fd: int) -> None:
     drop_capabilities([*_FILE_CAPABILITIES.values()])
 
 
-def _save(fds: list[int], upper_dir: str, max_bytes: int) -> bool:
-    """Write a new index, and a layer with the changes since the old one. Return whether there are any."""
+def _save(
+    fds: list[int], upper_dir: str, max_bytes: int, cgroup_count: int, verifies: bool
+) -> bool:
+    """Write a new index, and a layer with the changes since the old one. Return whether there are any.
+
+    With ``verifies``, this fails if a process has added, moved or removed an entry meanwhile.
+    """
+    for _ in range(cgroup_count):
+        with open(fds.pop(), "wb") as cgroup:
+            cgroup.write(b"0")
     filter_fd, old_index_fd, new_index_fd, *layer_fds = fds
     _confine(upper_dir, filter_fd)
     lower_limit(resource.RLIMIT_FSIZE, max_bytes)
@@ -156,6 +164,8 @@ def _save(fds: list[int], upper_dir: str, max_bytes: int) -> bool:
     for fd in layer_fds:
         with open(fd, "wb") as layer_file:
             write_layer(layer_file, old_index, new_index)
+    if verifies and not has_same_entries(new_index, index_files()):
+        raise OSError("A process added, moved or removed files meanwhile. Stop it, or try again")
     return new_index != old_index
 
 
