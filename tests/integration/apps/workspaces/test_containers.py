@@ -187,6 +187,8 @@ def test_what_works_in_docker_works(box):
     code = """
 import os, socket, threading
 socket.create_server(('127.0.0.1', 80)); os.memfd_create('m'); os.chroot('/'); os.nice(1)
+os.mkdir('d'); assert next(os.scandir()).inode() == os.stat('d').st_ino
+assert os.stat('/').st_dev == os.stat('/etc/hosts').st_dev
 open('/sys/devices/system/cpu/online'); socket.gethostbyname(socket.gethostname())
 for _ in range(600): threading.Thread(target=threading.Event().wait, daemon=True).start()
 """

@@ -362,7 +362,7 @@ class Container:
         """Return what its files take on the executor's disk. Raises SandboxError or OSError."""
         try:
             used_bytes, has_changed = self.group.zygote.run(
-                "measure", path=self._state_dir, max_bytes=self.spec.disk_bytes
+                "measure", path=f"{self._state_dir}/upper", max_bytes=self.spec.disk_bytes
             )
             if not self.count_process_trees():
                 return Measurement(used_bytes)

@@ -173,8 +173,13 @@ def enter_root(options: Mapping[str, Any], *, has_cgroup: bool) -> bool:
     ]
     become_root()
     unshare("net", "ipc", "uts", "cgroup")
-    mount("tmpfs", BUILD_DIR, flags=_MS_NODEV)
+    mount("tmpfs", BUILD_DIR)
     os.mkdir(_EMPTY)
+    # Unless all layers are on one file system, an overlay's device and inode numbers are inconsistent.
+    for link in (_SCAFFOLD, _DEFAULTS):
+        directory = f"{state_dir}/{os.path.basename(link)}"
+        os.mkdir(directory)
+        os.symlink(directory, link)
     _create_scaffold(mounts, options["links"])
     _create_defaults(has_image=bool(layers), is_single_user=options["id_count"] == 1)
     _mount_overlay([open_path(_SCAFFOLD), *layers, open_path(_DEFAULTS)], state_dir)
