@@ -107,9 +107,15 @@ class SyncRosters:
         people = [person for person in people if person not in ungraded]
         names = sorted(person.name[:100] or person.subject for person in ungraded)
         self._connections.set_fields(connection.id, ungraded=tuple(names[:_MAX_UNGRADED_SHOWN]))
+        # Whoever must confirm their address first is enrolled by their own launch.
+        people = [
+            p
+            for p in people
+            if p.subject in connection.students or not self._identities.needs_confirmation(p)
+        ]
         students = {
             person.subject: connection.students.get(person.subject)
-            or self._identities.find_listed_user(person)
+            or self._identities.ensure_user(person)
             for person in people
         }
         self._courses.add_students(connection.course, {students[p.subject]: p.name for p in people})

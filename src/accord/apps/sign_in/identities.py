@@ -63,11 +63,9 @@ class Identities:
             self._store.put_if_absent(_USER_PREFIX + person.key, name.encode()).decode()
         )
 
-    def find_listed_user(self, person: Person) -> UserName:
-        """Return the account under which a class list has a person."""
-        if self._addresses.is_held_elsewhere(person):
-            return self.find_user(person) or UserName(person.address)
-        return self.ensure_user(person)
+    def needs_confirmation(self, person: Person) -> bool:
+        """Return whether a person is new, and their address leads to an account that may be another's."""
+        return self.find_user(person) is None and self._addresses.is_held_elsewhere(person)
 
     def _create_unlisted_user(self, person: Person) -> str:
         """Create a user whose name is in no class list, because part of it is random."""

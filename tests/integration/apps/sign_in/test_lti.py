@@ -18,6 +18,7 @@ from accord.apps.lti.passback import plan_deliveries, record_attempts
 from accord.apps.lti.readback import READBACK_INTERVAL_SECONDS
 from accord.apps.lti.rosters import SYNC_INTERVAL_SECONDS
 from accord.apps.problems.public import Grade
+from accord.apps.sign_in.addresses import Addresses, Person
 from accord.apps.sign_in.settings import LtiSettings
 from accord.core.model.user import Role
 from tests.integration.apps.sign_in.cluster import BAD_TOKENS, URL, Browser, Cluster, login_of, sign
@@ -191,6 +192,14 @@ def test_address_from_the_lms_counts_only_if_the_administrator_trusts_it(tmp_pat
     listed = {"students": ["ada@uni.example"]}
     added = campus.teacher.post("/api/v1/courses/algo/students", json=listed).json or {}
     assert added["items"][0]["link"], "no sign-in could claim this entry"
+
+
+def test_class_list_does_not_enroll_the_former_holder_of_an_address(tmp_path, lms):
+    campus = Campus(tmp_path, lms)
+    former = Person(issuer="https://sso.example", subject="1", verified_email="sam@uni.example")
+    Addresses(campus.cluster.store).claim(former)
+    campus.link()
+    assert campus.students() == {"sue@uni.example"}
 
 
 def test_instructors_token_ends_with_the_role(campus, lms):

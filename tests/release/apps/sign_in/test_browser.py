@@ -139,7 +139,12 @@ def test_late_submission_from_the_lms_gets_its_rejudged_grade_there(campus, cont
     page.get_by_role("button", name="Save rules").click()
     expect(page.get_by_text("lose 25% of their points")).to_be_visible()
 
-    # She links it in the LMS, inside a frame.
+    # The LMS opens her account only after the provider has confirmed her address.
+    page.goto(f"{lms.url}/course/tess")
+    expect(page.frame_locator("iframe").get_by_text("already has an account")).to_be_visible()
+    sign_in(page, "teacher tess", "/courses")
+
+    # She links the assignment in the LMS, inside a frame.
     page.goto(f"{lms.url}/course/tess")
     frame = page.frame_locator("iframe")
     frame.get_by_role("radio").check()
