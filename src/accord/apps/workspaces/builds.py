@@ -10,6 +10,7 @@ import re
 import shlex
 import threading
 from collections.abc import Iterator, Sequence
+from typing import Any
 from weakref import WeakValueDictionary
 
 import msgspec
@@ -21,6 +22,7 @@ from accord.apps.workspaces.build_cache import BuildCache, derive_key
 from accord.apps.workspaces.guest.accounts import DEFAULT_USER
 from accord.apps.workspaces.interface import WorkspaceCalls
 from accord.apps.workspaces.model import Deadline, Setup, Snapshot
+from accord.apps.workspaces.protocol import End
 from accord.apps.workspaces.pulls import Pull, Reference, parse_reference
 from accord.apps.workspaces.services import (
     create_workspace,
@@ -28,7 +30,7 @@ from accord.apps.workspaces.services import (
     find_snapshot,
     list_snapshots,
 )
-from accord.apps.workspaces.session import Session
+from accord.apps.workspaces.session import Session, shell_argv
 from accord.clock import BackgroundLoop
 from accord.core.model.errors import AccordError, Invalid, NotFound
 from accord.core.model.images import MAX_LAYERS
@@ -45,6 +47,7 @@ _STEP_TIMEOUT_SECONDS = 3600.0
 _MAX_LOG_LINES = 1000
 _MAX_STEP_OUTPUT_BYTES = 4000
 _CHUNK_BYTES = 512 << 10
+_MAX_VALUE_BYTES = 128 << 10
 _MAX_LOG_CHARS = 32 << 10
 _BUILD_MEMORY = MemoryBudget(128 << 20)
 _BYTES_PER_BUILD = 512 << 10
@@ -296,7 +299,7 @@ class Build:
             arguments = shlex.join(
                 [self._expand(session, setup, first), self._find_ids(session, setup, setup.user)]
             )
-            output = self._run_command(
+            output = self._evaluate(
                 session, setup, f"set -- {arguments}\n{_WORKDIR_SCRIPT}", "root"
             )
             return replace(setup, cwd=output.strip())
@@ -333,24 +336,40 @@ class Build:
             return "0:0"
         if user.isdigit():
             return f"{user}:{user}"
-        return self._run_command(session, setup, 'printf %s "$(id -u):$(id -g)"', user)
+        return self._evaluate(session, setup, 'printf %s "$(id -u):$(id -g)"', user)
 
     def _expand(self, session: Session, setup: Setup, value: str) -> str:
         """Replace the references to variables in a value, as a Dockerfile does. It runs no commands."""
         if "$" not in value:
             return value
         quoted = re.sub(r'["`]|\$\(|\\(?!\$)', lambda match: "\\" + match[0], value)
-        return self._run_command(session, setup, f'printf %s "{quoted}"')
+        return self._evaluate(session, setup, f'printf %s "{quoted}"')
 
-    def _run_command(self, session: Session, setup: Setup, command: str, user: str = "") -> str:
-        options = {"cwd": setup.cwd or "/", "env": setup.env, "timeout": _STEP_TIMEOUT_SECONDS}
-        user = user or setup.user
-        if user == DEFAULT_USER and session.workspace.is_single_user:
-            user = "root"  # E2B's client adds this user to every Dockerfile that names none
-        end, output = session.run(command, _MAX_STEP_OUTPUT_BYTES, user=user, **options)
-        text = output.decode("utf-8", "replace")
+    def _evaluate(self, session: Session, setup: Setup, command: str, user: str = "") -> str:
+        """Return a command's whole standard output. The shell may print warnings on standard error."""
+        process = session.start(shell_argv(command), **_choose_options(session, setup, user))
+        streams = {"stdout": b"", "stderr": b""}
+        for output in session.follow(process):
+            for stream, data in output.chunks:
+                streams[stream] += data
+                if len(streams[stream]) > _MAX_VALUE_BYTES:
+                    raise Invalid(
+                        f"A value exceeds {_MAX_VALUE_BYTES >> 10} KiB. Shorten it: {self._current_step}"
+                    )
+        self._check_end(output.end or End(), streams["stderr"].decode("utf-8", "replace"))
+        return streams["stdout"].decode("utf-8", "replace")
+
+    def _check_end(self, end: End, text: str) -> None:
         if end.exit_code != 0:
             raise Invalid(f"A step ended with {end.describe()}: {self._current_step}\n{text}")
+
+    def _run_command(self, session: Session, setup: Setup, command: str, user: str = "") -> str:
+        """Return the end of a command's output, for the log. Raises Invalid if the command fails."""
+        end, output = session.run(
+            command, _MAX_STEP_OUTPUT_BYTES, **_choose_options(session, setup, user)
+        )
+        text = output.decode("utf-8", "replace")
+        self._check_end(end, text)
         return text
 
     def _read_blob(self, blob: Content) -> Iterator[bytes]:
@@ -396,6 +415,19 @@ def describe_failure(snapshot: Snapshot, now: float) -> str:
     if not snapshot.error and snapshot.expires_at is not None and snapshot.expires_at < now:
         return "The gateway that ran the build has stopped. Build again."
     return snapshot.error
+
+
+def _choose_options(session: Session, setup: Setup, user: str) -> dict[str, Any]:
+    """Return the options of ``Session.start`` for a step's command. An empty ``user`` is the setup's."""
+    user = user or setup.user
+    if user == DEFAULT_USER and session.workspace.is_single_user:
+        user = "root"  # E2B's client adds this user to every Dockerfile that names none
+    return {
+        "cwd": setup.cwd or "/",
+        "env": setup.env,
+        "timeout": _STEP_TIMEOUT_SECONDS,
+        "user": user,
+    }
 
 
 def _derive_step_key(previous_key: str, step: Step) -> str:
