@@ -308,7 +308,8 @@ def pause(path: WorkspacePath, body: PauseIn) -> Response:
     session = services.open_session(path.workspace_id)
     session.check_not_lost()
     if not session.workspace.is_paused(current_services().clock.now()):
-        services.pause(session, keeps_processes=body.keep_processes)
+        with services.hold_session(session):
+            services.pause(session, keeps_processes=body.keep_processes)
     return json_response(workspace_out(session.workspace))
 
 
@@ -359,9 +360,9 @@ def fork(path: WorkspacePath, body: TimeoutIn) -> Response:
 )
 def snapshot(path: WorkspacePath, body: SnapshotIn) -> Response:
     """Store the files under a name."""
-    taken = services.take_snapshot(
-        services.open_session(path.workspace_id), body.name, needs_processes=False
-    )
+    session = services.open_session(path.workspace_id)
+    with services.hold_session(session):
+        taken = services.take_snapshot(session, body.name, needs_processes=False)
     return json_response(
         SnapshotOut(
             name=taken.name, tags=[*taken.tags], created=format_timestamp(taken.created_at)

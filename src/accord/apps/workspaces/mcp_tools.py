@@ -51,9 +51,10 @@ def _create(arguments: _Create) -> str:
     template = arguments.template
     setup = services.find_setup(context, user, template)
     fields = {"on_timeout": Expiry.STOP, "network": True}
-    session = services.create_workspace(
-        context, user, template, setup, timeout=_IDLE_TIMEOUT_SECONDS, **fields
-    )
+    with services.hold_stream(user):
+        session = services.create_workspace(
+            context, user, template, setup, timeout=_IDLE_TIMEOUT_SECONDS, **fields
+        )
     return session.workspace.id
 
 
@@ -72,7 +73,8 @@ def _run(arguments: _Run) -> str:
 def _write(arguments: _Write) -> str:
     session = _open(arguments)
     data = arguments.text.encode("utf-8", "replace")
-    (info,) = session.run_helper("write", session.resolve(arguments.path), stdin=[data])
+    with services.hold_session(session):
+        (info,) = session.run_helper("write", session.resolve(arguments.path), stdin=[data])
     return f"Wrote {info.size} bytes to {info.path}."
 
 

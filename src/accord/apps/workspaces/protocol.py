@@ -87,6 +87,9 @@ class Control(_Operation, frozen=True, kw_only=True):
 class ListProcesses(_Operation, frozen=True, kw_only=True):
     """Return the ``ProcessInfo`` of each running process, except for helpers."""
 
+    has_commands: bool = False
+    """Whether the result includes arguments and variables, which can take megabytes."""
+
 
 class Checkpoint(_Operation, frozen=True, kw_only=True):
     """Store the files durably. With ``merges_all``, the checkpoint consists of a single layer."""

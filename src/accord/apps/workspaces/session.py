@@ -154,8 +154,10 @@ class Session:
         ``unsent`` is the document from before the session's first call, while that call has no result.
         """
         is_paused = self.workspace.is_paused(self._clock.now())
+        # Only a new request resumes. An open one would otherwise undo every pause, even a removed user's.
+        may_resume = self.workspace.resumes_on_request and not self.generation
         try:
-            if is_paused and self.workspace.resumes_on_request and not may_be_paused:
+            if is_paused and may_resume and not may_be_paused:
                 self.move_deadline(Deadline(seconds=self.workspace.timeout, only_extends=True))
             self.workspace = self._channel.call(WorkspaceCalls.place_workspace, self.workspace.id)
         except NotFound as error:
@@ -255,6 +257,13 @@ class Session:
         if any("\0" in argument for argument in start.argv):
             raise Invalid("A command must not contain a NUL byte.", field="command")
         return self.call(start, ProcessInfo)
+
+    def list_processes(self) -> list[ProcessInfo]:
+        """Return the running processes, without their arguments and variables. Raises OverBudget."""
+        if (turn := self._wait_for_turn("lists", _OUTAGE_TIMEOUT_SECONDS)) is None:
+            raise OverBudget
+        with turn:
+            return self.call(protocol.ListProcesses(), list[ProcessInfo])
 
     def resolve(self, path: str) -> str:
         """Return a path that is absolute, or starts with ``~``. Only the sandbox knows its users' homes."""

@@ -13,6 +13,7 @@ from accord.core.model.errors import Invalid
 ALL_ADDRESSES = "0.0.0.0/0"
 """In ``NetworkRules``, this network also covers every IPv6 address."""
 _MAX_RULES = 256
+_MAX_NETWORK_CHARS = 49
 _DEFAULT_PORTS = ("80", "443")
 _NAME_PATTERN = re.compile(r"\*|(\*\.)?[A-Za-z0-9_][A-Za-z0-9_.-]{0,252}")
 _NAT64_NETWORK = ipaddress.ip_network("64:ff9b::/96")
@@ -111,7 +112,7 @@ def is_network(text: str) -> bool:
         ipaddress.ip_network(text, strict=False)
     except ValueError:
         return False
-    return "%" not in text
+    return "%" not in text and len(text) <= _MAX_NETWORK_CHARS
 
 
 def is_public_address(text: str) -> bool:

@@ -55,6 +55,8 @@ import http.server as h
 class Echo(h.BaseHTTPRequestHandler):
     def do_GET(self):
         self.wfile.write(b"HTTP/1.0 200 OK\\r\\n\\r\\n" + bytes(self.headers))
+    def do_PUT(self):
+        self.wfile.write(self.rfile.read(int(self.headers["Content-Length"])))
 h.ThreadingHTTPServer(("", 8000), Echo).serve_forever()' >/dev/null 2>&1 &
 until curl -s localhost:8000; do :; done
 """
@@ -118,6 +120,7 @@ def test_commands_files_terminals_and_code_work():
             box.commands.run("echo no >&2; exit 3")
         assert (raised.value.exit_code, raised.value.stderr) == (3, "no\n")
         reader = box.commands.run("cat", background=True, stdin=True)
+        assert [process.args[-1] for process in box.commands.list()] == ["cat"]
         box.commands.send_stdin(reader.pid, "typed")
         box.commands.close_stdin(reader.pid)
         assert reader.wait().stdout == "typed"
@@ -244,6 +247,23 @@ def test_ports_are_private_in_accords_own_api_and_get_no_token(server, token):
             )
             assert token not in http.get("/", headers={**bearer, "X-API-Key": token}).text
             assert "Basic" not in http.get("/", auth=("ann", token)).text
+
+
+def test_a_response_that_a_port_cuts_off_is_an_error(server):
+    start = b"HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nab\r\n"
+    with Sandbox.create() as box, httpx.Client(trust_env=False, timeout=60) as http:
+        box.commands.run(ECHO_SERVER)
+        http.headers.update({"E2b-Sandbox-Id": box.sandbox_id, "E2b-Sandbox-Port": "8000"})
+        assert http.put(server.url, content=start + b"0\r\n\r\n").text == "ab"
+        with pytest.raises(httpx.RemoteProtocolError):
+            http.put(server.url, content=start)
+
+
+def test_a_build_expands_variables_whole_and_without_the_shells_warnings():
+    steps = e2b.Template().from_template("base").set_envs({"LC_ALL": "xx_XX", "A": "a" * 5000})
+    e2b.Template.build(steps.set_envs({"A": "$A:b"}).set_workdir("/srv"), "expanded")
+    with Sandbox.create("expanded") as box:
+        assert box.commands.run("echo $PWD $A").stdout == f"/srv {'a' * 5000}:b\n"
 
 
 def test_visitors_cannot_lock_the_owner_out(server):

@@ -12,10 +12,11 @@ from msgspec.structs import replace
 from accord import config
 from accord.apps.workspaces import access, protocol
 from accord.apps.workspaces.interface import WorkspaceCalls
-from accord.apps.workspaces.model import Setup, Snapshot, Workspace, owner_key
+from accord.apps.workspaces.model import Deadline, Expiry, Setup, Snapshot, Workspace, owner_key
 from accord.apps.workspaces.session import Session, split_lines
-from accord.core.model.errors import Invalid
+from accord.core.model.errors import Invalid, NotDone
 from accord.core.model.ids import UserName
+from accord.core.model.network import NetworkRules
 from accord.core.model.user import Role, hash_token
 from accord.gateway.buffers import OverBudget
 from tests.support.judicator_harness import FakeExecutor
@@ -134,7 +135,12 @@ def test_malformed_requests_are_no_server_errors(site):
         site.post("/process.Process/Update", json=body, headers=connect(site, token)).status_code
         == 400
     )
-    for rules in ({"denyOut": ["a.test"]}, {"allowOut": ["a.test"]}, {"allowOut": ["a b"]}):
+    for rules in (
+        {"denyOut": ["a.test"]},
+        {"allowOut": ["a.test"]},
+        {"allowOut": ["a b"]},
+        {"denyOut": [f"1.0.0.0/{8:0999}"]},
+    ):
         response = site.post(
             "/sandboxes", json={"templateID": "base", "network": rules}, token=token
         )
@@ -152,6 +158,22 @@ def test_snapshots_are_limited_in_bytes_and_listed_without_their_variables(site)
     call(WorkspaceCalls.put_snapshot, replace(snapshot, user=UserName("bob")))
     call(WorkspaceCalls.delete_snapshot, ANN, "s", "0")
     call(WorkspaceCalls.put_snapshot, snapshot)
+
+
+def test_network_rules_count_toward_the_quota_of_documents(site):
+    rules = NetworkRules(allow=("a" * MIB,) * 32)
+    with pytest.raises(Invalid, match="32 MiB"):
+        site.judicator.channel.call(WorkspaceCalls.set_network_rules, BOX, rules)
+
+
+def test_an_open_request_does_not_resume_a_workspace(site):
+    pause = Deadline(seconds=-1.0, pause=Expiry.FREEZE)
+    paused = site.judicator.channel.call(WorkspaceCalls.move_workspace_deadline, BOX, pause)
+    session = Session(
+        site.app.extensions["accord"], replace(paused, resumes_on_request=True), generation=1
+    )
+    with pytest.raises(NotDone):
+        session.read("process", 0)
 
 
 def test_the_buffers_of_one_user_share_a_budget():

@@ -11,7 +11,6 @@ from typing import Any
 import msgspec
 from flask import Blueprint, Response, g, request, stream_with_context
 
-from accord.apps.workspaces import protocol
 from accord.apps.workspaces.e2b.common import Body, parse_body
 from accord.apps.workspaces.protocol import ProcessInfo
 from accord.apps.workspaces.session import Session, decode_line, split_lines
@@ -62,7 +61,7 @@ def _start_kernel(context_id: str, cwd: str = "") -> ProcessInfo:
 
 
 def _list_kernels() -> dict[str, ProcessInfo]:
-    processes = g.session.call(protocol.ListProcesses(), list[ProcessInfo])
+    processes = g.session.list_processes()
     return {p.start.tag[len(_TAG_PREFIX) :]: p for p in processes if p.start.is_internal}
 
 

@@ -312,7 +312,8 @@ def pause(sandbox_id: str) -> Response:
     session = services.open_session(sandbox_id)
     if session.workspace.is_paused(current_services().clock.now()):
         raise NotDone("The sandbox is already paused.")
-    services.pause(session, keeps_processes=parse_body(_Timeout).memory is not False)
+    with services.hold_session(session):
+        services.pause(session, keeps_processes=parse_body(_Timeout).memory is not False)
     return Response(status=204)
 
 
@@ -348,7 +349,8 @@ def show_metrics(sandbox_id: str) -> Response:
         or services.describe_state(session.workspace, now) != "running"
     ):
         return plain_json_response([])
-    usage = session.call(Measure(has_disk=True), Usage)
+    with services.hold_session(session):
+        usage = session.call(Measure(has_disk=True), Usage)
     sample = {"timestamp": format_time(now), "timestampUnix": int(now), "cpuCount": usage.cpus}
     sample |= {
         "cpuUsedPct": 100 * usage.cpu_load,
@@ -372,9 +374,10 @@ def create_snapshot(sandbox_id: str) -> Response:
     """Store the files of a sandbox."""
     session = services.open_session(sandbox_id)
     body = parse_body(_Copy)
-    snapshot = services.take_snapshot(
-        session, body.name, needs_processes=body.needs_processes(session)
-    )
+    with services.hold_session(session):
+        snapshot = services.take_snapshot(
+            session, body.name, needs_processes=body.needs_processes(session)
+        )
     return plain_json_response(_describe_snapshot(snapshot), 201)
 
 

@@ -171,12 +171,8 @@ class _Control(Body):
     pty: _Pty | None = None
 
 
-def _list_processes() -> list[ProcessInfo]:
-    return _session().call(protocol.ListProcesses(), list[ProcessInfo])
-
-
 def _find_process(selector: _Selector) -> ProcessInfo:
-    for process in _list_processes():
+    for process in _session().list_processes():
         if process.start.tag == selector.tag if selector.tag else process.pid == selector.pid:
             return process
     raise NotFound(f"There is no process {selector.tag[:100] or selector.pid}.")
@@ -229,7 +225,9 @@ def start_process() -> Response:
     def start() -> Generator[dict[str, Any]]:
         config = data.process
         pty = data.pty
-        if data.tag and any(process.start.tag == data.tag for process in _list_processes()):
+        if data.tag and any(
+            process.start.tag == data.tag for process in _session().list_processes()
+        ):
             raise NameTaken("A running process has this tag. Connect to it, or choose another tag.")
         is_shell = config.args[-2:-1] == ("-c",)
         process = _session().start(
@@ -260,9 +258,12 @@ def connect_process() -> Response:
 @blueprint.post("/process.Process/List")
 def list_processes() -> Response:
     """List the processes that were started through the API."""
-    return plain_json_response(
-        {"processes": [_describe_process(p) for p in _list_processes() if not p.start.is_internal]}
-    )
+    session = _session()
+    with g.services.acquire_upload_slot(session.payer):  # the result can take megabytes
+        processes = session.call(protocol.ListProcesses(has_commands=True), list[ProcessInfo])
+        # A process that has just ended has no arguments any more.
+        listed = (p for p in processes if p.start.argv and not p.start.is_internal)
+        return _respond_with_list(b'{"processes":[', map(_describe_process, listed), b"]}")
 
 
 def _describe_process(process: ProcessInfo) -> dict[str, Any]:

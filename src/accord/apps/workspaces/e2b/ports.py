@@ -19,6 +19,7 @@ from accord.core.model.errors import Invalid, TooLarge
 from accord.core.model.user import hash_token
 from accord.gateway.http.auth import TOKEN_COOKIE
 from accord.gateway.http.slow_clients import IS_DISCONNECTED_KEY
+from accord.gateway.proxy_messages import LAST_CHUNK, encode_chunk
 from accord.sandbox.egress import PROXY_PORT
 from accord.tls.credentials import PROXY_USER_HEADER
 
@@ -75,9 +76,24 @@ def forward(
     if not has_own_origin:
         headers += [("Content-Security-Policy", "sandbox"), ("Cache-Control", "no-store")]
 
+    # uWSGI ends a body of unknown length by closing the connection. Only chunks let the client tell that
+    # from a program that has died half way.
+    is_chunked = (
+        any(name == b"transfer-encoding" for name, _ in head.headers)
+        and "uwsgi.version" in request.environ
+        and request.environ["SERVER_PROTOCOL"] == "HTTP/1.1"
+    )
+    if is_chunked:
+        headers = [pair for pair in headers if pair[0] != "content-length"]
+        headers.append(("Transfer-Encoding", "chunked"))
+
     def read_body() -> Generator[bytes]:
         with contextlib.closing(events), contextlib.suppress(h11.ProtocolError):  # cut off
-            yield from (bytes(event.data) for event in events if isinstance(event, h11.Data))
+            for event in events:
+                if isinstance(event, h11.Data) and event.data:
+                    yield encode_chunk(bytes(event.data)) if is_chunked else bytes(event.data)
+            if is_chunked:
+                yield LAST_CHUNK
 
     return Response(stream_with_context(read_body()), head.status_code, headers)
 
@@ -133,6 +149,7 @@ def _parse(parser: h11.Connection, chunks: Generator[bytes]) -> Generator[object
         while not isinstance(
             event := parser.next_event(), (h11.EndOfMessage, h11.ConnectionClosed)
         ):
+            g.check_access()
             if event is not h11.NEED_DATA:
                 yield event
             elif (chunk := next(chunks, None)) != b"":

@@ -27,6 +27,7 @@ from accord.sandbox.accounting.procfs import count_oom_kills
 
 _MAX_PROCESSES = 128
 """The limit on the processes that calls have started and whose output is kept. Children do not count."""
+_MAX_CODE_CONTEXTS = 32
 _MAX_VISITORS = 32
 _MEMORY_BYTES_PER_VISITOR = 16 * MIB
 _BUFFER_MEMORY_DIVISOR = 8
@@ -101,8 +102,10 @@ class Instance:
             case protocol.Control():
                 return self._control(operation)
             case protocol.ListProcesses():
-                running = [p.describe(has_command=True) for p in self._list_running()]
-                return [info for info in running if info.start.argv and not info.start.is_helper]
+                running = (
+                    p for p in self._list_running() if p.encoded_start and not p.start.is_helper
+                )
+                return [p.describe(has_command=operation.has_commands) for p in running]
             case protocol.Checkpoint():
                 return self.save(merges_all=operation.merges_all)
             case protocol.Measure():
@@ -264,6 +267,10 @@ class Instance:
         max_visitors = min(_MAX_VISITORS, memory // _MEMORY_BYTES_PER_VISITOR)
         if start.is_visitor and sum(p.start.is_visitor for p in running) >= max_visitors:
             raise TooLarge(f"The sandbox's public ports serve {max_visitors} requests at a time.")
+        if start.is_internal and sum(p.start.is_internal for p in running) >= _MAX_CODE_CONTEXTS:
+            raise TooLarge(
+                f"A workspace can have {_MAX_CODE_CONTEXTS} code contexts. Remove some first."
+            )
         if max(len(self._processes), len(self._followed)) >= _MAX_PROCESSES:
             raise TooLarge(f"The workspace runs {_MAX_PROCESSES} commands already. End some first.")
         if len(start.tag) > _MAX_TEXT_CHARS or len(start.user) > _MAX_TEXT_CHARS:

@@ -155,7 +155,13 @@ class WorkspaceHandler(WorkspaceCalls):
         return self._change(workspace_id, lambda w: move_deadline(w, deadline, self._store.now()))
 
     def set_network_rules(self, workspace_id: str, rules: NetworkRules) -> None:
-        self._change(workspace_id, lambda workspace: replace(workspace, network_rules=rules))
+        def change(workspace: Workspace) -> Workspace:
+            changed = replace(workspace, network_rules=rules)
+            prefix = WORKSPACE_PREFIX + owner_key(workspace.user)
+            self._workspace_quota.charge(workspace.user, prefix, encode(workspace), encode(changed))
+            return changed
+
+        self._change(workspace_id, change)
 
     def delete_workspace(self, workspace_id: str) -> None:
         self._delete(WORKSPACE_PREFIX + workspace_id)
