@@ -398,3 +398,5 @@ class RejudgeProgress(msgspec.Struct, frozen=True, kw_only=True):
     """The batch of the new tasks, or None if there was nothing to rejudge."""
     next: TaskId | None = None
     """The cursor for the next call, or None after the last page."""
+    expired: tuple[TaskId, ...] = ()
+    """The submissions of this page that cannot be rejudged, because their files were deleted."""

@@ -79,7 +79,7 @@ class SubmissionHandler(SubmissionCalls):
         )
 
     def rejudge(self, keys: Sequence[str], user: str, batch: str, after: str) -> RejudgeProgress:
-        """Rejudge one page. A submission whose files have expired is skipped and keeps its score."""
+        """Rejudge one page. A submission whose files have expired is reported, and keeps its score."""
         targets = [*map(self._scores.get_target, keys)]
         versions = {(target.entry.name, target.entry.version) for target in targets}
         if len(versions) != 1:
@@ -94,17 +94,21 @@ class SubmissionHandler(SubmissionCalls):
         batch_id = BatchId(batch) if batch else self._create_rejudge_batch(version)
         page = remaining[:PAGE_SIZE]
         has_more = len(remaining) > PAGE_SIZE
+        expired: set[TaskId] = set()
         for start in range(0, len(page), MAX_TASKS_PER_CALL):
             tasks = self._store.get(page[start : start + MAX_TASKS_PER_CALL]).values()
+            expired.update(task.id for task in tasks if not self._has_files(task))
             new_tasks = [
                 replace(copy_for_retry(task, task.id), spec=apply_problem(task.spec, version))
                 for task in tasks
-                if self._has_files(task)
+                if task.id not in expired
             ]
             self._batches.extend_batch(batch_id, -1, new_tasks, False)
         if not has_more:
             self._batches.extend_batch(batch_id, -1, [], True)
-        return RejudgeProgress(batch=batch_id, next=page[-1] if has_more else None)
+        return RejudgeProgress(
+            batch=batch_id, next=page[-1] if has_more else None, expired=tuple(sorted(expired))
+        )
 
     def _has_files(self, task: Task) -> bool:
         pack = task.spec.case_pack

@@ -30,7 +30,7 @@ from accord.apps.problems.model.target import Target
 from accord.apps.problems.submissions.source import adapt_source, check_source_size
 from accord.apps.problems.submissions.visible_tests import select_visible_tests
 from accord.core.lifecycle.status import TaskPage, TaskQuery
-from accord.core.model.errors import AlreadyDone, Forbidden, Invalid
+from accord.core.model.errors import AlreadyDone, Forbidden, Invalid, NotFound
 from accord.core.model.ids import BatchId, UserName
 from accord.core.model.serialization import encode
 from accord.core.model.spec import Spec
@@ -217,7 +217,8 @@ def start_rejudge(reference: str, user: str) -> BatchId:
     """Rejudge the submissions of ``user`` ("": all users) as the caller, and return the batch.
 
     A problem includes the assignments that follow its active version. Raises NotFound, Forbidden, Invalid
-    if those are in several courses, or AlreadyDone if there is nothing to rejudge.
+    if those are in several courses, or AlreadyDone if there is nothing to rejudge. If the files of some
+    submissions have expired, it starts the others and then raises NotFound.
     """
     target = get_owned_target(reference)
     version = target.entry.version
@@ -234,6 +235,15 @@ def start_rejudge(reference: str, user: str) -> BatchId:
             " The assignment keeps that version: change it first." if target.rules.version else ""
         )
         raise AlreadyDone(f"Version {version} has judged everything that was submitted.{hint}")
+    expired = list(progress.expired)
     while progress.next:
         progress = problem_client().rejudge(keys, user, batch, progress.next)
+        expired += progress.expired
+    if expired:
+        raise NotFound(
+            f"The files of {len(expired)} of the submissions have expired (policy.delete_delay), so these "
+            f"keep their old scores: {', '.join(expired[:10])}{' and more' if expired[10:] else ''}. Ask "
+            f"for them again, or adjust the scores. All others are being rejudged in batch {batch}.",
+            batch=batch,
+        )
     return batch

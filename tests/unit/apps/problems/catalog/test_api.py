@@ -221,6 +221,25 @@ def test_nobody_gets_an_attempt_back_by_purging(auth_site: Site, people: dict[st
     assert auth_site.post(f"{link}/purge", token=people["tina"]).status_code == 204
 
 
+def test_rejudge_names_the_submissions_whose_files_have_expired(
+    auth_site: Site, people: dict[str, str]
+) -> None:
+    put_problem(auth_site, people["tina"])
+    program = {**PROGRAM, "source": "#" * 20_000}
+    large = auth_site.post(
+        f"{PROBLEMS}/sum/submissions", json=program, token=people["sam"]
+    ).get_json()
+    submit(auth_site, people["tom"])
+    for _ in range(2):
+        finish_with_points(auth_site, 100)
+    auth_site.judicator.context.blobs.sweep([], float("inf"), 0)
+    put_problem(auth_site, people["tina"])
+    assert (
+        large["id"] in auth_site.post(f"{PROBLEMS}/sum/rejudge", json={}, token=people["tina"]).text
+    )
+    assert auth_site.executor.take().task.user == "tom"
+
+
 def test_corrected_problem_is_rejudged_and_both_scores_remain(
     auth_site: Site, people: dict[str, str]
 ) -> None:
