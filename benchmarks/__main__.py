@@ -16,6 +16,7 @@ from pathlib import Path
 
 import msgspec
 
+from benchmarks.isolate_peer import make_isolate_jobs
 from benchmarks.jobs import JOBS, Job, make_human_eval_job, make_sandboxfusion_job
 from benchmarks.server import adopt_orphans, read_cpu_seconds, start_server
 
@@ -117,6 +118,7 @@ def main() -> None:
     parser.add_argument("--write", action="store_true")
     parser.add_argument("--human-eval", type=Path, metavar="CHECKOUT")
     parser.add_argument("--sandboxfusion", nargs=2, metavar=("URL", "PID"))
+    parser.add_argument("--isolate", type=Path, metavar="PROGRAM")
     options = parser.parse_args()
     if unknown := set(options.jobs) - JOBS.keys():
         parser.error(f"There is no job {min(unknown)}. Choose from {', '.join(JOBS)}.")
@@ -125,6 +127,8 @@ def main() -> None:
         jobs.append(make_human_eval_job(options.human_eval))
     if options.sandboxfusion:
         jobs.append(make_sandboxfusion_job(options.sandboxfusion[0], int(options.sandboxfusion[1])))
+    if options.isolate:
+        jobs += make_isolate_jobs(options.isolate)
     adopt_orphans()
     os.environ.pop("ACCORD_URL", None)
     with start_server("--compat") as url:

@@ -42,6 +42,16 @@ int main() {
   cout << best << endl;
 }
 """
+C_SOURCE = r"""#include <stdio.h>
+int main(void) {
+  long long count, number, here = 0, best = -(1LL << 62);
+  for (scanf("%lld", &count); count-- && scanf("%lld", &number) == 1;) {
+    here = here > 0 ? here + number : number;
+    if (here > best) best = here;
+  }
+  printf("%lld\n", best);
+}
+"""
 HUMAN_EVAL_HARNESS = """
 import sys
 from concurrent.futures import ThreadPoolExecutor
@@ -83,7 +93,9 @@ def make_cases() -> list[dict[str, str]]:
 
 def make_sources(language: str, count: int) -> list[str]:
     """Return programs that differ in a comment, so that no cache has them."""
-    source = {"python": f"{PYTHON_SOURCE}#", "cpp": f"{CPP_SOURCE}//"}[language]
+    source = {"python": f"{PYTHON_SOURCE}#", "cpp": f"{CPP_SOURCE}//", "c": f"{C_SOURCE}//"}[
+        language
+    ]
     return [f"{source} {uuid.uuid4()}\n" for _ in range(count)]
 
 
