@@ -264,12 +264,13 @@ class CommandRun:
         command = self._command
         # This request is parsed by guest/init.py and guest/native_init.c; keep the three in sync.
         has_fd_3 = command.record_crash or command.responses is not None
-        header = b"%d %d %d %d %d" % (
+        header = b"%d %d %d %d %d %d" % (
             len(command.argv),
             len(command.env),
             self._wipe_mode,
             has_fd_3,
             self._fast_path_wait_ms - 1,
+            self._limits.file,
         )
         connection = self._sandbox.connection
         connection.set_timeout(_START_TIMEOUT_SECONDS)
@@ -483,7 +484,7 @@ class CommandRun:
     def _build_result(self, output: _OutputLimiter, record: bytes) -> CommandResult:
         with self._lap_lock:
             self._pause_meter.tick()
-        _, _, over_disk_limit = self._measure_disk(fresh=True)
+        file_bytes, _, over_disk_limit = self._measure_disk(fresh=True)
         total = self._meter.finish()
         if self._done_frame is None:
             raise SandboxError("The sandbox init did not respond.")
@@ -509,9 +510,7 @@ class CommandRun:
             self._exceeded_limits.add("memory")
         if cpu >= self._limits.cpu:
             self._exceeded_limits.add("cpu")
-        if code == -signal.SIGXFSZ or (
-            code != 0 and self._largest_file_size() >= self._limits.file
-        ):
+        if code == -signal.SIGXFSZ or self._has_truncated_file(file_bytes, code):
             self._exceeded_limits.add("file")
         if code != 0 and not self._stopped and total.hit_process_limit:
             self._exceeded_limits.add("processes")
@@ -535,6 +534,13 @@ class CommandRun:
             stderr_truncated=output.truncated[1],
             crash_record=record,
         )
+
+    def _has_truncated_file(self, used_bytes: int, exit_code: int) -> bool:
+        """Return whether a process hit the file size limit, even if the program has hidden that failure."""
+        max_bytes = self._limits.file
+        if exit_code != 0:
+            return self._largest_file_size() >= max_bytes
+        return 0 < max_bytes < used_bytes and self._largest_file_size() == max_bytes + 1
 
     def _largest_file_size(self) -> int:
         self._sandbox.connection.send(b"largest")
@@ -608,10 +614,12 @@ def _encode_rlimits(limits: Limits, has_cgroup: bool) -> tuple[bytes, ...]:  # n
     # The kernel caps a uid's in-flight descriptors (SCM_RIGHTS) at the sender's RLIMIT_NOFILE. Ours
     # must be higher than the program's, or the program could stop us from sending any.
     open_files = min(limits.open_files, resource.getrlimit(resource.RLIMIT_NOFILE)[0] // 2)
+    # The extra byte tells a truncated file from one that has exactly the allowed size.
+    file_bytes = limits.file + 1 if limits.file else 0
     rlimits = {
         **{number: (limit, limit) for number, limit in _PER_USER_RLIMITS.items()},
         resource.RLIMIT_CPU: (cpu_seconds, cpu_seconds + 1),
-        resource.RLIMIT_FSIZE: (limits.file, limits.file),
+        resource.RLIMIT_FSIZE: (file_bytes, file_bytes),
         resource.RLIMIT_NOFILE: (open_files, open_files),
         # Contest programs raise the soft limit. That is safe: the stack counts as memory.
         resource.RLIMIT_STACK: (stack_bytes, resource.getrlimit(resource.RLIMIT_STACK)[1]),

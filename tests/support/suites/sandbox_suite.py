@@ -981,7 +981,13 @@ def file_size_limit_is_reported(provider: SandboxProvider) -> None:
     with open_sandbox(provider) as sandbox:
         killed = execute(sandbox, "dd", "if=/dev/zero", "of=a", "bs=1000", file=MIB)
         outcome = python(sandbox, f"open('b', 'wb').write(bytes({2 * MIB})) and exit(1)", file=MIB)
-        within = bash(sandbox, f"head -c {MIB} /dev/zero > c", file=MIB)
+        within = bash(sandbox, f"rm a b; head -c {MIB} /dev/zero > c", file=MIB)
+        argv = ("sh", "-c", "cat /dev/zero > c; true")
+        command = Command(
+            argv=argv, env={"PATH": "/usr/bin:/bin"}, limits=Limits(file=MIB), is_last=True
+        )
+        hidden = sandbox.run(command, lambda _: None, lambda _: None, threading.Event())
+    assert (hidden.limit, hidden.exit_code) == ("file", 0), hidden
     assert (killed.ran.limit, killed.ran.signal) == ("file", 25), killed.ran
     assert (outcome.ran.limit, outcome.ran.exit_code) == ("file", 1), outcome
     assert (within.ran.limit, within.ran.exit_code) == (None, 0), within.ran

@@ -241,6 +241,7 @@ struct request {
     int last, has_record, fds[3], record;
     char **argv, **env, **limits;
     size_t argc;
+    unsigned long max_file_bytes;
 };
 
 static void parse_request_header(struct request *request, char *word, size_t *argc, size_t *envc)
@@ -250,6 +251,7 @@ static void parse_request_header(struct request *request, char *word, size_t *ar
     request->last = strtoul(word, &word, 10);
     request->has_record = strtoul(word, &word, 10) != 0;
     quick_exit_millis = strtoul(word, &word, 10);
+    request->max_file_bytes = strtoul(word, &word, 10);
 }
 
 /* Each word is NUL-terminated for free: the next word's big-endian length is below 2^24. */
@@ -653,10 +655,11 @@ static int try_clean(const int *roots, int first)
 /* -- request handling ----------------------------------------------------------------------- */
 
 /* Whether the executor must see the files to tell if the program hit its disk or file size limit. */
-static int may_show_limit(int work, unsigned long status)
+static int may_show_limit(int work, unsigned long status, unsigned long max_file_bytes)
 {
     struct statfs disk;
-    return status != 0 || fstatfs(work, &disk) != 0 || disk.f_bfree == 0;
+    return status != 0 || fstatfs(work, &disk) != 0 || disk.f_bfree == 0 ||
+           (disk.f_blocks - disk.f_bfree) * disk.f_bsize > max_file_bytes;
 }
 
 /* Waits for a program to exit and sends the "done" frame. */
@@ -669,7 +672,8 @@ static void wait_and_report(int connection, const int *roots, pid_t pid, const s
     numbers[0] = used.status;
     numbers[1] = used.micros;
     numbers[2] = used.rss;
-    numbers[3] = request->last && !may_show_limit(roots[0], used.status) && try_clean(roots, request->last - 1);
+    numbers[3] = request->last && !may_show_limit(roots[0], used.status, request->max_file_bytes) &&
+                 try_clean(roots, request->last - 1);
     numbers[4] = start_micros;
     numbers[5] = used.ended;
     numbers[6] = used.active;
