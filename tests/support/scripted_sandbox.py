@@ -202,6 +202,9 @@ class ScriptedSandboxProvider:
     def isolation(self) -> Isolation:
         return self._isolation
 
+    def measure_disk_space(self) -> int | None:
+        return None
+
     def check_images(self, directory: str) -> str:
         return "Scripted sandboxes have no root."
 

@@ -123,6 +123,7 @@ def executor_info(
     languages: Mapping[str, str],
     isolation: Isolation,
     directory_id: str = "",
+    disk: int | None = None,
     network: bool = False,
     no_images_reason: str = "",
 ) -> ExecutorInfo:
@@ -140,6 +141,7 @@ def executor_info(
         cpu=_cpu_model(),
         cores=core_count(),
         memory=memory_bytes(),
+        disk=disk,
         slots=slot_count(settings),
         isolation=isolation,
         version=__version__,

@@ -193,6 +193,7 @@ class Poller:
                 held_replicas=self._jobs.held_replicas(),
                 vacant=self._jobs.demand.tasks_to_request(),
                 memory=self._jobs.demand.memory_to_offer(),
+                reserved_disk=self._jobs.queue.reserved.disk,
                 wait=wait,
                 draining=self._jobs.draining,
                 disk_full=self._state.is_disk_full,

@@ -12,7 +12,7 @@ from accord.ports.clock import Clock
 
 
 class RunQueue:
-    """Accounts for slots and memory.
+    """Accounts for slots, memory and disk space.
 
     Jobs start in FIFO order: one that needs several slots or much memory blocks later ones until the
     machine has the capacity.
@@ -61,6 +61,8 @@ class RunQueue:
         if not self.waiting or not self.running:
             return bool(self.waiting)
         needed = self._in_use.plus(self.waiting[0].resources)
+        if self.waiting[0].resources.disk and needed.disk > (self.machine.disk or 0):
+            return False
         # The caller is a free slot, so single-slot jobs need no slot check.
         all_single_slot = needed.slots == len(self.running) + len(self._helpers) + 1
         return needed.memory <= self.memory and (all_single_slot or needed.slots <= self.slots)
@@ -113,7 +115,7 @@ class RunQueue:
         return surplus
 
     def _fits(self, usage: Resources) -> bool:
-        return usage.slots <= self.slots and usage.memory <= self.memory
+        return Resources(self.slots, self.memory, self.machine.disk or 0).can_fit(usage)
 
 
 class Demand:

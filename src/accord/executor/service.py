@@ -11,6 +11,7 @@ from __future__ import annotations
 import math
 import shutil
 import threading
+from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 
@@ -171,6 +172,9 @@ HUNG_JOIN_TIMEOUT_SECONDS = 1.0
 exit while reports hang.
 """
 _THREAD_RESTART_DELAY_SECONDS = 1.0
+_DISK_ESTIMATE_COUNT = 30
+"""The highest of this many checks counts, because file systems free the blocks of deleted files late."""
+_MIN_DISK_CHANGE_BYTES = 128 << 20
 _DISK_CHECK_INTERVAL_SECONDS = 1.0
 
 _log = logs.get_logger("executor")
@@ -245,6 +249,7 @@ class ExecutorService:
         self._terminated = threading.Event()
         self._failure: str | None = None
         self._hung = False
+        self._disk_estimates: deque[int] = deque(maxlen=_DISK_ESTIMATE_COUNT)
         self._caches: Sequence[CacheIndex | EnvironmentCache] = ()
         self.kernel: ExecutorKernel | None = None
         """The parts of the executor that apps may use, once it has started."""
@@ -336,12 +341,14 @@ class ExecutorService:
             self._settings.executor,
             key=host_info.load_instance_key(self._data, self._ids),
             directory_id=host_info.identify_directory(self._data),
+            disk=self._sandbox_provider.measure_disk_space(),
             registration=RegistrationId(self._ids.random_string()),
             languages=self._toolchains.versions,
             isolation=isolation,
             network=self._settings.sandbox.has_network,
             no_images_reason=self._sandbox_provider.check_images(str(self._data / "environments")),
         )
+        self._jobs.queue.machine = replace(self._jobs.queue.machine, disk=info.disk)
         self._jobs.restore(self._spool.restore())
         lease = self._settings.executor.lease
         watchdog = Watchdog(self._clock, lease, self._reconnect, self._on_hang)
@@ -459,6 +466,25 @@ class ExecutorService:
                 )
                 _log.warning(message, extra={"action": "disk_freed" if was_full else "disk_full"})
             self._jobs.resume_if_spool_has_room()
+            self._update_disk_space(state)
+
+    def _update_disk_space(self, state: RegistrationState) -> None:
+        """Register again if the space for large working directories has changed noticeably."""
+        free_bytes = self._sandbox_provider.measure_disk_space()
+        with self._jobs.changed:
+            queue = self._jobs.queue
+            if free_bytes is None or state.info.disk is None:
+                return
+            # Running tasks have written an unknown part of what they have reserved.
+            self._disk_estimates.append(
+                min(max(state.info.disk, free_bytes), free_bytes + queue.reserved.disk)
+            )
+            disk = max(self._disk_estimates)
+            if not math.isclose(
+                disk, state.info.disk, rel_tol=0.05, abs_tol=_MIN_DISK_CHANGE_BYTES
+            ):
+                queue.machine = replace(queue.machine, disk=disk)
+                state.update_info(replace(state.info, disk=disk))
 
     def _watch_toolchains(self, state: RegistrationState) -> None:
         """Register again whenever a language is installed, upgraded or removed."""

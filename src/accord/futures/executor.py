@@ -68,7 +68,8 @@ class Executor(futures.Executor):
         environment: the name of an environment, or None if the executors have the packages. By default
             functions get the caller's packages, and its Python version if no executor has that.
         progress: show a progress bar in a terminal or notebook.
-        limits: for each call. They default to the server's caps, and to a slot's share of memory.
+        limits: for each call. They default to the server's caps, and to a slot's share of memory and
+            at most 2 GiB of disk space.
         untrusted: protect this machine, and calls from each other, if they run untrusted code. Each call gets
             a process of its own, results must be plain values, and every exception is a ``RemoteError``.
         output_dir: with ``untrusted``, the files of each call go into its subdirectory ``future.task``.

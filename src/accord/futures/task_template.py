@@ -19,6 +19,7 @@ from accord.client import Client, Unavailable, new_idempotency_key, spec
 from accord.client.credentials import read_saved_tokens
 from accord.client.environments import LOCAL_PYTHON_VERSION, detect_target
 from accord.client.function_calls import FUNCTIONS_LABEL
+from accord.client.model import Executor
 from accord.client.specs import UploadRef
 from accord.futures.environment import (
     ImportScanner,
@@ -39,6 +40,8 @@ MANIFEST_FILE = ".accord/manifest.json"
 _MAX_INLINE_SHARED_BYTES = 4 << 10
 """Content that every task has is uploaded once if it is larger than this."""
 _MIN_DEFAULT_MEMORY_BYTES = 1 << 30
+_MIN_DEFAULT_DISK_BYTES = 512 << 20
+_MAX_DEFAULT_DISK_BYTES = 2 << 30
 _WRITTEN_FILES_DIVISOR = 8
 """A worker is replaced once its calls' files fill 1/N of its limits, so that they fail no later call."""
 _MIN_SECRET_CHARS = 12
@@ -105,8 +108,14 @@ class TemplateBuilder:
         ]
         self.slots = sum(executor.slots for executor in executors)
         self._limits = _choose_limits(
-            _fetch_caps(client),
-            [(executor.memory, executor.slots) for executor in executors],
+            _lower_disk_cap(
+                _fetch_caps(client),
+                [
+                    (executor.raw.get("disk") or 0) // max(1, executor.slots)
+                    for executor in executors
+                ],
+            ),
+            [(_count_usable_memory(executor), executor.slots) for executor in executors],
             options.fields.get("limits") or {},
         )
         self.lock = threading.RLock()
@@ -335,6 +344,13 @@ def _find_redirected_output(project: Project) -> list[Path]:
     return found
 
 
+def _count_usable_memory(executor: Executor) -> int:
+    """Return an executor's memory in bytes, without what the calls' files take if they are in memory."""
+    if executor.raw.get("disk") is not None:
+        return executor.memory
+    return max(executor.memory // 2, executor.memory - executor.slots * _MIN_DEFAULT_DISK_BYTES)
+
+
 def _choose_limits(
     caps: Mapping[str, float], machines: Sequence[tuple[int, int]], given: Mapping[str, float]
 ) -> dict[str, float]:
@@ -355,6 +371,13 @@ def _choose_limits(
     )
     memory = 1 << max(share, 1 << 29).bit_length() - 1
     return {**caps, "memory": min(memory, caps.get("memory", memory)), **given}
+
+
+def _lower_disk_cap(caps: Mapping[str, float], bytes_per_slot: Sequence[int]) -> dict[str, float]:
+    """Return the caps with a disk limit that leaves room for a call in every slot, as tasks reserve it."""
+    has_room = min(bytes_per_slot, default=0) >= _MAX_DEFAULT_DISK_BYTES
+    disk = _MAX_DEFAULT_DISK_BYTES if has_room else _MIN_DEFAULT_DISK_BYTES
+    return {**caps, "disk": min(disk, caps.get("disk", disk))}
 
 
 def _fetch_caps(client: Client) -> Mapping[str, Any]:

@@ -87,6 +87,8 @@ class Report(msgspec.Struct, frozen=True, kw_only=True):
     """The bytes of memory available to new replicas. None means an amount proportional to the free
     slots.
     """
+    reserved_disk: int = 0
+    """The bytes of ``ExecutorInfo.disk`` that the held replicas have reserved."""
     wait: float = 0.0
     draining: bool = False
     load: int = 0

@@ -229,6 +229,9 @@ class SandboxProvider(Protocol):
     def isolation(self) -> Isolation:
         """Return this machine's isolation level and self-test results. Cached."""
 
+    def measure_disk_space(self) -> int | None:
+        """Return the free bytes for large working directories, or None if they must count as memory."""
+
     def check_images(self, directory: str) -> str:
         """Return why images whose layers are under ``directory`` cannot be used; empty if they can.
 

@@ -333,6 +333,8 @@ struct ExecutorInfo {
   40: optional string toolchain_architecture
   /** Identifies the data directory until its machine reboots. A copy has another id. */
   50: optional string directory_id
+  /** The bytes of disk space for large working directories. Unset if it keeps them in memory too. */
+  51: optional i64 disk
 }
 
 /** An executor's reputation for one task class. */
@@ -391,6 +393,8 @@ struct Report {
   7: optional list<HeldReplica> progress
   8: optional list<Chunk> output
   9: optional list<HeldReplica> held_replicas
+  /** The bytes of the executor's `disk` that its replicas have reserved. */
+  50: optional i64 reserved_disk
   10: optional i32 vacant
   11: optional double wait
   12: optional bool draining

@@ -149,7 +149,7 @@ class CommandRun:
         )
         self._wipe_mode = _WIPE_NOTHING
         """Which files the sandbox's init process may delete after the command."""
-        if command.is_last:
+        if command.is_last and not sandbox.disk_meter.is_on_data_disk:
             self._wipe_mode = _WIPE_ALL_BUT_WORK_DIR if reuses_files else _WIPE_EVERYTHING
         self._preloaded_bytes = 0
         """Memory that the program inherits from the fork server. It counts as the program's own."""
@@ -348,7 +348,11 @@ class CommandRun:
 
     def _check_usage(self) -> None:
         if self._sampled_cpu is not None and self._meter.is_idle():  # only time has passed
-            self._enforce_wall_limit(self._sampled_cpu)
+            # A measurement that ran in the background may have ended since.
+            if self._sandbox.disk_meter.is_on_data_disk and self._measure_disk(fresh=False)[2]:
+                self._on_limit_exceeded("disk")
+            else:
+                self._enforce_wall_limit(self._sampled_cpu)
             return
         file_bytes, shm_bytes, over_disk_limit = self._measure_disk(fresh=False)
         sample = self._meter.sample(
@@ -540,7 +544,8 @@ class CommandRun:
         max_bytes = self._limits.file
         if exit_code != 0:
             return self._largest_file_size() >= max_bytes
-        return 0 < max_bytes < used_bytes and self._largest_file_size() == max_bytes + 1
+        may_have_one = used_bytes > max_bytes or self._sandbox.disk_meter.is_on_data_disk
+        return max_bytes > 0 and may_have_one and self._largest_file_size() == max_bytes + 1
 
     def _largest_file_size(self) -> int:
         self._sandbox.connection.send(b"largest")

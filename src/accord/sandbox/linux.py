@@ -18,7 +18,7 @@ import stat
 import tempfile
 import threading
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from functools import partial
+from functools import cached_property, partial
 from pathlib import Path
 
 import msgspec
@@ -27,6 +27,7 @@ from accord import user_cache
 from accord.config import SandboxSettings
 from accord.core.model.errors import Invalid, SandboxError
 from accord.core.model.globs import compile_globs
+from accord.core.model.limits import MAX_IN_MEMORY_DISK_BYTES
 from accord.core.scheduling.executor import Isolation
 from accord.ports.clock import Clock
 from accord.ports.sandbox import (
@@ -58,9 +59,10 @@ from accord.sandbox.launch.backends import (
     UNSAFE,
     BackendSelector,
 )
-from accord.sandbox.launch.bwrap import BwrapLauncher, Spawner
+from accord.sandbox.launch.bwrap import BwrapLauncher, Spawner, StartedSandbox
 from accord.sandbox.launch.mounts import BwrapFeatures
 from accord.sandbox.pool import PoolKey, RunningSandbox, SandboxPool, pool_key
+from accord.sandbox.scratch import ScratchMeter, ScratchSpace, is_usable_disk
 from accord.sandbox.selftest import (
     NoHold,
     SelfTest,
@@ -104,6 +106,7 @@ class VerifiedSetup(msgspec.Struct, frozen=True, kw_only=True):
     """The sandbox settings, with the backend that was selected."""
     first_uid: int
     temp_dir: Path | None
+    scratch_dir: Path | None
     features: BwrapFeatures | None
     accounting_level: str
     isolation: Isolation
@@ -112,7 +115,8 @@ class VerifiedSetup(msgspec.Struct, frozen=True, kw_only=True):
 class LinuxSandboxProvider:
     """Creates sandboxes with the strongest backend that works on this machine.
 
-    Archives are buffered in ``temp_dir``. When running as root, each slot gets its own uid, starting at
+    Archives and large working directories are in ``temp_dir``.
+    When running as root, each slot gets its own uid, starting at
     ``first_uid``. With ``reuse_self_test``, a self-test that the same bubblewrap sandbox has passed since
     the machine booted is not repeated.
     """
@@ -155,6 +159,7 @@ class LinuxSandboxProvider:
             settings=msgspec.structs.replace(self._settings, backend=self.backend),
             first_uid=self._first_uid,
             temp_dir=self._temp_dir,
+            scratch_dir=self._scratch.path if self._scratch else None,
             features=launcher.features if isinstance(launcher, BwrapLauncher) else None,
             accounting_level=self._accounting.level,
             isolation=isolation,
@@ -175,6 +180,7 @@ class LinuxSandboxProvider:
             )
         if setup.features and isinstance(launcher := provider._backends.launcher, BwrapLauncher):
             launcher.features = setup.features
+        provider._scratch = ScratchSpace(setup.scratch_dir) if setup.scratch_dir else None
         provider._isolation = setup.isolation
         provider._cpu_allocator = CpuAllocator(slots)
         return provider
@@ -189,6 +195,24 @@ class LinuxSandboxProvider:
     def remove_stale(self) -> None:
         """Kill and remove what is left of the sandboxes of dead processes."""
         self._accounting.remove_stale()
+        if self._scratch:
+            self._scratch.remove_stale()
+
+    @cached_property
+    def _scratch(self) -> ScratchSpace | None:
+        """Where large working directories go, unless they must be in memory. It needs the final backend."""
+        if not (self._temp_dir and self.namespace_launcher and self._temp_dir.is_dir()):
+            return None
+        try:
+            scratch = ScratchSpace(self._temp_dir / "scratch")
+        except OSError:  # the disk is full
+            return None
+        scratch.remove_stale()
+        return scratch if is_usable_disk(scratch.path) else None
+
+    def measure_disk_space(self) -> int | None:
+        self.isolation()
+        return self._scratch.count_free_bytes() if self._scratch else None
 
     @property
     def backend(self) -> str:
@@ -389,6 +413,8 @@ class LinuxSandboxProvider:
             confidential=confidential,
             image=image,
         )
+        if disk > MAX_IN_MEMORY_DISK_BYTES and self._scratch:
+            owner = ""  # it is not reused, because a wipe does not restore directories on a disk
         running = self._pool.acquire(key, owner, snapshot_fd)
         return_to_pool = partial(self._pool.release, running, key, owner)
         return LinuxSandbox(
@@ -411,6 +437,8 @@ class LinuxSandboxProvider:
             if self.namespace_launcher is None:
                 raise SandboxError(_IMAGES_NEED_BWRAP)
             start = partial(self.namespace_launcher.start, image=key.image)
+        if key.disk > MAX_IN_MEMORY_DISK_BYTES and self._scratch:
+            start = partial(self._start_on_disk, self._scratch, start)
         uses_proxy = (
             key.network and bool(self._settings.allowed_hosts) and not self._settings.network
         )
@@ -429,6 +457,27 @@ class LinuxSandboxProvider:
         if uses_proxy:
             running.start_proxy(self._settings.allowed_hosts)
         return running
+
+    def _start_on_disk(
+        self,
+        scratch: ScratchSpace,
+        start: Callable[..., StartedSandbox],
+        uid: int,
+        disk: int,
+        mounts: Sequence[Mount],
+        **options: object,
+    ) -> StartedSandbox:
+        """Call a launcher's ``start`` with a new directory, which is deleted with the sandbox."""
+        staged = self._spawner.stage_path(str(scratch.path))
+        directory = scratch.create_directory(uid)
+        try:
+            host_dir = str(staged / directory.path.relative_to(scratch.path))
+            started = start(uid, disk, mounts, host_dir=host_dir, **options)
+        except BaseException:
+            directory.delete()
+            raise
+        meter = ScratchMeter(directory, disk, started.pid, self._clock)
+        return msgspec.structs.replace(started, disk_meter=meter)
 
     def _uid_for_slot(self, slot: int) -> int:
         return self._first_uid + slot if os.geteuid() == 0 else os.geteuid()
@@ -588,7 +637,10 @@ class LinuxSandbox:
             command = msgspec.structs.replace(command, env=env)
         argv_and_env = _encode_argv_and_env(command)
         self._begin_use()
-        meter = self._running.account.create_meter(command.limits)
+        memory_limits = command.limits
+        if self._started.disk_meter.is_on_data_disk:  # the files then need only some page cache
+            memory_limits = msgspec.structs.replace(memory_limits, disk=MAX_IN_MEMORY_DISK_BYTES)
+        meter = self._running.account.create_meter(memory_limits)
         started_at = self._clock.monotonic()
         cpus = self._cpu_allocator.acquire(
             self.init_pid, command.processors, self._running.last_cpus

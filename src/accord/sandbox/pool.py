@@ -190,6 +190,8 @@ class RunningSandbox:
         """Return the bytes and inodes in use in each writable directory, including files that a listing
         misses.
         """
+        if self.started.disk_meter.is_on_data_disk:  # such a sandbox is never wiped
+            return ()
         return self.started.disk_meter.measure(self.started.root_fds, fresh=True)
 
     def evict_confidential_pages(self) -> None:
@@ -252,6 +254,7 @@ class RunningSandbox:
             *self.started.overlay_fds,
         ):
             os.close(fd)
+        self.started.disk_meter.close()
 
 
 def wait_for_exit(pidfd: int, timeout: float) -> bool:

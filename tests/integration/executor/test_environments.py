@@ -182,6 +182,21 @@ def test_a_sandbox_is_reused_only_if_its_image_is_untouched(
     assert (shared.run(image, "echo $$")[0] != "2\n") == is_reused
 
 
+def test_changes_to_an_image_count_toward_a_large_working_directory(
+    tmp_path: Path, busybox: bytes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with closing(
+        LinuxSandboxProvider(SandboxSettings(), SystemClock(), FIRST_UID, tmp_path)
+    ) as provider:
+        machine = Machine(provider, tmp_path)
+        image, write = machine.acquire_image(busybox), "head -c 3000000 /dev/zero >"
+        monkeypatch.setattr("accord.sandbox.linux.MAX_IN_MEMORY_DISK_BYTES", 0)
+        assert provider.check_images(str(machine.directory)) == ""
+        result = machine.run(image, f"{write} /usr/a")[1]
+        assert (result.exit_code, result.limit, result.modified_image) == (0, None, True)
+        assert machine.run(image, f"{write} /usr/a; {write} /box/a")[1].limit == "disk"
+
+
 def test_the_overlay_and_the_work_directory_share_the_disk_limit(
     shared: Machine, busybox: bytes
 ) -> None:

@@ -86,6 +86,9 @@ class SingleUserProvider:
     def isolation(self) -> Isolation:
         return self._provider.isolation()
 
+    def measure_disk_space(self) -> int | None:
+        return None
+
     def check_images(self, directory: str) -> str:
         return self._provider.check_images(directory)
 

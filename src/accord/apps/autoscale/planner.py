@@ -529,10 +529,11 @@ def _utilization(machine: PoolMachine, profile: ExecutorInfo) -> float:
 
 
 def _machine_share(needs: RequirementClass, info: ExecutorInfo) -> float:
-    """Return the fraction of a machine that one such task uses, by slots or memory."""
+    """Return the fraction of a machine that one such task uses, by slots, memory or disk space."""
     size = resources_for(needs, info)
     by_memory = info.memory // size.memory if size.memory else info.slots
-    return 1.0 / max(1, min(info.slots // size.slots, by_memory))
+    by_disk = (info.disk or 0) // size.disk if size.disk else info.slots
+    return 1.0 / max(1, min(info.slots // size.slots, by_memory, by_disk))
 
 
 def can_serve(record: PoolRecord, needs: RequirementClass, min_isolation: str) -> bool:

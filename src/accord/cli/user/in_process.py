@@ -222,6 +222,7 @@ def _describe_machine(
         registration=_REGISTRATION,
         languages=toolchains.versions,
         isolation=provider.isolation(),
+        disk=provider.measure_disk_space(),
     )
     return Executor(info=info)
 

@@ -255,7 +255,7 @@ FAILURE_KINDS: tuple[FailureKind, ...] = (
                 "overload",
                 ErrorClass.STARVED,
                 "starved",
-                "The machine was too busy, or paused, for a verdict.",
+                "The machine was too busy, paused or short of disk space for a verdict.",
             ),
             (
                 "interruption",

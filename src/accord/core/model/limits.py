@@ -10,6 +10,8 @@ import msgspec
 from accord.core.model.serialization import constraint, constraints_of
 
 MIB = 1 << 20
+MAX_IN_MEMORY_DISK_BYTES = 256 * MIB
+"""With a higher ``disk`` limit, the working directory is on the executor's disk instead of in memory."""
 
 
 class Limits(msgspec.Struct, frozen=True, kw_only=True):
@@ -41,8 +43,8 @@ DEFAULT_MAX_LIMITS = Limits(
     memory=8192 * MIB,
     processes=512,
     output=64 * MIB,
-    file=2048 * MIB,
-    disk=2048 * MIB,
+    file=16384 * MIB,
+    disk=16384 * MIB,
     open_files=4096,
 )
 """The highest limits that a task may request, unless configured otherwise."""
@@ -65,6 +67,10 @@ def override_limits(
     The other time limit is unchanged if ``base`` deliberately sets it lower. Wrong types are left
     for validation to reject.
 
+    The ``file`` limit follows ``disk`` in the same way.
+
+    >>> override_limits({}, {"disk": 10**10}, DEFAULT_MAX_LIMITS)
+    {'disk': 10000000000, 'file': 10000000000}
     >>> override_limits({"wall": 60, "cpu": 30}, {"wall": 3600}, DEFAULT_MAX_LIMITS)
     {'wall': 3600, 'cpu': 3600}
     >>> override_limits({"wall": 1, "cpu": 1}, {"cpu": 3}, DEFAULT_MAX_LIMITS)
@@ -73,6 +79,13 @@ def override_limits(
     {'wall': 20, 'cpu': 2}
     """
     limits = {**base, **given}
+    file_bytes = base.get("file", DEFAULT_EXECUTE_LIMITS.file)
+    may_follow = "file" not in given and file_bytes in (
+        DEFAULT_EXECUTE_LIMITS.file,
+        base.get("disk"),
+    )
+    if may_follow and type(given.get("disk")) is type(file_bytes) is int:
+        limits["file"] = max(file_bytes, min(given["disk"], caps.file))
     times = [source.get(name) for source in (base, limits) for name in ("wall", "cpu")]
     if ("wall" in given) == ("cpu" in given) or not all(type(t) in (int, float) for t in times):
         return limits

@@ -831,3 +831,11 @@ def auxiliary_programs(spec: Spec) -> dict[str, Runnable]:
         by_field[f"check.{index}"] = check
     by_field |= {"expected": spec.expected, "interactor": spec.interactor}
     return {field: program for field, program in by_field.items() if isinstance(program, Runnable)}
+
+
+def find_disk_limit(spec: Spec) -> int:
+    """Return the size of a task's working directory in bytes: the highest limit of any step or test case."""
+    step_limits = [step.limits for step in (spec.compile, spec.execute) if step]
+    case_limits = [case.limits for case in spec.cases]
+    pack_limits = spec.case_pack.limits if spec.case_pack else None
+    return max(limits.disk for limits in (*step_limits, *case_limits, pack_limits) if limits)

@@ -73,6 +73,8 @@ class ExecutorInfo(msgspec.Struct, frozen=True, kw_only=True):
     cpu: str = ""
     cores: int = 1
     memory: int = 0
+    disk: int | None = None
+    """The bytes of disk space for large working directories. None if it keeps them in memory too."""
     slots: int = 1
     isolation: Isolation
     version: str = ""

@@ -22,10 +22,10 @@ from accord.core.model.comparison import base_spec
 from accord.core.model.dependencies import is_blocked
 from accord.core.model.failures import FAILED_OUTCOMES, HANDBACKS_BEFORE_BACKOFF
 from accord.core.model.ids import Digest, ExecutorName, TaskId, UserName
-from accord.core.model.limits import DEFAULT_COMPILE_LIMITS, MIB
+from accord.core.model.limits import DEFAULT_COMPILE_LIMITS, MAX_IN_MEMORY_DISK_BYTES, MIB
 from accord.core.model.replica import ComparisonState, Outcome, Replica, ReplicaState
 from accord.core.model.result import Content
-from accord.core.model.spec import ISOLATION_LEVELS, Spec, languages_of
+from accord.core.model.spec import ISOLATION_LEVELS, Spec, find_disk_limit, languages_of
 from accord.core.model.task import Task
 from accord.core.model.volunteers import barred_owners
 from accord.core.scheduling.executor import (
@@ -54,6 +54,8 @@ class RequirementClass(msgspec.Struct, frozen=True, kw_only=True):
     """Bytes that a machine must have, rounded up to a power of two of at least 512 MiB."""
     reserved_memory: int = 0
     """Bytes of memory reserved while the task runs, rounded up more finely."""
+    disk: int = 0
+    """Bytes reserved for a large working directory, or 0 for one that is always in memory."""
     isolation: str = ""
     network: bool = False
     image_architecture: str = ""
@@ -98,7 +100,7 @@ def _class_key(needs: RequirementClass) -> str:
 
 def _key_fields(needs: RequirementClass) -> dict[str, object]:
     fields: dict[str, object] = msgspec.to_builtins(needs)
-    for name in ("checker_languages", "toolchain_architectures", "is_pinned"):
+    for name in ("checker_languages", "toolchain_architectures", "is_pinned", "disk"):
         if not fields[name]:
             del fields[name]  # the stored keys of earlier versions lack it
     return fields
@@ -210,6 +212,7 @@ def class_from_spec(spec: Spec, platform: str) -> RequirementClass:
         cpus=spec.requires.cpus,
         memory=memory,
         reserved_memory=reserved_memory(spec),
+        disk=reserved_disk(spec),
         isolation=spec.requires.isolation,
         network=spec.network,
         platform=platform,
@@ -226,8 +229,19 @@ def reserved_memory(spec: Spec) -> int:
         required = max(required, spec.compile.limits.memory)
     if required <= 512 * MIB:
         return 512 * MIB
-    step = 1 << (required.bit_length() - 3)
-    return (required + step - 1) // step * step
+    return _round_up(required)
+
+
+def reserved_disk(spec: Spec) -> int:
+    """Return the bytes to reserve for a large working directory, or 0 for one that is always in memory."""
+    limit = find_disk_limit(spec)
+    return _round_up(limit) if limit > MAX_IN_MEMORY_DISK_BYTES else 0
+
+
+def _round_up(size: int) -> int:
+    """Round a size up by at most a quarter, so that few requirement classes exist."""
+    step = 1 << (size.bit_length() - 3)
+    return (size + step - 1) // step * step
 
 
 def _concurrent_memory(spec: Spec) -> int:
@@ -249,6 +263,9 @@ def unmet_requirement(executor: Executor, needs: RequirementClass, min_isolation
         unmet.append(f"{needs.cpus} cores")
     if needs.memory > info.memory:
         unmet.append(f"{needs.memory // MIB} MiB of memory")
+    max_disk = info.memory - needs.reserved_memory if info.disk is None else info.disk
+    if needs.disk > max(0, max_disk):
+        unmet.append(f"{needs.disk // MIB} MiB of space for limits.disk")
     if needs.network and not info.network:
         unmet.append("network")
     if needs.image_architecture not in ("", info.image_architecture):
@@ -534,60 +551,65 @@ def _parse_queue_key(key: str) -> Queue:
 
 
 class Resources(msgspec.Struct, frozen=True):
-    """Slots and bytes of memory: either free on an executor, or required by a task."""
+    """Slots, and bytes of memory and disk space: either free on an executor, or required by a task."""
 
     slots: int
     memory: int
+    disk: int = 0
 
     def can_fit(self, size: Resources) -> bool:
-        return size.slots <= self.slots and size.memory <= self.memory
+        has_disk = size.disk <= max(0, self.disk)  # a shortage affects only tasks that use the disk
+        return size.slots <= self.slots and size.memory <= self.memory and has_disk
 
     def minus(self, size: Resources, count: int = 1) -> Resources:
-        return Resources(self.slots - count * size.slots, self.memory - count * size.memory)
+        return Resources(
+            self.slots - count * size.slots,
+            self.memory - count * size.memory,
+            self.disk - count * size.disk,
+        )
 
     def plus(self, size: Resources) -> Resources:
-        return Resources(self.slots + size.slots, self.memory + size.memory)
+        return Resources(self.slots + size.slots, self.memory + size.memory, self.disk + size.disk)
 
 
 def resources_for(needs: RequirementClass, info: ExecutorInfo) -> Resources:
     """Return the resources that a task of this class occupies on an executor, with enough slots for its
     CPUs.
     """
-    return compute_resources(needs.cpus, needs.reserved_memory, info.slots, info.cores, info.memory)
-
-
-def compute_resources(
-    cpus: int, reserved_bytes: int, slots: int, cores: int, memory: int
-) -> Resources:
-    """Return the slots and memory that a task occupies on an executor of the given size.
-
-    >>> compute_resources(1, 512 * MIB, slots=8, cores=2, memory=2048 * MIB)  # a slot's share is enough
-    Resources(slots=1, memory=268435456)
-    >>> compute_resources(3, 4096 * MIB, slots=4, cores=8, memory=8192 * MIB)  # 2 cores a slot
-    Resources(slots=2, memory=4294967296)
-    """
-    slots = max(1, slots)
-    cores = max(1, cores)
-    slots_needed = 1 if cpus <= 1 else min(slots, (cpus * slots + cores - 1) // cores)
-    return Resources(
-        slots_needed,
-        reserved_bytes
-        if reserved_bytes > SMALL_TASK_MEMORY_BYTES
-        else min(reserved_bytes, memory // slots),
-    )
+    machine = ExecutorResources(info.slots, info.cores, info.memory, info.disk)
+    return machine.compute_resources(needs.cpus, needs.reserved_memory, needs.disk)
 
 
 class ExecutorResources(msgspec.Struct, frozen=True):
-    """An executor's total capacity, as it sees it."""
+    """An executor's total capacity. The fields are those of ``ExecutorInfo``."""
 
     slots: int
     cores: int
     memory: int
+    disk: int | None = None
 
     def required_by(self, spec: Spec) -> Resources:
-        return compute_resources(
-            spec.requires.cpus, reserved_memory(spec), self.slots, self.cores, self.memory
+        return self.compute_resources(
+            spec.requires.cpus, reserved_memory(spec), reserved_disk(spec)
         )
+
+    def compute_resources(self, cpus: int, memory_bytes: int, disk_bytes: int) -> Resources:
+        """Return what a task with this ``reserved_memory`` and ``reserved_disk`` occupies here.
+
+        >>> ExecutorResources(8, 2, 2048 * MIB).compute_resources(1, 512 * MIB, 0)  # a slot's share
+        Resources(slots=1, memory=268435456, disk=0)
+        >>> ExecutorResources(4, 8, 8192 * MIB).compute_resources(3, 3840 * MIB, 0)  # 2 cores a slot
+        Resources(slots=2, memory=4294967296, disk=0)
+        """
+        slots = max(1, self.slots)
+        slots_needed = 1 if cpus <= 1 else min(slots, -(-cpus * slots // max(1, self.cores)))
+        if disk_bytes and self.disk is None:
+            return Resources(slots_needed, memory_bytes + disk_bytes)
+        max_memory = self.memory // slots
+        if memory_bytes > SMALL_TASK_MEMORY_BYTES:
+            max_memory = max(self.memory, memory_bytes)
+        file_bytes = 0 if disk_bytes else MAX_IN_MEMORY_DISK_BYTES
+        return Resources(slots_needed, min(memory_bytes + file_bytes, max_memory), disk_bytes)
 
     def cpus_for(self, size: Resources) -> int:
         """Return the number of CPUs that correspond to these resources, at least one.
@@ -598,11 +620,13 @@ class ExecutorResources(msgspec.Struct, frozen=True):
         return max(1, self.cores * size.slots // max(1, self.slots))
 
 
-def free_resources(info: ExecutorInfo, free_slots: int, memory: int | None) -> Resources:
+def free_resources(
+    info: ExecutorInfo, free_slots: int, memory: int | None, reserved_disk_bytes: int = 0
+) -> Resources:
     """Return an executor's free resources. If ``memory`` is None, it is proportional to the free slots."""
     if memory is None:
         memory = info.memory * free_slots // max(1, info.slots)
-    return Resources(free_slots, memory)
+    return Resources(free_slots, memory, (info.disk or 0) - reserved_disk_bytes)
 
 
 # -- scoring -----------------------------------------------------------------------------
@@ -726,6 +750,8 @@ def _plan_user_turns(
         count = min(max_tasks, free.slots // size.slots)
         if size.memory:
             count = min(count, free.memory // size.memory)
+        if size.disk:
+            count = min(count, free.disk // size.disk)
         if count > 0:
             planned.append(Turn(tuple(keys[:MAX_QUEUES_PER_TURN]), count, size))
             free = free.minus(size, count)

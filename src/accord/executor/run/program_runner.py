@@ -11,14 +11,13 @@ from typing import cast
 import msgspec
 
 from accord import logs
-from accord.core.grading.cases import limits_per_run
 from accord.core.grading.exposure import exposure_of
 from accord.core.lifecycle.admission import active_preset
 from accord.core.model.errors import Invalid, SandboxError, ToolchainBroken
 from accord.core.model.languages import HELPER_DIR, PRESETS
 from accord.core.model.replica import Phase, is_comparison_number
 from accord.core.model.result import Content, StepResult, Verdict
-from accord.core.model.spec import Spec, Step, env_of, secrets_of
+from accord.core.model.spec import Spec, Step, env_of, find_disk_limit, secrets_of
 from accord.core.model.task import quorum_of
 from accord.core.model.user import AUDIT_USER
 from accord.core.scheduling.executor import toolchain_language
@@ -97,8 +96,7 @@ class ProgramRunner:
         self._toolchain = SandboxSetup()
         self._toolchain_files: UnpackedEnvironment | None = None
         self._preload_module = preload_module
-        step_limits = (step.limits for step in (spec.compile, spec.execute) if step)
-        self._disk_bytes = max(limits.disk for limits in (*step_limits, *limits_per_run(spec)))
+        self._disk_bytes = find_disk_limit(spec)
         self._sandbox: Sandbox | None = None
         self._environment: UnpackedEnvironment | None = None
         self._has_modified_image = False

@@ -626,6 +626,9 @@ class ExecutorOut(ApiDocument):
     cpu: str
     cores: int
     memory: int = Field(description="The executor's memory, in bytes.")
+    disk: int | None = Field(
+        description="The bytes of disk space for large working directories. Null if they are in memory."
+    )
     slots: int = Field(description="How many replicas it can run at once.")
     isolation: str = Field(description="The isolation level of its sandboxes.")
     isolation_reason: str = Field(description="Why the isolation level is not higher.")

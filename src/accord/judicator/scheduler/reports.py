@@ -141,7 +141,7 @@ class ReportHandler(ReportCalls):
         vacant = 0 if report.draining else max(0, report.vacant)
         waiter = self._polls.register(
             session,
-            capacity=free_resources(info, vacant, report.memory),
+            capacity=free_resources(info, vacant, report.memory, report.reserved_disk),
             task_size=partial(self._task_size, session.name),
             idle_slots=info.slots - len(report.held_replicas),
         )

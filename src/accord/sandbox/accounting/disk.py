@@ -47,6 +47,8 @@ class DiskMeter:
 
     in_memory = True
     """True if a cgroup counts the files as memory."""
+    is_on_data_disk = False
+    """True for a large working directory. It must be measured before it is deleted, and is not reused."""
 
     def __init__(self, own_inodes: int = 1) -> None:
         self._own_inodes = own_inodes
@@ -54,7 +56,7 @@ class DiskMeter:
 
     def measure(self, roots: Sequence[int], *, fresh: bool) -> Sequence[DiskUsage]:  # noqa: ARG002
         """Return the usage of each directory. Unless ``fresh`` is set, a recent result may be reused."""
-        work, shm = (_usage_from_statvfs(os.fstatvfs(root)) for root in (roots[0], roots[2]))
+        work, shm = (usage_from_statvfs(os.fstatvfs(root)) for root in (roots[0], roots[2]))
         file_count = work.file_count - self._own_inodes
         return [DiskUsage(work.used_bytes, file_count, work.full), DiskUsage(0, 0), shm]
 
@@ -62,8 +64,11 @@ class DiskMeter:
         """Return whether the files exceed a limit that the file system does not enforce."""
         return False
 
+    def close(self) -> None:
+        """Delete the files unless they vanish with their sandbox, whose processes have exited."""
 
-def _usage_from_statvfs(stats: os.statvfs_result) -> DiskUsage:
+
+def usage_from_statvfs(stats: os.statvfs_result) -> DiskUsage:
     used = (stats.f_blocks - stats.f_bfree) * stats.f_frsize
     return DiskUsage(used, stats.f_files - stats.f_ffree, stats.f_bfree == 0)
 

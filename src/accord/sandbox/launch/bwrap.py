@@ -288,14 +288,16 @@ class BwrapLauncher:
         )
         self._runtime_pycs = code_bundle.compile_pycs(self.interpreter, mounts.runtime_files())
         self._filter_fds = {
-            confidential: code_bundle.create_memfd(
+            (confidential, is_on_disk): code_bundle.create_memfd(
                 seccomp.build_filter(
                     host_architecture(),
                     allow_unmapped_memory=allow_unmapped_memory,
                     confidential=confidential,
+                    overrides=(("fallocate", "fallocate"),) if is_on_disk else (),
                 )
             )
             for confidential in (False, True)
+            for is_on_disk in (False, True)
         }
         self._library_fd = open_native_library()
         default_python = shutil.which("python3", path=mounts.FORK_SERVER_ENV["PATH"])
@@ -329,6 +331,7 @@ class BwrapLauncher:
         preload_module: str = "",
         confidential: bool = False,
         image: ImageRoot | None = None,
+        host_dir: str = "",
     ) -> StartedSandbox:
         toolchain_code = self.toolchain_code.get(toolchain_python.find_source(extra_mounts))
         bundle_fd = self._image_bundle_fd if image else self._bundle_fd
@@ -340,12 +343,17 @@ class BwrapLauncher:
         child_fds = [
             stderr_write,
             guest_socket.fileno(),
-            *map(code_bundle.reopen_readonly, (bundle_fd, self._filter_fds[confidential])),
+            *map(
+                code_bundle.reopen_readonly,
+                (bundle_fd, self._filter_fds[confidential, bool(host_dir)]),
+            ),
         ]
         fds_to_close = [stderr_write, *child_fds[2:]]
         library_arg = "-1"
         try:
-            argv = self.base_argv(disk, extra_mounts, init_only=image is not None)
+            argv = self.base_argv(
+                disk, extra_mounts, init_only=image is not None, host_dir=host_dir
+            )
             if image is None:
                 argv += ["--seccomp", "@3"]
             else:  # the init loads the filter, once it has mounted the image
@@ -407,14 +415,16 @@ class BwrapLauncher:
         programs = map(user_cache.identify_file, (self._bwrap, self.interpreter))
         return (*programs, self.features, self._library_fd is None)
 
-    def base_argv(self, disk: int, extra_mounts: Sequence[Mount], *, init_only: bool) -> list[str]:
+    def base_argv(
+        self, disk: int, extra_mounts: Sequence[Mount], *, init_only: bool, host_dir: str = ""
+    ) -> list[str]:
         """Return bubblewrap with the arguments that all sandboxes share."""
         stage_path = self.spawner.stage_path
         return [
             self.spawner.stage_program(self._bwrap),
             *mounts.isolation_args(self.features),
             *mounts.system_mount_args(init_only=init_only),
-            *mounts.scratch_mount_args(disk),
+            *mounts.scratch_mount_args(disk, host_dir),
             *mounts.readonly_sysctl_args(),
             *mounts.masked_proc_args(),
             *mounts.extra_mount_args((*self.interpreter_mounts, *extra_mounts), stage_path),

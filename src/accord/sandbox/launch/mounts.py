@@ -194,10 +194,11 @@ def resolver_files() -> dict[str, str]:
         return {}
 
 
-def scratch_mount_args(disk: int) -> list[str]:
+def scratch_mount_args(disk: int, host_dir: str = "") -> list[str]:
     """Return the arguments for /proc, /dev and the writable directories.
 
-    /box and /tmp share ``disk`` bytes, and /dev/shm has as many again.
+    /box and /tmp share ``disk`` bytes, and /dev/shm has as many again. With ``host_dir``, /box and /tmp
+    are in that directory instead of in memory, and the caller must enforce their limit.
     """
     size = ["--size", str(disk)]
     return [
@@ -207,7 +208,8 @@ def scratch_mount_args(disk: int) -> list[str]:
         *("--mqueue", "/dev/mqueue"),  # lets the init detect leftover queues
         *("--remount-ro", "/dev"),  # otherwise a tmpfs without a size limit
         *("--remount-ro", "/dev/mqueue"),  # mq_open still works
-        *(*size, "--tmpfs", _SCRATCH_DIR),
+        *(("--bind", host_dir) if host_dir else (*size, "--tmpfs")),
+        _SCRATCH_DIR,
         *("--perms", "1777", "--dir", f"{_SCRATCH_DIR}/tmp"),  # noqa: S108
         *("--perms", "0755", "--dir", f"{_SCRATCH_DIR}{WORK_DIR}"),
         *("--chmod", "0555", _SCRATCH_DIR),

@@ -101,7 +101,7 @@ def test_no_more_memory_is_asked_for_than_is_free(world: JudicatorHarness) -> No
     world.add(name="hungry", user=BOB, requires=Requirements(memory=6 * GIB))
     world.add(name="small")
     assert poll_names(machine, 2, memory=5 * GIB) == []
-    assert poll_names(machine, 2, memory=6 * GIB + 512 * MIB) == ["hungry", "small"]
+    assert poll_names(machine, 2, memory=7 * GIB) == ["hungry", "small"]
 
 
 def test_new_task_wakes_an_executor_with_enough_capacity(world: JudicatorHarness) -> None:

@@ -1,0 +1,174 @@
+"""Large working directories, which are on the executor's disk instead of in memory.
+
+The scheduler reserves their space, and a ``DiskBudget`` bounds them, as it does the files of workspaces. Each
+has a budget of its own, because each slot is a process of its own.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import os
+import subprocess
+import tempfile
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager, suppress
+from pathlib import Path
+
+from accord import disk
+from accord.core.model.errors import Starved
+from accord.ports.clock import Clock
+from accord.sandbox.accounting.disk import (
+    DiskMeter,
+    DiskUsage,
+    WalkingDiskMeter,
+    usage_from_statvfs,
+)
+from accord.sandbox.disk_budget import BoundedDirectory, DiskBudget, Measurement, count_spare_bytes
+from accord.sandbox.guest.file_trees import MIN_ENTRY_BYTES, DeletedFiles, measure_tree
+
+_LOCAL_FILE_SYSTEMS = frozenset({"btrfs", "ext3", "ext4", "f2fs", "xfs"})
+"""These are not in memory, and can hold the upper layer of an image."""
+_MIN_FREE_BYTES = 2 << 30
+"""An executor that starts with less keeps the files in memory, so that it can still run large tasks."""
+_METADATA_DIVISOR = 1000
+"""The file system's own blocks may add this fraction, so that a file as large as the limit still fits."""
+
+
+def _count_free_bytes(directory: Path) -> int:
+    """Return what tasks may still write. They give way before workspaces do, because they can run again."""
+    space = disk.measure(directory)
+    return max(0, int(count_spare_bytes(space)) - space.reserve())
+
+
+def is_usable_disk(directory: Path) -> bool:
+    """Return whether a directory is on a local disk with room, from which programs can be executed."""
+    if os.statvfs(directory).f_flag & os.ST_NOEXEC:
+        return False
+    with _open_directory(directory) as fd:
+        fields = Path(f"/proc/self/fdinfo/{fd}").read_text(encoding="ascii").split()
+    mount_id = fields[fields.index("mnt_id:") + 1]
+    for line in Path("/proc/self/mountinfo").read_text("utf-8", "replace").splitlines():
+        if line.split()[0] == mount_id:
+            is_local = line.partition(" - ")[2].split()[0] in _LOCAL_FILE_SYSTEMS
+            return is_local and _count_free_bytes(directory) >= _MIN_FREE_BYTES
+    return False
+
+
+class ScratchSpace:
+    """The parent of an executor's large working directories. All its processes share it."""
+
+    def __init__(self, path: Path) -> None:
+        self.path = path
+        path.mkdir(exist_ok=True)
+        path.chmod(0o711)  # bubblewrap passes through it with the uid of a slot
+
+    def count_free_bytes(self) -> int:
+        return _count_free_bytes(self.path)
+
+    def create_directory(self, uid: int) -> ScratchDirectory:
+        """Return a new directory that only this uid can reach. Raises OSError."""
+        with _open_directory(self.path) as fd:
+            fcntl.flock(fd, fcntl.LOCK_SH)  # until it has its own lock, the directory looks stale
+            return ScratchDirectory(Path(tempfile.mkdtemp(dir=self.path)), uid)
+
+    def remove_stale(self) -> None:
+        """Delete the directories of processes that have died."""
+        if not any(self.path.iterdir()):  # always so on NFS, which cannot lock a directory
+            return
+        with _open_directory(self.path) as fd:
+            fcntl.flock(fd, fcntl.LOCK_EX)
+            paths = list(self.path.iterdir())
+        for path in paths:
+            with suppress(BlockingIOError, FileNotFoundError), _open_directory(path) as fd:
+                fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
+                _delete_tree(path)
+
+
+class ScratchDirectory:
+    """One sandbox's files. They are in ``path``, whose parent is private and is locked while it is in use."""
+
+    def __init__(self, parent: Path, uid: int) -> None:
+        self.path = parent / "files"
+        self.path.mkdir()
+        if uid != os.geteuid():
+            for path in (self.path, parent):
+                os.chown(path, uid, uid)
+        self._lock_fd = os.open(parent, os.O_RDONLY | os.O_DIRECTORY)
+        fcntl.flock(self._lock_fd, fcntl.LOCK_EX)
+
+    def delete(self) -> None:
+        _delete_tree(self.path.parent)
+        os.close(self._lock_fd)
+
+
+class ScratchMeter(DiskMeter):
+    """Measures a ``ScratchDirectory`` in the background, so that the other limits are enforced meanwhile."""
+
+    in_memory = False
+    is_on_data_disk = True
+
+    def __init__(
+        self, directory: ScratchDirectory, max_bytes: int, init_pid: int, clock: Clock
+    ) -> None:
+        self._directory = directory
+        self._init_pid = init_pid
+        self._metadata_bytes = max_bytes // _METADATA_DIVISOR
+        # The caller of ``measure`` ends the sandbox, so an eviction has nothing to do.
+        self._bounded = BoundedDirectory(
+            user="", max_bytes=max_bytes, measure=self._measure_files, evict=lambda _: None
+        )
+        self._budget = DiskBudget(directory.path.parent, clock)
+        self._budget.add(self._bounded)
+
+    def measure(self, roots: Sequence[int], *, fresh: bool) -> Sequence[DiskUsage]:
+        """Return the usage. Raises Starved if the disk is almost full although the limit is kept."""
+        bounded = self._bounded
+        if fresh:
+            used_bytes = self._measure_files().used_bytes
+        else:
+            bounded.may_have_changed = True
+            self._budget.enforce()
+            used_bytes = bounded.used_bytes
+        # What was measured does not matter here: the program may hide files, or its writes may have failed.
+        must_stop = bounded.is_evicted or not _count_free_bytes(self._directory.path)
+        if must_stop and max(used_bytes, bounded.used_bytes) <= bounded.max_bytes:
+            raise Starved("The executor's disk was almost full. Free some space.")
+        shared_memory = usage_from_statvfs(os.fstatvfs(roots[2]))
+        return [DiskUsage(used_bytes, 0), DiskUsage(0, 0), shared_memory]
+
+    def _measure_files(self) -> Measurement:
+        max_bytes = self._bounded.max_bytes + self._metadata_bytes
+        measurement = Measurement(0)
+        with suppress(OSError):  # the sandbox has just ended
+            deleted = DeletedFiles(f"/proc/{self._init_pid}/root/proc")
+            measurement = Measurement(deleted.disk_bytes, deleted.is_incomplete)
+        try:
+            used_bytes = measure_tree(str(self._directory.path), max_bytes) + measurement.used_bytes
+        except OSError:  # a program with our own uid has locked a directory, or has nested too many
+            with _open_directory(self._directory.path.parent) as fd:
+                walker = WalkingDiskMeter(self._init_pid, max_bytes, in_memory=False)
+                (usage,) = walker.measure([fd], fresh=True)
+            used_bytes = max(usage.used_bytes, usage.file_count * MIN_ENTRY_BYTES)
+            if usage.full:
+                used_bytes = max_bytes + 1
+        return Measurement(max(0, used_bytes - self._metadata_bytes), measurement.is_incomplete)
+
+    def close(self) -> None:
+        self._directory.delete()
+
+
+@contextmanager
+def _open_directory(path: Path) -> Iterator[int]:
+    fd = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
+    try:
+        yield fd
+    finally:
+        os.close(fd)
+
+
+def _delete_tree(path: Path) -> None:
+    """Delete files that a sandbox has left. Coreutils follow no link, and cope with any depth."""
+    remove = ["rm", "-rf", "--", str(path)]
+    if subprocess.run(remove, check=False, stderr=subprocess.DEVNULL).returncode and os.geteuid():
+        for argv in (["chmod", "-R", "u+rwX", "--", str(path)], remove):
+            subprocess.run(argv, check=False)
