@@ -143,7 +143,9 @@ class ScratchMeter(DiskMeter):
             deleted = DeletedFiles(f"/proc/{self._init_pid}/root/proc")
             measurement = Measurement(deleted.disk_bytes, deleted.is_incomplete)
         try:
-            used_bytes = measure_tree(str(self._directory.path), max_bytes) + measurement.used_bytes
+            used_bytes = (
+                measure_tree(str(self._directory.path), max_bytes)[0] + measurement.used_bytes
+            )
         except OSError:  # a program with our own uid has locked a directory, or has nested too many
             with _open_directory(self._directory.path.parent) as fd:
                 walker = WalkingDiskMeter(self._init_pid, max_bytes, in_memory=False)
