@@ -412,6 +412,8 @@ class CasePackRef(msgspec.Struct, frozen=True, kw_only=True):
     """
     submitted_by: UserName = UserName("")
     """The teacher or assistant who submitted the program on behalf of the task's user."""
+    zip_fingerprint: str = ""
+    """A digest of the files in a submitted zip archive, which ignores their times, order and compression."""
     is_test_run: bool = False
     """True if the pack has only the problem's visible test cases. Such a task is not a submission."""
     variant: str | None = None

@@ -356,6 +356,7 @@ def apply_problem(spec: Spec, version: ProblemVersion) -> Spec:
             source_name=submitted.source_name,
             assignment=submitted.assignment,
             submitted_by=submitted.submitted_by,
+            zip_fingerprint=submitted.zip_fingerprint,
             variant=variant,
             checker_selectors=checker_selectors,
         ),
@@ -374,11 +375,13 @@ def restore_source_name(spec: Spec) -> Source | None:
 
 def hash_program(spec: Spec, version: ProblemVersion) -> str:
     """Return a digest that two submissions share if they have the same language and source."""
-    files = sorted((path, content.digest) for path, content in contents_in(spec.source))
+    fingerprint = spec.case_pack.zip_fingerprint if spec.case_pack else ""
+    source = replace(spec.source, zip=None) if spec.source and fingerprint else spec.source
+    files = sorted((path, content.digest) for path, content in contents_in(source))
     # The name of a single file matters only to a driver, which may import it.
     has_driver = spec.language in version.driver_languages
     name = spec.case_pack.source_name if spec.case_pack and has_driver else ""
-    program = (spec.language, spec.requires.language_version, name, files)
+    program = (spec.language, spec.requires.language_version, name, files, fingerprint)
     return hashlib.sha256(msgspec.json.encode(program)).hexdigest()
 
 

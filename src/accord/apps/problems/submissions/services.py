@@ -3,6 +3,9 @@
 from __future__ import annotations
 
 import hashlib
+import io
+import stat
+import zipfile
 from collections.abc import Callable
 from functools import partial
 
@@ -40,7 +43,10 @@ from accord.core.scheduling.toolchains import pin_key
 from accord.gateway.api.intake.task import TaskParser
 from accord.gateway.api.intake.uploads import new_pending_blobs
 from accord.gateway.http.auth import current_caller, current_services
+from accord.gateway.http.fairness import run_in_thread
 
+_MAX_COMPARED_ZIP_BYTES = 4 << 20
+"""A larger archive is a duplicate only if its bytes are the same."""
 SUBMISSION_FIELDS = ProblemSubmission.__struct_fields__
 
 Factory = Callable[[TaskParser], Callable[[object], NewTask]]
@@ -106,7 +112,36 @@ def _upload_program(version: ProblemVersion, document: object, user: UserName) -
     )
     new_task = _build_submission(intake, version, document)
     intake.blobs.send([new_task])
-    return new_task
+    spec = new_task.spec
+    archive = spec.source.zip if spec.source else None
+    if archive is None or archive.size > _MAX_COMPARED_ZIP_BYTES or spec.case_pack is None:
+        return new_task
+    fingerprint = run_in_thread(partial(_fingerprint_zip, b"".join(intake.blobs.read(archive))))
+    case_pack = msgspec.structs.replace(spec.case_pack, zip_fingerprint=fingerprint)
+    return msgspec.structs.replace(
+        new_task, spec=msgspec.structs.replace(spec, case_pack=case_pack)
+    )
+
+
+def _fingerprint_zip(data: bytes) -> str:
+    """Return a digest of an archive's directory, or an empty string if it is unreadable.
+
+    Nothing is unpacked. Checksums are enough, because a student can collide only with their own submissions.
+    """
+    try:
+        with zipfile.ZipFile(io.BytesIO(data)) as archive:
+            files = sorted(
+                (
+                    entry.filename,
+                    entry.file_size,
+                    entry.CRC,
+                    (entry.external_attr >> 16) & stat.S_IXUSR,
+                )
+                for entry in archive.infolist()
+            )
+    except (zipfile.BadZipFile, NotImplementedError, OverflowError, ValueError):
+        return ""
+    return hashlib.sha256(encode(files)).hexdigest()
 
 
 def submission_factory(reference: str) -> Factory:

@@ -85,3 +85,18 @@ def test_a_post_without_a_login_is_refused_and_leads_back_to_its_page(course: Co
     )
     assert response.status_code == 401
     assert f'name="next" value="{PAGE}"' in response.text
+
+
+def test_the_same_files_in_a_new_archive_use_no_attempt(course: Course) -> None:
+    for year, source, message in (
+        (2020, "a", "Submitted ("),
+        (2021, "a", "already stored"),
+        (2021, "b", "Submitted ("),
+    ):
+        data = io.BytesIO()
+        with zipfile.ZipFile(data, "w") as archive:
+            archive.writestr(zipfile.ZipInfo("main.py", (year, 1, 1, 0, 0, 0)), source)
+        data.seek(0)
+        assert message in post_and_follow(
+            course, PAGE, course.sam, language="python", files=(data, "work.zip")
+        )
