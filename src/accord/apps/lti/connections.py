@@ -57,6 +57,8 @@ class Connection(msgspec.Struct, frozen=True, kw_only=True):
     """The subjects whose last launch was an instructor's. They are no students, whatever the list says."""
     ungraded: tuple[str, ...] = ()
     """The names of the listed learners who were not enrolled, because the LMS takes no grades for them."""
+    are_students_graded: bool = False
+    """True once Moodle has been asked, for each of ``students``, whether it takes their grades."""
     requested_maximums: Mapping[str, float] = {}
     """The maximums that a teacher has asked to set in the LMS, by ``column_key``."""
     awaits_column_until: float = 0.0
@@ -74,7 +76,8 @@ class Delivery(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The grade to send. None clears the LMS's grade."""
     timestamp: float
     """When this grade was first seen. Retries keep it, so the LMS refuses them if it has a newer one."""
-    comment: str = ""
+    comment: str | None = None
+    """The comment for the student. None in a delivery from version 0.2, which sent no comments."""
     is_sent: bool = False
     attempted: float = 0.0
     """When the last attempt ended."""

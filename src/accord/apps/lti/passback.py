@@ -52,6 +52,9 @@ def plan_deliveries(
     for subject, grade in grades.items():
         last = deliveries.get(subject)
         comment = comments.get(subject, "")
+        if last and last.comment is None:  # an upgrade alone must not replace grades in the LMS
+            last = replace(last, comment=comment)
+            planned[subject] = last
         if (grade, comment) == ((last.grade, last.comment) if last else (None, "")):
             continue
         if last is None or now >= max(last.timestamp, last.attempted) + MIN_CHANGE_INTERVAL_SECONDS:
@@ -63,7 +66,9 @@ def renew_deliveries(
     timestamp: float, cleared: Iterable[str], deliveries: Mapping[str, Delivery]
 ) -> dict[str, Delivery]:
     """Return deliveries that send all grades again. The ``cleared`` subjects without one get an empty one."""
-    renewed = {subject: Delivery(grade=None, timestamp=timestamp) for subject in cleared}
+    renewed = {
+        subject: Delivery(grade=None, comment="", timestamp=timestamp) for subject in cleared
+    }
     for subject, old in deliveries.items():
         if old.grade or old.comment or not old.is_sent:  # otherwise a grade is cleared only once
             renewed[subject] = Delivery(
@@ -176,6 +181,9 @@ class SendGrades:
         by_user = self._courses.read_grades(connection.course, assignment)
         grades = {s: by_user[user] for s, user in connection.students.items() if user in by_user}
         written = self._courses.read_comments(connection.course, assignment)
+        if not is_moodle(connection.line_items_url):
+            # A comment without a score clears a grade that was typed in the LMS. Only Moodle keeps that.
+            written = {user: comment for user, comment in written.items() if by_user.get(user)}
         comments = {s: written[user] for s, user in connection.students.items() if user in written}
         self._connections.update_deliveries(
             connection, key, partial(plan_deliveries, grades, comments, now)

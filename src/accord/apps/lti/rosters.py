@@ -125,6 +125,7 @@ class SyncRosters:
                     departed -= {*other.students.values()}
             self._courses.remove_students(connection.course, departed)
         self._connections.update(connection.id, partial(merge_students, connection, students))
+        self._connections.set_fields(connection.id, are_students_graded=bool(connection.columns))
 
 
 def _list_members(connection: Connection, services: CourseServices) -> list[LmsMember] | None:
@@ -145,14 +146,14 @@ def _list_members(connection: Connection, services: CourseServices) -> list[LmsM
 def _find_ungraded(
     connection: Connection, services: CourseServices, learners: Sequence[Person]
 ) -> set[Person]:
-    """Return the new learners whom Moodle does not grade, such as non-editing teachers."""
+    """Return the learners whom Moodle does not grade, such as non-editing teachers."""
     column = next(iter(connection.columns.values()), None)
     if column is None or not moodle.is_moodle(connection.line_items_url):
         return set()
     return {
         person
         for person in learners
-        if person.subject not in connection.students
+        if not (connection.are_students_graded and person.subject in connection.students)
         and not services.is_graded_in_moodle(column.url, person.subject)
     }
 

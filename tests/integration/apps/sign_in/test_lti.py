@@ -316,7 +316,7 @@ def test_retry_leaves_a_newer_grade_in_the_lms_until_the_teacher_asks(campus, lm
 
 def test_former_leader_neither_restores_an_old_grade_nor_marks_a_new_one_as_sent():
     old, new = (Grade(points=points, max_points=9) for points in (1, 2))
-    stored = {"s": Delivery(grade=new, timestamp=100)}
+    stored = {"s": Delivery(grade=new, comment="", timestamp=100)}
     assert plan_deliveries({"s": old}, {}, 90, stored) == stored
     assert record_attempts({"s": Delivery(grade=old, timestamp=90, is_sent=True)}, stored) == stored
 
@@ -361,7 +361,10 @@ def test_grades_that_were_overridden_in_the_lms_are_shown(campus, lms):
 
 
 def test_changed_comment_is_sent_also_without_a_new_score(campus, lms):
-    for change in ({"comment": "See me."}, {"points": 1, "comment": "Good."}, {"comment": ""}):
+    campus.teacher.patch(f"{ASSIGNMENT}/adjustments/sam@uni.example", json={"comment": "See me."})
+    campus.cluster.run_jobs()
+    assert not lms.scores, "that would clear a grade that was typed in the LMS"
+    for change in ({"points": 1, "comment": "Good."}, {"comment": ""}):
         campus.teacher.patch(f"{ASSIGNMENT}/adjustments/sam@uni.example", json=change)
         campus.cluster.run_jobs()
         assert lms.scores[1, "id-sam"].get("comment", "") == change["comment"]
@@ -401,3 +404,9 @@ def test_copying_the_maximum_to_moodle_leaves_empty_grades_empty(tmp_path, lms):
     campus.cluster.run_jobs()
     assert lms.links[1]["lineItem"]["scoreMaximum"] == 5
     assert (lms.grade("sam"), lms.grade("sue")) == (3, None)
+
+
+def test_upgrade_sends_no_grade_again_for_its_comment():
+    grade = Grade(points=1, max_points=9)
+    stored = {"s": Delivery(grade=grade, timestamp=1, is_sent=True)}
+    assert plan_deliveries({"s": grade}, {"s": "Good."}, 90, stored)["s"].is_sent
