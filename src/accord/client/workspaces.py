@@ -21,7 +21,7 @@ _RETRY_DELAYS_SECONDS = (0.5,) * 60
 class WorkspaceClient:
     """A client of the workspace API. All methods raise AccordClientError.
 
-    After a restart, that is Unavailable with the field ``restarts``.
+    If a sandbox has ended, the error is Unavailable with the field ``restarts``.
     """
 
     def __init__(self, client: Client) -> None:

@@ -49,7 +49,7 @@ class BoundedDirectory(msgspec.Struct, kw_only=True, eq=False):
     user: str
     max_bytes: int
     measure: Callable[[], Measurement]
-    """Is called in a thread of its own. If it raises SandboxError, the directory is evicted."""
+    """A function that runs in a separate thread. If it raises SandboxError, the directory is evicted."""
     evict: Callable[[str], None]
     """Kills the sandbox, deletes the directory and removes it from the budget. It receives the reason as a
     sentence, in a thread of its own.

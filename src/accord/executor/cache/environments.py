@@ -102,7 +102,7 @@ class LayerFiles:
     reserve_factor = 1
     """Unpacking leaves this multiple of the disk's reserve free."""
     key_prefix = ""
-    """Is part of each layer's key, so that layers with other owners are never reused."""
+    """The start of each layer's key, so that layers with other owners are never reused."""
 
     def unpack(
         self,

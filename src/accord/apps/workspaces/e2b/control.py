@@ -95,7 +95,7 @@ class _NewSandbox(Body):
     auto_pause_memory: bool = True
     auto_resume: _AutoResume | None = None
     secure: bool = True
-    """Sandboxes always are."""
+    """Whether the sandbox requires its access token. In Accord it always does."""
     allow_internet_access: bool = msgspec.field(default=True, name="allow_internet_access")
     network: _Network | None = None
     metadata: dict[str, str] = msgspec.field(default_factory=dict)
@@ -156,7 +156,7 @@ def _summarize(workspace: Workspace) -> dict[str, Any]:
         "templateID": workspace.template,
         "clientID": "accord",
         "envdVersion": ENVD_VERSION,
-        **({"domain": domain + f":{port}" * port.isdigit()} if domain else {}),
+        **({"domain": f"{domain}:{port}" if port.isdigit() else domain} if domain else {}),
         "startedAt": format_time(workspace.created_at),
         "endAt": format_time(workspace.expires_at),
         "expiresAt": format_time(workspace.deleted_at),
@@ -573,7 +573,9 @@ def show_build(name: str, build_id: str) -> Response:
     """Return a build's status and log."""
     snapshot = _find_build(name, build_id)
     failure = builds.describe_failure(snapshot, current_services().clock.now())
-    unfinished = "error" if failure else "building" if snapshot.log else "waiting"
+    unfinished = "building" if snapshot.log else "waiting"
+    if failure:
+        unfinished = "error"
     lines = snapshot.log[max(0, request.args.get("logsOffset", 0, type=int)) :]
     return plain_json_response(
         {

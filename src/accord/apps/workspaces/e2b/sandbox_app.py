@@ -41,7 +41,7 @@ from accord.gateway.http.auth import Services, needs_tokens
 from accord.gateway.http.parsing import Environ, RequestMiddleware, StartResponse
 
 _TARGET_KEY = "accord.sandbox"
-"""In the WSGI environ: the sandbox's ID, its port, and whether the host name gave them."""
+"""The WSGI environ key of the sandbox's ID, its port, and whether the host name gave them."""
 _MAX_UPLOAD_BYTES = 2 << 30
 _MAX_PATH_CHARS = 4096
 _search_lock = threading.Lock()

@@ -31,7 +31,7 @@ class Activity(msgspec.Struct, frozen=True, kw_only=True):
     """What a container is doing at one moment."""
 
     version: int
-    """Increases whenever processes start or resume."""
+    """A number that increases whenever processes start or resume."""
     is_running: bool
     """True if a process can change files."""
     has_only_files: bool

@@ -47,11 +47,11 @@ class ContainerSpec(msgspec.Struct, frozen=True, kw_only=True):
     memory_bytes: int
     disk_bytes: int
     processes: int = 4096
-    """Threads count too."""
+    """The limit on processes and threads together."""
     cores: Sequence[int] = ()
-    """Empty for all of the executor's."""
+    """The cores to run on, or empty for all of the executor's."""
     image: ImageRoot | None = None
-    """None for the executor's own toolchains."""
+    """The root file system, or None for the executor's own toolchains."""
     mounts: Sequence[Mount] = ()
 
 
@@ -67,7 +67,7 @@ class Container:
         self._clock = clock
         self._request_lock = threading.Lock()
         self._lock = threading.RLock()
-        """Guards the descriptors and the freezer. It is never held while waiting for the container."""
+        """This lock guards the descriptors and the freezer. Its holder never waits for the container."""
         self._is_closed = False
         self._is_killed = False
         self._freeze_count = 0

@@ -74,7 +74,7 @@ class Instance:
         self._cpu_sample = clock.monotonic(), 0.0
         self._freezer = contextlib.ExitStack()
         self._lock = threading.RLock()
-        """Guards the fields below. It is never held while waiting for the container or a judicator."""
+        """This lock guards the fields below. Its holder never waits for the container or a judicator."""
         self._commands: list[CommandRecord] = []
         self._recorded_kill_count = 0
         self._starting_count = 0
@@ -82,7 +82,7 @@ class Instance:
         self._final_activity: Activity | None = None
         self.is_paused = False
         self.is_stopping = False
-        """Set before Accord kills the processes, whose ends then must not look like results."""
+        """True from before Accord kills the processes, whose ends then must not look like results."""
         self.is_busy = False
         """True from a process's start until ``update_busy`` finds none."""
 

@@ -136,7 +136,7 @@ class Process:
             self._discard_output()
 
     def _wait_for_exit(self, kill: Callable[[], object]) -> End | None:
-        """Return None if the agent has ended."""
+        """Buffer output until the process exits. Return its end, or None if the container has ended."""
         while True:
             now = self._container.read_running_time()
             if now >= self._kill_at:

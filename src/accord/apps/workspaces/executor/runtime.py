@@ -41,9 +41,9 @@ class UserGroup(msgspec.Struct, kw_only=True):
     save_permits: threading.Semaphore
     """Each job on files that the user asks for holds one, and a checkpoint until its layer is uploaded."""
     cpu_balancer: CpuBalancer = msgspec.field(default_factory=CpuBalancer)
-    """Stands in for the cgroup if there is none."""
+    """Without a cgroup, this balancer lowers the priority of the user's processes."""
     discard_lock: threading.Lock = msgspec.field(default_factory=threading.Lock)
-    """Paces the reading of output that nobody wants."""
+    """This lock paces the reading of output that nobody wants."""
     container_count: int = 0
 
 

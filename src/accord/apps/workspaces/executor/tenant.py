@@ -91,9 +91,9 @@ class Tenant:
         self._start_lock = threading.Lock()
         self._lease_lock = threading.Lock()
         self._process_resources = contextlib.ExitStack()
-        """Holds what can be released as soon as the processes are gone."""
+        """The resources that can be released as soon as the processes are gone."""
         self._file_resources = contextlib.ExitStack()
-        """Holds what is needed until the files have been saved."""
+        """The resources that are needed until the files have been saved."""
         self._cancel = threading.Event()
         self._proxy: egress.EgressProxy | None = None
         self._lease: Lease | None = None
@@ -104,7 +104,7 @@ class Tenant:
         self.instance: Instance | None = None
         self.is_ending = False
         self.closed = threading.Event()
-        """Set once the container is deleted, and the judicator has been told or is unreachable."""
+        """This event is set once the container is deleted and its release has been attempted."""
         self.unsent_release: Update | None = None
         self.used_at = parts.clock.monotonic()
         """The monotonic time of the latest call or running process."""

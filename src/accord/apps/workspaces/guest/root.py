@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 BUILD_DIR = "/tmp"
 """A private tmpfs covers this directory while a root is being built."""
 HOST_BIN_DIR = "/opt/accord/bin"
-"""Holds additional commands if /usr is the host's, and therefore read-only."""
+"""The directory for additional commands if /usr is the host's, and therefore read-only."""
 _ROOT = f"{BUILD_DIR}/root"
 _SCAFFOLD = f"{BUILD_DIR}/scaffold"
 _DEFAULTS = f"{BUILD_DIR}/defaults"
