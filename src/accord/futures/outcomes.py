@@ -25,6 +25,8 @@ from accord.futures.project import Project, to_local
 from accord.futures.worker import wire
 
 _FRAME_WITHOUT_SOURCE = re.compile(r'^  File "(.+)", line (\d+), in .+\n(?!    )', re.MULTILINE)
+_DEPENDENT_WRITES = ("create", "modify")
+"""These kinds of write rest on the absence of a file, or on its content."""
 _CONFLICT_ADVICE = (
     "Calls do not share a file system. Return the data and write it in your script, give each call a "
     "new file of its own, or use a database server."
@@ -152,7 +154,11 @@ class Deliverer:
             notices = list(record.get("notices", ()))
             for portable, how, data in record.get("files", ()):
                 path = Path(to_local(portable))
-                if is_cached and path.exists() and (how == "modify" or path not in self._written):
+                if (
+                    is_cached
+                    and path.exists()
+                    and (how in _DEPENDENT_WRITES or path not in self._written)
+                ):
                     continue
                 if not _may_come_back(path, call.template.project):
                     notices.append(
@@ -161,11 +167,7 @@ class Deliverer:
                     continue
                 base_checksum = record.get("base_checksums", {}).get(portable)
                 try:
-                    if (
-                        how == "modify"
-                        and path.exists()
-                        and wire.read_checksum(path) != base_checksum
-                    ):
+                    if self._has_conflict(path, how, data, base_checksum):
                         copy = path.with_name(f"{path.stem}.{task_id}{path.suffix}")
                         conflicts.append(
                             f"The call changed {path} without having seen its current version. That "
@@ -181,6 +183,13 @@ class Deliverer:
                     self._printed_notices.add(notice)
                     print_notice(f"{call.summary['call']} {notice}.")
         return " ".join([*conflicts, _CONFLICT_ADVICE]) if conflicts else ""
+
+    def _has_conflict(self, path: Path, how: str, data: bytes, base_checksum: int | None) -> bool:
+        if how not in _DEPENDENT_WRITES or not path.exists():
+            return False
+        if how == "create":  # two calls may have chosen the same free name
+            return path in self._written and wire.read_checksum(path) != zlib.crc32(data)
+        return wire.read_checksum(path) != base_checksum
 
     def _choose_outcome(
         self, call: Call, record: wire.Record, file_problem: str
@@ -222,7 +231,7 @@ def is_reusable(call: Call, record: wire.Record) -> bool:
     """Return whether a cached call has missed no file, and has lost no write to a conflict."""
     for portable, how, data in record.get("files", ()):
         path = Path(to_local(portable))
-        if how == "modify" and _may_come_back(path, call.template.project):
+        if how in _DEPENDENT_WRITES and _may_come_back(path, call.template.project):
             with suppress(OSError):  # a missing file is restored
                 if wire.read_checksum(path) != zlib.crc32(data):
                     return False

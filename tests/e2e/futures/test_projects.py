@@ -139,17 +139,23 @@ def test_write_that_rests_on_an_outdated_version_fails_and_both_are_kept(lab: La
             os.system(f"echo x >> {name}")
         def scratch(name):
             pathlib.Path(name).write_text("x"), pathlib.Path(name).read_text()
-        functions = [journal, counter, database, shell, scratch]
+        def numbered(name):
+            count = len(glob.glob(name + "*"))
+            pathlib.Path(f"{name}{count}").write_bytes(os.urandom(8))
+        def library(name):
+            code = "os.path.exists(name) or open(name, 'wb', 0).write(os.urandom(8))"
+            exec(code, {"__name__": "library", "os": os, "name": name})
+        functions = [numbered, library, journal, counter, database, shell, scratch]
         with Executor(max_tasks_per_child=1) as executor:
             futures = executor.submit_all([(f, [f.__name__], {}) for f in 2 * functions])
         for n, function in enumerate(functions):
-            errors = [type(f.exception()).__name__ for f in futures[n::5] if f.exception()]
+            errors = [type(f.exception()).__name__ for f in futures[n::7] if f.exception()]
             print(*errors, len(glob.glob(function.__name__ + "*")))
         with Executor() as executor:
             for _ in range(2):
                 executor.submit(counter, "counter").result()
     """)
-    assert stdout.splitlines() == [*4 * ["FileNotShared 2"], "1"]
+    assert stdout.splitlines() == [*6 * ["FileNotShared 2"], "1"]
     assert (lab.path / "counter").read_text() == "xxx"
 
 

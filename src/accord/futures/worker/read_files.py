@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import functools
 import os
+import re
 import sys
 from collections.abc import Callable
 from contextlib import suppress
@@ -20,21 +21,10 @@ from .wire import Listing, Record, SandboxPath
 from .written_files import WrittenFiles
 
 _MAX_PATHS_PER_CALL = 1000
-_SYSTEM_DIRS = (
-    "/bin/",
-    "/dev/",
-    "/etc/",
-    "/lib/",
-    "/lib64/",
-    "/proc/",
-    "/run/",
-    "/sbin/",
-    "/sys/",
-    "/usr/",
-    "/var/cache/",
-    "/var/run/",
-)
-"""Libraries search these directories to learn about the machine, so they are expected to differ."""
+_MACHINE_PATH_PATTERN = re.compile(r"/(etc|proc|sys|dev(?!/shm/))/")
+"""These directories describe the machine, so they are expected to differ."""
+_SYSTEM_PATH_PATTERN = re.compile(r"/(s?bin|dev|lib|lib64|run(?!/media/)|usr|var/cache|var/run)/")
+"""Libraries search these directories for optional programs and resources."""
 _PATH_MODULES = frozenset(
     {"genericpath", "glob", "os", "pathlib", "posixpath", __name__.partition(".")[0]}
 )
@@ -127,8 +117,7 @@ class ReadFiles:
         # The argument is a descriptor or no valid path, or the working directory is gone.
         with suppress(TypeError, ValueError, FileNotFoundError):
             path = os.path.abspath(os.fsdecode(argument))
-            is_system = f"{path}/".startswith(_SYSTEM_DIRS) and not path.startswith(self._root)
-            if not is_system and not path.endswith((".py", ".pyc")):
+            if not (path.endswith((".py", ".pyc")) or _MACHINE_PATH_PATTERN.match(f"{path}/")):
                 self._note_path(path, access)
 
     def _note_path(self, path: str, access: str) -> None:
@@ -138,6 +127,11 @@ class ReadFiles:
             return
         exists = self._access(path, os.F_OK)
         is_own_code = module == "__main__" or frame.f_code.co_filename.startswith(self._root)
+        is_mirrored = path.startswith(self._root + "/")
+        if not (is_own_code or is_mirrored) and _SYSTEM_PATH_PATTERN.match(f"{path}/"):
+            return
+        if is_mirrored and (access == "list" or not exists):
+            self._written_files.note_search(path)
         if access == "check" and not is_own_code:
             if not exists:
                 _add_bounded(self._probed, path)
@@ -146,7 +140,7 @@ class ReadFiles:
             _add_bounded(self._missed, path)
         elif access == "list" and len(self._listed) < _MAX_PATHS_PER_CALL:
             self._listed.setdefault(path, set()).update(self._glob_patterns if is_glob else {"*"})
-        if path.startswith(self._root + "/"):
+        if is_mirrored:
             self._written_files.note_read(path)
             if access != "check" and not (exists and self._written_files.is_just_written(path)):
                 _add_bounded(self._reads, path)

@@ -91,7 +91,7 @@ class Record(TypedDict, total=False):
     warnings: list[tuple[bytes, str, str, int]]
     """The pickled category, the message, the file and the line."""
     files: list[tuple[str, str, bytes]]
-    """The path, how it was written (replace, append, modify or mkdir), and the data."""
+    """The path, how it was written (create, replace, append, modify or mkdir), and the data."""
     base_checksums: dict[str, int]
     """The checksum that each modified file had before the call. A file that did not exist has no entry."""
     missed: list[SandboxPath]

@@ -30,6 +30,8 @@ class WrittenFiles:
         """The paths that were last opened for appending. They may stay open, as logs do."""
         self._read_paths: set[str] = set()
         """The files that any call has read. The process may remember their content."""
+        self._searched_paths: set[str] = set()
+        """The directories that calls have listed or made, and the paths that they have found to be free."""
         self._checksums = {path: read_checksum(path) for path in self._known}
         """The checksum of each file's version that was last received from the caller or sent to it."""
         self.written_bytes = 0
@@ -66,6 +68,7 @@ class WrittenFiles:
     def _note(self, path: str, how: str) -> None:
         if how == "mkdir":
             if path.startswith(self._root + "/") and not os.path.exists(path):
+                self.note_search(path)
                 self._opened[path] = how
         elif not path.startswith(self._own_dir) and self._opened.get(path) != "replace":
             self._opened[path] = how
@@ -85,6 +88,10 @@ class WrittenFiles:
         """Record that later writes of a file may rest on its content, or on its absence."""
         if self._opened.get(path) != "replace":
             self._read_paths.add(path)
+
+    def note_search(self, path: str) -> None:
+        """Record that the name of a new file at or below a path may have been chosen because it was free."""
+        self._searched_paths.add(path)
 
     def _scan(self, directory: str) -> Iterator[tuple[str, tuple[int, int]]]:
         """Yield the path, size and modification time of each file."""
@@ -152,6 +159,15 @@ class WrittenFiles:
         size = self._known[path][0]
         if path in self._read_paths or (how == "append" and size < old_size):
             return "modify"
+        if how == "replace" and path not in self._checksums and self._was_searched(path):
+            return "create"
         if how == "modify" and size == old_size == 0:  # the file was only touched
             return "append"
         return how
+
+    def _was_searched(self, path: str) -> bool:
+        while path.startswith(self._root):
+            if path in self._searched_paths:
+                return True
+            path = os.path.dirname(path)  # noqa: PTH120  # as above
+        return False
