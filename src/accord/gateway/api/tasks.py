@@ -56,6 +56,7 @@ from accord.gateway.http.parsing import (
     unwrap_proxy,
 )
 from accord.gateway.http.urls import site_path
+from accord.ports.assimilator import awaits_delivery
 from accord.ports.judicator import TaskView
 
 ID_DESCRIPTION = (
@@ -237,7 +238,10 @@ def task_created_response(task: Task, query: ReadQuery = ReadQuery()) -> Respons
     view = TaskView(task=task, status=status_of(task))
     if query.wait:
         release_upload_slot()
-        view = wait_until_done(view, query.wait)
+        # A score or a webhook is still wanted after the client has left.
+        is_scored = bool(task.spec.case_pack and task.spec.case_pack.problem)
+        is_synchronous = not (task.key or is_scored or awaits_delivery(task))
+        view = wait_until_done(view, query.wait, is_synchronous=is_synchronous)
     response = task_response(view, 201, short=query.short)
     response.headers["Location"] = site_path(f"{API_PREFIX}/tasks/{task.id}")
     return response

@@ -98,6 +98,7 @@ def test_every_synchronous_api_cancels_the_task_of_a_client_that_left(
         "/submissions?wait=true": {"language_id": 71, "source_code": "1"},
         "/mcp": {"jsonrpc": "2.0", "id": 1, "method": "tools/call", "params": call},
         "/execute?code=1": None,
+        "/api/v1/tasks?wait=30": {"language": "python", "source": "1"},
     }
     for path, body in bodies.items():
         opened.post(path, json=body, token=token, **impatient)
