@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import shutil
 
 import pytest
@@ -18,7 +19,10 @@ def test_an_installed_python_forks_runs_tests_and_checks_and_is_not_trusted_when
     server.start()
     try:
         arguments = ("language", "install", "python", "pypy")
-        with start_accord(server, *arguments, XDG_DATA_HOME=str(tmp_path)) as process:
+        home = os.environ.get(
+            "TEST_TOOLCHAINS", str(tmp_path)
+        )  # it may hold them from earlier runs
+        with start_accord(server, *arguments, XDG_DATA_HOME=home) as process:
             errors = process.communicate()[1]
         assert process.returncode == 0, errors
         with Client(server.url) as client:

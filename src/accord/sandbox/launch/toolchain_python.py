@@ -27,7 +27,7 @@ FORK_SERVER_ENV = mounts.FORK_SERVER_ENV | {
 }
 DISK_BYTES = 3 << 20
 """The size of the sandbox in which the code is compiled."""
-_PYC_PATH_PATTERN = re.compile(rf"{mounts.RUNTIME_DIR}/__pycache__/[\w.-]{{1,100}}\.pyc")
+_PYC_PATH_PATTERN = re.compile(rf"{mounts.RUNTIME_DIR}/(\w+/)?__pycache__/[\w.-]{{1,100}}\.pyc")
 _COMPILE_SCRIPT = """
 import base64, importlib.util, json, marshal, sys
 modules, files = json.load(open("sources.json"))
