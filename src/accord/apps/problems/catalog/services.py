@@ -231,14 +231,7 @@ def _function_test_warnings(version: ProblemVersion) -> tuple[str, ...]:
     """Name the tests that are not isolated, or ask for a new push of tests that version 0.2 has stored."""
     if version.has_test_modes or not version.case_pack.interactor_memory:
         return version.unisolated_tests
-    pack = version.case_pack.pack
-
-    def read_pack(offset: int, size: int) -> bytes:
-        if pack.inline is not None:
-            return pack.inline[offset : offset + size]
-        return current_services().judicator.read_blob(pack.digest, offset, size)
-
-    tester = PackReader(read_pack).tests.interactor
+    tester = open_case_pack(version.case_pack).tests.interactor
     if tester is None or tester.protocol != PYTHON_PROTOCOL:
         return ()
     effect = "they run in the student's process, and can be read and cheated"
