@@ -54,6 +54,7 @@ UNIT_TEST = """
 import unittest
 class T(unittest.TestCase):
     def test(self): self.assertEqual(f(0), 6)
+    def test_later(self): self.skipTest("not yet")
 unittest.main()
 """
 
@@ -229,6 +230,37 @@ def test_program_cannot_take_over_the_test(cluster, program, test):
         (SORT, "f(xs := [2, 1])\nassert xs == [2, 1]", "def f(xs): xs.sort()", "failed"),
         (SORT, "assert f([[2], a := [1]])[0] is a", "def f(xs): xs.sort(); return xs", "passed"),
         (SORT, "assert dict(f([(1, 2)])) == {1: 2}", "def f(xs): yield from xs", "passed"),
+        ("def deepcopy(x): return x", "assert deepcopy(1) == 1", "x = 1", "failed"),
+        (
+            SORT,
+            "if r := f([]): eval(compile(r, 'r', 'eval'))",
+            "f = lambda _: 'exit()'",
+            "unsupported",
+        ),
+        (
+            SORT,
+            "assert isinstance(f([]), typing.Sequence)",
+            "import collections\ndef f(x): return collections.UserList()",
+            "unsupported",
+        ),
+        (
+            SORT,
+            "sys.setrecursionlimit(9000)\nf('')",
+            "def f(x, n=2000): return n and f(x, n - 1)",
+            "unsupported",
+        ),
+        (
+            "def f(x): int(x)",
+            "try: f('')\nexcept (ValueError, SystemExit): 0",
+            "def f(x): exit()",
+            "unsupported",
+        ),
+        (
+            "def f(): raise ValueError('a')",
+            "unittest.TestCase().assertRaisesRegex(ValueError, '^a', f)",
+            "def f(): raise ValueError(OSError('a'))",
+            "passed",
+        ),
         (SORT, "assert 1 in f([1])", "def f(xs): yield from xs", "passed"),
         (SORT, "assert f([1]) == [1]", "def f(xs): yield from xs", "failed"),
         (SORT, "assert f([1]) == [1]", "class f(list): ...", "passed"),
@@ -293,7 +325,10 @@ def test_reference_reports_only_what_the_test_needs(cluster):
         ("from unittest import mock\nmock.patch('time.time')(lambda _: f(1))()", "patches"),
         ("random.seed(1)\nf(1)", "seeds"),
         ("os.system('true')\nf(1)", "starts a process"),
-        ("class Sub(Base): ...", "extend the program's class Base"),
+        ("class Sub(Base): ...", "cannot extend"),
+        ("import main\nassert 'os' not in vars(main)", "lists the names"),
+        ("import builtins\nbuiltins.pow = None\nf(1)", "replaces a builtin"),
+        ("import warnings\nwarnings.simplefilter('error')\nf(1)", "warnings"),
         ("import inspect\ninspect.getsource(Base.__init__)", ""),
     ],
 )
@@ -322,6 +357,8 @@ def test_unsupported_names_the_operation_and_the_type_but_no_value(cluster):
         ("def f(): return open('a').read()", "Path('a').write_text('b')\nassert f() == 'b'"),
         ("def sum(a, b): return a + b", "assert sum(1, 2) == 3"),
         ("def sum(xs): return 3", "assert sum([1, 2]) == 3"),
+        ("def pow(a, b): return 8", "from main import *\nassert pow(2, 3) == 8"),
+        ("def f(s): s.x = 1", "class S(dict): ...\nf(s := S())\nassert s.x"),
         ("from datetime import datetime", "assert datetime.min.year == 1"),
         ("def f(): exit()", "try: f()\nexcept SystemExit: print('as expected')"),
     ],
@@ -360,7 +397,13 @@ def test_time_that_goes_into_the_boundary_is_not_blamed_on_the_program(cluster):
         ("import os\nos._exit(0)", "f(0)"),
         ("import sys\nsys.exit(0)", "f(0)"),
         ("def f(x): exit(0)", "f(0)"),
-        ("from sys import exit as f", "f(0)"),
+        ("from sys import exit as f", "if f(0) != 6: sys.exit(1)"),
+        ("exec(compile('def f(x): raise SystemExit', '<x>', 'exec'))", "f(0)"),
+        ("import unittest\n@unittest.skip('')\ndef f(x): ...", UNIT_TEST),
+        (
+            "import unittest\nclass E(unittest.SkipTest): __init__ = print\ndef f(x): raise E",
+            UNIT_TEST,
+        ),
         ({"main.py": "from other import f", "other.py": "def f(x): exit()"}, "f(0)"),
         ("import unittest\ndef f(x): raise unittest.SkipTest", UNIT_TEST),
     ],
@@ -368,6 +411,19 @@ def test_time_that_goes_into_the_boundary_is_not_blamed_on_the_program(cluster):
 def test_exiting_or_skipping_is_no_pass_even_without_isolation(cluster, program, test):
     assert_passes(cluster, "def f(x): return 6", test, isolated=False)
     assert judge(cluster, program, test, isolated=False).verdict is Verdict.WRONG_ANSWER
+
+
+@pytest.mark.parametrize("isolated", [True, False])
+def test_missing_module_of_the_program_is_not_the_fault_of_the_test(cluster, isolated):
+    result = judge(
+        cluster, "x = 1", "from shop.prices import f", modules=("shop",), isolated=isolated
+    )
+    assert summarize(result) == "failed"
+
+
+def test_program_that_needs_a_file_of_the_test_is_unsupported(cluster):
+    result = judge(cluster, "from given import f", "f()", source=source_of({"given.py": "f = int"}))
+    assert summarize(result) == "unsupported"
 
 
 def test_crash_without_isolation_is_a_runtime_error(cluster):
@@ -495,7 +551,7 @@ def test_no_file_of_the_program_runs_before_the_other_tests_are_hidden(cluster):
     program = dict.fromkeys(["main.py", "pytest.py", "json.py", "ast.py", *paths], spy)
     tests = {
         "main.py": Path(accord_pytest.__file__).read_text(encoding="utf-8"),
-        "test_a.py": "def test_visible(): 'SHOWN'\ndef test_hidden(): 'SECRET'",
+        "test_a.py": "def test_visible(): 'SHOWN'\nclass Test:\n def test_visible(s): 'SECRET'",
     }
     spec = make_spec(
         language="python",

@@ -10,6 +10,7 @@ import pandas as pd
 import pytest
 
 from accord.sandbox.guest.runtime.accord_isolation.connection import ProgramEnded
+from accord.sandbox.guest.runtime.accord_isolation.values import Unsupported
 from tests.support.boundary import connect, create_program, fuzz_decoder, send
 
 FRAME = pd.DataFrame(
@@ -61,6 +62,12 @@ def test_array_cannot_reserve_memory_or_hide_pointers(length, dtype):
     reply = [[], ["return", array, "", ""], [[-1, [0, 0, 0]]], [], False]
     with pytest.raises(ProgramEnded):
         connect(json.dumps(reply).encode()).request("call")
+
+
+@pytest.mark.parametrize("items", [{"startswith": len}, {"__array_interface__": {}}])
+def test_label_cannot_act_as_a_method_or_a_pointer(items):
+    with pytest.raises(Unsupported):
+        send(create_program(), connect(), pd.Series(items))
 
 
 @pytest.mark.filterwarnings("ignore")

@@ -34,7 +34,10 @@ _REFERENCE = "reference"
 _ISOLATION_BY_OPTION = {
     True: TestIsolation(isolated=True),
     False: TestIsolation(isolated=False, reason="--no-isolated was given."),
-    None: None,
+    None: TestIsolation(
+        isolated=False,
+        reason="The problem has no solution of its own, and --isolated was not given.",
+    ),
 }
 """How the tests of a problem run if no solution of its own has decided that."""
 

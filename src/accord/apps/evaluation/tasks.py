@@ -76,7 +76,7 @@ class Job(NamedTuple):
     sample: str
     """The name that tells it from the problem's other programs."""
     isolation: TestIsolation | None = None
-    """None leaves the choice to the server. Without an interface, isolated tests are strict."""
+    """None for a reference's first run. Without an interface, isolated tests are strict."""
     is_reference: bool = False
     """Whether this run is to find out if the tests can be isolated."""
 

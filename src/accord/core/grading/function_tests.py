@@ -191,7 +191,7 @@ def _judge_reference(run: RunTest, tester: Interactor) -> Outcome:
     if not reason and sanitize_test_isolation(isolation) != isolation:
         reason = "The test uses too many or unusual names of the program."
     if reason:
-        isolation = TestIsolation(isolated=False, reason=reason)
+        isolation = replace(isolation, isolated=False, reason=reason, used_interface=None)
     else:
         isolation = replace(isolation, write_back=needs_write_back)
     return replace(result, test_isolation=sanitize_test_isolation(isolation)), check

@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 import pytest
 
 from accord.core.grading.case_pack import unpack_inline_cases
 from accord.core.grading.function_tests import has_function_tests
 from accord.core.model.result import inline_content
+from tests.support.site import open_site
 
-TASK = {"language": "python", "source": "def f(): ...", "cases": [{"test": "f()"}]}
+TASK: dict[str, Any] = {"language": "python", "source": "def f(): ...", "cases": [{"test": "f()"}]}
 
 
 def test_case_with_a_test_needs_nothing_else(site):
@@ -16,6 +19,15 @@ def test_case_with_a_test_needs_nothing_else(site):
     spec = unpack_inline_cases(site.judicator.get(task["id"]).task.spec)
     assert has_function_tests(spec)
     assert spec.cases[0].test == inline_content(b"f()")
+
+
+def test_server_can_isolate_tests_unless_a_task_says_otherwise(tmp_path):
+    with open_site(tmp_path, isolate_tests=True) as site:
+        for requested, expected in ((None, True), (False, False)):
+            task = site.submit(**TASK, interactor={"protocol": "python", "isolated": requested})
+            tester = site.judicator.get(task["id"]).task.spec.interactor
+            assert tester is not None
+            assert tester.isolated is expected
 
 
 @pytest.mark.parametrize(

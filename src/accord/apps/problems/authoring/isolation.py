@@ -43,12 +43,14 @@ def decide_isolation(
     entry_points = set(tester.get("entry_points", ()))
     for index, case in enumerate(cases):
         isolation = combine_isolations(run[index] for run in runs)
+        # Without isolation, an inline test needs its entry points only to tell them from usual imports.
+        if isolation and (isolation.isolated or "test" in case):
+            entry_points.update(isolation.entry_points)
         if isolation is None or case.get("unisolated"):
             continue
         if isolation.isolated:
             case.setdefault("interface", isolation.used_interface)
             case.setdefault("write_back", isolation.write_back)
-            entry_points.update(isolation.entry_points)
         elif tester.get("require_isolation") or case.keys() & _MODE_FIELDS:
             raise Invalid(
                 f"The test {case.get('name') or index + 1} cannot be isolated. {isolation.reason} "

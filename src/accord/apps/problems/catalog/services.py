@@ -236,7 +236,10 @@ def _function_test_warnings(version: ProblemVersion) -> tuple[str, ...]:
         return ()
     effect = "they run in the student's process, and can be read and cheated"
     if tester.require_isolation:
-        effect = "a test that needs more than data gives unsupported, even for a correct program"
+        effect = (
+            "they are easier to cheat, and one that needs more than data gives unsupported even for a "
+            "correct program"
+        )
     return (
         "Push or upload this problem again, so that this version of Accord can find out which of its "
         f"tests can be isolated. Until then, {effect}.",

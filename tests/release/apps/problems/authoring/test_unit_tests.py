@@ -182,7 +182,7 @@ def test_tests_that_need_the_students_process_are_named_and_give_no_other_away(
     assert pushed.returncode == 0, output
     assert "2 of 3 tests run in the student's process" in output
     assert "test_signature. " in output
-    assert "test_extend. An isolated test cannot extend the program's class Shape" in output
+    assert "test_extend. Shape is a class of the program" in output
     cheat = (
         "isclose = max\ndef half(x): return 0\nclass Shape:\n"
         "    def sides(self): raise ValueError(open('test_shapes.py').read()[-99:])"

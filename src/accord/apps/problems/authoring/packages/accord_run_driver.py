@@ -26,16 +26,20 @@ def run_driver(name: str, argv: list[str], stdin: bytes, expected: bytes) -> Non
     sys.argv = argv
     exit_code = None
     sys.path.insert(0, str(Path(argv[0]).absolute().parent))
+    exit_request = None
     try:
         runpy.run_path(argv[0], run_name="__main__")
     except SystemExit as request:
         exit_code = request.code
+        exit_request = request
     for stream in (sys.stdout, sys.__stdout__, sys.__stderr__):
         if stream is not None and not stream.closed:
             stream.flush()
     stdout, stderr = (path.read_bytes() for path in _STREAM_PATHS[1:])
     if exit_code or _split_lines(stdout) != _split_lines(expected):
         sys.exit(f"{name}: {_find_reason(stderr + stdout, exit_code)}")
+    if exit_request is not None:
+        raise exit_request  # the tester checks that it is the driver's, and not the program's
 
 
 def _split_lines(output: bytes) -> list[bytes]:

@@ -51,6 +51,8 @@ class Connection(Codec):
         self._channel = channel
         self._work_dir = work_dir
         self._interface = interface
+        self._builtins = dict(vars(builtins))
+        self._recursion_limit = sys.getrecursionlimit()
         self._lock = _thread.RLock()  # type: ignore[attr-defined,unused-ignore]  # not in every stub
         self._handles: weakref.WeakValueDictionary[int, Any] = weakref.WeakValueDictionary()
         self._classes: dict[int, ClassInfo] = {}
@@ -68,10 +70,11 @@ class Connection(Codec):
         self.doubt = ""
         """Why a failure of the test may be due to the boundary, and must be reported as unsupported."""
         self.used_interface: set[str] = set()
-        self.undefined_names: set[str] = set()
-        """The names for which the program has raised NameError."""
-        self.foreign_error = ""
-        """The last exception class, such as SystemExit or a library's, that a test cannot catch by name."""
+        self.refused_name = ""
+        self.missing_names: set[str] = set()
+        """The variables, modules and files that the program has failed to find."""
+        self.foreign_errors: set[str] = set()
+        """The exceptions, such as SystemExit or a library's, that the test could not catch by name."""
         self.transfer_seconds = 0.0
         """The CPU time that this side has spent on messages. The program spends about as much."""
         self.call_count = 0
@@ -97,7 +100,10 @@ class Connection(Codec):
     def use_interface(self, name: str) -> bool:
         """Note that the test uses an attribute or operator, and return whether it may."""
         self.used_interface.add(name)
-        return name in self._interface or ANY_NAME in self._interface
+        is_allowed = name in self._interface or ANY_NAME in self._interface
+        if not is_allowed:
+            self.refused_name = name
+        return is_allowed
 
     # -- requests ----------------------------------------------------------------------------
 
@@ -118,6 +124,8 @@ class Connection(Codec):
         """Return the reply's value, or raise its exception. Also raises Unsupported and ProgramEnded."""
         if isinstance(sys.stdin, io.StringIO):
             self.note_obstacle("The test replaces the standard input.")
+        if operation == "call" and not self._builtins.items() <= vars(builtins).items():
+            self.note_obstacle("The test replaces a builtin.")
         with self._lock:
             if not self.is_ready:
                 self.refuse("An isolated test cannot use the program during another request.")
@@ -220,9 +228,8 @@ class Connection(Codec):
             handle = self._handles[number] = create_handle(target)
             if info.is_library:
                 self.note_obstacle(f"The test gets a {info.name}, which is an object of a library.")
-            if info.data_base and info is not self._constructed_class:
-                # isinstance and functions such as str.join reject a handle without asking it.
-                self.doubt = target.describe_limit(f"use as a {info.data_base}")
+            if info.resembles_data() and info is not self._constructed_class:
+                self.doubt = target.describe_limit("use as data")
         return handle
 
     def _find_class(self, description: Any) -> ClassInfo:
@@ -244,7 +251,7 @@ class Connection(Codec):
         require(all(map(_is_error_class, bases)))
         require(sum(len(base.__mro__) for base in bases) <= _MAX_ERROR_ANCESTORS)
         if origin != "program" and name != "BaseException":
-            self.foreign_error = name[:100]
+            self.foreign_errors.add(name)
         members = {
             "__module__": FOREIGN_MODULE,
             "__str__": lambda error: vars(error)[_TEXT_FIELD],
@@ -268,6 +275,10 @@ class Connection(Codec):
             if issubclass(builtin, (OSError, StopIteration)):  # for errno and value
                 builtin.__init__(error, *args)
             error.args = args
+        elif any(
+            map(is_handle, args)
+        ):  # as in ValueError(error), whose text must not need a request
+            error = cls(text)
         else:
             error = cls(*args)
         self._check_fields(cls, fields)
@@ -275,8 +286,12 @@ class Connection(Codec):
         vars(error)[_TEXT_FIELD] = text
         if cause is not None:
             error.__cause__ = self._build_error(cause)
-        if cls is NameError:
-            self.undefined_names.update(text.split("'")[1:2])
+        if cls in (NameError, ModuleNotFoundError, FileNotFoundError):
+            self.missing_names.update(text.split("'")[1:2])
+        if cls is RecursionError and sys.getrecursionlimit() > self._recursion_limit:
+            self.doubt = (
+                "An isolated test cannot raise the program's recursion limit. Raise it yourself."
+            )
         return error
 
 

@@ -95,6 +95,12 @@ class ClassInfo:
             return False
         return not self.members.isdisjoint(("__dict__", "__getattr__"))
 
+    def resembles_data(self) -> bool:
+        """Return whether isinstance or a function such as str.join could take an instance for data."""
+        may_be_registered = self.is_library or "_abc_impl" in self.members
+        is_collection_or_number = not self.members.isdisjoint(("__len__", "__float__"))
+        return bool(self.data_base) or (may_be_registered and is_collection_or_number)
+
     def suggest_data(self) -> str:
         """Return the kind of data that the program should use in place of an instance."""
         if self.data_base:
@@ -122,7 +128,7 @@ class Target:
     def describe_limit(self, action: str) -> str:
         """Return the message for a use of the object that is outside the boundary."""
         if self.own_class:
-            return f"An isolated test cannot {action} the program's class {self.own_class.name}."
+            return f"{self.own_class.name} is a class of the program, which an isolated test cannot {action}."
         return (
             f"{self.source} returned a {self.info.name}, which an isolated test cannot {action}. "
             f"Return {self.info.suggest_data()}."
@@ -133,7 +139,7 @@ class Target:
 
     def require_in_interface(self, name: str) -> None:
         if not self.connection.use_interface(name):
-            self.refuse(f"use {name} of")
+            self.refuse(f"ask for {name}")
 
 
 class Handle:

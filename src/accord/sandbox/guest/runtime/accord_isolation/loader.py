@@ -23,7 +23,7 @@ class WorkDir:
 
     def has_file(self, path: str) -> bool:
         """Return whether the ``co_filename`` of some code is a file in this directory."""
-        if path.startswith((RUNTIME_DIR, "<")):
+        if path.startswith(RUNTIME_DIR) or not path.endswith(".py"):
             return False
         return not path.startswith("/") or path.startswith(f"{self.path}/")
 

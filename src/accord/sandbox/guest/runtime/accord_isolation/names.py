@@ -22,6 +22,9 @@ if TYPE_CHECKING:
 
     from .connection import Connection
 
+_USUAL_CONSTANTS = ("inf", "pi")
+"""A program cannot tell whether it has defined or imported a number."""
+
 
 class Exports:
     """The names that have been fetched from one module of the program."""
@@ -75,6 +78,8 @@ class ProgramImporter:
         self._helpers = helpers
         self._is_reference = is_reference
         self.imported_modules: set[str] = set()
+        self.mentioned_names: set[str] = set()
+        """The names in the code that has imported the program."""
         self.exports: dict[str, Exports] = {}
 
     def load(self, module: str, *, is_script: bool = False) -> Exports:
@@ -93,6 +98,12 @@ class ProgramImporter:
             names = list(self._entry_points)
         else:
             names = sorted(name for name in wanted if self._is_under_test(exports, name))
+            for name in sorted(exports.defined.intersection(wanted).difference(names)):
+                # The test would check Python's own pow, say, and not the program's.
+                if not (
+                    name.startswith("__") or name in _USUAL_CONSTANTS or self.has_own_copy(name)
+                ):
+                    self._connection.refuse(describe_undeclared_name(name))
             self._fetch(exports, names)
         return {name: exports.get(name) for name in names if exports.has(name)}
 
@@ -127,6 +138,8 @@ class ProgramImporter:
             refuse("An isolated test cannot import the program a second time.")
         exports = self.load(module.__name__)
         self.imported_modules.add(module.__name__)
+        self.mentioned_names |= list_mentioned_names(_skip_import_frames(sys._getframe(1)).f_code)
+        attributes: dict[str, Any] = vars(module)
         if "__path__" in exports.defined:
             module.__path__ = []
 
@@ -134,10 +147,16 @@ class ProgramImporter:
             is_submodule = value is sys.modules.get(f"{exports.module}.{name}", module)
             if not (is_submodule or name.startswith("__")):
                 refuse("An isolated test cannot assign to a global variable of the program.")
-            vars(module)[name] = value
+            attributes[name] = value
+
+        def get_attributes(_module: object) -> dict[str, Any]:
+            if not is_called_by_framework():
+                self._connection.note_obstacle("The test lists the names of the program.")
+            return attributes
 
         methods = {
             "__getattr__": lambda _, name: self._find_attribute(exports, name, sys._getframe(1)),
+            "__dict__": property(get_attributes),
             "__setattr__": set_attribute,
             "__dir__": lambda _: refuse("An isolated test cannot list the names of the program."),
         }
@@ -160,8 +179,7 @@ class ProgramImporter:
 
     def _list_public_names(self, exports: Exports, caller: FrameType) -> list[str]:
         """Return the names that ``import *`` gives to the calling code."""
-        while caller.f_back and caller.f_code.co_filename.startswith("<frozen importlib"):
-            caller = caller.f_back
+        caller = _skip_import_frames(caller)
         mentioned = list_mentioned_names(caller.f_code)
         wanted = mentioned & exports.defined
         if not self._is_reference:
@@ -169,6 +187,12 @@ class ProgramImporter:
         exports.helper_names |= (mentioned & self._helpers.keys()) - exports.replies.keys()
         names = [*self.take_names(exports, wanted), *exports.helper_names]
         return [name for name in names if not name.startswith("_")]
+
+
+def _skip_import_frames(frame: FrameType) -> FrameType:
+    while frame.f_back and frame.f_code.co_filename.startswith("<frozen importlib"):
+        frame = frame.f_back
+    return frame
 
 
 def describe_undeclared_name(name: str) -> str:

@@ -113,7 +113,12 @@ def _build_column(description: Any) -> Any:
     pandas = _import_pandas()
     kind, *parts = _require_tuple(description)
     if kind == "numpy":
-        return _build_flat_array(*parts)
+        array = _build_flat_array(*parts)
+        if array.dtype.kind == "O" and any(map(callable, array)):  # it would act as a method
+            raise Unsupported(
+                "An isolated test cannot take a function in a pandas column. Use data."
+            )
+        return array
     if kind == "category":
         codes, categories, is_ordered = parts
         codes = _build_flat_array(*_require_tuple(codes))
@@ -132,6 +137,12 @@ def _build_flat_index(description: Any) -> Any:
     name, column, frequency = _require_tuple(description)
     values = _build_column(column)
     index = _import_pandas().Index(values, dtype=values.dtype, name=name, tupleize_cols=False)
+    # pandas offers each label as an attribute, and NumPy would take a pointer from __array_interface__.
+    labels = () if index.dtype.kind in "biufmM" else index
+    if any(isinstance(label, str) and label.startswith("__") for label in labels):
+        raise Unsupported(
+            "An isolated test cannot take a pandas label that starts with __. Rename it."
+        )
     return index if frequency is None else type(index)(index, freq=frequency)
 
 

@@ -13,6 +13,7 @@ from .loader import flush_streams
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
+    from collections.abc import Collection
     from types import CodeType, TracebackType
     from typing import Any
 
@@ -82,11 +83,11 @@ class Script:
                     (defined if is_defined else used).add(symbol.get_name())
         return {name for name in used - defined if not name.startswith("__")}
 
-    def run(self, module: Any) -> None:
+    def run(self, module: Any, entry_points: Collection[str]) -> None:
         """Run the test in this module, which becomes ``__main__``. Raises whatever the test raises."""
         names = vars(module)
         for name in self.mentioned_names & USUAL_IMPORTS.keys():
-            if name not in names and name in self.undefined_names:
+            if name not in names and name not in entry_points and name in self.undefined_names:
                 library, attribute = USUAL_IMPORTS[name]
                 imported = __import__(library)
                 names[name] = getattr(imported, attribute) if attribute else imported
@@ -118,9 +119,6 @@ class Script:
 
     def explain(self, error: BaseException, *, is_from_program: bool) -> dict[str, Any]:
         """Return the report for an exception that ended the test."""
-        if isinstance(error, ModuleNotFoundError) and not is_from_program:
-            message = f"The test imports {error.name}, which is not installed. Use an environment."
-            return {"status": "invalid", "message": message}
         if isinstance(error, SystemExit) and not is_from_program:
             return {"status": "failed", "message": _describe_exit(error)}
         place = _find_last_test_frame(error.__traceback__)

@@ -93,7 +93,7 @@ class _IsolatedRun:
         self.connection.on_unsupported = lambda: _exit_with(self._finish(script), self.report_fd)
         try:
             self._prepare(script)
-            script.run(self._module)
+            script.run(self._module, self._options.entry_points)
         except BaseException as error:  # noqa: BLE001 - whatever ends the test fails it
             if not _is_successful_exit(error):
                 return self._finish(script, error)
@@ -106,7 +106,11 @@ class _IsolatedRun:
         if error and not connection.failure and (doubt := self._find_doubt(script)):
             error = Unsupported(doubt)
         connection.close(is_crash=is_program_error(error))
-        report = _build_report(script, error, is_from_program=is_program_error(error))
+        report = _build_report(
+            self._options, script, error, is_from_program=is_program_error(error)
+        )
+        if self._options.mode == "strict" and connection.failure and connection.refused_name:
+            report["message"] += f" Or add {connection.refused_name} to the test's interface."
         report["has_withheld_changes"] = connection.has_withheld_changes
         report["transfer_seconds"] = connection.transfer_seconds
         if self._options.mode == "reference":
@@ -127,8 +131,7 @@ class _IsolatedRun:
             sys.path.insert(0, self._work_dir.path)
         else:
             os.unlink(options.path)  # it has the expected text, and a result could be its path
-        if options.mode != "checked":
-            watch_test(self.connection, self._is_test_file)
+        watch_test(self.connection, self._is_test_file)
         sys.meta_path.insert(0, self._importer)
         if os.path.exists(_HELPERS_PATH):
             code = compile(read_file(_HELPERS_PATH), _HELPERS_PATH, "exec", dont_inherit=True)
@@ -172,14 +175,21 @@ class _IsolatedRun:
         """Return why the failed test might pass without isolation, or an empty string."""
         connection = self.connection
         is_strict = self._options.mode == "strict"
-        if is_strict and connection.obstacle:
+        if self._options.mode != "reference" and connection.obstacle:
             return f"{connection.obstacle} That needs a test without isolation."
-        if is_strict and connection.foreign_error in script.mentioned_names:
-            return f"An isolated test cannot catch {connection.foreign_error} by name."
+        mentioned = script.mentioned_names | self._importer.mentioned_names
+        if uncaught := connection.foreign_errors & mentioned:
+            return (
+                f"An isolated test cannot catch {min(uncaught)}. Raise a builtin error or your own."
+            )
+        own_files = set(os.listdir(self._work_dir.path)) - {self._options.path}
+        for name in sorted(connection.missing_names):
+            if name in own_files or f"{name}.py" in own_files:
+                return f"The program uses {name}, which only the test has. Submit your own copy."
         if self._taken_names is None:
             return connection.doubt
         own_names = vars(self._module).keys() - self._helpers.keys() - self._taken_names.keys()
-        if missing := connection.undefined_names & own_names:
+        if missing := connection.missing_names & own_names:
             return f"The program uses {min(missing)}, which only the test has. Define or import it."
         exports = self._importer.exports[self._options.modules[0]]
         for name in sorted(script.undefined_names - exports.replies.keys()) if is_strict else ():
@@ -216,12 +226,14 @@ class _PlainRun:
         try:
             follows_program = self._options.follows_program(script)
             module = loader.load(modules[0]) if follows_program else type(sys)("__main__")
-            script.run(module)
+            script.run(module, self._options.entry_points)
         except BaseException as error:  # noqa: BLE001 - whatever ends the test fails it
             paths = (code.co_filename for code in _list_traceback_code(error))
             is_from_program = module is None or any(map(self._is_program_file, paths))
-            if is_from_program or not _is_successful_exit(error):
-                report = _build_report(script, error, is_from_program=is_from_program)
+            if is_from_program or self._has_exit_alias(script) or not _is_successful_exit(error):
+                report = _build_report(
+                    self._options, script, error, is_from_program=is_from_program
+                )
                 if is_from_program and isinstance(error, Exception):
                     print_traceback(error)
                     report["exit_code"] = 1
@@ -230,9 +242,18 @@ class _PlainRun:
             return {"status": "failed", "message": "The program tried to skip or stop the test."}
         return {"status": "passed"}
 
+    def _has_exit_alias(self, script: Script) -> bool:
+        """Return whether the program has defined ``f = sys.exit``, which leaves no frame in a traceback."""
+        modules = [sys.modules.get(name) for name in self._options.modules]
+        return any(
+            value is sys.exit or type(value).__name__ == "Quitter"
+            for module in filter(None, modules)
+            for value in map(vars(module).get, script.mentioned_names - {"exit", "quit"})
+        )
+
     def _is_program_file(self, path: str) -> bool:
         if not self._work_dir.has_file(path):
-            return path == "<string>"
+            return path.startswith("<") and not path.startswith((TEST_FILE_NAME, "<frozen "))
         return path.rpartition(f"{self._work_dir.path}/")[2] not in self._options.test_modules
 
 
@@ -268,11 +289,18 @@ def _is_successful_exit(error: BaseException) -> bool:
     return is_intended and (error.code is None or (isinstance(error.code, int) and error.code == 0))
 
 
-def _build_report(script: Script, error: BaseException | None, *, is_from_program: bool) -> Report:
+def _build_report(
+    options: Options, script: Script, error: BaseException | None, *, is_from_program: bool
+) -> Report:
     if error is None:
         return {"status": "passed"}
     if isinstance(error, Unsupported):
         return {"status": "unsupported", "message": str(error)}
+    if isinstance(error, ModuleNotFoundError) and not is_from_program:
+        package = str(error.name).partition(".")[0]
+        if package not in options.modules and not os.path.exists(f"{package}.py"):
+            message = f"The test imports {error.name}, which is not installed. Use an environment."
+            return {"status": "invalid", "message": message}
     try:
         return script.explain(error, is_from_program=is_from_program)
     except BaseException:  # noqa: BLE001 - showing the program's values can raise anything

@@ -69,6 +69,11 @@ class ContainerType(ValueType):
 
     def has_items(self, container: Any, items: list[Any]) -> bool:
         """Return whether the container is unchanged since ``read`` returned these items."""
+        if self is not RECORD and getattr(container, "__dict__", None):
+            raise Unsupported(
+                f"A {type(container).__name__} got an attribute, but an isolated test sends only its "
+                "items. Store the value as an item."
+            )
         current = container if type(container) is list else self.read(container)
         # Equality would miss a change from 1 to True, and could run any code.
         return len(current) == len(items) and all(map(operator.is_, current, items))
@@ -238,7 +243,7 @@ _AUTOMATIC_MEMBERS = frozenset(
     )
 )
 """Python adds these to a class. They do not change how its instances behave."""
-_NAMED_TUPLE_MEMBERS = frozenset(vars(collections.namedtuple("Empty", ())))
+_NAMED_TUPLE_MEMBERS = {*vars(collections.namedtuple("Empty", ())), "_field_types"}
 
 
 def list_members(cls: type) -> set[str]:

@@ -1,7 +1,7 @@
 """Notices actions that have no effect across the boundary, and a program's attempts to skip its test.
 
-The promise of isolation does not depend on this module. It keeps a test from being isolated if the reference
-solution may have passed it by accident, for example because a patch never reached it.
+This keeps a test from being isolated if the reference solution may have passed it by accident, for example
+because a patch never reached it. It also stops a test from running the program's data as code.
 """
 
 from __future__ import annotations
@@ -18,6 +18,8 @@ if TYPE_CHECKING:
 
     from .connection import Connection
 
+_REFERENCE_FILE_NAME = "<canonical solution>"
+"""A test may run its own copy of a reference solution, compiled under this name."""
 _WRITES_FILE = "The test writes a file."
 _PATCHES = "The test patches something."
 _SEEDS = "The test seeds random numbers."
@@ -34,9 +36,10 @@ _PATCHING_FUNCTIONS = {
     "_pytest.monkeypatch": ("MonkeyPatch.setattr", "MonkeyPatch.delattr", "MonkeyPatch.setitem"),
 }
 _SEEDING_FUNCTIONS = {"random": ("seed", "setstate"), "numpy.random": ("seed",)}
+_OTHER_FUNCTIONS = {"pickle": ("load", "loads"), "warnings": ("simplefilter", "filterwarnings")}
 _SKIPPING_FUNCTIONS = {
-    "unittest.case": ("SkipTest.__init__", "_ShouldStop.__init__"),
-    "_pytest.outcomes": ("OutcomeException.__init__", "Exit.__init__"),
+    "unittest.case": ("SkipTest.__new__", "_ShouldStop.__new__", "skip"),
+    "_pytest.outcomes": ("OutcomeException.__new__", "Exit.__new__"),
 }
 
 
@@ -112,7 +115,7 @@ def watch_test(connection: Connection, is_test_file: Callable[[str], bool]) -> N
         if event in _REASONS_BY_EVENT:
             if event != "open" or _is_writing(*args):
                 note(_REASONS_BY_EVENT[event])
-        elif event == "exec" and getattr(args[0], "co_filename", "") == "<string>":
+        elif event == "exec" and getattr(args[0], "co_filename", "") != _REFERENCE_FILE_NAME:
             caller = sys._getframe(1)
             if is_test_file(caller.f_code.co_filename):
                 connection.refuse(_RUNS_CODE)
@@ -121,6 +124,10 @@ def watch_test(connection: Connection, is_test_file: Callable[[str], bool]) -> N
         if module == "pickle":
             if _is_caused_by(is_test_file):
                 connection.refuse(_RUNS_CODE)
+        elif module == "warnings":
+            # Libraries do this for a moment, so only the test's own call counts.
+            if "error" in args[:1] and is_test_file(sys._getframe(2).f_code.co_filename):
+                note("The test turns warnings into errors.")
         elif module in _SEEDING_FUNCTIONS:
             note(_SEEDS)
         elif module == "_pytest.monkeypatch":
@@ -129,9 +136,7 @@ def watch_test(connection: Connection, is_test_file: Callable[[str], bool]) -> N
             connection.note_obstacle(_PATCHES)  # a decorator patches before the test's code runs
 
     sys.addaudithook(on_event)
-    _CallWatcher(
-        {**_PATCHING_FUNCTIONS, **_SEEDING_FUNCTIONS, "pickle": ("load", "loads")}, on_call
-    )
+    _CallWatcher({**_PATCHING_FUNCTIONS, **_SEEDING_FUNCTIONS, **_OTHER_FUNCTIONS}, on_call)
 
 
 def _is_writing(path: object, _mode: object, flags: int) -> bool:

@@ -57,10 +57,6 @@ def run_pytest(*arguments: str) -> dict[str, tuple[str, str]]:
     return outcomes.by_id
 
 
-def _function_name(node_id: str) -> str:
-    return node_id.partition("[")[0].rpartition("::")[2]
-
-
 def _is_test_file(path: Path) -> bool:
     return any(map(path.match, _TEST_FILE_PATTERNS))
 
@@ -113,11 +109,25 @@ def _print_listing() -> None:
 # -- running one test --------------------------------------------------------------------------
 
 
-def _remove_other_tests(function: str) -> None:
+def _find_definition(tree: Any, names: list[str]) -> Any:
+    """Return the node of a function within its classes, or None if it is inherited or imported."""
+    for name in names:
+        children = reversed(getattr(tree, "body", []))
+        tree = next((node for node in children if getattr(node, "name", "") == name), None)
+    return tree
+
+
+def _remove_other_tests(node_id: str) -> None:
     """Delete the other test functions from the files, which a program in this sandbox could read."""
-    for path in filter(_is_test_file, Path().rglob("*.py")):
-        nodes = list(ast.walk(tree := _parse(path)))
-        needed = {function, *(getattr(n, "id", None) or getattr(n, "attr", "") for n in nodes)}
+    file, *names = node_id.partition("[")[0].split("::")
+    trees = {path: _parse(path) for path in filter(_is_test_file, Path().rglob("*.py"))}
+    definition = _find_definition(trees.get(Path(file)), names)
+    may_call_base = definition is not None and "super()" in ast.unparse(definition)
+    for path, tree in trees.items():
+        nodes = [node for node in ast.walk(tree) if node is not definition]
+        needed = {getattr(node, "id", None) or getattr(node, "attr", "") for node in nodes}
+        if definition is None or may_call_base:
+            needed.update(names[-1:])
         for node in nodes:
             is_function = isinstance(node, (ast.FunctionDef, ast.AsyncFunctionDef))
             name = getattr(node, "name", "") if is_function else ""
@@ -137,7 +147,7 @@ def _run_test(node_id: str) -> None:
 
 
 if __name__ == "__before_program__":  # see accord_isolation/tester.py
-    _remove_other_tests(_function_name(sys.argv[1]))
+    _remove_other_tests(sys.argv[1])
 elif __name__ == "__main__":
     if sys.argv[1:]:
         _run_test(sys.argv[1])
