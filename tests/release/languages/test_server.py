@@ -28,10 +28,9 @@ def test_an_installed_python_forks_runs_tests_and_checks_and_is_not_trusted_when
         with Client(server.url) as client:
             source = "import gc, sys; print(sys.prefix, gc.get_freeze_count() > 1000)"
             assert client.run(source, language="python").stdout == "/toolchains/python True\n"
-            for language in ("python", "pypy"):
-                cases = [{"test": "assert triple(2) == 6"}, {"test": "assert triple(2) == 7"}]
-                task = client.run("def triple(x): return 3 * x", language=language, cases=cases)
-                assert [case.verdict for case in task.cases] == ["ok", "wrong_answer"], task.raw
+            cases = [{"test": "assert triple(2) == 6"}, {"test": "assert triple(2) == 7"}]
+            task = client.run("def triple(x): return 3 * x", language="python", cases=cases)
+            assert [case.verdict for case in task.cases] == ["ok", "wrong_answer"]
             source = "import sys; assert sys.version_info > (3, 13) and 'toolchains' in sys.prefix"
             checker = {"type": "program", "language": "python", "source": source}
             assert client.run("import __pypy__", language="pypy", expected=checker).ok

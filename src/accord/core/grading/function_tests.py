@@ -259,6 +259,10 @@ def check_program(spec: Spec) -> None:
     """Raise Invalid unless the task's program is one whose functions tests can call."""
     if spec.language != "python":
         raise Invalid("Function tests need a program in the language python.", field="language")
+    if "pypy" in (spec.requires.language_version, spec.toolchain and spec.toolchain.variant):
+        raise Invalid(
+            "Function tests do not run on PyPy. Use the language python.", field="language"
+        )
     command = spec.execute.command
     if isinstance(command, str) or len(command) != 2 or command[0] != PYTHON_COMMAND[0]:
         raise Invalid(
