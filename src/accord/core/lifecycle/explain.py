@@ -142,7 +142,8 @@ def explain_unschedulable(
 _PINNED_VERSION_REMEDY = (
     "The task's problem or batch uses only that version, so that its results are comparable. Start an "
     "executor that has it. Or choose another toolchain: for a problem with accord problem toolchain, "
-    "and for a batch by submitting it again. To get the same one everywhere: accord language install."
+    "and for a batch by submitting it again, with the language as LANGUAGE@any to allow every version. "
+    "To get the same one everywhere: accord language install."
 )
 
 

@@ -239,13 +239,23 @@ def toolchain_for(languages: Mapping[str, str], language: str, constraint: str) 
 
 
 def host_selector(pinned: ToolchainInfo) -> str:
-    """Return the constraint for ``toolchain_for`` that selects a pinned host toolchain."""
-    return pinned.variant or extract_version(pinned.version)
+    """Return the constraint for ``toolchain_for`` that selects a pinned host toolchain.
+
+    It leaves out the patch level, because a security update must not stop every problem.
+
+    >>> host_selector(ToolchainInfo(name="java", version="javac 17.0.15"))
+    '17.0'
+    """
+    return pinned.variant or ".".join(extract_version(pinned.version).split(".")[:2])
 
 
 def required_host_version(spec: Spec) -> str:
     """Return the constraint for ``toolchain_for`` of a task that uses a host toolchain."""
-    return host_selector(spec.toolchain) if spec.toolchain else spec.requires.language_version
+    requested = spec.requires.language_version
+    if spec.toolchain is None:
+        return requested
+    pinned = host_selector(spec.toolchain)
+    return requested if requested.startswith(f"{pinned}.") else pinned
 
 
 def versions_of(languages: Mapping[str, str], language: str) -> list[str]:

@@ -11,7 +11,6 @@ same one, whatever has been installed or has joined since.
 from __future__ import annotations
 
 import functools
-from collections import Counter
 from collections.abc import Callable, Collection, Iterable, MutableMapping, Sequence
 
 import msgspec
@@ -163,7 +162,9 @@ class ToolchainChooser:
             return ToolchainInfo(name=language) if is_present else None
         needs = replace(class_from_spec(spec, ""), checker_languages=())
         suitable = [e for e in self._executors if satisfies(e, needs, self._min_isolation)]
-        return _find_most_common(suitable, language, selector)
+        quorum = 1 if spec.redundancy.distinct == "none" else spec.redundancy.min_quorum
+        # If no version can reach the quorum, none is pinned, and the replicas must agree across versions.
+        return _find_most_common(suitable, language, selector, quorum)
 
     def _load_pinned(self, spec: Spec, pinned: ToolchainInfo) -> Toolchain | None:
         if not pinned.digest:
@@ -213,18 +214,23 @@ def explain_missing_pin(problem: str, pinned: ToolchainInfo) -> str:
 
 
 def _find_most_common(
-    executors: Collection[Executor], language: str, selector: str
+    executors: Collection[Executor], language: str, selector: str, min_executors: int = 1
 ) -> ToolchainInfo | None:
-    """Return the matching host toolchain with the most slots, preferably among the online executors."""
-    for candidates in (filter(accepts_work, executors), executors):
-        slots: Counter[ToolchainInfo] = Counter()
-        for executor in candidates:
-            languages = executor.info.languages
-            if name := toolchain_for(languages, language, selector):
-                slots[ToolchainInfo(name=name, version=languages[name])] += executor.info.slots
-        if slots:
-            return max(sorted(slots, key=str), key=slots.__getitem__)
-    return None
+    """Return the matching host toolchain with the most slots, among the online executors if any has one."""
+    matches = [
+        (executor, ToolchainInfo(name=name, version=executor.info.languages[name]))
+        for executor in executors
+        if (name := toolchain_for(executor.info.languages, language, selector))
+    ]
+    online = [(executor, toolchain) for executor, toolchain in matches if accepts_work(executor)]
+    slots: dict[str, list[int]] = {}
+    toolchains = {}
+    for executor, toolchain in online or matches:
+        version = host_selector(toolchain)
+        toolchains[version] = toolchain
+        slots.setdefault(version, []).append(executor.info.slots)
+    usable = sorted(version for version in slots if len(slots[version]) >= min_executors)
+    return toolchains[max(usable, key=lambda version: sum(slots[version]))] if usable else None
 
 
 def describe_host_differences(

@@ -112,8 +112,28 @@ def test_a_problem_keeps_its_first_toolchain_until_the_owner_changes_it(site):
     put_problem(site)
     assert version_of(submit_to_problem(site)) == "gcc 16.1"
     change_toolchains(site, c="default")
+    install(site, "c", "gcc 18.1")
     assert version_of(submit_to_problem(site)) == "gcc 17.1"
     assert "accord language install c@9" in change_toolchains(site, c="9").text
+
+
+def test_a_host_pin_allows_patch_updates_and_a_quorum(site):
+    def required_version():
+        return requirement_class(site.judicator.get(submit_to_problem(site)["id"]).task).version
+
+    join(site, "a", slots=8, c="gcc 12.2.0")
+    join(site, "b", c="gcc 13.1.0")
+    put_problem(site, redundancy={"min_quorum": 2})
+    assert required_version() == ""
+    join(site, "c", c="gcc 13.1.1")
+    assert required_version() == "13.1"
+    change_toolchains(site, c="13.1.1")
+    assert required_version() == "13.1.1"
+
+
+def test_function_tests_refuse_pypy(site):
+    document = {"language": "pypy", "source": "x = 1", "cases": [{"test": "assert x"}]}
+    assert "do not run on PyPy" in site.post("/api/v1/tasks", json=document).text
 
 
 def test_a_problem_says_at_once_that_its_toolchain_is_gone(site):
@@ -129,6 +149,7 @@ def test_a_problem_says_at_once_that_its_toolchain_is_gone(site):
     warnings = " ".join(site.get("/api/v1/problems/p").json["warnings"])
     assert "Lua 5.4" in warnings
     assert "gcc 11.1" in warnings
+    assert "which is gone" in site.post("/api/v1/problems/p/rejudge", json={}).text
 
 
 def test_a_problems_required_version_applies_only_to_languages_that_have_it(site):

@@ -20,6 +20,7 @@ from accord.apps.problems.authoring.unit_tests.discovery import add_unit_tests
 from accord.apps.problems.authoring.unit_tests.pytest_environment import provide_pytest
 from accord.apps.problems.authoring.verification import Verifier, limits_with_time
 from accord.client import Client, Invalid, NotFound, Problem
+from accord.core.model.languages import DEFAULT_SELECTOR
 
 _MAX_INLINE_BYTES = 3 << 20
 """The total size of files sent inside the problem document. The rest are uploaded as blobs."""
@@ -53,7 +54,8 @@ def push_package(
         )
     if package.uses_pytest and "environment" not in problem:
         problem["environment"] = provide_pytest(client)
-    pinned = {} if "environment" in problem else _read_pinned_toolchains(client, name)
+    choices = [] if "environment" in problem else _read_pinned_choices(client, name)
+    pinned = {choice["language"]: choice["selector"] for choice in choices if choice["available"]}
 
     def verifier_for(document: dict[str, Any]) -> Verifier:
         """The examples run with the toolchains that submissions will get."""
@@ -92,19 +94,23 @@ def push_package(
         return None, trials
     problem["limits"] = limits_with_time(problem, verifier.time_limit)
     _raise_full_score(problem["groups"], trials, verifier.full_score)
+    unpinned = verifier.languages - {choice["language"] for choice in choices}
+    if unpinned and "environment" not in problem:  # pin the toolchains that were just verified
+        defaults = dict.fromkeys(sorted(unpinned), DEFAULT_SELECTOR)
+        problem["toolchains"] = defaults | problem.get("toolchains", {})
     stored = client.put_problem(name, problem)
     for warning in stored.warnings:
         report(warning.removesuffix("."))
     return stored, trials
 
 
-def _read_pinned_toolchains(client: Client, name: str) -> dict[str, str]:
-    """Return the selectors of the toolchains that an existing problem uses, by language."""
+def _read_pinned_choices(client: Client, name: str) -> list[dict[str, Any]]:
+    """Return the ``language_choices`` for which an existing problem has a toolchain."""
     try:
         choices = client.problem(name).raw.get("language_choices", ())
     except (NotFound, Invalid):  # Invalid: the name is only that of others' assignments
-        return {}
-    return {c["language"]: c["selector"] for c in choices if c["pinned"] and c["available"]}
+        return []
+    return [choice for choice in choices if choice["pinned"]]
 
 
 def _should_try_pypy(

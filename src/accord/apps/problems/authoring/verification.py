@@ -97,6 +97,11 @@ class Verifier:
         """The problem's full score, as the package gives it; 0 until an example submission has run."""
         return max((stored.max_score for stored in self._versions.values()), default=0.0)
 
+    @property
+    def languages(self) -> set[str]:
+        """The languages of the example submissions that have been tried."""
+        return {source["language"] for source in self._sources.values()}
+
     def __enter__(self) -> Verifier:
         return self
 

@@ -16,6 +16,7 @@ import msgspec
 from accord.apps.problems.catalog.toolchains import (
     find_replaced_pins,
     list_choices,
+    make_pinning_task,
     merge_toolchains,
 )
 from accord.apps.problems.courses.handler import CourseHandler
@@ -37,6 +38,7 @@ from accord.apps.problems.model.problem import (
 from accord.core.model import ids
 from accord.core.model.errors import Invalid, NameTaken, NotFound
 from accord.core.model.ids import ProblemName, UserName
+from accord.core.model.languages import DEFAULT_SELECTOR
 from accord.core.model.serialization import Decoder, encode
 from accord.core.model.spec import ISOLATION_LEVELS
 from accord.judicator.context import JudicatorContext
@@ -95,6 +97,7 @@ class ProblemHandler(ProblemCalls):
         chooser = self._toolchains.create_chooser()
         pins = self._toolchains.read_pins(new.name)
         replaced_pins = find_replaced_pins(new.toolchains, pins, chooser)
+        resets = [name for name, value in new.toolchains.items() if value == DEFAULT_SELECTOR]
         entry = find_entry(self._store, new.name)
         active = find_version(self._store, new.name, entry.version) if entry else None
         new = merge_toolchains(new, active, chooser)
@@ -125,6 +128,8 @@ class ProblemHandler(ProblemCalls):
 
         version = update_value(self._store, ENTRY_PREFIX + new.name, add_version, subject="problem")
         self._toolchains.delete_pins(new.name, replaced_pins)
+        for name in resets:
+            self._toolchains.bind(make_pinning_task(version, name))
         self._courses.assign(assignment, new.owner, courses)
         return version
 

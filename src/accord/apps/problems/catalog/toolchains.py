@@ -14,11 +14,14 @@ from accord.apps.problems.model.problem import (
     LanguageChoice,
     LanguageChoices,
     ProblemVersion,
+    apply_problem,
     selector_for,
 )
 from accord.core.model.errors import Invalid
 from accord.core.model.languages import DEFAULT_SELECTOR, install_hint
 from accord.core.model.result import ToolchainInfo
+from accord.core.model.spec import Spec, Step
+from accord.core.model.task import NewTask
 from accord.core.scheduling.executor import toolchain_language
 from accord.core.scheduling.toolchains import ToolchainChooser, pin_key
 
@@ -27,7 +30,10 @@ def merge_toolchains(
     new: ProblemVersion, previous: ProblemVersion | None, chooser: ToolchainChooser
 ) -> ProblemVersion:
     """Return a new version with the owner's earlier choices that it does not change. Raises Invalid."""
-    changes = {**_assign_language_version(new, chooser), **new.toolchains}
+    changes = dict(new.toolchains)
+    for language, selector in _assign_language_version(new, chooser).items():
+        if changes.get(language, DEFAULT_SELECTOR) == DEFAULT_SELECTOR:
+            changes[language] = selector
     environment = new.environment
     for name, selector in changes.items():
         language = toolchain_language(name)
@@ -80,6 +86,17 @@ def find_replaced_pins(
         if changes.get(key) == DEFAULT_SELECTOR
         or (pinned.language in languages and not chooser.is_available(pinned))
     ]
+
+
+def make_pinning_task(version: ProblemVersion, choice: str) -> NewTask:
+    """Return an empty submission in a language or variant. Binding it pins what a real one would get."""
+    language, _, variant = choice.partition("@")
+    spec = Spec(
+        language=language,
+        execute=Step(command=(), limits=version.limits),
+        case_pack=replace(version.case_pack, variant=variant),
+    )
+    return NewTask(user=version.owner, spec=apply_problem(spec, version))
 
 
 def list_choices(

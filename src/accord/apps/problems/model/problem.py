@@ -326,7 +326,10 @@ def apply_problem(spec: Spec, version: ProblemVersion) -> Spec:
     language = spec.language or ""
     default_command = PRESETS[language].run if language in PRESETS else spec.execute.command
     submitted = spec.case_pack or version.case_pack
-    variant = spec.requires.language_version if submitted.variant is None else submitted.variant
+    variant = submitted.variant
+    if variant is None:  # version 0.2 also copied the problem's version number into this field
+        requested = spec.requires.language_version
+        variant = requested if requested[:1].isalpha() else ""
     choice = pin_key(language, variant)
     step = replace(
         spec.execute,

@@ -39,7 +39,7 @@ from accord.core.model.serialization import encode
 from accord.core.model.spec import Spec
 from accord.core.model.task import NewTask, Task
 from accord.core.model.user import Role
-from accord.core.scheduling.toolchains import pin_key
+from accord.core.scheduling.toolchains import explain_missing_pin, pin_key
 from accord.gateway.api.intake.task import TaskParser
 from accord.gateway.api.intake.uploads import new_pending_blobs
 from accord.gateway.http.auth import current_caller, current_services
@@ -199,7 +199,9 @@ def _build_submission(intake: TaskParser, version: ProblemVersion, document: obj
     new_task = intake.parse(document)
     _check_language(new_task.spec, version)
     check_source_size(new_task.spec, version)
-    case_pack = msgspec.structs.replace(version.case_pack, source_name=source_name)
+    case_pack = msgspec.structs.replace(
+        version.case_pack, source_name=source_name, variant=new_task.spec.requires.language_version
+    )
     spec = apply_problem(msgspec.structs.replace(new_task.spec, case_pack=case_pack), version)
     return msgspec.structs.replace(new_task, spec=spec)
 
@@ -264,6 +266,9 @@ def start_rejudge(reference: str, user: str) -> BatchId:
             f"This would change grades in several courses. Rejudge one at a time: {names}"
         )
     keys = [t.key for t in targets]
+    for choice in list_language_choices(get_version(target)):
+        if not choice.available:  # the rejudge would stop halfway
+            raise Invalid(explain_missing_pin(target.entry.name, choice.toolchain))
     progress = problem_client().rejudge(keys, user, "", "")
     if (batch := progress.batch) is None:
         hint = (
