@@ -143,6 +143,8 @@ def test_hidden_tests_and_the_total_reach_students_only_when_they_are_released(
     assert list_seen("tina") == secrets
     assert teacher.scores("cs1/hidden")[0].score == 7.03125
     assert list_seen("sam") == []
+    assert "wrong answer" in school.fetch("tina", "/courses/cs1/assignments/hidden")
+    assert "wrong answer" not in school.fetch("sam", "/courses/cs1/assignments/hidden")
     teacher.put_assignment("cs1/hidden", closes="2001-01-01 00:00")
     assert list_seen("sam") == secrets[:1]
     teacher.put_assignment("cs1/hidden", grades_published=True)
@@ -231,6 +233,7 @@ def test_a_broken_autograder_is_not_stored(school: School, teacher: Client, tmp_
     correct = write_package(tmp_path / "b", PACKAGE)
     assert "was not stored" in school.run("problem", "push", correct, "--points=11")
     bare = write_package(tmp_path / "c", {"setup.sh": "", "run_autograder": "service mysql start"})
+    assert "a name" in school.run("problem", "push", bare, "--name=autograder")
     assert "full score" in school.run("problem", "push", bare)
     assert "is not root. Move" in school.run("problem", "push", bare, "--points=1")
     assert [problem.name for problem in teacher.problems()] == ["homework"]

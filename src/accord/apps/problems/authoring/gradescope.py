@@ -77,6 +77,11 @@ def push_autograder(
     If the solution misses the full score, nothing is stored and the problem is None, unless ``force`` is
     set. Raises Invalid if the build fails, or the full score is unknown.
     """
+    if name == "autograder":
+        raise Invalid(
+            "Most autograders are called autograder.zip, so your next one would replace this one. Give "
+            "the problem a name (--name)."
+        )
     _check_settings(autograder, force=force, report=report)
     solution = upload_files(client, [autograder.solution]) if autograder.solution else None
     stem = name.partition("@")[0][:47]

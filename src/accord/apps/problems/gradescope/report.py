@@ -16,7 +16,7 @@ from accord.core.grading import autograder
 from accord.core.grading.autograder import AutograderResults, TextFormat, Visibility
 from accord.core.lifecycle.status import Status, TaskSummary, result_of, summary_of
 from accord.core.model.errors import Invalid, NotFound
-from accord.core.model.result import Result
+from accord.core.model.result import Result, Verdict
 from accord.core.model.task import Task
 from accord.gateway.api.responses import read_content
 from accord.gateway.api.tasks import get_task
@@ -120,8 +120,8 @@ def _list_released(task: Task) -> Collection[str]:
 
 
 def _list_tests(results: AutograderResults, released: Collection[str]) -> list[AutograderTestOut]:
-    shown = [test for test in results.tests or () if results.get_visibility(test) in released]
-    return [
+    """Return the released tests, sorted by number. A test has the same number for staff and students."""
+    tests = [
         AutograderTestOut(
             number=str(position if test.number is None else test.number),
             name="" if test.name is None else str(test.name),
@@ -133,8 +133,10 @@ def _list_tests(results: AutograderResults, released: Collection[str]) -> list[A
             output_format=test.output_format or results.test_output_format or "text",
             visibility=results.get_visibility(test),
         )
-        for position, test in enumerate(shown, 1)
+        for position, test in enumerate(results.tests or (), 1)
+        if results.get_visibility(test) in released
     ]
+    return sorted(tests, key=lambda test: [part.zfill(9) for part in test.number.split(".", 5)])
 
 
 def add_released_scores(target: Target, summaries: Sequence[TaskSummary]) -> list[TaskSummary]:
@@ -147,7 +149,15 @@ def add_released_scores(target: Target, summaries: Sequence[TaskSummary]) -> lis
             return summary
         result = result_of(services.judicator.get(summary.id, 0.0).task)
         if result and (caller_grades(target) or result.score_visibility in released):
-            return replace(summary, score=result.points)
+            summary = replace(summary, score=result.points)
+        is_current = summary.problem_version == target.entry.version
+        if (
+            is_current
+            and summary.score is not None
+            and not autograder.reaches_score(summary.score, target.entry.points)
+        ):
+            # The stored status covers only the visible tests.
+            return replace(summary, status=Status.WRONG_ANSWER, verdict=Verdict.WRONG_ANSWER)
         return summary
 
     return [add_score(summary) for summary in summaries]
