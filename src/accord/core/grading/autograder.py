@@ -6,6 +6,7 @@ itself. The executor reads the file for the score, and ``apps/problems/gradescop
 
 from __future__ import annotations
 
+import json
 import math
 from typing import Annotated, Literal
 
@@ -27,6 +28,8 @@ NOT_ISOLATED_REASON = (
     "The autograder runs in the submission's sandbox, so a submission can read its tests and "
     "forge its score."
 )
+_MAX_REPAIRED_BYTES = MIB
+"""The largest file that is parsed without a schema, which takes many times its size in memory."""
 _SCORE_DECIMALS = 6
 
 Visibility = Literal["visible", "after_due_date", "after_published", "hidden"]
@@ -100,6 +103,19 @@ def has_autograder(spec: Spec) -> bool:
     return spec.case_pack is not None and spec.case_pack.is_autograder
 
 
+def normalize_json(data: bytes) -> bytes:
+    r"""Return standard JSON for a file that may quote a submission's output in any encoding, or have the
+    extensions that Python writes. Raises ValueError or RecursionError if the file is malformed.
+
+    >>> normalize_json(rb'[NaN, "\udc80"]')
+    b'["NaN", "?"]'
+    """
+    text = data.decode("utf-8-sig", "replace")
+    if len(data) <= _MAX_REPAIRED_BYTES:
+        text = json.dumps(json.loads(text, parse_constant=str), ensure_ascii=False)
+    return text.encode(errors="replace")
+
+
 def parse_results(data: bytes) -> AutograderResults:
     """Parse an untrusted ``results.json`` in linear time.
 
@@ -115,10 +131,8 @@ def parse_results(data: bytes) -> AutograderResults:
     if not data.strip():
         raise ValueError(f"{RESULTS_FILE} is empty.")
     try:
-        # A submission's output is often copied into the file, whatever its encoding.
-        text = data.decode("utf-8-sig", "replace")
-        results = msgspec.json.decode(text, type=AutograderResults, strict=False)
-    except (msgspec.DecodeError, RecursionError) as error:
+        results = msgspec.json.decode(normalize_json(data), type=AutograderResults, strict=False)
+    except (msgspec.DecodeError, ValueError, RecursionError) as error:
         raise ValueError(f"{RESULTS_FILE} is not valid: {str(error)[:300]}.") from error
     if results.score is None and all(test.score is None for test in results.tests or ()):
         raise ValueError(f"{RESULTS_FILE} has no score, neither at the top level nor in a test.")

@@ -143,6 +143,7 @@ def test_hidden_tests_and_the_total_reach_students_only_when_they_are_released(
     assert list_seen("tina") == secrets
     assert teacher.scores("cs1/hidden")[0].score == 7.03125
     assert list_seen("sam") == []
+    assert next(teacher.submissions("cs1/hidden")).score == 7.03125
     assert "wrong answer" in school.fetch("tina", "/courses/cs1/assignments/hidden")
     assert "wrong answer" not in school.fetch("sam", "/courses/cs1/assignments/hidden")
     teacher.put_assignment("cs1/hidden", closes="2001-01-01 00:00")
@@ -174,6 +175,19 @@ def test_a_missing_or_malformed_result_has_no_score_and_is_shown_to_the_teacher(
     assert "no score, for 3 submissions" in school.fetch("tina", "/courses/cs1/assignments/broken")
 
 
+def test_a_run_without_a_result_counts_as_the_last_one_and_can_be_repeated(
+    teacher: Client, student: Client
+) -> None:
+    teacher.put_assignment(
+        "cs1/last", problem="homework", scoring_submission="last", max_attempts=5
+    )
+    submit(student, "cs1/last", write_results(score=9))
+    ungraded = submit(student, "cs1/last", "true")
+    assert teacher.scores("cs1/last")[0].score is None
+    assert submit(student, "cs1/last", "true").id != ungraded.id
+    assert teacher.rejudge("cs1/last").total == 2
+
+
 def test_the_metadata_lists_earlier_submissions_and_is_kept_for_a_rejudge(
     school: School, teacher: Client, student: Client, tmp_path: Path
 ) -> None:
@@ -182,6 +196,7 @@ def test_the_metadata_lists_earlier_submissions_and_is_kept_for_a_rejudge(
     script = "cat submission_metadata.json; " + write_results(score=-1, stdout_visibility="visible")
     task = submit(student, "cs1/history", script)
     assert (first.score, task.score) == (12, -1)
+    teacher.put_assignment("cs1/history", max_attempts=5)
     assert submit(student, "cs1/history", script).id == task.id
     log = student.autograder_report(task.id)["stdout"]
     metadata, _ = json.JSONDecoder().raw_decode(log, log.index("{"))

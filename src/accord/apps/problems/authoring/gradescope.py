@@ -193,7 +193,7 @@ def _try_solution(
     if results["score_visibility"] != "visible":
         report(
             "Some tests are hidden, so students and an LMS do not get the score until those are shown, or "
-            "you publish the assignment's grades"
+            "you publish the assignment's grades. Outside a course, they never get it"
         )
     return _judge_solution(task, results, points)
 

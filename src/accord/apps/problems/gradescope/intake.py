@@ -26,7 +26,7 @@ _DEFAULT_LIMITS = {
     "processes": 512,
     "open_files": 1024,
 }
-"""Gradescope's defaults are 10 minutes and 768 MB. Here, written files use memory too."""
+"""Gradescope's defaults are 10 minutes and 768 MB."""
 
 
 class AutograderIn(BaseModel):

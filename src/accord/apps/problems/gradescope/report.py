@@ -140,7 +140,9 @@ def _list_tests(results: AutograderResults, released: Collection[str]) -> list[A
 
 
 def add_released_scores(target: Target, summaries: Sequence[TaskSummary]) -> list[TaskSummary]:
-    """Fill in the scores that a few summaries lack because of hidden tests, if the caller may see them."""
+    """Fill in the scores that summaries lack because of hidden tests, if the caller may see them."""
+    if not target.entry.is_autograder:
+        return list(summaries)
     services = current_services()
     released = target.list_released(target.adjustment, services.clock.now())
 

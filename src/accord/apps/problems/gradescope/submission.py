@@ -17,7 +17,7 @@ from accord.apps.problems.gradescope.report import read_output_file
 from accord.apps.problems.model.problem import ProblemVersion, apply_problem
 from accord.apps.problems.model.roster import Roster
 from accord.apps.problems.model.target import Target
-from accord.core.grading.autograder import LOG_FILE, RESULTS_FILE
+from accord.core.grading.autograder import LOG_FILE, RESULTS_FILE, normalize_json
 from accord.core.lifecycle.status import OPEN_STATUSES, result_of
 from accord.core.model.errors import Invalid, NotFound
 from accord.core.model.ids import TaskId, UserName
@@ -152,4 +152,4 @@ def _read_raw_results(task_id: TaskId) -> msgspec.Raw:
         data = read_output_file(result, RESULTS_FILE) if result else b""
     except NotFound:  # outside a course, the files of old submissions expire
         data = b""
-    return msgspec.Raw(data.decode("utf-8-sig", "replace").encode() or b"{}")
+    return msgspec.Raw(normalize_json(data or b"{}"))

@@ -19,7 +19,7 @@ from accord.apps.problems.model.deadlines import (
     count_days_late,
 )
 from accord.apps.problems.model.target import Target
-from accord.core.lifecycle.status import Status
+from accord.core.lifecycle.status import OPEN_STATUSES, Status
 from accord.core.model.ids import ProblemName, TaskId, UserName
 from accord.ports.store import TaskScore
 
@@ -107,6 +107,11 @@ def _ordered_attempts(attempts: Iterable[TaskScore]) -> list[TaskScore]:
         else attempt
         for attempt in attempts
     )
+
+
+def _is_ungraded(attempt: TaskScore) -> bool:
+    """Return whether an autograder has run the submission without giving a result."""
+    return attempt.points is None and attempt.status == Status.RUN_FAILED
 
 
 def _uses_attempt(submission: TaskScore, target: Target) -> bool:
@@ -236,7 +241,7 @@ def score_submissions(
         days_late=count_days_late(counted.add_time, due, zone),
         manual_points=manual,
         attempts=used,
-        state="ungraded" if points is None and counted.status == Status.RUN_FAILED else "",
+        state="ungraded" if _is_ungraded(counted) else "",
     )
 
 
@@ -298,7 +303,7 @@ def _rank(attempt: TaskScore, active_version: int) -> tuple[bool, bool, bool, in
     closeness = attempt.version if not_newer else -attempt.version
     # An autograder's run without points counts too, or an older score would conceal the error.
     return (
-        attempt.points is not None or attempt.status == Status.RUN_FAILED,
+        attempt.points is not None or _is_ungraded(attempt),
         attempt.status not in UNCOUNTED_STATUSES,
         not_newer,
         closeness,
@@ -313,7 +318,8 @@ _by_time = attrgetter("add_time")
 def _counted_submission(submissions: Sequence[TaskScore], target: Target) -> TaskScore:
     judged = [attempt for attempt in submissions if attempt.points is not None]
     if target.rules.scoring_submission == "last" or not judged:
-        return (judged or submissions)[-1]
+        finished = [a for a in submissions if a.points is not None or _is_ungraded(a)]
+        return (finished or submissions)[-1]
     return judged[0] if len(judged) == 1 else max(judged, key=_by_points)
 
 
@@ -346,9 +352,19 @@ def select_for_rejudge(attempts: Iterable[TaskScore], version: int) -> list[Task
         first_tasks.setdefault(root, attempt.task)
         if attempt.status != "cancelled":
             wanted.add(root)
-        if attempt.version == version and attempt.status not in UNCOUNTED_STATUSES:
+        needs_another_run = attempt.status in UNCOUNTED_STATUSES or _is_ungraded(attempt)
+        if attempt.version == version and not needs_another_run:
             covered.add(root)
     return [task for root, task in first_tasks.items() if root in wanted and root not in covered]
+
+
+def _may_get_another_result(submission: TaskScore, target: Target) -> bool:
+    """Return whether the same files should be graded again, because an autograder has failed on them, or
+    may have limited the student's submissions itself.
+    """
+    if not target.entry.is_autograder or submission.status in OPEN_STATUSES:
+        return False
+    return _is_ungraded(submission) or not target.rules.max_attempts
 
 
 def select_repeatable(submissions: Sequence[TaskScore], target: Target) -> list[TaskId]:
@@ -360,7 +376,10 @@ def select_repeatable(submissions: Sequence[TaskScore], target: Target) -> list[
     for submission in reversed(submissions):
         if submission.status in (*UNCOUNTED_STATUSES, _ABANDONED):
             continue
-        if submission.version == target.entry.version and submission.status != Status.CANCELLING:
+        is_current = (
+            submission.version == target.entry.version and submission.status != Status.CANCELLING
+        )
+        if is_current and not _may_get_another_result(submission, target):
             tasks.append(submission.task)
         if target.rules.scoring_submission == "last" and _uses_attempt(submission, target):
             break  # an earlier program must be submitted again in order to count

@@ -39,7 +39,7 @@ from accord.apps.problems.courses.services import (
     visible_courses,
 )
 from accord.apps.problems.forms import format_local, read_integer, read_number
-from accord.apps.problems.gradescope.report import add_released_scores, list_ungraded
+from accord.apps.problems.gradescope.report import list_ungraded
 from accord.apps.problems.model.contest import problem_label
 from accord.apps.problems.model.course import Course
 from accord.apps.problems.model.problem import (
@@ -356,7 +356,7 @@ def _recent_submissions(target: Target, version: ProblemVersion, user: str) -> R
     show_verdicts = version.show != "score" or caller_grades(target)
     judged = [summary.id for summary in summaries if summary.status.done] if show_verdicts else []
     return RecentSubmissions(
-        items=add_released_scores(target, summaries),
+        items=summaries,
         verdicts=problem_client().verdicts(judged).items if judged else {},
         live=not all(summary.status.done for summary in summaries),
     )

@@ -17,7 +17,6 @@ from accord.apps.problems.catalog.services import get_graded_assignment, open_ca
 from accord.apps.problems.client import problem_client
 from accord.apps.problems.courses.services import get_graded_course, list_members
 from accord.apps.problems.forms import read_number
-from accord.apps.problems.gradescope.report import add_released_scores
 from accord.apps.problems.model.problem import restore_source_name
 from accord.apps.problems.model.scores import ScoresQuery
 from accord.apps.problems.model.target import Target
@@ -121,9 +120,7 @@ def _render(target: Target, error: str = "") -> str:
         adjustments=problem_client().all_adjustments(target.key),
         saved=saved if saved in users else None,
         above_maximum=list_scores_above_maximum(target),
-        submissions=add_released_scores(
-            target, list_visible_submissions(target, user, _MAX_LISTED_SUBMISSIONS).items
-        ),
+        submissions=list_visible_submissions(target, user, _MAX_LISTED_SUBMISSIONS).items,
         error=error,
         **(_describe_submission(target, user, task_id) if task_id else {}),
     )

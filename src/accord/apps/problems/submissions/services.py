@@ -23,6 +23,7 @@ from accord.apps.problems.catalog.services import (
 from accord.apps.problems.client import problem_client
 from accord.apps.problems.courses.services import get_graded_course
 from accord.apps.problems.gradescope import submission as gradescope
+from accord.apps.problems.gradescope.report import add_released_scores
 from accord.apps.problems.model.problem import (
     ProblemSubmission,
     ProblemVersion,
@@ -243,7 +244,7 @@ def list_visible_submissions(
     items = sorted((t for page in pages for t in page.items), key=lambda t: t.id, reverse=True)
     has_next = len(items) > limit or any(page.next for page in pages)
     return TaskPage(
-        items=tuple(items[:limit]),
+        items=tuple(add_released_scores(target, items[:limit])),
         total=sum(page.total for page in pages),
         total_is_lower_bound=any(page.total_is_lower_bound for page in pages),
         next=items[:limit][-1].id if has_next else None,
