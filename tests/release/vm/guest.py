@@ -24,6 +24,11 @@ from pathlib import Path
 
 import msgspec
 
+from accord.apps.workspaces.executor.container import Container, ContainerSpec
+from accord.apps.workspaces.executor.id_ranges import find_id_range
+from accord.apps.workspaces.executor.runtime import Runtime
+from accord.apps.workspaces.executor.self_test import run_self_test
+from accord.apps.workspaces.guest.root import HOST_BIN_DIR
 from accord.clock import SystemClock
 from accord.config import SandboxSettings
 from accord.core.model.errors import SandboxError
@@ -132,6 +137,55 @@ def find_fallback_reason() -> str:
     accounting = choose_accounting("auto", SystemClock())
     assert accounting.level == ("bwrap+poll" if accounting.fallback_reason else "bwrap+cgv2")
     return accounting.fallback_reason
+
+
+@case
+def a_workspace_of_an_ordinary_user_has_users_limits_and_a_freezer() -> None:
+    log_in()  # useradd has given the user a range of uids
+    clock = SystemClock()
+    provider = LinuxSandboxProvider(SandboxSettings(), clock)
+    assert provider.isolation().level == "bwrap+cgv2"
+    assert provider.namespace_launcher is not None
+    runtime = Runtime(
+        provider.namespace_launcher,
+        provider.accounting,
+        find_id_range(),
+        Path.home() / "boxes",
+        clock,
+    )
+    run_self_test(runtime, clock)
+    spec = ContainerSpec(user="ann", memory_bytes=16 * MIB, disk_bytes=MIB, cores=[0])
+    script = f"id -un; sudo id -un; cat /sys/fs/cgroup/memory.max; {_ALLOCATE.format(40)}; echo $?"
+    with (
+        contextlib.closing(runtime),
+        contextlib.closing(Container(runtime, spec, clock)) as container,
+    ):
+        _, (_, _, stdout_fd, _) = container.request(
+            "spawn",
+            argv=["sh", "-c", script],
+            cwd="~",
+            env={"PATH": f"{HOST_BIN_DIR}:/usr/bin"},
+            user="user",
+            is_default_user=True,
+            is_helper=False,
+            has_terminal=False,
+        )
+        with os.fdopen(stdout_fd) as stdout:
+            output = stdout.read().split()
+        assert output == ["user", "root", str(24 * MIB), "137"], output
+        assert container.count_memory_kills() == 1
+        assert container.read_memory_bytes() > 0 < container.read_cpu_seconds()
+        assert container.measure_disk().used_bytes > 0
+        assert not container.has_memory_objects()
+        assert container.can_freeze
+        with container.freeze():
+            assert container.save(
+                container.create_temp_file(),
+                container.create_temp_file(),
+                container.create_temp_file(),
+            )
+            container.kill()
+    provider.close()
 
 
 @case
