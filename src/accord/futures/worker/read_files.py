@@ -106,6 +106,8 @@ class ReadFiles:
             self._note_glob(args[1])
             if event.endswith("rglob"):
                 self._note_glob("**/")
+            elif not re.search(r"[*?[]", str(args[1])):  # Python 3.13 then lists nothing
+                self._note(args[0] / args[1], "check")
 
     def _note_glob(self, pattern: Any) -> None:
         *directories, name = os.fsdecode(pattern).split("/")
