@@ -64,6 +64,15 @@ def test_anything_else_is_a_handle_as_a_result_and_unsupported_as_an_argument(va
         send(connect(), create_program(), value)
 
 
+def test_scalar_arguments_keep_their_identity():
+    word, number = "word", 0.5
+    received = send(
+        connect(), create_program(), [word, "WORD".lower(), number, [number], number + 0]
+    )
+    assert (received[0] is word, received[1] is word) == (True, False)
+    assert (received[2] is received[3][0], received[2] is received[4]) == (True, False)
+
+
 def test_sharing_cycles_and_long_chains_survive():
     head = tail = Node()
     for _ in range(5000):

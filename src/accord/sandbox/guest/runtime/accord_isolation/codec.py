@@ -9,6 +9,8 @@ scalar, or one of these lists:
   and a long linked list needs no recursion.
 - ``["shared", number]``: a container that was sent before. It keeps its number until one side no longer
   refers to it, and lists it as ``released``.
+- ``["scalar", id, value, is_interned]``: a number or string of the test that keeps its identity, so that a
+  program that compares with ``is`` behaves as in one process. Only the tester sends these.
 - ``["reference", *parts]``: anything that is not data. Each side defines what it sends and accepts.
 
 Decoding builds only the types in the table, and its memory is proportional to the size of the message.
@@ -40,6 +42,10 @@ MAX_CLASSES = 10_000
 FOREIGN_MODULE = "<isolated>"
 """The ``__module__`` of every class that stands for a class of the other side."""
 _MAX_FIELDS = 1000
+_MAX_IDENTIFIED_SCALARS = 1000
+_MAX_IDENTIFIED_LENGTH = 50
+"""Scalars keep their identity unless they, or their container, are longer than this."""
+_CACHED_INTS = range(-5, 257)
 _MAX_JSON_INT = 1 << 63
 _MAX_PARSER_FRAMES = 10_000
 """Under a higher recursion limit, deeply nested JSON could overflow the C stack."""
@@ -117,6 +123,7 @@ class Codec(abc.ABC):
         self._unsent_classes: list[Any] = []
         self._pending_numbers: list[int] = []
         """The containers whose items belong into the current message."""
+        self._scalars_by_id: dict[int, Any] = {}
         self._remaining_size = 0
         self._overwritten: list[tuple[_Shared, list[Any]]] = []
 
@@ -294,12 +301,28 @@ class Codec(abc.ABC):
         self._remaining_size -= 2 * len(items)  # each takes at least a digit and a comma
         if depth > MAX_DEPTH or self._remaining_size < 0:
             raise Unsupported(_TOO_LARGE_MESSAGE)
+        has_room = len(self._scalars_by_id) < _MAX_IDENTIFIED_SCALARS
+        if self._is_tester and has_room and len(items) <= _MAX_IDENTIFIED_LENGTH:
+            return [self._identify(self._encode_value(item, depth + 1)) for item in items]
         classes = set(map(type, items))
         if classes <= _SCALAR_CLASSES or (
             classes == {int} and min(items) > -_MAX_JSON_INT and max(items) < _MAX_JSON_INT
         ):
             return tuple(items)  # JSON's encoder handles these in bulk
         return [self._encode_value(item, depth + 1) for item in items]
+
+    def _identify(self, encoded: Any) -> Any:
+        """Add the identity to an encoded value, if it is a scalar that Python does not cache anyway."""
+        cls = type(encoded)
+        if cls is str and len(encoded) <= _MAX_IDENTIFIED_LENGTH:
+            copy = f"{encoded} "[:-1]
+            is_interned = sys.intern(copy) is encoded
+        elif cls is float or (cls is int and encoded not in _CACHED_INTS):
+            is_interned = False
+        else:
+            return encoded
+        self._scalars_by_id[id(encoded)] = encoded  # so that its id is not reused
+        return "scalar", id(encoded), encoded, is_interned
 
     def _encode_value(self, value: Any, depth: int) -> Any:
         cls = type(value)
@@ -371,6 +394,11 @@ class Codec(abc.ABC):
     def _decode_value(self, node: list[Any], depth: int) -> Any:
         if node[0] == "shared":
             return self._shared[node[1]].container
+        if node[0] == "scalar" and not self._is_tester:
+            _, key, scalar, is_interned = node
+            return self._scalars_by_id.setdefault(
+                key, sys.intern(scalar) if is_interned else scalar
+            )
         if node[0] == "reference":
             return self._resolve_reference(*self._decode_all(node[1:], depth))
         is_new = node[0] == "new"
