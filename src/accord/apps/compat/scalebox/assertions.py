@@ -22,7 +22,6 @@ _FIELD = "config.provided_data.test_cases"
 _TRUNCATED_LANGUAGES = ("bash", "cpp", "csharp", "java", "rust", "scala")
 """Their tests close the last function, so the code is cut at its stop tokens."""
 _WHOLE_LANGUAGES = (
-    "D_ut",
     "go",
     "julia",
     "lua",
