@@ -1,4 +1,4 @@
-"""Compares the CPU time of tasks with a warm installed toolchain and with the host's.
+"""Compares the latency of tasks with a warm installed toolchain and with the host's.
 
 Install the host's versions first, so that only the delivery differs, and then name them:
 
@@ -22,16 +22,21 @@ _program_numbers = itertools.count(1)
 
 
 def measure(client: Client, language: str, count: int, *, distinct: bool) -> float:
-    """Return the CPU seconds per task of the client, the server and the sandboxes together."""
+    """Return the median seconds from submitting a task to its result.
+
+    CPU time is no measure here: changing the toolchain closes a sandbox, whose time is then lost.
+    """
     preset = get_preset(language)
     sample = preset.sample.replace("<iostream>", "<bits/stdc++.h>")  # it is precompiled
-    before = read_cpu_seconds()
+    durations = []
     for _ in range(count):
         source = sample + "\n" * next(_program_numbers) if distinct else sample
+        started_at = time.perf_counter()
         task = client.run(source, language=language, stdin=preset.sample_input)
+        durations.append(time.perf_counter() - started_at)
         assert task.stdout == preset.sample_output, task
         assert bool(task.raw["toolchain"]["digest"]) != language.endswith("@host")
-    return (read_cpu_seconds() - before) / count
+    return statistics.median(durations)
 
 
 def wait_until_idle() -> None:
@@ -62,8 +67,8 @@ def main() -> None:
         for installed in sys.argv[1:]:
             preset = get_preset(installed)
             if preset.compile:
-                compare(client, installed, 4, distinct=True)
-            compare(client, installed, 15 if preset.run[0] == "java" else 100, distinct=False)
+                compare(client, installed, 3, distinct=True)
+            compare(client, installed, 15 if preset.run[0] == "java" else 50, distinct=False)
 
 
 if __name__ == "__main__":
