@@ -101,7 +101,7 @@ class WorkspaceHandler(WorkspaceCalls):
         workspace = _decode_workspace(stored) if stored else None
         if workspace is None or workspace.deleted_at <= self._store.now():
             raise NotFound(f"The workspace {workspace_id} was not found. It may have timed out.")
-        return workspace
+        return _migrate_user(workspace)
 
     def _change(self, workspace_id: str, change: Callable[[Workspace], Workspace]) -> Workspace:
         """Apply a change to a workspace, and return the result.
@@ -185,7 +185,7 @@ class WorkspaceHandler(WorkspaceCalls):
         host = placement.choose_host(workspace, executors, hosts, self._min_isolation)
         if host is not None:
             return replace(
-                _migrate_user(workspace),
+                workspace,
                 generation=workspace.generation + 1,
                 executor=host.name,
                 session=host.session,
