@@ -204,7 +204,8 @@ class LinuxSandboxProvider:
         if not (self._temp_dir and self.namespace_launcher and self._temp_dir.is_dir()):
             return None
         try:
-            scratch = ScratchSpace(self._temp_dir / "scratch")
+            # It is two levels down, because commands make the entries of ``temp_dir`` private.
+            scratch = ScratchSpace(self._temp_dir / "scratch" / "tasks")
         except OSError:  # the disk is full
             return None
         scratch.remove_stale()

@@ -59,7 +59,7 @@ class ScratchSpace:
 
     def __init__(self, path: Path) -> None:
         self.path = path
-        path.mkdir(exist_ok=True)
+        path.mkdir(parents=True, exist_ok=True)
         path.chmod(0o711)  # bubblewrap passes through it with the uid of a slot
 
     def count_free_bytes(self) -> int:

@@ -23,7 +23,7 @@ WRITE = f"head -c {DISK_BYTES} /dev/zero"
 def provider(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[LinuxSandboxProvider]:
     monkeypatch.setattr("accord.sandbox.linux.MAX_IN_MEMORY_DISK_BYTES", DISK_BYTES - 1)
     monkeypatch.setattr("accord.sandbox.scratch._METADATA_DIVISOR", 100)
-    (tmp_path / "scratch" / "left by a crash").mkdir(parents=True)
+    (tmp_path / "scratch/tasks" / "left by a crash").mkdir(parents=True)
     with closing(
         LinuxSandboxProvider(
             SandboxSettings(), SystemClock(), temp_dir=tmp_path, reuse_self_test=True
@@ -31,8 +31,9 @@ def provider(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[LinuxS
     ) as provider:
         if not provider.measure_disk_space():
             pytest.skip("The temporary directory is not on a disk that sandboxes can use.")
+        (tmp_path / "scratch").chmod(0o700)  # as any command that opens the data directory does
         yield provider
-        assert list((tmp_path / "scratch").iterdir()) == []
+        assert list((tmp_path / "scratch/tasks").iterdir()) == []
 
 
 def test_files_up_to_the_limit_go_to_the_disk(
@@ -45,7 +46,7 @@ def test_files_up_to_the_limit_go_to_the_disk(
         ran = bash(sandbox, script, disk=DISK_BYTES, file=DISK_BYTES).ran
         assert (ran.exit_code, ran.limit) == (0, None)
         provider.remove_stale()
-        assert [path.stat().st_size for path in tmp_path.glob("scratch/*/*/box/a")] == [DISK_BYTES]
+        assert [path.stat().st_size for path in tmp_path.glob("**/box/a")] == [DISK_BYTES]
 
 
 @pytest.mark.parametrize(
