@@ -127,9 +127,7 @@ def show(path: BuildPath, query: NoQuery) -> Response:  # noqa: ARG001  # reject
     return json_response(_describe_build(_get_build(path)))
 
 
-@api.post(
-    "/<build_id>/environment", responses={204: None}, operation_id="save_build_as_environment"
-)
+@api.post("/<build_id>/environment", responses={204: None}, operation_id="save_build_environment")
 def save_as_environment(path: BuildPath, body: BuildEnvironmentIn) -> Response:
     """Create or replace an environment with the files of a finished build."""
     setup = _get_build(path).setup

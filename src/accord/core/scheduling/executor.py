@@ -372,8 +372,10 @@ def is_lost(contact: LastContact, lease: LeaseTimeouts, up_since: float, now: fl
     """Return whether the registration's lease has expired.
 
     >>> quiet = LastContact(last_report=100.0)
-    >>> is_lost(quiet, LeaseTimeouts(), up_since=0.0, now=114.9), is_lost(quiet, LeaseTimeouts(), up_since=0.0, now=115.0)
-    (False, True)
+    >>> is_lost(quiet, LeaseTimeouts(), up_since=0.0, now=114.9)
+    False
+    >>> is_lost(quiet, LeaseTimeouts(), up_since=0.0, now=115.0)
+    True
     >>> is_lost(quiet, LeaseTimeouts(), up_since=110.0, now=124.9)
     False
     """

@@ -19,7 +19,7 @@ from accord.core.model.ids import UserName
 from accord.core.model.network import NetworkRules
 from accord.core.model.user import Role, hash_token
 from accord.gateway.buffers import OverBudget
-from tests.support.judicator_harness import FakeExecutor
+from tests.support.judicator_helpers import FakeExecutor
 from tests.support.site import open_site
 
 ANN = UserName("ann")
