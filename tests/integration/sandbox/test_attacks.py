@@ -125,9 +125,9 @@ def not_hidden(module):
     return shipping_source(module).replace("    _make_undumpable(libc)\n", "")
 
 
-def shared_memory_of_the_host(disk):
+def shared_memory_of_the_host(*args):
     """Only the test's own directory, because other programs' files would count toward the disk limit."""
-    return [*layout_scratch(disk), "--ro-bind", tempfile.gettempdir(), tempfile.gettempdir()]
+    return [*layout_scratch(*args), "--ro-bind", tempfile.gettempdir(), tempfile.gettempdir()]
 
 
 @pytest.fixture
