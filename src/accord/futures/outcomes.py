@@ -25,7 +25,7 @@ from accord.futures.project import Project, to_local
 from accord.futures.worker import wire
 
 _FRAME_WITHOUT_SOURCE = re.compile(r'^  File "(.+)", line (\d+), in .+\n(?!    )', re.MULTILINE)
-_DEPENDENT_WRITES = ("create", "modify")
+_DEPENDENT_WRITES = ("create", "initialize", "modify")
 """These kinds of write rest on the absence of a file, or on its content."""
 _CONFLICT_ADVICE = (
     "Calls do not share a file system. Return the data and write it in your script, give each call a "
@@ -187,6 +187,8 @@ class Deliverer:
     def _has_conflict(self, path: Path, how: str, data: bytes, base_checksum: int | None) -> bool:
         if how not in _DEPENDENT_WRITES or not path.exists():
             return False
+        if how == "initialize":
+            return wire.read_checksum(path) != zlib.crc32(data)
         if how == "create":  # two calls may have chosen the same free name
             return path in self._written and wire.read_checksum(path) != zlib.crc32(data)
         return wire.read_checksum(path) != base_checksum

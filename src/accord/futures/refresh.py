@@ -38,7 +38,9 @@ class ProjectRefresher:
         outdated = {}
         for call, record in records.items():
             missed = [path for path, is_mirrored in record.get("missed", ()) if is_mirrored]
-            missed += [path for path, how, _ in record.get("files", ()) if how == "create"]
+            missed += [
+                path for path, how, _ in record.get("files", ()) if how in ("create", "initialize")
+            ]
             paths = {Path(to_local(path)) for path in (*record.get("reads", ()), *missed)}
             if call.has_run_again or not paths:
                 continue

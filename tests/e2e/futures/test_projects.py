@@ -159,6 +159,20 @@ def test_write_that_rests_on_an_outdated_version_fails_and_both_are_kept(lab: La
     assert (lab.path / "counter").read_text() == "xxx"
 
 
+def test_library_does_not_replace_a_file_that_it_took_for_missing(lab: Lab) -> None:
+    lab.write({".gitignore": "*.state", "study.state": "precious"})
+    stdout, _ = lab.run("""
+        import os
+        def resume():
+            code = "os.path.exists('study.state') or open('study.state', 'wb', 0).write(b'new')"
+            exec(code, {"__name__": "library", "os": os})
+        with Executor() as executor:
+            print(type(executor.submit(resume).exception()).__name__)
+    """)
+    assert stdout == "FileNotShared\n"
+    assert sorted(path.read_text() for path in lab.path.glob("*.state")) == ["new", "precious"]
+
+
 def test_call_that_misses_a_file_of_the_caller_fails_also_from_the_cache(lab: Lab) -> None:
     lab.write({".gitignore": "data", "data/a.csv": "", "data/out": "", "../far/a.csv": ""})
     lab.write(

@@ -29,6 +29,8 @@ _PATH_MODULES = frozenset(
     {"genericpath", "glob", "os", "pathlib", "posixpath", __name__.partition(".")[0]}
 )
 """These modules access files on behalf of the code that calls them."""
+_OVERWRITING_MODULES = frozenset({"PIL.Image", "shutil"})
+"""These modules check whether their output file exists, but write the same content either way."""
 _IMPORT_MODULES = (
     "importlib._bootstrap",
     "importlib.metadata",
@@ -132,7 +134,8 @@ class ReadFiles:
         is_mirrored = path.startswith(self._root + "/")
         if not (is_own_code or is_mirrored) and _SYSTEM_PATH_PATTERN.match(f"{path}/"):
             return
-        if is_mirrored and (access == "list" or not exists):
+        is_search = access == "list" or not (exists or module in _OVERWRITING_MODULES)
+        if is_mirrored and is_search:
             self._written_files.note_search(path)
         if access == "check" and not is_own_code:
             if not exists:

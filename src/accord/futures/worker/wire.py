@@ -91,7 +91,13 @@ class Record(TypedDict, total=False):
     warnings: list[tuple[bytes, str, str, int]]
     """The pickled category, the message, the file and the line."""
     files: list[tuple[str, str, bytes]]
-    """The path, how it was written (create, replace, append, modify or mkdir), and the data."""
+    """The path of each written file, how it was written, and the data. These are the kinds of write:
+
+    * ``replace``, ``append`` and ``mkdir`` do not depend on what was there.
+    * ``modify`` depends on the file's content.
+    * ``initialize`` follows a library's check that this very file is missing.
+    * ``create`` makes a new file in a directory in which the call may have searched for a free name.
+    """
     base_checksums: dict[str, int]
     """The checksum that each modified file had before the call. A file that did not exist has no entry."""
     missed: list[SandboxPath]

@@ -160,7 +160,7 @@ class WrittenFiles:
         if path in self._read_paths or (how == "append" and size < old_size):
             return "modify"
         if how == "replace" and path not in self._checksums and self._was_searched(path):
-            return "create"
+            return "initialize" if path in self._searched_paths else "create"
         if how == "modify" and size == old_size == 0:  # the file was only touched
             return "append"
         return how
