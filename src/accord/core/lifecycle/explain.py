@@ -21,6 +21,7 @@ from accord.core.grading.diff import excerpt
 from accord.core.grading.redaction import has_hidden_cases, redact_hidden_cases
 from accord.core.lifecycle.status import Reason, Status, displayed_replica, reason_of, status_of
 from accord.core.model import failures
+from accord.core.model.comparison import is_abandoned
 from accord.core.model.dependencies import failed_dependency, is_blocked, unfinished_dependencies
 from accord.core.model.failures import (
     FAILED_OUTCOMES,
@@ -735,6 +736,10 @@ def _explain_failed(task: Task, cluster: ClusterSnapshot) -> str:
             "teacher. This does not count as an attempt."
         )
     reason = reason_of(task)
+    if reason in _REASONS_AFTER_COMPARISON and (
+        note := _explain_abandoned_comparison(task, cluster)
+    ):
+        return note
     template, advice = _FAILURE_EXPLANATIONS[reason] if reason else ("", "")
     replicas = task.replicas
     dependency = failed_dependency(task)
@@ -754,6 +759,19 @@ def _explain_failed(task: Task, cluster: ClusterSnapshot) -> str:
     return f"{template.format(**fields)}{fault_note} {advice}"
 
 
+def _explain_abandoned_comparison(task: Task, cluster: ClusterSnapshot) -> str:
+    """Say that a task's results were never compared. Return an empty string if they were."""
+    run = task.comparison
+    if run is None or not is_abandoned(run, cluster.policy):
+        return ""
+    cause = f" {run.message.rstrip('.')}." if run.message else ""
+    return (
+        f"Failed: the results are not identical, and could not be compared.{cause} Check the "
+        "comparator, and that an executor which has not run the task can run it. Then retry the task."
+    )
+
+
+_REASONS_AFTER_COMPARISON = (Reason.NO_CONSENSUS, Reason.TOO_MANY_REPLICAS, Reason.UNSENDABLE)
 _LOST_OUTCOMES = (Outcome.NO_REPLY, Outcome.DETACHED)
 
 _FAILURE_EXPLANATIONS: Mapping[Reason, tuple[str, str]] = {

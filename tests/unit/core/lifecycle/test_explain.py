@@ -408,6 +408,14 @@ def test_failed_task_reports_reason_and_advice(
     assert what_to_do in text
 
 
+def test_program_is_not_blamed_for_results_that_could_not_be_compared() -> None:
+    run = ComparisonRun(
+        candidates=(0, 1), state=ComparisonState.OVER, attempts=3, message="It crashed."
+    )
+    task = make_task(comparison=run, error_mask=int(ErrorMask.TOO_MANY_SUCCESSES), done_time=NOW)
+    assert "could not be compared. It crashed. Check the comparator" in explanation(task)
+
+
 def test_cancelled_task_reports_how_long_cancellation_took() -> None:
     task = make_task(
         replicas=(make_finished_replica(0, Outcome.ABORTED),),
