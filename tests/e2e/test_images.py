@@ -74,13 +74,13 @@ def test_show_lists_the_digest_and_the_languages(
     lines = accord(server, "env", "show", tools).stdout.decode().splitlines()
     fields = dict(line.split(None, 1) for line in lines)
     assert fields["digest"] == index["manifests"][0]["digest"]
-    assert (fields["languages"], fields["python"]) == ("python, bash", "3.9")
+    assert (fields["languages"], fields["python"]) == ("bash, python", "3.9")
 
 
 def test_languages_come_from_the_image_with_its_variables(client: Client, tools: str) -> None:
     task = client.run("", language="python", environment=tools)
     assert (task.stdout, task.stderr) == ("hello from /opt/bin/python3\n", "")
-    with pytest.raises(Invalid, match=r"has no ruby on its PATH.*Its languages: python, bash"):
+    with pytest.raises(Invalid, match=r"has no ruby on its PATH.*Its languages: bash, python"):
         client.submit("", language="ruby", environment=tools)
     with pytest.raises(Invalid, match="decides the language's version"):
         client.submit(

@@ -63,7 +63,7 @@ def test_prometheus_scrapes_cluster_and_service_metrics(server):
         return {name: float(value) for name, _, value in lines}
 
     def port(service):
-        settings = json.loads((server.data / "run" / f"{service}.json").read_text())
+        settings = json.loads((server.data / "run" / f"{service}.settings.json").read_text())
         return settings[service]["metrics_port"]
 
     cluster = read(server.url)

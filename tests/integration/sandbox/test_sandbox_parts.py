@@ -575,7 +575,8 @@ def test_malformed_result_numbers_are_an_error(numbers, liar):
 
 
 def test_impossible_cpu_time_is_capped(liar):
-    command = Command(argv=("true",), env={}, limits=Limits())
+    limits = Limits(file=0)  # so that the init is not asked for its largest file
+    command = Command(argv=("true",), env={}, limits=limits)
     done = (b"done", b"0", b"999999999999999", b"0", b"0", b"0", b"0", b"0")
     thread = liar.respond_with((b"ready",), done, fds=[liar.running.started.pidfd])
     ran = liar.sandbox.run(command, lambda _: None, lambda _: None, threading.Event())

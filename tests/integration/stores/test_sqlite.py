@@ -566,20 +566,20 @@ def test_migrations_are_numbered_without_gaps():
 
 
 def test_a_migration_that_fails_changes_nothing(tmp_path):
-    one, two = tmp_path / "0001.sql", tmp_path / "0002.sql"
+    one, two = tmp_path / "0002.sql", tmp_path / "0003.sql"
     one.write_text("CREATE TABLE a (x);\n")
     two.write_text("CREATE TABLE b (x); -- and then\nCREATE TABLE a (x);\n")
     db = connect(tmp_path / "x.db", writable=True)
     with pytest.raises(sqlite3.OperationalError, match="already exists"):
-        migrate(db, FakeClock(), {1: one, 2: two})
+        migrate(db, FakeClock(), {2: one, 3: two})
     assert db.execute("SELECT name FROM sqlite_schema").fetchall() == []
     two.write_text("CREATE TABLE b (x);\n")
-    migrate(db, FakeClock(), {1: one})
-    migrate(db, FakeClock(), {1: one, 2: two})
-    migrate(db, FakeClock(), {1: one, 2: two})
+    migrate(db, FakeClock(), {2: one})
+    migrate(db, FakeClock(), {2: one, 3: two})
+    migrate(db, FakeClock(), {2: one, 3: two})
     assert db.execute("SELECT version, applied FROM schema").fetchall() == [
-        (1, START_TIME),
         (2, START_TIME),
+        (3, START_TIME),
     ]
     db.close()
 

@@ -271,6 +271,22 @@ class Examples:
         document = msgpack.encode({"name": "sci", "archive": archive})
         assert self.client.put_environment("ada", document) is None
 
+    def put_toolchain(self) -> None:
+        digest = self.make_blob(b"compiler").digest
+        self.client.allow_blob(digest, "ada")
+        layer = {"digest": digest, "size": 8, "inline": None}
+        toolchain = {"name": "lua@5", "version": "5.4", "digest": digest, "layers": [layer]}
+        assert self.client.put_toolchain("ada", msgpack.encode({"toolchain": toolchain})) is None
+
+    def list_toolchains(self) -> None:
+        self.put_toolchain()
+        (installation,) = msgpack.decode(self.client.list_toolchains())["all"]
+        assert installation["toolchain"]["name"] == "lua@5"
+
+    def delete_toolchain(self) -> None:
+        self.put_toolchain()
+        assert self.client.delete_toolchain("lua@5") is None
+
     def environments(self) -> None:
         self.put_environment()
         (response,) = msgpack.decode(self.client.environments("ada"))["all"]
@@ -384,7 +400,7 @@ class Examples:
 
     def rejudge(self) -> None:
         response = msgpack.decode(self.client.rejudge([self.make_problem()], "", "", ""))
-        assert response == {"batch": None, "next": None}
+        assert response == {"batch": None, "next": None, "expired": []}
 
     def storage(self) -> None:
         self.make_task()
@@ -472,6 +488,13 @@ class Examples:
 
     def submissions(self) -> None:
         assert not msgpack.decode(self.client.submissions(self.make_problem()))["items"]
+
+    def list_user_submissions(self) -> None:
+        response = self.client.list_user_submissions(self.make_problem(), "ann")
+        assert not msgpack.decode(response)["items"]
+
+    def list_language_choices(self) -> None:
+        assert "items" in msgpack.decode(self.client.list_language_choices(self.make_problem(), 1))
 
     def all_adjustments(self) -> None:
         assert not msgpack.decode(self.client.all_adjustments(self.make_problem()))["items"]

@@ -40,6 +40,8 @@ def test_guest_code_imports_only_itself_and_the_standard_library():
         for path in Path(guest.__file__).parent.rglob("*.py")
         for module in imports_of(path.read_text(encoding="utf-8"))
         if not (is_standard(module) or module.startswith((GUEST, "accord.syscall_numbers")))
-        and not path.with_name(f"{module}.py").exists()  # runtime/ is on the program's path
+        # The directory runtime/ is on the program's path.
+        and not (module == "." or module.startswith("accord_isolation."))
+        and not path.with_name(f"{module}.py").exists()
     }
     assert foreign == set()
