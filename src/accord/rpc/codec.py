@@ -26,7 +26,7 @@ from accord.core.model.errors import AccordError, Corrupt, Invalid, TooLarge, er
 from accord.core.model.ids import BatchId, Digest, ExecutorName, TaskId, TokenId, UserName
 from accord.core.model.installations import Installation, Installations
 from accord.core.model.result import EncodedCases, ExceptionInfo, Failure, Result, SpilledCases
-from accord.core.model.spec import Environment, Environments
+from accord.core.model.spec import MAX_INLINE_CASES, Case, Environment, Environments
 from accord.core.model.task import NewTask, Task
 from accord.core.model.user import Accounts, Storage, Token, User
 from accord.core.scheduling.activity import Activity, Backlog
@@ -111,8 +111,11 @@ MAX_FAULT_MESSAGE_CHARS = 2_000
 MAX_PARAMETER_VALUES = 65_536
 """How many additional values a document may hold for the parameters of a batch."""
 
+_INLINE_CASE_VALUES = MAX_INLINE_CASES * len(Case.__struct_fields__)
+"""How many additional values a task may hold for its test cases, whose unset fields take few bytes."""
+
 _REQUEST_DOCUMENTS = {
-    NewTask: BASE_VALUE_ALLOWANCE,
+    NewTask: BASE_VALUE_ALLOWANCE + _INLINE_CASE_VALUES,
     TaskQuery: BASE_VALUE_ALLOWANCE,
     BatchQuery: BASE_VALUE_ALLOWANCE,
     NewBatch: BASE_VALUE_ALLOWANCE + MAX_PARAMETER_VALUES,
