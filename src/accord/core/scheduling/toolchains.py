@@ -101,13 +101,22 @@ class ToolchainChooser:
         toolchain = None
         if spec.language and not spec.has_own_toolchain:
             toolchain = self._choose(spec, spec.language, spec.requires.language_version, pins)
-        languages = set(languages_of(*auxiliary_programs(spec).values()))
+        fields_by_language = {
+            language: f"{path}.language"
+            for path, program in auxiliary_programs(spec).items()
+            for language in languages_of(program)
+        }
+        languages = set(fields_by_language)
         checker_selectors = spec.case_pack.checker_selectors if spec.case_pack else {}
         if spec.case_pack:
             languages.update(spec.case_pack.checker_languages)
         checker_toolchains = {}
         for language in sorted(languages):
-            chosen = self._choose(spec, language, checker_selectors.get(language, ""), pins)
+            try:
+                chosen = self._choose(spec, language, checker_selectors.get(language, ""), pins)
+            except Invalid as error:
+                error.fields["field"] = fields_by_language.get(language, "language")
+                raise
             # A checker takes any host toolchain, because it must run on the program's executor.
             if chosen and chosen.is_installed:
                 checker_toolchains[language] = chosen
