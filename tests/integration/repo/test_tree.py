@@ -56,7 +56,7 @@ def describe_compression(node: ast.AST) -> str | None:
 
 
 def test_source_has_no_compressed_idioms():
-    exempt = re.compile("guest/runtime/|apps/workspaces/")
+    exempt = re.compile("apps/workspaces/")
     findings = []
     for path in (ROOT / "src").rglob("*.py"):
         name = path.relative_to(ROOT).as_posix()

@@ -37,7 +37,7 @@ DEFAULT_TIMEOUT_SECONDS = {
     EvalPlusProblem: 60.0,
     BigCodeBenchProblem: 240.0,
 }
-"""Those of each harness. MBPP has none, and one of its own solutions needs 10 s on a slow machine."""
+"""Each data set gets the timeout of its own harness. MBPP has none, and one of its solutions can take 10 s."""
 _MAX_INLINE_BYTES = 8 << 10
 """Longer contents are uploaded once, instead of with each sample."""
 
@@ -49,7 +49,7 @@ def start_call_timer(seconds):
     signal.signal(signal.SIGPROF, stop)
     signal.setitimer(signal.ITIMER_PROF, seconds)
 """
-"""Limits the CPU time of one call. A program that disables it still has the task's limit."""
+"""This module limits the CPU time of one call. A program that disables it still has the task's limit."""
 _EVALPLUS_TEST = """\
 candidate = {entry_point}
 import call_timer, evalplus_suite
@@ -61,11 +61,13 @@ for arguments, expected, seconds in suite.calls({field!r}):
         assert actual == expected
         assert suite.accepts(arguments, actual, expected)
 """
-"""The first assertion is for its message."""
+"""The test asserts equality first, because the message of that assertion shows both values."""
 _EVALPLUS_MEMORY_BYTES = 4 << 30
-"""EvalPlus's limit. Only results that are too large to send need it, and it would leave slots idle."""
+"""EvalPlus's own memory limit applies only to tests that are not isolated. Only results that are too large
+to send need that much, and reserving it for every sample would leave slots idle.
+"""
 _BIGCODEBENCH_MEMORY_BYTES = 2 << 30
-"""Its problems import pandas, scikit-learn and the like."""
+"""BigCodeBench's problems import pandas, scikit-learn and the like."""
 
 
 class Job(NamedTuple):
@@ -74,9 +76,9 @@ class Job(NamedTuple):
     problem: Problem
     program: str
     sample: str
-    """The name that tells it from the problem's other programs."""
+    """The name that distinguishes this program from the problem's others."""
     isolation: TestIsolation | None = None
-    """None for a reference's first run. Without an interface, isolated tests are strict."""
+    """How the tests run, or None for a reference's first run. Isolated tests without an interface are strict."""
     is_reference: bool = False
     """Whether this run is to find out if the tests can be isolated."""
 

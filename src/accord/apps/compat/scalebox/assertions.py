@@ -20,7 +20,7 @@ from accord.core.model.errors import Invalid
 
 _FIELD = "config.provided_data.test_cases"
 _TRUNCATED_LANGUAGES = ("bash", "cpp", "csharp", "java", "rust", "scala")
-"""Their tests close the last function, so the code is cut at its stop tokens."""
+"""In these languages the tests close the last function, so the code is cut at its stop tokens."""
 _WHOLE_LANGUAGES = (
     "go",
     "julia",
@@ -45,7 +45,7 @@ sys.modules["__main__"], __name__ = sys.modules[__name__], "__main__"
 with __import__("contextlib").suppress(SystemExit):
     exec(compile(open("solution.py", "rb").read(), "solution.py", "exec"))
 """
-"""Runs the code as a script, like ScaleBox. If it calls ``exit()``, the assertions still run."""
+"""The loader runs the code as a script, like ScaleBox. If it calls ``exit()``, the assertions still run."""
 _NAME_PATTERN = re.compile(r"[^\W\d]\w*")
 _ATTRIBUTE_PATTERN = re.compile(r"\.([^\W\d]\w*)")
 _CPP_HEADERS = (

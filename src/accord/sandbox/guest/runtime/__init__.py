@@ -1,1 +1,1 @@
-"""Hooks that run inside sandboxed Python programs to record uncaught exceptions."""
+"""Code that runs inside sandboxed programs: the hooks for uncaught exceptions, and function tests."""

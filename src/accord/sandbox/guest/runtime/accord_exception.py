@@ -26,7 +26,8 @@ _MAX_REPR_CHARS = 80
 _MAX_ITEMS = 5
 """The most items of a container, or attributes of an object, that are shown."""
 _MAX_LOCALS_PER_FRAME = 12
-_OUTER_FRAMES, _INNER_FRAMES = 5, 15
+_OUTER_FRAMES = 5
+_INNER_FRAMES = 15
 """How many frames are kept at each end of a long traceback."""
 _MAX_CAPTURED_WRITES = 64
 
@@ -96,9 +97,9 @@ def _build_record(exc_type: type, traceback: Any, printed: str) -> bytes:
         text = _to_json(
             {**record, "frames": [{**frame, "locals": {}} for frame in frames[-_INNER_FRAMES:]]}
         )
-    return (text if len(text) <= _MAX_RECORD_BYTES else _to_json({**record, "frames": []})).encode(
-        "ascii"
-    )
+    if len(text) > _MAX_RECORD_BYTES:
+        text = _to_json({**record, "frames": []})
+    return text.encode("ascii")
 
 
 def _extract_message(name: str, output: str) -> str:
@@ -171,7 +172,8 @@ def _safe_repr(value: Any, depth: int) -> str:
 
 
 def _container_repr(value: Any, cls: Any, depth: int) -> str:
-    opening, closing = _BRACKETS[cls][0], _BRACKETS[cls][1]
+    opening = _BRACKETS[cls][0]
+    closing = _BRACKETS[cls][1]
     if not depth and value:
         return f"{opening}…{closing}"
     if cls is dict:
@@ -203,7 +205,8 @@ def _class_attribute(cls: type, name: str) -> Any:
 
 
 def _qualified_name(cls: type) -> str:
-    module, name = _class_attribute(cls, "__module__"), _class_attribute(cls, "__qualname__")
+    module = _class_attribute(cls, "__module__")
+    name = _class_attribute(cls, "__qualname__")
     full_name = name if type(module) is not str or module == "builtins" else f"{module}.{name}"
     return str(full_name[:200])
 

@@ -5,7 +5,10 @@ import os
 from accord_isolation.program import main  # type: ignore[import-not-found]  # beside this file
 
 _PRELOADED_MODULES = ("math", "typing", "accord_tester")
-"""Importing these takes longer than most tests. A test without isolation runs the tester in this sandbox."""
+"""The fork server imports these modules once, because importing them takes longer than most tests.
+
+The tester is among them, because a test without isolation runs in the program's sandbox.
+"""
 
 if "ACCORD_PRELOADS" in os.environ:  # set only while a fork server starts
     for _name in _PRELOADED_MODULES:

@@ -19,10 +19,14 @@ if TYPE_CHECKING:
     from typing import Any
 
 _RUNTIME_DIR = os.path.dirname(__file__)  # noqa: PTH120 - pathlib is slow to import
-_INHERITED_RECORD_FD, _HIDDEN_RECORD_FD = 3, 99
-"""The pipe for the record of an uncaught exception: as inherited, and after it is moved out of the way."""
-_FLUSH_SIGNAL, _SIGKILL, _SIGXCPU = 63, 9, 24
-"""The first is sent at a time limit, and must match ``FLUSH_SIGNAL`` in command.py."""
+_INHERITED_RECORD_FD = 3
+"""The program inherits the pipe for the record of an uncaught exception as this descriptor."""
+_HIDDEN_RECORD_FD = 99
+"""The record's pipe is moved to this descriptor, so that the program's first file gets the usual number."""
+_FLUSH_SIGNAL = 63
+"""The executor sends this signal at a time limit. The number must match ``FLUSH_SIGNAL`` in command.py."""
+_SIGKILL = 9
+_SIGXCPU = 24
 
 
 def _install_hooks() -> None:
@@ -44,14 +48,16 @@ def _install_hooks() -> None:
             os.close(_INHERITED_RECORD_FD)
     except OSError:  # descriptor 3 is closed, or RLIMIT_NOFILE is too low
         return
-    original_path, pid = sys.path[:], os.getpid()
+    original_path = sys.path[:]
+    pid = os.getpid()
 
     def excepthook(exc_type: type, value: Any, traceback: Any) -> None:
-        program_path, report = sys.path[:], _print_exception
+        program_path = sys.path[:]
+        report = _print_exception
         try:
             # Skip the record in a forked child, or if the program has reused the descriptor.
             can_report = os.getpid() == pid and os.path.samestat(os.fstat(record_fd), pipe_stat)
-            # Not for KeyboardInterrupt and the like.
+            # KeyboardInterrupt and the like are not errors of the program, and get no record.
             if can_report and issubclass(exc_type, Exception):
                 sys.path[:] = [_RUNTIME_DIR, *original_path]  # so the program cannot shadow modules
                 import accord_exception  # type: ignore[import-not-found]  # beside this file

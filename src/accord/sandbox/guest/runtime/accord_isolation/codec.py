@@ -37,7 +37,7 @@ if TYPE_CHECKING:
 
 MAX_MESSAGE_BYTES = 64 << 20
 MAX_DEPTH = 100
-"""The limit applies to immutable values within each other. Containers can be nested to any depth."""
+"""Immutable values, such as tuples, can be nested this deep. Mutable containers have no such limit."""
 MAX_CLASSES = 10_000
 FOREIGN_MODULE = "<isolated>"
 """The ``__module__`` of every class that stands for a class of the other side."""
@@ -100,6 +100,7 @@ class _Shared:
         self.data_type = data_type
         self.items: list[Any] = []
         self.is_attribute = False
+        """Whether the test has read the container from an attribute of one of the program's objects."""
 
 
 class Codec(abc.ABC):
@@ -114,7 +115,7 @@ class Codec(abc.ABC):
         self.has_withheld_changes = False
         """Whether either side has changed a shared container without sending the change."""
         self._is_tester = is_tester
-        self._step = 1 if is_tester else -1
+        self._number_sign = 1 if is_tester else -1
         self._last_number = 0
         self._shared: dict[int, _Shared] = {}
         self._numbers_by_id: dict[int, int] = {}
@@ -122,10 +123,12 @@ class Codec(abc.ABC):
         self._types_by_tag: dict[str | int, tuple[type, ValueType]] = {}
         self._unsent_classes: list[Any] = []
         self._pending_numbers: list[int] = []
-        """The containers whose items belong into the current message."""
+        """The containers whose items belong in the current message."""
         self._scalars_by_id: dict[int, Any] = {}
-        self._remaining_size = 0
+        self._remaining_bytes = 0
+        """The bytes that the current message may still take, or reserve for arrays while it is decoded."""
         self._overwritten: list[tuple[_Shared, list[Any]]] = []
+        """The containers that the last reply has changed, each with its previous items."""
 
     @abc.abstractmethod
     def is_own_class(self, cls: type) -> bool:
@@ -164,6 +167,7 @@ class Codec(abc.ABC):
         return STANDARD_TYPES.get(f"{cls.__module__}.{cls.__name__}") or find_scientific_type(cls)
 
     def _classify(self, cls: type) -> tuple[str | int, ValueType] | None:
+        """Return the tag and data type of a library's data class, a record, or a subclass that adds nothing."""
         if data_type := self.find_library_type(cls):
             return data_type.name, data_type
         bases: Any = cls.__mro__[:-1]
@@ -183,12 +187,14 @@ class Codec(abc.ABC):
     def _define_class(
         self, cls: type, data_type: ValueType, members: Sequence[str]
     ) -> tuple[int, ValueType]:
-        self._last_number += self._step
+        """Give one of this side's classes a number, and queue its definition for the next message."""
+        self._last_number += self._number_sign
         self._types_by_tag[self._last_number] = cls, data_type
         self._unsent_classes.append([self._last_number, cls.__name__, data_type.name, members])
         return self._last_number, data_type
 
     def _create_class(self, number: int, name: str, type_name: str, members: list[str]) -> None:
+        """Create the stand-in for a class that the other side has defined. The arguments are untrusted."""
         require(self._is_foreign_number(number) and number not in self._types_by_tag)
         if len(self._types_by_tag) >= MAX_CLASSES or len(members) > _MAX_FIELDS:
             raise Unsupported(_TOO_LARGE_MESSAGE)
@@ -208,11 +214,12 @@ class Codec(abc.ABC):
         self._types_by_class[cls] = number, data_type
 
     def _is_foreign_number(self, number: object) -> bool:
-        return type(number) is int and number * self._step < 0
+        return type(number) is int and number * self._number_sign < 0
 
     # -- shared containers -------------------------------------------------------------------
 
     def _share(self, number: int, container: Any, data_type: ContainerType) -> None:
+        """Register a container that crosses for the first time in the current message."""
         self._shared[number] = _Shared(container, data_type)
         self._numbers_by_id[id(container)] = number
         self._pending_numbers.append(number)
@@ -276,7 +283,7 @@ class Codec(abc.ABC):
         """Encode a list of values, and empty it so that they can be released. Raises Unsupported."""
         self._pending_numbers = []
         self._overwritten = []
-        self._remaining_size = MAX_MESSAGE_BYTES
+        self._remaining_bytes = MAX_MESSAGE_BYTES
         released = self._collect_changes()
         encoded = self._encode_all(message, 0)
         message.clear()
@@ -298,16 +305,17 @@ class Codec(abc.ABC):
     def _encode_all(self, items: Sequence[Any], depth: int) -> Sequence[Any]:
         if not items:
             return ()
-        self._remaining_size -= 2 * len(items)  # each takes at least a digit and a comma
-        if depth > MAX_DEPTH or self._remaining_size < 0:
+        self._remaining_bytes -= 2 * len(items)  # each takes at least a digit and a comma
+        if depth > MAX_DEPTH or self._remaining_bytes < 0:
             raise Unsupported(_TOO_LARGE_MESSAGE)
         has_room = len(self._scalars_by_id) < _MAX_IDENTIFIED_SCALARS
         if self._is_tester and has_room and len(items) <= _MAX_IDENTIFIED_LENGTH:
             return [self._identify(self._encode_value(item, depth + 1)) for item in items]
         classes = set(map(type, items))
-        if classes <= _SCALAR_CLASSES or (
+        are_small_ints = (
             classes == {int} and min(items) > -_MAX_JSON_INT and max(items) < _MAX_JSON_INT
-        ):
+        )
+        if classes <= _SCALAR_CLASSES or are_small_ints:
             return tuple(items)  # JSON's encoder handles these in bulk
         return [self._encode_value(item, depth + 1) for item in items]
 
@@ -315,6 +323,7 @@ class Codec(abc.ABC):
         """Add the identity to an encoded value, if it is a scalar that Python does not cache anyway."""
         cls = type(encoded)
         if cls is str and len(encoded) <= _MAX_IDENTIFIED_LENGTH:
+            # Interning a copy finds the original only if that was interned before.
             copy = f"{encoded} "[:-1]
             is_interned = sys.intern(copy) is encoded
         elif cls is float or (cls is int and encoded not in _CACHED_INTS):
@@ -337,7 +346,7 @@ class Codec(abc.ABC):
             return ("reference", *self._encode_all(self._describe_reference(value), depth))
         if not isinstance(data_type, ContainerType):
             return (tag, *self._encode_all(parts, depth))
-        self._last_number += self._step
+        self._last_number += self._number_sign
         self._share(self._last_number, value, data_type)
         return ("new", self._last_number, tag, *self._encode_all(parts, depth))
 
@@ -351,7 +360,7 @@ class Codec(abc.ABC):
         """
         classes, encoded, contents, released, has_withheld_changes = _parse_message(data)
         self._pending_numbers = []
-        self._remaining_size = _RESERVED_BYTES_PER_MESSAGE_BYTE * len(data)
+        self._remaining_bytes = _RESERVED_BYTES_PER_MESSAGE_BYTE * len(data)
         for definition in classes:
             self._create_class(*definition)
         message = self._decode_all(encoded, 0)
@@ -375,6 +384,7 @@ class Codec(abc.ABC):
         return message
 
     def _fill(self, shared: _Shared, items: list[Any]) -> None:
+        """Replace the items of a shared container with received ones."""
         if shared.data_type is RECORD:
             self._check_fields(type(shared.container), values.pair_items(items))
         shared.data_type.write(shared.container, items)
@@ -392,6 +402,7 @@ class Codec(abc.ABC):
         ]
 
     def _decode_value(self, node: list[Any], depth: int) -> Any:
+        """Return the value for one of the lists that this module's docstring describes."""
         if node[0] == "shared":
             return self._shared[node[1]].container
         if node[0] == "scalar" and not self._is_tester:
@@ -407,8 +418,8 @@ class Codec(abc.ABC):
             self._types_by_tag[tag] = _DATA_TYPES[tag].import_class(), _DATA_TYPES[tag]
         cls, data_type = self._types_by_tag[tag]
         parts = self._decode_all(encoded, depth)
-        self._remaining_size -= data_type.count_reserved_bytes(parts)
-        require(self._remaining_size >= 0)
+        self._remaining_bytes -= data_type.count_reserved_bytes(parts)
+        require(self._remaining_bytes >= 0)
         try:
             value = data_type.build(cls, parts)
         except AttributeError:  # the hash of a record has read a field that is not filled yet
@@ -424,6 +435,7 @@ class Codec(abc.ABC):
 
 
 def _parse_message(data: bytes) -> Any:
+    """Parse JSON. Raises RecursionError for deep nesting, even if the test has raised Python's limit."""
     limit = sys.getrecursionlimit()
     sys.setrecursionlimit(min(limit, _MAX_PARSER_FRAMES))
     try:

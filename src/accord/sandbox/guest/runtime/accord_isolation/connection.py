@@ -58,19 +58,23 @@ class Connection(Codec):
         self._classes: dict[int, ClassInfo] = {}
         self._error_classes: dict[int, type] = {}
         self._constructed_class: ClassInfo | None = None
+        """The class that the last call has instantiated, if the test has called a class."""
         self.dropped_handles: list[int] = []
+        """The numbers of the handles that the test has freed since the last request."""
         self.is_ready = True
-        """False while a request is under way, and after the connection has failed or was closed."""
+        """Whether a request can be sent: none is under way, and the connection is open and has not failed."""
         self.failure: Unsupported | ProgramEnded | None = None
         """The first failure of the boundary. It fails the test, even if the test catches it."""
         self.on_unsupported: Callable[[], None] = lambda: None
-        """This function may end the test at once, which could otherwise wait for the program forever."""
+        """A refusal calls this function to end the test, which could otherwise catch it and wait forever."""
         self.obstacle = ""
         """Why the test should not be isolated, if this program is the reference solution."""
         self.doubt = ""
         """Why a failure of the test may be due to the boundary, and must be reported as unsupported."""
         self.used_interface: set[str] = set()
+        """The attributes and operators that the test has tried to use on the program's objects."""
         self.refused_name = ""
+        """The last name that the test needed, but that its interface lacks."""
         self.missing_names: set[str] = set()
         """The variables, modules and files that the program has failed to find."""
         self.foreign_errors: set[str] = set()
@@ -95,6 +99,7 @@ class Connection(Codec):
         raise self.failure from None
 
     def note_obstacle(self, reason: str) -> None:
+        """Record a reason not to isolate the test, unless there is one already."""
         self.obstacle = self.obstacle or reason
 
     def use_interface(self, name: str) -> bool:
@@ -156,6 +161,7 @@ class Connection(Codec):
         raise value
 
     def _exchange(self, operation: str, arguments: Sequence[Any]) -> tuple[str, Any, str, str]:
+        """Send a request, and return the status, value, stdout and stderr of its validated reply."""
         numbers, self.dropped_handles = self.dropped_handles, []
         dropped = tuple(number for number in numbers if number not in self._handles)
         self._channel.send(self.encode([operation, dropped or None, *arguments]))
@@ -169,7 +175,9 @@ class Connection(Codec):
             require(type(value) is tuple and type(value[0]) is int)
             original = arguments[value[0]]
             require(type(original) is type(value[1]))
-            return "return", value[1] if self.has_withheld_changes else original, stdout, stderr
+            # The original may hold a container that differs from the program's copy by now.
+            result = value[1] if self.has_withheld_changes else original
+            return "return", result, stdout, stderr
         if status != "return":
             value = self._build_error(value)
         elif operation == "import":
@@ -192,6 +200,7 @@ class Connection(Codec):
         return cls.__module__ == "__main__" or self._work_dir.has_module(cls.__module__)
 
     def _check_fields(self, cls: type, fields: Iterable[tuple[Any, Any]]) -> None:
+        """Raise Unsupported if a field of a record, named tuple or exception would act as a method."""
         for name, value in fields:
             require(type(name) is str)
             member = getattr(cls, name, None)
@@ -211,6 +220,7 @@ class Connection(Codec):
         )
 
     def _resolve_reference(self, *parts: Any) -> Any:
+        """Return the handle or the exception class that a reply describes."""
         kind, number, *description = parts
         require(type(kind) is str and type(number) is int)
         if len(self._classes) + len(self._error_classes) >= MAX_CLASSES:
@@ -233,6 +243,7 @@ class Connection(Codec):
         return handle
 
     def _find_class(self, description: Any) -> ClassInfo:
+        """Return a class of the program, given its number or, the first time, its full description."""
         if type(description) is int:
             return self._classes[description]
         require(type(description) is tuple)
@@ -262,6 +273,7 @@ class Connection(Codec):
         return type(name, bases or (BaseException,), members)
 
     def _build_error(self, description: Any) -> BaseException:
+        """Build an exception from the untrusted tuple (class, arguments, text, fields, cause)."""
         require(type(description) is tuple)
         cls, args, text, fields, cause = description
         require(_is_error_class(cls) and type(text) is str)
@@ -275,9 +287,8 @@ class Connection(Codec):
             if issubclass(builtin, (OSError, StopIteration)):  # for errno and value
                 builtin.__init__(error, *args)
             error.args = args
-        elif any(
-            map(is_handle, args)
-        ):  # as in ValueError(error), whose text must not need a request
+        elif any(map(is_handle, args)):
+            # The text of an exception such as ValueError(other_error) must not need another request.
             error = cls(text)
         else:
             error = cls(*args)

@@ -56,7 +56,7 @@ _REFUSED_METHODS = {
     "__hash__": "use as a key",
     "__mro_entries__": "extend",
 }
-"""Each value completes the phrase "which an isolated test cannot"."""
+"""The methods that are never sent. Each value completes the phrase "which an isolated test cannot"."""
 _FRAMEWORKS = ("_pytest", "unittest")
 _FRAMEWORK_HELPERS = ("inspect", "pprint", "reprlib", "functools", "dataclasses")
 
@@ -122,8 +122,9 @@ class Target:
         self.info = info
         self.own_class = own_class
         self.label = info.name
-        """The name by which the test knows it, for messages."""
+        """Messages call the object by this name, under which the test has found it."""
         self.source = connection.last_call[0] if connection.last_call else "The program"
+        """The name of the function that has returned the object."""
 
     def describe_limit(self, action: str) -> str:
         """Return the message for a use of the object that is outside the boundary."""
@@ -212,6 +213,7 @@ def create_handle(target: Target) -> Any:
 
 
 def get_target(handle: object) -> Target:
+    """Return what a handle stands for. An ordinary attribute access would be sent to the program."""
     target: Target = object.__getattribute__(handle, "_target")
     return target
 
@@ -241,6 +243,7 @@ def is_called_by_framework() -> bool:
 
 
 def _convert_to_text(handle: Handle, method: str, *args: str) -> str:
+    """Ask the program for an object's text, or return a placeholder if the test itself is not asking."""
     target = get_target(handle)
     if not target.connection.is_ready or is_called_by_framework():
         return target.label if callable(handle) else f"<{target.info.name} object>"
@@ -253,6 +256,7 @@ def _call(handle: Handle, /, *args: Any, **keywords: Any) -> Any:
 
 
 def _check_instance(handle: Handle, value: object) -> bool:
+    """Answer ``isinstance(value, handle)`` without showing the value to the program."""
     target = get_target(handle)
     if is_handle(value):
         return target.number in get_target(value).info.ancestors
@@ -262,6 +266,7 @@ def _check_instance(handle: Handle, value: object) -> bool:
 
 
 def _check_subclass(handle: Handle, value: object) -> bool:
+    """Answer ``issubclass(value, handle)`` without showing the value to the program."""
     info = get_target(value).own_class if is_handle(value) else None
     if info is None:
         get_target(handle).refuse("compare its own classes with")
@@ -269,6 +274,8 @@ def _check_subclass(handle: Handle, value: object) -> bool:
 
 
 def _define_request(name: str) -> Callable[..., Any]:
+    """Return a special method for handles that has the program run its own method of this name."""
+
     def send(handle: Handle, *args: Any) -> Any:
         target = get_target(handle)
         if name in _INTERFACE_NAMES:

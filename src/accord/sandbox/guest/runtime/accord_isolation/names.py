@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from .connection import Connection
 
 _USUAL_CONSTANTS = ("inf", "pi")
-"""A program cannot tell whether it has defined or imported a number."""
+"""Programs usually import these numbers, but list them as defined, because a number has no ``__module__``."""
 
 
 class Exports:
@@ -100,14 +100,14 @@ class ProgramImporter:
             names = sorted(name for name in wanted if self._is_under_test(exports, name))
             for name in sorted(exports.defined.intersection(wanted).difference(names)):
                 # The test would check Python's own pow, say, and not the program's.
-                if not (
-                    name.startswith("__") or name in _USUAL_CONSTANTS or self.has_own_copy(name)
-                ):
+                is_harmless = name.startswith("__") or name in _USUAL_CONSTANTS
+                if not is_harmless and not self.has_own_copy(name):
                     self._connection.refuse(describe_undeclared_name(name))
             self._fetch(exports, names)
         return {name: exports.get(name) for name in names if exports.has(name)}
 
     def _is_under_test(self, exports: Exports, name: str) -> bool:
+        """Return whether a name comes from the program, in a test that declares no entry points."""
         if name.startswith("__"):
             return False
         if self._is_reference:
@@ -133,6 +133,7 @@ class ProgramImporter:
         """Let Python create an ordinary module."""
 
     def exec_module(self, module: Any) -> None:
+        """Make ``module`` a read-only stand-in for the program's module of the same name."""
         refuse = self._connection.refuse
         if module.__name__ in self.imported_modules:
             refuse("An isolated test cannot import the program a second time.")
@@ -163,6 +164,7 @@ class ProgramImporter:
         module.__class__ = type("module", (type(sys),), methods)
 
     def _find_attribute(self, exports: Exports, name: str, caller: FrameType) -> Any:
+        """Return an attribute of a module's stand-in. Raises AttributeError or Unsupported."""
         if name == "__all__":
             return self._list_public_names(exports, caller)
         is_probe = name.startswith("__") or is_called_by_framework()

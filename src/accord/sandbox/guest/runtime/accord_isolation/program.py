@@ -111,6 +111,7 @@ class ProgramCodec(Codec):
         return self.objects[parts[0]]
 
     def _create_record_class(self, name: str, members: list[str]) -> type:
+        """Return the program's own copy of a class of the test, or else a class that has only fields."""
         twin = self.twin_classes.get(name)
         if isinstance(twin, type) and self.is_own_class(twin) and can_be_record(twin):
             own_members = {member for base in twin.__mro__[:-1] for member in vars(base)}
@@ -125,6 +126,8 @@ class ProgramCodec(Codec):
 
 
 class _Server:
+    """Holds the program's modules and objects, and performs the test's requests on them."""
+
     def __init__(self) -> None:
         self._channel = Channel()
         self._work_dir = WorkDir()
@@ -159,6 +162,7 @@ class _Server:
             self._channel.send(reply)
 
     def _perform(self, request: bytes) -> list[Any]:
+        """Perform an encoded request, and return the values of the reply. Raises Unsupported."""
         operation, dropped, *arguments = self._codec.decode(request)
         for number in dropped or ():
             self._codec.objects.pop(number, None)
@@ -199,6 +203,7 @@ class _Server:
         return self._fetch(name, names), " ".join(defined), " ".join(imported)
 
     def _fetch(self, name: str, names: Sequence[str]) -> dict[str, Any]:
+        """Return the values of a module's global names, in a dictionary that each request updates."""
         exported = self._read_names(sys.modules[name], names)
         self._exports.append((sys.modules[name], names, exported))
         return exported

@@ -46,7 +46,7 @@ USUAL_IMPORTS = {
 }
 """The (module, attribute) for the names that tests use without importing them, because a harness does."""
 _OPERAND_HOOK = "@operand"
-"""The name is not an identifier, so it cannot collide with a name in the test."""
+"""Rewritten assertions call the global of this name. No identifier in the test can collide with it."""
 _MAX_VALUE_CHARS = 120
 _MAX_OUTPUT_SEARCH_BYTES = 1 << 20
 
@@ -79,12 +79,17 @@ class Script:
             scopes.extend(scope.get_children())
             for symbol in scope.get_symbols():
                 if scope is scopes[0] or symbol.is_global():
-                    is_defined = symbol.is_assigned() or symbol.is_imported()
-                    (defined if is_defined else used).add(symbol.get_name())
+                    if symbol.is_assigned() or symbol.is_imported():
+                        defined.add(symbol.get_name())
+                    else:
+                        used.add(symbol.get_name())
         return {name for name in used - defined if not name.startswith("__")}
 
     def run(self, module: Any, entry_points: Collection[str]) -> None:
-        """Run the test in this module, which becomes ``__main__``. Raises whatever the test raises."""
+        """Run the test in this module, which becomes ``__main__``. Raises whatever the test raises.
+
+        The test gets the usual imports that it lacks, but never in place of one of the ``entry_points``.
+        """
         names = vars(module)
         for name in self.mentioned_names & USUAL_IMPORTS.keys():
             if name not in names and name not in entry_points and name in self.undefined_names:
@@ -143,7 +148,8 @@ class Script:
 
     def _explain_assertion(self, assertion: Any, place: TracebackType) -> dict[str, str]:
         number = self._assertions.index(assertion)
-        if [operand[0] for operand in self._operands.values()] != [number, number]:
+        has_both_operands = [operand[0] for operand in self._operands.values()] == [number, number]
+        if not has_both_operands:
             variables = _describe_variables(assertion, place)
             returned = self._describe_result()
             subject = f"{returned}, which fails" if returned else "This fails"

@@ -31,7 +31,9 @@ if TYPE_CHECKING:
 REPORT_START = b"\0report\0"
 _HELPERS_PATH = "accord_helpers.py"
 _PREPARE_NAME = "__before_program__"
-"""Without isolation, a test that mentions this first runs under it as ``__name__``, to hide other tests."""
+"""Without isolation, a test that contains this string runs once more with it as ``__name__``, before the
+program is loaded. The pytest runner then deletes the other tests from its files.
+"""
 _MAX_TEXT_CHARS = 1000
 
 
@@ -39,7 +41,9 @@ class Options:
     """How to run the test. Creating it removes the first argument from ``sys.argv``."""
 
     mode: str
-    """One of ``plain``, ``reference``, ``checked`` (a reference has passed it isolated) and ``strict``."""
+    """The mode is ``plain`` (not isolated), ``reference`` (the program is trusted, and the test's needs are
+    recorded), ``checked`` (those needs are known) or ``strict`` (they are not).
+    """
     path: str
     has_files: bool
     """Whether the tests have files of their own, apart from the helpers."""
@@ -174,7 +178,6 @@ class _IsolatedRun:
     def _find_doubt(self, script: Script) -> str:
         """Return why the failed test might pass without isolation, or an empty string."""
         connection = self.connection
-        is_strict = self._options.mode == "strict"
         if self._options.mode != "reference" and connection.obstacle:
             return f"{connection.obstacle} That needs a test without isolation."
         mentioned = script.mentioned_names | self._importer.mentioned_names
@@ -191,19 +194,25 @@ class _IsolatedRun:
         own_names = vars(self._module).keys() - self._helpers.keys() - self._taken_names.keys()
         if missing := connection.missing_names & own_names:
             return f"The program uses {min(missing)}, which only the test has. Define or import it."
+        if self._options.mode == "strict" and (name := self._find_undeclared_name(script)):
+            return describe_undeclared_name(name)
+        return connection.doubt
+
+    def _find_undeclared_name(self, script: Script) -> str:
+        """Return a name that the test would take from the program only without isolation, if there is one."""
         exports = self._importer.exports[self._options.modules[0]]
-        for name in sorted(script.undefined_names - exports.replies.keys()) if is_strict else ():
+        for name in sorted(script.undefined_names - exports.replies.keys()):
             if self._importer.has_own_copy(name):
                 continue
             value = vars(self._module).get(name)
             is_other_import = name in exports.imported and type(value) in (type(sys), type(None))
             if name in exports.defined or is_other_import:
-                return describe_undeclared_name(name)
-        return connection.doubt
+                return name
+        return ""
 
 
 class _PlainRun:
-    """Runs the test in the program's process. A program can cheat here, but not by exiting or skipping."""
+    """Runs the test in the program's process. An ordinary exit or skip fails, but a deliberate cheat can pass."""
 
     connection = None
 
@@ -252,6 +261,7 @@ class _PlainRun:
         )
 
     def _is_program_file(self, path: str) -> bool:
+        """Return whether a ``co_filename`` belongs to the program. Generated code counts as the program's."""
         if not self._work_dir.has_file(path):
             return path.startswith("<") and not path.startswith((TEST_FILE_NAME, "<frozen "))
         return path.rpartition(f"{self._work_dir.path}/")[2] not in self._options.test_modules
@@ -292,6 +302,7 @@ def _is_successful_exit(error: BaseException) -> bool:
 def _build_report(
     options: Options, script: Script, error: BaseException | None, *, is_from_program: bool
 ) -> Report:
+    """Return the report for a test that has ended with ``error``, or has passed if that is None."""
     if error is None:
         return {"status": "passed"}
     if isinstance(error, Unsupported):

@@ -159,7 +159,7 @@ _BASIC_CLASSES = {
     cls.__name__: cls
     for cls in (bool, int, float, complex, str, bytes, tuple, list, dict, set, frozenset)
 }
-"""These classes are data themselves, for example as the factory of a ``defaultdict``."""
+"""The basic classes cross as values themselves, for example as the factory of a ``defaultdict``."""
 _UNNAMED_CLASSES: dict[str, type] = {
     type(value).__name__: type(value)
     for mapping in ({0: 0}, collections.OrderedDict({0: 0}))
@@ -242,7 +242,7 @@ _AUTOMATIC_MEMBERS = frozenset(
         *("__annotations__", "__annotate_func__", "__annotations_cache__", "__slotnames__"),
     )
 )
-"""Python adds these to a class. They do not change how its instances behave."""
+"""Python adds these members to every class. None of them changes how its instances behave."""
 _NAMED_TUPLE_MEMBERS = {*vars(collections.namedtuple("Empty", ())), "_field_types"}
 
 

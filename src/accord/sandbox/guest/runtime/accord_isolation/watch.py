@@ -1,6 +1,6 @@
 """Notices actions that have no effect across the boundary, and a program's attempts to skip its test.
 
-This keeps a test from being isolated if the reference solution may have passed it by accident, for example
+Watching keeps a test from being isolated if the reference solution may have passed it by accident, for example
 because a patch never reached it. It also stops a test from running the program's data as code.
 """
 
