@@ -73,6 +73,12 @@ def test_scalar_arguments_keep_their_identity():
     assert (received[2] is received[3][0], received[2] is received[4]) == (True, False)
 
 
+def test_request_does_not_reveal_where_its_arguments_are_in_memory():
+    first = [float("0.5"), "WORD".lower()]
+    second = [float("0.5"), "WORD".lower()]
+    assert connect().encode([first]) == connect().encode([second])
+
+
 def test_sharing_cycles_and_long_chains_survive():
     head = tail = Node()
     for _ in range(5000):

@@ -9,7 +9,7 @@ scalar, or one of these lists:
   and a long linked list needs no recursion.
 - ``["shared", number]``: a container that was sent before. It keeps its number until one side no longer
   refers to it, and lists it as ``released``.
-- ``["scalar", id, value, is_interned]``: a number or string of the test that keeps its identity, so that a
+- ``["scalar", number, value, is_interned]``: a number or string of the test that keeps its identity, so that a
   program that compares with ``is`` behaves as in one process. Only the tester sends these.
 - ``["reference", *parts]``: anything that is not data. Each side defines what it sends and accepts.
 
@@ -124,7 +124,9 @@ class Codec(abc.ABC):
         self._unsent_classes: list[Any] = []
         self._pending_numbers: list[int] = []
         """The containers whose items belong in the current message."""
-        self._scalars_by_id: dict[int, Any] = {}
+        self._scalars: dict[int, Any] = {}
+        """The test's scalars that keep their identity, by number."""
+        self._scalar_numbers_by_id: dict[int, int] = {}
         self._remaining_bytes = 0
         """The bytes that the current message may still take, or reserve for arrays while it is decoded."""
         self._overwritten: list[tuple[_Shared, list[Any]]] = []
@@ -308,7 +310,7 @@ class Codec(abc.ABC):
         self._remaining_bytes -= 2 * len(items)  # each takes at least a digit and a comma
         if depth > MAX_DEPTH or self._remaining_bytes < 0:
             raise Unsupported(_TOO_LARGE_MESSAGE)
-        has_room = len(self._scalars_by_id) < _MAX_IDENTIFIED_SCALARS
+        has_room = len(self._scalars) < _MAX_IDENTIFIED_SCALARS
         if self._is_tester and has_room and len(items) <= _MAX_IDENTIFIED_LENGTH:
             return [self._identify(self._encode_value(item, depth + 1)) for item in items]
         classes = set(map(type, items))
@@ -330,8 +332,10 @@ class Codec(abc.ABC):
             is_interned = False
         else:
             return encoded
-        self._scalars_by_id[id(encoded)] = encoded  # so that its id is not reused
-        return "scalar", id(encoded), encoded, is_interned
+        # The id itself is an address, which would tell the program about the tester's memory.
+        number = self._scalar_numbers_by_id.setdefault(id(encoded), len(self._scalars))
+        self._scalars[number] = encoded  # so that its id is not reused
+        return "scalar", number, encoded, is_interned
 
     def _encode_value(self, value: Any, depth: int) -> Any:
         cls = type(value)
@@ -406,10 +410,8 @@ class Codec(abc.ABC):
         if node[0] == "shared":
             return self._shared[node[1]].container
         if node[0] == "scalar" and not self._is_tester:
-            _, key, scalar, is_interned = node
-            return self._scalars_by_id.setdefault(
-                key, sys.intern(scalar) if is_interned else scalar
-            )
+            _, number, scalar, is_interned = node
+            return self._scalars.setdefault(number, sys.intern(scalar) if is_interned else scalar)
         if node[0] == "reference":
             return self._resolve_reference(*self._decode_all(node[1:], depth))
         is_new = node[0] == "new"
@@ -432,6 +434,11 @@ class Codec(abc.ABC):
         elif data_type is NAMED_TUPLE:
             self._check_fields(object, zip(value._fields, value))
         return value
+
+
+def encode_last_message(*scalars: str | None) -> bytes:
+    """Encode a message that ends the exchange. No changes go with it, so this cannot fail."""
+    return _format_json([[], scalars, [], [], False]).encode("utf-8", "surrogatepass")
 
 
 def _parse_message(data: bytes) -> Any:

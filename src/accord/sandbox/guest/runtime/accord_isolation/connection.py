@@ -9,7 +9,7 @@ import sys
 import weakref
 from time import process_time
 
-from .codec import FOREIGN_MODULE, MAX_CLASSES, Codec
+from .codec import FOREIGN_MODULE, MAX_CLASSES, Codec, encode_last_message
 from .handles import ClassInfo, Target, create_handle, get_target, is_handle
 from .values import Unsupported, require
 
@@ -189,9 +189,7 @@ class Connection(Codec):
     def close(self, *, is_crash: bool) -> None:
         """Tell the program to exit. With ``is_crash``, it ends with its last exception."""
         if self.is_ready:
-            # A new codec has no changes to send along.
-            codec = Connection(self._channel, self._work_dir, (), write_back=False)
-            self._channel.send(codec.encode(["crash" if is_crash else "exit", None]))
+            self._channel.send(encode_last_message("crash" if is_crash else "exit", None))
         self.is_ready = False
 
     # -- records and handles -----------------------------------------------------------------

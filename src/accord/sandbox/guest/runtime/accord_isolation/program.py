@@ -14,7 +14,7 @@ import io
 import os
 import sys
 
-from .codec import FOREIGN_MODULE, Channel, Codec
+from .codec import FOREIGN_MODULE, Channel, Codec, encode_last_message
 from .loader import Loader, WorkDir, flush_streams, print_traceback
 from .values import Unsupported, can_be_record
 
@@ -158,7 +158,7 @@ class _Server:
             try:
                 reply = self._codec.encode(self._perform(self._channel.receive()))
             except Unsupported as error:
-                reply = ProgramCodec(self._work_dir).encode(["unsupported", str(error), "", ""])
+                reply = encode_last_message("unsupported", str(error), "", "")
             self._channel.send(reply)
 
     def _perform(self, request: bytes) -> list[Any]:
