@@ -192,6 +192,11 @@ def test_object_of_the_program_neither_sees_nor_decides_a_check(cluster, test):
         ("def f(): return EXPECTED", "EXPECTED = 4\nassert f() == EXPECTED"),
         ("def f(g): return g.__globals__['N']", "N = 4\nassert f(lambda: 0) == N"),
         ("def f(): return 'N'", "N = 4\nassert eval(f()) == N"),
+        ("def f(): return 'exit()'", "unittest.TestCase().assertRaises(NameError, eval, f())"),
+        (
+            r"def f(): return b'c__main__\nN\n.'",
+            "import pickle\nN = 4\nassert pickle.Unpickler(io.BytesIO(f())).load() == N",
+        ),
         ("path = '.accord-test.py'", "assert 'a' in open(path).read()"),
         ("def f(u): u.find = bool; return u", "class U: ...\nassert f(U()).find('a')"),
         ("def f(u): u.ok = 1; return u", "class U:\n def ok(s): ...\nassert f(U()).ok == 1"),
@@ -269,8 +274,9 @@ def test_program_cannot_take_over_the_test(cluster, program, test):
             SORT,
             "assert isinstance(f([]), list)",
             "class L(list): g = 1\ndef f(x): return L()",
-            "unsupported",
+            "passed",
         ),
+        ("class S: ...", "assert not isinstance(S(), list)", "class S(list): g = 1", "failed"),
         ("def f(xs): xs.sort()", "f(xs := [2, 1])\nassert xs == [1, 2]", "f = list.sort", "passed"),
         (BAG % "list(xs)", "Bag(xs := [1]).add(2)\nassert xs == [1]", BAG % "xs", "failed"),
         (BAG % "list(xs)", "b = Bag(xs := [])\nxs.append(2)\nassert not b", BAG % "xs", "failed"),
@@ -466,6 +472,22 @@ def test_records_of_the_prompt_cross_in_both_directions(cluster):
     program = f"{prompt}def f(rest): return Node(rest)"
     test = "assert type(f(None)) is Node and f(node := Node(None)).rest is node"
     assert_passes(cluster, program, test, source=source_of({"accord_helpers.py": prompt}))
+
+
+def test_program_may_return_a_helper_with_methods_only_if_the_reference_does(cluster):
+    prompt = "class Anything:\n def __eq__(self, other): return True\n"
+    program = f"{prompt}def f(): return Anything()"
+    source = source_of({"accord_helpers.py": prompt})
+    for reference, expected in (("def f(): return 42", "unsupported"), (program, "passed")):
+        options = run_reference(cluster, reference, "assert f() == 42", source=source)
+        result = judge(cluster, program, "assert f() == 42", **options)
+        assert (summarize(result), is_isolated(result)) == (expected, True)
+
+
+def test_library_does_not_stand_in_for_an_empty_program_without_isolation(cluster):
+    test = "assert deepcopy([1]) == [1]"
+    assert_passes(cluster, "deepcopy = list", test, isolated=False)
+    assert summarize(judge(cluster, "x = 1", test, isolated=False)) == "failed"
 
 
 def test_test_framework_imports_the_program_and_captures_its_output(cluster):

@@ -37,7 +37,7 @@ DEFAULT_TIMEOUT_SECONDS = {
     EvalPlusProblem: 60.0,
     BigCodeBenchProblem: 240.0,
 }
-"""Each data set gets the timeout of its own harness. MBPP has none, and one of its solutions can take 10 s."""
+"""Each data set gets the timeout of its harness. MBPP has none, and one of its solutions can take 10 s."""
 _MAX_INLINE_BYTES = 8 << 10
 """Longer contents are uploaded once, instead of with each sample."""
 
@@ -78,7 +78,7 @@ class Job(NamedTuple):
     sample: str
     """The name that distinguishes this program from the problem's others."""
     isolation: TestIsolation | None = None
-    """How the tests run, or None for a reference's first run. Isolated tests without an interface are strict."""
+    """How the tests run, or None for a reference's first run. Isolation without an interface is strict."""
     is_reference: bool = False
     """Whether this run is to find out if the tests can be isolated."""
 

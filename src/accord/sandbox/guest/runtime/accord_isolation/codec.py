@@ -9,7 +9,7 @@ scalar, or one of these lists:
   and a long linked list needs no recursion.
 - ``["shared", number]``: a container that was sent before. It keeps its number until one side no longer
   refers to it, and lists it as ``released``.
-- ``["scalar", number, value, is_interned]``: a number or string of the test that keeps its identity, so that a
+- ``["scalar", number, value, is_interned]``: a test's number or string that keeps its identity, so that a
   program that compares with ``is`` behaves as in one process. Only the tester sends these.
 - ``["reference", *parts]``: anything that is not data. Each side defines what it sends and accepts.
 
@@ -169,7 +169,7 @@ class Codec(abc.ABC):
         return STANDARD_TYPES.get(f"{cls.__module__}.{cls.__name__}") or find_scientific_type(cls)
 
     def _classify(self, cls: type) -> tuple[str | int, ValueType] | None:
-        """Return the tag and data type of a library's data class, a record, or a subclass that adds nothing."""
+        """Return the tag and data type of a class in the table, a record, or an empty subclass."""
         if data_type := self.find_library_type(cls):
             return data_type.name, data_type
         bases: Any = cls.__mro__[:-1]

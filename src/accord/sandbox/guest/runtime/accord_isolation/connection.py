@@ -11,7 +11,7 @@ from time import process_time
 
 from .codec import FOREIGN_MODULE, MAX_CLASSES, Codec, encode_last_message
 from .handles import ClassInfo, Target, create_handle, get_target, is_handle
-from .values import Unsupported, require
+from .values import RECORD, Unsupported, list_members, require
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -20,6 +20,7 @@ if TYPE_CHECKING:
 
     from .codec import Channel
     from .loader import WorkDir
+    from .values import ContainerType
 
 ANY_NAME = "*"
 """An interface with this entry allows every attribute and operator."""
@@ -28,6 +29,8 @@ _BUILTIN_ERRORS = {
     for name, value in vars(builtins).items()
     if isinstance(value, type) and issubclass(value, Exception) and name != "ExceptionGroup"
 }
+_PASSIVE_MEMBERS = frozenset(("__init__", "__repr__", "__str__"))
+"""A record whose class has no other members cannot influence how the test checks it."""
 _MAX_ERROR_ANCESTORS = 50
 _MAX_INTERNED_CHARS = 100
 _TEXT_FIELD = "__program_text__"
@@ -57,6 +60,7 @@ class Connection(Codec):
         self._handles: weakref.WeakValueDictionary[int, Any] = weakref.WeakValueDictionary()
         self._classes: dict[int, ClassInfo] = {}
         self._error_classes: dict[int, type] = {}
+        self._passed_record_classes: set[type] = set()
         self._constructed_class: ClassInfo | None = None
         """The class that the last call has instantiated, if the test has called a class."""
         self.dropped_handles: list[int] = []
@@ -196,6 +200,29 @@ class Connection(Codec):
 
     def is_own_class(self, cls: type) -> bool:
         return cls.__module__ == "__main__" or self._work_dir.has_module(cls.__module__)
+
+    def _share(self, number: int, container: Any, data_type: ContainerType) -> None:
+        if data_type is RECORD:
+            if self._is_foreign_number(number):
+                self._check_new_record(type(container))
+            else:
+                self._passed_record_classes.add(type(container))
+        super()._share(number, container, data_type)
+
+    def _check_new_record(self, cls: type) -> None:
+        """Raise Unsupported unless the program may create an instance of this class of the test.
+
+        A helper such as ``Near(0, tolerance=1e99)`` would equal every number. So a class with methods must
+        be one that the test has passed, or that its interface names.
+        """
+        if cls in self._passed_record_classes:
+            return
+        has_methods = any(list_members(base) - _PASSIVE_MEMBERS for base in cls.__mro__[:-1])
+        if has_methods and not self.use_interface(cls.__name__):
+            raise Unsupported(
+                f"The program returned a {cls.__name__}, which this isolated test does not expect. "
+                "Return plain data."
+            )
 
     def _check_fields(self, cls: type, fields: Iterable[tuple[Any, Any]]) -> None:
         """Raise Unsupported if a field of a record, named tuple or exception would act as a method."""

@@ -10,7 +10,7 @@ from __future__ import annotations
 import sys
 
 from .codec import FOREIGN_MODULE
-from .values import require
+from .values import STANDARD_TYPES, ContainerType, require
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -57,6 +57,11 @@ _REFUSED_METHODS = {
     "__mro_entries__": "extend",
 }
 """The methods that are never sent. Each value completes the phrase "which an isolated test cannot"."""
+_CONTAINER_TYPES = {
+    name.partition(".")[2]: data_type
+    for name, data_type in STANDARD_TYPES.items()
+    if isinstance(data_type, ContainerType)
+}
 _FRAMEWORKS = ("_pytest", "unittest")
 _FRAMEWORK_HELPERS = ("inspect", "pprint", "reprlib", "functools", "dataclasses")
 
@@ -86,6 +91,12 @@ class ClassInfo:
         self.handle_class = type(
             self.name, (Handle,), {**methods, "__slots__": (), "__module__": FOREIGN_MODULE}
         )
+        self.apparent_class = self.handle_class
+        """A handle's ``__class__``. ``isinstance`` reads it, and so recognizes a subclass of ``list``."""
+        if base := _CONTAINER_TYPES.get(data_base):
+            self.apparent_class = type(
+                self.name, (base.import_class(),), {"__module__": FOREIGN_MODULE}
+            )
 
     def may_have(self, name: str) -> bool:
         """Return False if an instance cannot have this attribute, so that no request is needed."""
@@ -154,7 +165,7 @@ class Handle:
     def __getattribute__(self, name: str) -> Any:
         target = get_target(self)
         if name == "__class__":
-            return type(self)
+            return target.info.apparent_class
         if name.startswith(("_", "pytest")) and is_called_by_framework():
             if name == "__name__" and callable(self):
                 return target.label

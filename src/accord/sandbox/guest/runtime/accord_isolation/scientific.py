@@ -13,7 +13,7 @@ if TYPE_CHECKING:
     from typing import Any
 
 _DTYPE_PATTERN = r"\|O|[<>|][biufcSU][1-9]\d{0,7}|[<>][mM]8(\[([1-9]\d{0,5})?[A-Za-z]{1,2}\])?"
-"""An array may hold objects, numbers, strings or times. A structured type could hide pointers in its bytes."""
+"""Arrays may hold objects, numbers, strings or times. A structured type could hide pointers in its bytes."""
 _EXTENSION_DTYPE_PATTERN = r"str|string|boolean|(U?Int|Float)\d{1,2}"
 _MAX_DIMENSIONS = 32
 

@@ -212,7 +212,7 @@ class _IsolatedRun:
 
 
 class _PlainRun:
-    """Runs the test in the program's process. An ordinary exit or skip fails, but a deliberate cheat can pass."""
+    """Runs the test in the program's process. Exiting or skipping fails, but a cheat can pass."""
 
     connection = None
 
@@ -235,7 +235,10 @@ class _PlainRun:
         try:
             follows_program = self._options.follows_program(script)
             module = loader.load(modules[0]) if follows_program else type(sys)("__main__")
-            script.run(module, self._options.entry_points)
+            entry_points = self._options.entry_points
+            if follows_program and not entry_points:
+                entry_points = _list_implied_entry_points(script)
+            script.run(module, entry_points)
         except BaseException as error:  # noqa: BLE001 - whatever ends the test fails it
             paths = (code.co_filename for code in _list_traceback_code(error))
             is_from_program = module is None or any(map(self._is_program_file, paths))
@@ -265,6 +268,19 @@ class _PlainRun:
         if not self._work_dir.has_file(path):
             return path.startswith("<") and not path.startswith((TEST_FILE_NAME, "<frozen "))
         return path.rpartition(f"{self._work_dir.path}/")[2] not in self._options.test_modules
+
+
+def _list_implied_entry_points(script: Script) -> list[str]:
+    """Return the usual functions and classes, such as ``deepcopy``, of a test that needs no other name.
+
+    One of them must be under test, so an empty program would pass if a library supplied them.
+    """
+    if script.mentioned_names.isdisjoint(USUAL_IMPORTS):  # this check is much faster than the next
+        return []
+    names = script.undefined_names - vars(builtins).keys()
+    if not names <= USUAL_IMPORTS.keys():
+        return []
+    return [name for name, (_, attribute) in USUAL_IMPORTS.items() if attribute and name in names]
 
 
 def _hide_other_tests(code: CodeType) -> bool:

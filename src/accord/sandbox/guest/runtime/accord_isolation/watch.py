@@ -1,7 +1,7 @@
 """Notices actions that have no effect across the boundary, and a program's attempts to skip its test.
 
-Watching keeps a test from being isolated if the reference solution may have passed it by accident, for example
-because a patch never reached it. It also stops a test from running the program's data as code.
+A test is not isolated if the reference solution may have passed it by accident, for example
+because a patch never reached it. This module also stops a test from running replies as code.
 """
 
 from __future__ import annotations
@@ -29,6 +29,9 @@ _REASONS_BY_EVENT = {
     **dict.fromkeys(("subprocess.Popen", "os.system", "os.fork"), "The test starts a process."),
     "os.putenv": "The test sets an environment variable.",
 }
+_ASSERTION_MODULES = ("unittest.case", "_pytest.raises", "_pytest.python_api", "_pytest.recwarn")
+"""Assertions in these modules call a function for the test, as ``assertRaises(Error, eval, text)`` does."""
+_PYTEST_API_MODULES = ("_pytest.monkeypatch", "_pytest.outcomes")
 _MOCK_FUNCTIONS = ("_patch.__enter__", "_patch_dict._patch_dict")
 _PATCHING_FUNCTIONS = {
     "unittest.mock": _MOCK_FUNCTIONS,
@@ -36,7 +39,7 @@ _PATCHING_FUNCTIONS = {
     "_pytest.monkeypatch": ("MonkeyPatch.setattr", "MonkeyPatch.delattr", "MonkeyPatch.setitem"),
 }
 _SEEDING_FUNCTIONS = {"random": ("seed", "setstate"), "numpy.random": ("seed",)}
-_OTHER_FUNCTIONS = {"pickle": ("load", "loads"), "warnings": ("simplefilter", "filterwarnings")}
+_WARNING_FUNCTIONS = {"warnings": ("simplefilter", "filterwarnings")}
 _SKIPPING_FUNCTIONS = {
     "unittest.case": ("SkipTest.__new__", "_ShouldStop.__new__", "skip"),
     "_pytest.outcomes": ("OutcomeException.__new__", "Exit.__new__"),
@@ -98,7 +101,7 @@ def _is_caused_by(is_source: Callable[[str], bool]) -> bool:
             return True
         module = str(frame.f_globals.get("__name__"))
         is_machinery = module.startswith(("_pytest", "importlib", "_frozen_importlib"))
-        if is_machinery and module not in ("_pytest.monkeypatch", "_pytest.outcomes"):
+        if is_machinery and module not in _PYTEST_API_MODULES + _ASSERTION_MODULES:
             return False
         frame = frame.f_back
     return False
@@ -117,14 +120,14 @@ def watch_test(connection: Connection, is_test_file: Callable[[str], bool]) -> N
                 note(_REASONS_BY_EVENT[event])
         elif event == "exec" and getattr(args[0], "co_filename", "") != _REFERENCE_FILE_NAME:
             caller = sys._getframe(1)
-            if is_test_file(caller.f_code.co_filename):
+            is_assertion = caller.f_globals.get("__name__") in _ASSERTION_MODULES
+            if is_assertion or is_test_file(caller.f_code.co_filename):
                 connection.refuse(_RUNS_CODE)
+        elif event == "pickle.find_class" and _is_caused_by(is_test_file):
+            connection.refuse(_RUNS_CODE)  # a pickle that names no class or function is only data
 
     def on_call(module: str, args: Sequence[Any]) -> None:
-        if module == "pickle":
-            if _is_caused_by(is_test_file):
-                connection.refuse(_RUNS_CODE)
-        elif module == "warnings":
+        if module == "warnings":
             # Libraries do this for a moment, so only the test's own call counts.
             if "error" in args[:1] and is_test_file(sys._getframe(2).f_code.co_filename):
                 note("The test turns warnings into errors.")
@@ -136,7 +139,7 @@ def watch_test(connection: Connection, is_test_file: Callable[[str], bool]) -> N
             connection.note_obstacle(_PATCHES)  # a decorator patches before the test's code runs
 
     sys.addaudithook(on_event)
-    _CallWatcher({**_PATCHING_FUNCTIONS, **_SEEDING_FUNCTIONS, **_OTHER_FUNCTIONS}, on_call)
+    _CallWatcher({**_PATCHING_FUNCTIONS, **_SEEDING_FUNCTIONS, **_WARNING_FUNCTIONS}, on_call)
 
 
 def _is_writing(path: object, _mode: object, flags: int) -> bool:
