@@ -347,6 +347,13 @@ def test_reference_finds_a_test_that_cannot_be_isolated(cluster, test, reason):
     assert reason in str(result.test_isolation)
 
 
+def test_submission_that_returns_an_object_of_a_library_learns_what_to_return(cluster):
+    program = "import types\ndef f(): return types.MappingProxyType({})"
+    case = {"interface": (), "write_back": False}
+    result = judge(cluster, program, "assert isinstance(f(), typing.Mapping)", case=case)
+    assert (summarize(result), "Return a dict." in str(result.feedback)) == ("unsupported", True)
+
+
 def test_unsupported_names_the_operation_and_the_type_but_no_value(cluster):
     program = "import collections\ndef f(xs): return collections.UserList(xs)"
     result = judge(cluster, program, "assert f([7]) == [7]", "assert f([8]) == [8]")

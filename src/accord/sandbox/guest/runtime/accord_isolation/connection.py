@@ -263,7 +263,8 @@ class Connection(Codec):
             handle = self._handles[number] = create_handle(target)
             if info.is_library:
                 self.note_obstacle(f"The test gets a {info.name}, which is an object of a library.")
-            if info.resembles_data() and info is not self._constructed_class:
+            is_constructed = info is self._constructed_class
+            if info.is_library or (info.resembles_data() and not is_constructed):
                 self.doubt = target.describe_limit("use as data")
         return handle
 

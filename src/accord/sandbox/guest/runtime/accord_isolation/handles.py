@@ -108,7 +108,7 @@ class ClassInfo:
 
     def resembles_data(self) -> bool:
         """Return whether isinstance or a function such as str.join could take an instance for data."""
-        may_be_registered = self.is_library or "_abc_impl" in self.members
+        may_be_registered = "_abc_impl" in self.members
         is_collection_or_number = not self.members.isdisjoint(("__len__", "__float__"))
         return bool(self.data_base) or (may_be_registered and is_collection_or_number)
 

@@ -179,6 +179,10 @@ class _IsolatedRun:
         """Return why the failed test might pass without isolation, or an empty string."""
         connection = self.connection
         if self._options.mode != "reference" and connection.obstacle:
+            if self._options.mode == "checked" and connection.doubt:
+                return (
+                    connection.doubt
+                )  # the reference had no obstacle, so the program should change
             return f"{connection.obstacle} That needs a test without isolation."
         mentioned = script.mentioned_names | self._importer.mentioned_names
         if uncaught := connection.foreign_errors & mentioned:
