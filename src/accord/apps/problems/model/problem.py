@@ -95,6 +95,10 @@ class ProblemSettings(msgspec.Struct, frozen=True, kw_only=True):
     """The command that runs a submission, by language. It may start a driver from the problem's files."""
     show: Annotated[str, constraint(enum=("score", "tests", "differences"))] = "tests"
     """What submitters see: the score, also each test case's verdict, or also the first difference."""
+    test_runs: Annotated[str, constraint(enum=("auto", "always", "never"))] = "auto"
+    """Whether submitters may run the visible tests without using an attempt. With auto they may, unless
+    their program could read hidden unit tests.
+    """
     audience: Audience = Audience()
     """The users who may see the problem without an assignment. By default only its owner."""
     unlisted: bool = False

@@ -59,8 +59,9 @@ from accord.apps.problems.submissions.services import (
     list_visible_submissions,
     start_rejudge,
 )
+from accord.apps.problems.submissions.visible_tests import explain_missing_test_run
 from accord.core.lifecycle.status import TaskSummary, summary_of
-from accord.core.model.errors import AccordError, Invalid, NotFound
+from accord.core.model.errors import AccordError, Corrupt, Invalid, NotFound, Unavailable
 from accord.core.model.ids import ProblemName, TaskId, UserName
 from accord.core.model.images import languages_in
 from accord.core.model.result import Verdict
@@ -333,7 +334,7 @@ def _render_problem(reference: str, errors: Mapping[str, str] | None = None) -> 
         can_rejudge=caller_owns(target),
         rejudged=_count_rejudged(),
         confirmed=_find_confirmed_submission(target),
-        has_visible_tests=version.case_pack.samples > 0,
+        no_test_run_reason=_explain_missing_test_run(version),
         above_maximum=list_scores_above_maximum(target) if teaches else [],
         students=[member for member in members if member.role == "student"],
         attempts=attempts,
@@ -349,6 +350,13 @@ def _render_problem(reference: str, errors: Mapping[str, str] | None = None) -> 
         closed=now >= target.own_deadline.cutoff,
         errors=errors or {},
     )
+
+
+def _explain_missing_test_run(version: ProblemVersion) -> str:
+    try:
+        return explain_missing_test_run(version)
+    except (NotFound, Corrupt, Unavailable):  # the statement and the scores must still be shown
+        return "Test runs are unavailable, because the problem's tests cannot be read."
 
 
 def _recent_submissions(target: Target, version: ProblemVersion, user: str) -> RecentSubmissions:

@@ -1,6 +1,7 @@
 """The case pack of a test run: a problem's files, checkers and visible test cases.
 
-The hidden test cases are not in this pack, so a test run cannot reveal them.
+The hidden test cases are not in this pack, so a test run cannot reveal them. Hidden unit tests are in
+the problem's files, however. If the program could read those, the problem has no test run by default.
 """
 
 from __future__ import annotations
@@ -8,12 +9,14 @@ from __future__ import annotations
 import tempfile
 import threading
 
-from cachetools import LRUCache
+from cachetools import LRUCache, cached
 from msgspec.structs import replace
 
 from accord.apps.problems.catalog.services import open_case_pack
 from accord.apps.problems.model.problem import ProblemVersion
-from accord.core.grading.case_pack import encode_pack
+from accord.apps.problems.model.unit_tests import REPORT_FILE, has_unit_tests, is_source_file
+from accord.core.grading import function_tests
+from accord.core.grading.case_pack import PackReader, TestSet, encode_pack
 from accord.core.grading.groups import TestGroup
 from accord.core.model.errors import Invalid
 from accord.core.model.ids import Digest
@@ -23,18 +26,69 @@ from accord.gateway.api.intake.uploads import new_pending_blobs
 from accord.gateway.http.auth import current_services
 from accord.gateway.http.fairness import yield_to_others
 
+_MAX_SEARCHED_BYTES = 16 << 10
+"""How much of the start of a source file is searched for the import of a test framework."""
 _stored_packs: LRUCache[Digest, tuple[Content, float]] = LRUCache(1000)
 """The packs that this process has stored, each with its full score, by the digest of the whole pack."""
 _lock = threading.Lock()
 
 
-def select_visible_tests(version: ProblemVersion) -> ProblemVersion:
-    """Return a version with only its visible test cases. Raises Invalid if it has none."""
-    whole = version.case_pack
-    if not whole.samples:
-        raise Invalid(
-            "This problem has no visible tests, so it has no test run. Submit your program."
+def explain_missing_test_run(version: ProblemVersion) -> str:
+    """Return why a problem has no test run, or an empty string if it has one.
+
+    Raises NotFound, Corrupt or Unavailable if its case pack cannot be read.
+    """
+    if not version.case_pack.samples:
+        return "This problem has no visible tests, so it has no test run."
+    if version.test_runs == "never":
+        return "Test runs are turned off for this problem."
+    if version.test_runs == "auto" and _exposes_hidden_tests(version.case_pack):
+        return (
+            "This problem has no test run, because its visible and hidden tests share their files."
         )
+    return ""
+
+
+@cached(LRUCache(1000), key=lambda whole: whole.pack.digest, lock=_lock)
+def _exposes_hidden_tests(whole: CasePackRef) -> bool:
+    """Return whether a program that runs only the visible test cases could read hidden unit tests."""
+    if whole.samples == whole.case_count:
+        return False
+    reader = open_case_pack(whole)
+    expected = reader.tests.expected
+    if expected is not None and expected.file == REPORT_FILE:
+        return True
+    return _exposes_tester_files(reader.tests, whole.samples) or _includes_unit_tests(reader)
+
+
+def _exposes_tester_files(tests: TestSet, sample_count: int) -> bool:
+    """Return whether a visible function test runs beside the program, with the files that all tests share."""
+    tester = tests.interactor
+    if tester is None or tester.protocol != function_tests.PYTHON_PROTOCOL or tester.source is None:
+        return False
+    if not tester.source.files.keys() - {function_tests.HELPERS_PATH}:
+        return False
+    return any(
+        function_tests.find_unisolated_reason(tester, case) for case in tests.cases[:sample_count]
+    )
+
+
+def _includes_unit_tests(reader: PackReader) -> bool:
+    files = list(reader.tests.files.items())
+    for code in reader.tests.include.values():
+        files += code.files.items()
+    return any(
+        has_unit_tests(reader.read_range(content, 0, _MAX_SEARCHED_BYTES))
+        for name, content in files
+        if is_source_file(name)
+    )
+
+
+def select_visible_tests(version: ProblemVersion) -> ProblemVersion:
+    """Return a version with only its visible test cases. Raises Invalid if it has no test run."""
+    if reason := explain_missing_test_run(version):
+        raise Invalid(f"{reason} Submit your program.")
+    whole = version.case_pack
     pack, points = _ensure_pack(whole)
     visible = replace(
         whole,
@@ -50,9 +104,9 @@ def select_visible_tests(version: ProblemVersion) -> ProblemVersion:
 def _ensure_pack(whole: CasePackRef) -> tuple[Content, float]:
     """Return the pack of the visible test cases and its full score. An unused pack may have been swept."""
     with _lock:
-        cached = _stored_packs.get(whole.pack.digest)
-    if cached and current_services().judicator.blob_size_for(cached[0].digest, whole.owner):
-        return cached
+        known = _stored_packs.get(whole.pack.digest)
+    if known and current_services().judicator.blob_size_for(known[0].digest, whole.owner):
+        return known
     stored = _store_pack(whole)
     with _lock:
         _stored_packs[whole.pack.digest] = stored

@@ -60,6 +60,43 @@ def test_a_test_run_needs_visible_tests_and_a_visible_assignment(course: Course)
     post(course, "a", 404, "?test_run=true")
 
 
+def build_function_tests(*, isolated: bool) -> dict[str, Any]:
+    source = {"files": {"answers.py": "SECRET = 1"}}
+    return {
+        "interactor": {"protocol": "python", "isolated": isolated, "source": source},
+        "groups": [{"sample": True, "cases": [{"test": "pass"}]}, {"cases": [{"test": "pass"}]}],
+    }
+
+
+@pytest.mark.parametrize(
+    "fields",
+    [
+        {"include": {"java": {"files": {"SumTest.java": "import org.junit.Test;"}}}},
+        {"files": {"suite.py": "import unittest"}},
+        {"expected": {"type": "lines", "file": "accord-report.xml"}},
+        build_function_tests(isolated=False),
+        {"test_runs": "never"},
+    ],
+)
+def test_a_test_run_that_could_read_hidden_tests_needs_the_teachers_consent(
+    course: Course, fields: dict[str, Any]
+) -> None:
+    course.push(**fields)
+    assert "Submit your program" in post(course, "a", 422, "?test_run=true")["detail"]
+    assert "/test-run" not in course.site.get("/problems/sum", token=course.sam).text
+    course.push(**fields | {"test_runs": "always"})
+    post(course, "a", 201, "?test_run=true")
+    assert "/test-run" in course.site.get("/problems/sum", token=course.sam).text
+
+
+def test_unit_tests_that_are_isolated_or_all_visible_have_a_test_run(course: Course) -> None:
+    course.push(**build_function_tests(isolated=True))
+    post(course, "a", 201, "?test_run=true")
+    visible = {"sample": True, "cases": [{"expected": "ok"}]}
+    course.push(files={"suite.py": "import unittest"}, groups=[visible])
+    post(course, "a", 201, "?test_run=true")
+
+
 def test_the_same_program_again_returns_the_earlier_submission(course: Course) -> None:
     course.patch("", max_attempts=2)
     first = post(course, "a", 201)["id"]

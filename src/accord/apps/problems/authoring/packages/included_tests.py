@@ -15,15 +15,9 @@ from typing import Any
 
 from accord.apps.problems.authoring.packages.model import ProblemPackage
 from accord.apps.problems.authoring.packages.unit_tests import find_modules
-from accord.client.programs import SUFFIXES_BY_LANGUAGE
+from accord.apps.problems.model.unit_tests import has_unit_tests, is_source_file
 
 _RUNNER_FILE = "accord_run_driver.py"
-_SOURCE_SUFFIXES = {suffix for suffixes in SUFFIXES_BY_LANGUAGE.values() for suffix in suffixes}
-_TEST_PATTERN = re.compile(
-    rb"^[ \t]*(?:import[ \t][^\n#]{0,200}|from[ \t]+)\b(?:pytest|unittest|doctest)\b|^def test_"
-    rb"|\borg\.(?:junit|testng)\b|node:test|gtest/gtest\.h|catch2/|(?:catch|doctest)\.h",
-    re.MULTILINE,
-)
 _PYTEST_PATTERN = re.compile(rb"\bpytest\b")
 _CHILD_PROCESS_PATTERN = re.compile(rb"\bsubprocess\b|\bos\.(?:system|popen|exec|spawn)")
 """Matches code that starts another process. Only the driver's own process can import the submission
@@ -64,7 +58,7 @@ def isolate_included_tests(package: ProblemPackage) -> ProblemPackage:
 
 
 def _is_test(file: Path) -> bool:
-    return file.suffix in _SOURCE_SUFFIXES and _TEST_PATTERN.search(file.read_bytes()) is not None
+    return is_source_file(file.name) and has_unit_tests(file.read_bytes())
 
 
 def _isolate(package: ProblemPackage, code: Mapping[str, Any]) -> ProblemPackage | None:

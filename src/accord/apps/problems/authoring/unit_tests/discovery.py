@@ -21,11 +21,11 @@ from accord.apps.problems.authoring.unit_tests.programs.check_report import (
     parse_report,
 )
 from accord.apps.problems.authoring.verification import Verifier
+from accord.apps.problems.model.unit_tests import REPORT_FILE
 from accord.client import Invalid
 from accord.core.grading.function_tests import HELPERS_PATH
 
 _PROGRAMS_DIR = Path(__file__).with_name("programs")
-_REPORT_FILE = "accord-report.xml"
 _PYTEST_DRIVER = "accord_pytest.py"
 _JUNIT_DRIVER = "AccordJUnit.java"
 _JUNIT_COMMAND = "java -XX:+UseSerialGC @class.path.txt AccordJUnit"
@@ -78,13 +78,13 @@ def add_unit_tests(
     return problem | {
         "commands": {
             language: f"rm -f {report}; (\n{command}\n){output}; "
-            f"cat {report} >{_REPORT_FILE} 2>/dev/null; true"
+            f"cat {report} >{REPORT_FILE} 2>/dev/null; true"
         },
         "expected": {
             "type": "program",
             "language": "python",
             "source": _read_program("check_report.py"),
-            "file": _REPORT_FILE,
+            "file": REPORT_FILE,
         },
         "groups": _build_groups(_list_passed(parse_report(stdout), summary, tests), tests),
     }
