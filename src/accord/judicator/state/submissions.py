@@ -40,6 +40,9 @@ class SubmissionRules(Protocol):
         ``problem`` is one of ``problems_of``. ``task`` is None for a whole batch.
         """
 
+    def check_test_run(self, task: Task, problem: str, actor: UserName) -> None:
+        """Raise Forbidden or NotFound unless a test run of this problem or assignment may be retried."""
+
     def must_keep(self, task: Task) -> bool:
         """Return whether a submission is still needed, so that it is not purged for its age."""
 
@@ -63,6 +66,10 @@ class SubmissionGate:
 
     def admit(self, tasks: Sequence[Task], actor: str = "") -> AbstractContextManager[None]:
         """Return the context in which to store new tasks. Entering it raises Forbidden or NotFound."""
+        for task in tasks:
+            pack = task.spec.case_pack
+            if self.rules and task.retry_of and pack and pack.is_test_run:
+                self.rules.check_test_run(task, pack.submitted_to, UserName(actor or task.user))
         submissions = [*filter(_is_submission, tasks)]
         return self.rules.admit(submissions, actor) if submissions and self.rules else nullcontext()
 

@@ -111,6 +111,16 @@ class ProblemRules(SubmissionRules):
         if not is_allowed:
             raise Forbidden(f"Only the teachers of {target.reference} can {change} this: {reason}.")
 
+    def check_test_run(self, task: Task, problem: str, actor: UserName) -> None:
+        target = self._assignments.find_by_key(problem)
+        if target and self._is_exempt(target, actor):
+            return
+        if not (
+            target and self._has_access(target, actor) and target.is_published(self._store.now())
+        ):
+            raise problem_not_found(problem.rpartition("/")[0] or problem)
+        _check_version(target.entry, [task])
+
     def must_keep(self, task: Task) -> bool:
         """Return whether the submission's course exists. A removed assignment may be added again."""
         pack = task.spec.case_pack

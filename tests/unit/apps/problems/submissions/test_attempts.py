@@ -60,6 +60,17 @@ def test_a_test_run_needs_visible_tests_and_a_visible_assignment(course: Course)
     post(course, "a", 404, "?test_run=true")
 
 
+def test_a_test_run_can_be_retried_only_while_its_tests_are_visible(course: Course) -> None:
+    url = post(course, "a", 201, "?test_run=true")["links"]["self"] + "/retry"
+    finish_with_points(course.site, 0)
+    course.patch("", hidden=True)
+    assert course.site.post(url, token=course.sam).status_code == 404
+    course.patch("", hidden=False)
+    assert course.site.post(url, token=course.sam).status_code == 201
+    course.push()
+    assert course.site.post(url, token=course.sam).status_code == 403
+
+
 def build_function_tests(*, isolated: bool) -> dict[str, Any]:
     source = {"files": {"answers.py": "SECRET = 1"}}
     return {
