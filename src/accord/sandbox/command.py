@@ -31,6 +31,7 @@ from accord.ports.sandbox import Command, CommandResult, OutputSink
 from accord.sandbox.accounting.base import Meter, UsageTotal
 from accord.sandbox.accounting.disk import INODE_OVERHEAD_BYTES, DiskUsage
 from accord.sandbox.accounting.pauses import PauseMeter
+from accord.sandbox.accounting.procfs import is_halted, kill_largest_descendant
 from accord.sandbox.accounting.wall_time import WallMeter
 from accord.sandbox.guest.frames import ConnectionBroken, SandboxFrame
 from accord.sandbox.launch.bwrap import StartedSandbox
@@ -58,6 +59,8 @@ itself.
 _MAX_MEMORY_BYTES_PER_SECOND = 4 << 30
 _MAX_DISK_BYTES_PER_SECOND = 2 << 30
 """How fast one CPU is assumed to fill fresh memory and to write files."""
+_MAX_MEMORY_OVERSHOOT_BYTES = 256 << 20
+"""A command this far beyond its memory limit is killed as a whole, even with ``kills_largest_process``."""
 _START_TIMEOUT_SECONDS = 30.0
 _CPU_LIMIT_LEAD_SECONDS = 0.05
 """A program this close to its CPU limit gets this much more wall time, so that the CPU limit is reported."""
@@ -162,6 +165,8 @@ class CommandRun:
         """The least time in which the program could get from the last sample to a limit other than wall."""
         self._sampled_cpu: float | None = None
         self._killed_at: float | None = None
+        self._dying_pid: int | None = None
+        """The process that was killed for the memory limit, until it has released its memory."""
         self._flush_deadline: float | None = None
         self._stopped = False
         self._wall_at_kill = 0.0
@@ -355,6 +360,8 @@ class CommandRun:
                 self._enforce_wall_limit(self._sampled_cpu)
             return
         file_bytes, shm_bytes, over_disk_limit = self._measure_disk(fresh=False)
+        if self._dying_pid is not None and is_halted(self._dying_pid):
+            self._dying_pid = None
         sample = self._meter.sample(
             file_bytes if self._sandbox.disk_meter.in_memory else 0, shm_bytes
         )
@@ -367,9 +374,13 @@ class CommandRun:
         )
         self._seconds_to_limit = seconds_on_one_cpu / self._cpu_count
         self._lap_peak_memory = max(self._lap_peak_memory, sample.memory)
+        over_memory_limit = free_memory < 0
+        if self._command.kills_largest_process and -_MAX_MEMORY_OVERSHOOT_BYTES < free_memory < 0:
+            self._kill_largest_process()
+            over_memory_limit = False
         if over_disk_limit:
             self._on_limit_exceeded("disk")
-        elif sample.out_of_memory or sample.memory + self._preloaded_bytes > self._limits.memory:
+        elif sample.out_of_memory or over_memory_limit:
             self._on_limit_exceeded("memory")
         elif sample.cpu >= self._limits.cpu * self._command.overtime:
             self._on_limit_exceeded("cpu")
@@ -377,6 +388,11 @@ class CommandRun:
             self._on_limit_exceeded("processes")
         else:
             self._enforce_wall_limit(sample.cpu)
+
+    def _kill_largest_process(self) -> None:
+        self._exceeded_limits.add("memory")
+        if self._dying_pid is None:
+            self._dying_pid = kill_largest_descendant(self._sandbox.pid)
 
     def _enforce_wall_limit(self, cpu: float) -> None:
         charged = self._wall_meter.sample_if_due(cpu)

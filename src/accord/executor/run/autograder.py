@@ -24,6 +24,8 @@ from accord.ports.sandbox import OutputFile, Sandbox
 from accord.sandbox.guest.unzip import looks_executable
 
 _MAX_LOG_BYTES = 128 << 10
+_SURVIVABLE_LIMITS = ("memory", "file")
+"""These limits kill one process, so the autograder can fail that test and go on."""
 
 
 def run_autograder(run: Run, pack: CasePackRef, outputs: Outputs) -> Result:
@@ -45,6 +47,10 @@ def run_autograder(run: Run, pack: CasePackRef, outputs: Outputs) -> Result:
         finally:
             private_outputs.discard()
         files = _collect_files(runner, spec.execute.limits.disk)
+    if step.exit_code == 0 and step.limit in _SURVIVABLE_LIMITS:
+        verdict = Verdict.OK
+        note = f"\nAccord: a process was stopped at the {step.limit} limit.\n"
+        files[autograder.LOG_FILE] = files.get(autograder.LOG_FILE, b"") + note.encode()
     result = Result(
         verdict=Verdict.RUNTIME_ERROR if verdict is Verdict.OK else verdict,
         execute=step,

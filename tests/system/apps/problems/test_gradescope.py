@@ -25,7 +25,7 @@ PACKAGE = {
     "setup.sh": "echo 10 > /etc/points\r\n",
     "run_autograder": "#!/bin/sh\r\ncat source/secret\r\nsh submission/answer.sh\r\nexit 3\r\n",
     "secret": "SECRET-LOG\n",
-    "accord.yaml": "limits: {wall: 2}",
+    "accord.yaml": "limits: {wall: 2, memory: 32000000, file: 8000000}",
     "solution/answer.sh": 'echo "{\\"score\\": $(cat /etc/points)}" > results/results.json',
 }
 
@@ -173,6 +173,18 @@ def test_a_missing_or_malformed_result_has_no_score_and_is_shown_to_the_teacher(
         assert student.autograder_report(task.id)["stdout"] == ""
     assert teacher.scores("cs1/broken")[0].score is None
     assert "no score, for 3 submissions" in school.fetch("tina", "/courses/cs1/assignments/broken")
+
+
+@pytest.mark.parametrize(
+    ("limit", "command"),
+    [("memory", "yes $(seq 999) | sort"), ("file", "cat /dev/zero > /tmp/output")],
+)
+def test_an_autograder_outlives_a_test_that_exceeds_a_limit(
+    teacher: Client, limit: str, command: str
+) -> None:
+    task = submit(teacher, "homework", f"{command}; {command}; {write_results(score=7)}")
+    assert (task.status, task.score) == ("wrong_answer", 7)
+    assert f"stopped at the {limit} limit" in teacher.autograder_report(task.id)["stdout"]
 
 
 def test_a_run_without_a_result_counts_as_the_last_one_and_can_be_repeated(
