@@ -6,6 +6,7 @@ from collections.abc import Callable, Mapping, Sequence
 
 import msgspec
 
+from accord.core.grading.autograder import has_autograder
 from accord.core.lifecycle.admission import check_task
 from accord.core.lifecycle.events import CancelRequested, Replayed
 from accord.core.lifecycle.explain import ClusterSnapshot, explain, explain_stuck_queue, is_stuck
@@ -144,8 +145,10 @@ class TaskFactory:
         self._dependencies.validate(new_task)
         checked_blobs = set() if checked_blobs is None else checked_blobs
         for field, content in contents_in(unbind(new_task.spec)):
-            # A problem's test cases and environment belong to its author.
-            may_be_authors = field.startswith(("case_pack.", "environment."))
+            # A problem's test cases and environment belong to its author. An autograder's pack is the
+            # metadata of one submission.
+            is_test_data = field.startswith("case_pack.") and not has_autograder(new_task.spec)
+            may_be_authors = is_test_data or field.startswith("environment.")
             case_pack = new_task.spec.case_pack if may_be_authors else None
             owner = case_pack.owner or new_task.user if case_pack else new_task.user
             if content.inline is None and (content, owner) not in checked_blobs:

@@ -12,6 +12,7 @@ from collections.abc import Callable, Mapping, Sequence
 import msgspec
 
 from accord import logs
+from accord.core.grading.autograder import has_autograder
 from accord.core.grading.redaction import redact_without_cases
 from accord.core.lifecycle.events import Assimilated, Event, Reported
 from accord.core.lifecycle.state_machine import decide
@@ -166,7 +167,9 @@ class TaskUpdater:
         contents = (c for r in after.replicas if r.result for c in r.result.contents())
         if all(content.inline is not None for content in contents):
             return
-        for replica in redact_without_cases(after).replicas:
+        # A submission can fill an autograder's files, so it pays for them. Their digests stay hidden.
+        charged = after if has_autograder(after.spec) else redact_without_cases(after)
+        for replica in charged.replicas:
             if replica.volunteer:
                 is_new = before.canonical is None and replica.number == after.canonical
                 replica = confirmed_part(after, replica) if is_new else replica

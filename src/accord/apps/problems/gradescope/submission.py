@@ -68,8 +68,8 @@ def build_task(parser: TaskParser, version: ProblemVersion, document: dict[str, 
 def attach_metadata(task: NewTask, target: Target, version: ProblemVersion) -> NewTask:
     """Store ``submission_metadata.json`` as the task's pack.
 
-    The file quotes the hidden tests of the previous submission. A pack belongs to the problem's owner, and
-    is never shown to students.
+    The file quotes the hidden tests of the previous submission. It counts toward the student's quota, but
+    they cannot download it, because its digest is never shown and depends on a random ID.
     """
     now = current_services().clock.now()
     adjustment = target.adjustment
@@ -83,7 +83,7 @@ def attach_metadata(task: NewTask, target: Target, version: ProblemVersion) -> N
         "late_due_date": _format_time(deadline.cutoff, target) if has_late_days else None,
     }
     metadata = {
-        "id": _derive_id(f"{target.key} {task.user} {now}"),
+        "id": _derive_id(current_services().ids.random_string()),
         "created_at": _format_time(now, target),
         "assignment": {
             **dates,
@@ -98,7 +98,7 @@ def attach_metadata(task: NewTask, target: Target, version: ProblemVersion) -> N
         "users": [{**_describe_user(target, task.user), "assignment": dates}],
         "previous_submissions": _list_previous_submissions(target, task.user),
     }
-    blobs = new_pending_blobs(version.owner)
+    blobs = new_pending_blobs(task.user)
     content = blobs.enqueue(io.BytesIO(msgspec.json.encode(metadata)))
     blobs.send_contents([content])
     return replace(

@@ -112,7 +112,7 @@ class SubmissionHandler(SubmissionCalls):
 
     def _has_files(self, task: Task) -> bool:
         pack = task.spec.case_pack
-        if pack and pack.is_autograder and not self._blobs.size_for(pack.pack.digest, pack.owner):
+        if pack and pack.is_autograder and not self._blobs.size_for(pack.pack.digest, task.user):
             return False
         contents = replace(unbind(task.spec), case_pack=None, environment=None).contents
         blobs = (content.digest for content in contents if content.inline is None)
