@@ -10,7 +10,7 @@ from pathlib import Path
 
 import httpx
 import pytest
-from playwright.sync_api import Browser, Page, expect
+from playwright.sync_api import Browser, Page, Route, expect
 
 from accord.client import Batch, Client, Conflict, NotFound, spec
 from accord.gateway.http.auth import TOKEN_COOKIE
@@ -227,6 +227,20 @@ def test_live_input_is_typed_on_the_page(page: Page) -> None:
     output = page.get_by_label("Output (stdout)")
     output.wait_for()
     assert output.text_content() == "Hello Ada\nHello Bob\n"
+
+
+def test_a_line_that_arrives_after_the_program_has_ended_is_reported(page: Page) -> None:
+    program = {"language": "python", "source": "input()", "live_input": True}
+    links = page.request.post("/api/v1/tasks", data=program).json()["links"]
+    page.goto(links["page"])
+    delayed: list[Route] = []
+    page.route("**/stdin", lambda route: delayed.append(route))
+    page.get_by_label("Program input").fill("too late")
+    page.get_by_label("Program input").press("Enter")
+    page.request.post(links["page"] + "/stdin", form={"line": "from another tab"})
+    page.get_by_role("link", name="Edit and retry").wait_for()
+    delayed[0].continue_()
+    expect(page.get_by_text("Sending “too late” failed")).to_contain_text("The task is done")
 
 
 BATCH_TIMEOUT_MS = 180_000  # milliseconds, for 64 programs to be compiled and run

@@ -188,12 +188,14 @@ def cancel(task_id: str) -> PageResponse:
 
 @blueprint.post("/tasks/<task_id>/stdin")
 def send_line(task_id: str) -> PageResponse:
-    """Send a line or EOF to the running program's stdin, and redirect to the task."""
+    """Send a line or EOF to the running program's stdin, and redirect to the task.
+
+    Raises AlreadyDone if the task finished while the user was typing.
+    """
     line = request.form.get("line", "")
     close = "close" in request.form
     data = f"{line}\n".encode() if line or not close else b""
-    with suppress(AlreadyDone):  # the task finished while the user was typing
-        send_input(task_id, data, close=close)
+    send_input(task_id, data, close=close)
     return redirect(url_for("web.task", task_id=task_id), 303)
 
 

@@ -75,7 +75,7 @@ def create() -> Response | tuple[str, int]:
     name = request.form.get("name", "").strip()
     try:
         if any(course.name == name for course in visible_courses()):
-            return redirect(url_for(".show", name=name), 303)
+            raise Invalid(f"There is already a course {name}. Choose another name.", field="name")
         title, zone = (request.form.get(field) or None for field in ("title", "timezone"))
         save_course(checked_name(name), CourseChange(title=title, timezone=zone))
     except AccordError as error:

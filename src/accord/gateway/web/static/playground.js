@@ -164,7 +164,7 @@ async function run(event) {
   button.disabled = true;
   try {
     const target = event.submitter?.getAttribute("formaction") ?? form.action;
-    const response = await fetch(target, { method: "POST", body: new FormData(form) });
+    const response = await fetch(target, { method: "POST", headers: { Accept: "text/html" }, body: new FormData(form) });
     const page = parsePage(await response.text());
     const result = page.querySelector("#result:has(#outcome)");
     const receipt = page.getElementById("receipt"); // the server writes it from the stored submission

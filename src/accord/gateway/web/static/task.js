@@ -1,5 +1,5 @@
 // Streams a task's status and output, then shows its result.
-import { fetchPage, refresh } from "./site.js";
+import { fetchPage, parsePage, refresh } from "./site.js";
 
 const MAX_OUTPUT_CHARS = 200000; // the download has the full output
 
@@ -17,6 +17,20 @@ function appendOutput(pane, name, text) {
   pane.append(span);
   while (pane.textContent.length > MAX_OUTPUT_CHARS && pane.childNodes.length > 1) pane.firstChild.remove();
   if (atEnd) pane.scrollTop = pane.scrollHeight;
+  return span;
+}
+
+// Posts a form of the task's page. Returns null if the server answered with the task, or else what went wrong.
+async function post(url, body) {
+  try {
+    const response = await fetch(url, { method: "POST", headers: { Accept: "text/html" }, body });
+    const page = parsePage(await response.text());
+    if (response.ok && page.getElementById("outcome")) return null;
+    if (response.status === 401) return "Your login has ended. Sign in again in another tab.";
+    return page.querySelector(".notice p")?.textContent ?? "Try again.";
+  } catch {
+    return "The server did not respond.";
+  }
 }
 
 // Follows the task shown in the 'result' element, and calls 'onDone' with its final page.
@@ -37,8 +51,12 @@ export function follow(result, onDone) {
   async function finish() {
     source.close();
     const page = await fetchPage(url);
-    if (page) onDone(page);
-    else setTimeout(finish, 1000);
+    if (!page) {
+      setTimeout(finish, 1000);
+      return;
+    }
+    page.getElementById("result").append(failures); // a line that was still on its way may yet be refused
+    onDone(page);
   }
 
   const source = new EventSource(events);
@@ -58,9 +76,8 @@ export function follow(result, onDone) {
     appendOutput(pane, chunk.stream, state.decoder.decode(chunkBytes(chunk).subarray(Math.max(0, skip)), { stream: true }));
   });
   source.addEventListener("state", refreshStatus);
-  const failure = document.createElement("p");
-  failure.className = "alert alert-danger mt-2";
-  failure.role = "alert";
+  const failures = document.createElement("div");
+  result.append(failures);
   let sent = Promise.resolve(); // lines arrive in the order in which they were typed
   result.addEventListener("submit", (event) => {
     event.preventDefault(); // the event stream reports the effect of a cancel or an input line
@@ -68,19 +85,21 @@ export function follow(result, onDone) {
     const url = event.target.action;
     const body = new FormData(event.target, event.submitter);
     const line = body.get("line");
-    if (line) appendOutput(pane, "stdin", `${line}\n`);
-    event.target.reset();
-    failure.remove();
-    sent = sent
-      .then(() => fetch(url, { method: "POST", body }))
-      .catch(() => null)
-      .then((response) => {
-        if (response?.ok) return;
-        const advice = response?.status === 401 ? "Your login has ended. Sign in again in another tab." : "Try again.";
-        failure.textContent = `The request failed. ${advice}`;
-        result.append(failure);
-        if (line) event.target.elements.line.value ||= line;
-      });
+    const echo = line ? appendOutput(pane, "stdin", `${line}\n`) : null;
+    const form = event.target;
+    form.reset();
+    failures.replaceChildren();
+    sent = sent.then(async () => {
+      const reason = await post(url, body);
+      if (reason === null) return;
+      echo?.remove();
+      const failure = document.createElement("p");
+      failure.className = "alert alert-danger text-break mt-2";
+      failure.role = "alert";
+      failure.textContent = line ? `Sending “${line}” failed. ${reason}` : `The request failed. ${reason}`;
+      failures.append(failure);
+      if (line) form.elements.line.value ||= line;
+    });
   });
   source.addEventListener("done", finish);
   source.addEventListener("error", () => {

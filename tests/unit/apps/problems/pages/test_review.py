@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import io
+import re
 import zipfile
 from typing import Any
 
@@ -100,3 +101,26 @@ def test_the_same_files_in_a_new_archive_use_no_attempt(course: Course) -> None:
         assert message in post_and_follow(
             course, PAGE, course.sam, language="python", files=(data, "work.zip")
         )
+
+
+def test_creating_a_course_that_exists_is_no_success(course: Course) -> None:
+    response = course.site.post(
+        "/courses", data={"name": "algo", "title": "New"}, token=course.tina
+    )
+    assert response.status_code == 422
+    assert "already a course algo" in response.text
+
+
+def test_every_form_of_the_site_says_that_the_login_has_ended(auth_site: Site) -> None:
+    paths = {
+        re.sub("<[^>]+>", "0" * 26, rule.rule.replace("<action>", "drain"))
+        for rule in auth_site.app.url_map.iter_rules()
+        if rule.endpoint.startswith("web.") and "POST" in (rule.methods or ())
+    }
+    assert len(paths) > 30
+    silent = set()
+    for path in paths:
+        response = auth_site.post(path, data={"action_name": "retry"}, token="ended")
+        if response.status_code != 401 or 'id="login-ended"' not in response.text:
+            silent.add(path)
+    assert silent == {"/sign-in", "/sign-out"}
