@@ -56,12 +56,9 @@ def describe_compression(node: ast.AST) -> str | None:
 
 
 def test_source_has_no_compressed_idioms():
-    exempt = re.compile("apps/workspaces/")
     findings = []
     for path in (ROOT / "src").rglob("*.py"):
         name = path.relative_to(ROOT).as_posix()
-        if exempt.search(name):
-            continue
         for node in ast.walk(ast.parse(path.read_bytes())):
             if isinstance(node, ast.stmt | ast.expr) and (advice := describe_compression(node)):
                 findings.append(f"{name}:{node.lineno}: {advice}")
