@@ -107,7 +107,7 @@ _turns: WeakValueDictionary[tuple[str, str], threading.Semaphore] = WeakValueDic
 """The locks by user and subject. A user pulls one image at a time, and builds one recipe only once."""
 
 
-class Step(msgspec.Struct, frozen=True, kw_only=True):
+class BuildStep(msgspec.Struct, frozen=True, kw_only=True):
     """An instruction of a Dockerfile: ``RUN``, ``COPY``, ``ENV``, ``WORKDIR`` or ``USER``."""
 
     kind: str
@@ -122,7 +122,7 @@ class Recipe(msgspec.Struct, frozen=True, kw_only=True):
 
     image: str
     template: str
-    steps: Sequence[Step]
+    steps: Sequence[BuildStep]
     start_commands: tuple[str, ...]
     skips_cache: bool = False
     """True if the image must be pulled again, and all steps must run again."""
@@ -289,7 +289,7 @@ class Build:
 
     # -- steps -------------------------------------------------------------------------------
 
-    def _apply(self, session: Session, setup: Setup, step: Step) -> Setup:
+    def _apply(self, session: Session, setup: Setup, step: BuildStep) -> Setup:
         first, second, owner, mode = (*step.args, "", "", "", "")[:4]
         if step.kind == "USER":
             setup = replace(setup, user=self._expand(session, setup, first))
@@ -430,7 +430,7 @@ def _choose_options(session: Session, setup: Setup, user: str) -> dict[str, Any]
     }
 
 
-def _derive_step_key(previous_key: str, step: Step) -> str:
+def _derive_step_key(previous_key: str, step: BuildStep) -> str:
     return derive_key(previous_key, replace(step, skips_cache=False))
 
 

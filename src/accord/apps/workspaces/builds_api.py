@@ -101,9 +101,9 @@ def start(path: BuildsPath, body: BuildIn) -> Response:
         image="" if is_environment else body.image,
         template=body.image,
         steps=[
-            builds.Step(kind="USER", args=("root",)),
-            builds.Step(kind="COPY", args=(".", body.directory), archive=archive),
-            builds.Step(kind="RUN", args=(body.script,)),
+            builds.BuildStep(kind="USER", args=("root",)),
+            builds.BuildStep(kind="COPY", args=(".", body.directory), archive=archive),
+            builds.BuildStep(kind="RUN", args=(body.script,)),
         ],
         start_commands=(),
     )

@@ -554,7 +554,7 @@ def start_build(name: str, build_id: str) -> Response:
     return Response(status=202)
 
 
-def _convert_step(step: _Step) -> builds.Step:
+def _convert_step(step: _Step) -> builds.BuildStep:
     if step.type not in ("RUN", "COPY", "ENV", "WORKDIR", "USER"):
         raise NotSupported(f"A build cannot have the step {step.type[:50]}.")
     archive = None
@@ -563,7 +563,7 @@ def _convert_step(step: _Step) -> builds.Step:
         if upload is None or not upload.setup.layers:
             raise Invalid("The files of a COPY step have not been uploaded.")
         archive = upload.setup.layers[0]
-    return builds.Step(
+    return builds.BuildStep(
         kind=step.type, args=step.args, archive=archive, skips_cache=bool(step.force)
     )
 

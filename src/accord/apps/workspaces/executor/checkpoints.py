@@ -27,7 +27,7 @@ _MAX_GARBAGE_BYTES = 16 * MIB
 """Layers are merged once they exceed twice the size of the files by this much."""
 
 
-class Activity(msgspec.Struct, frozen=True, kw_only=True):
+class ContainerActivity(msgspec.Struct, frozen=True, kw_only=True):
     """What a container is doing at one moment."""
 
     version: int
@@ -60,7 +60,9 @@ class Checkpoints:
         self._document_lock = threading.Lock()
         self._sequence = workspace.sequence
         self._is_marked_stale = False
-        self._saved: Activity | None = Activity(version=0, is_running=False, has_only_files=True)
+        self._saved: ContainerActivity | None = ContainerActivity(
+            version=0, is_running=False, has_only_files=True
+        )
         """The activity during the latest checkpoint.
 
         None if the files may have changed while it was taken.
@@ -96,12 +98,16 @@ class Checkpoints:
         self._judicators.store(update, self._cancel)
         self._is_marked_stale = not is_current
 
-    def is_saved(self, activity: Activity) -> bool:
+    def is_saved(self, activity: ContainerActivity) -> bool:
         """Return whether a checkpoint would change nothing."""
         return activity == self._saved
 
     def save(
-        self, observe: Callable[[], Activity], *, merges_all: bool = False, may_freeze: bool = True
+        self,
+        observe: Callable[[], ContainerActivity],
+        *,
+        merges_all: bool = False,
+        may_freeze: bool = True,
     ) -> None:
         """Store the files durably. With ``merges_all``, the checkpoint consists of a single layer.
 

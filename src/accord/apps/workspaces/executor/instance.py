@@ -14,7 +14,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from accord.apps.workspaces import protocol
-from accord.apps.workspaces.executor.checkpoints import Activity, Checkpoints
+from accord.apps.workspaces.executor.checkpoints import Checkpoints, ContainerActivity
 from accord.apps.workspaces.executor.container import Container
 from accord.apps.workspaces.executor.process import Process
 from accord.apps.workspaces.executor.shares import SharedPool
@@ -79,7 +79,7 @@ class Instance:
         self._recorded_kill_count = 0
         self._starting_count = 0
         self._version = 0
-        self._final_activity: Activity | None = None
+        self._final_activity: ContainerActivity | None = None
         self.is_paused = False
         self.is_stopping = False
         """True from before Accord kills the processes, whose ends then must not look like results."""
@@ -120,7 +120,7 @@ class Instance:
         with self._lock:
             self.is_busy = self._has_processes()
 
-    def observe(self) -> Activity:
+    def observe(self) -> ContainerActivity:
         """Return what the container is doing. Raises SandboxError if it is closed."""
         with self._lock:
             if self._final_activity is not None:
@@ -129,7 +129,7 @@ class Instance:
             has_only_files = not has_processes and not self.container.has_memory_objects()
             # This is checked last: processes that have been killed must not count as having ended.
             is_intact = self.container.is_alive and not self.is_stopping
-            return Activity(
+            return ContainerActivity(
                 version=self._version,
                 is_running=has_processes and not self.is_paused,
                 has_only_files=has_only_files and is_intact,
@@ -174,7 +174,7 @@ class Instance:
                 return False
             self.is_stopping = True
             # Nothing can be lost if nothing has started since a complete checkpoint.
-            final = Activity(version=self._version, is_running=False, has_only_files=True)
+            final = ContainerActivity(version=self._version, is_running=False, has_only_files=True)
             if not self._checkpoints.is_saved(final) and not is_requested:
                 final = replace(final, has_only_files=activity.has_only_files and not is_damaged)
         self.container.kill()
