@@ -236,7 +236,13 @@ class Build:
 
     def _apply_resources(self, setup: Setup, start_commands: tuple[str, ...] = ()) -> Setup:
         wanted = self._snapshot.setup
-        return replace(setup, memory=wanted.memory, cpus=wanted.cpus, start_commands=start_commands)
+        return replace(
+            setup,
+            memory=wanted.memory,
+            is_lost_at_memory_limit=wanted.is_lost_at_memory_limit,
+            cpus=wanted.cpus,
+            start_commands=start_commands,
+        )
 
     def _run_steps(self, setup: Setup) -> Setup:
         """Return the result of all steps on a base. Only those after the last cached one are run."""

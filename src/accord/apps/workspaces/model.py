@@ -40,6 +40,11 @@ class Setup(msgspec.Struct, frozen=True, kw_only=True):
     start_commands: tuple[str, ...] = ()
     """No commands, or two: one that a new workspace starts, and one that succeeds once it is ready."""
     memory: int = DEFAULT_MEMORY_BYTES
+    is_lost_at_memory_limit: bool = False
+    """True for an image or a build whose memory limit nobody has chosen.
+
+    Docker would set no limit, so a kill at this one must not pass for a result of the program.
+    """
     cpus: int = 0
     """The number of cores, or 0 for all of the executor's."""
 

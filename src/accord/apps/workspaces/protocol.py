@@ -126,7 +126,7 @@ class End(msgspec.Struct, frozen=True, kw_only=True):
     signal: int | None = None
     timed_out: bool = False
     out_of_memory: bool = False
-    """True if a process of the workspace was killed at the memory limit while this one ran."""
+    """True if a process was killed at the memory limit while this one ran, or since the previous command."""
 
     def describe(self) -> str:
         if self.timed_out:

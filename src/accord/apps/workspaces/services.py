@@ -212,7 +212,8 @@ def find_setup(services: Services, user: UserName, template: str) -> Setup:
     for name in filter(NAME_PATTERN.fullmatch, names):
         for environment in services.judicator.find_environments(user, name, "").all:
             if environment.image and template not in DEFAULT_TEMPLATES:
-                return Setup(environment=environment, user="root")  # the image may have no sudo
+                # The user is root, because the image may have no sudo.
+                return Setup(environment=environment, user="root", is_lost_at_memory_limit=True)
             return Setup(environment=environment)
     if template in DEFAULT_TEMPLATES and not default_name:
         return Setup()
@@ -225,9 +226,9 @@ def find_setup(services: Services, user: UserName, template: str) -> Setup:
 
 def customize(setup: Setup, env: Mapping[str, str], memory: int | None, cpus: int | None) -> Setup:
     """Return a template's setup with what a request has added."""
-    return replace(
-        setup, env={**setup.env, **env}, memory=memory or setup.memory, cpus=cpus or setup.cpus
-    )
+    if memory:
+        setup = replace(setup, memory=memory, is_lost_at_memory_limit=False)
+    return replace(setup, env={**setup.env, **env}, cpus=cpus or setup.cpus)
 
 
 def set_network_rules(session: Session, rules: NetworkRules) -> None:

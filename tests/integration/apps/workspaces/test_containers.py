@@ -16,6 +16,7 @@ from accord.apps.workspaces.executor.container import Container, ContainerSpec
 from accord.apps.workspaces.executor.id_ranges import find_id_range
 from accord.apps.workspaces.executor.instance import Instance, NotStarted
 from accord.apps.workspaces.executor.judicators import Judicators
+from accord.apps.workspaces.executor.kill_detector import KillDetector
 from accord.apps.workspaces.executor.runtime import Runtime
 from accord.apps.workspaces.executor.self_test import run_self_test
 from accord.apps.workspaces.executor.shares import SharedPool
@@ -28,6 +29,7 @@ from accord.core.model.limits import MIB
 from accord.sandbox.accounting.procfs import descendants
 from accord.sandbox.linux import LinuxSandboxProvider
 from tests.support.requirements import require
+from tests.support.waiting import poll_until
 from tests.support.workspaces import WorkspaceWorld
 
 CLOCK = SystemClock()
@@ -391,6 +393,46 @@ def test_a_kill_for_memory_is_blamed_on_the_limit_that_caused_it(box, create):
     with pytest.raises(SandboxError):
         other.run(hog)
     assert reasons == ["Its executor ran out of memory."]
+
+
+def exceed_memory_between_commands(box):
+    hog = python("open('go').read(); b'x' * (200 << 20)")
+    box.run(f"mkfifo go; {hog} >/dev/null 2>&1 &")
+    os.close(os.open(f"/proc/{box.container.pid}/root/tmp/go", os.O_WRONLY))
+    poll_until(lambda: not box.container.count_process_trees())
+
+
+@pytest.mark.requires("root")
+def test_the_next_command_reports_a_kill_in_the_background(box):
+    exceed_memory_between_commands(box)
+    assert box.wait(box.start("true"))[1].out_of_memory
+    assert not box.wait(box.start("true"))[1].out_of_memory
+
+
+@pytest.mark.requires("root")
+def test_no_checkpoint_hides_a_kill_at_a_limit_that_nobody_chose(box, world):
+    workspace = box.instance.workspace
+    setup = replace(workspace.setup, is_lost_at_memory_limit=True)
+    box.instance.workspace = replace(workspace, setup=setup)
+    exceed_memory_between_commands(box)
+    box.instance.save()
+    assert not world.read().is_checkpoint_current
+    with pytest.raises(SandboxError, match="default memory limit"):
+        box.start("true")
+
+
+@pytest.mark.parametrize("parent", ["wait", "exec sleep 600"], ids=["reaped", "a zombie"])
+def test_without_cgroups_a_process_that_ends_when_the_machine_kills_is_a_loss(box, parent):
+    box.run(f"(sleep 600 & echo $! > pid; {parent}) >/dev/null 2>&1 & until [ -s pid ]; do :; done")
+    proc_dir = Path(f"/proc/self/fd/{box.container._observed_fds['/proc']}")
+    with_kills = KillDetector(proc_dir, itertools.count().__next__)
+    without_kills = KillDetector(proc_dir, lambda: 0)
+    for command, is_loss in (("true", False), ("kill -9 $(< pid)", True)):
+        box.run(command)
+        with_kills.sample(())
+        without_kills.sample(())
+        assert with_kills.has_detected_kill == is_loss
+        assert not without_kills.has_detected_kill
 
 
 @pytest.mark.requires("root")

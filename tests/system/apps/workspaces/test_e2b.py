@@ -179,6 +179,19 @@ def test_templates_are_built_on_an_image_from_a_registry(registry, tmp_path):
         e2b.Template.build(e2b.Template().from_image("example.org/box"), "refused")
 
 
+def test_a_kill_for_memory_is_a_result_only_if_the_build_chose_the_limit():
+    hog = "python3 -c 'import time; data = b\"x\" * (600 << 20); time.sleep(600)'; echo 0"
+    e2b.Template.build(e2b.Template().from_template("base"), "chosen", memory_mb=128)
+    with Sandbox.create("chosen") as box:
+        assert "out of memory" in str(box.commands.run(hog).error)
+    e2b.Template.build(e2b.Template().from_template("base"), "unlimited")
+    with (
+        Sandbox.create("unlimited") as box,
+        pytest.raises(e2b.SandboxException, match=r"was lost.*default memory limit.*memory_mb"),
+    ):
+        box.commands.run(hog)
+
+
 def test_a_build_copies_files_as_a_dockerfile_does(tmp_path):
     (tmp_path / "link").mkdir()
     for name in (".a.txt", "-b.txt", "link/c"):

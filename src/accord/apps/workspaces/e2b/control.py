@@ -501,7 +501,9 @@ def create_template() -> Response:
         id=f"{build_id[:8]}-{build_id[8:12]}-{build_id[12:16]}-{build_id[16:20]}-{build_id[20:]}",
         tags=tags or ("default",),
         setup=Setup(
-            memory=(body.memory_mb or 0) * MIB or DEFAULT_MEMORY_BYTES, cpus=body.cpu_count or 0
+            memory=(body.memory_mb or 0) * MIB or DEFAULT_MEMORY_BYTES,
+            is_lost_at_memory_limit=not body.memory_mb,
+            cpus=body.cpu_count or 0,
         ),
         created_at=now,
         expires_at=now + _UPLOAD_TTL_SECONDS,

@@ -10,7 +10,7 @@ import resource
 import signal
 import tempfile
 import threading
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from pathlib import Path
 from typing import IO, Any
 
@@ -18,6 +18,7 @@ import msgspec
 import psutil
 
 from accord import disk, syscalls
+from accord.apps.workspaces.executor.kill_detector import KillDetector
 from accord.apps.workspaces.executor.runtime import Runtime
 from accord.apps.workspaces.executor.zygote import send_request
 from accord.apps.workspaces.guest.agent import OBSERVED_PATHS
@@ -117,6 +118,7 @@ class Container:
         cleanup.callback(response.close)
         self._observed_fds = dict(zip(OBSERVED_PATHS, response.fds, strict=True))
         self._free_dev_inodes = os.statvfs(self._observed_fds["/dev"]).f_ffree
+        self._kill_detector = KillDetector(Path(f"/proc/self/fd/{self._observed_fds['/proc']}"))
         self.pid = response.pid
         self._pidfd = syscalls.pidfd_open(self.pid)
         cleanup.callback(os.close, self._pidfd)
@@ -325,14 +327,18 @@ class Container:
         with contextlib.suppress(psutil.NoSuchProcess):
             max(sizes, key=sizes.__getitem__).kill()
 
-    def count_memory_kills(self) -> int:
+    def count_memory_kills(self, command_pids: Collection[int]) -> int:
         """Return how many processes have been killed at its memory limit.
 
-        Raises SandboxError if the kernel has killed one because the machine ran out of memory.
+        Raises SandboxError if the kernel has killed one because the machine ran out of memory. Without a
+        cgroup, that needs frequent calls, and leaves out ``command_pids``, whose ends the caller sees.
         """
-        if self._cgroup is None:
-            return self._polled_kill_count
         with self._while_open():
+            if self._cgroup is None:
+                self._kill_detector.sample(command_pids)
+                if self._kill_detector.has_detected_kill:
+                    raise SandboxError("A process ended while its executor ran out of memory.")
+                return self._polled_kill_count
             count = self._cgroup.count_oom_kills()
             if count > self._explained_kill_count:
                 now = self._clock.monotonic()

@@ -22,6 +22,7 @@ from accord.apps.workspaces.model import MAX_HISTORY_ENTRIES, CommandRecord, Wor
 from accord.apps.workspaces.protocol import MAX_CHUNK_BYTES, End, ProcessInfo, Start, Update, Usage
 from accord.core.model.errors import Invalid, NotFound, SandboxError, TooLarge, Unavailable
 from accord.core.model.limits import MIB
+from accord.core.model.units import format_size
 from accord.ports.clock import Clock
 from accord.sandbox.accounting.procfs import count_oom_kills
 
@@ -77,6 +78,8 @@ class Instance:
         """This lock guards the fields below. Its holder never waits for the container or a judicator."""
         self._commands: list[CommandRecord] = []
         self._recorded_kill_count = 0
+        self._reported_kill_count = 0
+        """The kills at the memory limit that the result of some command has mentioned."""
         self._starting_count = 0
         self._version = 0
         self._final_activity: ContainerActivity | None = None
@@ -129,6 +132,10 @@ class Instance:
             has_only_files = not has_processes and not self.container.has_memory_objects()
             # This is checked last: processes that have been killed must not count as having ended.
             is_intact = self.container.is_alive and not self.is_stopping
+            try:
+                self._count_memory_kills()
+            except SandboxError:  # the host's watcher ends the container, and gives the reason
+                is_intact = False
             return ContainerActivity(
                 version=self._version,
                 is_running=has_processes and not self.is_paused,
@@ -233,7 +240,9 @@ class Instance:
                 return process.describe()
         self._forget_ended()
         self._check_room(start)
-        own_kills = self.container.count_memory_kills()
+        own_kills = self._count_memory_kills()
+        if start.text:  # a command also reports the kills since the previous one
+            own_kills = self._reported_kill_count
         machine_kills = 0 if self.container.has_cgroup else count_oom_kills()
         with contextlib.ExitStack() as stack:
             stack.enter_context(
@@ -329,21 +338,23 @@ class Instance:
     def _finish(self, process: Process, own_kills: int, machine_kills: int, end: End) -> End | None:
         """Return the end to report, or None if it may be due to the infrastructure.
 
-        The two counts are the kills for lack of memory before the process started.
+        The two counts are the kills for lack of memory that do not concern this process.
         """
         if self.is_stopping or not self.container.is_alive:
             return None
         try:
-            end = replace(end, out_of_memory=self.container.count_memory_kills() > own_kills)
+            kill_count = self._count_memory_kills()
         except SandboxError as error:
             self._fail(error.message)
             return None
+        end = replace(end, out_of_memory=kill_count > own_kills)
         was_killed = end.signal == signal.SIGKILL or end.exit_code == 128 + signal.SIGKILL
         is_explained = end.timed_out or end.out_of_memory or self.container.has_cgroup
         if was_killed and not is_explained and count_oom_kills() > machine_kills:
             self._fail("Its executor ran out of memory.")
             return None
         if process.start.text:
+            self._reported_kill_count = kill_count
             self._record(process.id, process.start.text, process.started_at, end)
         return end
 
@@ -355,9 +366,21 @@ class Instance:
         with self._lock:
             self._commands = [*self._commands, record][-MAX_HISTORY_ENTRIES:]
 
+    def _count_memory_kills(self) -> int:
+        """Return the kills at the memory limit. Raises SandboxError if a kill makes the workspace lost."""
+        command_pids = [process.pid for process in [*self._processes.values()]]
+        count = self.container.count_memory_kills(command_pids)
+        setup = self.workspace.setup
+        if count and setup.is_lost_at_memory_limit:
+            raise SandboxError(
+                f"A process was killed at the default memory limit of {format_size(setup.memory)}. "
+                "Choose a limit with --memory, or in E2B and Harbor with memory_mb."
+            )
+        return count
+
     def record_memory_kills(self) -> None:
-        """Add new kills at the memory limit to the history. Raises like ``Container.count_memory_kills``."""
-        count = self.container.count_memory_kills()
+        """Add new kills at the memory limit to the history. Raises SandboxError if one is a loss."""
+        count = self._count_memory_kills()
         if count > self._recorded_kill_count:
             self._recorded_kill_count = count
             end = End(signal=int(signal.SIGKILL), out_of_memory=True)
