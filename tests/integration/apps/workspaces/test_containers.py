@@ -247,6 +247,36 @@ def test_a_checkpoint_reproduces_the_files(box, create, world, steps):
         assert box.run(python(DESCRIBE)) == expected
 
 
+def test_the_files_that_accord_adds_stay_deleted(box, create, world):
+    paths = f"/etc/hosts /etc/sudoers.d /home {HOST_BIN_DIR}/sudo"
+    box.run(f"sudo rm -r {paths}", "user")
+    box.instance.save()
+    world.update(is_release=True)
+    assert create().run(f"! ls -d {paths} 2>/dev/null", "user") == ""
+
+
+def test_without_a_freezer_a_file_that_changes_meanwhile_fails_the_checkpoint(box):
+    box.run("head -c 1M /dev/zero > database")
+    read_fd, write_fd = os.pipe()
+
+    def change_file_half_way():
+        with os.fdopen(read_fd, "rb") as pipe:
+            pipe.read(1)
+            box.run("echo changed 1<> database")
+            pipe.read()
+
+    reader = threading.Thread(target=change_file_half_way)
+    reader.start()
+    with (
+        box.container.create_temp_file() as old_index,
+        box.container.create_temp_file() as new_index,
+        os.fdopen(write_fd, "wb") as layer,
+        pytest.raises(Invalid, match="changed files meanwhile"),
+    ):
+        box.container.save(old_index, new_index, layer, verifies=True)
+    reader.join()
+
+
 def test_a_command_stores_nothing_and_a_checkpoint_only_the_changes(box, world):
     box.run("head -c 900K /dev/zero > large")
     assert (world.read().setup.layers, world.read().is_checkpoint_current) == ((), False)

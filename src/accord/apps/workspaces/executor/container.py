@@ -392,7 +392,7 @@ class Container:
         """Write an index of its files, and a layer with the changes since the old index, which may be empty.
 
         Return whether there are changes. Raises AccordError or OSError, with ``verifies`` also if a
-        directory changes meanwhile.
+        file changes meanwhile.
         """
         space = disk.measure(self._runtime.directory)
         max_bytes = int(min(2 * self.spec.disk_bytes, max(MIB, count_spare_bytes(space))))

@@ -87,13 +87,6 @@ def index_files() -> Index:
     return index
 
 
-def has_same_entries(first: Index, second: Index) -> bool:
-    """Return whether no directory has changed between two indexes. The contents of files may have."""
-    return first.keys() == second.keys() and all(
-        entry == second[path] for path, entry in first.items() if entry[1] == stat.S_IFDIR
-    )
-
-
 def _describe_entry(path: str, status: os.stat_result) -> tuple[int, int, bool, int]:
     return (
         status.st_ino,

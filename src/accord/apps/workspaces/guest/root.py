@@ -79,7 +79,12 @@ _MASKED_PATHS = (
 """What Docker hides, and the page cache's statistics, which could tell what a hidden test case has read."""
 _BOOT_ID_PATH = "/proc/sys/kernel/random/boot_id"
 _DEFAULT_DIRECTORIES = {"/tmp": 0o1777, "/var/tmp": 0o1777, "/run": 0o755, "/root": 0o700}
-_DEFAULT_FILES = {"/etc/passwd": "root:x:0:0::/root:/bin/bash\n", "/etc/group": "root:x:0:\n"}
+_DEFAULT_FILES = {
+    "/etc/passwd": "root:x:0:0::/root:/bin/bash\n",
+    "/etc/group": "root:x:0:\n",
+    # The agent writes this file. Only with a copy below it does a checkpoint record its deletion.
+    "/etc/hosts": "",
+}
 _SUDO_SCRIPT = f"""#!/bin/sh
 # The host's sudo has no privileges in a workspace. This one uses a setuid copy of setpriv.
 user=root

@@ -23,7 +23,7 @@ import signal
 import sys
 
 from accord.apps.workspaces.guest.agent import Agent, lower_limit, set_dumpable
-from accord.apps.workspaces.guest.layers import has_same_entries, index_files, write_layer
+from accord.apps.workspaces.guest.layers import index_files, write_layer
 from accord.apps.workspaces.guest.root import (
     BUILD_DIR,
     become_root,
@@ -164,8 +164,8 @@ def _save(
     for fd in layer_fds:
         with open(fd, "wb") as layer_file:
             write_layer(layer_file, old_index, new_index)
-    if verifies and not has_same_entries(new_index, index_files()):
-        raise OSError("A process added, moved or removed files meanwhile. Stop it, or try again")
+    if verifies and new_index != index_files():
+        raise OSError("A process changed files meanwhile. Stop it, or try again")
     return new_index != old_index
 
 
