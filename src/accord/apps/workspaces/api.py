@@ -199,7 +199,7 @@ class OutputOut(BaseModel):
     signal: int | None
     timed_out: bool
     out_of_memory: bool = Field(
-        description="Whether a process was killed at the memory limit meanwhile, or since the previous command."
+        description="Whether a process was killed at the memory limit meanwhile, or since the last command."
     )
 
 

@@ -309,7 +309,7 @@ def check_ordinary_user(mode, tmp_path):
         stack.callback(server.stop)
         api = WorkspaceClient(stack.enter_context(Client(server.url)))
         if mode == "neither":
-            with pytest.raises(AccordClientError, match=r"/etc/subuid.*workspaces.single_user"):
+            with pytest.raises(AccordClientError, match=r"/etc/subuid.*--workspaces-single-user"):
                 api.call("POST", "workspaces")
             return
         image = build_image(

@@ -22,7 +22,10 @@ from accord.sandbox.uids import try_lock_uid
 _FIRST_ROOT_ID = 0x7000_0000
 _ROOT_RANGE_COUNT = 4000
 """systemd's "Users, Groups, UIDs and GIDs" lists these ranges as unused. The first one owns the images."""
-_SINGLE_USER_HINT = "Or set workspaces.single_user = true, with which every process is root."
+_SINGLE_USER_HINT = (
+    "Or restart it with --workspaces-single-user, which needs no set-up: "
+    "every process in a workspace is then that workspace's root."
+)
 
 
 class IdRange(msgspec.Struct, frozen=True):
@@ -47,16 +50,18 @@ def find_id_range() -> IdRange:
         name = pwd.getpwuid(os.geteuid()).pw_name
     first_uid = _find_subordinate_ids(Path("/etc/subuid"), name)
     first_gid = _find_subordinate_ids(Path("/etc/subgid"), name)
-    if first_uid is None or first_gid is None:
-        raise SandboxError(
-            f"Its user needs {ID_COUNT} ids in /etc/subuid and /etc/subgid. Add a free range and restart it: "
-            f"sudo usermod --add-subuids 1000000-1065535 --add-subgids 1000000-1065535 {name}. "
-            f"{_SINGLE_USER_HINT}"
-        )
+    commands = []
     if not (shutil.which("newuidmap") and shutil.which("newgidmap")):
+        commands.append("'sudo apt-get install uidmap' (on Fedora, the package is shadow-utils)")
+    if first_uid is None or first_gid is None:
+        commands.append(
+            f"'sudo usermod --add-subuids 1000000-1065535 --add-subgids 1000000-1065535 {name}' "
+            "(or another range that is free in /etc/subuid)"
+        )
+    if commands or first_uid is None or first_gid is None:
         raise SandboxError(
-            "It needs newuidmap and newgidmap. Install the package uidmap (Fedora: shadow-utils) and "
-            f"restart it. {_SINGLE_USER_HINT}"
+            f"It cannot give them several users. Run {' and '.join(commands)}, and restart it. "
+            f"{_SINGLE_USER_HINT}"
         )
     return IdRange(first_uid, first_gid)
 

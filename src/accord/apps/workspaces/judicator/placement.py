@@ -102,6 +102,6 @@ def explain_unplaceable(
     }
     if not reasons or "" in reasons:
         return ""
-    subject = "Each" if len(reasons) == 1 else "One"
+    subject = "Each executor" if len(reasons) == 1 else "One executor"
     details = " ".join(f"{subject} {reason}" for reason in sorted(reasons)[:_MAX_REASONS])
     return f"No executor can run this workspace. {details}"
