@@ -97,7 +97,7 @@ class Box:
         self._ids = map(str, itertools.count())
 
     def start(self, command, user="root"):
-        start = Start(argv=("bash", "-ec", command), cwd="/tmp", user=user)
+        start = Start(argv=("bash", "-ec", command), cwd="/tmp", user=user, text=command)
         return self.instance.perform(next(self._ids), start).id
 
     def wait(self, process):
