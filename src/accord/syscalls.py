@@ -23,6 +23,8 @@ _F_ADD_SEALS = 1033
 _F_GET_SEALS = 1034
 _IMMUTABLE_SEALS = 0b1111
 """The seals that make a memfd immutable: F_SEAL_SEAL, F_SEAL_SHRINK, F_SEAL_GROW and F_SEAL_WRITE."""
+_M_ARENA_MAX = -8
+_MAX_MALLOC_ARENAS = 2
 _AT_FDCWD = -100
 _AT_EMPTY_PATH = 0x1000
 _OPEN_TREE_CLONE = 1
@@ -112,8 +114,11 @@ def keep_freed_buffers() -> None:
     """Make glibc reuse the buffers of 1 MiB in which files move, instead of faulting each one in again.
 
     Freeing a large block raises its thresholds for mapping and trimming; see mallopt(3). Other C libraries
-    are not affected.
+    are not affected. Call this before any thread starts.
     """
+    # Each arena keeps its own freed blocks, and by default there are eight arenas for each core.
+    if hasattr(_libc, "mallopt"):
+        _libc.mallopt(_M_ARENA_MAX, _MAX_MALLOC_ARENAS)
     bytes(4 << 20)
 
 
