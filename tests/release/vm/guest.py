@@ -173,7 +173,7 @@ def a_workspace_of_an_ordinary_user_has_users_limits_and_a_freezer() -> None:
         with os.fdopen(stdout_fd) as stdout:
             output = stdout.read().split()
         assert output == ["user", "root", str(24 * MIB), "137"], output
-        assert container.count_memory_kills() == 1
+        assert container.count_memory_kills(()) == 1
         assert container.read_memory_bytes() > 0 < container.read_cpu_seconds()
         assert container.measure_disk().used_bytes > 0
         assert not container.has_memory_objects()

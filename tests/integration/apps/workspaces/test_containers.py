@@ -428,7 +428,7 @@ def test_a_kill_for_memory_is_blamed_on_the_limit_that_caused_it(box, create):
 def exceed_memory_between_commands(box):
     hog = python("open('go').read(); b'x' * (200 << 20)")
     box.run(f"mkfifo go; {hog} >/dev/null 2>&1 &")
-    os.close(os.open(f"/proc/{box.container.pid}/root/tmp/go", os.O_WRONLY))
+    os.close(os.open(Path(f"/proc/{box.container.pid}/root", "tmp/go"), os.O_WRONLY))
     poll_until(lambda: not box.container.count_process_trees())
 
 
