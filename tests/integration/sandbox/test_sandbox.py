@@ -27,6 +27,7 @@ from accord.executor.network_guard import check_firewall
 from accord.ports.sandbox import Command, Mount
 from accord.programs import locate
 from accord.sandbox.accounting import hierarchy
+from accord.sandbox.accounting.cgroup import CgroupManager
 from accord.sandbox.accounting.procfs import descendants
 from accord.sandbox.diagnose import diagnose
 from accord.sandbox.launch import bwrap
@@ -49,6 +50,12 @@ from tests.support.uids import FIRST_UID
 pytestmark = pytest.mark.timeout(300)
 
 SETTINGS = SandboxSettings(max_archive_bytes=32 * MIB, max_archive_entries=200)
+
+
+def list_cgroup_bases(provider: LinuxSandboxProvider) -> list[Path]:
+    """Return the directories in which the provider creates cgroups. It may use none."""
+    accounting = provider.accounting
+    return list(accounting.bases) if isinstance(accounting, CgroupManager) else []
 
 
 def make_provider(**changes):
@@ -234,7 +241,7 @@ def mounts(pid):
 
 def leakable_resources(provider):
     """Return everything that a sandbox could leak, as (kind, name) pairs."""
-    bases = getattr(provider._accounting, "_bases", ())
+    bases = list_cgroup_bases(provider)
     pattern = f"accord-{hierarchy.unique_process_name()}*"
     resources = {
         "process": descendants(os.getpid()),
@@ -275,6 +282,7 @@ def test_many_sandboxes_leave_nothing_behind(kind, monkeypatch, tmp_path):
 
 EXECUTOR = """
 import os, sys, threading
+from accord.sandbox.accounting.cgroup import CgroupManager
 from accord.sandbox.linux import LinuxSandboxProvider
 from accord.clock import SystemClock
 from accord.syscalls import pidfd_open
@@ -332,7 +340,7 @@ def test_killed_executor_leaves_no_process_or_cgroup():
         os.close(fd)
     provider = make_provider()  # its startup removes stale cgroups
     provider.close()
-    for base in getattr(provider._accounting, "_bases", ()):
+    for base in list_cgroup_bases(provider):
         assert list(base.glob(f"accord-*-{executor.pid}-{started}-*")) == []
 
 

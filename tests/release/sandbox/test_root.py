@@ -11,7 +11,7 @@ import pytest
 from accord.core.model.limits import MIB
 from accord.ports.sandbox import Mount
 from accord.sandbox.accounting import hierarchy
-from tests.integration.sandbox.test_sandbox import make_provider
+from tests.integration.sandbox.test_sandbox import list_cgroup_bases, make_provider
 from tests.support.suites.sandbox_suite import (
     bash,
 )
@@ -79,10 +79,10 @@ def test_sandbox_has_none_of_the_executors_groups():
 @pytest.mark.requires("root")
 def test_cgroups_of_dead_executors_are_removed_and_live_ones_kept():
     provider = make_provider()
-    bases = getattr(provider._accounting, "_bases", ())
+    bases = list_cgroup_bases(provider)
     if not bases:
         provider.close()
-        pytest.skip(provider.isolation().reason)
+        pytest.skip("There are no cgroups.")
     namespace = hierarchy.unique_process_name().split("-")[0]
     dead = bases[0] / f"accord-{namespace}-1-1-0-0"  # pid 1 did not start at tick 1
     live = bases[0] / f"accord-{namespace}-1-{hierarchy.process_start_time(1)}-0-0"
