@@ -65,9 +65,16 @@ def test_others_reach_neither_its_files_nor_its_judicator(running: RunningServer
     own = [running.data, *running.data.rglob("*")]
     # Mounted in sandboxes: only what compilers make of their own files.
     libraries = running.data / "executor" / "libraries"
-    layers = running.data / "executor" / "environments" / "layers"  # mounted too
-    own.remove(layers)
-    assert try_as_other_user("open", layers) == "PermissionError"
+    # The uids of sandboxes pass through these, whose parents are private.
+    for name in (
+        "environments/layers",
+        "scratch/tasks",
+        "workspaces/images/layers",
+        "workspaces/sandboxes",
+    ):
+        mounted = running.data / "executor" / name
+        own.remove(mounted)
+        assert try_as_other_user("open", mounted) == "PermissionError"
     accessible = set()
     for path in own:
         with suppress(FileNotFoundError):  # the spooled result of an earlier task
