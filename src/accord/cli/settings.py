@@ -92,7 +92,8 @@ def run_with_setting_options(
     has one section per group. The options are built on demand, so that other commands start faster.
     If ``common`` names options, ``--help`` describes only those.
     """
-    # A role has the name of its main group, so the apps that extend the role follow from the groups.
+    # A node role, such as "gateway", has a settings group of the same name. For each role among
+    # the groups, also offer the settings of the apps that run in that role.
     app_groups = [
         name for name, table in config.app_tables().items() if set(table.ROLES) & set(group_names)
     ]

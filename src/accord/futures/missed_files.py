@@ -1,4 +1,8 @@
-"""Finds out whether a call has looked for a file that only the caller has. Its result is then wrong."""
+"""Detects that a remote function call looked for a file that exists only on the caller's machine.
+
+The result of such a call may be wrong. The *mirror* is the sandbox's copy of the caller's project
+files.
+"""
 
 from __future__ import annotations
 

@@ -19,7 +19,7 @@ class OverBudget(Unavailable):
 
 
 class MemoryBudget:
-    """A number of bytes for each user. Thread-safe."""
+    """Counts the bytes that each user holds in memory, and limits them. Thread-safe."""
 
     def __init__(self, bytes_per_user: int) -> None:
         self._bytes_per_user = bytes_per_user

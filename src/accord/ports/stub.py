@@ -50,4 +50,4 @@ def _make_forwarder(call: RemoteCall) -> Callable[..., Any]:
 
 
 class JudicatorStub(Stub, Judicator):
-    """Sends the kernel's calls to a judicator."""
+    """Sends the calls of Accord's core, as opposed to those of its apps, to a judicator."""

@@ -16,7 +16,7 @@ from urllib.parse import unquote
 from accord.core.model.errors import Unavailable
 
 _BASE_PACKAGES = ("bash", "coreutils", "dash", "grep", "libc-bin", "sed")
-"""Other packages use these without declaring it."""
+"""The packages that are always included, because others use them without declaring a dependency."""
 _APT_CONFIG = """
 #clear APT::Update;
 #clear DPkg::Post-Invoke;

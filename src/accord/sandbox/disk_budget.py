@@ -30,7 +30,11 @@ _MAX_ROUTINE_INTERVAL_SECONDS = 60.0
 _MAX_MEASURE_WAIT_SECONDS = 1.0
 """While the disk is short of space, evictions wait this long for the measurements in progress."""
 _RESERVE_FACTOR = 3
-"""Sandboxes must leave this multiple of the disk's reserve free, so that they give way before tasks do."""
+"""Sandboxes must leave this multiple of the disk's reserve free.
+
+The reserve is the free space below which new tasks are rejected. With this margin, directories are
+evicted before that happens.
+"""
 _MIN_PENALIZED_BYTES = 1 << 20
 """Ending a sandbox with fewer bytes would not relieve the disk."""
 
@@ -73,7 +77,7 @@ class BoundedDirectory(msgspec.Struct, kw_only=True, eq=False):
 
 
 def count_spare_bytes(space: DiskSpace) -> float:
-    """Return how much more sandboxes may write to a disk. The result is negative if they must give way."""
+    """Return how many more bytes sandboxes may write to a disk, or a negative number if it is too full."""
     if not space.size:  # some FUSE file systems report no size
         return math.inf
     if space.lacks_inodes(10 * RESERVE_INODES):

@@ -1,4 +1,4 @@
-"""What LTI adds to the gateway."""
+"""The gateway's pages and menu item for connecting a learning management system (LMS) through LTI."""
 
 from __future__ import annotations
 

@@ -1,7 +1,8 @@
-"""Ends the teacher's role that an LMS has given, also in the tokens that were created with it.
+"""Withdraws the teacher role that a learning management system (LMS) granted, including from tokens.
 
-An LMS reports a role only at a launch, and only for one course. Somebody who has been removed from all
-courses launches nothing, so the role also lapses unless a launch renews it.
+An LMS reports a person's role only at a *launch*, when they open Accord from a course, and only for
+that course. A person who was removed from all courses never launches again, so the role also expires
+unless a launch renews it.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ from accord.judicator.state.versioned import update_value
 
 ROLE_TTL_SECONDS = 14 * 86400.0
 _COURSES_PREFIX = "lti-instructor/"
-"""Followed by ``Person.key``. The value lists the LMS courses that the person has opened as an instructor."""
+"""The prefix of the store keys, one per person, that list the LMS courses they opened as an instructor."""
 _MAX_COURSES = 100
 
 
@@ -56,7 +57,7 @@ class Instructors:
             self._accounts.revoke_token(login.id)
 
     def check_token(self, token: Token) -> Token | None:
-        """Return None for a teacher's token whose LMS has not confirmed the role recently."""
+        """Return the token, or None if an LMS granted its teacher role and has not renewed it."""
         if not token.parent or token.role is not Role.TEACHER:
             return token
         login = self._store.token_by_id(token.parent)

@@ -9,7 +9,7 @@ from accord.judicator.extension import JudicatorExtension, Kernel
 
 
 def extend(settings: Settings, kernel: Kernel) -> JudicatorExtension:
-    """Build the extension. It is empty without platforms."""
+    """Return what the judicator needs for LTI, which is nothing unless ``lti.platforms`` is set."""
     if not LtiSettings.of(settings).platforms:
         return JudicatorExtension()
     # Imported here because their libraries are slow to import.

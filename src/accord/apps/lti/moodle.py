@@ -10,7 +10,7 @@ _LINE_ITEMS_URL_PATTERN = re.compile(
 
 
 def is_moodle(line_items_url: str) -> bool:
-    """Return whether the URL of a course's line items is one of Moodle's."""
+    """Return whether the URL of a course's line items (its gradebook columns) has Moodle's format."""
     return _LINE_ITEMS_URL_PATTERN.fullmatch(line_items_url) is not None
 
 

@@ -1,4 +1,4 @@
-"""Reads the grades back from the LMS, and compares them with those that were sent.
+"""Reads grades back from the learning management system (LMS), and compares them with those sent.
 
 An LMS may accept a grade and still show another: Moodle cuts it off at the column's maximum, and keeps a
 grade that a teacher has overridden. So a grade counts as confirmed only after it has been read back.
@@ -25,7 +25,7 @@ _TOLERANCE_POINTS = 0.005
 _MAX_FAILURES_SHOWN = 20
 _MAX_DIFFERENCES_SHOWN = 200
 _TURN_SECONDS = 3.0
-"""How long one connection may read before it is the next one's turn."""
+"""The time after which the job stops reading one LMS course's gradebook, and moves on to the next course."""
 
 
 class ReadBackGrades:
@@ -95,7 +95,10 @@ def describe_column(
     deliveries: Mapping[str, Delivery],
     readback: Readback,
 ) -> PassbackStatus:
-    """Compare a column with what was sent to it. ``students`` and ``deliveries`` are by subject."""
+    """Compare a gradebook column with the grades that were sent to it.
+
+    The keys of ``students`` and ``deliveries`` are the LMS's user IDs, which LTI calls subjects.
+    """
     results = {str(result.user_id): result for result in readback.results or ()}
     confirmed = 0
     differences = []

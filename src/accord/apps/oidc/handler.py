@@ -121,7 +121,10 @@ class SignInHandler(SignInCalls):
         return client
 
     def _revoke_excess_tokens(self, person: Person, access: Access | None) -> None:
-        """Revoke the logins and own tokens of a role that the person has lost."""
+        """Revoke the person's logins and self-created API tokens that allow more than ``access`` does.
+
+        If ``access`` is None, all of them are revoked.
+        """
         if user := self._identities.find_user(person):
             logins = self._identities.list_login_tokens(person)
             for token in (*logins, *self._own_tokens.valid_tokens(user)):

@@ -9,7 +9,7 @@ from accord.judicator.extension import JudicatorExtension, Kernel
 
 
 def extend(settings: Settings, kernel: Kernel) -> JudicatorExtension:
-    """Build the extension."""
+    """Return what the judicator needs for OpenID Connect and for users' self-created tokens."""
     own_tokens = OwnTokenHandler(kernel)
     if not OidcSettings.of(settings).issuer:
         return JudicatorExtension(handlers=[own_tokens])

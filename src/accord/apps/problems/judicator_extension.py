@@ -15,7 +15,7 @@ from accord.judicator.extension import JudicatorExtension, Kernel
 
 
 def extend(settings: Settings, kernel: Kernel) -> JudicatorExtension:
-    """Build the extension."""
+    """Return the call handlers and hooks that the judicator needs for problems and courses."""
     store = kernel.context.store
 
     courses = make_course_handler(settings, kernel)

@@ -1,4 +1,4 @@
-"""What other apps may use of courses. An import contract keeps them out of all other modules."""
+"""The interface through which other apps use courses. They may import no other module of this app."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Decides whose account an email address leads to.
+"""Decides which account a person gets when they sign in with a verified email address.
+
+An *issuer* is a single sign-on provider or a learning management system, and a *subject* is its ID for
+a person. A *newcomer* arrives from one issuer with an address that is known only from others.
 
 An organization can give an address to somebody else. One issuer reveals that by naming another subject, but
 the subjects of two issuers cannot be compared. So a person from a second issuer joins the address's account
@@ -17,9 +20,9 @@ from accord.judicator.state.versioned import scan_all, update_value
 from accord.ports.store import Store
 
 _HOLDER_PREFIX = "identity-address/"
-"""Followed by an address and an issuer's hash. The value is the key of the person who had it first."""
+"""The prefix of the store keys ``ADDRESS/ISSUER_HASH``, which record who first had an address there."""
 _STATE_PREFIX = "identity-address-state/"
-"""Followed by an address. The value is an ``_AddressState``."""
+"""The prefix of the store keys that hold the ``_AddressState`` of each address."""
 _CONFIRMATION_TTL_SECONDS = 3600.0
 _DECISION_TTL_SECONDS = 30 * 86400.0
 

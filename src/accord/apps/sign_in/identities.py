@@ -20,7 +20,7 @@ from accord.judicator.extension import Kernel
 LOGIN_TTL_SECONDS = 12 * 3600.0
 """A person's logins end this long after their last sign-in."""
 _USER_PREFIX = "identity/"
-"""Followed by ``Person.key``. The value is the user's name."""
+"""The prefix of the store keys that map each person who has signed in to their user name."""
 _MAX_STEM_CHARS = 40
 
 

@@ -49,7 +49,7 @@ def require_permission() -> None:
 
 
 def issue_grant(workspace_id: str) -> Grant | None:
-    """Return the caller's grant for a workspace that they own, or None if they may only read."""
+    """Return the caller's credentials for a workspace that they own, or None if they may not use it."""
     services = current_services()
     source = get_request_source()
     if not has_permission(services, source):

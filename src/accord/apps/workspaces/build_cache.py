@@ -1,4 +1,4 @@
-"""Remembers the results of a user's build steps, so that a later build starts after those it shares.
+"""Caches the result of each step of a user's image builds, so that later builds skip identical steps.
 
 An entry is a snapshot that expires. Its ID is a hash of the base and of all steps up to its own.
 """
@@ -27,7 +27,11 @@ def derive_key(previous_key: str, step: object) -> str:
 
 
 class BuildCache:
-    """One user's entries. Deleting ``template`` deletes those that its builds were the last to use."""
+    """One user's cached build steps.
+
+    ``template`` names what is being built. Each entry is tagged with the template that used it last,
+    and is deleted with that template.
+    """
 
     def __init__(self, services: Services, user: UserName, template: str) -> None:
         self._services = services

@@ -28,8 +28,10 @@ _FILE_ENTRY_OVERHEAD_BYTES = 100
 TOO_MANY_FILES = "one that kept too many files"
 """The failure recorded for a dependency whose file entries do not fit in the dependent task."""
 NOTIFY_DEPENDENTS_HOLDER = ExecutorName("after:")
-"""The marker under which the store indexes done tasks that must still notify their dependents. It
-takes the place of an executor's name in ``TaskIndex.held_by``.
+"""The marker under which the store indexes done tasks that must still notify their dependents.
+
+The store can look up tasks by the executor that holds them. A marker is a made-up executor name, so
+that the same index also serves dependencies.
 """
 
 

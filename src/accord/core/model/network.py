@@ -116,7 +116,7 @@ def is_network(text: str) -> bool:
 
 
 def is_public_address(text: str) -> bool:
-    """Return whether an IP address is one of the internet. Raises ValueError if it is malformed.
+    """Return whether an IP address is publicly routable. Raises ValueError if it is malformed.
 
     >>> [is_public_address(a) for a in ("93.184.215.14", "::ffff:127.0.0.1", "64:ff9b::10.2.0.1")]
     [True, False, False]

@@ -161,7 +161,10 @@ class ReadFiles:
         return missed | {path for path in self._probed.copy() if not self._access(path, os.F_OK)}
 
     def collect(self, record: Record) -> None:
-        """Add what was read, listed and missed since the last time to a record. Pause first."""
+        """Move the paths that were read, listed or not found into ``record``, the call's report.
+
+        Set ``is_paused`` first, so that this method's own file accesses are not recorded.
+        """
         if self._reads:
             record["reads"] = sorted(path.removeprefix(self._root) for path in self._reads.copy())
         if missed := self._startup_missed | self._list_missed():

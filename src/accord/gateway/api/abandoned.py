@@ -24,7 +24,11 @@ def cancel_unless_done(task: Task) -> None:
 
 
 def check_client_connected(task: Task) -> None:
-    """Raise GatewayTimeout if the client has disconnected. Cancel its task, unless a retry may join it."""
+    """Raise GatewayTimeout if the client has disconnected.
+
+    The task is then cancelled, unless a retry with the same idempotency key may still ask for its
+    result.
+    """
     if not request.environ.get(IS_DISCONNECTED_KEY, lambda: False)():
         return
     if not _may_be_retried(task):

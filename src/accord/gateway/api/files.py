@@ -187,9 +187,11 @@ def _content_download(name: str, content: Content, task: Task) -> Download:
 
 
 def _case_pack_download(task: Task, name: str) -> Download | None:
-    """Return ``cases/N/stdin`` or ``cases/N/expected`` from a case pack, or None.
+    """Return ``cases/N/stdin`` or ``cases/N/expected`` from the blob that bundles the task's test cases.
 
-    These files are not listed, because there may be thousands.
+    The result is None if there is no such blob or file.
+
+    The task's list of files omits these files, because there may be thousands.
     """
     parts = name.split("/")
     pack = load_case_pack(task.spec, current_services().judicator) if parts[0] == "cases" else None

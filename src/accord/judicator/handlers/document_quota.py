@@ -20,7 +20,9 @@ _MAX_CACHED_USERS = 10_000
 
 
 class DocumentQuota:
-    """Thread-safe. ``subject`` names the documents for the user, as in "snapshots".
+    """The per-user limit on one kind of document. Thread-safe.
+
+    ``subject`` names the documents in error messages, as in "snapshots".
 
     A judicator counts its own writes, and scans only when those reach a limit. So in a cluster, a user can
     reach the limits once through each judicator.

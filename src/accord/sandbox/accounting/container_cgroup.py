@@ -40,7 +40,7 @@ class ContainerCgroup:
         self._paths = paths
         self._is_v2 = len(paths) == 1
         self._oom_event_counts: dict[int, int] = {}
-        """With version 1, the total of each eventfd that ``_watch_oom_events`` has registered."""
+        """With cgroup v1, the number of out-of-memory events read so far from each eventfd."""
 
     @classmethod
     def create_parent(cls, manager: CgroupManager, name: str) -> ContainerCgroup:
@@ -126,7 +126,7 @@ class ContainerCgroup:
         ]
 
     def count_limit_events(self) -> int:
-        """Return how often its own memory limit, and not the machine's, has caused a kill."""
+        """Return how often this cgroup's memory limit, and not the machine's, has caused a kill."""
         if self._is_v2:
             return self._read_fields("memory.events")["oom"]
         for fd in self._oom_event_counts:
@@ -136,7 +136,11 @@ class ContainerCgroup:
         return own_count - parent_count
 
     def _watch_oom_events(self) -> None:
-        """Count events with version 1. It also reports those of ancestors, which the parent gets too."""
+        """Subscribe to the out-of-memory events of this cgroup and of its parent, with cgroup v1.
+
+        A cgroup also receives its ancestors' events, so the parent's count must be subtracted from its
+        own.
+        """
         own = next(path for path in self._paths if (path / "memory.oom_control").exists())
         for path in (own, own.parent):
             fd = os.eventfd(0, os.EFD_CLOEXEC | os.EFD_NONBLOCK)

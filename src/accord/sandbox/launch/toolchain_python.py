@@ -1,5 +1,8 @@
 """Lets an installed Python toolchain be a sandbox's fork server, as the host's Python is.
 
+A fork server is a running interpreter that forks for each program, which is faster than starting
+Python. *Guest code* is the part of Accord that runs inside sandboxes.
+
 Bytecode is specific to a version of Python, so the toolchain must compile Accord's guest code itself. It
 does that in a sandbox, and the host only passes the bytes on to other sandboxes with the same toolchain.
 """
@@ -48,7 +51,7 @@ class GuestCode(msgspec.Struct, frozen=True):
     """Accord's guest code, compiled by one Python toolchain."""
 
     bundle: bytes = b""
-    """The fork server. It is empty if this Python cannot be one, as PyPy cannot."""
+    """The fork server's bytecode. It is empty for a Python that cannot run it, such as PyPy."""
     pycs: dict[str, bytes] = {}
     """The bytecode of the runtime directory, by path."""
 
@@ -59,7 +62,10 @@ def find_source(extra_mounts: Iterable[Mount]) -> str:
 
 
 def compile_guest_code(source: str, open_sandbox: Callable[[Mount], Sandbox]) -> GuestCode:
-    """Compile the code with the toolchain in ``source``. If that fails, programs start without it."""
+    """Compile the guest code with the toolchain in the directory ``source``.
+
+    The result is empty if that Python cannot compile it. Programs then start without a fork server.
+    """
     modules = list(code_bundle.collect_sources("accord.sandbox.guest.fork_server").items())
     files = {path: text for path, text in mounts.runtime_files().items() if path.endswith(".py")}
 

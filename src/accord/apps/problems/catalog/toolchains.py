@@ -1,7 +1,8 @@
 """The toolchains of a problem: what its owner has chosen, and what submitters can choose from.
 
-The kernel pins a toolchain when a problem gets its first submission in a language
-(``core.scheduling.toolchains``).
+A toolchain is one version of a language's compiler or interpreter. A problem's first submission in a
+language *pins* the toolchain that it gets: later submissions get the same one. A *selector* requests a
+toolchain, for example by a version prefix or by the name of a variant such as pypy.
 """
 
 from __future__ import annotations
@@ -29,7 +30,10 @@ from accord.core.scheduling.toolchains import ToolchainChooser, pin_key
 def merge_toolchains(
     new: ProblemVersion, previous: ProblemVersion | None, chooser: ToolchainChooser
 ) -> ProblemVersion:
-    """Return a new version with the owner's earlier choices that it does not change. Raises Invalid."""
+    """Return ``new``, plus the toolchain choices of ``previous`` that it does not override.
+
+    Raises Invalid if a chosen toolchain does not exist, or conflicts with the problem's environment.
+    """
     changes = dict(new.toolchains)
     for language, selector in _assign_language_version(new, chooser).items():
         if changes.get(language, DEFAULT_SELECTOR) == DEFAULT_SELECTOR:
@@ -58,7 +62,11 @@ def merge_toolchains(
 
 
 def _assign_language_version(new: ProblemVersion, chooser: ToolchainChooser) -> dict[str, str]:
-    """Return ``requires.language_version`` for each language that has it: GCC 12 implies no Python 12."""
+    """Map each language to which the problem's ``requires.language_version`` applies to that version.
+
+    If several languages are allowed, it applies only to those that have such a version: asking for 12
+    selects GCC 12, but does not require a Python 12. Raises Invalid if none has it.
+    """
     selector = new.requires.language_version
     if not selector or (new.environment and new.environment.image):
         return {}
@@ -78,7 +86,11 @@ def _assign_language_version(new: ProblemVersion, chooser: ToolchainChooser) -> 
 def find_replaced_pins(
     changes: Mapping[str, str], pins: Mapping[str, ToolchainInfo], chooser: ToolchainChooser
 ) -> list[str]:
-    """Return the keys of the pins that the owner resets, and of those in a changed language that are gone."""
+    """Return the keys of the pins that the owner's ``changes`` remove.
+
+    A pin is removed if it is reset to the default, or if its language is changed and its toolchain is
+    no longer available.
+    """
     languages = set(map(toolchain_language, changes))
     return [
         key
@@ -89,7 +101,10 @@ def find_replaced_pins(
 
 
 def make_pinning_task(version: ProblemVersion, choice: str) -> NewTask:
-    """Return an empty submission in a language or variant. Binding it pins what a real one would get."""
+    """Return a submission without source code, which serves only to pin a toolchain.
+
+    ``choice`` is ``LANGUAGE`` or ``LANGUAGE@VARIANT``.
+    """
     language, _, variant = choice.partition("@")
     spec = Spec(
         language=language,

@@ -26,7 +26,7 @@ _DEFAULT_LIMITS = {
     "processes": 512,
     "open_files": 1024,
 }
-"""Gradescope's defaults are 10 minutes and 768 MB."""
+"""The default limits of an autograder, in seconds, bytes or counts. Gradescope's are 600 s and 768 MB."""
 
 
 class AutograderIn(BaseModel):

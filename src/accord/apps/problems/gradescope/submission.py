@@ -66,7 +66,7 @@ def build_task(parser: TaskParser, version: ProblemVersion, document: dict[str, 
 
 
 def attach_metadata(task: NewTask, target: Target, version: ProblemVersion) -> NewTask:
-    """Store ``submission_metadata.json`` as the task's pack.
+    """Return the task with ``submission_metadata.json`` in the blob that would otherwise hold test cases.
 
     The file quotes the hidden tests of the previous submission. It counts toward the student's quota, but
     they cannot download it, because its digest is never shown and depends on a random ID.

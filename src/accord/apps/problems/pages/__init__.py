@@ -1,1 +1,1 @@
-"""The web pages of problems and courses. A page may combine the services of several subjects."""
+"""The web pages of problems and courses. One page may use several of the app's other packages."""

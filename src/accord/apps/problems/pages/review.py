@@ -48,7 +48,10 @@ _MAX_SOURCE_FILES = 20
 _MAX_SOURCE_FILE_BYTES = 128 << 10
 _MAX_ZIP_BYTES = 1 << 20
 _BOUNDED_COMPRESSIONS = (zipfile.ZIP_STORED, zipfile.ZIP_DEFLATED)
-"""With the other methods, zipfile unpacks any amount of data in order to read a few bytes."""
+"""The compression methods that are safe to preview.
+
+With any other, zipfile may decompress an unbounded amount of data in order to read a few bytes.
+"""
 
 blueprint = Blueprint("review", __name__, url_prefix="/courses/<course>/assignments/<name>/review")
 

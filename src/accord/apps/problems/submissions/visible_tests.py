@@ -1,7 +1,9 @@
-"""The case pack of a test run: a problem's files, checkers and visible test cases.
+"""Builds the case pack for a *test run*, in which a student tries a program on the visible tests only.
 
-The hidden test cases are not in this pack, so a test run cannot reveal them. Hidden unit tests are in
-the problem's files, however. If the program could read those, the problem has no test run by default.
+A case pack is one blob with a problem's files, checkers and test cases.
+
+A test run's pack omits the hidden test cases, so it cannot reveal them. Hidden unit tests are in the
+problem's files, however. If the program could read those, the problem has no test run by default.
 """
 
 from __future__ import annotations
@@ -102,7 +104,10 @@ def select_visible_tests(version: ProblemVersion) -> ProblemVersion:
 
 
 def _ensure_pack(whole: CasePackRef) -> tuple[Content, float]:
-    """Return the pack of the visible test cases and its full score. An unused pack may have been swept."""
+    """Return the pack of the visible test cases, and its full score.
+
+    The pack is stored again if garbage collection has deleted it.
+    """
     with _lock:
         known = _stored_packs.get(whole.pack.digest)
     if known and current_services().judicator.blob_size_for(known[0].digest, whole.owner):

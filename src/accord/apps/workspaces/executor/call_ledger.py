@@ -13,7 +13,7 @@ from accord.core.model.errors import Unavailable
 from accord.ports.clock import Clock
 
 _TTL_SECONDS = 300.0
-"""A gateway that has not reached the executor for this long has given its call up."""
+"""How long a finished call is remembered. A gateway stops retrying after this long without contact."""
 _MAX_REPLY_BYTES = 16 << 20
 _REPLY_OVERHEAD_BYTES = 400
 

@@ -1,4 +1,6 @@
-"""Stores a container's files, and keeps the workspace's document truthful about them.
+"""Saves a container's files as checkpoints, and records them in the workspace's database document.
+
+A checkpoint is a sequence of *layers*: tar archives that each hold the changes since the previous one.
 
 The document says that its checkpoint is *current* only while the checkpoint holds everything that the
 container has. That flag is cleared durably before any process starts, so the judicator can tell whether the
@@ -69,7 +71,7 @@ class Checkpoints:
         """
         self._base_layers = workspace.setup.layers
         self._base_index = container.create_temp_file()
-        """The next layer holds the changes since this index, whose files are those of the base layers."""
+        """A listing of the files in ``_base_layers``. The next layer holds the differences from it."""
         if self._base_layers:
             with container.group.save_permits, container.create_temp_file() as empty_index:
                 container.save(empty_index, self._base_index, None)

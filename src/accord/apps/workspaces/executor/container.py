@@ -1,4 +1,8 @@
-"""A workspace's container, seen from outside. Only ``request`` depends on the agent inside."""
+"""Controls and measures a workspace's container from outside.
+
+The container's pid 1 is Accord's *agent*, which starts its processes. Once the container runs, only
+``Container.request`` needs the agent's cooperation.
+"""
 
 from __future__ import annotations
 
@@ -35,7 +39,7 @@ from accord.sandbox.pool import wait_for_exit
 _AGENT_MEMORY_BYTES = 8 * MIB
 _KILL_INTERVAL_SECONDS = 0.05
 _KILL_BURST_SECONDS = 2.0
-"""Reaching the memory limit once explains all kills within this time."""
+"""For this long after a container reaches its memory limit, out-of-memory kills are attributed to it."""
 _FREEZE_TIMEOUT_SECONDS = 30.0
 _FREEZE_POLL_SECONDS = 0.002
 
@@ -160,7 +164,7 @@ class Container:
     def request(
         self, name: str, fds: Sequence[int] = (), **arguments: object
     ) -> tuple[Any, list[int]]:
-        """Return the result and the descriptors of a request to ``guest.agent``.
+        """Send a request to the agent, and return the result and the file descriptors of its response.
 
         This waits while the agent is frozen. Raises Invalid if it refuses, and SandboxError if it has ended.
         """
@@ -191,7 +195,7 @@ class Container:
             return 0
 
     def has_memory_objects(self) -> bool:
-        """Return whether it has IPC objects or its own files in /dev, which no checkpoint can hold."""
+        """Return whether the container has state that cannot be saved: IPC objects, or new files in /dev."""
         with self._while_open():
             if os.statvfs(self._observed_fds["/dev"]).f_ffree != self._free_dev_inodes:
                 return True
@@ -328,10 +332,11 @@ class Container:
             max(sizes, key=sizes.__getitem__).kill()
 
     def count_memory_kills(self, command_pids: Collection[int]) -> int:
-        """Return how many processes have been killed at its memory limit.
+        """Return how many processes were killed because the container reached its memory limit.
 
-        Raises SandboxError if the kernel has killed one because the machine ran out of memory. Without a
-        cgroup, that needs frequent calls, and leaves out ``command_pids``, whose ends the caller sees.
+        Raises SandboxError if the kernel has killed one because the machine ran out of memory. Without
+        a cgroup, such kills are detected by sampling, so call this often. Sampling ignores
+        ``command_pids``, because the caller sees their exit status.
         """
         with self._while_open():
             if self._cgroup is None:
@@ -353,7 +358,7 @@ class Container:
     # -- files -------------------------------------------------------------------------------
 
     def measure_deleted_files(self) -> Measurement:
-        """Return the size of the deleted files that processes hold, and note that of their memfds."""
+        """Return the disk usage of deleted files that are still open, and update ``_memfd_bytes``."""
         with self._while_open():
             proc_fd = os.dup(self._observed_fds["/proc"])
         try:
@@ -365,7 +370,7 @@ class Container:
         return Measurement(disk_bytes, is_incomplete)
 
     def measure_disk(self) -> Measurement:
-        """Return what its files take on the executor's disk. Raises SandboxError or OSError."""
+        """Return the disk usage of the container's files. Raises SandboxError or OSError."""
         try:
             used_bytes, has_changed = self.group.zygote.run(
                 "measure", path=f"{self._state_dir}/upper", max_bytes=self.spec.disk_bytes
@@ -389,7 +394,10 @@ class Container:
         *,
         verifies: bool = False,
     ) -> bool:
-        """Write an index of its files, and a layer with the changes since the old index, which may be empty.
+        """List the container's files in ``new_index``, and archive the changes since ``old_index``.
+
+        ``old_index`` may be an empty file. The tar archive is written to ``layer``, unless that is
+        None.
 
         Return whether there are changes. Raises AccordError or OSError, with ``verifies`` also if a
         file changes meanwhile.

@@ -1,7 +1,11 @@
 """Receives the calls for an executor's workspaces, and watches their limits.
 
-One thread polls a judicator, and each call gets a thread of its own. An idle workspace has none. The watcher
-only decides: whatever a workspace could delay runs in a separate thread.
+One thread polls a judicator for calls, and each call runs in a thread of its own. An idle workspace
+needs no thread. A watcher thread checks the limits. It leaves every action that a workspace could delay
+to a separate thread.
+
+A workspace's *generation* increases each time that it gets a new container. A ``Tenant`` manages one
+generation on this executor from start to end, and its ``Instance`` performs the calls in the container.
 """
 
 from __future__ import annotations
@@ -131,7 +135,10 @@ class WorkspaceHost:
             loop.start()
 
     def stop(self, abort_calls: Callable[[], None]) -> None:
-        """Store the workspaces' files and give them up. Those without processes continue elsewhere."""
+        """Save the files of all workspaces, and end their containers.
+
+        A workspace that had no running processes can continue on another executor.
+        """
         with self._lock:
             self._is_stopping = True
             tenants = [*self._tenants.values()]
@@ -257,7 +264,11 @@ class WorkspaceHost:
         return reply(outcome=Outcome.DONE, result=msgspec.msgpack.encode(result))
 
     def _find_tenant(self, call: Call) -> Tenant:
-        """Return the tenant of the call's generation, which may be new. Raises Unavailable."""
+        """Return the tenant for the call's workspace and generation, creating it if necessary.
+
+        Raises Unavailable instead of creating one if the executor is stopping or has a newer
+        generation.
+        """
         with self._lock:
             old = self._tenants.get(call.workspace)
             if old is not None and old.generation == call.generation:
@@ -349,7 +360,10 @@ class WorkspaceHost:
             _start_thread(run)
 
     def _forget_if_released(self, tenant: Tenant) -> None:
-        """Forget an ended tenant once the judicator knows, and therefore refuses to open its generation."""
+        """Remove a tenant that has ended, once the judicator has been told.
+
+        From then on the judicator refuses to open that generation, so a late call cannot restart it.
+        """
         if not tenant.closed.is_set():
             return
         if tenant.unsent_release is not None:
@@ -360,7 +374,10 @@ class WorkspaceHost:
                 del self._tenants[tenant.id]
 
     def _renew_leases(self) -> float:
-        """Catch the changes whose ``Refresh`` did not arrive, and store the commands' history."""
+        """Send each workspace's command history to the judicator, and apply the state that it returns.
+
+        This catches up on changes whose notification was lost. Returns the seconds until the next run.
+        """
         live = [
             (t, t.instance) for t in [*self._tenants.values()] if t.instance and not t.is_ending
         ]

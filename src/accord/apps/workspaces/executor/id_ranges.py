@@ -21,7 +21,10 @@ from accord.sandbox.uids import try_lock_uid
 
 _FIRST_ROOT_ID = 0x7000_0000
 _ROOT_RANGE_COUNT = 4000
-"""systemd's "Users, Groups, UIDs and GIDs" lists these ranges as unused. The first one owns the images."""
+"""The number of id ranges that an executor running as root may use. The first range owns the images.
+
+systemd's "Users, Groups, UIDs and GIDs" lists these ids as unused.
+"""
 _SINGLE_USER_HINT = (
     "Or restart it with --workspaces-single-user, which needs no set-up: "
     "every process in a workspace is then that workspace's root."
@@ -29,7 +32,7 @@ _SINGLE_USER_HINT = (
 
 
 class IdRange(msgspec.Struct, frozen=True):
-    """Consecutive ids of the host. The first ones are root's in a workspace."""
+    """Consecutive uids and gids of the host. A workspace sees ``first_uid`` and ``first_gid`` as root's."""
 
     first_uid: int
     first_gid: int

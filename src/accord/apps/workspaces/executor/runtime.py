@@ -1,4 +1,8 @@
-"""What the containers of one executor share: seccomp filters, unpacked images, and each user's zygote."""
+"""What the containers of one executor share: seccomp filters, unpacked images, and each user's zygote.
+
+A zygote is a process that holds a range of uids. It forks to start a container, or to work on files
+that those uids own.
+"""
 
 from __future__ import annotations
 
@@ -39,11 +43,14 @@ class UserGroup(msgspec.Struct, kw_only=True):
     """A child of ``cgroup`` in which files are saved, so that this uses the user's share of the CPU."""
     cleanup: contextlib.ExitStack
     save_permits: threading.Semaphore
-    """Each job on files that the user asks for holds one, and a checkpoint until its layer is uploaded."""
+    """The limit on the user's concurrent file jobs, such as measuring or saving a container.
+
+    A checkpoint keeps its permit until its archive is uploaded.
+    """
     cpu_balancer: CpuBalancer = msgspec.field(default_factory=CpuBalancer)
     """Without a cgroup, this balancer lowers the priority of the user's processes."""
     discard_lock: threading.Lock = msgspec.field(default_factory=threading.Lock)
-    """This lock paces the reading of output that nobody wants."""
+    """Threads pause under this lock when they discard output, which limits that work per user."""
     container_count: int = 0
 
 
@@ -54,7 +61,10 @@ class Runtime(LayerFiles):
     """
 
     reserve_factor = 4
-    """This is above the factor of the disk budget, so that an image never displaces a workspace."""
+    """Images must leave this multiple of the disk's reserved space free.
+
+    Workspaces are evicted only at a lower multiple, so an image never displaces a workspace.
+    """
 
     def __init__(
         self,
@@ -99,7 +109,8 @@ class Runtime(LayerFiles):
     @contextlib.contextmanager
     def join_group(self, user: str) -> Iterator[UserGroup]:
         """Count a container as the user's during the block. Raises AccordError or OSError."""
-        # A zygote sees only what its own spawner has staged. If that is replaced, the path changes.
+        # A zygote reaches the directory through the helper process that spawned it. If that helper
+        # is replaced, the path changes, and the user needs a new zygote.
         key = user, self.stage_directory()
         with self._lock:
             group = self._groups.pop(key, None) or self._create_group()

@@ -1,4 +1,8 @@
-"""The executor's connection to a zygote. ``guest.zygote`` describes that process and its jobs."""
+"""The executor's connection to a zygote: a process that holds a range of uids, and forks for each job.
+
+A job starts a container, or works on files that those uids own. ``guest.zygote`` implements the
+process.
+"""
 
 from __future__ import annotations
 
@@ -95,9 +99,9 @@ class Zygote:
 def send_request(
     connection: FrameSocket, name: str, fds: Sequence[int], arguments: object
 ) -> SandboxFrame:
-    """Return the response of a job or an agent.
+    """Send a request to a fork of the zygote or to a container's pid 1, and return the response.
 
-    Raises Invalid if it refuses, SandboxError if it has ended.
+    Raises Invalid if that process refuses the request, and SandboxError if it has ended.
     """
     try:
         connection.send(name.encode(), json.dumps(arguments, ensure_ascii=False).encode(), fds=fds)

@@ -1,6 +1,7 @@
 """Looks up users in a container's /etc/passwd and /etc/group, as ``docker exec --user`` does.
 
-The C library's functions would load the image's NSS modules into the agent.
+This code runs in the agent, the container's pid 1. It avoids the C library's lookup functions, which
+would load the image's untrusted NSS modules into that process.
 """
 
 from __future__ import annotations

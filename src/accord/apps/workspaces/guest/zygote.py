@@ -1,4 +1,7 @@
-"""The process that holds one user's range of uids, and forks for each job that needs them.
+"""The zygote: a process that holds one Accord user's range of uids, and forks for each job that needs them.
+
+A job either starts a workspace's container, or saves, unpacks, measures, hashes or deletes files. The
+*agent* is a container's pid 1, which starts commands for the executor.
 
 The zygote has all capabilities in a user namespace of its own. Each container gets a nested user namespace,
 so it has no power over its own mounts or network. The other jobs stay outside the containers' pid
@@ -145,7 +148,10 @@ def _confine(root: str, filter_fd: int) -> None:
 def _save(
     fds: list[int], upper_dir: str, max_bytes: int, cgroup_count: int, verifies: bool
 ) -> bool:
-    """Write a new index, and a layer with the changes since the old one. Return whether there are any.
+    """Save the changes to a container's files, and return whether there are any.
+
+    This writes a new index, which describes every entry of ``upper_dir``. If ``fds`` has a file for it,
+    it also writes a layer: a tar archive of the differences from the old index.
 
     With ``verifies``, this fails if a process has added, moved or removed an entry meanwhile.
     """
@@ -172,7 +178,10 @@ def _save(
 def _unpack(
     fds: list[int], staging_dir: str, layers_dir: str, cpu_seconds: int, arguments: list[str]
 ) -> tuple[int, str]:
-    """Run ``unpack_layer`` with the two directories at /staging and /layers, and return its result."""
+    """Unpack one layer of an image, and return the unpacker's exit code and output.
+
+    The process sees only ``staging_dir`` at /staging and, read-only, ``layers_dir`` at /layers.
+    """
     unshare("net", "ipc")
     unshare_mounts()
     sources = {"staging": open_path(staging_dir), "layers": open_path(layers_dir)}

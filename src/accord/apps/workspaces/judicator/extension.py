@@ -25,7 +25,7 @@ _MAX_CHARGED_SECONDS = 10.0
 
 
 def extend(settings: Settings, kernel: Kernel) -> JudicatorExtension:
-    """Build the extension."""
+    """Return what the judicator needs to manage workspaces."""
     context = kernel.context
     store = kernel.context.store
 

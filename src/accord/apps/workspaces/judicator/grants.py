@@ -1,7 +1,7 @@
 """Stores the grants of workspaces, and pauses the workspaces of users who have lost all access.
 
-Grants have small documents of their own. So authenticating a request reads no workspace, and no executor
-learns a secret.
+A *grant* is a secret that gives access to one workspace. Grants are stored apart from the workspace, so
+that authenticating a request does not load the workspace, and no executor learns a secret.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ _decode_grants = Decoder(Grants)
 
 
 class GrantHandler(GrantCalls):
-    """Implements ``GrantCalls``."""
+    """Handles the remote calls that add and list grants, and that find the workspace of a signed URL."""
 
     def __init__(self, store: KeyValueStore) -> None:
         self._store = store

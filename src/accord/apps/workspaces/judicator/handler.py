@@ -57,7 +57,7 @@ _log = logs.get_logger("workspaces")
 
 
 class WorkspaceHandler(WorkspaceCalls):
-    """Implements ``WorkspaceCalls``."""
+    """Handles the judicator's remote calls for workspaces and their snapshots."""
 
     def __init__(self, context: JudicatorContext, relay: Relay) -> None:
         self._context = context

@@ -1,4 +1,8 @@
-"""Decides where a workspace may run. The rules for tasks apply, and then the executor's own offer."""
+"""Decides on which executor a workspace may run.
+
+The executor must meet the same requirements as for a task. Its *offer* (a ``Host``) must also fit: that
+is its report of whether it accepts workspaces, and how much memory it has for them.
+"""
 
 from __future__ import annotations
 

@@ -1,1 +1,4 @@
-"""Code that runs inside sandboxed programs: the hooks for uncaught exceptions, and function tests."""
+"""Code that runs inside sandboxed programs.
+
+It reports uncaught exceptions, and runs the tests that call a program's functions.
+"""

@@ -247,7 +247,10 @@ def _problem_types(meta: Settings, root: Path) -> set[str]:
 
 
 def _checking_fields(root: Path, meta: Settings, types: set[str]) -> dict[str, Any]:
-    """Return the problem's ``expected`` and ``interactor`` fields."""
+    """Return the problem's fields that say how a submission is judged.
+
+    ``expected`` describes the check of its output, and ``interactor`` the program that talks to it.
+    """
     args = list(meta.words("validator_flags"))
     checker = find_program(root, *_VALIDATOR_NAMES)
     interactor = find_program(root, "interactor")
@@ -359,7 +362,10 @@ def _sample_outputs(problem: Mapping[str, Any]) -> Iterator[ExampleOutput]:
 
 
 def _read_limits(root: Path, limits: Settings, ini: Settings) -> dict[str, float]:
-    """Return the limits per test case. The time limit is missing if it must be derived."""
+    """Return the limits per test case, in seconds and bytes.
+
+    The key ``cpu`` is missing if the package states no time limit.
+    """
     limits.reject_unknown(_LIMIT_KEYS)
     for key, guarantee in _COMPILATION_GUARANTEES.items():
         if limits.number(key) > guarantee:

@@ -1,4 +1,9 @@
-"""The test's side of the boundary. Every byte to and from the program passes through ``Connection``."""
+"""An isolated test's connection to the program under test, which runs in another sandbox.
+
+Every byte that crosses the *boundary* between the two passes through ``Connection``. Plain data is
+copied. For any other object of the program, the test gets a *handle*: a proxy that sends requests. A
+*record* is an instance of a class that the test defines, and is sent as its fields.
+"""
 
 from __future__ import annotations
 
@@ -72,7 +77,10 @@ class Connection(Codec):
         self.on_unsupported: Callable[[], None] = lambda: None
         """A refusal calls this function to end the test, which could otherwise catch it and wait forever."""
         self.obstacle = ""
-        """Why the test should not be isolated, if this program is the reference solution."""
+        """The first thing that the test did that may not work across sandboxes, as a sentence.
+
+        If this happens with the reference solution, the test should run without isolation.
+        """
         self.doubt = ""
         """Why a failure of the test may be due to the boundary, and must be reported as unsupported."""
         self.used_interface: set[str] = set()
@@ -92,7 +100,7 @@ class Connection(Codec):
         """Whether the last call has returned ``last_result``, as opposed to raising an exception."""
 
     def refuse(self, message: str) -> NoReturn:
-        """Fail the test, because something is outside the boundary."""
+        """Fail the test as unsupported, because it needs something that cannot work across sandboxes."""
         self._fail(Unsupported(message))
 
     def _fail(self, failure: Unsupported | ProgramEnded) -> NoReturn:

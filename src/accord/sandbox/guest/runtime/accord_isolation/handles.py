@@ -1,4 +1,6 @@
-"""Handles: what a test gets in place of those objects of the program that are not data.
+"""Handles: the proxies that a test gets for objects that cannot be copied from the program's sandbox.
+
+A test's *interface* is the list of attributes and operators that it may use on handles.
 
 A handle's class has the same special methods as the object's class, so Python raises its usual errors for
 all others. Each of these methods either sends a request or is refused. Comparisons are always refused, so
@@ -138,7 +140,7 @@ class Target:
         """The name of the function that has returned the object."""
 
     def describe_limit(self, action: str) -> str:
-        """Return the message for a use of the object that is outside the boundary."""
+        """Return the message that says that an isolated test cannot do ``action`` with the object."""
         if self.own_class:
             return f"{self.own_class.name} is a class of the program, which an isolated test cannot {action}."
         return (

@@ -1,7 +1,7 @@
 """How an isolated test gets the program's names: by importing its modules, or as if both were one file.
 
-Only entry points come from the program. All other names are the test's own, so the program gains nothing by
-redefining a builtin, a library or a helper.
+Only the *entry points*, the names under test, come from the program. All other names are the test's
+own, so the program gains nothing by redefining a builtin, a library or a helper.
 """
 
 from __future__ import annotations
@@ -40,7 +40,8 @@ class Exports:
         self.replies: dict[str, dict[str, Any]] = {}
         """For each requested name, the dictionary that has its value if the program defines it.
 
-        The dictionary is a shared container, so a new value arrives under the rule for write-back.
+        If the program assigns to the name later, the dictionary is updated only if the test has
+        ``write_back``, the option that copies changes to containers between the sandboxes.
         """
 
     def has(self, name: str) -> bool:

@@ -48,7 +48,7 @@ class _RecordedOutput(io.FileIO):
 
 
 class _TestMember:
-    """Stands for a method or class attribute of a record, which stays in the test's sandbox."""
+    """A placeholder for a method or attribute of a class that the test defines. Reading it fails the test."""
 
     def __init__(self, refuse: Callable[[str], NoReturn], name: str) -> None:
         self._refuse = refuse
@@ -62,7 +62,7 @@ class _TestMember:
 
 
 class ProgramCodec(Codec):
-    """Sends all that is not data as a handle, which is the object's id."""
+    """The program's encoder and decoder. An object that cannot be copied stays here, and its id is sent."""
 
     def __init__(self, work_dir: WorkDir, *, write_back: bool = False) -> None:
         super().__init__(is_tester=False, write_back=write_back)
@@ -70,9 +70,12 @@ class ProgramCodec(Codec):
         self.objects: dict[int, Any] = {}
         self._described_classes: dict[int, type] = {}
         self.twin_classes: dict[str, Any] = {}
-        """The namespace in which the program may have its own copies of the test's record classes."""
+        """The namespace in which the program may have its own copies of the classes that the test defines."""
         self.refusal = ""
-        """Why the program has left the boundary. It counts even if the program catches the exception."""
+        """The message for an action of the program that isolation does not support, or an empty string.
+
+        The test fails with it even if the program catches the exception.
+        """
 
     def is_own_class(self, cls: type) -> bool:
         return cls.__module__ != "builtins" and self._work_dir.has_module(cls.__module__)
@@ -272,5 +275,5 @@ def main() -> NoReturn:
         _Server().serve()
     except EOFError:
         _exit(None)
-    except BaseException as error:  # noqa: BLE001 - in a fork of the init, nothing else would report it
+    except BaseException as error:  # noqa: BLE001 - under the fork server, nothing else reports it
         _exit(error)

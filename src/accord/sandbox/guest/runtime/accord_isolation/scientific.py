@@ -1,4 +1,7 @@
-"""The types of NumPy and pandas that cross the boundary as data. Neither is imported until it is needed."""
+"""The NumPy and pandas types that can be copied between a test's sandbox and the program's.
+
+Neither library is imported until it is needed.
+"""
 
 from __future__ import annotations
 

@@ -44,7 +44,10 @@ USUAL_IMPORTS = {
     **{module: (module, "") for module in _USUAL_MODULES.split()},
     **{name: (module, name) for module, names in _USUAL_MEMBERS.items() for name in names.split()},
 }
-"""The (module, attribute) for the names that tests use without importing them, because a harness does."""
+"""The (module, attribute) for each name that a test may use without importing it.
+
+Tests written for other harnesses rely on these names being imported for them.
+"""
 _OPERAND_HOOK = "@operand"
 """Rewritten assertions call the global of this name. No identifier in the test can collide with it."""
 _MAX_VALUE_CHARS = 120

@@ -1,5 +1,9 @@
 """Runs a function test and reports its outcome, either isolated or in the program's process.
 
+A function test is Python code that calls the program's functions. An *isolated* test runs in a sandbox
+of its own. Its *entry points* are the names that it takes from the program, and its *interface* lists
+the attributes and operators that it may use on the program's objects.
+
 The first argument is a JSON object with the fields of ``Options``; the others are the test's own. The report
 is ``REPORT_START`` and a JSON object, which ``core.grading.function_tests`` reads. An isolated test reports
 on standard error, and one without isolation on standard output.
@@ -41,8 +45,10 @@ class Options:
     """How to run the test. Creating it removes the first argument from ``sys.argv``."""
 
     mode: str
-    """The mode is ``plain`` (not isolated), ``reference`` (the program is trusted, and the test's needs are
-    recorded), ``checked`` (those needs are known) or ``strict`` (they are not).
+    """One of four modes. ``plain`` runs the test in the program's process; the others isolate it.
+
+    ``reference`` runs a trusted solution, and records the entry points and interface that the test
+    needs. ``checked`` is for a test whose needs are known, and ``strict`` for one whose needs are not.
     """
     path: str
     has_files: bool
@@ -59,7 +65,7 @@ class Options:
         sys.argv[:2] = [self.path]
 
     def follows_program(self, script: Script) -> bool:
-        """Return whether the test continues the program's first module, instead of only importing it."""
+        """Return whether the test uses the program's names as if it were appended to its first module."""
         if not self.has_files and script.mentioned_names.isdisjoint(self.modules):
             return True
         return any(

@@ -1,4 +1,7 @@
-"""The closed table of the standard library's types that cross the boundary as data."""
+"""The complete table of standard types that can be copied between a test's sandbox and the program's.
+
+Values of these types are called *data*.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,6 @@
-"""Notices actions that have no effect across the boundary, and a program's attempts to skip its test.
+"""Notices a test's actions that cannot affect a program in another sandbox, such as patching a function.
+
+It also notices a program's attempts to skip its test.
 
 A test is not isolated if the reference solution may have passed it by accident, for example
 because a patch never reached it. This module also stops a test from running replies as code.
