@@ -56,7 +56,7 @@ class InstallRecipe(_Table, frozen=True, kw_only=True):
     variants: Mapping[_Name, tuple[_Package, ...]] = {}
     """The packages of other implementations that take the same commands, by name."""
     debian: tuple[_Package, ...] = ()
-    """The Debian packages. The toolchain is built from them if there are none from conda-forge."""
+    """The Debian packages, for a language that conda-forge lacks."""
     provides: tuple[_Name, ...] = ()
     """The other built-in languages that the packages from conda-forge contain, in the same version."""
     setup: str = ""
@@ -180,6 +180,10 @@ def _convert_preset(fields: object, origin: str) -> Preset:
         raise _bad_field(origin, "suffixes", f"lacks the suffix of {preset.file}. Add it")
     if preset.compile_all and not preset.compile:
         raise _bad_field(origin, "compile_all", "needs `compile` for a single file. Add that")
+    if preset.install.conda and preset.install.debian:
+        raise _bad_field(origin, "install.debian", "excludes `install.conda`. Remove one of them")
+    if preset.install.default_version and not preset.install.conda:
+        raise _bad_field(origin, "install.default_version", "needs `install.conda`. Remove it")
     for api in ("judge0", "piston", "sandboxfusion"):
         entry = getattr(preset, api)
         for field in ("compile", "file", "suffix"):

@@ -98,6 +98,8 @@ sample = "{}"
         (DEFINITION + "complie = []", "complie"),
         (DEFINITION + 'install.conda = "gawk"', "install.conda"),
         (DEFINITION + 'install.conda = ["other::gawk"]', "install.conda"),
+        (DEFINITION + 'install = {conda = ["gawk"], debian = ["bc"]}', "install.debian"),
+        (DEFINITION + 'install = {debian = ["gawk"], default_version = "5"}', "default_version"),
         (DEFINITION + 'mounts = ["/home"]', "mounts"),
         (DEFINITION + 'aliases = ["pypy"]', "aliases"),
         (DEFINITION + "judge0.ids = [71]", "judge0.ids"),
