@@ -67,6 +67,12 @@ def test_a_failed_or_interrupted_installation_leaves_nothing(install, tmp_path):
     assert [path.name for path in (tmp_path / "home/accord-toolchains").iterdir()] == [".lock"]
 
 
+def test_a_toolchain_cannot_borrow_its_interpreter_from_the_installing_machine(install, tmp_path):
+    definition = DEFINITION.replace('["tiny", "-c"', '["sh", "-c"')
+    (tmp_path / "tiny.toml").write_text(definition.replace('["tiny",', '["cat",'))
+    assert b"its files have no program cat" in run_accord(None, *install).stderr
+
+
 @pytest.mark.usefixtures("install")
 def test_an_image_becomes_a_toolchain_of_a_running_server(server, client, tmp_path):
     (tmp_path / "tiny.toml").write_text(DEFINITION.replace('["tiny",', '["sh",'))

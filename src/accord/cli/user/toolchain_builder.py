@@ -282,23 +282,31 @@ class _Builder:
             raise _not_installed(self._request, "this machine cannot run images", reason.encode())
         setup = Toolchains((), Path.home()).attach(toolchain, unpacked)
         env = sandbox_env(setup.env)
+        program = _find_main_program(self._preset)
         with closing(self._provider.open(0, 64 * MIB, setup.mounts, image=setup.image)) as sandbox:
             version, reason = run_probe(sandbox, self._preset, env)
             if toolchain.image_shell and run_probe(sandbox, PRESETS["bash"], env)[0]:
                 toolchain = replace(toolchain, image_shell="bash")
             # Otherwise the test would pass with this machine's compiler, which executors may lack.
-            lookup = ("/bin/sh", "-c", 'command -v "$0"', self._preset.probe[0])
+            lookup = ("/bin/sh", "-c", 'command -v "$0"', program)
             location = run_probe(sandbox, replace(self._preset, probe=lookup), env)[0] or ""
         if version is None:
             raise _not_installed(self._request, "`probe` failed", reason.encode())
-        is_script = self._preset.probe[1:2] == ("-c",)
-        if not (toolchain.image_shell or is_script or location.startswith(self._mount_point)):
-            raise _not_installed(
-                self._request, f"its files have no program {self._preset.probe[0]}"
-            )
+        if program and not toolchain.image_shell and not location.startswith(self._mount_point):
+            raise _not_installed(self._request, f"its files have no program {program}")
         if not matches_version(version, self._request.version):
             raise _not_installed(self._request, f"its files have another version: {version}")
         return replace(toolchain, version=version)
+
+
+def _find_main_program(preset: Preset) -> str:
+    """Return the compiler or interpreter that a language's commands name, or "" if all are scripts."""
+    for command in (preset.probe, preset.compile, preset.run):
+        if not command or command[0].startswith("./"):
+            continue
+        if Path(command[0]).name not in ("sh", "bash") or preset.name == "bash":
+            return command[0]
+    return ""
 
 
 def _list_tree(root: Path) -> list[Path]:
