@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hashlib
+import io
 
 import pytest
 
@@ -254,6 +255,14 @@ def test_an_added_language_is_known_to_tasks_pages_and_compatible_apis(tmp_path)
         assert "other commands" in changed.text
         clash = put_toolchain(site, "mawk", "1", definition=AWK | {"name": "mawk"})
         assert "belongs to the language awk" in clash.text
+
+
+@pytest.mark.parametrize("names", [["a.v"], ["main.awk", "helper.c"]])
+def test_an_upload_in_an_added_language_is_not_taken_for_a_built_in_one(site, names):
+    install(site, "awk", "awk 5.3", definition=AWK | {"suffixes": [".awk", ".v"]})
+    files = [(io.BytesIO(b"{}"), name) for name in names]
+    response = site.post("/submit", data={"language": "awk", "files": files})
+    assert site.get(f"/api/v1{response.location}").json["language"] == "awk"
 
 
 @pytest.mark.parametrize("name", ["awk", "c@host", "c@", "c@A B"])

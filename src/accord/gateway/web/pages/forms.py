@@ -45,8 +45,11 @@ def parse_program(request: Request) -> dict[str, Any]:
         language_from_files(names) if len(files) > 1 else language_from_suffix(names[0])
     )
     if language and detected_language:
-        suffixes = find_language(language)[0].suffixes
-        if PRESETS[detected_language].file.endswith(suffixes):  # it may be a variant, such as PyPy
+        # Variants such as PyPy, and languages that an administrator has added, share suffixes with others.
+        selected = find_language(language)[0]
+        has_its_suffix = len(names) == 1 and names[0].endswith(selected.suffixes)
+        is_related = PRESETS[detected_language].file.endswith(selected.suffixes)
+        if has_its_suffix or is_related or selected.file in names:
             detected_language = language
     source = file_to_field_value(files[0], "source")
     if len(files) > 1:
