@@ -185,7 +185,7 @@ class ToolchainChooser:
         raise Invalid(
             f"This batch uses the toolchain {pinned}, which has been removed. Submit a new batch, or "
             "name another toolchain as LANGUAGE@VERSION. To add one: accord language install "
-            f"{pinned.name}",
+            f"{_format_install_argument(pinned)}",
             field="language",
         )
 
@@ -215,11 +215,19 @@ def unbind(spec: Spec) -> Spec:
 
 
 def explain_missing_pin(problem: str, pinned: ToolchainInfo) -> str:
+    """Say that a problem's toolchain is gone, and how to replace it."""
     return (
         f"The problem uses the toolchain {pinned}, which is gone. Its owner can choose another: "
         f"accord problem toolchain {problem} {pinned.language}=default (or a version). To add one: "
-        f"accord language install {pinned.name}"
+        f"accord language install {_format_install_argument(pinned)}"
     )
+
+
+def _format_install_argument(toolchain: ToolchainInfo) -> str:
+    """Return what to install. An added language's definition is removed with its last toolchain."""
+    if toolchain.language in PRESETS:
+        return toolchain.name
+    return pin_key("FILE.toml", toolchain.variant)
 
 
 def _find_most_common(

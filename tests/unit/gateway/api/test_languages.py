@@ -153,6 +153,20 @@ def test_a_problem_says_at_once_that_its_toolchain_is_gone(site):
     assert "which is gone" in site.post("/api/v1/problems/p/rejudge", json={}).text
 
 
+def test_a_rejudge_skips_and_names_the_submissions_in_a_removed_language(site):
+    join(site, "a", c="gcc 12.2")
+    install(site, "awk", "awk 5.3", definition=AWK)
+    put_problem(site)
+    in_awk = submit_to_problem(site, "awk")
+    submit_to_problem(site)
+    site.call("DELETE", "/api/v1/toolchains/awk")
+    assert "install FILE.toml" in site.get("/api/v1/problems/p").text
+    put_problem(site, languages=["c"])
+    assert in_awk["id"] in site.post("/api/v1/problems/p/rejudge", json={}).text
+    (batch,) = site.get("/api/v1/batches").json["items"]
+    assert batch["total"] == 1
+
+
 def test_a_problems_required_version_applies_only_to_languages_that_have_it(site):
     join(site, "a", c="gcc 12.2", python="Python 3.11")
     stored = put_problem(site, requires={"language_version": "12"}).json

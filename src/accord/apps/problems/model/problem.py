@@ -409,4 +409,4 @@ class RejudgeProgress(msgspec.Struct, frozen=True, kw_only=True):
     next: TaskId | None = None
     """The cursor for the next call, or None after the last page."""
     expired: tuple[TaskId, ...] = ()
-    """The submissions of this page that cannot be rejudged, because their files were deleted."""
+    """The submissions of this page that cannot be rejudged, because their files or toolchain are gone."""

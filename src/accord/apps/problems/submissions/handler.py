@@ -29,7 +29,7 @@ from accord.core.model.errors import Invalid
 from accord.core.model.ids import BatchId, TaskId, UserName
 from accord.core.model.result import CaseResult, Verdict
 from accord.core.model.spec import MAX_CASES
-from accord.core.model.task import Task
+from accord.core.model.task import NewTask, Task
 from accord.core.scheduling.toolchains import unbind
 from accord.judicator.context import JudicatorContext
 from accord.judicator.handlers.batches import BatchHandler
@@ -48,6 +48,7 @@ class SubmissionHandler(SubmissionCalls):
         self._scores = scores
         self._store = context.store
         self._blobs = context.blobs
+        self._toolchains = context.toolchains
 
     def verdicts(self, tasks: Sequence[TaskId]) -> Verdicts:
         if len(tasks) > MAX_TASKS_PER_CALL:
@@ -79,7 +80,7 @@ class SubmissionHandler(SubmissionCalls):
         )
 
     def rejudge(self, keys: Sequence[str], user: str, batch: str, after: str) -> RejudgeProgress:
-        """Rejudge one page. A submission whose files have expired is reported, and keeps its score."""
+        """Rejudge one page. A submission without its files or toolchain is reported, and keeps its score."""
         targets = [*map(self._scores.get_target, keys)]
         versions = {(target.entry.name, target.entry.version) for target in targets}
         if len(versions) != 1:
@@ -97,18 +98,27 @@ class SubmissionHandler(SubmissionCalls):
         expired: set[TaskId] = set()
         for start in range(0, len(page), MAX_TASKS_PER_CALL):
             tasks = self._store.get(page[start : start + MAX_TASKS_PER_CALL]).values()
-            expired.update(task.id for task in tasks if not self._has_files(task))
-            new_tasks = [
-                replace(copy_for_retry(task, task.id), spec=apply_problem(task.spec, version))
-                for task in tasks
-                if task.id not in expired
-            ]
+            new_tasks = []
+            for task in tasks:
+                spec = apply_problem(task.spec, version)
+                new_task = replace(copy_for_retry(task, task.id), spec=spec)
+                if self._has_files(task) and self._has_toolchains(new_task):
+                    new_tasks.append(new_task)
+                else:
+                    expired.add(task.id)
             self._batches.extend_batch(batch_id, -1, new_tasks, False)
         if not has_more:
             self._batches.extend_batch(batch_id, -1, [], True)
         return RejudgeProgress(
             batch=batch_id, next=page[-1] if has_more else None, expired=tuple(sorted(expired))
         )
+
+    def _has_toolchains(self, new_task: NewTask) -> bool:
+        try:
+            self._toolchains.bind(new_task)
+        except Invalid:
+            return False
+        return True
 
     def _has_files(self, task: Task) -> bool:
         pack = task.spec.case_pack

@@ -268,7 +268,7 @@ def start_rejudge(reference: str, user: str) -> BatchId:
         )
     keys = [t.key for t in targets]
     for choice in list_language_choices(get_version(target)):
-        if not choice.available:  # the rejudge would stop halfway
+        if not choice.available:  # the owner should choose another before any score changes
             raise Invalid(explain_missing_pin(target.entry.name, choice.toolchain))
     progress = problem_client().rejudge(keys, user, "", "")
     if (batch := progress.batch) is None:
@@ -282,7 +282,8 @@ def start_rejudge(reference: str, user: str) -> BatchId:
         expired += progress.expired
     if expired:
         raise NotFound(
-            f"The files of {len(expired)} of the submissions have expired (policy.delete_delay), so these "
+            f"The files of {len(expired)} of the submissions have expired (policy.delete_delay), or "
+            "their toolchain was removed (accord language install), so these "
             f"keep their old scores: {', '.join(expired[:10])}{' and more' if expired[10:] else ''}. Ask "
             f"for them again, or adjust the scores. All others are being rejudged in batch {batch}.",
             batch=batch,
