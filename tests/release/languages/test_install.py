@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 
+from accord.apps.compat.sandboxfusion.runners import RUNNERS
 from accord.cli.user.in_process import run_task
 from accord.core.model.languages import PRESETS, get_preset
 
@@ -50,3 +51,17 @@ def test_installed_language_judges_right_wrong_crashing_and_endless_programs(lan
             assert finished is not None
             errors = finished.file("", "compile_stderr") + finished.file("", "stderr")
             assert finished.task.verdict == verdict, errors
+
+
+@pytest.mark.timeout(900)
+@pytest.mark.usefixtures("toolchains_dir")
+def test_installed_scala_accepts_the_syntax_of_scala_2_for_sandboxfusion():
+    subprocess.run([sys.executable, "-m", "accord", "language", "install", "scala"], check=True)
+    fields = {
+        "language": "scala",
+        "source": "object A { def main(args: Array[String]) { do println(42) while (false) } }",
+        "compile": {"env": RUNNERS["scala"].env},
+    }
+    with run_task(fields, lambda *_: None) as finished:
+        assert finished is not None
+        assert finished.file("", "stdout") == b"42\n", finished.file("", "compile_stderr")

@@ -24,7 +24,7 @@ from accord.apps.compat.runner import (
     iter_presets,
 )
 from accord.core.model.errors import Invalid
-from accord.core.model.languages import HELPER_DIR
+from accord.core.model.languages import HELPER_DIR, PRESETS
 from accord.core.model.limits import MIB
 
 _CPUS_PER_PROGRAM = 4
@@ -117,6 +117,13 @@ RUNNERS: Mapping[str, Runner] = {
         compile=_require("python3 -c 'import _pytest'", "pytest"),
         run=("python3", "-m", "pytest", "main.py"),
         hides_compile=True,
+    ),
+    "scala": Runner(
+        language="scala",
+        file="Main.scala",
+        compile=PRESETS["scala"].compile,
+        run=PRESETS["scala"].run,
+        env={"ACCORD_SCALA_SYNTAX": "2"},  # SandboxFusion has Scala 2.11
     ),
     "typescript": Runner(
         language="typescript",
