@@ -76,7 +76,7 @@ class EgressProxy:
         ] = contextlib.nullcontext,
     ) -> None:
         self._reserve_connection = reserve_connection
-        """Its context lasts for one connection. It raises Unavailable to refuse the connection."""
+        """The returned context lasts for one connection, and raises Unavailable to refuse it."""
         self._listener = socket.socket(fileno=listener_fd)
         self._host_rules = host_rules
         self.own_rules = own_rules

@@ -27,7 +27,7 @@ from accord.sandbox.disk_budget import BoundedDirectory, DiskBudget, Measurement
 from accord.sandbox.guest.file_trees import MIN_ENTRY_BYTES, DeletedFiles, measure_tree
 
 _LOCAL_FILE_SYSTEMS = frozenset({"btrfs", "ext3", "ext4", "f2fs", "xfs"})
-"""These are not in memory, and can hold the upper layer of an image."""
+"""These file systems are not in memory, and can hold the upper layer of an image."""
 _MIN_FREE_BYTES = 2 << 30
 """An executor that starts with less keeps the files in memory, so that it can still run large tasks."""
 _METADATA_DIVISOR = 1000

@@ -68,7 +68,7 @@ SUPPORTED_FIELDS = frozenset(
 )
 """Arguments of ``Client.submit``. A task with any other goes to a server."""
 MAX_CASES = 10
-"""They run one after the other here. More are worth the start of a server, which uses every core."""
+"""Without a server, test cases run one at a time. More than this justify a server, which uses every core."""
 _CHUNK_BYTES = 1 << 20
 _REGISTRATION = RegistrationId("local")
 

@@ -49,7 +49,7 @@ from accord.programs import conda_forge, debian
 
 _SETUP_LIMITS = Limits(wall=1800.0, cpu=1800.0, memory=4096 * MIB, file=2048 * MIB)
 _UNUSED_CONDA_DIRS = ("conda-meta", "share/man", "*-conda-linux-gnu/sysroot/usr/lib*/locale")
-"""No program reads these. The locales are half of GCC's size, and conda-meta names the building machine."""
+"""These directories are deleted. Locales are half of GCC's size, and conda-meta names the machine."""
 _PACKAGE_NAME_PATTERN = re.compile(r"[\w.+-]+")
 _MAX_QUOTED_CHARS = 1500
 

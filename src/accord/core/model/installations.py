@@ -41,7 +41,7 @@ class Installations(msgspec.Struct, frozen=True, dict=True):
     """All installed toolchains of a server or a user."""
 
     all: tuple[Installation, ...] = ()
-    """The newest comes first. It hides older ones of the same name, except from those who pinned them."""
+    """The installations, newest first. An older one of the same name serves only those who pinned it."""
 
     @functools.cached_property
     def offered(self) -> list[Installation]:
@@ -86,7 +86,10 @@ class Installations(msgspec.Struct, frozen=True, dict=True):
 
 
 def _derive_provided(installation: Installation) -> Iterator[Installation]:
-    """Yield one such as c@16 for cpp. With a version in its name, it replaces no executor's own."""
+    """Yield an installation for each other language in the same files, such as c@16 for cpp.
+
+    Each has a version in its name, so that it does not replace the executors' own toolchains.
+    """
     toolchain = installation.toolchain
     preset = PRESETS.get(toolchain.language)
     major = re.search(r"\d+(?=\.)", toolchain.version)

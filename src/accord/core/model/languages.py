@@ -25,7 +25,7 @@ DEFAULT_SELECTOR = "default"
 TOOLCHAINS_DIR = "/toolchains"
 """A sandbox has its installed toolchain in a subdirectory of this, which is named after the language."""
 HELPER_DIR = ".accord"
-"""Holds a language's helper file (``Preset.helper_file``), relative to the working directory."""
+"""The directory of a language's helper file (``Preset.helper_file``), relative to the working directory."""
 
 CommandLine = str | tuple[str, ...]
 
@@ -104,17 +104,17 @@ class PrebuiltLibrary(_Table, frozen=True, kw_only=True):
     """
 
     command_pattern: str
-    """A regex for the compile commands that can use it."""
+    """A regex for the compile commands that can use the library."""
     build_script: str
-    """Builds it in the working directory, or does nothing if the compiler ships it. Gets the matched
-    flags.
+    """The script that builds the library in the working directory, unless the compiler ships one. Its
+    arguments are the matched flags.
     """
     wrapper_script: str
-    """Runs the compile command (``$@``) with the library. ``$0`` is the library's read-only directory."""
+    """The script that runs the compile command (``$@``) with the library's read-only directory (``$0``)."""
     flags_pattern: str = ""
     """A regex for flags that need a separate build. Among flags with the same first letter, the last wins."""
     wait_for_build: bool = False
-    """True if compile steps wait until it is built. Otherwise they run without it."""
+    """True if compile steps wait until the library is built. Otherwise they run without it."""
 
 
 class Preset(_Table, frozen=True, kw_only=True):

@@ -507,13 +507,13 @@ class Toolchain(ToolchainInfo, frozen=True, kw_only=True, omit_defaults=True):
     architecture: str = ""
     """The CPU architecture as OCI names it, such as amd64."""
     layers: tuple[Content, ...] = ()
-    """Its files as tar archives, the lowest first. Only an image has several."""
+    """The toolchain's files as tar archives, the lowest first. Only an image has several."""
     env: Mapping[str, str] = {}
-    """Its environment variables, always with PATH."""
+    """The toolchain's environment variables, always with PATH."""
     provided_by: str = ""
-    """The language for which its files were installed, if that is another: cpp also provides c."""
+    """The language for which the files were installed, if that is another: cpp also provides c."""
     image_shell: str = ""
-    """If its files are an image, the shell in it: bash or sh. Otherwise they are added to the host's."""
+    """The shell of an image, bash or sh. If this is empty, the files are added to the host's."""
 
     @property
     def is_installed(self) -> bool:

@@ -29,9 +29,9 @@ from accord.ports.store import KeyValueStore
 
 _INSTALLATIONS_KEY = "toolchains"
 _PINS_KEY_PREFIX = "toolchain-pins/"
-"""The name of a problem follows it."""
+"""A problem's pins are stored under this prefix, followed by its name."""
 _MAX_INSTALLATIONS_BYTES = 512 << 10
-"""This is enough for about 200 toolchains."""
+"""The record of all installations has room for about 200 toolchains."""
 _CACHE_TTL_SECONDS = 1.0
 """The other judicators of a cluster use a new toolchain after this time."""
 

@@ -152,7 +152,7 @@ class Program(NamedTuple):
 
     runner: Runner
     fields: dict[str, Any]
-    """Those of its task."""
+    """The fields of the task that runs the program."""
 
 
 def check_language(name: str, field: str = "language") -> str:

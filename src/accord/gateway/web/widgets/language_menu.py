@@ -35,7 +35,7 @@ class LanguageOption(msgspec.Struct, frozen=True, kw_only=True):
     """The value of a task's ``language``, such as python or python@pypy."""
     preset: Preset
     versions: tuple[str, ...]
-    """The outputs of the probes of the toolchains that it can get. It is empty if none is installed."""
+    """The version of each toolchain that this option can get; empty if none is installed."""
 
     @property
     def label(self) -> str:
