@@ -32,6 +32,18 @@ CommandLine = str | tuple[str, ...]
 _VARIANT_PATTERN = re.compile(r"[a-z0-9][a-z0-9.]{0,31}")
 _BUILT_IN_FIELDS = ("helper_file", "library", "mounts", "canary")
 """Executors read these fields from their own copy of a definition, so other definitions cannot have them."""
+_RESERVED_API_NAMES: Mapping[str, tuple[object, ...]] = {
+    "judge0.ids": (10, 21, 25, 29, 30, 31, 32, 33, 43, 44, 89),
+    "piston.names": (
+        *("dash", "csharp.net", "c#.net", "cs.net", "c#-dotnet", "cs-dotnet", "csharp-dotnet"),
+        *("dotnet-c#", "dotnet-cs", "dotnet-csharp"),
+    ),
+    "sandboxfusion.names": (
+        *("cpp", "csharp", "go", "go_test", "java", "jest", "junit", "kotlin_script"),
+        *("nodejs", "pytest", "scala", "typescript"),
+    ),
+}
+"""The compatible APIs implement these names in code, and would never consult a definition for them."""
 
 _Name = Annotated[str, msgspec.Meta(pattern=r"^[a-z][a-z0-9_]{0,31}\Z")]
 _Alias = Annotated[str, msgspec.Meta(pattern=r"^[a-z0-9_.+#-]{1,32}\Z")]
@@ -236,6 +248,8 @@ def check_names_are_free(new: Preset, presets: Mapping[str, Preset], origin: str
     others = [p for p in presets.values() if p.name != new.name or p.name in PRESETS]
     owners = {(api, name): other.name for other in others for api, _, name in _list_names(other)}
     for api, field, name in _list_names(new):
+        if name in _RESERVED_API_NAMES.get(field, ()):
+            raise _bad_field(origin, field, f"has {name!r}, which is built in. Choose another")
         if owner := owners.get((api, name)):
             problem = f"has {name!r}, which belongs to the language {owner}. Choose another"
             raise _bad_field(origin, field, problem)

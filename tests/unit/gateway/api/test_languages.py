@@ -7,6 +7,9 @@ import io
 
 import pytest
 
+from accord.apps.compat import piston
+from accord.apps.compat.judge0 import languages as judge0
+from accord.apps.compat.sandboxfusion.runners import RUNNERS
 from accord.core.model.result import ToolchainInfo
 from accord.core.model.user import Role
 from accord.core.scheduling.matching import requirement_class, unmet_requirement
@@ -277,6 +280,16 @@ def test_an_upload_in_an_added_language_is_not_taken_for_a_built_in_one(site, na
     files = [(io.BytesIO(b"{}"), name) for name in names]
     response = site.post("/submit", data={"language": "awk", "files": files})
     assert site.get(f"/api/v1{response.location}").json["language"] == "awk"
+
+
+def test_an_added_language_cannot_take_a_name_that_a_compatible_api_implements(site):
+    entries: list[dict[str, object]] = [{"sandboxfusion": {"names": [name]}} for name in RUNNERS]
+    for runtime in piston._SPECIAL_RUNTIMES:
+        entries += [{"piston": {"names": [name]}} for name in runtime.entry.names]
+    for language in judge0._SPECIAL_LANGUAGES:
+        entries += [{"judge0": {"ids": [id_]}} for id_ in language.ids]
+    for entry in entries:
+        assert "is built in" in put_toolchain(site, "awk", "1", definition=AWK | entry).text
 
 
 @pytest.mark.parametrize("name", ["awk", "c@host", "c@", "c@A B"])
