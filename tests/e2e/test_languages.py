@@ -82,5 +82,12 @@ def test_an_image_becomes_a_toolchain_of_a_running_server(server, client, tmp_pa
     try:
         task = client.run("command -v bash || echo none", language="tiny")
         assert (task.stdout, task.toolchain["name"]) == ("none\n", "tiny@1")
+        package = tmp_path / "package"
+        (package / "submissions/accepted").mkdir(parents=True)
+        (package / "submissions/accepted/a.tiny").write_text("echo 41")
+        (package / "1.in").touch()
+        (package / "1.ans").write_text("42")
+        pushed = run_accord(server, "problem", "push", "package")
+        assert b"a.tiny got an unexpected verdict" in pushed.stderr
     finally:
         client.delete_toolchain("tiny@1")

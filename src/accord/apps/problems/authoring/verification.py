@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -175,13 +176,25 @@ class Verifier:
                     return environment["image"]["languages"], f"the image {name} has no"
         return self._client.languages(), "no executor has"
 
+    def _detect_added_language(self, example: ExampleSubmission) -> ExampleSubmission:
+        """Return the example with its language, if its suffix is that of one that was added to the server."""
+        names = list_files(example.path)
+        if example.language is not None or any(map(language_from_suffix, names)):
+            return example
+        suffixes = {Path(name).suffix for name in names}
+        for language, details in self._client.language_details().items():
+            if Path(details["file"]).suffix in suffixes:
+                return replace(example, language=language)
+        return example
+
     def check_submissions(self) -> list[Trial]:
         """Run the example submissions, and set ``time_limit`` if the package has none."""
         package = self._package
         trials = dict[str, Trial]()
         languages, who_lacks = self._list_languages() if package.programs else ((), "")
         for example in package.programs:
-            if isinstance(source := _load_source(example, languages, who_lacks), str):
+            source = _load_source(self._detect_added_language(example), languages, who_lacks)
+            if isinstance(source, str):
                 reason = f"not tried: {source}"
                 trials[example.name] = Trial(
                     example.name,
