@@ -15,7 +15,7 @@ from accord.apps.problems.authoring.input_validation import validate_inputs
 from accord.apps.problems.authoring.isolation import decide_isolation, has_function_tests
 from accord.apps.problems.authoring.packages.model import ProblemPackage
 from accord.apps.problems.authoring.pdf_pictures import convert_pdf_pictures
-from accord.apps.problems.authoring.trials import Trial, TrialRun
+from accord.apps.problems.authoring.trials import Trial, TrialRun, may_need_pypy
 from accord.apps.problems.authoring.unit_tests.discovery import add_unit_tests
 from accord.apps.problems.authoring.unit_tests.pytest_environment import provide_pytest
 from accord.apps.problems.authoring.verification import Verifier, limits_with_time
@@ -78,7 +78,12 @@ def push_package(
     with verifier_for(problem) as verifier:
         trials = [*verifier.check_outputs(), *verifier.check_submissions()]
     has_choice = "python" in pinned or problem.keys() & {"environment", "toolchains"}
-    if not (has_choice or has_function_tests(problem)) and _should_try_pypy(client, trials, report):
+    is_limit_derived = "cpu" not in problem.get("limits", {})
+    if (
+        not (has_choice or has_function_tests(problem))
+        and may_need_pypy(trials, is_limit_derived=is_limit_derived)
+        and _check_for_pypy(client, report)
+    ):
         with_pypy = {**problem, "toolchains": {"python": "pypy"}}
         with verifier_for(with_pypy) as pypy_verifier:
             pypy_trials = [*pypy_verifier.check_outputs(), *pypy_verifier.check_submissions()]
@@ -113,25 +118,13 @@ def _read_pinned_choices(client: Client, name: str) -> list[dict[str, Any]]:
     return [choice for choice in choices if choice["pinned"]]
 
 
-def _should_try_pypy(
-    client: Client, trials: Sequence[Trial], report: Callable[[str], None]
-) -> bool:
-    """Return whether a Python example may need PyPy, and the server has it.
-
-    Most contests judge with PyPy, which is faster and allows deeper recursion.
-    """
-    if not any(
-        not trial.passed
-        and trial.name.endswith((".py", ".py3"))
-        and trial.verdict != "wrong_answer"
-        for trial in trials
-    ):
-        return False
+def _check_for_pypy(client: Client, report: Callable[[str], None]) -> bool:
+    """Return whether the server has PyPy, and report what follows from that."""
     toolchains = client.language_details().get("python", {}).get("toolchains", ())
     if any(toolchain["name"] == "python@pypy" for toolchain in toolchains):
-        report("A Python example has failed, so the examples run again with PyPy")
+        report("An example has failed, so the examples run again with PyPy")
         return True
-    report("A Python example has failed. If it was written for PyPy: accord language install pypy")
+    report("An example has failed. If the contest used PyPy: accord language install pypy")
     return False
 
 

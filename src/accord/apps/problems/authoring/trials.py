@@ -125,6 +125,33 @@ def assess(
     )
 
 
+def may_need_pypy(trials: Sequence[Trial], *, is_limit_derived: bool) -> bool:
+    """Return whether examples may have failed because the package was made for PyPy, as most contests' are.
+
+    On CPython, a Python example can be too slow or recurse too deeply. If the time limit is derived from
+    such an example, it can also be so high that the slow examples of other languages finish in time.
+
+    >>> python = Trial("accepted/a.py", "", "", passed=True, max_cpu_seconds=2.0, verdict="ok")
+    >>> slow = Trial("time_limit_exceeded/b.cpp", "", "", passed=False, verdict="ok")
+    >>> may_need_pypy([python, slow], is_limit_derived=True)
+    True
+    >>> may_need_pypy([python, slow], is_limit_derived=False)
+    False
+    """
+    failed = [trial for trial in trials if not trial.passed]
+    if any(_is_python(trial) and trial.verdict != "wrong_answer" for trial in failed):
+        return True
+    accepted = [trial for trial in trials if trial.passed and trial.verdict == "ok"]
+    slowest = max(accepted, key=lambda trial: trial.max_cpu_seconds or 0.0, default=None)
+    if not is_limit_derived or slowest is None or not _is_python(slowest):
+        return False
+    return any(trial.name.startswith("time_limit_exceeded/") for trial in failed)
+
+
+def _is_python(trial: Trial) -> bool:
+    return trial.name.endswith((".py", ".py3"))
+
+
 def describe_expectations(example: ExampleSubmission) -> str:
     labels = dict.fromkeys(rule.label for rule in example.expectations if rule.label)
     return "; ".join(labels) or "anything"
