@@ -18,7 +18,7 @@ from typing import Any
 
 import httpx
 import pytest
-from playwright.sync_api import Browser, Page, expect
+from playwright.sync_api import Browser, Page, Request, expect
 
 from accord.cli.admin.launcher import find_free_ports
 from tests.support.browser import TIMEOUT_MILLISECONDS
@@ -78,12 +78,18 @@ def school(tmp_path_factory: pytest.TempPathFactory) -> Iterator[School]:
     instance.platform.stop()
 
 
+def log_failed_request(request: Request) -> None:
+    """Write the network error, so that a test which ends on Chromium's error page shows its cause."""
+    sys.stderr.write(f"{request.failure} {request.url}\n")
+
+
 def sign_in(browser: Browser, link: str, zone: str = "UTC") -> Page:
     """Open a sign-in link, ignoring the site's self-signed certificate."""
     context = browser.new_context(
         ignore_https_errors=True, base_url=link.split("/sign-in")[0], timezone_id=zone
     )
     context.set_default_timeout(TIMEOUT_MILLISECONDS)
+    context.on("requestfailed", log_failed_request)
     page = context.new_page()
     page.goto(link)
     page.get_by_role("button", name="Sign in").click()
