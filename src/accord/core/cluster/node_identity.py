@@ -15,7 +15,9 @@ EXECUTOR = "executor"
 GATEWAY = "gateway"
 ROLES = (JUDICATOR, EXECUTOR, GATEWAY)
 PUBLIC_ROLE = "public"
-"""The role in the certificates and tokens of volunteers' executors, which get only public tasks."""
+"""The role in the certificates and tokens of volunteers' executors. These are untrusted machines, which
+get only tasks that are marked public.
+"""
 
 _SCHEME = "accord://"
 _MAX_NAME_CHARS = 128

@@ -176,8 +176,9 @@ class PackReader:
 def pack_inline_cases(spec: Spec) -> Spec:
     """Move the validated test cases of a spec into one inline pack, which the judicator does not open.
 
-    The spec is returned unchanged if a test case refers to a blob, which must stay visible to the blob
-    sweep, or if ``delay_bound`` must be checked against the limits of each test case.
+    The spec is returned unchanged if a test case refers to a blob, which must stay visible to the
+    garbage collection of blobs, or if ``delay_bound`` (the time until a result is due) must be checked
+    against the limits of each test case.
     """
     tests = TestSet(cases=spec.cases)
     has_blobs = any(

@@ -42,7 +42,9 @@ replace = msgspec.structs.replace
 
 
 _MAX_SPILLED_FEEDBACK_CHARS = 1 << 20
-"""The maximum total length of the feedback in results that are spilled to a blob."""
+"""The maximum total length of the feedback in test case results that are spilled: stored in a blob,
+because they are too many for the task's document.
+"""
 _decode_spilled_cases = Decoder(tuple[CaseResult, ...])
 
 
@@ -108,7 +110,10 @@ def max_passes(spec: Spec) -> int:
 
 
 def number_of_cases(spec: Spec) -> int:
-    """Return the number of test cases, inline or in a pack; 0 for a task without test cases."""
+    """Return the number of test cases, which may be 0.
+
+    They are either in the spec itself or in a pack, a single blob that holds all of them.
+    """
     return spec.case_pack.case_count if spec.case_pack else len(spec.cases)
 
 
@@ -159,7 +164,8 @@ def case_points(case: Case, run: CaseResult) -> float:
 def score_of(spec: Spec, result: Result | None) -> tuple[float | None, float] | None:
     """Return (points earned, maximum points), or None if the task has no test cases.
 
-    The points are None if an autograder gave none, or if they were redacted.
+    The points are None if an autograder (a teacher's grading script) gave none, or if they were
+    redacted.
     """
     if spec.case_pack:
         return result.points if result else 0.0, spec.case_pack.points

@@ -155,14 +155,15 @@ def parse_custom_checker_output(
 
 
 def is_checker_bug(error: Invalid) -> bool:
-    """Return whether a previously verified checker failed while running, rather than failing to start
-    here.
+    """Return whether an error says that a checker ran and misbehaved.
+
+    The other errors say that it could not be compiled or started on this executor.
     """
     return not str(error.fields.get("field")).endswith((".compile", ".execute"))
 
 
 def checker_failure_result(error: Invalid) -> CheckResult:
-    """Return the result for an output on which a verified checker failed on two executors."""
+    """Return the result for an output on which a problem's checker failed on two executors."""
     message = (
         f"The checker failed on this output, on two executors. Please review it. {error.message}"
     )

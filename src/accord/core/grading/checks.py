@@ -71,9 +71,11 @@ class CheckResult(msgspec.Struct, frozen=True):
     points: float | None = None
     """The absolute score, if a Kattis output validator or a grader gave one."""
     has_withheld_changes: bool = False
-    """Whether a value that a function test shares with the program was changed, but not written back."""
+    """True if a function test (Python code that calls the program) and the program share a value, and
+    one side's change to it was not copied to the other.
+    """
     test_needs: TestIsolation | None = None
-    """What a function test has used of a reference solution in this run."""
+    """The names, attributes and operators of a reference solution that the function test used in this run."""
 
 
 class Check(msgspec.Struct, frozen=True, kw_only=True):
@@ -191,8 +193,9 @@ def checker_disk_bytes(size: int) -> int:
 
 
 def check_seconds_per_run(spec: Spec) -> float:
-    """Return the maximum time to check one run, including a pack's checks. Used for the replica's
-    deadline.
+    """Return the maximum seconds for checking one run, which count toward the replica's deadline.
+
+    This includes the checks that are stored in a blob with the test cases (``spec.case_pack``).
     """
     inline_seconds = max_check_seconds(checks_of(spec), spec.interactor)
     return inline_seconds + (spec.case_pack.check_seconds if spec.case_pack else 0.0)

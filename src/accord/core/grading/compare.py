@@ -1,8 +1,9 @@
 """Compare two outputs: by lines, by tokens, by numbers within a tolerance, or as JSON.
 
-``validator`` calls this for inline outputs. The file is also the built-in program of comparison runs, so
-it must need only Python 3.8. In the sandbox it runs as ``compare.py TYPE OPTIONS N...``, reads
-``results/N/stdout`` for each N, and prints the groups of equal Ns and those it could not parse.
+``validator`` calls this for inline outputs. The file is also the built-in program that compares large
+outputs in a sandbox, so it must need only Python 3.8. In the sandbox it runs as ``compare.py TYPE
+OPTIONS N...``, reads ``results/N/stdout`` for each N, and prints the groups of equal Ns and those it
+could not parse.
 """
 
 from __future__ import annotations
@@ -145,7 +146,7 @@ def iter_folded_lines(text: bytes) -> Iterator[bytes]:
 
 
 def lenient_lines_match(expected: bytes, actual: bytes) -> bool:
-    """Compare two lines as ScaleBox does, which allows decimal numbers to differ slightly.
+    """Compare two lines as the ScaleBox judge does. It allows decimal numbers to differ slightly.
 
     However, two integers must be equal however large they are.
 

@@ -3,8 +3,8 @@
 Sandboxes share a kernel, so two running programs can always signal each other, for example through futexes
 in a shared library. Only keeping them apart in time closes all such channels.
 
-Every other run counts as a listener, whatever it shows: a verdict or a memory peak carries data too, and a
-run that shows nothing can pass data on to a later one.
+Any other run may receive such a signal, however little of its result users see: a verdict or a memory
+peak carries data too, and a run that shows nothing can pass data on to a later one.
 """
 
 from __future__ import annotations
@@ -38,7 +38,9 @@ def has_confidential_cases(task: Task) -> bool:
 
 
 def starts_confidential(task: Task) -> bool:
-    """Return whether a task runs confidential test cases and nothing before them: no compiler, no sample."""
+    """Return whether a task begins with its confidential test cases, because it has no compile step and
+    no public samples.
+    """
     pack = task.spec.case_pack
     return has_confidential_cases(task) and not (task.spec.compile or (pack and pack.samples))
 
@@ -52,7 +54,7 @@ def exposure_of(task: Task, *, confidential: bool) -> Exposure:
         return Exposure(user=task.user)
     return Exposure(
         user=task.user,
-        secret=f"{pack.problem} {pack.version}",  # another version may show more
+        secret=f"{pack.problem} {pack.version}",  # another version may make more cases public
         is_exam=pack.exam or task.user == AUDIT_USER,  # an audit runs another user's program
     )
 

@@ -3,6 +3,10 @@
 They are an interactor with the protocol ``python``, and ``sandbox/guest/runtime/accord_isolation`` runs them.
 This module decides how often and in which mode a test runs, and turns the tester's report into a verdict.
 The mode depends only on the test case and the interactor, so a program can never change it.
+
+The *tester* is the process that runs the test. An *isolated* test has its own sandbox, so the program
+cannot cheat it, and values are copied between the two. With *write-back*, later changes to those values
+are copied too.
 """
 
 from __future__ import annotations
@@ -42,16 +46,22 @@ DEFAULT_TESTER = Interactor(
     protocol=PYTHON_PROTOCOL, execute=Step(command=PYTHON_COMMAND, limits=DEFAULT_EXECUTE_LIMITS)
 )
 TEST_PATH = ".accord-test.py"
-"""A test case's ``test``, in the tester's sandbox. Without one, the tester's own main.py runs."""
+"""The file in the tester's sandbox that holds a test case's ``test`` code. If the test case has none,
+the tester's own main.py runs.
+"""
 HELPERS_PATH = "accord_helpers.py"
-"""Among the tester's files: an isolated test's own copy of the helpers that the program has too."""
+"""The tester's file that holds an isolated test's own copy of the helpers that the program has too."""
 ASSERTION_CHECK = "assert"
 """The ``check`` of the feedback on a failed ``assert`` statement. For any other failure it is ``test``."""
 UNSUPPORTED_CHECK = "unsupported"
-"""The ``check`` of the feedback on a program that has left the boundary of an isolated test."""
+"""The ``check`` of the feedback when a run needs something that isolation does not support, such as an
+argument that cannot be copied between the sandboxes.
+"""
 _ANY_NAME = "*"
 _REPORT_START = b"\0report\0"
-"""The value must match ``REPORT_START`` in accord_isolation/tester.py."""
+"""The marker that precedes the report in the tester's output. It must match ``REPORT_START`` in
+accord_isolation/tester.py.
+"""
 _MAX_TRANSFER_SHARE = 0.25
 """A time limit is not blamed on the program if sending values took more than this share of the time."""
 _DEFAULT_REASON = "No reference solution has been run on the test, and isolated is not true."
@@ -70,8 +80,9 @@ class TestMode(msgspec.Struct, frozen=True, kw_only=True):
     """How one run of a function test is made."""
 
     mode: Literal["plain", "reference", "checked", "strict"] = "plain"
-    """``plain`` runs in the program's process. ``reference`` records what the test needs. ``checked`` is for
-    a test whose needs are known, and ``strict`` for one that may need more than it is given.
+    """``plain`` runs the test in the program's process; the other modes isolate it. ``reference``
+    records which names and attributes of a trusted solution the test uses. ``checked`` is for a test
+    for which these are known, and ``strict`` for one that may use more than it is allowed.
     """
     entry_points: tuple[str, ...] = ()
     interface: tuple[str, ...] = ()
@@ -97,7 +108,7 @@ _decode_report = msgspec.json.Decoder(_Report).decode
 
 Outcome = tuple[Result, CheckResult]
 RunTest = Callable[[TestMode], Outcome]
-"""Runs the test and the program once, in clean sandboxes."""
+"""A function that runs the test and the program once, in clean sandboxes."""
 
 
 def find_unisolated_reason(tester: Interactor, case: Case) -> str:
@@ -118,7 +129,10 @@ def apply_isolation_default(tester: Interactor | None, *, is_default: bool) -> I
 
 
 def judge_test_case(run: RunTest, tester: Interactor | None, case: Case) -> Outcome:
-    """Run a test case once, or a function test as often as its mode demands, and label its result."""
+    """Run a test case once, or a function test as often as its mode demands.
+
+    A function test's result also says whether the test was isolated.
+    """
     if tester is None or tester.protocol != PYTHON_PROTOCOL:
         return run(TestMode())
     if reason := find_unisolated_reason(tester, case):
@@ -139,8 +153,9 @@ def is_unsupported(feedback: Feedback | None) -> bool:
 def _choose_mode(tester: Interactor, case: Case) -> TestMode:
     entry_points = tester.entry_points
     if tester.isolated is None and case.interface is None:
-        # Version 0.2 stored this test with require_isolation, but not what its reference needs.
-        if case.test is None:  # nor the names that pytest's files import
+        # Version 0.2 stored this test with require_isolation, but did not record which attributes it
+        # uses.
+        if case.test is None:  # the names that pytest's files import are unknown too
             entry_points += (_ANY_NAME,)
         return TestMode(
             mode="strict", entry_points=entry_points, interface=(_ANY_NAME,), write_back=True
@@ -155,7 +170,11 @@ def _choose_mode(tester: Interactor, case: Case) -> TestMode:
 
 
 def _judge_isolated(run: RunTest, mode: TestMode) -> Outcome:
-    """Judge a submission. If it changes a shared value without write-back, it must pass both ways."""
+    """Run an isolated test on a submission.
+
+    If write-back is off and a shared value was changed, the submission must also pass a second run with
+    write-back.
+    """
     result, check = run(mode)
     if mode.write_back or not check.has_withheld_changes or is_unsupported(result.feedback):
         return result, check
@@ -164,7 +183,8 @@ def _judge_isolated(run: RunTest, mode: TestMode) -> Outcome:
         return run(with_write_back)
     if result.verdict not in (Verdict.WRONG_ANSWER, Verdict.RUNTIME_ERROR):
         return result, check
-    # It gets no points either way. But if plain Python would pass it, it must not be called wrong.
+    # The submission gets no points either way. But if it would pass without isolation, the feedback
+    # must say "unsupported" instead of blaming it.
     if mode.mode == "checked" and run(with_write_back)[0].verdict is not Verdict.OK:
         return result, check
     feedback = Feedback(check=UNSUPPORTED_CHECK, message=_CHANGES_MESSAGE)
@@ -300,12 +320,12 @@ def _check_tester(tester: Interactor) -> None:
 
 
 def program_step(spec: Spec, runtime_dir: str) -> Step:
-    """Return the step that serves the program's functions."""
+    """Return the step that runs the program so that an isolated test can call its functions."""
     return replace(spec.execute, command=(PYTHON_COMMAND[0], f"{runtime_dir}/accord_program.py"))
 
 
 def _tester_args(spec: Spec, test_path: str, mode: TestMode) -> tuple[str, ...]:
-    """Return ``Options`` of accord_isolation/tester.py, followed by the test's own arguments."""
+    """Return the tester's command-line arguments: its options as JSON, then the test's own arguments."""
     tester = spec.interactor or DEFAULT_TESTER
     source = tester.source or Source()
     options = {
@@ -417,7 +437,7 @@ def _parse_report(output: bytes) -> _Report | None:
     _, marker, report = output.rpartition(_REPORT_START)
     try:
         return _decode_report(report) if marker else None
-    except (ValueError, RecursionError, msgspec.DecodeError):  # a program in its process wrote it
+    except (ValueError, RecursionError, msgspec.DecodeError):  # the program may have forged it
         return None
 
 

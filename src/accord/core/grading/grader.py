@@ -1,6 +1,7 @@
 """The protocol of custom graders, from the legacy Kattis problem package format.
 
-A grader reads one line per part of a group, such as ``AC 20``, and prints one such line for the group.
+A grader reads one line per test case or subgroup of a test group, such as ``AC 20``, and prints one
+such line for the group.
 """
 
 from __future__ import annotations

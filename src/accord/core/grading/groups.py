@@ -86,7 +86,7 @@ class GroupRules(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class TestGroup(GroupRules, frozen=True, kw_only=True):
-    """A group in a case pack."""
+    """A group of test cases, as it is stored with them."""
 
     number: int
     """The number of test cases directly in the group, not counting its subgroups."""

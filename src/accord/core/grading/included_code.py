@@ -14,8 +14,8 @@ from accord.core.model.spec import Source, Spec
 
 FILE_NAME_PATTERN = r"^[A-Za-z0-9_][A-Za-z0-9_.+-]{0,127}$"
 _FIXED_ENTRY_LANGUAGES = ("rust", "typescript")
-"""The compilers of these languages start from the preset's file, so a program without a driver must
-have that name.
+"""The compilers of these languages start from the language's default file name. A submission must have
+that name unless an included file is the entry point.
 """
 _JAVA_MAIN_CLASS_ARG = "@main.class.txt"
 
@@ -67,7 +67,9 @@ def _submission_name(preset: Preset, included: IncludedCode, source_name: str) -
 
 
 def _run_command(preset: Preset, main: str, entry: str) -> tuple[str, ...]:
-    """Return the preset's command, starting from the driver ``main`` or else the submission's ``entry``."""
+    """Return the language's run command, starting from the driver ``main`` or else the submission's
+    ``entry``.
+    """
     replacements = {preset.file: main or entry}
     if main and "/" not in main:  # otherwise the compile step finds the class, with its package
         replacements[_JAVA_MAIN_CLASS_ARG] = main.removesuffix(".java")

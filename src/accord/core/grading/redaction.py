@@ -169,7 +169,10 @@ def _redact_case(case: CaseResult) -> CaseResult:
 
 
 def _redact_isolation(isolation: TestIsolation | None) -> TestIsolation | None:
-    """Keep only the label. The reason may quote the test, and a count could encode a hidden input."""
+    """Keep only whether the test was isolated from the program, and whether any case was unsupported.
+
+    The reason may quote the test, and an exact count could encode a hidden input.
+    """
     if isolation is None:
         return None
     return TestIsolation(
@@ -180,7 +183,10 @@ def _redact_isolation(isolation: TestIsolation | None) -> TestIsolation | None:
 
 
 def _hidden_feedback(isolation: TestIsolation | None) -> Feedback | None:
-    """Return a fixed sentence if a hidden test was unsupported. The program has a say in the real one."""
+    """Return fixed feedback if a hidden test needed something that test isolation does not support.
+
+    The real feedback is withheld, because the program can influence its text.
+    """
     return _UNSUPPORTED_FEEDBACK if isolation and isolation.unsupported else None
 
 

@@ -146,7 +146,11 @@ def _limit_cases(cases: EncodedCases | None, case_count: int) -> EncodedCases | 
 
 
 def _sanitize_spilled_cases(spilled: SpilledCases | None, case_count: int) -> SpilledCases | None:
-    """Drop an unexpected summary, and count no test case as passed if its numbers are impossible."""
+    """Validate the summary of test case results that are stored in a blob.
+
+    Return None if the task has too few test cases to need one. If its numbers are impossible, no test
+    case counts as passed.
+    """
     if spilled is None or case_count <= MAX_INLINE_CASES:
         return None
     if spilled.file.size > _MAX_SPILLED_CASES_BYTES:

@@ -262,8 +262,8 @@ def check_image(spec: Spec) -> None:
 
 
 def active_preset(runnable: Runnable, presets: Mapping[str, Preset] = PRESETS) -> Preset | None:
-    """Return the language preset that supplies the program's first command, or None if that command is
-    custom.
+    """Return the language definition that supplies the program's first command, or None if that command
+    is custom.
     """
     language_preset = presets.get(runnable.language or "")
     if language_preset is None:
@@ -398,7 +398,10 @@ def _check_live_input(spec: Spec) -> None:
 
 
 def _check_warm_worker(spec: Spec) -> None:
-    """Check that a task for a warm worker has no input or output besides its request and response."""
+    """Check that a task for a warm worker has no input or output besides its request and response.
+
+    A warm worker is a program that stays alive to serve several tasks.
+    """
     if not spec.warm_worker:
         return
     conflicting_fields = {

@@ -20,7 +20,7 @@ from accord.core.model.spec import Assimilation, Labels, Name, Spec
 from accord.core.model.task import DependencyOutcome, NewTask, Task
 
 DEFAULT_CUSHION = 1000
-"""How many unsent tasks the work generator keeps in the store for a template batch."""
+"""How many unsent tasks are kept ready in the store for a batch that generates its tasks from a template."""
 THROUGHPUT_BUCKET_SECONDS = 10.0
 MAX_THROUGHPUT_BUCKETS = 61
 """The number of time buckets of completed tasks that a batch keeps: ten minutes of history."""
@@ -48,7 +48,7 @@ class BatchStatus(enum.StrEnum):
     """Tasks may still be added."""
     RUNNING = "running"
     FINISHING = "finishing"
-    """All tasks are done, but the reduce task is not."""
+    """All tasks are done except the reduce task, which runs last and receives their results."""
     CANCELLING = "cancelling"
     DONE = "done"
     CANCELLED = "cancelled"
@@ -79,7 +79,7 @@ class NewBatch(msgspec.Struct, frozen=True, kw_only=True):
     idle_timeout: float | None = None
     """An open batch is closed once nothing, not even an empty list, was added for this many seconds."""
     on_finish: Assimilation | None = None
-    """The assimilator to notify when the batch ends."""
+    """The handler to notify when the batch ends."""
 
 
 class Batch(msgspec.Struct, frozen=True, kw_only=True):
@@ -129,7 +129,7 @@ class Batch(msgspec.Struct, frozen=True, kw_only=True):
     purging: bool = False
     """True while the batch and its tasks are being deleted. It is hidden from then on."""
     toolchains: Mapping[str, ToolchainInfo] = {}
-    """The toolchains that its tasks use, by the language and version that they ask for."""
+    """The toolchains that the batch's tasks use, by the language and version that they ask for."""
     problems: tuple[str, ...] = ()
     """The problems to which the batch's tasks were submitted."""
 
@@ -185,7 +185,7 @@ class BatchCounters(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def batch_blobs(batch: Batch) -> frozenset[Digest]:
-    """Return the digests of the blobs that must not be swept while the batch exists."""
+    """Return the digests of the blobs that must not be garbage-collected while the batch exists."""
     specs: list[Spec] = [new_task.spec for new_task in (batch.template, batch.reduce) if new_task]
     contents = [content for spec in specs for content in spec.contents]
     contents += [axis.rows for axis in batch.axes if isinstance(axis, TableAxis)]

@@ -3,6 +3,8 @@
 Rule numbers such as S1 refer to docs/reference/redundancy.md.
 
 A *registration* identifies one run of an executor process, from its start until it exits.
+
+A *comparison run* is an extra run that compares the results of a task's replicas in a sandbox.
 """
 
 from __future__ import annotations
@@ -27,9 +29,11 @@ class Claimed(msgspec.Struct, frozen=True, kw_only=True, tag=True):
     volunteer: bool = False
     os: str = ""
     cpu: str = ""
-    """``os`` and ``cpu`` are the platform that the executor reports. Used for homogeneous redundancy."""
+    """``os`` and ``cpu`` are the platform that the executor reports. A task may require that all its
+    replicas run on the same platform.
+    """
     trusted: bool = False
-    """True if the executor's result may be accepted without replication, under adaptive redundancy."""
+    """True if the executor's result may be accepted without replication, if the task allows that."""
 
 
 class Reported(msgspec.Struct, frozen=True, kw_only=True, tag=True):
@@ -132,13 +136,15 @@ class Replaced(msgspec.Struct, frozen=True, kw_only=True, tag=True):
 
 
 class Replayed(msgspec.Struct, frozen=True, kw_only=True, tag=True):
-    """The task was resubmitted as another task and is no longer a dead letter."""
+    """The task was resubmitted as another task and is no longer listed as a dead letter (an unresolved
+    failure).
+    """
 
     by: TaskId
 
 
 class Disputed(msgspec.Struct, frozen=True, kw_only=True, tag=True):
-    """An audit found that other executors get a result that differs from the canonical one."""
+    """Other executors reran the task in an audit, and their result differs from the accepted one."""
 
     by: TaskId
 
@@ -158,7 +164,7 @@ class DependentsNotified(msgspec.Struct, frozen=True, kw_only=True, tag=True):
 
 
 class Assimilated(msgspec.Struct, frozen=True, kw_only=True, tag=True):
-    """The assimilation handler has returned (rule A1)."""
+    """The handler that is notified of the finished task has returned (rule A1)."""
 
 
 class Tick(msgspec.Struct, frozen=True, kw_only=True, tag=True):

@@ -83,7 +83,7 @@ class ClusterSnapshot(msgspec.Struct, frozen=True, kw_only=True):
     competing_users: int = 0
     """The number of other users with pending tasks for the same executors, at the same priority."""
     forecasts: Mapping[RequirementClass, str] = {}
-    """An explanation for each requirement class for which an executor will be started."""
+    """An explanation for each set of task requirements for which an executor will be started."""
     phases: Mapping[int, Phase] = {}
     hold_reason: str = ""
     """A sentence explaining why the user's tasks are on hold, or empty if they are not."""
@@ -149,7 +149,7 @@ _PINNED_VERSION_REMEDY = (
 
 
 def suggest_remedies(unmet: Sequence[str]) -> str:
-    """Say how to provide the requirements that ``unmet_requirement`` has returned."""
+    """Say how to provide the given requirements, which executors lack."""
     return " ".join(dict.fromkeys(map(_suggest_remedy, unmet)))
 
 
@@ -355,7 +355,7 @@ def _explain_matching(task: Task, needs: RequirementClass, cluster: ClusterSnaps
 
 
 def _restricted_executors_note(task: Task, online: Sequence[Executor]) -> str:
-    """Name the matching executors whose reputation currently restricts them for this task class."""
+    """Name the matching executors that get few or no tasks of this kind because of their track record."""
     class_ = task_class(task)
     notes = [
         f"{executor.name} ({reputation.note})"
@@ -506,7 +506,7 @@ def _explain_validating(task: Task, cluster: ClusterSnapshot) -> str:
 
 
 def _comparison_note(task: Task, cluster: ClusterSnapshot) -> str:
-    """Describe the progress of the comparison run, if one is pending."""
+    """Describe the progress of the extra run that compares the replicas' results, if one is pending."""
     run = task.comparison
     if run is None or not run.pending:
         return ""
@@ -559,7 +559,7 @@ def _attempts_note(task: Task) -> str:
 
 
 def _agreement_note(task: Task) -> str:
-    """Say how many results there are, and how many agree with the canonical one."""
+    """Say how many results there are, and how many agree with the accepted one."""
     results = [r for r in task.replicas if r.result and r.outcome is not Outcome.RETRIED]
     if len(results) < 2 and quorum_of(task) < 2:  # nothing to compare
         return ""

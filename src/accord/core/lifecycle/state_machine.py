@@ -2,11 +2,14 @@
 
 ``decide(task, event, now, policy)`` is the only way to change a task. Services store its outcome with a
 compare-and-swap and decide again on conflict. Every stage depends only on the task's current state, so
-after a crash a Tick completes whatever was left undone.
+after a crash a Tick (the event that time has passed) completes whatever was left undone.
 
 Rule numbers such as C1 refer to docs/reference/redundancy.md.
 
 A *registration* identifies one run of an executor process, from its start until it exits.
+
+The *canonical* result is the one that is accepted as the task's result. A *comparison run* is an extra
+run that compares the replicas' results in a sandbox.
 """
 
 from __future__ import annotations
@@ -235,7 +238,9 @@ def _record_first_claim(task: Task, event: Claimed, now: float) -> Task:
 
 
 def _require_full_quorum(task: Task) -> Task:
-    """Raise an adaptive task from a single replica to its configured quorum (rule S3)."""
+    """Require the configured quorum of an adaptive task, for which one result from a trusted executor
+    would have been enough (rule S3).
+    """
     redundancy = task.spec.redundancy
     is_unreplicated = redundancy.adaptive and quorum_of(task) < redundancy.min_quorum
     if not is_unreplicated or task.canonical is not None:
@@ -513,7 +518,7 @@ def _on_dependents_notified(
 
 
 def _on_assimilated(task: Task, _event: Assimilated, now: float, _policy: Policy) -> Task | str:
-    """Finish assimilation (rules A1, A2).
+    """Record that the finished task has been passed to its handler (rules A1, A2).
 
     A task with neither a result nor an error is corrupt and fails as no_canonical.
     """
@@ -659,7 +664,9 @@ _STAGES: transitioner.Stages = (
     transitioner.discard_redundant_outputs,
     transitioner.complete_file_deletion,
 )
-"""The transitioner's rules, with validation before any rule that can fail the task. One pass suffices."""
+"""The stages that run after an event, with validation before any that can fail the task. One pass
+suffices.
+"""
 
 
 def _apply_rules(task: Task, now: float, policy: Policy) -> Task:

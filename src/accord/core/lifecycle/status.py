@@ -238,7 +238,10 @@ def reason_of(task: Task) -> Reason | None:
 
 
 def result_of(task: Task) -> Result | None:
-    """Return the confirmed part of the canonical replica's result, or None if there is none yet."""
+    """Return the result of the canonical (accepted) replica, or None if there is none yet.
+
+    Parts that need confirmation by another executor's owner and lack it are left out.
+    """
     if task.canonical is None:
         return None
     return confirmed_part(task, _canonical_replica(task)).result
@@ -338,7 +341,9 @@ def _truncate_parameters(parameters: Mapping[str, Scalar]) -> Mapping[str, Scala
 
 
 def _may_be_running(task: Task) -> bool:
-    """Return whether a replica or the comparison run may still be in a sandbox."""
+    """Return whether a replica or the comparison run, which compares the replicas' results, may still
+    be in a sandbox.
+    """
     comparing = task.comparison is not None and task.comparison.state is ComparisonState.IN_PROGRESS
     return comparing or any(r.state is ReplicaState.IN_PROGRESS for r in task.replicas)
 
@@ -486,8 +491,8 @@ class TaskIndex(msgspec.Struct, frozen=True, kw_only=True):
     priority: int
     """The task's priority plus the sendable replica's boost (rule T11), clamped to ``MAX_ABS_PRIORITY``."""
     held_by: tuple[ExecutorName, ...]
-    """The executors with a replica or comparison run in progress, plus the markers from
-    ``dependency_holders``.
+    """The executors with a replica or comparison run in progress, plus made-up executor names under
+    which the store indexes dependencies.
     """
     transition_time: float
     assimilate: bool

@@ -4,10 +4,13 @@ A task interrupted between stages therefore always reaches the same end. A stage
 the same object. ``state_machine.decide`` runs ``PRE_VALIDATION_STAGES``, then validation, then
 ``POST_VALIDATION_STAGES``.
 
-The last stages decide how long files are retained. Deleting a file only marks it in the document; its blob
-is swept once no document references it. Digests are kept.
+The last stages decide how long files are retained. Deleting a file only marks it in the document; its
+blob is deleted once no document references it. Digests are kept.
 
 Rule numbers such as T15 refer to docs/reference/redundancy.md.
+
+The *canonical* result is the one that is accepted as the task's result. *Assimilation* passes a
+finished task to its handler, such as a webhook.
 """
 
 from __future__ import annotations
@@ -76,7 +79,9 @@ class ReplicaCounts(msgspec.Struct):
     """The replicas that were lost or killed. They count neither as successes nor as errors."""
     over: int = 0
     total: int = 0
-    """The number of replicas, excluding those that were handed back, since they were never attempted."""
+    """The number of replicas, excluding those that were handed back: returned by their executor without
+    being started.
+    """
     couldnt_send: int = 0
     bad_input: set[str | None] = msgspec.field(default_factory=set)
     """The executors that reported bad input. None stands for a replica that was never sent."""
@@ -164,8 +169,8 @@ def delay_bound(task: Task, policy: Policy) -> float:
 
 
 MAX_DEADLINE_FACTOR = 200
-"""The largest factor by which load extends a report deadline. A run that is slowed down more than
-this ends as starved.
+"""The largest factor by which load extends a report deadline. A run that is slowed down more than this
+is stopped without a verdict, for lack of CPU time.
 """
 
 
@@ -293,7 +298,7 @@ def task_deadline(task: Task) -> float:
 
 
 def release_platform(task: Task, _now: float, _policy: Policy) -> Task:
-    """If a platform has produced only errors, allow another one (rule T8).
+    """If the task is tied to one OS or CPU type that has produced only errors, allow another (rule T8).
 
     Skipped if there is a canonical result (rule Q1).
     """

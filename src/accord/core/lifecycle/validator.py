@@ -1,8 +1,8 @@
-"""The validator (rules V1-V7): chooses the canonical result and marks the others valid or invalid.
+"""The validator (rules V1-V7): chooses the canonical (accepted) result and marks the others valid or invalid.
 
-``validate`` compares results through a ``Comparison``. If only a comparison run can tell whether they
-agree, nothing is decided until that run ends. ``results_agree`` compares how the programs terminated, then
-their outputs, by digest if that suffices.
+``validate`` compares results through a ``Comparison``. If only a comparison run (an extra run in a
+sandbox) can tell whether they agree, nothing is decided until that run ends. ``results_agree`` compares
+how the programs terminated, then their outputs, by digest if that suffices.
 
 Rule numbers such as V1 refer to docs/reference/redundancy.md.
 """

@@ -100,8 +100,8 @@ def mark_sent(
 
 
 def record_result(run: ComparisonRun, result: ComparisonResult) -> ComparisonRun:
-    """Finish the run with its result, dropping unknown and duplicate candidates. The executor stays
-    recorded.
+    """Finish the run with its result, ignoring replica numbers that are repeated or were not to be
+    compared. The executor stays recorded.
     """
     ungrouped = set(run.candidates)
     groups = []

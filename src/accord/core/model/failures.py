@@ -458,7 +458,9 @@ FAILED_OUTCOMES = frozenset(
         Outcome.RETRIED,
     }
 )
-"""The outcomes of failed attempts. A replica that was not needed or was handed back is not an attempt."""
+"""The outcomes of failed attempts. A replica that was not needed or was returned unstarted (handed
+back) is not an attempt.
+"""
 
 _ERROR_BIT_BY_OUTCOME = {
     Outcome.CLIENT_ERROR: ErrorMask.TOO_MANY_ERRORS,

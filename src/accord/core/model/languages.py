@@ -19,11 +19,15 @@ from accord.core.model.errors import Invalid
 
 ANY_HOST = "any"
 HOST_SELECTORS = ("host", ANY_HOST)
-"""These versions select the executors' own toolchains. With ``any``, a problem or batch may mix them."""
+"""The version names that select a toolchain from the executor's own machine. With ``any``, the tasks of
+a problem or batch may use different ones.
+"""
 DEFAULT_SELECTOR = "default"
-"""With this version, a problem's owner returns to the server's present default toolchain."""
+"""The version name with which a problem's owner resets its toolchain to the server's current default."""
 TOOLCHAINS_DIR = "/toolchains"
-"""A sandbox has its installed toolchain in a subdirectory of this, which is named after the language."""
+"""The directory in a sandbox that holds the installed toolchain, in a subdirectory named after the
+language.
+"""
 HELPER_DIR = ".accord"
 """The directory of a language's helper file (``Preset.helper_file``), relative to the working directory."""
 
@@ -80,7 +84,9 @@ class InstallRecipe(_Table, frozen=True, kw_only=True):
 
 
 class ApiCommands(_Table, frozen=True, kw_only=True):
-    """The commands of a language in a compatible API. Without ``run``, they are the language's own."""
+    """The commands of a language in another system's API that Accord implements, such as Judge0's.
+    Without ``run``, they are the language's own.
+    """
 
     compile: str = ""
     run: str = ""

@@ -1,4 +1,6 @@
-"""The notation of a sweep's parameters, such as ``n=1..100``, on the command line and on the website."""
+"""The notation of the parameter values of a batch, such as ``n=1..100``, on the command line and on the
+website.
+"""
 
 from __future__ import annotations
 

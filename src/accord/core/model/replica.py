@@ -1,4 +1,6 @@
-"""Replicas and comparison runs. Both are stored inside their task's document.
+"""Replicas, and the comparison runs that compare their results in a sandbox.
+
+Both are stored inside their task's document.
 
 Rule numbers such as T11 refer to docs/reference/redundancy.md.
 """
@@ -67,7 +69,7 @@ VALIDITY_LABELS = {
 
 
 class Stage(enum.StrEnum):
-    """The progress of assimilation, or of the deletion of files."""
+    """The progress of passing a finished task to its handler, or of deleting files."""
 
     INIT = "init"
     READY = "ready"
@@ -100,7 +102,9 @@ class Replica(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     memory: int = 0
     """The execute step's memory limit in bytes, if it exceeds the spec's."""
     handbacks: int = 0
-    """The number of replicas in a row that were handed back before this one replaced them."""
+    """The number of replicas in a row that were handed back (returned unstarted by their executor)
+    before this one replaced them.
+    """
     handed_back_by: ExecutorName | None = None
     """The executor that most recently handed back a replica that this one replaces."""
     executor: ExecutorName | None = None
@@ -168,7 +172,7 @@ class ComparisonRun(msgspec.Struct, frozen=True, kw_only=True):
     number: int = 0
     """A counter that increases each time the run is sent, so that a stale result can be recognized."""
     candidates: tuple[int, ...] = ()
-    """The numbers of the replicas to compare, the canonical one first."""
+    """The numbers of the replicas to compare, starting with the one whose result is accepted, if any."""
     state: ComparisonState = ComparisonState.UNSENT
     ready_time: float = 0.0
     """When the comparison run was requested."""

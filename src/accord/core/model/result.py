@@ -1,4 +1,10 @@
-"""What a run produces: contents, verdicts, step and case results, and infrastructure failures."""
+"""What a run produces: contents, verdicts, step and case results, and infrastructure failures.
+
+A *function test* is Python code that calls the program's functions. An *isolated* one runs in another
+sandbox, and its *boundary* is the set of values and operations that can pass between the two. A *pack*
+is one blob that holds all test cases of a task. A *host toolchain* is a compiler or interpreter from
+the executor's own machine, as opposed to one that Accord has installed.
+"""
 
 from __future__ import annotations
 
@@ -152,7 +158,9 @@ class Feedback(msgspec.Struct, frozen=True, kw_only=True):
 
 MAX_REASON_CHARS = 300
 MAX_TEST_NAMES = 1000
-"""The limit applies to a function test's entry points, and to its interface."""
+"""The most names that a function test may take from the program, and the most attributes and operators
+that it may use on the program's objects.
+"""
 _MAX_TEST_NAME_CHARS = 100
 
 
@@ -176,7 +184,11 @@ class TestIsolation(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def combine_isolations(isolations: Iterable[TestIsolation]) -> TestIsolation | None:
-    """Return the label of the first test that is not isolated, if any, with the needs and counts of all."""
+    """Merge the isolation reports of several tests, or return None if there are none.
+
+    ``isolated`` and ``reason`` come from the first test that is not isolated, if any. The counts are
+    added up, and the names are merged.
+    """
     isolations = list(isolations)
     if not isolations:
         return None

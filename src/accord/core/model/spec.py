@@ -1,4 +1,9 @@
-"""What a user submits: the program, its test cases and checks, its requirements and its redundancy."""
+"""What a user submits: the program, its test cases and checks, its requirements and its redundancy.
+
+A *pack* is one blob that holds all test cases of a task. A *host toolchain* is a compiler or
+interpreter from the executor's own machine; an *installed* one is stored on the server, and executors
+fetch it.
+"""
 
 from __future__ import annotations
 

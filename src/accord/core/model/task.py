@@ -137,7 +137,7 @@ class NewTask(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
 
 def quorum_of(task: Task) -> int:
-    """Return how many results are needed before a canonical one can be chosen."""
+    """Return how many results are needed before one can be accepted as the task's result."""
     return task.spec.redundancy.min_quorum if task.quorum is None else task.quorum
 
 
@@ -152,7 +152,9 @@ def input_contents(task: Task) -> tuple[Content, ...]:
 
 
 def referenced_blobs(task: Task) -> frozenset[Digest]:
-    """Return the blobs that must not be swept while the task exists: all its undeleted files (rule D1)."""
+    """Return the blobs that must not be garbage-collected while the task exists: all its undeleted
+    files (rule D1).
+    """
     pack = task.spec.case_pack
     if task.file_delete_state is not Stage.DONE:
         contents = [*input_contents(task)]

@@ -77,7 +77,7 @@ def barred_owners(task: Task) -> set[str]:
 def withhold_unconfirmed(task: Task) -> Task:
     """Return the task as its user may see it.
 
-    Replicas other than the canonical one keep their streams, which show how they differ.
+    Replicas other than the accepted one keep their stdout and stderr, which show how they differ.
     """
     if not task.spec.public:
         return task

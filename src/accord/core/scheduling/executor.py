@@ -1,9 +1,10 @@
 """The judicators' model of an executor: capabilities, reputation, lease and prefetching.
 
-A registration is lost after one lease without a report, or once both connections have broken. After a
-judicator outage, every executor gets a full lease to report. If runs are shorter than two round trips,
-slots would sit idle between polls, so the executor prefetches tasks (``PrefetchController``). For
-programs of 5 ms, that gives 2.2 times the throughput on one machine, and 4.9 times at a round trip of 20 ms.
+A registration (one run of an executor process) is lost if it sends no report for the duration of a
+lease, or once both of its connections have broken. After a judicator outage, every executor gets a full
+lease to report. If runs are shorter than two round trips, slots would sit idle between polls, so the
+executor prefetches tasks (``PrefetchController``). For programs of 5 ms, that gives 2.2 times the
+throughput on one machine, and 4.9 times at a round trip of 20 ms.
 """
 
 from __future__ import annotations
@@ -97,7 +98,9 @@ class ExecutorInfo(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Reputation(msgspec.Struct, frozen=True, kw_only=True):
-    """An executor's current reputation for one task class."""
+    """An executor's current reputation for one task class: the tasks with the same ``app`` label, or
+    else the same language.
+    """
 
     task_class: str
     consecutive_valid: int = 0
@@ -114,7 +117,7 @@ class Reputation(msgspec.Struct, frozen=True, kw_only=True):
     quarantined_until: float = 0.0
     suspended_until: float = 0.0
     trusted: bool = False
-    """True if the executor's results may be accepted without replication for adaptive tasks."""
+    """True if the executor's results may be accepted without replication for tasks that allow this."""
     credit: float = 0.0
     note: str = ""
     """Why the executor gets no tasks of this class, or only one. Empty if it is unrestricted."""
@@ -239,7 +242,8 @@ def toolchain_for(languages: Mapping[str, str], language: str, constraint: str) 
 
 
 def host_selector(pinned: ToolchainInfo) -> str:
-    """Return the constraint for ``toolchain_for`` that selects a pinned host toolchain.
+    """Return the version constraint that selects, among an executor's own toolchains, the one that a
+    problem or batch is fixed to.
 
     It leaves out the patch level, because a security update must not stop every problem.
 
@@ -250,7 +254,7 @@ def host_selector(pinned: ToolchainInfo) -> str:
 
 
 def required_host_version(spec: Spec) -> str:
-    """Return the constraint for ``toolchain_for`` of a task that uses a host toolchain."""
+    """Return the version constraint of a task that uses one of the executor's own toolchains."""
     requested = spec.requires.language_version
     if spec.toolchain is None:
         return requested

@@ -63,7 +63,9 @@ class RequirementClass(msgspec.Struct, frozen=True, kw_only=True):
     then empty.
     """
     toolchain_architectures: tuple[str, ...] = ()
-    """The CPU architectures of its installed toolchains, whose languages an executor need not have."""
+    """The CPU architectures of the toolchains that the executor fetches from the server for the task.
+    It need not have those languages itself.
+    """
     is_pinned: bool = False
     """True if the task's problem or batch has chosen ``version``. This only affects explanations."""
     platform: str = ""
@@ -110,7 +112,8 @@ Forecast = Callable[[Collection[RequirementClass]], Mapping[RequirementClass, st
 """A function that returns the classes for which an executor will be started, each with an
 explanation for the user.
 
-Their tasks do not fail as unsendable. One call covers many classes, so the store is read only once.
+Their tasks do not fail for lack of an executor. One call covers many classes, so the store is read only
+once.
 """
 
 
@@ -130,7 +133,9 @@ def requirement_class(task: Task) -> RequirementClass:
 
 
 def comparison_class(task: Task) -> RequirementClass:
-    """Return the requirement class of the task's comparison run."""
+    """Return the requirement class of the task's comparison run, the extra run that compares its
+    replicas' results.
+    """
     return _with_exclusions(
         class_from_spec(base_spec(task), ""), task, lambda r: r.result is not None
     )
@@ -306,7 +311,7 @@ def accepts_work(executor: Executor) -> bool:
 
 
 def platform_of(os: str, cpu: str, homogeneous: str) -> str:
-    """Return a machine's homogeneous redundancy class (rule S1), which all replicas of a task must share.
+    """Return a machine's platform class, for a task whose replicas must all run on the same one (rule S1).
 
     ``os`` and ``cpu`` are as the executor reports them. The result is empty if the class is unknown or not
     required. An executor of unknown class gets no tasks that require one.
@@ -499,8 +504,8 @@ def _last_fault_time(task: Task) -> float:
 SMALL_TASK_MEMORY_BYTES = 512 * MIB
 """A task that reserves at most this much fits into any slot, however small."""
 MAX_USERS_PER_CLAIM = 8
-"""The most users among whom one claim is divided. In a claim for more tasks than this, each user
-gets several.
+"""The most users among whom one claim (an executor's request for tasks) is divided. In a claim for more
+tasks than this, each user gets several.
 """
 MAX_QUEUES_PER_TURN = 8
 """The most queues of one user that a scheduling turn considers. A user's queues with the oldest

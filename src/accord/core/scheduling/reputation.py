@@ -1,10 +1,13 @@
 """Executor reputation: quotas, quarantine, trust, credit and audits.
 
-One small document per executor and task class determines the daily quota, the quarantine, and whether
-results are accepted without replication. Constants come from BOINC where noted. Random draws are passed in
-as arguments, and times are store time.
+One small document per executor and task class (usually the language) determines the daily quota, the
+quarantine, and whether results are accepted without replication. Constants come from BOINC where noted.
+Random draws are passed in as arguments, and times are store time.
 
 Rule numbers such as S4 refer to docs/reference/redundancy.md.
+
+An *adaptive* task accepts a single result from a trusted executor. An *audit* reruns a task on other
+executors after a trusted one has returned a wrong result.
 """
 
 from __future__ import annotations
@@ -32,8 +35,8 @@ LOSS_WINDOW_SECONDS = 30.0
 replace = msgspec.structs.replace
 
 MAX_PROBATION_DOUBLINGS = 6
-"""The most times that an executor's probation doubles. The cap ensures that an executor can always
-regain trust.
+"""The most times that an executor's probation (the number of confirmed results that it needs to be
+trusted) doubles. The cap ensures that an executor can always regain trust.
 """
 INITIAL_QUARANTINE_SECONDS = 60.0
 """The time until a quarantined executor gets one task as a probe. Doubles after each failed probe."""
@@ -286,7 +289,9 @@ def after_release(record: Reliability) -> Reliability:
 
 
 def after_acquittal(record: Reliability, checked: int) -> Reliability:
-    """Undo a wrongful invalid mark: restore the earlier ``checked`` count and end the suspension."""
+    """Undo a wrongful invalid mark: restore the count of confirmed results to ``checked``, and end the
+    suspension.
+    """
     return replace(
         record,
         invalid_results=max(0, record.invalid_results - 1),
@@ -434,7 +439,7 @@ class ReputationEvent(msgspec.Struct, frozen=True, kw_only=True):
     owner: str = ""
     """The executor's owner."""
     count: int = 1
-    """For SENT, the number of replicas. For ACQUITTED, the ``checked`` count to restore."""
+    """For SENT, the number of replicas. For ACQUITTED, the count of confirmed results to restore."""
     suspects: tuple[UserName, ...] = ()
     """For a failure or an invalid result, the users whose input may have caused it."""
 
