@@ -228,8 +228,8 @@ class _ExecutorGuard(ExecutorCalls):
             raise Forbidden(f"The executor {self._name} has no task that needs this file.")
 
     def _namespace_upload(self, upload: str) -> str:
-        """Prefix an upload's name with its owner. The spool limits space per prefix (up to the last
-        slash).
+        """Prefix an upload's name with its owner. The space for unfinished uploads is limited per
+        prefix (up to the last slash).
         """
         prefix = f"{PUBLIC_ROLE}/{self._owner}" if self._owner else f"{EXECUTOR}/{self._name}"
         return f"{prefix}/{upload.replace('/', ' ')}"

@@ -1,4 +1,5 @@
-"""The interface through which an app extends the judicator. ``entrypoints/judicator.py`` lists the apps.
+"""The interface through which an app (a feature such as problems or workspaces) extends the judicator.
+``entrypoints/judicator.py`` lists the apps.
 
 At startup the judicator calls each app's factory once with the ``Kernel``, and gets a
 ``JudicatorExtension`` back.
@@ -50,7 +51,7 @@ class JudicatorExtension(msgspec.Struct, frozen=True, kw_only=True):
     leader_jobs: Sequence[PeriodicJob] = ()
     """Periodic jobs that only the leader runs. Each has its own loop, so a slow one delays no other."""
     blob_roots: Callable[[], Iterable[BlobUser]] = tuple
-    """Returns the app's objects with the blobs that the file deleter must keep."""
+    """Returns the app's objects with the blobs that garbage collection must keep."""
     storage_usage: Callable[[], Mapping[UserName, int]] = dict
     """Returns the bytes that the app stores for each user. They count towards the user's quota."""
     may_read_blob: Callable[[ExecutorName, Digest], bool] = lambda _executor, _digest: False
@@ -62,7 +63,7 @@ class JudicatorExtension(msgspec.Struct, frozen=True, kw_only=True):
     list_running: Callable[[], Iterable[tuple[ExecutorName, RequirementClass]]] = tuple
     """Returns the app's work on executors, other than tasks. Such executors must not be scaled away."""
     forecast: Forecast | None = None
-    """Reports the requirement classes for which the app will start an executor."""
+    """Reports the sets of task requirements for which the app will start an executor."""
     close: Callable[[], None] = lambda: None
     """Called before the judicator stops, while executors can still report."""
 
@@ -122,7 +123,7 @@ class CompositeExtension:
         return token
 
     def forecast(self, classes: Collection[RequirementClass]) -> Mapping[RequirementClass, str]:
-        """Merge the forecasts of all apps. If several serve a requirement class, the first app wins."""
+        """Merge the forecasts of all apps. If several serve the same requirements, the first app wins."""
         forecasts = [
             extension.forecast(classes)
             for extension in reversed(self._extensions)

@@ -157,7 +157,8 @@ class AssimilateTasks:
 
     def _assimilate(self, due: Sequence[Task], now: float) -> int:
         handled = [task for task in due if self._try_handler(task, now)]
-        # TaskUpdater assimilates a task with the built-in handler on any event, so a Tick is enough.
+        # TaskUpdater marks a task with the built-in handler as handled on any event, so a Tick, which
+        # only says that time has passed, is enough.
         events = {t.id: (Tick() if _uses_builtin_handler(t) else Assimilated(),) for t in handled}
         results = self._task_updater.apply_events_to(handled, events)
         return sum(c.task is not None for c in results.values())

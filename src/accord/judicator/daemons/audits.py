@@ -1,9 +1,9 @@
-"""Audits: find colluding executors by rerunning a task on which one executor was caught.
+"""Audits: find colluding executors by rerunning a task for which one was caught with a wrong result.
 
 An *audit* is a task of a system user that runs the same program on other executors; this module is its
-assimilator. ``core.scheduling.reputation`` evaluates the results, and ``state.reputation`` records the
-outcome. The first round asks a sample. If two executors gave the same wrong result, all are asked. A crash
-may lose an audit until another executor is caught.
+assimilator, the handler that receives it when it is done. ``core.scheduling.reputation`` evaluates the
+results, and ``state.reputation`` records the outcome. The first round asks a sample. If two executors
+gave the same wrong result, all are asked. A crash may lose an audit until another executor is caught.
 """
 
 from __future__ import annotations
@@ -40,7 +40,9 @@ AUDIT_PRIORITY = 100
 QUEUE_ALLOWANCE_SECONDS = 300.0
 """The time that an audit may wait for slots, on top of twice the time limit of one run."""
 NONDETERMINISM_COOLDOWN_SECONDS = 3600.0
-"""A task class is not audited for this long after one of its tasks proved nondeterministic."""
+"""A task class (usually a language) is not audited for this long after one of its tasks proved
+nondeterministic.
+"""
 
 _log = logs.get_logger("audits")
 
@@ -252,7 +254,7 @@ def _make_audit_task(
 
 
 class _ComparisonRunRequired(Exception):
-    """Only a comparison run could decide whether two results agree."""
+    """Only a separate run in a sandbox could decide whether two results agree."""
 
 
 def _group_results(task: Task, audit: Task | None = None) -> dict[ExecutorName, str]:

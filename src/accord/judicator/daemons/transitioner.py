@@ -28,11 +28,11 @@ MAX_DUE_TASKS_DURING_GRACE = 10_000
 overdue tasks that are skipped after an outage stay at the head of the list.
 """
 LOST_EXECUTOR_SETTLE_SECONDS = 60.0
-"""After this long, every claim that was in flight for a lost executor has ended."""
+"""After this long, every assignment of a task that was in flight for a lost executor has ended."""
 UNSENDABLE_PAGE_SIZE = 200
 MAX_UNSENDABLE_PAGES = 10
-"""The most pages of unsendable tasks that one pass reads, which bounds its cost however long the
-queue is.
+"""The most pages of unsendable tasks (those that no executor can run) that one pass reads, which bounds
+its cost however long the queue is.
 """
 OUTAGE_GAP_SECONDS = 60.0
 """A gap between two passes that is longer than this counts as an outage."""
@@ -43,7 +43,8 @@ _log = logs.get_logger("jobs")
 class TransitionDueTasks:
     """Advances each task whose ``transition_time`` has come, and deletes those whose TTL has expired.
 
-    After an outage, overdue replicas get one more lease.
+    After an outage, overdue replicas get one more lease (the timeout for an executor's reports) to
+    finish.
     """
 
     name = "transition"
@@ -220,7 +221,9 @@ def _as_lost(stored: Executor | None, observed: Executor) -> Executor:
 
 
 class FailUnsendable:
-    """Fails tasks that no executor could run for ``Policy.unsendable_after``; skips such comparison runs.
+    """Fails tasks that no executor could run for ``Policy.unsendable_after``.
+
+    If only the run that compares a task's results lacks an executor, that run is skipped instead.
 
     A lost executor still counts for that long after its last report, or after a judicator outage. A task
     must not fail because its only machine is restarting or everything was off overnight. Nor does it fail

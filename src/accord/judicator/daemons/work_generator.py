@@ -1,4 +1,4 @@
-"""The work generator, and the other background steps of batches: cancel, retry, conclude, purge.
+"""The background steps of batches: generate tasks from a template, cancel, retry, conclude, purge.
 
 Each pass processes one page of every batch that is due. The batch and that page's tasks are written in one
 commit, so the next pass resumes exactly there.
@@ -55,7 +55,9 @@ others.
 BATCH_PAGE_SIZE = 200
 STALE_CHECK_INTERVAL_SECONDS = 10.0
 MAX_REDUCE_INPUT_BYTES = 256 << 20
-"""The limit for the results passed to a reduce task, whose working directory is in memory."""
+"""The limit for the results passed to a reduce task, which runs last and combines a batch's results.
+Its working directory is in memory.
+"""
 
 _CANCELLABLE_STATUSES = tuple(
     s for s in Status if s in OPEN_STATUSES and s is not Status.CANCELLING
@@ -241,7 +243,7 @@ class AdvanceBatches:
             batch.id, (), None, MAX_TASKS_PER_STEP
         ) or self._uncounted_tasks(batch)
         if tasks:
-            # A task stays until its dependents and its assimilator have been notified.
+            # A task stays until its dependents and its result handler have been notified.
             purgeable = [
                 task for task in tasks if not (task.has_dependents or awaits_delivery(task))
             ]
@@ -284,7 +286,9 @@ def is_reduce_task_done(store: TaskStore, batch: Batch) -> bool:
 
 
 class SweepReader:
-    """Reads the parameter values of a sweep in order. The batch stores the offset of the next table row."""
+    """Reads the parameter values for a batch's template in order. The batch stores the offset of the
+    next table row.
+    """
 
     def __init__(self, blobs: BlobStore) -> None:
         self._blobs = blobs

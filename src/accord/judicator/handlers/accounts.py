@@ -16,11 +16,9 @@ from accord.ports.store import Store
 
 MAX_LOGINS_PER_TOKEN = 32
 _LOGIN_PREFIX = "login/"
-"""A store key prefix, which is followed by a login's hash. The value is its token's hash."""
+"""The prefix of the store keys that map the hash of a login (a session's own secret) to its token's hash."""
 _TOKEN_LOGINS_PREFIX = "logins/"
-"""A store key prefix, which is followed by a token's hash. The value lists the hashes of its
-logins, oldest first.
-"""
+"""The prefix of the store keys that map a token's hash to the hashes of its logins, oldest first."""
 
 
 class AccountHandler(AccountCalls):

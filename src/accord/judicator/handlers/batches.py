@@ -98,7 +98,7 @@ class BatchHandler(BatchCalls):
         pins: dict[str, ToolchainInfo] = {}
         if new_batch.template is not None:
             fields["template"] = self._toolchains.bind(new_batch.template, pins)
-        if new_batch.reduce is not None:  # it may need another executor, so it is not pinned
+        if new_batch.reduce is not None:  # it may use other toolchains than the batch's tasks
             fields["reduce"] = self._toolchains.bind(new_batch.reduce)
         is_template = new_batch.source is BatchSource.TEMPLATE
         batch = Batch(
@@ -487,7 +487,10 @@ def _require_replaceable(task: Task | None, batch_id: BatchId) -> Task:
 
 
 def _check_reduce_attempts(batch: Batch) -> None:
-    """Raise AlreadyDone if no id is left for another reduce task. It has as many attempts as any task."""
+    """Raise AlreadyDone if no id is left for another reduce task.
+
+    The reduce task combines the batch's results, and has as many attempts as any task.
+    """
     if batch.reduce_task is not None and batch.reduce_round + 1 >= MAX_ATTEMPTS_PER_INDEX:
         raise AlreadyDone(
             f"The batch had {MAX_ATTEMPTS_PER_INDEX} reduce tasks, and no more are possible. Submit a "

@@ -1,7 +1,7 @@
 """The remote calls for environments and installed toolchains: put, list, delete.
 
-An environment is a key-value entry in the store that references blobs. Tasks reference them directly,
-so replacing an environment does not affect them.
+An environment (Python packages or an image for tasks) is a key-value entry in the store that references
+blobs. Tasks reference them directly, so replacing an environment does not affect them.
 """
 
 from __future__ import annotations
@@ -108,7 +108,7 @@ class EnvironmentHandler(EnvironmentCalls):
         self._toolchains.update(remove)
 
     def _require_blobs(self, user: UserName, blobs: Iterable[Content]) -> None:
-        """Restart the grace period of the user's blobs. Raises NotFound if one is missing."""
+        """Postpone the garbage collection of the user's blobs. Raises NotFound if one is missing."""
         for blob in blobs:
             if self._blobs.size_for(blob.digest, user) != blob.size:
                 raise NotFound(
@@ -132,7 +132,7 @@ def environment_bytes(store: KeyValueStore) -> Counter[UserName]:
 
 
 def environment_blobs(store: KeyValueStore) -> Iterator[BlobUser]:
-    """Yield each environment and toolchain with its blobs, which the file deleter must keep."""
+    """Yield each environment and toolchain with its blobs, which garbage collection must keep."""
     yield from toolchain_blobs(store)
     for entry in scan_all(store, ENVIRONMENT_KEY_PREFIX):
         user = entry.name.split("/")[1]

@@ -21,8 +21,8 @@ _SUSPICION_SECONDS = 0.2
 that is costly.
 """
 _SILENT_LEASE_FRACTION = 2 / 3
-"""An executor counts as silent after this fraction of its lease. An executor reports three times
-per lease, and the time of its report is stored within a fifth of one.
+"""An executor counts as silent after this fraction of its lease, the timeout after which it is lost. An
+executor reports three times per lease, and the time of its report is stored within a fifth of one.
 """
 _MAX_NAMED_EXECUTORS = 5
 _STORE_JOB = "presence"
@@ -35,7 +35,7 @@ failing, by name.
 
 
 class HealthChecker:
-    """Probes the store, the bucket, the registry and the executors' records. Thread-safe."""
+    """Probes the store, the S3 bucket, the registry of judicators and the executors' records. Thread-safe."""
 
     def __init__(
         self,
@@ -110,7 +110,8 @@ class HealthChecker:
     def _check_executors(self) -> list[HealthProblem]:
         """Check whether executors are available to run tasks.
 
-        Having no executor at all is a problem only once a task waits: a pool may have scaled to zero.
+        Having no executor at all is a problem only once a task waits: an autoscaled pool may have
+        scaled to zero.
         """
         store = self._context.store
         store.next_due_time()  # fails if the store does, even while the executors are cached

@@ -1,4 +1,6 @@
-"""Export task results as JSON lines, for ``GET …/results``, the data of a reduce task, and assimilators."""
+"""Export task results as JSON lines, for ``GET …/results``, a batch's final (reduce) task, and handlers
+such as webhooks.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Finds the tasks that no known executor or pool can run, so that their clients need not wait.
+"""Finds the tasks that no known executor or autoscaled pool can run, so that their clients need not wait.
 
 Nothing is stored. Such a task stays queued until a suitable executor joins or ``FailUnsendable`` fails it.
 """

@@ -48,7 +48,9 @@ from accord.ports.store import Store
 
 MAX_TASKS_PER_CALL = 100
 MAX_GROUPS_PER_RESPONSE = 200
-"""The most groups of dead letters or of pending tasks in one response."""
+"""The most groups of dead letters (failed tasks that Accord will not retry) or of pending tasks in one
+response.
+"""
 
 
 class TaskFactory:
@@ -145,8 +147,9 @@ class TaskFactory:
         self._dependencies.validate(new_task)
         checked_blobs = set() if checked_blobs is None else checked_blobs
         for field, content in contents_in(unbind(new_task.spec)):
-            # A problem's test cases and environment belong to its author. An autograder's pack is the
-            # metadata of one submission.
+            # A problem's test cases and environment belong to its author. With an autograder (a
+            # teacher's grading script), ``case_pack`` holds the submitter's metadata instead of test
+            # cases.
             is_test_data = field.startswith("case_pack.") and not has_autograder(new_task.spec)
             may_be_authors = is_test_data or field.startswith("environment.")
             case_pack = new_task.spec.case_pack if may_be_authors else None
@@ -166,7 +169,7 @@ class TaskFactory:
         self.validate_assimilation(new_task.spec.assimilate)
 
     def validate_assimilation(self, assimilation: Assimilation) -> None:
-        """Raise Invalid unless the assimilator exists and accepts the options."""
+        """Raise Invalid unless the handler for the finished task exists and accepts the options."""
         if assimilation.handler == DEFAULT_ASSIMILATOR:
             if assimilation.options:
                 raise Invalid(

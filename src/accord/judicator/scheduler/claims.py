@@ -1,9 +1,10 @@
 """Choose the pending replicas to assign to an executor, and claim them.
 
-The evaluator decides whose turn it is. Among the first tasks of those queues, the ones whose blobs the
-executor has cached are preferred. Each claim is one compare-and-swap; polls on the same judicator reserve
-their candidates to avoid conflicts. Reputation limits how many tasks of each class an executor gets; at
-that limit the claim looks further down the queue.
+A *poll* is an executor's request for work, and a *claim* records an assignment in the task. The
+evaluator decides which users' queues are served next. Among the first tasks of those queues, the ones
+whose blobs the executor has cached are preferred. Each claim is one compare-and-swap; polls on the same
+judicator reserve their candidates to avoid conflicts. An executor's track record limits how many tasks
+of each class (usually the language) it gets; at that limit the claim looks further down the queue.
 """
 
 from __future__ import annotations
@@ -83,9 +84,13 @@ class ClaimResult(msgspec.Struct, frozen=True, kw_only=True):
 
     assignments: tuple[AssignedReplica, ...] = ()
     declined_classes: tuple[str, ...] = ()
-    """The requirement classes of pending work that another executor should be offered first."""
+    """The requirement classes (distinct sets of requirements) of pending work that another executor
+    should be offered first.
+    """
     has_lost_race: bool = False
-    """True if other polls took the last candidates first. More may be pending, with no notice to come."""
+    """True if other polls took the last candidates first. More may be pending, and no change in the
+    store will announce them.
+    """
 
 
 class ReplicaClaimer:
@@ -390,7 +395,7 @@ def _requirement_key(task: Task) -> str:
 
 
 def _claimed_run_number(event: Claimed | ComparisonClaimed, task: Task) -> int:
-    """Return the number of the claimed replica or comparison run."""
+    """Return the number of the claimed replica or comparison run (the run that compares a task's results)."""
     if isinstance(event, Claimed):
         return event.number
     return comparison_replica_number(task.comparison) if task.comparison else 0

@@ -1,8 +1,9 @@
 """Decide which queues a free executor serves next, by applying ``core.scheduling.matching`` to the store.
 
-Matches between executors and requirement classes are cached. If the next task needs more resources than
-are free, one executor reserves what it frees for that task. One task in ``ANTI_STARVATION_INTERVAL`` may
-come from a lower priority.
+A *requirement class* is a distinct set of task requirements. A *queue* holds the tasks with the same
+class, user and priority. Matches between executors and requirement classes are cached. If the next task
+needs more resources than are free, one executor reserves what it frees for that task. One task in
+``ANTI_STARVATION_INTERVAL`` may come from a lower priority.
 """
 
 from __future__ import annotations
@@ -384,8 +385,9 @@ class Evaluator:
         overdue: Collection[str],
         now: float,
     ) -> CandidateQueue | None:
-        """Return the offer that the executor reserves resources for. The reservation ends once the task
-        fits.
+        """Return the queue for whose next task the executor reserves resources, or None.
+
+        The reservation ends once the task fits.
         """
         with self._lock:
             reservation = self._reservations.pop(executor, None)
@@ -405,8 +407,9 @@ class Evaluator:
         overdue: Collection[str],
         now: float,
     ) -> CandidateQueue | None:
-        """Return the next offer in turn if it does not fit and other executors have not reserved enough
-        for it.
+        """Return the next queue in turn whose task does not fit and needs one more reservation.
+
+        Return None if a queue whose task fits comes first.
         """
         top_priority = max((offer.queue.priority for offer in offers), default=0)
         contenders = [o for o in offers if o.queue.priority == top_priority or o.key in overdue]

@@ -218,7 +218,7 @@ class ReportIntake:
         accepted = self._filter_own_runs(valid, session)
         if not accepted:
             return True
-        if self._storage.disk_problem:  # the reserve is for results
+        if self._storage.disk_problem:  # the remaining disk space is kept for results
             return False
         self._storage.record_disk_write(sum(len(chunk.data) for chunk in accepted))
         try:

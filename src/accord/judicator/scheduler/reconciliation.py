@@ -43,7 +43,9 @@ class Reconciliation(msgspec.Struct, frozen=True, kw_only=True):
     events: Mapping[TaskId, tuple[Event, ...]] = {}
     """Events for the tasks: a registration is gone, or replicas never arrived."""
     held_runs: frozenset[ReplicaKey] = frozenset()
-    """The runs that the store has in progress on this executor, including comparison runs."""
+    """The runs that the store has in progress on this executor, including those that compare a task's
+    results.
+    """
 
 
 def reconcile(

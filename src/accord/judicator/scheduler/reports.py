@@ -121,7 +121,7 @@ class ReportHandler(ReportCalls):
         now = self._store.now()
         session = self._sessions.admit(report, now)
         if report.hello is not None:
-            # A poll of the registration that was replaced must not claim any more.
+            # If the executor has restarted, a poll of its previous process must not claim any more.
             self._polls.abort(
                 session.name, Superseded(executor=session.name), except_session=session
             )

@@ -137,7 +137,9 @@ class DependencyTracker:
             self._cache_started_at = now
 
     def known_ends(self, new_task: NewTask) -> tuple[DependencyOutcome, ...]:
-        """Return the ends of the dependencies that have ended. The others are flagged to notify later."""
+        """Return the outcomes of the dependencies that have ended. The others are flagged, so that they
+        notify their dependents when they end.
+        """
         if not new_task.spec.after:
             return ()
         self._expire_cache()

@@ -44,7 +44,9 @@ from accord.ports.store import Store
 
 POLL_CONNECTION = "poll"
 PUSH_CONNECTION = "push"
-"""An executor's two kinds of connection: one for polls and one for pushes."""
+"""An executor's two kinds of connection: one on which it polls for work, and one on which it pushes
+results.
+"""
 
 ReplicaKey = tuple[TaskId, int]
 """The task id and the replica number."""
@@ -117,7 +119,9 @@ class SessionRegistry(ConnectionListener):
         self._connections: dict[tuple[ExecutorName, RegistrationId], _ConnectionState] = {}
         self._unflushed_report_times: dict[ExecutorName, float] = {}
         self._deferred_at: LRUCache[RegistrationId, float] = LRUCache(_MAX_DEFERRED_REGISTRATIONS)
-        """When each registration that may be a clone's was first told to wait."""
+        """When each registration was first told to wait, because it may come from a copy of a running
+        executor's data directory.
+        """
         self._needs_cleanup = False
         """True if a registration or its last connection ended since the last clean-up."""
         self.up_since = store.now()
@@ -386,7 +390,7 @@ class SessionRegistry(ConnectionListener):
             ]
 
     def end_session(self, executor_name: ExecutorName, registration: RegistrationId) -> None:
-        """End the session of a registration that was declared lost. The executor must send a new hello."""
+        """End the session of a registration that was declared lost. The executor must register again."""
         with self._lock:
             session = self._sessions.get(executor_name)
             if session is not None and session.registration == registration:

@@ -1,8 +1,8 @@
 """Wake long polls: those of executors, and those of clients that wait for a task to change.
 
-New work is *promised* to as many polls as have capacity for it. A promise is only a hint; the claim
-decides. A poll registers *before* it reads the store and is flagged with whatever happens meanwhile, so no
-wakeup is lost.
+New work is *promised* to as many polls as have capacity for it. A promise is only a hint; a poll must
+still claim the task in the store. A poll registers *before* it reads the store and is flagged with
+whatever happens meanwhile, so no wakeup is lost.
 """
 
 from __future__ import annotations
@@ -59,7 +59,9 @@ class LongPoll:
         self.task_size = task_size
         """Returns the resources that a task of a queue needs here, or None if the executor cannot run it."""
         self.wake: Callable[[], None] | None = None
-        """Wakes the poll. Set while it is blocked or parked."""
+        """The function that wakes the poll. It is set while the poll is blocked, or parked (waiting
+        without a thread).
+        """
         self.promised_queues: list[str] = []
         """One queue key per promised replica, or ``UNKNOWN_QUEUE``."""
         self.declined_by: frozenset[ExecutorName] = frozenset()

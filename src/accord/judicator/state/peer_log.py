@@ -14,7 +14,9 @@ _log = logs.get_logger("election")
 
 
 class PeerLog:
-    """Polls the registry on its own thread, so that it cannot delay the renewal of a term."""
+    """Polls the registry of judicators on its own thread, so that it cannot delay the renewal of the
+    leader's term.
+    """
 
     def __init__(self, registry: Registry, clock: Clock) -> None:
         self._registry = registry

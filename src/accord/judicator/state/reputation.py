@@ -54,7 +54,11 @@ _log = logs.get_logger("judicator")
 
 
 class AuditTrigger(msgspec.Struct, frozen=True, kw_only=True):
-    """An invalid result of an adaptive task from a proven executor."""
+    """The reason for an audit, in which other executors rerun a task.
+
+    A trusted executor has returned an invalid result for a task that would accept its result
+    unverified.
+    """
 
     task: TaskId
     executor: ExecutorName
@@ -65,7 +69,9 @@ class AuditTrigger(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class _CachedRecord:
-    """One executor's record for one task class. Guarded by the lock of ``ReputationTracker``."""
+    """One executor's record for one task class (usually a language). Guarded by the lock of
+    ``ReputationTracker``.
+    """
 
     def __init__(self, stored: Reliability | None, default: Reliability) -> None:
         self.stored = stored

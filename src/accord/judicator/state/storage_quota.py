@@ -46,7 +46,9 @@ PURGED_BLOB_TTL_SECONDS = 10.0
 """The blobs of a purged task stay this long, because a task that references them may be in flight."""
 MAX_LISTED_USERS = 1_000
 RESULT_RESERVE_DIVISOR = 4
-"""Results may use the disk reserve except for 1/N of it."""
+"""The reserve is the disk space that new tasks and uploads must leave free. Results may use it, except
+for the reserve divided by this number.
+"""
 SHORTAGE_SECONDS = 120.0
 """After a result did not fit, the disk counts as short of space for this long."""
 NO_USER = UserName("")
@@ -235,7 +237,7 @@ class StorageQuota(StorageCalls):
     def _check_capacity(self, user: UserName, new_bytes: int, spooled_bytes: int) -> None:
         if self._space is None:
             return
-        # The commit copies the whole upload.
+        # Committing an upload copies all of it, so it needs that space again.
         needed = self._disk_bytes.get(NO_USER) + spooled_bytes + new_bytes
         reserve = self._reserve_bytes(self._space)
         if user != NO_USER:
@@ -260,7 +262,9 @@ class StorageQuota(StorageCalls):
 
     @property
     def is_short_of_space(self) -> bool:
-        """True if leftovers, which are normally kept for a while, should be deleted now."""
+        """True if idle uploads and unused outputs, which are normally kept for a while, should be
+        deleted now.
+        """
         return bool(self.disk_problem) or self._clock.monotonic() < self._short_until
 
     def get_limit(self, user: UserName) -> int:
@@ -316,9 +320,10 @@ class StorageQuota(StorageCalls):
             self._hold_reasons = {**self._hold_reasons, user: reason}
 
     def backdated_release_time(self, now: float) -> float:
-        """Return the timestamp to pass to ``Blobs.release``, so that the grace period ends shortly.
+        """Return the timestamp to pass to ``Blobs.release``, so that the grace period that protects
+        unreferenced blobs from deletion ends shortly.
 
-        It must not end at once, because a sweep in progress may have missed a new task.
+        It must not end at once, because a garbage collection in progress may have missed a new task.
         """
         return now - self._settings.blob_grace + PURGED_BLOB_TTL_SECONDS
 

@@ -1,6 +1,7 @@
 """The one gate through which submissions to problems are added, cancelled, retried and purged.
 
-The kernel knows which tasks are submissions. An app supplies the rules: deadlines, attempts and visibility.
+The judicator itself knows only which tasks are submissions. An app (an extension of it) supplies the
+rules: deadlines, attempts and visibility.
 """
 
 from __future__ import annotations
@@ -41,7 +42,10 @@ class SubmissionRules(Protocol):
         """
 
     def check_test_run(self, task: Task, problem: str, actor: UserName) -> None:
-        """Raise Forbidden or NotFound unless a test run of this problem or assignment may be retried."""
+        """Raise Forbidden or NotFound unless a test run of this problem or assignment may be retried.
+
+        A test run uses only the visible test cases, and does not count as a submission.
+        """
 
     def must_keep(self, task: Task) -> bool:
         """Return whether a submission is still needed, so that it is not purged for its age."""

@@ -167,7 +167,8 @@ class TaskUpdater:
         contents = (c for r in after.replicas if r.result for c in r.result.contents())
         if all(content.inline is not None for content in contents):
             return
-        # A submission can fill an autograder's files, so it pays for them. Their digests stay hidden.
+        # A submission can fill the output files of an autograder (a teacher's grading script), so they
+        # count toward the submitter's quota. Their digests stay hidden.
         charged = after if has_autograder(after.spec) else redact_without_cases(after)
         for replica in charged.replicas:
             if replica.volunteer:
@@ -201,8 +202,8 @@ class TaskUpdater:
             task.assimilate_state is Stage.READY
             and task.spec.assimilate.handler == DEFAULT_ASSIMILATOR
         ):
-            # The built-in assimilator does nothing, so it needs no separate write. The periodic
-            # job takes the same path for tasks that were already stored as READY.
+            # The default handler for finished tasks does nothing, so it needs no separate write. The
+            # periodic job takes the same path for tasks that were already stored as READY.
             task = self._decide_event(task, Assimilated(), now, refusals)
         return task, tuple(refusals)
 
