@@ -2,6 +2,9 @@
 
 Knowing a digest grants no access. A user may reference a blob in a task only after uploading it or
 receiving it in a result.
+
+A *sweep* deletes the blobs that are not *marked* as in use. It spares a blob for a *grace period* after
+its last write.
 """
 
 from __future__ import annotations

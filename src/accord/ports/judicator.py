@@ -1,4 +1,5 @@
-"""The remote calls that belong to no app, by handler. The calls of executors are in ``ports.reports``.
+"""The remote calls of the judicator itself, as opposed to its apps (extensions), grouped by handler.
+The calls of executors are in ``ports.reports``.
 
 ``ports.calls`` explains the declarations. One conformance suite runs in the judicator's process and over
 Thrift, so the wire cannot change a meaning. All methods raise errors from ``core.model.errors``.
@@ -199,7 +200,7 @@ class TaskCalls(Protocol):
 
     @rpc(callers=GATEWAYS, retry=always, visibility=REDACTED)
     def dead_letters(self, user: str) -> DeadLetterGroups:
-        """Return a user's dead letters in at most 200 groups.
+        """Return a user's dead letters (failed tasks that Accord will not retry) in at most 200 groups.
 
         The largest group is first. A task stops being a dead letter once a new task names it in
         ``retry_of``.
@@ -306,7 +307,8 @@ class BatchCalls(Protocol):
     def retry_batch(self, batch_id: BatchId) -> BatchView:
         """Resubmit each task that did not succeed at its index, and resume the batch if it was cancelled.
 
-        A done batch is running again, and its reduce task runs again at the end. Raises NotFound.
+        A done batch is running again, and its reduce task, which combines the results, runs again at
+        the end. Raises NotFound.
         """
 
     @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
@@ -444,14 +446,16 @@ class ExecutorAdminCalls(Protocol):
 
     @rpc(callers=GATEWAYS, retry=always, visibility=REDACTED)
     def executors(self) -> list[Executor]:
-        """Return all known executors, with their reputation for each task class.
+        """Return all known executors, with their reputation for each task class (usually a language).
 
         An executor that was drained and then stopped is omitted until it returns.
         """
 
     @rpc(callers=GATEWAYS, retry=always, visibility=HIDDEN)
     def credit(self) -> Credit:
-        """Return the credit of users and owners, as of a few seconds ago."""
+        """Return the credit (normalized CPU seconds) that users have consumed and executors' owners
+        have earned, as of a few seconds ago.
+        """
 
     @rpc(callers=GATEWAYS, retry=always, visibility=HIDDEN)
     def drain_executor(self, name: ExecutorName) -> Executor:
@@ -548,5 +552,5 @@ class JudicatorEndpoint(msgspec.Struct, frozen=True):
 
     channel: Channel
     calls: Sequence[RemoteCall]
-    """The calls that have a handler: those of the kernel and of the apps."""
+    """The calls that have a handler: those of the judicator itself and of the apps."""
     connections: ConnectionListener

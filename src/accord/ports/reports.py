@@ -30,8 +30,9 @@ from accord.ports.store import Chunk
 
 LIVE_OUTPUT_STREAMS = ("compile_stdout", "compile_stderr", "stdout", "stderr")
 LIVE_INPUT_REPLICA = -1
-"""The replica number under which the store keeps a task's live input. Only comparison runs have negative
-numbers, and a task with live input has no such run."""
+"""The replica number under which the store keeps a task's live input. Only the runs that compare
+replicas' results have negative numbers, and a task with live input has no such run.
+"""
 
 
 class FinishedReplica(msgspec.Struct, frozen=True, kw_only=True):
@@ -52,7 +53,7 @@ class FinishedReplica(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class HeldReplica(msgspec.Struct, frozen=True, kw_only=True):
-    """A replica that an executor holds: queued, running or spooled."""
+    """A replica that an executor holds: queued, running or finished and waiting to be reported."""
 
     task: TaskId
     number: int
@@ -62,7 +63,11 @@ class HeldReplica(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Report(msgspec.Struct, frozen=True, kw_only=True):
-    """An executor's push or poll. A push neither waits nor asks for work; a poll lists all held replicas."""
+    """An executor's message to a judicator.
+
+    A *push* delivers progress and results, and is answered at once. A *poll* lists all held replicas,
+    asks for work, and may wait for it.
+    """
 
     executor: ExecutorName
     registration: RegistrationId
@@ -124,7 +129,9 @@ class ReportResponse(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class ParkedPoll(ReportResponse, frozen=True, kw_only=True):
-    """Returned for a ``ParkablePoll`` that has no response yet. It is not sent to the executor."""
+    """The placeholder for the response to a poll that is still waiting for work. It is not sent to the
+    executor.
+    """
 
     seconds_left: float
     """The server repeats the call after this time, or when the poll's ``wake`` is called."""

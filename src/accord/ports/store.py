@@ -61,12 +61,12 @@ class ChangeNotice(msgspec.Struct, frozen=True, kw_only=True):
 
     task: TaskId | None = None
     batch: BatchId | None = None
-    """A batch that was written or became due, or whose reduce task was written."""
+    """A batch that was written or now needs its next step, or whose final (reduce) task was written."""
     ready: str | None = None
     """The task's queue, if it has a replica ready to be sent."""
     held_by: tuple[ExecutorName, ...] = ()
-    """The executors (and dependency markers) under which the task is indexed, including executors
-    with a replica that they may have to stop.
+    """The executors (and made-up executor names that stand for dependencies) under which the task is
+    indexed, including executors with a replica that they may have to stop.
     """
     is_open: bool = False
     """True if the task is known not to be done, so that clients that wait for its end need not wake."""
@@ -177,14 +177,17 @@ class SearchStore(Protocol):
         """
 
     def dead_letters(self, user: UserName | None, limit: int) -> list[DeadLetterGroup]:
-        """Return the dead-letter groups of one user or of all users, largest first."""
+        """Return the failed tasks that will not be retried, grouped by cause, for one user or for all.
+
+        The largest group comes first.
+        """
 
     def counts(self, user: UserName | None = None) -> dict[Status, int]:
         """Return the number of tasks by status, omitting zeros. Compiling counts as running."""
 
 
 class QueueStore(Protocol):
-    """Tasks that need work from the scheduler, the transitioner or the assimilator. Read-only."""
+    """Read-only queries for tasks that need action: sending, a timer, or delivery to their result handler."""
 
     def queues(self) -> dict[str, TaskId]:
         """Return each queue (``TaskIndex.ready``) that has a replica ready to be sent, with its first task.
@@ -218,7 +221,9 @@ class QueueStore(Protocol):
         """Return the earliest transition_time, or None if no task has one."""
 
     def tasks_to_assimilate(self, limit: int, after: TaskId | None = None) -> list[Task]:
-        """Return tasks whose assimilate_state is READY, sorted by id, starting after ``after``."""
+        """Return finished tasks that are ready for their result handler, sorted by id, starting after
+        ``after``.
+        """
 
     def tasks_held_by(self, holder: ExecutorName, limit: int = 0) -> list[Task]:
         """Return at most ``limit`` tasks (0 for all) that list ``holder`` in ``TaskIndex.held_by``.
@@ -262,7 +267,8 @@ class BatchStore(Protocol):
     def due_batches(
         self, limit: int, after: BatchId | None = None
     ) -> list[tuple[Batch, BatchCounters]]:
-        """Return batches that ``core.lifecycle.batch.due_thresholds`` marks as due, including done ones.
+        """Return batches that need their next step (see ``core.lifecycle.batch.due_thresholds``),
+        including done ones.
 
         They are sorted by id, starting after ``after``.
         """
@@ -317,7 +323,7 @@ class OutputStore(Protocol):
 
 
 class ExecutorStore(Protocol):
-    """Executors, their reliability, and the credit granted for their work."""
+    """Executors, their reliability, and the credit (normalized CPU seconds) granted for their work."""
 
     def executors(self) -> list[Executor]:
         """Return all known executors, sorted by name."""
@@ -335,7 +341,7 @@ class ExecutorStore(Protocol):
         """Advance ``last_report`` of these executors; it never decreases. Unknown names are ignored."""
 
     def reliability(self) -> list[Reliability]:
-        """Return all reliability records, sorted by executor and task class."""
+        """Return all reliability records, sorted by executor and task class (usually a language)."""
 
     def put_reliability(
         self, records: Sequence[tuple[Reliability, Reliability | None]]
