@@ -155,7 +155,8 @@ def write_backup(
 def _is_portable(record: Record) -> bool:
     """Return whether a record belongs in a backup.
 
-    A restored server must not share the bucket's index, or it would delete this server's objects.
+    A restored server must not share the index of this server's S3 bucket, or it would delete this
+    server's objects.
     """
     is_pair = record.kind is RecordKind.KEY_VALUE
     return not (is_pair and _read_key_value(record.document).name.startswith(s3.KEY_PREFIX))
@@ -347,7 +348,7 @@ def _put_token(store: Store, document: bytes) -> None:
 
 
 def _put_executor(store: Store, document: bytes) -> None:
-    """Restore an executor as draining, so that a new registration can take over its name at once."""
+    """Restore an executor as draining, so that a newly started executor can take over its name at once."""
     executor = _read_executor(document)
     state = ExecutorState.DRAINING if executor.state is ExecutorState.ONLINE else executor.state
     info = _replace(executor.info, registration=RegistrationId("restored"))

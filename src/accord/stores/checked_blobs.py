@@ -129,7 +129,7 @@ class CheckedBlobStore(BlobStore):
         indexes = range(-(-stored.size // BLOCK_BYTES))
         found, info = hash_blob(self._read_blocks(digest, indexes), checksum=self._checksum)
         if found != digest or info.size != stored.size:
-            self._require_info(digest)  # a blob that was just swept is not damaged
+            self._require_info(digest)  # a blob that was just deleted is not damaged
             info = BlobInfo(stored.size, b"")
         if info != stored:
             try:

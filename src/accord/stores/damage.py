@@ -62,7 +62,7 @@ class StoreScan:
         self._store = store
         self._roots = roots
         self._unseen: dict[Digest, str] = {}
-        """The needed blobs that have not been checked yet, each with one of its users."""
+        """The needed blobs that have not been checked yet, each with one of the objects that need it."""
         self._damaged: set[Digest] = set()
         self._defects: dict[str, None] = {}
 
@@ -111,7 +111,9 @@ class StoreScan:
             self._unseen.pop(digest, None)
 
     def finish(self) -> Damage:
-        """Return the damage. If blobs are lost, this reads all records again to name their users."""
+        """Return the damage. If blobs are lost, this reads all records again to name the objects that
+        need them.
+        """
         users: dict[Digest, list[str]] = {digest: [] for digest in (*self._damaged, *self._unseen)}
         for _, user, digests in self._read_store() if users else ():
             for digest in users.keys() & digests:

@@ -156,7 +156,7 @@ def _local_restore_target(settings: Settings, *, force: bool) -> Iterator[Restor
         with closing(SqliteStore(replacement.new_path, SystemClock())) as store:
             for pair in _read_bucket_index(settings):
                 store.put_if_absent(pair.name, pair.value)
-            # no other restore can take over: the data directory is locked
+            # No other restore can take over, because the data directory is locked.
             yield store, open_local_blobs(settings, store), lambda: None
     except BaseException:
         replacement.discard()
@@ -165,7 +165,9 @@ def _local_restore_target(settings: Settings, *, force: bool) -> Iterator[Restor
 
 
 def _read_bucket_index(settings: Settings) -> list[KeyValue]:
-    """Return what the database that a restore replaces knows about its bucket, if it can be read."""
+    """Return the S3 bucket's location and index from the database that is being replaced, if it can be
+    read.
+    """
     if not store_path(settings).exists():
         return []
     try:

@@ -141,7 +141,9 @@ class Bucket:
             _ = self._client
 
     def upload(self, name: str, file: IO[bytes]) -> None:
-        """Create or replace an object atomically. A large file is sent in parts. It may be closed."""
+        """Create or replace an object atomically. A large file is sent in parts. The call may close
+        ``file``.
+        """
         file.seek(0)
         with self._address(name) as address:
             self._client.upload_fileobj(file, **address)
@@ -331,7 +333,7 @@ class S3BlobStore(CheckedBlobStore):
         return (digest for digest, entry in self._entries() if entry.state == "stored")
 
     def sweep(self, marked: Iterable[Digest], now: float, grace: float) -> int:
-        """Delete unmarked blobs and abandoned uploads older than ``grace`` seconds."""
+        """Delete blobs that are not in ``marked`` and abandoned uploads older than ``grace`` seconds."""
         cutoff = now - grace
         states = {
             digest: entry.state

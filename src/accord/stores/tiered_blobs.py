@@ -1,4 +1,5 @@
-"""A server's blobs: in files or MongoDB at first, and in a bucket once ``accord move-blobs`` has named one.
+"""A server's blobs: in files or MongoDB at first, and in an S3 bucket once ``accord move-blobs`` has
+named one.
 
 The bucket's location is in the database, so all judicators agree on it. A blob is copied before it
 is removed, and lookups try the local store first. So no lookup misses a blob that is being moved.
@@ -103,7 +104,7 @@ class TieredBlobStore(BlobStore):
             for digest in self._local.digests():
                 try:
                     remote.put(self._local.read(digest), None, digest)
-                except NotFound:  # swept meanwhile
+                except NotFound:  # garbage-collected meanwhile
                     continue
                 except Corrupt:
                     if not _is_intact(remote, digest):  # an upload may have repaired it

@@ -110,7 +110,9 @@ class RestoreMarker:
             raise Unavailable("Another 'accord restore' has started and taken over from this one.")
 
     def clear_database(self) -> None:
-        """Drop everything except blobs and their index, which are swept once they are unreferenced."""
+        """Drop everything except blobs and their index, which are garbage-collected once they are
+        unreferenced.
+        """
         for name in COLLECTIONS.keys() - {KEY_VALUES.name}:
             self._database.write(self._database[name].drop)
         others = {"_id": {"$not": {"$regex": f"^{s3.KEY_PREFIX}"}}}

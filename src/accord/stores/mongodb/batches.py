@@ -1,4 +1,7 @@
-"""Batch documents. Their counters and due flags are stored separately (see ``commits``)."""
+"""Batch documents. Their counters and due flags are stored separately (see ``commits``).
+
+A batch is *due* when it needs its next step, such as generating more tasks.
+"""
 
 from __future__ import annotations
 

@@ -1,8 +1,9 @@
 """Counters and change notices, written in the same transaction as their tasks and batches.
 
 Transactions that write the same document conflict, so counters are sharded: each transaction increments
-one shard, and readers sum them. Whether a batch is due depends on the sum, so each writer checks after its
-commit. If it dies first, the leader's next full scan finds the batch (see ``batches``).
+one shard, and readers sum them. Whether a batch is due (needs its next step) depends on the sum, so
+each writer checks after its commit. If it dies first, the leader's next full scan finds the batch (see
+``batches``).
 """
 
 from __future__ import annotations
@@ -289,7 +290,10 @@ def is_due(counters: BatchCounters, thresholds: Document) -> bool:
 
 
 def flag_due(database: Database, counter_states: Mapping[BatchId, CounterState]) -> list[BatchId]:
-    """Flag the due ones among these batches and return them. A fresh token guards against a stale clear."""
+    """Flag the due ones among these batches and return them.
+
+    Each flag gets a new token, so that a reader who saw an earlier flag does not clear this one.
+    """
     due = [
         batch_id
         for batch_id, (counters, thresholds) in counter_states.items()

@@ -1,4 +1,5 @@
-"""Queries for tasks that need action: claimable, due, to be assimilated or held by an executor.
+"""Queries for tasks that need action: those that are ready to be sent, have an expired timer, await
+their result handler or are held by an executor.
 
 Each query scans one index; ``tests/integration/stores/test_mongodb_plans.py`` checks the query plans.
 """

@@ -19,7 +19,10 @@ T = TypeVar("T")
 
 
 class MongoRecordStore(RecordStore[ClientSession]):
-    """Each ``Table`` is a collection. A key of one column is the ``_id``; other columns are fields."""
+    """Stores small records, such as users and executors, in one collection per ``Table``.
+
+    A key of one column is the ``_id``; other columns are fields.
+    """
 
     def __init__(self, database: Database) -> None:
         RecordStore.__init__(self, carry_unknown=True)

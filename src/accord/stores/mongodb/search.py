@@ -1,7 +1,7 @@
 """Task search on MongoDB: filters, keyset pagination and capped totals.
 
-Each scan names its index. Tasks in ``StatusOverrides`` are excluded from the scans by status and fetched
-by ID.
+Each scan names its index. Tasks in ``StatusOverrides``, whose stored status is out of date, are
+excluded from the scans by status and fetched by ID.
 """
 
 from __future__ import annotations

@@ -67,7 +67,7 @@ BATCH_TASKS_BY_STATUS_SQL = (
 def write_counters(
     db: sqlite3.Connection, counter_deltas: CounterDeltas, now: float
 ) -> list[BatchId]:
-    """Apply the accumulated deltas and return the batches that are now due."""
+    """Apply the accumulated deltas and return the batches that are now due: they need their next step."""
     changed = [(user, status, n) for (user, status), n in counter_deltas.users.items() if n]
     db.executemany(
         "INSERT INTO user_counts VALUES (?, ?, ?) "

@@ -2,8 +2,8 @@
 
 A blob is stored at ``ab/cd/DIGEST``. An empty grant file ``DIGEST.USER`` beside it lets that user
 reference it, and a blob of several blocks also has ``checksums/DIGEST``. Blobs are written to ``tmp/``,
-fsynced and then renamed. A put locks its temporary file, so that a sweep can tell it from one left by a
-crash. Renaming, renewing and deleting a blob require the file ``lock``.
+fsynced and then renamed. A put locks its temporary file, so that garbage collection can tell it from
+one left by a crash. Renaming, renewing and deleting a blob require the file ``lock``.
 """
 
 from __future__ import annotations
@@ -190,7 +190,9 @@ class FileBlobStore(CheckedBlobStore):
         return (Digest(path.name) for path in self._blob_paths())
 
     def sweep(self, marked: Iterable[Digest], now: float, grace: float) -> int:
-        """Delete unmarked blobs and abandoned temporary files older than ``grace`` seconds."""
+        """Delete blobs that are not in ``marked`` and abandoned temporary files older than ``grace``
+        seconds.
+        """
         cutoff_ns = _nanoseconds(now - grace)
         for path in list(self._temp_dir.iterdir()):
             _remove_abandoned_temp_file(path, cutoff_ns)

@@ -32,7 +32,7 @@ def select_sql(table: Table, *where: str) -> str:
 
 
 class SqliteRecordStore(RecordStore[sqlite3.Connection]):
-    """Each ``Table`` is a table of that name."""
+    """Stores small records, such as users and executors, in one SQL table per ``Table``."""
 
     def __init__(self, writer: GroupCommitWriter, readers: ReaderPool) -> None:
         RecordStore.__init__(self, carry_unknown=False)

@@ -123,7 +123,9 @@ def encode_row(task: Task, index: TaskIndex, queue_id: int | None) -> TaskRow:
 
 
 class CommitResult(msgspec.Struct, frozen=True):
-    """The result for the rows of one call, and the batches that are due after the whole commit."""
+    """The result for the rows of one call, and the batches that need their next step after the whole
+    commit.
+    """
 
     outcomes: list[Any]
     due_batches: list[BatchId]

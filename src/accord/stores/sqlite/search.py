@@ -1,7 +1,7 @@
 """Task search on SQLite: filters, keyset pagination and capped totals.
 
-Each scan names its index. Tasks in ``StatusOverrides`` are excluded from the scans by status and fetched
-by ID.
+Each scan names its index. Tasks in ``StatusOverrides``, whose stored status is out of date, are
+excluded from the scans by status and fetched by ID.
 """
 
 from __future__ import annotations
@@ -177,7 +177,9 @@ def _dead_letter_scan(group: str) -> SqlScan:
 
 
 def dead_letter_groups_sql(user: UserName | None, limit: int) -> tuple[str, tuple[object, ...]]:
-    """Return the SQL and parameters for dead-letter groups (index-only) and the latest task of each."""
+    """Return the SQL and parameters for the groups of failed tasks with the same cause, and the latest
+    task of each. The groups are read from an index alone.
+    """
     user_filter = "" if user is None else "AND user = ? "
     return (
         "WITH found AS (SELECT dead_letter_group, count(*) AS number, max(id) AS latest "

@@ -127,7 +127,9 @@ class SqliteStore(SqliteSearchStore, SqliteQueueStore, SqliteOutputStore, Sqlite
     def _publish(
         self, notice_groups: Sequence[tuple[ChangeNotice, ...]], result: rows.CommitResult
     ) -> None:
-        """Publish one call's notices, plus one for every batch that the whole commit made due."""
+        """Publish one call's notices, plus one for every batch that needs its next step after the whole
+        commit.
+        """
         self._heads.invalidate(result.changed_queues)
         notices = [notice for group in notice_groups for notice in group]
         self._feeds.publish(
@@ -173,7 +175,10 @@ class SqliteStore(SqliteSearchStore, SqliteQueueStore, SqliteOutputStore, Sqlite
         return self._readers.damage
 
     def disk_space(self) -> DiskSpace:
-        """Return the disk's size and free space, counting free database pages. Also recreates the ballast."""
+        """Return the disk's size and free space, counting free database pages.
+
+        This also recreates the ballast, a placeholder file whose space is freed when the disk is full.
+        """
         self._ballast.reserve()
         space = disk.measure(self._directory)
         with self._readers.snapshot() as db:
