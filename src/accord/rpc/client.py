@@ -124,7 +124,9 @@ class ThriftChannel(Channel):
         )
 
     def _hedge(self, call: RemoteCall) -> Any:
-        """Ask the other judicators too if the first is slow. A status must not wait for one that hangs."""
+        """Ask the other judicators too if the first is slow. A status query must not wait for one that
+        hangs.
+        """
         addresses = self._candidates()
         if len(addresses) <= 1:
             return self._call_with_failover(call, ())[1]

@@ -41,7 +41,9 @@ THRIFT_MODULE: types.ModuleType = thriftpy2.load(str(THRIFT_PATH), module_name="
 """The loaded Thrift definition, with a class for each struct."""
 
 BASE_VALUE_ALLOWANCE = 1024
-"""The number of values that a document may hold regardless of its size."""
+"""The number of values that a document (a MessagePack value inside a Thrift field) may hold regardless
+of its size.
+"""
 _BYTES_PER_EXTRA_VALUE = 8
 """A document may hold one more value per this many bytes. Accord's densest document, a thousand
 empty files, has 12 bytes per value.

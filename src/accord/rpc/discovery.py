@@ -106,7 +106,7 @@ def open_judicator_discovery(settings: Settings) -> JudicatorAddresses:
     """Return this node's source of judicator addresses."""
     if settings.node.role in (EXECUTOR, GATEWAY):
         return _open_judicator_directory(settings)
-    # slow to import, and only a judicator node needs it.
+    # This module is slow to import, and only a judicator node needs it.
     from accord.stores.factory import open_registry
 
     return open_registry(settings)

@@ -29,7 +29,7 @@ class RpcRequest(msgspec.Struct, frozen=True):
     error_response: bytes = b""
     """The encoded error, if the request was rejected while parsing."""
     observed: RpcRequest | None = None
-    """The wrapped call, if this is an ``observe`` request."""
+    """The wrapped call, if this is an ``observe`` request, which also asks for the call's timings."""
 
     @property
     def report(self) -> Report | None:
@@ -79,7 +79,11 @@ def _parse_observed(
 def handle_request(
     channel: Channel, request: RpcRequest, observer: CallObserver
 ) -> bytes | ParkedPoll:
-    """Run the call. Return the encoded response, which may be an error, or else the parked poll."""
+    """Run the call, and return the encoded response, which may be an error.
+
+    An executor's long poll that has no work yet returns a ``ParkedPoll`` instead, and is run again
+    later.
+    """
     if (observed := request.observed) is not None:
         return observer.observe(request.header, partial(_invoke_observed, channel, observed))
     return _invoke(channel, request, _ignore_error)

@@ -23,7 +23,7 @@ HANG_UP = select.EPOLLRDHUP | select.EPOLLHUP | select.EPOLLERR
 WOKEN = 0
 """The event that the handler receives after ``wake`` or ``schedule``, instead of an epoll event."""
 TICK_SECONDS = 0.2
-"""The resolution of ``schedule``. Parked polls without work time out together once per tick, so idle
+"""The resolution of ``schedule``. Long polls without work time out together once per tick, so idle
 executors cost few wake-ups.
 """
 IDLE_TIMEOUT_SECONDS = 5.0
