@@ -25,8 +25,8 @@ PROXY_KEY_PREFIX = "accord_proxy_"
 """The prefix of the idempotency keys that the proxy adds, which no client can send again."""
 PROXY_LOAD_HEADER = "Accord-Proxy-Load"
 PROXY_USER_HEADER = "Accord-User"
-"""The proxy adds ``PROXY_LOAD_HEADER`` to a health check. The gateway's response then names the
-caller in ``PROXY_USER_HEADER``.
+"""The header in which the gateway names the calling user, in its response to a health check that the
+proxy has marked with ``PROXY_LOAD_HEADER``.
 """
 _PEM_CERTIFICATE_END = b"-----END CERTIFICATE-----\n"
 
@@ -138,8 +138,8 @@ class Credentials:
 
 
 def _give_to_owner_of(directory: Path, fd: int) -> None:
-    """Give a file to the directory's owner, because Boot renews certificates as root for services
-    that do not run as root.
+    """Give a file to the directory's owner, because Boot, the supervisor, renews certificates as root
+    for services that do not run as root.
     """
     if os.geteuid() == 0:
         owner = directory.stat()
