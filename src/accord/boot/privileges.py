@@ -1,4 +1,4 @@
-"""Under a root ``accord up``, the judicator, gateway and proxy run as an unprivileged user.
+"""When root runs ``accord up``, the judicator, gateway and proxy run as an unprivileged user.
 
 Boot stays root, because it restarts the executor. Each of the three services calls ``drop_root`` on itself
 before it opens a socket or the store. It then sees only its own part of the data directory.
@@ -40,7 +40,7 @@ _log = logs.get_logger("boot")
 
 
 def should_drop_root(settings: Settings) -> bool:
-    """Return whether this is a root ``accord up``. A cluster node runs as the user who starts it."""
+    """Return whether root is running ``accord up``. A cluster node runs as the user who starts it."""
     return os.geteuid() == 0 and not settings.node.role
 
 
@@ -121,7 +121,10 @@ def drop_root(service: str, settings: Settings) -> None:
 
 
 def _prepare(needs: _Needs, own_dir: Path, uid: int) -> str:
-    """Enter a mount namespace and hand over the service's files. Return why not, or an empty string."""
+    """Enter a mount namespace, and make ``uid`` the owner of the service's files.
+
+    Return why that is not possible, or an empty string on success.
+    """
     if uid < 1:
         return "executor.first_uid must be at least 2."
     for module in (accord, msgspec, ctypes):
@@ -197,7 +200,9 @@ def _check(result: int) -> None:
 
 
 def share_bytecode(module_path: Path, *modules: str) -> None:
-    """Unless ``module_path`` has world-readable bytecode, import ``modules`` and make theirs so.
+    """Import ``modules`` and make the bytecode of all loaded modules world-readable.
+
+    Nothing is done if ``module_path`` already has current, world-readable bytecode.
 
     The gateway imports its code after it has given up root, when it cannot write bytecode. Without this, it
     would compile everything at each start, unless the installer has done so.

@@ -36,7 +36,7 @@ if TYPE_CHECKING:
 SERVICE_NAMES = ("etcd", "mongodb", "judicator", "executor", "gateway")
 """The services that a node can run, as named on the command line."""
 POOL_SHUTDOWN_GRACE_SECONDS = 20.0
-"""Time for a pool's executors to exit, in addition to the drain time."""
+"""Time for an autoscaled pool's executors to exit, in addition to the drain time."""
 UIDS_PER_EXECUTOR = SETUP_SLOT + MAX_SLOTS
 """The distance between the ``first_uid`` of executors on one machine, which must not share any uid.
 

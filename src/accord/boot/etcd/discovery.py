@@ -102,7 +102,10 @@ class ProbeServer:
             return self._body
 
     def try_seal(self) -> bool:
-        """Commit to bootstrapping and make no more promises. Return False if a promise is still in force."""
+        """Commit to bootstrapping, and stop promising other nodes not to.
+
+        Return False if an earlier promise is still in force.
+        """
         with self._lock:
             self._sealed = self._clock.monotonic() >= self._promised_until
             return self._sealed
@@ -213,7 +216,9 @@ DOWNTIME_RESET_SECONDS = 15.0
 """A peer's downtime restarts from zero if it was not probed for this long."""
 PROBE_INTERVAL_SECONDS = 0.5
 ESTABLISHED_KEY = "accord/cluster"
-"""The etcd key that exists once a cluster is permanent and will not yield to another."""
+"""The etcd key that exists once a cluster is permanent and will not be abandoned for another one that
+formed at the same time.
+"""
 
 Resolver = Callable[[str], Sequence[str]]
 """A function that maps a host name to its current IP addresses, or to none if it is unknown."""

@@ -64,7 +64,7 @@ _REMOVED_REASON = "it was removed from the cluster"
 
 
 class _MustRejoin(Exception):
-    """This member's data are obsolete: its cluster must yield to another one, or has removed it."""
+    """This member's data are obsolete: its cluster must be abandoned for another one, or has removed it."""
 
 
 class MemberService:
@@ -336,7 +336,10 @@ class MemberService:
             return
 
     def _establish(self, status: EtcdStatus, members: Sequence[EtcdMember]) -> bool:
-        """Try to mark the cluster as permanent, and return whether it is. A new one may yield to a rival."""
+        """Try to mark the cluster as permanent, and return whether it is.
+
+        Raises _MustRejoin if this node is the only member and must join another cluster instead.
+        """
         if self._etcd.get(ESTABLISHED_KEY) is not None:
             return True
         own_id = f"{status.cluster:x}"

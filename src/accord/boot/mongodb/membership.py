@@ -2,7 +2,7 @@
 etcd.
 
 The first primary writes the replica set's id to etcd, so the initiating node may crash at any point. A
-replica set with a different id yields.
+replica set with a different id is abandoned if it is empty.
 """
 
 from __future__ import annotations
