@@ -1,4 +1,7 @@
-"""The HTTP API for executor pools and their scaling decisions."""
+"""The HTTP API for executor pools and their scaling decisions.
+
+An administrator can *pin* a pool, which fixes its size regardless of demand.
+"""
 
 from __future__ import annotations
 

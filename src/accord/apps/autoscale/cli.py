@@ -1,4 +1,4 @@
-"""``accord scaling``: list the pools of executors, and pin or release their size."""
+"""``accord scaling``: list the pools of executors, fix their size, or let them scale with demand again."""
 
 from __future__ import annotations
 

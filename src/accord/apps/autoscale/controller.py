@@ -1,6 +1,7 @@
 """The leader's periodic job that scales the pools: observe, plan, store the plan, then act.
 
-The plan is stored before it is carried out, so the next pass completes an interrupted one.
+The plan is stored before it is carried out, so the next pass completes an interrupted one. A pool's
+*scaler* is the backend, such as Kubernetes or Slurm, that starts and stops its machines.
 """
 
 from __future__ import annotations
@@ -42,7 +43,10 @@ MIN_PENDING_SECONDS = 0.5
 capacity may be about to claim them.
 """
 MAX_COUNTED_QUEUES = 500
-"""Each pass counts the tasks of this many queues, oldest first. Every other queue counts as one task."""
+"""Each pass counts the tasks of this many queues, oldest first. Every other queue counts as one task.
+
+A queue holds the pending tasks that have the same requirements.
+"""
 MAX_COUNT_PER_QUEUE = 1000
 MAX_BACKOFF_SECONDS = 30.0
 MAX_PASS_GAP_SECONDS = 10.0

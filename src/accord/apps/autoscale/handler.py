@@ -1,4 +1,4 @@
-"""The stored state of the pools, and the remote calls that read and pin it."""
+"""The stored state of the executor pools, and the remote calls that read it or fix a pool's size."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ class PoolHandler(PoolCalls):
         pools: Sequence[PoolSettings],
         min_isolation: str,
     ) -> dict[RequirementClass, str]:
-        """Describe which pool would start an executor for each requirement class."""
+        """For each set of task requirements, describe which pool would start an executor for it."""
         stored = self.list_pools()  # a new pool has no record until the leader's first pass
         records = [stored.get(pool.name) or PoolRecord(pool=pool) for pool in pools]
         return forecast(records, classes, min_isolation)

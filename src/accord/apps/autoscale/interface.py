@@ -26,7 +26,7 @@ SERVICE = ThriftService(
 
 @remote(SERVICE)
 class PoolCalls(Protocol):
-    """RPCs for inspecting and pinning pools."""
+    """RPCs for inspecting executor pools and for fixing their size."""
 
     @rpc(callers=GATEWAYS, retry=always, visibility=HIDDEN)
     def list_pools(self) -> Pools:

@@ -1,4 +1,7 @@
-"""What autoscaling adds to the judicator."""
+"""What autoscaling adds to the judicator.
+
+Each pool of executors can have a *scaler*: the backend that starts and stops its machines.
+"""
 
 from __future__ import annotations
 

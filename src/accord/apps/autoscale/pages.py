@@ -22,7 +22,7 @@ def index() -> str:
 
 @blueprint.post("/<name>")
 def pin(name: str) -> Response:
-    """Pin a pool's size, or unpin it."""
+    """Fix a pool's size, or let it scale with demand again."""
     current_caller().require_role(Role.ADMIN)
     size = None
     if not request.form.get("unpin"):

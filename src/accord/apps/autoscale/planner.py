@@ -2,7 +2,8 @@
 
 A *pool* is a set of identical machines that is scaled by count. ``plan_pool`` derives its plan from the
 observed and the stored state, so an interrupted step is planned again. A machine is first drained, then
-observed empty for a while, and only then removed.
+observed empty for a while, and only then removed. The pool's *scaler*, a backend such as Kubernetes or
+Slurm, starts and stops the machines.
 """
 
 from __future__ import annotations
@@ -425,7 +426,8 @@ def _removal_phases(
     for name, since in timers.absent_since.items() if snapshot.can_remove_by_name else ():
         if not name or machines[name].running:
             continue
-        # Other machines start soon, and are drained then. A job could wait in the queue for days.
+        # An unwanted Slurm job is removed before it starts, because it could wait in the queue for
+        # days. Other kinds of machines start soon, and are drained then.
         is_unwanted_job = (
             record.pool.scaler == "slurm"
             and phases.get(name) is RemovalPhase.DRAINING
@@ -549,7 +551,7 @@ def can_serve(record: PoolRecord, needs: RequirementClass, min_isolation: str) -
 def forecast(
     pools: Iterable[PoolRecord], classes: Collection[RequirementClass], min_isolation: str
 ) -> dict[RequirementClass, str]:
-    """For each requirement class, describe the first pool that would start an executor for it."""
+    """For each set of task requirements, describe the first pool that would start an executor for it."""
     sentences: dict[RequirementClass, str] = {}
     for record in pools:
         if record.pool.maximum and not record.pool.dry_run:

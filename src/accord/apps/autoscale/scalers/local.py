@@ -1,7 +1,8 @@
 """Run executors as local processes.
 
-Each has a directory under ``pools/POOL`` and its own Boot, which outlives the judicator that started it
-but exits with the server's Boot. The directories are the only record of these executors.
+Each has a directory under ``pools/POOL`` and its own supervisor process (Boot), which outlives the
+judicator that started it but exits with the server's Boot. The directories are the only record of these
+executors.
 """
 
 from __future__ import annotations
