@@ -52,11 +52,16 @@ MAX_OUTPUT_BYTES = 32 * MIB
 """The output limit of a program. A response can always hold this much."""
 _MAX_RESPONSE_OUTPUT_BYTES = 2 * MAX_OUTPUT_BYTES
 _MAX_WAITING_BODY_BYTES = 512 * MIB
-"""The most bytes of request bodies that may wait for results in one process. Further requests keep
-their upload slots while they wait, which holds back the next ones.
+"""The most bytes of request bodies that may wait for results in one process.
+
+Beyond this, a waiting request keeps its upload slot (one of the gateway's limited permits to receive a
+body), which holds back the next requests.
 """
 _MAX_POLLS_PER_SECOND = 100
-"""Many waiting requests check their clients less often, because each check costs a remote call."""
+"""The most checks per second that all waiting requests together make for disconnected clients.
+
+Each check also costs a remote call.
+"""
 TASK_TTL_SECONDS = 3600.0
 
 _waiting_body_sizes: list[int] = []
@@ -70,14 +75,18 @@ def require_authentication() -> None:
 
 
 def submit_compat_task(api_name: str, document: Mapping[str, Any], key: str | None = None) -> Task:
-    """Submit a task as the caller, in the API's environment. ``key`` is the idempotency key."""
+    """Submit a task as the caller. ``key`` is the idempotency key.
+
+    The task runs in the environment (packages or image) that is configured for this API, if there is one.
+    """
     return submit_task(current_caller(), _complete_submission(api_name, document), key)
 
 
 def _complete_submission(api_name: str, document: Mapping[str, Any]) -> dict[str, Any]:
     current_caller().require_role(Role.SUBMITTER)
     if document.get("language") == "csharp" and _find_image(api_name):
-        document = {**document, "language": None}  # the preset wants Mono, but .NET will do
+        # The language "csharp" requires Mono, but the image may have .NET instead.
+        document = {**document, "language": None}
     elif _is_csharp_project(document) and "dotnet" in installed_versions(api_name):
         document = {**document, "language": "dotnet", "requires": {}}
     return {
@@ -206,7 +215,10 @@ def _find_image(api_name: str) -> Image | None:
 
 
 def _probe_image(api_name: str, image: Image) -> list[tuple[str, str]]:
-    """Return each language of an image with its probe's output. The first call runs them in a task."""
+    """Return each language of an image with the output of its version command.
+
+    The first call runs those commands in a task.
+    """
     key = (current_caller().user, image.manifest.digest)
     languages = languages_in(image)
     if key not in _image_probes:

@@ -28,7 +28,11 @@ _TIMEOUT_SECONDS = 60.0
 
 
 def check_benchmark_libraries(settings: Settings) -> Iterator[MachineCheck]:
-    """Ask the running server's SandboxFusion API, which has its environment; else look on this machine."""
+    """Yield the result of checking for the libraries.
+
+    The check runs through the server's SandboxFusion API, so that it sees the packages configured for
+    that API. If that fails and none are configured, it runs on this machine.
+    """
     url = os.environ.get("ACCORD_URL") or f"http://127.0.0.1:{settings.gateway.port}"
     place = "in the server's SandboxFusion API"
     try:

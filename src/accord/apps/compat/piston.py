@@ -74,7 +74,10 @@ _SPECIAL_RUNTIMES = (
     _Runtime(PRESETS["csharp"], PistonEntry(names=_CSHARP_NET_NAMES, run="dotnet", suffix=".cs")),
     _Runtime(PRESETS["bash"], PistonEntry(names=("dash",), run="dash MAIN")),
 )
-"""The runtimes that no language's definition has. The first one runs as ``CSHARP_PROJECT``."""
+"""The Piston runtimes that do not come from one of Accord's language definitions.
+
+The first one runs C# as a .NET project.
+"""
 
 
 def _iter_runtimes() -> Iterator[_Runtime]:
@@ -274,7 +277,10 @@ def _build_runner(runtime: _Runtime, sources: list[str]) -> Runner:
 
 
 def _stage_results(runner: Runner, result: Result) -> dict[str, Any]:
-    """If the program did not compile, Piston repeats that stage as the run."""
+    """Return Piston's ``run`` and ``compile`` objects.
+
+    If the program did not compile, Piston repeats that stage as the run.
+    """
     stages = {"run": _stage_result(result.execute or result.compile or StepResult())}
     if result.compile and not runner.hides_compile:
         stages["compile"] = _stage_result(result.compile)

@@ -1,4 +1,7 @@
-"""How another service compiles and runs a language, and the task that does the same."""
+"""How another service compiles and runs a language, and the task that does the same.
+
+A *preset* is Accord's definition of a language, with its file name and default commands.
+"""
 
 from __future__ import annotations
 
@@ -58,7 +61,7 @@ class Runner(msgspec.Struct, frozen=True, kw_only=True):
         return fields
 
     def list_versions(self, installed: Mapping[str, list[str]]) -> list[str]:
-        """Return those of the ``installed_versions`` that can run this. A C# project prefers .NET."""
+        """Return the versions in ``installed`` that can run these commands. A C# project prefers .NET."""
         if self.compile == CSHARP_PROJECT.compile and "dotnet" in installed:
             return installed["dotnet"][:1]
         return installed.get(self.language or "", [])
@@ -80,7 +83,7 @@ def iter_presets() -> Iterator[Preset]:
 
 
 def define_runner(preset: Preset, commands: ApiCommands, file: str | None = None) -> Runner:
-    """Return the runner for a language's entry for an API. It may have the language's own commands."""
+    """Return a runner with an API's commands for a language, or the preset's own if the API has none."""
     if not commands.run:
         return Runner(
             language=preset.name, file=preset.file, compile=preset.compile, run=preset.run

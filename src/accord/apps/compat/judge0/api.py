@@ -288,7 +288,7 @@ def _requested_fields() -> tuple[str, ...]:
 def _render(view: TaskView, fields: tuple[str, ...]) -> dict[str, Any]:
     body = render_submission(view, fields, in_base64=request.args.get("base64_encoded") == "true")
     if view.unschedulable and view.task.user == current_caller().user:
-        # The task's client now has a final status, which must not change.
+        # The response reports a final status, so the task must not run later.
         cancel_unless_done(view.task)
     return body
 

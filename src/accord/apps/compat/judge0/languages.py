@@ -27,7 +27,7 @@ class Language(msgspec.Struct, frozen=True):
     runner: Runner
 
     def list_ids(self, *, extra: bool) -> list[int]:
-        """Return the IDs that Judge0 Extra CE lists, or else Judge0 CE."""
+        """Return this language's IDs in Judge0 Extra CE if ``extra`` is true, and otherwise in Judge0 CE."""
         return [id_ for id_ in self.ids if id_ == MULTI_FILE_ID or (id_ < _FIRST_CE_ID) == extra]
 
 
@@ -57,7 +57,7 @@ _SPECIAL_LANGUAGES = (
     Language("Plain Text", (43,), Runner(language=None, file="text.txt", run=("cat", "text.txt"))),
     PYTHON_FOR_ML,
 )
-"""The entries that no language's definition has."""
+"""The Judge0 languages that do not come from one of Accord's language definitions."""
 
 
 def _define_language(preset: Preset, entry: Judge0Entry) -> Language:
@@ -92,5 +92,5 @@ def get_language(id_: int) -> Language:
 
 
 def language_name(language: Language, versions: dict[str, list[str]]) -> str:
-    """Return a language's name with the default one of the ``installed_versions``."""
+    """Return a language's display name with its default version, or with "missing" if none is installed."""
     return language.title.replace("{}", (language.runner.list_versions(versions) or ["missing"])[0])

@@ -77,7 +77,7 @@ _TEXT_FIELDS = ("source_code", "stdin", "expected_output", "stdout", "stderr", "
 _LABEL_VALUE_PATTERN = re.compile(r"true|false|-?(?:0|[1-9][0-9]*)(?:\.[0-9]+)?")
 
 _Span = tuple[Content, int, int]
-"""A range of a content. It is read only if its field is requested."""
+"""A byte range of stored data, such as an output. It is read only if its field is requested."""
 
 
 def status_object(status_id: int) -> dict[str, Any]:

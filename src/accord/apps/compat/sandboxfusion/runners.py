@@ -28,7 +28,10 @@ from accord.core.model.languages import HELPER_DIR, PRESETS
 from accord.core.model.limits import MIB
 
 _CPUS_PER_PROGRAM = 4
-"""SandboxFusion limits only elapsed time, so threads may use several times as much CPU time."""
+"""The CPU time limit as a multiple of the wall time limit.
+
+SandboxFusion limits only elapsed time, so threads may use several times as much CPU time.
+"""
 _JAVA_TUPLES_JAR = "/usr/share/java/javatuples.jar"
 _JUNIT_CLASS_PATH = (
     "shopt -s globstar nullglob; jars=(. **/*.jar /usr/share/java/"
@@ -135,7 +138,7 @@ RUNNERS: Mapping[str, Runner] = {
         env=NODE_ENV,
     ),
 }
-"""The runners that need more than a language's definition can say, by SandboxFusion's name."""
+"""The commands that Accord's language definitions cannot express, by SandboxFusion's language name."""
 
 
 class Resources(msgspec.Struct, frozen=True):
@@ -144,7 +147,7 @@ class Resources(msgspec.Struct, frozen=True):
     compile_seconds: float = 10.0
     run_seconds: float = 10.0
     memory_mib: float = -1
-    """Not positive for no limit."""
+    """The memory limit in MiB. Zero or less means no limit."""
 
 
 class Program(NamedTuple):
@@ -186,7 +189,8 @@ def build_program(
 ) -> Program:
     """Return the task for code in a language of SandboxFusion.
 
-    ``files`` are task contents by relative path. ``wrapper`` is a script as for ``Runner.wrap``.
+    ``files`` are task contents by relative path. ``wrapper`` is a bash script that gets the run command
+    as ``"$@"``.
     """
     runner = _find_runner(language)
     if language == "php":

@@ -63,7 +63,7 @@ class ProvidedData(BaseModel):
 
 
 class Extra(IsolationOptions):
-    """Further options."""
+    """The options in a request's ``config.extra``."""
 
     run_all_cases: bool | None = None
     total_timeout: float | None = Field(default=None, gt=0)
@@ -161,7 +161,7 @@ def _check_isolation(language: str, extra: Extra) -> None:
 def _run_assertions(
     language: str, completion: str, tests: AssertTests, config: Config
 ) -> dict[str, Any]:
-    """Return the response's fields. Raises Invalid."""
+    """Run tests of the type ``assert``, and return the response's fields. Raises Invalid."""
     is_default = language == "python" and current_services().settings.gateway.isolate_tests
     if config.extra.isolated is None and is_default:
         config.extra = config.extra.model_copy(update={"isolated": True})
@@ -174,7 +174,7 @@ def _run_assertions(
 
 
 def _extract_code(completion: str, language: str, config: Config) -> str:
-    """Return the code to run. Raises Invalid if the request's own logic fails."""
+    """Return the code to run. Raises Invalid if the request's ``custom_extract_logic`` fails."""
     if config.custom_extract_logic is None:
         if len(completion) > _SHORT_COMPLETION_CHARS:
             return run_in_thread(lambda: extraction.extract_code(completion, language))
@@ -202,7 +202,8 @@ def _plan(language: str, code: str, config: Config) -> tuple[Suite, Schedule]:
     total_seconds = min(extra.total_timeout or (1000 if is_in_process else 300), YEAR_SECONDS)
     is_slow = kind == "stdin_stdout" and not is_in_process and language not in ("cpp", "go", "java")
     resources = config.resources(10, 20 if is_slow else 10)
-    if is_in_process:  # whole seconds; a test that outlasts the deadline need not run much longer
+    # ScaleBox uses whole seconds. A test need not run much longer than the total timeout.
+    if is_in_process:
         seconds = min(max(1, int(resources.run_seconds)), total_seconds + 0.1)
         resources = msgspec.structs.replace(resources, run_seconds=seconds)
     if kind == "function_call":

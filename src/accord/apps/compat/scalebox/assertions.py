@@ -171,7 +171,7 @@ def _python_suite(
 
 def _extract_function(language: str, completion: str, tests: AssertTests) -> str:
     if language in _WHOLE_LANGUAGES:
-        # ScaleBox looks for these two under names that no block has.
+        # ScaleBox looks for Node.js and R under language tags that no code block has.
         return extract_code(completion, "none" if language in ("nodejs", "R") else language)
     if language not in _TRUNCATED_LANGUAGES:
         supported = ", ".join(sorted(("python", *_TRUNCATED_LANGUAGES, *_WHOLE_LANGUAGES)))

@@ -1,4 +1,4 @@
-"""Tests of the type ``stdin_stdout``, and their special judges."""
+"""Tests of the type ``stdin_stdout``, and their special judges (ScaleBox's term for checkers)."""
 
 from __future__ import annotations
 

@@ -58,7 +58,7 @@ class Suite(msgspec.Struct, frozen=True, kw_only=True):
     malformed: Mapping[int, str] = {}
     """Why no program can pass a test, by its index."""
     review: Callable[[Sequence[CaseRun]], set[int]] | None = None
-    """Returns the indexes of those wrong answers that are right after all."""
+    """A checker that gets the runs with mismatched outputs, and returns the indexes of those it accepts."""
 
 
 class Schedule(msgspec.Struct, frozen=True):
@@ -85,9 +85,10 @@ def run_suite(suite: Suite, schedule: Schedule) -> list[Json]:
 def _iter_tests(suite: Suite, schedule: Schedule) -> Iterator[Json]:
     """Yield each test's outcome.
 
-    ScaleBox applies ``total_timeout`` to tests that run in parallel. To reach the same verdict on any number
-    of busy slots, the measured times are replayed on its workers. A task runs tests for ``total_timeout``
-    in all, and the next one starts only if the deadline has not passed in that replay.
+    ScaleBox applies ``total_timeout`` to tests that run in parallel. So that the verdict does not depend
+    on Accord's load, this function uses the measured times to simulate when ScaleBox's workers would have
+    finished. One task runs tests for at most ``total_timeout``. Another task for the remaining tests
+    starts only if the simulated time is still within the timeout.
     """
     count = len(suite.cases)
     done = 0
