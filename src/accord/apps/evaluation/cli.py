@@ -1,4 +1,4 @@
-"""``accord eval``."""
+"""``accord eval``: judge a code model's samples, and report pass@k."""
 
 from __future__ import annotations
 
@@ -172,7 +172,10 @@ def _digest(samples: Sequence[Sample]) -> str:
 
 
 def _load_or_create_key(resume_file: Path, inputs: tuple[object, ...]) -> str:
-    """Return the key of the unfinished evaluation of these inputs, or record a new one. Raises OSError."""
+    """Return the idempotency key of the unfinished evaluation of these inputs, or record a new one.
+
+    Raises OSError.
+    """
     prefix = hashlib.sha256(repr(inputs).encode()).hexdigest()[:16]
     key = resume_file.read_text(errors="replace").strip() if resume_file.exists() else ""
     if not key.startswith(prefix):
@@ -194,7 +197,8 @@ def _require_verdicts(samples: Sequence[Sample], evaluation: Evaluation, resume_
     advice = "Run the same command again to retry them."
     if outcome.is_bad_input:
         advice = ""
-        resume_file.unlink()  # the remedy may be on the server, such as a new environment
+        # The next run must start over, because the fix may be on the server, such as a new environment.
+        resume_file.unlink()
     raise CliError(
         f"There is no score, because {len(unjudged)} of {len(samples)} samples could not be judged. "
         f"{problem_name(sample.problem.task_id)}: {outcome.reason.rstrip('.')}. {advice}"

@@ -1,4 +1,8 @@
-"""Splits the names that a test does not define into those under test, and helpers that it gets a copy of."""
+"""Finds the names that a Python test uses but does not define, and extracts the code that defines them.
+
+This gives a test its own copy of a problem's helpers, so it takes only the names under test from a
+sample.
+"""
 
 from __future__ import annotations
 
@@ -31,7 +35,7 @@ def list_undefined_names(code: str) -> set[str]:
     except (SyntaxError, ValueError, RecursionError):
         return set()
     defined = {s.get_name() for s in scopes[0].get_symbols() if s.is_assigned() or s.is_imported()}
-    for scope in scopes:  # it grows meanwhile
+    for scope in scopes:  # the loop appends nested scopes
         scopes += scope.get_children()
     symbols = (symbol for scope in scopes for symbol in scope.get_symbols())
     return {s.get_name() for s in symbols if s.is_referenced() and s.is_global()} - defined

@@ -2,6 +2,9 @@
 
 Each batch has an idempotency key that derives from the evaluation's. Running the same steps again therefore
 finds the same batches, and submits only what they lack.
+
+A *sample* is a program that a model wrote, and a *reference* is the data set's own solution. Tests are
+*isolated* if they run in another sandbox than the program.
 """
 
 from __future__ import annotations
@@ -39,7 +42,7 @@ _ISOLATION_BY_OPTION = {
         reason="The problem has no solution of its own, and --isolated was not given.",
     ),
 }
-"""How the tests of a problem run if no solution of its own has decided that."""
+"""How tests run for each value of the ``isolated`` option, unless a reference's run has decided that."""
 
 
 class Evaluation(msgspec.Struct, frozen=True, kw_only=True):
@@ -47,7 +50,7 @@ class Evaluation(msgspec.Struct, frozen=True, kw_only=True):
 
     batch_id: str
     outcomes: list[Outcome]
-    """In the order of the samples."""
+    """The outcome of each sample, in the order of the samples."""
     obstacles: dict[str, Outcome] = {}
     """The problems whose samples cannot be judged. If there are any, no sample has run."""
     broken: dict[str, str] = {}
@@ -55,7 +58,10 @@ class Evaluation(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def _find_obstacle(reference: Outcome, *, requires_isolation: bool) -> Outcome | None:
-    """Return an outcome without a verdict if a reference's outcome keeps its samples from being judged."""
+    """Return why a problem's samples cannot be judged, given its reference's outcome, or None if they can.
+
+    The reason is returned as an outcome without a verdict.
+    """
     isolation = reference.isolation
     if not reference.has_verdict:
         return reference

@@ -1,4 +1,4 @@
-"""What a sample's task says about it, and the score of all samples."""
+"""The outcome of each sample (a program that a model wrote), and the pass@k score of all samples."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from accord.core.model.result import TestIsolation
 
 BATCH_LABELS = {"app": "eval"}
 FOLLOWS_LABEL = "follows"
-"""On a batch in which samples are judged again: the id of the first batch."""
+"""The label of a batch in which samples are judged again. Its value is the id of the first batch."""
 PROBLEM_LABEL = "problem"
 SAMPLE_LABEL = "sample"
 CALL_TIMEOUT_ERROR = "CallTimeout"
@@ -23,13 +23,13 @@ class Outcome(msgspec.Struct, frozen=True, kw_only=True):
     """The result of one sample."""
 
     has_verdict: bool
-    """False if it is not done, or could not be judged. That is not the sample's fault."""
+    """False if the sample is unfinished or could not be judged, which is not its fault."""
     passed: bool
     passed_first_case: bool
     """For EvalPlus, whether it passed the base tests."""
     timed_out: bool
     reason: str
-    """Why it did not pass."""
+    """Why the sample did not pass."""
     is_bad_input: bool = False
     """True if the problem's test cannot be run."""
     toolchain: Mapping[str, str] | None = None
@@ -39,7 +39,7 @@ class Outcome(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def is_final(self) -> bool:
-        """False if running it again may give a verdict."""
+        """False if running the sample again may give a verdict."""
         return self.has_verdict or self.is_bad_input
 
     @property

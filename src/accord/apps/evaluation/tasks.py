@@ -1,4 +1,8 @@
-"""Turns a problem and a program into a task with function tests."""
+"""Turns a benchmark problem and a program into a task whose tests call the program's functions.
+
+A *reference* is the data set's own solution. *Isolated* tests run in another sandbox than the program,
+and their *interface* lists the attributes and operators that they may use on the program's objects.
+"""
 
 from __future__ import annotations
 
@@ -39,7 +43,7 @@ DEFAULT_TIMEOUT_SECONDS = {
 }
 """Each data set gets the timeout of its harness. MBPP has none, and one of its solutions can take 10 s."""
 _MAX_INLINE_BYTES = 8 << 10
-"""Longer contents are uploaded once, instead of with each sample."""
+"""The largest content that is sent inside a task. Larger ones are uploaded once for all samples."""
 
 _CALL_TIMER = f"""\
 import signal
@@ -67,7 +71,7 @@ _EVALPLUS_MEMORY_BYTES = 4 << 30
 to send need that much, and reserving it for every sample would leave slots idle.
 """
 _BIGCODEBENCH_MEMORY_BYTES = 2 << 30
-"""BigCodeBench's problems import pandas, scikit-learn and the like."""
+"""The default memory limit for BigCodeBench, whose problems import pandas, scikit-learn and the like."""
 
 
 class Job(NamedTuple):
@@ -78,7 +82,11 @@ class Job(NamedTuple):
     sample: str
     """The name that distinguishes this program from the problem's others."""
     isolation: TestIsolation | None = None
-    """How the tests run, or None for a reference's first run. Isolation without an interface is strict."""
+    """How the tests run, or None for a reference's first run.
+
+    If isolated tests have no recorded interface, they may use only the methods that the entry point
+    names.
+    """
     is_reference: bool = False
     """Whether this run is to find out if the tests can be isolated."""
 
