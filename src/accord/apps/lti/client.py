@@ -12,7 +12,7 @@ load_service(SERVICE)
 
 
 def lti_client() -> LtiStub:
-    """Return a stub with the restrictions of the current request's caller."""
+    """Return a stub for the current request. It hides machines from teachers and course members."""
     return LtiStub.for_channel(current_services().judicator.channel)
 
 

@@ -1,4 +1,7 @@
-"""The page on which teachers see whether the LMS has their grades."""
+"""The page on which teachers see whether the LMS has their grades.
+
+A *connection* joins a course in the learning management system (LMS) to a course in Accord.
+"""
 
 from __future__ import annotations
 

@@ -54,7 +54,10 @@ class Connection(msgspec.Struct, frozen=True, kw_only=True):
     students: Mapping[str, UserName] = {}
     """The students' Accord user names, by their id in the LMS (the ``sub`` claim)."""
     instructors: tuple[str, ...] = ()
-    """The subjects whose last launch was an instructor's. They are no students, whatever the list says."""
+    """The LMS user ids of those who last opened Accord as an instructor.
+
+    They are not enrolled as students, even if the class list calls them learners.
+    """
     ungraded: tuple[str, ...] = ()
     """The names of the listed learners who were not enrolled, because the LMS takes no grades for them."""
     are_students_graded: bool = False
@@ -62,7 +65,10 @@ class Connection(msgspec.Struct, frozen=True, kw_only=True):
     requested_maximums: Mapping[str, float] = {}
     """The maximums that a teacher has asked to set in the LMS, by ``column_key``."""
     awaits_column_until: float = 0.0
-    """A teacher has chosen an assignment, and may save its link until this time, which adds a column."""
+    """Until this time, a new gradebook column is expected.
+
+    A teacher has chosen an assignment, and the LMS adds the column once they save the link.
+    """
     sync_due: float = 0.0
     synced: float | None = None
     sync_error: str = ""
@@ -118,7 +124,7 @@ def column_key(url: str) -> str:
 
 
 def apply_launch(connection: Connection, launch: Launch) -> Connection:
-    """Return the connection with the services and the line item that a launch names."""
+    """Return the connection, updated with the service URLs and the gradebook column in an LTI launch."""
     grades = launch.grades or GradeEndpoint()
     members_url = launch.roster.context_memberships_url if launch.roster else None
     columns = dict(connection.columns)

@@ -21,7 +21,11 @@ class Choice(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class LaunchResult(msgspec.Struct, frozen=True, kw_only=True):
-    """Either a login has started and ``path`` is set, or a teacher is to choose and ``ticket`` is set."""
+    """The result of a launch, in which an LMS sends a user to Accord.
+
+    Either the user is signed in and ``path`` is set, or a teacher must choose an assignment and
+    ``ticket`` is set.
+    """
 
     path: str = ""
     notice: str = ""

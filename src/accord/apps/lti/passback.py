@@ -3,6 +3,9 @@
 It is level-triggered: each pass compares the current grades with the stored deliveries, so it follows
 submissions, rejudging and adjustments alike. A changed grade is stored with its timestamp before it is sent,
 and marked as sent afterwards. A crash in between repeats the same message.
+
+A *delivery* records the grade that one student should have in one gradebook column, and whether it was
+sent. A *subject* is a user's id in the LMS.
 """
 
 from __future__ import annotations
@@ -32,7 +35,7 @@ MAX_RETRY_SECONDS = 3600.0
 ``FailureBackoff`` decides.
 """
 _TURN_SECONDS = 3.0
-"""How long one connection may send before it is the next one's turn."""
+"""How long the job sends the grades of one LMS course before it moves on to the next."""
 
 _log = logs.get_logger("lti")
 replace = msgspec.structs.replace
@@ -65,7 +68,10 @@ def plan_deliveries(
 def renew_deliveries(
     timestamp: float, cleared: Iterable[str], deliveries: Mapping[str, Delivery]
 ) -> dict[str, Delivery]:
-    """Return deliveries that send all grades again. The ``cleared`` subjects without one get an empty one."""
+    """Return deliveries that send all grades again.
+
+    Each subject in ``cleared`` that has nothing to resend gets a delivery that clears its grade.
+    """
     renewed = {
         subject: Delivery(grade=None, comment="", timestamp=timestamp) for subject in cleared
     }
@@ -182,7 +188,8 @@ class SendGrades:
         grades = {s: by_user[user] for s, user in connection.students.items() if user in by_user}
         written = self._courses.read_comments(connection.course, assignment)
         if not is_moodle(connection.line_items_url):
-            # A comment without a score clears a grade that was typed in the LMS. Only Moodle keeps that.
+            # Except in Moodle, sending a comment without a score clears a grade that was typed in the
+            # LMS.
             written = {user: comment for user, comment in written.items() if by_user.get(user)}
         comments = {s: written[user] for s, user in connection.students.items() if user in written}
         self._connections.update_deliveries(

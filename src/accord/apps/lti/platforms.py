@@ -69,7 +69,7 @@ _read_keys = Decoder(list[ToolKey])
 
 
 class Platforms:
-    """The registered platforms, and Accord's keys, which all judicators share through the store."""
+    """The registered LMSs (platforms), and Accord's keys, which all judicators share through the store."""
 
     def __init__(self, settings: Sequence[PlatformSettings], store: Store) -> None:
         self._by_client = {(platform.issuer, platform.client_id): platform for platform in settings}
@@ -143,7 +143,7 @@ def _generate_key() -> ToolKey:
 
 
 class AccessTokens(LRUCache[tuple[str | None, str], tuple[str, float]]):
-    """One job's access tokens with their expiry, by client id and by issuer and scopes."""
+    """A periodic job's cache of OAuth access tokens and their expiry, by client id, issuer and scopes."""
 
     def __init__(self) -> None:
         super().__init__(maxsize=100)

@@ -1,4 +1,4 @@
-"""The periodic job that reads each connected LMS course's class list and line items."""
+"""The periodic job that reads each connected LMS course's class list and line items (gradebook columns)."""
 
 from __future__ import annotations
 
@@ -107,7 +107,8 @@ class SyncRosters:
         people = [person for person in people if person not in ungraded]
         names = sorted(person.name[:100] or person.subject for person in ungraded)
         self._connections.set_fields(connection.id, ungraded=tuple(names[:_MAX_UNGRADED_SHOWN]))
-        # Whoever must confirm their address first is enrolled by their own launch.
+        # Those who must first confirm their email address are enrolled when they open Accord from the
+        # LMS.
         people = [
             p
             for p in people
@@ -174,7 +175,7 @@ def _record_sync(now: float, connection: Connection, *, has_list: bool) -> Conne
 def merge_students(
     before: Connection, listed: Mapping[str, UserName], current: Connection
 ) -> Connection:
-    """Return the connection with the listed students, and those whose first launch came after ``before``."""
+    """Return ``current`` with the listed students, plus those who were added since ``before`` was read."""
     launched = {s: user for s, user in current.students.items() if s not in before.students}
     return msgspec.structs.replace(current, students=dict(sorted({**listed, **launched}.items())))
 
