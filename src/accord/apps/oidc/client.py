@@ -12,7 +12,7 @@ load_service(SERVICE)
 
 
 def oidc_client() -> OidcStub:
-    """Return a stub with the restrictions of the current request's caller."""
+    """Return a stub for the current request. It hides machines from teachers and course members."""
     return OidcStub.for_channel(current_services().judicator.channel)
 
 
