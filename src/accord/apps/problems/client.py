@@ -19,7 +19,7 @@ load_service(SERVICE)
 
 
 def problem_client() -> ProblemStub:
-    """Return a stub with the restrictions of the current request's caller."""
+    """Return a stub for the current request. It hides machines from teachers and course members."""
     return ProblemStub.for_channel(current_services().judicator.channel)
 
 

@@ -145,7 +145,11 @@ class AssignmentCalls(Protocol):
 
     @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
     def list_assignments(self, course: str, user: str) -> Targets:
-        """Return the assignments that ``user`` may see, in order. Staff also get inactive ones."""
+        """Return the assignments that ``user`` may see, in order.
+
+        Staff also get inactive ones, whose problem was deleted or whose problem's owner does not teach
+        the course.
+        """
 
     @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
     def list_all_assignments(self, course: str) -> Targets:
@@ -161,7 +165,7 @@ class AssignmentCalls(Protocol):
 
     @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
     def delete_assignment(self, course: str, name: str) -> None:
-        """Remove an assignment, but keep its submissions and adjustments. Raises NotFound."""
+        """Remove an assignment, but keep its submissions, extensions and manual points. Raises NotFound."""
 
     @rpc(callers=GATEWAYS, retry=never, visibility=VISIBLE)  # a retry would find the name taken
     def copy_course(self, course: str, user: str, copy: CourseCopy) -> Course:
@@ -234,7 +238,10 @@ class ScoreCalls(Protocol):
 
     @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
     def all_adjustments(self, key: str) -> Adjustments:
-        """Return the adjustments of all students in an assignment. Raises NotFound."""
+        """Return all students' extensions, extra attempts and manual points in an assignment.
+
+        Raises NotFound.
+        """
 
     @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
     def adjust(self, key: str, user: str, change: AdjustmentChange) -> Adjustment:

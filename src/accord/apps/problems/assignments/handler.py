@@ -1,4 +1,7 @@
-"""The judicator's RPC handler for assignments. It also decides what a name means to a user."""
+"""The judicator's RPC handler for assignments.
+
+It also resolves the name that a user gives to a *target*: an assignment, or a problem outside any course.
+"""
 
 from __future__ import annotations
 
@@ -53,7 +56,10 @@ class AssignmentHandler(AssignmentCalls):
     # -- reading -----------------------------------------------------------------------------
 
     def build_target(self, course: Course, assignment: Assignment) -> Target:
-        """Return an assignment with its problem. It may be inactive."""
+        """Return an assignment with its problem.
+
+        The result is inactive if the problem was deleted, or its owner does not teach the course.
+        """
         return Target(
             key=assignment_key(course, assignment),
             entry=self._find_entry(course, assignment)
@@ -84,7 +90,7 @@ class AssignmentHandler(AssignmentCalls):
         )
 
     def find_by_key(self, key: str) -> Target | None:
-        """Return an active assignment or a problem, or None."""
+        """Return the active assignment or the problem whose submissions are stored under ``key``, or None."""
         name, is_assignment, rest = key.partition("/")
         if not is_assignment:
             entry = find_entry(self._store, key)
@@ -144,7 +150,8 @@ class AssignmentHandler(AssignmentCalls):
                 named = tuple(a for a in course.assignments if a.name == name)
             if not is_assignment or course.name == course_name:
                 targets += (t for t in self._visible(course, named, viewer) if t.is_active)
-        # An assignment of a shared problem takes its place, so that no submission misses the course.
+        # If a shared problem is also assigned to the user, only the assignment is returned, so that
+        # their submissions count in the course.
         if (
             entry
             and is_shared_with(entry, viewer, self._courses.may_list)

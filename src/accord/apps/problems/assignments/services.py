@@ -22,7 +22,10 @@ from accord.gateway.http.auth import current_caller, current_services
 
 
 def visible_assignments(course: Course) -> list[Target]:
-    """Return the assignments that the caller may see, in order. Staff also get inactive ones."""
+    """Return the assignments that the caller may see, in order.
+
+    Staff also get those whose problem was deleted, or is owned by someone who does not teach the course.
+    """
     if caller_grades_course(course):
         return [*problem_client().list_all_assignments(course.name).items]
     now = current_services().clock.now()

@@ -29,7 +29,7 @@ class _NotRun(Exception):
 def validate_inputs(
     client: Client, validators: Sequence[InputValidator], resolve_files: ResolveFiles
 ) -> Iterator[Trial]:
-    """Yield a trial for each validator that is a program, and one for the invalid inputs if there are any."""
+    """Yield a result for each validator that is a program, and one for any invalid inputs."""
     invalid_names = [case["name"] for case in validators[0].invalid] if validators else []
     unrejected = set(invalid_names)
     has_run_all = True

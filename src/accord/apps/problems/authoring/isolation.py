@@ -1,4 +1,9 @@
-"""Decides how each function test of a problem runs, by running the accepted examples isolated."""
+"""Decides which of a problem's Python tests can be *isolated*: run in another sandbox than the program.
+
+It tries them that way on the package's accepted example submissions. That also shows which of the
+program's names a test uses (``entry_points``), which attributes and operators of its objects
+(``interface``), and whether the test must see changes to arguments (``write_back``).
+"""
 
 from __future__ import annotations
 
@@ -62,7 +67,7 @@ def decide_isolation(
 
 
 def _read_isolations(name: str, run: TrialRun, case_count: int) -> list[TestIsolation]:
-    """Return what each test needs of an example. Raises Invalid if the run does not say."""
+    """Return whether and how each test could be isolated in a run. Raises Invalid if the run does not say."""
     reported = [case.test_isolation for _, case in run.cases if case.test_isolation]
     if len(reported) != case_count:
         raise Invalid(f"The tests could not be run on {name}: {run.summary}")

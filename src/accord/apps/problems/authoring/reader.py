@@ -71,7 +71,10 @@ def read_in_sandbox(
 
 
 def load_result(result: IO[bytes], directory: Path, settings: Settings) -> ProblemPackage:
-    """Unpack what ``guest`` wrote. All paths of the package lie in ``directory``. Raises Invalid."""
+    """Unpack the archive that the sandboxed reader wrote, and return the package. Raises Invalid.
+
+    All paths of the package lie in ``directory``.
+    """
 
     def decode_path(value: dict[str, Any]) -> object:
         if value.keys() != {guest.PATH_KEY}:
@@ -93,7 +96,7 @@ def load_result(result: IO[bytes], directory: Path, settings: Settings) -> Probl
 
 @functools.cache
 def _bundle_reader() -> bytes:
-    """Return a zip archive of ``guest`` and the pure Python that it imports."""
+    """Return a zip archive of the reader program (``guest.py``) and the pure Python that it imports."""
     buffer = io.BytesIO()
     with zipfile.ZipFile(buffer, "w") as archive:
 

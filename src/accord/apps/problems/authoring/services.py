@@ -58,7 +58,7 @@ def push_package(
     pinned = {choice["language"]: choice["selector"] for choice in choices if choice["available"]}
 
     def verifier_for(document: dict[str, Any]) -> Verifier:
-        """The examples run with the toolchains that submissions will get."""
+        """Return a verifier that runs the examples with the toolchains that submissions will get."""
         if pinned and isinstance(chosen := document.get("toolchains", {}), dict):
             document = {**document, "toolchains": pinned | chosen}
         return Verifier(client, name, package, resolve_files, report, document)
@@ -110,7 +110,7 @@ def push_package(
 
 
 def _read_pinned_choices(client: Client, name: str) -> list[dict[str, Any]]:
-    """Return the ``language_choices`` for which an existing problem has a toolchain."""
+    """Return the ``language_choices`` of an existing problem whose toolchain is already fixed."""
     try:
         choices = client.problem(name).raw.get("language_choices", ())
     except (NotFound, Invalid):  # Invalid: the name is only that of others' assignments

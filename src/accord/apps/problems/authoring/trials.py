@@ -91,7 +91,11 @@ def assess(
     timing: Timing,
     score_ranges: Mapping[str, Interval],
 ) -> Trial:
-    """Compare a run under the time limit, and one under the safety margin, with the expectations."""
+    """Compare an example submission's results with what its package expects.
+
+    One run is under the time limit. The other is under the limit times the package's safety margin, which
+    a submission that is meant to be too slow should exceed too.
+    """
     rules = example.expectations
     errors = [error for rule in rules for error in _errors(rule, run)]
     warnings = [warning for rule in rules for warning in _warnings(rule, run)]
@@ -168,7 +172,7 @@ def _has_verdict(verdict: str | None, codes: Sequence[str]) -> bool:
 
 
 def _errors(rule: Expectation, run: TrialRun) -> Iterator[str]:
-    """Yield what violates the rule. ``run.summary`` stands for what it already says."""
+    """Yield a phrase for each way in which the run violates the rule."""
     if not run.cases:
         yield run.summary
         return

@@ -32,8 +32,9 @@ _CALIBRATION_CPU_SECONDS = 60.0
 """The CPU limit per test case until the real limit has been derived."""
 _INTERACTOR_WAIT_SECONDS = 5.0
 _FUNCTION_TEST_WAIT_SECONDS = 30.0
-"""The extra wall time for a function test. The program waits while its test starts a framework,
-which takes seconds on a busy machine.
+"""The extra wall time for a test that calls the program's functions.
+
+The program waits while its test starts a framework, which takes seconds on a busy machine.
 """
 _STUDENT_ONLY_FIELDS = ("audience", "languages")
 _OUTPUT_CHECK_FIELDS = ("expected", "check", "requires", "toolchains", "unlisted")
@@ -256,9 +257,10 @@ class Verifier:
     def _run_under_limit(
         self, examples: Sequence[ExampleSubmission], calibration: Runs
     ) -> tuple[Runs, Runs]:
-        """Return the runs under the time limit, and those under the safety margin where they matter.
+        """Return the runs under the time limit and, where needed, under that limit times the safety margin.
 
-        A run under a higher limit stands for one under the time limit if no test case ended between them.
+        A run under a higher limit is reused for the time limit if no test case ended between the two
+        limits.
         """
         limit = self.time_limit
         margin = self._package.timing.safety_margin

@@ -180,7 +180,10 @@ class ProblemHandler(ProblemCalls):
         return max(MIN_CONFIDENTIAL_ISOLATION, self._min_isolation, key=rank)
 
     def _validate(self, new: ProblemVersion, size: int) -> None:
-        """Validate names and size, and renew the blobs' grace period. Raises NotFound or Invalid."""
+        """Validate names and size, and postpone the garbage collection of the version's blobs.
+
+        Raises NotFound or Invalid.
+        """
         for name in new.audience.users:
             ids.validate_name(name, "audience")
         for digest in build_entry(new, None).blobs:

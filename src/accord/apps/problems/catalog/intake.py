@@ -353,7 +353,7 @@ def _placeholder_step(problem: Problem) -> Step:
 
 
 def _with_function_tests(spec: Spec, problem: Problem) -> Spec:
-    """Add the problem's function tests, if it has any, and an empty program of the kind that they need."""
+    """Return the spec with the problem's tests of Python functions, if any, and an empty Python program."""
     if problem.interactor is None or problem.interactor.protocol != PYTHON_PROTOCOL:
         return spec
     return replace(

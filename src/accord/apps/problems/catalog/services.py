@@ -60,10 +60,10 @@ def _find_targets(reference: str) -> tuple[Target, ...]:
 
 
 def get_target(reference: str, *, any_assignment: bool = False) -> Target:
-    """Return the assignment or problem that a reference means to the caller. Raises NotFound.
+    """Return the target that ``COURSE/NAME`` or a plain name means to the caller. Raises NotFound.
 
-    Of several assignments of one problem, the only open one is meant, or with ``any_assignment`` the first.
-    Raises Invalid if that leaves several.
+    If the name matches several assignments of one problem, those that have not closed are preferred, and
+    ``any_assignment`` picks the first. Raises Invalid if the name remains ambiguous.
     """
     targets = _find_targets(reference)
     now = current_services().clock.now()
@@ -228,7 +228,10 @@ def render_problem_statement(
 
 
 def _function_test_warnings(version: ProblemVersion) -> tuple[str, ...]:
-    """Name the tests that are not isolated, or ask for a new push of tests that version 0.2 has stored."""
+    """Return warnings about tests that run in the submission's own process.
+
+    For tests that version 0.2 has stored, the warning asks the teacher to push the problem again.
+    """
     if version.has_test_modes or not version.case_pack.interactor_memory:
         return version.unisolated_tests
     tester = open_case_pack(version.case_pack).tests.interactor

@@ -1,9 +1,10 @@
 """The judicator's RPC handler for courses and their members' tokens.
 
-Each course is one key-value pair, updated by compare-and-swap. A token issued by a course works as long as
-its user belongs to that course. A user's *creator* is the owner of the course that issued their first token;
-no other teacher's course ever issues one for them. The creator can sign in as that user, so other teachers'
-lists give the user nothing, and the name stands for a separate user there (``resolve_names``).
+Each course is one key-value pair, updated by compare-and-swap. A token issued by a course works as long
+as its user belongs to that course. A user's *creator* is the owner of the course that issued their first
+token; no other teacher's course ever issues one for them. The creator can sign in as that user. So when
+another teacher lists that name, as a student for example, the user gains no rights, and the name stands
+for a separate user (``resolve_names``).
 """
 
 from __future__ import annotations
@@ -60,8 +61,9 @@ from accord.ports.store import KeyValueStore, Store
 COURSE_PREFIX = "course/"
 ROSTER_PREFIX = "course-roster/"
 ADJUSTMENTS_PREFIX = "course-adjustments/"
-"""The key prefix of the stored adjustments. The assignment's key follows, which begins with the
-name of its course.
+"""The key prefix of the stored adjustments: students' extensions, extra attempts and manual points.
+
+The rest of a key identifies the assignment, and begins with the name of its course.
 """
 CREATOR_PREFIX = "course-user/"
 USER_COUNT_PREFIX = "course-user-count/"
@@ -70,7 +72,7 @@ users that they created.
 """
 MAX_COURSES = 1000
 MAX_TOTAL_BYTES = 6 << 20
-"""All courses together must fit in one RPC response."""
+"""The size limit of all courses together, which must fit in one RPC response."""
 TOKEN_TTL_SECONDS = 365 * 24 * 3600.0
 
 _course_reader = Decoder(Course)
@@ -142,11 +144,17 @@ class CourseHandler(CourseCalls):
         return course
 
     def may_list(self, owner: UserName, user: UserName) -> bool:
-        """Return whether a teacher's lists give the user rights: no other teacher can sign in as them."""
+        """Return whether the teacher ``owner`` can give this user rights, such as membership of a course.
+
+        That is so unless another teacher can sign in as the user.
+        """
         return self._creator_of(user) in (None, owner) or self._is_independent(user)
 
     def _is_independent(self, user: UserName) -> bool:
-        """Return whether an administrator gave the user a token, which revoked those of courses."""
+        """Return whether an administrator gave the user a token.
+
+        Doing so revokes their course-issued tokens.
+        """
         if user not in self._independent_users:
             self._independent_users.update(t.user for t in self._store.tokens() if not t.group)
         return user in self._independent_users

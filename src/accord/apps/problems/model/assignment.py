@@ -14,7 +14,7 @@ from accord.core.model.serialization import check_constraints, constraint
 
 MAX_ASSIGNMENTS = 1_000
 RULE_NAMES = ("opens", "closes", "late_days", "late_penalty", "max_attempts", "scoring_submission")
-"""Fields of an assignment that people may look for in a problem."""
+"""The fields of an assignment that people may mistakenly set on a problem."""
 
 
 class Assignment(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -80,7 +80,10 @@ def check_assignment(assignment: Assignment) -> Assignment:
 
 
 def copy_assignment(assignment: Assignment, shift_days: int, zone: str) -> Assignment:
-    """Return the assignment for a new term: later by calendar days, and with the active version."""
+    """Return the assignment for a new term, with its dates shifted by whole calendar days.
+
+    The copy follows the problem's active version.
+    """
     opens, closes = (
         None if time is None else add_days(time, shift_days, zone)
         for time in (assignment.opens, assignment.closes)

@@ -3,6 +3,9 @@
 The ICPC rules are those of the Contest Control System specification ("Scoring"): most problems solved, then
 least penalty time, then the earliest last solution. Times are rounded down to minutes, and a program that
 does not compile costs nothing.
+
+During the *freeze*, the last minutes of a contest, new verdicts are hidden from the participants'
+scoreboard.
 """
 
 from __future__ import annotations

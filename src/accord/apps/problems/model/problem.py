@@ -1,9 +1,9 @@
 """The data model of problems, and the rules for visibility.
 
 A teacher writes a ``Problem``. It is stored as a ``ProblemVersion``: a small document, plus an immutable
-case pack blob (``core.grading.case_pack``). A submission is a task that references the pack, so it stays
-pinned to the version that judged it. The task document contains no test data, and
-``core.grading.redaction`` decides how much of the result is shown.
+blob with all test cases, the *case pack* (``core.grading.case_pack``). A submission is a task that
+references the pack, so it stays pinned to the version that judged it. The task document contains no test
+data, and ``core.grading.redaction`` decides how much of the result is shown.
 
 A ``ProblemEntry`` points to the active version. Rejudging creates new tasks and keeps the old ones, so
 reactivating an earlier version restores its scores.
@@ -186,7 +186,7 @@ class ProblemVersion(ProblemSettings, frozen=True, kw_only=True):
     """The sample test cases that are small enough to display."""
     groups: tuple[GroupSummary, ...]
     driver_languages: tuple[str, ...] = ()
-    """The languages whose included code has a driver."""
+    """The languages for which the problem adds a main program (a driver) to each submission."""
     unisolated_tests: tuple[str, ...] = ()
     """Sentences that name the function tests that run in the program's process, with the reason."""
     has_test_modes: bool = False
@@ -290,7 +290,11 @@ def short_name(problem: str, owner: UserName) -> str:
 def is_shared_with(
     entry: ProblemEntry, user: UserName, may_list: Callable[[UserName, UserName], bool]
 ) -> bool:
-    """Return whether the user is in the audience. Its list of users counts if ``may_list(owner, user)``."""
+    """Return whether the problem is shared with everyone, or with this user by name.
+
+    A name counts only if ``may_list(owner, user)`` confirms that no other teacher can sign in as that
+    user.
+    """
     return entry.audience.everyone or (user in entry.audience.users and may_list(entry.owner, user))
 
 

@@ -95,8 +95,9 @@ _ABANDONED = "abandoned"
 
 
 Combine = Callable[[Sequence[tuple[TaskScore, float]]], float]
-"""A function that returns the score by subtask of a user's submissions, each with the fraction that
-its penalty leaves.
+"""A function that adds up the best result of each subtask over a user's submissions.
+
+Each submission comes with the fraction of its points that remains after the late penalty.
 """
 
 
@@ -152,8 +153,9 @@ def _select_eligible(
 def used_attempts(
     attempts: Sequence[TaskScore], target: Target
 ) -> tuple[set[TaskId], dict[TaskId, TaskId]]:
-    """Return one user's submissions that use an attempt, by their first task, and the first task of each
-    retry.
+    """Return which of one user's submissions use an attempt, and a map from retries to their first task.
+
+    A submission is identified by the id of its first task.
     """
     roots: dict[TaskId, TaskId] = {}
     counted: dict[TaskId, TaskScore] = {}

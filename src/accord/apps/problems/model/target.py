@@ -23,7 +23,7 @@ class Target(msgspec.Struct, frozen=True, kw_only=True):
 
     key: ProblemName
     entry: ProblemEntry
-    """The problem's entry, with the version against which submissions are judged."""
+    """The problem's summary, which names the version against which submissions are judged."""
     rules: Assignment
     course: str = ""
     """The name of the assignment's course. Empty for a problem by itself."""

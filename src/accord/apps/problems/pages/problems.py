@@ -222,7 +222,7 @@ def _read_named_files() -> dict[str, Any]:
 
 
 def _find_confirmed_submission(target: Target) -> Task | None:
-    """Return the submission that the URL asks to confirm, if it is stored for this target."""
+    """Return the submission that the URL asks to confirm, if it belongs to this assignment or problem."""
     task_id = request.args.get("submitted") or request.args.get("duplicate")
     if not task_id:
         return None

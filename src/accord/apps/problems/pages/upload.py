@@ -200,7 +200,7 @@ def _push(
 
 
 def _audience_with(client: Client, problem: str, course: str) -> dict[str, object]:
-    """Return the problem's current audience, extended by a course."""
+    """Return the setting for who may see the problem, with a course added to its current value."""
     current: dict[str, Any] = {}
     with suppress(NotFound, ClientInvalid):
         current = client.problem(problem).raw.get("audience") or {}

@@ -1,4 +1,4 @@
-"""``accord problem scores``."""
+"""``accord problem scores``: show each user's score in a problem."""
 
 from __future__ import annotations
 

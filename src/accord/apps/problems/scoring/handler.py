@@ -71,7 +71,10 @@ from accord.judicator.state.versioned import update_value
 from accord.ports.store import TaskScore
 
 MAX_ADJUSTMENTS_BYTES = 3 << 20
-"""The adjustments of an assignment must fit in one RPC response."""
+"""The size limit of an assignment's adjustments (extensions, extra attempts and manual points).
+
+They must fit in one RPC response.
+"""
 _MAX_CACHE_ENTRIES = 1000
 _MAX_CACHED_RESULTS = 100_000
 

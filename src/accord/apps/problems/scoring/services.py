@@ -1,4 +1,7 @@
-"""Read scores and change adjustments as the caller. The API and the pages share this."""
+"""Read scores and change adjustments as the caller. The API and the pages share this.
+
+An *adjustment* is one student's extension, extra attempts, manual points and comment in an assignment.
+"""
 
 from __future__ import annotations
 

@@ -1,7 +1,8 @@
-"""The rules for submissions: visibility, deadlines, contest times and attempts. Only this enforces them.
+"""The rules for submissions: visibility, deadlines, contest times and attempts.
 
-The judicator consults them whenever a submission is added, cancelled, retried or purged, through whichever
-API. A problem's owner, a course's teachers and assistants, and administrators are exempt.
+Only this module enforces them. The judicator consults it whenever a submission is added, cancelled,
+retried or purged, through whichever API. A problem's owner, a course's teachers and assistants, and
+administrators are exempt.
 """
 
 from __future__ import annotations
@@ -153,7 +154,10 @@ class ProblemRules(SubmissionRules):
         return "attempts are limited" if is_limited else ""
 
     def _has_access(self, target: Target, user: UserName) -> bool:
-        """Return whether the user is a student of the course, or in the audience of a problem by itself."""
+        """Return whether the user is a student of the course.
+
+        For a problem outside any course, return whether it is shared with the user.
+        """
         if not target.course:
             entry = find_entry(self._store, target.key)
             return entry is not None and is_shared_with(entry, user, self._courses.may_list)
@@ -164,7 +168,8 @@ class ProblemRules(SubmissionRules):
         self, target: Target, user: UserName, adjustment: Adjustment, *, by_staff: bool
     ) -> None:
         now = self._store.now()
-        # A contest would not rank what its staff submit outside its times.
+        # Staff may submit for a student at any time, except in a contest, which ranks only the
+        # submissions within its times.
         is_timed = not by_staff or target.contest is not None
         if not self._has_access(target, user) or (is_timed and not target.is_published(now)):
             raise problem_not_found(target.reference)

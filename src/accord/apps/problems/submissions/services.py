@@ -47,7 +47,7 @@ from accord.gateway.http.auth import current_caller, current_services
 from accord.gateway.http.fairness import run_in_thread
 
 _MAX_COMPARED_ZIP_BYTES = 4 << 20
-"""A larger archive is a duplicate only if its bytes are the same."""
+"""The largest zip archive that is compared by its entries. Larger duplicates must match byte for byte."""
 SUBMISSION_FIELDS = ProblemSubmission.__struct_fields__
 
 Factory = Callable[[TaskParser], Callable[[object], NewTask]]
@@ -146,9 +146,10 @@ def _fingerprint_zip(data: bytes) -> str:
 
 
 def submission_factory(reference: str) -> Factory:
-    """Return a factory that, given an intake, returns a converter from documents to submission tasks.
+    """Return a factory for the function that turns each document of a request into a submission's task.
 
-    Raises NotFound, Forbidden or Invalid. The judicator enforces the deadline and the attempt limit.
+    The factory takes the request's intake, which parses tasks and stores their files. Raises NotFound,
+    Forbidden or Invalid. The judicator enforces the deadline and the attempt limit.
     """
     version = _get_version_for_caller(get_target(reference))
     if version.case_pack.is_autograder:
@@ -175,7 +176,11 @@ def _get_version_for_student(target: Target, student: UserName) -> ProblemVersio
 
 
 def _bind_version(target: Target, **pack_fields: str) -> ProblemVersion:
-    """Return the version that judges a target, with the assignment and these fields in its case pack."""
+    """Return the problem version that judges submissions to an assignment or problem.
+
+    Its ``case_pack``, the reference to the test cases that each task carries, gets the assignment's key
+    and ``pack_fields``.
+    """
     version = get_version(target)
     assignment = target.key if target.course else ""
     case_pack = msgspec.structs.replace(version.case_pack, assignment=assignment, **pack_fields)

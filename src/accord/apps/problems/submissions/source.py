@@ -1,4 +1,8 @@
-"""The source of a submission: its file name, which included code may need, and its size."""
+"""The source of a submission: its file name and its size.
+
+The name matters to *included code*, the files that a problem adds to each submission, which may import
+it.
+"""
 
 from __future__ import annotations
 
@@ -31,7 +35,7 @@ def adapt_source(document: dict[str, Any], version: ProblemVersion) -> tuple[dic
             ((name, content),) = files.items()
             source = {"files": {preset.file: content}}
         elif isinstance(files, dict) and preset.name in version.driver_languages:
-            # The driver takes the place of the main file, which a task must have.
+            # The problem's own main program takes the place of the main file, which a task must have.
             source = (
                 source if preset.compile_all else {**source, "files": {preset.file: "", **files}}
             )

@@ -1,1 +1,4 @@
-"""Readers of the package formats. ``guest`` runs them in a sandbox, with PyYAML and ``client`` only."""
+"""Readers of the problem package formats.
+
+They also run in a sandbox, where only the standard library, PyYAML and parts of ``accord.client`` exist.
+"""

@@ -1,6 +1,7 @@
-"""Runs in the sandbox of a function test: starts the teacher's driver, and compares what it prints.
+"""Starts the teacher's test program (the driver), and compares what it prints with the expected output.
 
-``included_tests`` adds this file to the problem. It may use only the standard library.
+``included_tests`` adds this file to the problem. It runs in the tests' sandbox, and may use only the
+standard library.
 """
 
 from __future__ import annotations
@@ -12,7 +13,10 @@ import sys
 from pathlib import Path
 
 _STREAM_PATHS = tuple(Path(f".accord-driver-{name}") for name in ("stdin", "stdout", "stderr"))
-"""Writing files with such names does not keep a test from being isolated."""
+"""The files for the driver's standard streams.
+
+Accord ignores files with such names when it decides whether a test can run apart from the submission.
+"""
 _PYTEST_ERROR_PATTERN = re.compile(r"^E +(.+)", re.MULTILINE)
 _EXCEPTION_PATTERN = re.compile(r"^\w{0,100}(?:Error|Exception)\b.*", re.MULTILINE)
 _MAX_SEARCH_BYTES = 1 << 20

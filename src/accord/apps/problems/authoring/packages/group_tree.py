@@ -136,7 +136,9 @@ class GroupTree:
             case = self._load_case(part, settings) | {"points": settings.number("accept_score", 1)}
             if len(self.groups) == position:
                 group["cases"].append(case)
-            else:  # the test case follows a subgroup, and a group of one has the same result
+            else:
+                # A group's own test cases are judged before its subgroups. This one comes after a
+                # subgroup, so it gets a group of its own to keep the order.
                 self._add_group(
                     self.test_paths[case["name"]] + ".in", name, cases=[case], **case_rules
                 )

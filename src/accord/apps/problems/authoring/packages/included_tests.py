@@ -1,7 +1,8 @@
-"""Unit tests among a problem's included code, which a driver runs and reports on by what it prints.
+"""Moves unit tests out of a problem's included code, the files that are added to each submission.
 
-Beside the submission, such tests can be read and faked. So a Python driver is moved, with its tests, into
-the sandbox of a function test. Any other gets a warning.
+A *driver* among those files runs the tests and prints their results. Beside the submission, such tests
+can be read and faked. So a Python driver is moved, with its tests, into a separate sandbox. A driver in
+another language gets a warning.
 """
 
 from __future__ import annotations

@@ -106,7 +106,7 @@ class Timing:
 
 @dataclasses.dataclass(frozen=True, kw_only=True)
 class UnitTests:
-    """How to run the teacher's unit tests, whose files are the problem's included code."""
+    """How to run the teacher's unit tests, whose files the problem adds to each submission."""
 
     framework: str
     """The test framework: ``pytest``, ``junit``, or empty for ``command``."""
@@ -121,7 +121,10 @@ class UnitTests:
     reference: str
     """The name of the example submission that decides which tests there are."""
     isolate: bool | None = None
-    """For pytest: whether all tests or none must be isolated. None isolates those that can be."""
+    """For pytest: True if all tests must run in another sandbox than the submission, False if none may.
+
+    With None, those tests run in another sandbox that can.
+    """
 
 
 @dataclasses.dataclass(frozen=True, kw_only=True)
@@ -145,7 +148,10 @@ class ProblemPackage:
     """A problem loaded from a directory or an archive."""
 
     problem: Mapping[str, Any]
-    """The API document. Content may be given as a ``Path``. Without ``limits.cpu``, that is derived."""
+    """The problem as the API accepts it, except that content may be given as a ``Path``.
+
+    If ``limits.cpu`` is missing, it is derived from the times of the example submissions.
+    """
     programs: Sequence[ExampleSubmission] = ()
     outputs: Sequence[ExampleOutput] = ()
     input_validators: Sequence[InputValidator] = ()

@@ -161,7 +161,7 @@ def _checking_fields(root: Path, document: ET.Element, options: Settings) -> dic
 def _load_graders(
     root: Path, document: ET.Element, examples: Sequence[ExampleSubmission]
 ) -> dict[str, Any]:
-    """Return the resources that are compiled with solutions, as included code."""
+    """Return the resources that are compiled with solutions, in the form of a problem's ``include``."""
     by_language: dict[str, dict[str, Path]] = {}
     for resource in document.findall("files/resources/file"):
         if resource.find("assets/asset[@name='solution']") is not None:

@@ -1,4 +1,4 @@
-"""Finds the programs of a problem package, and loads its included code."""
+"""Finds the programs of a problem package, and loads the code that it adds to each submission."""
 
 from __future__ import annotations
 
@@ -70,7 +70,10 @@ def load_included_code(
 def describe_included_code(
     language: str, files: Mapping[str, Path], examples: Sequence[ExampleSubmission]
 ) -> dict[str, Any]:
-    """Return one entry of the problem's ``include``, with the driver and the name that it imports."""
+    """Return one entry of the problem's ``include``, with the driver and the name that it imports.
+
+    The driver is an included file that starts in place of the submission's main file.
+    """
     suffixes = SUFFIXES_BY_LANGUAGE[language]
     texts = {name: path.read_bytes() for name, path in files.items() if path.suffix in suffixes}
     names = [

@@ -125,8 +125,9 @@ def _choose_framework(settings: Settings, language: str) -> str:
 
 
 def find_modules(reference: ExampleSubmission | None, tests: Mapping[str, Path]) -> Sequence[str]:
-    """Return the reference's top-level modules, or ``main`` if the tests import its only module
-    under that name.
+    """Return the reference solution's top-level modules.
+
+    If it has only one, which the tests import as ``main``, return that name.
     """
     names = sorted(set(_list_top_level_modules(list_files(reference.path)))) if reference else []
     sources = (path.read_bytes() for path in tests.values() if path.suffix == ".py")

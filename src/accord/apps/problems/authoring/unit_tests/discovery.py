@@ -32,7 +32,10 @@ _JUNIT_COMMAND = "java -XX:+UseSerialGC @class.path.txt AccordJUnit"
 _MAX_NAME_CHARS = 128
 _MAX_LISTED_NAMES = 5
 _MAX_MATCHED_CHARS = 20_000_000
-"""The patterns times the length of all names. For an upload, the gateway does this work."""
+"""The limit on the number of patterns times the total length of all test names.
+
+It bounds the cost of matching, which the gateway bears for an uploaded package.
+"""
 _PYTEST_ADVICE = (
     "Create an environment with accord env create pytest pytest, and add environment: pytest to "
     "accord.yaml."
@@ -55,8 +58,8 @@ def add_unit_tests(
 ) -> Document:
     """Return the problem with its test cases and the programs that judge them.
 
-    ``problem`` has the tests as its included code. Raises Invalid if the reference solution does not pass
-    them, or a pattern matches none.
+    ``problem`` has the tests among the files that it adds to each submission. Raises Invalid if the
+    reference solution does not pass them, or a pattern matches none.
     """
     if tests.framework == "pytest":
         return _add_pytest_tests(problem, tests, verifier_for)
@@ -93,7 +96,10 @@ def add_unit_tests(
 def _add_pytest_tests(
     problem: Mapping[str, Any], tests: UnitTests, verifier_for: Callable[[Document], Verifier]
 ) -> Document:
-    """Make each test a function test. ``isolation.decide_isolation`` later finds how it can run."""
+    """Return the problem with a test case for each pytest test.
+
+    A later step decides which of them can run in another sandbox than the submission.
+    """
     code = problem["include"]["python"]
     driver = _read_program(_PYTEST_DRIVER)
     listing_files = {
@@ -101,7 +107,8 @@ def _add_pytest_tests(
         "accord-modules.json": json.dumps(tests.modules),
     }
     command = f"python3 {_PYTEST_DRIVER}"
-    if len(tests.modules) == 1 and tests.reference.endswith(".py"):  # under the tests' name
+    # Copy the reference solution to the module name that the tests import.
+    if len(tests.modules) == 1 and tests.reference.endswith(".py"):
         copy = ["cp", "-n", Path(tests.reference).name, f"{tests.modules[0]}.py"]
         command = f"{shlex.join(copy)} 2>/dev/null; {command}"
     included = {**problem, "include": {"python": _with_files(code, listing_files)}}

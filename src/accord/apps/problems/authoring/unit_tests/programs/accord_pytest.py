@@ -52,7 +52,7 @@ def run_pytest(*arguments: str) -> dict[str, tuple[str, str]]:
     outcomes = _Outcomes()
     exit_code = pytest.main([*_OPTIONS, *arguments], plugins=[outcomes])
     if exit_code and all(outcome == "passed" for outcome, _ in outcomes.by_id.values()):
-        # A program's exception can crash it while it reports a failure, after a subtest has passed.
+        # A program's exception can crash pytest while it reports a failure, after a subtest has passed.
         return dict.fromkeys(outcomes.by_id, ("failed", f"pytest ended with code {exit_code:d}."))
     return outcomes.by_id
 
@@ -146,7 +146,9 @@ def _run_test(node_id: str) -> None:
         sys.exit("The test did not run.")
 
 
-if __name__ == "__before_program__":  # see accord_isolation/tester.py
+# If a test shares its sandbox with the program, accord_isolation/tester.py first runs this file under
+# this name.
+if __name__ == "__before_program__":
     _remove_other_tests(sys.argv[1])
 elif __name__ == "__main__":
     if sys.argv[1:]:

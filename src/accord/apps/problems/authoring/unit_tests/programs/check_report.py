@@ -14,7 +14,7 @@ from xml.etree import ElementTree
 _DECLARATION_PATTERN = re.compile(rb"(\xef\xbb\xbf)?<\?xml[^<>]{0,200}\?>")
 _MAX_REPORT_BYTES = 8 << 20
 _MAX_REPORT_TAGS = 100_000
-"""A student writes the report, and must not make this checker exceed its own limits."""
+"""The most XML tags in a report. A student's report must not make this checker exceed its own limits."""
 _MAX_MESSAGE_CHARS = 1000
 _NO_RESULT_MESSAGE = "The program ended before the test had finished, or the report is too large."
 
