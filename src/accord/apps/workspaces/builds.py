@@ -1,6 +1,8 @@
 """Builds a snapshot from an image and steps, by running them in a workspace.
 
 A build runs in a thread of the gateway that accepted it. If that dies, the build's document expires.
+
+A ``Setup`` is what a workspace starts from: an image, layers of file changes, and defaults for commands.
 """
 
 from __future__ import annotations
@@ -51,7 +53,10 @@ _MAX_VALUE_BYTES = 128 << 10
 _MAX_LOG_CHARS = 32 << 10
 _BUILD_MEMORY = MemoryBudget(128 << 20)
 _BYTES_PER_BUILD = 512 << 10
-"""What a running build is charged in addition to its recipe. So a user can run about 250 at once."""
+"""The memory that a running build counts against its user's budget, in addition to its recipe.
+
+It lets a user run about 250 builds at once.
+"""
 _PULLED_PREFIX = "pulled-"
 _KEPT_BUILDS = 100
 """Some clients build their template again for each sample. This many builds of a tag are kept."""
@@ -104,7 +109,7 @@ done
 
 _log = logs.get_logger("workspaces")
 _turns: WeakValueDictionary[tuple[str, str], threading.Semaphore] = WeakValueDictionary()
-"""The locks by user and subject. A user pulls one image at a time, and builds one recipe only once."""
+"""The locks that make a user's builds take turns: one for pulling images, and one for each recipe."""
 
 
 class BuildStep(msgspec.Struct, frozen=True, kw_only=True):
@@ -197,18 +202,20 @@ class Build:
                 self._delete_superseded_builds()
                 setup = self._build()
                 self._renewals.stop()
-                self._store(setup=setup, expires_at=None)  # while the workspace keeps the layer
+                # Store the result before the workspace is deleted, so that its layer is always
+                # referenced.
+                self._store(setup=setup, expires_at=None)
         except Exception as error:  # noqa: BLE001 - nothing else would report it
             if not isinstance(error, AccordError):
                 _log.exception("A build failed unexpectedly", extra={"action": "build_failed"})
-            with contextlib.suppress(AccordError):  # then it expires
+            with contextlib.suppress(AccordError):  # on failure, the document expires
                 self._store(
                     error=str(error)[:5000], expires_at=self._clock.now() + FAILED_TTL_SECONDS
                 )
 
     def _delete_workspace(self) -> None:
         if self._session is not None:
-            with contextlib.suppress(AccordError):  # then it times out
+            with contextlib.suppress(AccordError):  # on failure, the workspace times out
                 self._session.delete()
 
     def _delete_superseded_builds(self) -> None:
@@ -248,7 +255,8 @@ class Build:
         """Return the result of all steps on a base. Only those after the last cached one are run."""
         steps = self._recipe.steps
         done_count = 0
-        # A key covers the files that a step starts from. So once a step runs again, the later ones do too.
+        # A cache key covers the files that a step starts from. So once a step runs again, the later
+        # ones do too.
         key = derive_key("", setup)
         may_reuse = not self._recipe.skips_cache
         for step in steps if may_reuse else ():

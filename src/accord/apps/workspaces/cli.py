@@ -139,7 +139,7 @@ def shell(workspace: WorkspaceId, user: User = "", url: Url = None, token: Token
         )
 
         def resize(*_: object) -> None:
-            with contextlib.suppress(AccordClientError):  # it has ended
+            with contextlib.suppress(AccordClientError):  # the process has ended
                 client.send(workspace, process, terminal=shutil.get_terminal_size()[::-1])
 
         signal.signal(
@@ -160,9 +160,9 @@ def _attach(client: WorkspaceClient, workspace: str, process: str, *, has_stdin:
                 client.send(workspace, process, data)
             client.send(workspace, process, close=True)
         except AccordClientError as error:
-            if error.status != 422:  # or else it takes no more input
+            if error.status != 422:  # 422 means that the process takes no more input
                 print(f"accord: The input was cut off. {error}", file=sys.stderr)
-                with contextlib.suppress(AccordClientError):  # it has been lost
+                with contextlib.suppress(AccordClientError):  # the process has been lost
                     client.send(workspace, process, signal=9)
 
     def write(stream: str, data: bytes) -> None:

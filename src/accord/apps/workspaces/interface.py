@@ -1,4 +1,8 @@
-"""The remote calls of workspaces."""
+"""The remote calls of workspaces.
+
+A *checkpoint* is the stored copy of a workspace's files. A workspace is *lost* if its container ended
+unexpectedly with running processes or unsaved files. Each new container is a new *generation*.
+"""
 
 from __future__ import annotations
 
@@ -54,7 +58,7 @@ SERVICE = ThriftService(
     response_documents=(Grants, Workspaces, Snapshots, Calls, Hosts, Leases, Placement),
 )
 _OWN_EXECUTORS = JUDICATORS | Callers.EXECUTOR
-"""Volunteers run no workspaces, because nothing could check their results."""
+"""Only the cluster's own executors run workspaces, because nothing could check a volunteer's results."""
 
 
 @remote(SERVICE)
@@ -89,7 +93,10 @@ class WorkspaceCalls(Protocol):
 
     @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
     def set_network_rules(self, workspace_id: str, rules: NetworkRules) -> None:
-        """Replace a workspace's rules. Its executor gets them with the next lease. Raises NotFound."""
+        """Replace a workspace's network rules.
+
+        Its executor gets them with its next update. Raises NotFound.
+        """
 
     @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
     def delete_workspace(self, workspace_id: str) -> None:
@@ -117,7 +124,8 @@ class WorkspaceCalls(Protocol):
     def list_snapshots(self, user: UserName, name: str) -> Snapshots:
         """Return summaries of the user's snapshots with this name, or of all if the name is empty.
 
-        A summary has no setup, and only the start of the log and of the error.
+        A summary lacks the files and settings (``setup``), and only the start of the log and of the
+        error.
         """
 
     @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
@@ -142,7 +150,11 @@ class WorkspaceCalls(Protocol):
 
 @remote(SERVICE)
 class GrantCalls(Protocol):
-    """The credentials of workspaces. The gateway checks whether a grant's source is still valid."""
+    """The calls on *grants*, the credentials for one workspace each.
+
+    A grant's *source* is the token or login that requested it. The gateway checks whether that is still
+    valid.
+    """
 
     @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
     def add_grant(self, workspace_id: str, grant: Grant) -> Grant:
@@ -154,7 +166,7 @@ class GrantCalls(Protocol):
 
     @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
     def find_signer(self, address: SignedAddress) -> str:
-        """Return the ID of the workspace whose grant has signed the address, or "" if there is none."""
+        """Return the ID of the workspace whose grant has signed the URL, or "" if there is none."""
 
 
 @remote(SERVICE)

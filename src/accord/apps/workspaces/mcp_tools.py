@@ -38,7 +38,7 @@ class _Write(_Target):
 
 
 def _open(target: _Target) -> Session:
-    """Return a session for a workspace, after resuming it or extending its timeout."""
+    """Return a handle for calls to a workspace, after resuming it or extending its timeout."""
     session = services.open_session(target.workspace)
     session.move_deadline(Deadline(seconds=_IDLE_TIMEOUT_SECONDS, only_extends=True))
     return session

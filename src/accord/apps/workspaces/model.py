@@ -107,15 +107,18 @@ class Workspace(msgspec.Struct, frozen=True, kw_only=True):
     executor: str = ""
     """The name of the executor that has its sandbox, or empty while it has none."""
     session: str = ""
-    """The registration of that executor, which changes when the executor restarts."""
+    """The ID under which that executor has registered, which changes when the executor restarts."""
     is_single_user: bool | None = None
-    """True if root is its only user. The first executor decides that for good; None until then."""
+    """True if root is the workspace's only user.
+
+    Its first executor decides that for good; None until then.
+    """
     is_checkpoint_current: bool = False
     """True if its sandbox has nothing that the stored layers lack: no other files, and no processes."""
     checkpoint_at: float | None = None
     """When its files were last stored, or None if they never were."""
     sequence: int = 0
-    """The number of the latest ``protocol.Update`` that changed its checkpoint or made it stale."""
+    """The number of the executor's latest update that changed the checkpoint or marked it as out of date."""
     is_lost: bool = False
     """True from a loss until its owner restores the checkpoint. Meanwhile every call fails."""
     loss_count: int = msgspec.field(default=0, name="restart_count")
@@ -132,7 +135,8 @@ class Workspace(msgspec.Struct, frozen=True, kw_only=True):
     def release(self, now: float, reason: str) -> Workspace:
         """Return the workspace without a sandbox.
 
-        Unless its checkpoint is current, it is lost for this reason.
+        Unless its checkpoint is current, the workspace is marked as lost, with ``reason`` as the
+        explanation.
         """
         released = replace(self, executor="", session="")
         if self.is_checkpoint_current:
@@ -204,7 +208,9 @@ def owner_key(user: UserName) -> str:
 def count_available(
     capacity: int, user_share: float, reserved: Mapping[str, int], user: str
 ) -> int:
-    """Return how much more of a resource a user may reserve. Each may hold a share of what the others leave.
+    """Return how much more of a resource, such as memory, a user may reserve.
+
+    A user may hold the fraction ``user_share`` of the capacity that other users have not reserved.
 
     >>> count_available(100, 0.75, {"ann": 60}, "ann"), count_available(100, 0.75, {"ann": 60}, "bob")
     (15, 30)

@@ -1,4 +1,4 @@
-"""The pages that list workspaces, and show one with its commands and losses."""
+"""The pages that list workspaces, and show one with its commands and its losses of processes or files."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def show(workspace_id: str) -> str:
 
 @blueprint.post("/<workspace_id>/restore")
 def restore(workspace_id: str) -> Response:
-    """Let a lost workspace continue from its last checkpoint."""
+    """Let a workspace that has lost processes or files continue from its last stored files."""
     session = services.open_session(workspace_id)
     with services.hold_session(session):
         services.restore(session)

@@ -2,6 +2,9 @@
 
 All state is on the executor, so a call may be sent again through another judicator. The executor performs
 a call with the same ID only once, and a call names the generation of the sandbox that it is for.
+
+A workspace's *generation* increases with each new sandbox. Its *checkpoint* is the stored copy of its
+files. A *helper* is a built-in process in the sandbox that operates on files or connects to a port.
 """
 
 from __future__ import annotations
@@ -104,7 +107,7 @@ class Measure(_Operation, frozen=True, kw_only=True):
 
 
 class Refresh(_Operation, frozen=True, kw_only=True):
-    """Read the workspace's document again, and return once the sandbox is in line with it."""
+    """Fetch the workspace's state from a judicator, and return once it has been applied to the sandbox."""
 
 
 Operation = Start | Read | TakeLines | Control | ListProcesses | Checkpoint | Measure | Refresh
@@ -228,7 +231,7 @@ class Host(msgspec.Struct, frozen=True, kw_only=True):
 
     name: str
     session: str
-    """The executor's registration."""
+    """The ID under which the executor has registered, which changes when it restarts."""
     refusal: str = ""
     """Why the executor runs no workspaces, as whole sentences, or empty if it does."""
     is_stopping: bool = False
@@ -236,7 +239,7 @@ class Host(msgspec.Struct, frozen=True, kw_only=True):
     max_memory: int
     """The bytes that all of its workspaces may reserve."""
     user_share: float = 1.0
-    """The share of the memory that other users leave which one user may reserve."""
+    """The fraction that one user may reserve of the memory that other users have not reserved."""
     memory_by_user: Mapping[str, int] = {}
     """The bytes that each user's workspaces have reserved."""
 
@@ -248,12 +251,15 @@ class Hosts(msgspec.Struct, frozen=True):
 
 
 class Update(msgspec.Struct, frozen=True, kw_only=True):
-    """An executor's news of a workspace. It is ignored unless the generation is the latest one."""
+    """An executor's report on a workspace. It is ignored unless the generation is the latest one."""
 
     workspace: str
     generation: int
     sequence: int = 0
-    """The next two fields count only if this exceeds the stored number, so a late copy is harmless."""
+    """The update's serial number.
+
+    The next two fields count only if it exceeds the stored number, so a late copy is harmless.
+    """
     layers: tuple[Content, ...] | None = None
     """A new checkpoint, or None to keep the stored one."""
     is_checkpoint_current: bool = False

@@ -1,4 +1,8 @@
-"""What users do with workspaces and snapshots, whichever API they call."""
+"""What users do with workspaces and snapshots, whichever API they call.
+
+A ``Setup`` is what a workspace starts from: an image, layers of file changes, and defaults for commands.
+A ``Session`` sends one request's calls to a workspace.
+"""
 
 from __future__ import annotations
 
@@ -100,7 +104,10 @@ def describe_state(
 
 @contextlib.contextmanager
 def hold_stream(user: UserName) -> Iterator[None]:
-    """Count the current request as a stream, instead of among the website's. Raises TooManyRequests."""
+    """Count the current request against the limit on open streams, instead of that on ordinary requests.
+
+    Raises TooManyRequests.
+    """
     with _streams_lock:
         # Whatever one user holds, another can get half of what is left.
         if _open_streams[user] >= MAX_STREAMS_PER_PROCESS - _open_streams.total():
@@ -265,7 +272,10 @@ def pause(session: Session, *, keeps_processes: bool) -> None:
 
 
 def restore(session: Session) -> None:
-    """Let a lost workspace continue from its checkpoint, and run its template's start command again."""
+    """Restart a workspace that has lost processes or files from its last stored files.
+
+    Its template's start command runs again.
+    """
     workspace = session.workspace
     if not workspace.is_lost:
         raise Invalid("The workspace is not lost, so there is nothing to restore.")

@@ -1,4 +1,9 @@
-"""How a gateway uses a workspace: it finds the executor, and repeats a call only where that is safe."""
+"""How a gateway uses a workspace: it finds the executor, and repeats a call only where that is safe.
+
+The workspace's *document* is its record in the judicators' store, and its *checkpoint* is the stored copy
+of its files. A *helper* is a built-in process in the sandbox that operates on files or connects to a
+port.
+"""
 
 from __future__ import annotations
 
@@ -105,7 +110,7 @@ class Session:
         self._clock = services.clock
         self._ids = services.ids
         self.generation = generation
-        """The generation of the sandbox that this session uses, or 0 if it has none yet."""
+        """The serial number of the workspace's sandbox that this session uses, or 0 if it has none yet."""
         self._was_read_empty = False
 
     def call(self, operation: protocol.Operation, result_type: type[T]) -> T:
@@ -154,7 +159,8 @@ class Session:
         ``unsent`` is the document from before the session's first call, while that call has no result.
         """
         is_paused = self.workspace.is_paused(self._clock.now())
-        # Only a new request resumes. An open one would otherwise undo every pause, even a removed user's.
+        # Only a new request resumes a paused workspace. One in progress would otherwise undo every
+        # pause, even the one that follows the removal of its user.
         may_resume = self.workspace.resumes_on_request and not self.generation
         try:
             if is_paused and may_resume and not may_be_paused:
@@ -171,7 +177,8 @@ class Session:
         if workspace.is_paused(self._clock.now()) and not (may_be_paused and workspace.executor):
             raise NotDone(f"The workspace {workspace.id} is paused. Resume it first.")
         if self.generation and (workspace.generation != self.generation or not workspace.executor):
-            # Before a call has any effect, it makes a current checkpoint stale, which raises the sequence.
+            # Before a call has any effect, the executor marks a current checkpoint as out of date,
+            # which increases ``sequence``.
             if not (
                 unsent and unsent.is_checkpoint_current and unsent.sequence == workspace.sequence
             ):
@@ -234,7 +241,7 @@ class Session:
         if self.workspace.executor or merges_all:
             try:
                 self.call(protocol.Checkpoint(merges_all=merges_all), type(None))
-            except (Interrupted, NotDone):  # the sandbox has ended: it has stored them, or is lost
+            except (Interrupted, NotDone):  # the sandbox has ended: its files are stored or lost
                 if merges_all:
                     raise
         self.workspace = self._channel.call(WorkspaceCalls.get_workspace, self.workspace.id)
@@ -312,7 +319,7 @@ class Session:
                 offset = output.next_offset
                 output = self.read(process.id, offset)
                 if (turn := self._try_transfer("output", output.next_offset - offset)) is None:
-                    output = Output(chunks=(), next_offset=offset)  # the executor still has it
+                    output = Output(chunks=(), next_offset=offset)  # the executor keeps the output
                     turn = self._wait_for_turn("output", protocol.READ_WAIT_SECONDS)
                 with turn or contextlib.nullcontext():
                     yield output
@@ -340,7 +347,7 @@ class Session:
 
     def abandon(self, process: ProcessInfo) -> None:
         """Say that nobody reads a process's output any more."""
-        with contextlib.suppress(AccordError):  # it has ended, or will time out
+        with contextlib.suppress(AccordError):  # the process has ended, or will time out
             number = int(signal.SIGKILL) if process.start.is_helper else 0
             self.control(process.id, detaches=True, signal=number)
 
@@ -400,7 +407,7 @@ class Session:
         try:
             if stdin is not None:
                 self.write(helper.id, stdin, closes=True)
-        except Invalid:  # it has failed or is stuck, and its output says which
+        except Invalid:  # the helper has failed or is stuck, and its output says which
             self.abandon(helper)
         buffer = Buffer(self.payer, _MAX_HELPER_OUTPUT_BYTES, "List fewer files at once.")
         with contextlib.closing(buffer):

@@ -1,4 +1,8 @@
-"""E2B's code interpreter. A context is a process of ``guest.kernel``, which its tag names."""
+"""E2B's code interpreter, which runs cells of code as a notebook does.
+
+The cells of one *context* share their variables. Each context is a Python process in the workspace
+(``guest.kernel``), and is found by that process's tag.
+"""
 
 from __future__ import annotations
 
@@ -87,7 +91,7 @@ def execute() -> Response:
     session: Session = g.session
     kernel = _find_kernel(body.context_id or _DEFAULT_CONTEXT)
     line = json.dumps({"id": request_id, "code": body.code, "env": body.env_vars or {}})
-    with contextlib.suppress(Invalid):  # it has ended, and its output says why
+    with contextlib.suppress(Invalid):  # the process has ended, and its output says why
         session.write(kernel.id, [line.encode() + b"\n"])
     is_disconnected = request.environ.get(IS_DISCONNECTED_KEY, lambda: False)
 
@@ -103,11 +107,12 @@ def execute() -> Response:
             is_running = False
         except AccordError as error:
             is_running = False
-            # Any event would pass for the cell's own result. A line that is none makes clients raise.
+            # Clients would mistake any event for the cell's own result, but raise an error for a line
+            # that is not JSON.
             yield f"Accord: {error.message}\n".encode()
         finally:
             if is_running:
-                with contextlib.suppress(AccordError):  # it has ended
+                with contextlib.suppress(AccordError):  # the process has ended
                     session.control(kernel.id, signal=signal.SIGINT, detaches=True)
 
     return Response(stream_with_context(generate()), content_type="application/x-ndjson")

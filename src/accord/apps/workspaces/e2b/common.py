@@ -19,7 +19,7 @@ from accord.gateway.http.errors import STATUS_BY_CODE
 
 T = TypeVar("T")
 ENVD_VERSION = "0.6.13"
-"""Clients choose features by it."""
+"""The version of E2B's sandbox daemon (envd) that Accord reports. Clients choose features by it."""
 ENVD_PORT = 49983
 CODE_PORT = 49999
 UPLOAD_PATH = "/e2b-uploads/"
@@ -30,7 +30,10 @@ Their two tags are the secret of the upload's address, and the SHA-256 of the to
 """
 _MAX_BODY_BYTES = 4 << 20
 _COPIES_PER_BODY = 3
-"""A body is decoded, and encoded again for the executor and for the judicator."""
+"""How many copies of a request's body count against the memory budget.
+
+A body is decoded, and encoded again for the executor and for the judicator.
+"""
 
 
 class Body(msgspec.Struct, rename="camel", forbid_unknown_fields=True, kw_only=True):
@@ -49,7 +52,10 @@ def parse_body(body_type: type[T], data: bytes | None = None) -> T:
 
 
 def read_body() -> bytes:
-    """Return the request's body, whose size stays reserved until its end. Raises TooLarge or OverBudget."""
+    """Return the request's body, which counts against the user's memory budget until the request ends.
+
+    Raises TooLarge or OverBudget.
+    """
     payer = g.session.payer if "session" in g else current_caller().user
     with contextlib.closing(Buffer(payer, _MAX_BODY_BYTES, "Send large data as a file.")) as buffer:
         while chunk := request.stream.read(64 << 10):
@@ -79,7 +85,8 @@ def describe_error(error: AccordError | HTTPException) -> tuple[int, str]:
     """Return the status and the message for an error."""
     if isinstance(error, HTTPException):
         return error.code or 500, error.description or error.name
-    if isinstance(error, NoRoom):  # Harbor waits for a slot if it finds these words
+    # Harbor, a client of E2B, waits for capacity if it finds these words.
+    if isinstance(error, NoRoom):
         return 429, f"You have reached the maximum number of concurrent sandboxes. {error.message}"
     if isinstance(error, Interrupted):  # clients would report a 503 as a timeout of the command
         return 500, error.message

@@ -101,7 +101,7 @@ class _NewSandbox(Body):
     metadata: dict[str, str] = msgspec.field(default_factory=dict)
     env_vars: dict[str, str] = msgspec.field(default_factory=dict)
     mcp: dict[str, Any] | None = None
-    """The client starts the template's gateway itself."""
+    """The MCP options, which need no action: the client starts the template's MCP gateway itself."""
 
 
 class _Timeout(Body):
@@ -116,7 +116,11 @@ class _Copy(Body):
     timeout: float | None = None
 
     def needs_processes(self, session: Session) -> bool:
-        """Older clients cannot ask for a copy without memory, so the sandbox's metadata can."""
+        """Return whether the request wants running processes copied, and not only files.
+
+        Older clients cannot ask for files only, so the sandbox's metadata ``accord.copies`` can say that
+        instead.
+        """
         return self.memory and session.workspace.metadata.get("accord.copies") != "files"
 
 
@@ -236,7 +240,7 @@ def _parse_time(text: str) -> float:
 
 
 def _paginate(items: Sequence[tuple[str, Any]], *, is_ascending: bool = False) -> Response:
-    """Each item comes with the key by which it is sorted, which is also the token of its page."""
+    """Respond with the requested page of (sort key, item) pairs. A page's token is its first item's key."""
     token = request.args.get("nextToken")
     limit = max(1, request.args.get("limit", 100, type=int))
     ordered = sorted(items, key=lambda item: item[0], reverse=not is_ascending)

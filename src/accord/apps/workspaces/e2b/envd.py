@@ -386,7 +386,7 @@ def create_watcher() -> Response:
     while not (output := session.read(helper.id, 0)).chunks and not output.end:
         continue
     if output.end or output.chunks[0][0] != "stdout":
-        for _ in session.stream_helper(helper):  # raises its error
+        for _ in session.stream_helper(helper):  # raises the watcher's error
             continue
     return plain_json_response({"watcherId": f"{helper.id}.{int(body.include_entry)}"})
 
@@ -444,7 +444,10 @@ def upload() -> Response:
 
 
 def _respond_with_list(start: bytes, items: Iterable[object], end: bytes) -> Response:
-    """Return JSON items between ``start`` and ``end``. Their memory is reserved until they are sent."""
+    """Respond with JSON items between ``start`` and ``end``.
+
+    They count against the memory budget until they are sent.
+    """
     payer = _session().payer
     with contextlib.closing(
         Buffer(payer, _MAX_LIST_BYTES, "Ask for fewer files at once.")

@@ -39,9 +39,11 @@ _OWN_HEADERS = ("e2b-traffic-access-token", "e2b-sandbox-id", "e2b-sandbox-port"
 def forward(
     session: Session, port: int, grants: Sequence[Grant], *, has_own_origin: bool, is_visitor: bool
 ) -> Response:
-    """Return the port's response. Without an origin of its own, no browser may run it or take its cookies.
+    """Forward the current request to the port, and return the program's response.
 
-    The program gets neither a secret of ``grants`` nor a token of Accord. A visitor is an anonymous client.
+    Unless ``has_own_origin``, the response shares the website's origin, so browsers must neither run its
+    scripts nor accept its cookies. The program sees neither the workspace's credentials (``grants``) nor
+    a token of Accord. ``is_visitor`` is true for an anonymous client.
     """
     if "websocket" in request.headers.get("Upgrade", "").lower():
         return error_response(501, "Accord does not forward WebSocket connections.")
@@ -58,7 +60,7 @@ def forward(
     try:
         with contextlib.ExitStack() as on_failure:
             on_failure.callback(session.abandon, helper)
-            # If the connection has ended, the helper's output says why.
+            # If the connection has ended, the output of the relaying process says why.
             with contextlib.suppress(Invalid):
                 session.write(helper.id, _encode_request(parser, grants))
             head = next((event for event in events if isinstance(event, h11.Response)), None)

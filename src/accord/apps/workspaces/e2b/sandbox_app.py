@@ -1,6 +1,8 @@
 """Serves the requests that go to one sandbox. They never reach the website's application.
 
 They name the sandbox by ``Host: PORT-ID.DOMAIN`` or by two headers, and carry its token instead of a user's.
+
+Such a sandbox token belongs to a *grant*, which works only while the user's token that requested it does.
 """
 
 from __future__ import annotations
@@ -45,7 +47,7 @@ _TARGET_KEY = "accord.sandbox"
 _MAX_UPLOAD_BYTES = 2 << 30
 _MAX_PATH_CHARS = 4096
 _search_lock = threading.Lock()
-"""Anyone can make the judicator search for the signer of an address, so one request searches at a time."""
+"""Allows one search at a time for the sandbox that signed a URL, since anyone can trigger such a search."""
 
 
 class _AllPaths:
@@ -109,7 +111,10 @@ def _handle_error(error: AccordError | HTTPException) -> Response:
 
 
 def _open_session(services: Services) -> Response | None:
-    """Authenticate the request. Return the response if it is for a port of the workspace's own."""
+    """Authenticate the request.
+
+    If it is for a program's port and not E2B's API, return that port's response.
+    """
     g.services = services
     sandbox_id, port_text, has_own_origin = request.environ[_TARGET_KEY]
     if not sandbox_id and request.endpoint == "upload":
@@ -129,7 +134,7 @@ def _open_session(services: Services) -> Response | None:
     grants = services.judicator.channel.call(GrantCalls.list_grants, workspace.id).items
     presented = [grant for grant in grants if _is_presented(grant, is_api=is_api)]
     is_visitor = not presented and not is_api and not workspace.has_private_ports
-    # A public port stays open only while someone who has access to the sandbox keeps it.
+    # A public port stays open only while at least one of the sandbox's grants is still valid.
     sources = [grant.source for grant in (grants if is_visitor else presented)]
     _check_access(services, sources)
     g.check_access = partial(_recheck_access, services, sources)
@@ -193,7 +198,8 @@ def _parse_signed_address() -> SignedAddress | None:
         return None
     if expiry is not None and not re.fullmatch(r"-?[0-9]{1,20}", expiry):
         return None
-    if request.authorization is not None and not user:  # it would choose a user who is not signed
+    # The Authorization header would select a user that the signature does not cover.
+    if request.authorization is not None and not user:
         return None
     operation = "write" if request.method == "POST" else "read"
     return SignedAddress(
@@ -204,7 +210,10 @@ def _parse_signed_address() -> SignedAddress | None:
 
 
 def _find_signer(services: Services) -> str:
-    """Return the sandbox of a signed address, which names none without a wildcard domain."""
+    """Return the ID of the sandbox whose token signed the request's URL. Raises Unauthorized.
+
+    Without a wildcard domain, the URL does not name its sandbox.
+    """
     if (address := _parse_signed_address()) is not None:
         with _search_lock:
             if sandbox_id := services.judicator.channel.call(GrantCalls.find_signer, address):

@@ -25,7 +25,11 @@ from accord.sandbox.linux import LinuxSandboxProvider
 
 load_service(SERVICE)  # at import, before there are other threads
 _RELAY_TIMEOUT_SECONDS = 3.0
-"""The timeout is short, so that the executor leaves a judicator that hangs before it counts as absent."""
+"""The timeout for relay calls to a judicator.
+
+It is short, so that the executor switches away from a hung judicator before the others consider the
+executor absent.
+"""
 
 
 @contextlib.contextmanager
@@ -67,14 +71,14 @@ def serve(
 
 
 def _choose_ids(settings: Settings, interpreter: str) -> IdRange:
-    """Return the ids that own the images of workspaces. Raises SandboxError."""
+    """Return the host's user and group ids that own the images of workspaces. Raises SandboxError."""
     if not WorkspaceSettings.of(settings).single_user:
         return find_id_range()
     if os.geteuid() == 0:
         uid = settings.executor.first_uid + SETUP_SLOT + 1
         return IdRange(uid, uid, 1)
     if Path(interpreter).stat().st_uid == os.geteuid():
-        # A workspace could reach it as /proc/self/exe, and change it (CVE-2019-5736).
+        # A workspace could reach the interpreter as /proc/self/exe, and change it (CVE-2019-5736).
         raise SandboxError(
             "With workspaces.single_user it needs the system's Python. Install the package python3."
         )

@@ -222,7 +222,8 @@ class WorkspaceHost:
 
     def _perform(self, call: Call, operation: protocol.Operation) -> Reply:
         reply = partial(Reply, id=call.id)
-        if call.session != self._kernel.info.registration:  # it was queued for an earlier process
+        # The call was queued before this executor restarted.
+        if call.session != self._kernel.info.registration:
             return reply(outcome=Outcome.NOT_STARTED)
         try:
             if isinstance(operation, protocol.Refresh):
@@ -231,7 +232,7 @@ class WorkspaceHost:
                 return reply(outcome=Outcome.DONE, result=msgspec.msgpack.encode(None))
             tenant = self._find_tenant(call)
             instance = tenant.start()
-            if instance.is_paused:  # the news of its resumption may have been lost
+            if instance.is_paused:  # the notification to resume may have been lost
                 tenant.refresh()
             return self._perform_in(tenant, instance, call.id, operation)
         except NotStarted:
@@ -248,7 +249,7 @@ class WorkspaceHost:
         tenant.used_at = self._clock.monotonic()
         try:
             result = instance.perform(call_id, operation)
-        except (SandboxError, OSError, RuntimeError) as error:  # the last: no thread can start
+        except (SandboxError, OSError, RuntimeError) as error:  # RuntimeError: no thread can start
             tenant.fail(
                 error.message
                 if isinstance(error, AccordError)
@@ -315,7 +316,7 @@ class WorkspaceHost:
             self._act((user, "memfds"), partial(self._measure_memfds, polled))
         space = disk.measure(self._directory)
         if self._runtime is not None and count_spare_bytes(space) < space.reserve():
-            # Idle images give way before any workspace has to.
+            # Unused images are evicted before any workspace is.
             self._act("images", self._images.shrink)
             if tenants:
                 extra_bytes = (Runtime.reserve_factor - 1) * space.reserve()
@@ -342,7 +343,7 @@ class WorkspaceHost:
         self._clock.wait_event(self._judicators.stop, _MEMFD_SCAN_INTERVAL_SECONDS)
         for _, instance in polled:
             if instance.is_busy:
-                with contextlib.suppress(SandboxError):  # it has ended
+                with contextlib.suppress(SandboxError):  # the container has ended
                     instance.container.measure_deleted_files()
 
     def _act(self, key: Hashable, action: Callable[[], None]) -> None:

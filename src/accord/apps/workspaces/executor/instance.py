@@ -1,4 +1,8 @@
-"""Performs the operations of ``protocol`` in a workspace's container, and keeps track of its processes."""
+"""Performs the operations of ``protocol`` in a workspace's container, and keeps track of its processes.
+
+A *checkpoint* is the stored copy of the workspace's files. It is *stale* if the container may have newer
+files or running processes. A workspace whose container ends unexpectedly in that state is *lost*.
+"""
 
 from __future__ import annotations
 
@@ -43,7 +47,7 @@ class NotStarted(Exception):
 
 
 class Instance:
-    """One generation of a workspace. Thread-safe.
+    """One container of a workspace, from its start to its end. Thread-safe.
 
     Args:
         variables: the environment variables that every process gets.
@@ -79,13 +83,13 @@ class Instance:
         self._commands: list[CommandRecord] = []
         self._recorded_kill_count = 0
         self._reported_kill_count = 0
-        """The kills at the memory limit that the result of some command has mentioned."""
+        """The number of kills at the memory limit that commands' results have already reported."""
         self._starting_count = 0
         self._version = 0
         self._final_activity: ContainerActivity | None = None
         self.is_paused = False
         self.is_stopping = False
-        """True from before Accord kills the processes, whose ends then must not look like results."""
+        """Set before Accord kills the processes, so that their exits are not reported as results."""
         self.is_busy = False
         """True from a process's start until ``update_busy`` finds none."""
 
@@ -143,14 +147,14 @@ class Instance:
             )
 
     def save(self, **options: bool) -> None:
-        """Take a checkpoint with the options of ``Checkpoints.save``. Raises AccordError."""
+        """Store the workspace's files, passing the options to ``Checkpoints.save``. Raises AccordError."""
         try:
             self._checkpoints.save(self.observe, **options)
         except (OSError, Invalid) as error:
             raise Unavailable(f"The workspace's files could not be saved: {error}") from error
 
     def pause(self) -> bool:
-        """Suspend the processes. Return False if there are some, but the executor has no freezer."""
+        """Suspend the processes. Return False if there are some, but the executor has no cgroup freezer."""
         self._freezer.enter_context(self.container.freeze())
         with self._lock:
             self.is_paused = self.container.can_freeze or not self._has_processes()
@@ -193,7 +197,7 @@ class Instance:
         return True
 
     def make_update(self, **fields: Any) -> Update:
-        """Return an update with these fields, and with the commands that have ended since the last one."""
+        """Return a report for the judicator, with these fields and the commands that have newly ended."""
         with self._lock:
             commands = tuple(self._commands)
             self._commands = []
@@ -218,7 +222,10 @@ class Instance:
 
     @contextlib.contextmanager
     def _admit_start(self, start: Start) -> Iterator[None]:
-        """Count the block as a running process, and make the checkpoint stale before it begins."""
+        """Count the ``with`` block as a running process. Raises NotStarted if the container cannot start one.
+
+        Unless the process is read-only, the checkpoint is marked stale first.
+        """
         with self._lock:
             if self.is_stopping or self.is_paused or not self.container.is_alive:
                 raise NotStarted
@@ -262,7 +269,8 @@ class Instance:
         return process.describe(offset=0)
 
     def _forget_ended(self) -> None:
-        # Visitors go first, so that they cannot push out a result that the owner has yet to read.
+        # Anonymous clients' port connections are forgotten first, so that they cannot push out a result
+        # that the owner has yet to read.
         ended = sorted(self._processes.values(), key=lambda p: (not p.start.is_visitor, p.ended_at))
         for process in ended:
             is_old = self._clock.monotonic() > process.ended_at + _ENDED_PROCESS_TTL_SECONDS
@@ -336,9 +344,10 @@ class Instance:
             self.container.request("signal", pid=process.pid, number=int(number))
 
     def _finish(self, process: Process, own_kills: int, machine_kills: int, end: End) -> End | None:
-        """Return the end to report, or None if it may be due to the infrastructure.
+        """Return the exit status to report, or None if the infrastructure may have ended the process.
 
-        The two counts are the kills for lack of memory that do not concern this process.
+        ``own_kills`` and ``machine_kills`` count the earlier out-of-memory kills in this workspace and on
+        the whole machine. Only kills beyond those are attributed to this process.
         """
         if self.is_stopping or not self.container.is_alive:
             return None

@@ -30,8 +30,9 @@ At a busy judicator they would time out, and their retries would add to its load
 class Judicators:
     """Sends the calls, and retries them during an outage. All methods raise AccordError. Thread-safe.
 
-    ``relay`` and ``store`` must fail over separately: a reply is lost unless it goes to the judicator that
-    was polled, so a slow store must not move the relay.
+    ``relay`` polls for gateways' calls and replies to them, and ``store`` saves workspaces' state. The
+    two must fail over separately, because a reply is lost unless it goes to the judicator that was
+    polled.
     """
 
     def __init__(
@@ -90,7 +91,10 @@ class Judicators:
         )
 
     def store(self, update: Update, cancel: threading.Event) -> None:
-        """Store an update durably. Raises SandboxError if its generation is no longer the workspace's."""
+        """Store an update durably.
+
+        Raises SandboxError if it is from a container that the workspace no longer uses.
+        """
         if update.workspace not in self.update(update, cancel=cancel).items:
             raise SandboxError("The server has rejected its checkpoint.")
 

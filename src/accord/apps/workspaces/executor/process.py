@@ -39,7 +39,10 @@ Time in which they wait for the reader, or are frozen, does not count.
 """
 _MAX_GRACE_BYTES = 64 << 20
 _DISCARD_PAUSE_SECONDS = 0.002
-"""A user's processes take turns of this length to drop unread output, which limits the executor's work."""
+"""The pause between reads of output that is discarded.
+
+A user's processes take these pauses in turn, which limits the executor's work.
+"""
 _INPUT_TIMEOUT_SECONDS = 30.0
 _POLL_SECONDS = 0.5
 _LINGER_SECONDS = 0.02
@@ -68,7 +71,10 @@ class Process:
         self.id = process_id
         self.pid = pid
         self.encoded_start = msgspec.msgpack.encode(start)
-        """The whole request, until the process ends. Decoded, it could take many times the memory."""
+        """The encoded request that started the process, kept until it ends.
+
+        Decoded, it could be far larger.
+        """
         self.start = msgspec.structs.replace(start, argv=(), env={})
         self._clock = clock
         self._container = container
@@ -98,10 +104,10 @@ class Process:
         self.has_exited = False
         self.end: End | None = None
         self.ended_at = math.inf
-        """The monotonic time at which its end became readable."""
+        """The monotonic time at which the process's exit status became available to readers."""
 
     def describe(self, *, offset: int | None = None, has_command: bool = False) -> ProcessInfo:
-        """Return its description, which has arguments and variables only with ``has_command``."""
+        """Return the process's description, which has arguments and variables only with ``has_command``."""
         start = self.start
         if has_command and (encoded := self.encoded_start):
             start = msgspec.msgpack.decode(encoded, type=Start)

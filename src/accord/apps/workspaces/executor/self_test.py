@@ -16,7 +16,11 @@ from accord.ports.sandbox import Command, CommandResult, OutputSink
 from accord.sandbox.selftest import SelfTest
 
 _HARMLESS_ATTACKS = ("become root", "watch which programs others start")
-"""A workspace's root has no privileges on the host, and a watch on its overlay sees nothing of others."""
+"""The attacks that may succeed in a workspace.
+
+Its root user has no privileges on the host, and watching its overlay file system reveals nothing of other
+sandboxes.
+"""
 
 
 def run_self_test(runtime: Runtime, clock: Clock) -> dict[str, str]:

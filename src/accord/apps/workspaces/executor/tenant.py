@@ -1,4 +1,8 @@
-"""The life of one generation of a workspace on an executor: start, lease, pause and end."""
+"""Manages one container of a workspace on an executor: its start, pause and end.
+
+Each new container of a workspace is a new *generation*. A *lease* is the judicator's permission to keep
+the container, and says how much time is left. A *checkpoint* is the stored copy of the workspace's files.
+"""
 
 from __future__ import annotations
 
@@ -70,18 +74,21 @@ class HostParts(msgspec.Struct, frozen=True, kw_only=True):
     memory: SharedPool
     descriptors: SharedPool
     images: SharedPool
-    """The bytes of the unpacked environments that workspaces keep from being evicted."""
+    """The budget, in bytes, for the unpacked images and packages that workspaces keep from being evicted."""
     cores: CorePool
     disk_budget: DiskBudget
     download_permits: FairSemaphore
-    """Each layer that is being fetched holds one, because a stopped executor's workspaces arrive at once."""
+    """Limits concurrent layer downloads, because all workspaces of a stopped executor arrive at once."""
 
 
 class Tenant:
     """A workspace that has been placed on this executor. It starts on the first call. Thread-safe."""
 
     directory: BoundedDirectory
-    """The entry in the disk budget. It exists once ``instance`` does."""
+    """The workspace's directory, as the executor's disk budget tracks it.
+
+    It exists once ``instance`` does.
+    """
 
     def __init__(self, workspace_id: str, generation: int, parts: HostParts) -> None:
         self.id = workspace_id
@@ -104,7 +111,7 @@ class Tenant:
         self.instance: Instance | None = None
         self.is_ending = False
         self.closed = threading.Event()
-        """This event is set once the container is deleted and its release has been attempted."""
+        """This event is set once the container is deleted, after an attempt to tell the judicator so."""
         self.unsent_release: Update | None = None
         self.used_at = parts.clock.monotonic()
         """The monotonic time of the latest call or running process."""
@@ -114,9 +121,9 @@ class Tenant:
     # -- starting ----------------------------------------------------------------------------
 
     def start(self) -> Instance:
-        """Return the instance.
+        """Start the container if necessary, and return the object that performs calls in it.
 
-        Raises NotStarted if it is ending, or the error with which it fails to start.
+        Raises NotStarted if the container is ending, or the error with which it fails to start.
         """
         with self._start_lock:
             if self.is_ending:
@@ -253,7 +260,10 @@ class Tenant:
     # -- the lease ---------------------------------------------------------------------------
 
     def refresh(self) -> None:
-        """Ask for a new lease, and follow it. Raises AccordError if no judicator responds."""
+        """Ask for a new lease, and pause, resume or discard the container accordingly.
+
+        Raises AccordError if no judicator responds.
+        """
         with self._lease_lock:
             if (instance := self.instance) is None or self.is_ending:
                 return
@@ -328,9 +338,10 @@ class Tenant:
     # -- ending ------------------------------------------------------------------------------
 
     def save_and_end(self, reason: str, **options: bool) -> None:
-        """Kill the processes, store the files and give up the container. Only the first end counts.
+        """Kill the processes, store the files and delete the container, unless it is already ending.
 
-        The reason is shown if that loses something. ``options`` are those of ``Instance.stop``.
+        The owner sees ``reason`` if processes or files are lost. ``options`` are passed to
+        ``Instance.stop``.
         """
         with self._start_lock:
             instance = self.instance
@@ -363,7 +374,7 @@ class Tenant:
         self._process_resources.close()
         self.unsent_release = update
         with self._file_resources:
-            with contextlib.suppress(AccordError):  # the host repeats it
+            with contextlib.suppress(AccordError):  # ``repeat_release`` is called later
                 self.repeat_release()
             self._cancel.set()
         self.closed.set()

@@ -118,7 +118,7 @@ class Agent:
                 os.close(fd)
 
     def _handle_load(self, fds: list[int]) -> None:
-        """Apply the layer of a checkpoint, before any process runs."""
+        """Apply one archive of the workspace's saved file changes, before any process runs."""
         with open(fds.pop(), "rb") as file:
             apply_layer(file)
 
@@ -211,7 +211,10 @@ def set_dumpable(is_dumpable: bool) -> None:
 
 
 def _add_host_names() -> None:
-    """Replace the image's /etc/hosts, as Docker does. A checkpoint's own copy is applied later."""
+    """Replace the image's /etc/hosts, as Docker does.
+
+    The workspace's saved copy, if any, is applied later.
+    """
     with contextlib.suppress(OSError):  # the image has none
         os.unlink("/etc/hosts")
     with contextlib.suppress(OSError):  # it is mounted from the host, or /etc is not a directory

@@ -1,7 +1,8 @@
-"""File operations, watching and connections to ports. Each runs in a fork of the agent, like a command.
+"""The helpers that operate on files, watch directories and connect to ports inside a workspace.
 
-A helper writes its result to standard output, as lines of JSON or as raw bytes. If it fails, it exits with
-the error's number, after writing the message to standard error.
+Each runs in a fork of the container's pid 1, like a command. A helper writes its result to standard
+output, as lines of JSON or as raw bytes. If it fails, it exits with the error's number, after writing the
+message to standard error.
 """
 
 from __future__ import annotations
@@ -59,7 +60,7 @@ def _describe(path: str) -> dict[str, Any]:
     try:
         names = [name for name in os.listxattr(path) if name.startswith("user.")]
         xattrs = {name: os.getxattr(path, name).decode("utf-8", "replace") for name in names}
-    except OSError:  # a broken link, or a file system without them
+    except OSError:  # a broken link, or a file system without extended attributes
         xattrs = {}
     return {
         "path": _to_text(os.path.abspath(path)),
@@ -82,7 +83,10 @@ def _to_text(name: str) -> str:
 
 
 def _read(path: str) -> None:
-    """Write the size in 20 characters, and then that many bytes. A size of 0 stands for any number."""
+    """Print a file's size in 20 characters, and then that many bytes.
+
+    A size of 0 means that it is unknown.
+    """
     if stat.S_ISFIFO(os.stat(path).st_mode):  # opening it could block forever
         raise OSError(errno.EINVAL, "Only a command can read a named pipe", path)
     with open(path, "rb", buffering=0) as file:
@@ -96,7 +100,7 @@ def _read(path: str) -> None:
 
 
 def _write(path: str, xattr_prefix: str = "", xattrs: dict[str, str] | None = None) -> None:
-    """Write standard input to a file, whose attributes with that prefix become exactly ``xattrs``."""
+    """Write standard input to a file, and replace its extended attributes under ``xattr_prefix``."""
     os.makedirs(os.path.dirname(os.path.abspath(path)), exist_ok=True)
     is_new = not os.path.lexists(path)
     with open(path, "wb", buffering=0) as file:

@@ -102,7 +102,7 @@ class CellRunner:
         self._forward_output()
 
     def run(self, request: dict[str, Any]) -> None:
-        """Run one cell. Its variables apply only to it."""
+        """Run one cell. The request's environment variables apply only to this cell."""
         self._flush()
         self._request_id = request["id"]
         self._count = self._count + 1

@@ -38,14 +38,20 @@ _CLOCK_REALTIME_COARSE = 5
 _MAX_TICK_SECONDS = 0.02
 _CHUNK_BYTES = 1 << 20
 MAX_PATH_CHARS = 16_384
-"""The paths of a chain of directories take memory and time with the square of its length."""
+"""The maximum length of a path. The cost of indexing nested directories is quadratic in their depth."""
 _MAX_MEAN_PATH_CHARS = 512
 _MIN_COUNTED_PATHS = 10_000
-"""The mean is taken over at least this many paths. It keeps an index far smaller than its files."""
+"""The limit on the mean path length is applied as if there were at least this many paths.
+
+That limit keeps an index far smaller than the files that it describes.
+"""
 _STEP_CHARS = 700
 """A path of this length and one more name stays below PATH_MAX in any encoding."""
 _MAX_SPARSE_DATA_BYTES = 8**11 - 1
-"""More data does not fit into a tar header's size field, and tarfile then misreads a sparse file."""
+"""The most data in a file that is saved as sparse.
+
+More does not fit into a tar header's size field, and tarfile then misreads the file.
+"""
 _GONE_ERRNOS = (errno.ENOENT, errno.ENOTDIR, errno.ELOOP)
 _TYPES = {
     stat.S_IFREG: tarfile.REGTYPE,
@@ -163,7 +169,7 @@ def _hides_lower(path: str, status: os.stat_result) -> bool:
     try:
         with _shorten(path) as short:
             return os.getxattr(short, _OPAQUE_XATTR, follow_symlinks=False) == b"y"
-    except OSError:  # it has none
+    except OSError:  # the attribute is not set
         return False
 
 
@@ -212,7 +218,7 @@ def _write_entry(file: IO[bytes], path: str, short: str, links: dict[int, str]) 
 
 
 def _write_file(file: IO[bytes], info: tarfile.TarInfo, path: str, status: os.stat_result) -> None:
-    # Without a freezer, a process may replace or truncate the file meanwhile.
+    # Without a cgroup freezer, a process may replace or truncate the file meanwhile.
     fd = os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK)
     try:
         opened = os.fstat(fd)

@@ -76,13 +76,18 @@ _MASKED_PATHS = (
     "/sys/devices/virtual/powercap",
     "/sys/firmware",
 )
-"""What Docker hides, and the page cache's statistics, which could tell what a hidden test case has read."""
+"""The paths that are hidden from the container.
+
+They are those that Docker hides, and the page cache's statistics, which could tell what a hidden test
+case has read.
+"""
 _BOOT_ID_PATH = "/proc/sys/kernel/random/boot_id"
 _DEFAULT_DIRECTORIES = {"/tmp": 0o1777, "/var/tmp": 0o1777, "/run": 0o755, "/root": 0o700}
 _DEFAULT_FILES = {
     "/etc/passwd": "root:x:0:0::/root:/bin/bash\n",
     "/etc/group": "root:x:0:\n",
-    # The agent writes this file. Only with a copy below it does a checkpoint record its deletion.
+    # The container's pid 1 writes this file. If a user deletes it, the overlay records that only if a
+    # lower layer has a copy.
     "/etc/hosts": "",
 }
 _SUDO_SCRIPT = f"""#!/bin/sh

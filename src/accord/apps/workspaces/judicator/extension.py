@@ -21,7 +21,10 @@ from accord.ports.calls import Channel
 from accord.rpc.discovery import connect_to
 
 _MAX_CHARGED_SECONDS = 10.0
-"""After a longer gap between two polls, the executor has been with another judicator, which charged it."""
+"""The longest gap between an executor's polls for which its workspaces count toward users' usage.
+
+After a longer gap, the executor has been polling another judicator, which counted that time.
+"""
 
 
 def extend(settings: Settings, kernel: Kernel) -> JudicatorExtension:

@@ -89,7 +89,10 @@ class WorkspaceHandler(WorkspaceCalls):
         )
 
     def _keep_blobs(self, user: UserName, setup: Setup) -> None:
-        """Restart the grace period of a setup's blobs, because a running sweep may miss its new document."""
+        """Restart the grace period that protects an image and its layers from garbage collection.
+
+        A collection that is already running may miss the new document that references them.
+        """
         for digest in setup.blobs:
             if self._context.blobs.size_for(digest, user) is None:
                 raise NotFound(f"The files are missing or damaged: there is no blob {digest}.")
@@ -204,7 +207,7 @@ class WorkspaceHandler(WorkspaceCalls):
         )
 
     def _check_executor(self, workspace: Workspace) -> Workspace:
-        """Return the workspace, released if its executor is lost or must not run it any more.
+        """Return the workspace, detached from its executor if that is lost or must not run it any more.
 
         If Accord wrongly declares an executor lost, that executor's later updates are rejected.
         """
@@ -224,7 +227,8 @@ class WorkspaceHandler(WorkspaceCalls):
             return "Its executor was lost."
         if reason := placement.explain_ineligible(workspace, executor, self._min_isolation):
             return f"Its executor {reason}"
-        # Under load, an executor can miss its lease although it still serves calls. Tasks can be run again.
+        # Under load, an executor can report late and be declared lost while it still serves calls.
+        # Unlike a task, a workspace cannot be run again, so it stays as long as the executor polls.
         is_lost = executor.state is ExecutorState.LOST
         if is_lost and not self._relay.has_session(workspace.executor, workspace.session):
             return "Its executor was lost."
@@ -258,7 +262,8 @@ class WorkspaceHandler(WorkspaceCalls):
 
     def may_read_blob(self, executor: ExecutorName, digest: Digest) -> bool:
         """Return whether one of the executor's workspaces needs a blob."""
-        if (executor, digest) not in self._grants:  # it may have asked another judicator
+        # The executor may have opened the workspace through another judicator.
+        if (executor, digest) not in self._grants:
             for workspace in scan_workspaces(self._store):
                 if workspace.executor == executor:
                     self._grant(workspace)
@@ -306,7 +311,10 @@ class WorkspaceHandler(WorkspaceCalls):
         return workspace
 
     def _replace_layers(self, workspace: Workspace, layers: tuple[Content, ...]) -> Workspace:
-        """Return the workspace with a new checkpoint. Raises StorageFull, or NotFound for a missing blob."""
+        """Return the workspace with these layers as its stored files.
+
+        Raises StorageFull, or NotFound for a missing blob.
+        """
         user = workspace.user
         blobs = self._context.blobs
         for layer in {*layers} - {*workspace.setup.layers}:
@@ -316,7 +324,8 @@ class WorkspaceHandler(WorkspaceCalls):
                     raise NotFound(f"There is no blob {layer.digest}.")
                 self._context.storage.record_blob(user, layer.digest, layer.size)
         for layer in {*workspace.setup.layers} - {*layers}:
-            # Restart its grace period: a running backup may have the document that names it.
+            # Restart the old layer's grace period: a running backup may have the document that names
+            # it.
             blobs.size_for(layer.digest, user)
         return replace(
             workspace,
@@ -374,7 +383,7 @@ def _release_blobs(context: JudicatorContext, document: Workspace | Snapshot) ->
     """End the grace period of a deleted document's blobs. Those that are still referenced stay."""
     now = context.store.now()
     setup = document.setup
-    if isinstance(document, Workspace):  # its image is its template's
+    if isinstance(document, Workspace):  # the image belongs to the workspace's template
         setup = replace(setup, environment=None)
     written_at = context.storage.backdated_release_time(now)
     context.blobs.release(dict.fromkeys(setup.blobs, now), document.user, written_at)
@@ -399,7 +408,7 @@ def _scan_documents(store: KeyValueStore) -> Iterator[tuple[str, bytes, Workspac
 
 
 def workspace_blobs(store: KeyValueStore) -> Iterator[BlobUser]:
-    """Yield each workspace and snapshot with its blobs. The file deleter collects all other layers."""
+    """Yield each workspace and snapshot with its blobs, which garbage collection must not delete."""
     for _, _, document in _scan_documents(store):
         if isinstance(document, Workspace):
             yield BlobUser(f"workspace {document.id} of {document.user}", document.setup.blobs)
