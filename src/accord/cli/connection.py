@@ -115,7 +115,8 @@ def is_reachable(client: Client) -> bool:
         return client.health().get("status") in ("ok", "busy", "degraded")
     except Unreachable:
         return False
-    except AccordClientError as error:  # the command's own request will report an error status
+    except AccordClientError as error:
+        # An error status counts as reachable, so that the command's own request reports it.
         return error.status != 200
 
 

@@ -1,4 +1,6 @@
-"""Distinguishes a client installation from one with the ``server`` extra."""
+"""Tells a client-only installation from one with the ``server`` extra, the optional dependencies that
+run programs and servers.
+"""
 
 from __future__ import annotations
 

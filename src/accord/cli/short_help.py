@@ -14,7 +14,7 @@ _MAX_EXAMPLES = 2
 
 
 class _ShortHelp:
-    """A mixin for Typer's command classes."""
+    """A mixin for Typer's command classes that limits ``--help`` to the most common options."""
 
     common: ClassVar[Sequence[str]] = ()
     """The options, or a group's commands, that the short help describes."""

@@ -1,4 +1,6 @@
-"""Starts a standalone server or a cluster node: validates its settings, checks its ports and runs Boot."""
+"""Starts a standalone server or a cluster node: validates its settings, checks its ports and runs Boot,
+the supervisor of its services.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,6 @@
-"""A cluster on one machine. Each node has its own directory, settings and background Boot process."""
+"""A cluster on one machine. Each node has its own directory, settings and background Boot process,
+which supervises the node's services.
+"""
 
 from __future__ import annotations
 

@@ -174,7 +174,7 @@ def join(context: Context) -> None:
             settings = replace(settings, data=f"{settings.data}-joined")
         data_dir_layout(Path(settings.data)).check_format()
         _refuse_server_data(settings)
-        # The hint is not for the log of a service or a Slurm job.
+        # Show the hint only on a terminal, not in the log of a service or a Slurm job.
         hint = ". Ctrl-C stops it, and accord join starts it again" if sys.stderr.isatty() else ""
         run_until_stopped(
             settings,
@@ -207,7 +207,8 @@ def _refuse_server_data(settings: Settings) -> None:
 def _with_node_name(settings: Settings) -> Settings:
     """Fill in the node name: the one in the existing certificate, or a new unique one.
 
-    A join token for another cluster or owner gets a new name. The certificate stays until that has joined.
+    A join token for another cluster or owner gets a new name. The old certificate is kept until the
+    node has joined under the new name.
     """
     from accord.boot.enrollment import is_token_foreign, read_join_token
     from accord.tls import authority

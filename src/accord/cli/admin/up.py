@@ -137,7 +137,8 @@ def up(
     run_until_stopped(
         settings,
         lambda launcher: _print_startup_info(launcher, settings.data, json=json),
-        _require_token,  # opening the store may migrate it
+        # This runs once the data directory is locked, because opening the store may migrate it.
+        _require_token,
     )
 
 

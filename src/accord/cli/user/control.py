@@ -1,4 +1,6 @@
-"""``accord cancel`` and ``accord retry``, for tasks, batches and groups of dead letters."""
+"""``accord cancel`` and ``accord retry``, for tasks, batches and groups of dead letters (permanently
+failed tasks).
+"""
 
 from __future__ import annotations
 

@@ -66,14 +66,16 @@ SUPPORTED_FIELDS = frozenset(
         *("name", "labels", "priority"),
     }
 )
-"""Arguments of ``Client.submit``. A task with any other goes to a server."""
+"""The arguments of ``Client.submit`` that work without a server. A task with any other needs one."""
 MAX_CASES = 10
 """Without a server, test cases run one at a time. More than this justify a server, which uses every core."""
 _CHUNK_BYTES = 1 << 20
 _REGISTRATION = RegistrationId("local")
 
 WriteOutput = Callable[[str, int, int, bytes], None]
-"""Takes the stream's name, the attempt (a rerun starts the streams again), an offset and bytes."""
+"""A function that prints output. It takes the stream's name, the attempt (a rerun starts the streams
+again), an offset and bytes.
+"""
 
 
 def can_run(fields: Mapping[str, Any]) -> bool:
@@ -217,7 +219,8 @@ def _describe_machine(
     settings: Settings, provider: SandboxProvider, toolchains: Toolchains
 ) -> Executor:
     info = host_info.executor_info(
-        replace(settings.executor, benchmark=1.0),  # measuring it is slow, and only credit needs it
+        # Skip the CPU benchmark: it is slow, and only a server's usage accounting needs it.
+        replace(settings.executor, benchmark=1.0),
         key="",
         registration=_REGISTRATION,
         languages=toolchains.versions,
@@ -303,7 +306,7 @@ class _LiveStreams(RunObserver):
     def __init__(self) -> None:
         self.changed = threading.Event()
         self._captures: dict[str, list[OutputCapture]] = {"stdout": [], "stderr": []}
-        """One for each attempt."""
+        """The captured output by stream name, with one capture for each attempt."""
         self._offsets: defaultdict[OutputCapture, int] = defaultdict(int)
 
     def add_stream(self, name: str, capture: OutputCapture) -> None:
@@ -343,7 +346,8 @@ def _run_and_stream(run: Run, streams: _LiveStreams, write_output: WriteOutput) 
                 streams.changed.wait()
                 streams.changed.clear()
                 streams.copy_available(write_output)
-        streams.copy_available(write_output)  # in case a rerun has come and gone
+        # Copy once more, in case a rerun has started and ended since the last copy.
+        streams.copy_available(write_output)
     except BaseException:
         run.control.cancel(StopReason.CANCELLED)
         raise
@@ -357,7 +361,8 @@ def _postpone_suspension(until: threading.Event) -> Iterator[None]:
     """Make Ctrl-Z wait. It would stop this process, which enforces the limits, but not the program."""
 
     def suspend(*_: object) -> None:
-        signal.signal(signal.SIGTSTP, lambda *_: None)  # once is enough
+        # Ignore further presses of Ctrl-Z while this one waits.
+        signal.signal(signal.SIGTSTP, lambda *_: None)
         with contextlib.suppress(OSError):  # print is not reentrant, and stderr may be closed
             os.write(2, b"accord: suspending when the program has ended. Ctrl-C cancels it\n")
         until.wait()

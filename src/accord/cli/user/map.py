@@ -1,7 +1,7 @@
 """``accord map``: run one command on many arguments, like GNU parallel.
 
-Jobs are tasks of an open batch. They are submitted in a sliding window, so memory never has to hold all
-arguments or all results.
+Jobs are tasks of an open batch, one that accepts more tasks until it is closed. They are submitted in a
+sliding window, so memory never has to hold all arguments or all results.
 """
 
 from __future__ import annotations
@@ -659,7 +659,9 @@ def run_or_cancel(
 
 
 def _cancel_after_error(in_flight: InFlightJobs, error: Exception) -> str:
-    """Cancel any submitted jobs and describe the outcome. Return an empty string if there can be none."""
+    """Cancel any submitted jobs and describe the outcome. Return an empty string if no job can have
+    been submitted.
+    """
     refused = isinstance(error, AccordClientError) and not error.retryable
     if not in_flight.submitted and (refused or isinstance(error, CliError)):
         return ""

@@ -290,7 +290,7 @@ def _case_row(case: Case) -> tuple[object, ...]:
 
 
 def format_agreement(task: Task) -> str:
-    """Describe how many results agree with the canonical one. Empty if the quorum is 1."""
+    """Describe how many results agree with the accepted one. Empty if the quorum is 1."""
     if task.quorum < 2:
         return ""
     if not task.agreeing_count:
