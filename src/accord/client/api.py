@@ -219,7 +219,9 @@ class Client(CourseMethods):
         return Task.from_json(self._http.json("POST", path, json=encode_changes(changes)))
 
     def dead_letters(self) -> Sequence[Mapping[str, Any]]:
-        """Return the groups of dead letters: ``name``, ``count``, ``failure_message`` and ``latest``."""
+        """Return the groups of dead letters (permanently failed tasks): ``name``, ``count``,
+        ``failure_message`` and ``latest``.
+        """
         groups: Sequence[Mapping[str, Any]] = self._http.json(
             "GET", "/api/v1/dead-letters", idempotent=True
         )["items"]
@@ -402,7 +404,9 @@ class Client(CourseMethods):
         self._http.request("DELETE", f"/api/v1/toolchains/{quote(name, safe='')}", idempotent=False)
 
     def credit(self) -> Mapping[str, Mapping[str, float]]:
-        """Return the credit of ``users`` and of the ``owners`` of executors. Only administrators see all."""
+        """Return the credit (CPU seconds, scaled to a typical core) of ``users`` and of the ``owners``
+        of executors. Only administrators see all.
+        """
         response = self._http.json("GET", "/api/v1/credit", idempotent=True)
         return response if isinstance(response, Mapping) else {}
 
@@ -453,7 +457,7 @@ class Client(CourseMethods):
         return pool
 
     def pin_pool_size(self, name: str, size: int | None) -> Mapping[str, Any]:
-        """Pin a pool to a number of executors. None resumes autoscaling."""
+        """Fix a pool's size at this number of executors. None resumes autoscaling."""
         path = f"/api/v1/pools/{quote(name, safe='')}/pinned-size"
         method, path = ("DELETE", path) if size is None else ("PUT", f"{path}/{size}")
         pool: Mapping[str, Any] = self._http.json(method, path, idempotent=True)

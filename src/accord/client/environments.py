@@ -80,8 +80,8 @@ def create_environment(
 ) -> None:
     """Install packages locally and upload them as an environment.
 
-    ``pip_args`` are passed to ``pip install``. ``add_files`` is called with the last two arguments of
-    ``install_packages``. Raises AccordClientError.
+    ``pip_args`` are passed to ``pip install``. ``add_files`` is called with the environment's directory
+    and with ``target``, or None if this Python matches the target. Raises AccordClientError.
     """
     with tempfile.TemporaryDirectory(prefix="accord-env-") as temp_dir:
         env_dir = Path(temp_dir, "env")

@@ -46,7 +46,7 @@ async def _install(version: str, machine: str, directory: str) -> None:
         platform=platform,
         execute_link_scripts=False,
         show_progress=False,
-        # where Python looks for time zones and certificates.
+        # Python looks for time zones and certificates under this prefix.
         alternative_target_prefix="/env/.python",
     )
 

@@ -16,10 +16,11 @@ project's files.
 
 
 def fetch_call_summaries(client: Client, result: Mapping[str, Any]) -> list[dict[str, Any]]:
-    """Return the calls of a line of ``batch_results``, each with ``call``: its function and arguments.
+    """Return the function calls of one result of ``Client.batch_results``. Each has the key ``call``,
+    which shows its function and arguments.
 
-    One that ran also has a short ``result`` or ``error``. Those that a finished task left to a later one
-    are omitted. Raises NotFound if the task was deleted.
+    A call that ran also has a short ``result`` or ``error``. Calls that a finished task left to a later
+    task are omitted. Raises NotFound if the task was deleted.
     """
     ran = []
     if "calls.jsonl" in result["files"]:

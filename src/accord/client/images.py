@@ -51,7 +51,8 @@ def create_image_environment(client: Client, name: str, reference: str, target: 
             config = _read_config(layout, manifest, architectures)
             files = _inspect_layers(layout, manifest, config)
         except AccordClientError:
-            shutil.rmtree(layout)  # a second try would end the same way
+            # Delete the download, because resuming it would fail in the same way.
+            shutil.rmtree(layout)
             raise
         manifest = _decompress_zstd_layers(layout, manifest, config)
         _upload_blobs(client, layout, json.loads(manifest))

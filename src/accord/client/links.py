@@ -6,7 +6,7 @@ import os
 from pathlib import Path
 
 _CONTEST_FILES = ("contest.yaml", "problems.yaml")
-"""The files that mark the parent of a contest's packages, also in a download without Git's files."""
+"""The files that mark the parent of a contest's problem packages, also in a download without Git's files."""
 
 
 def check_link(path: Path, root: Path) -> None:

@@ -48,7 +48,9 @@ class Replica(_ApiModel):
     verdict: str | None = None
     """The verdict about the program, if the outcome is ``success``."""
     validity: str = ""
-    """The validation state: init, valid, invalid, inconclusive, no_check or too_late."""
+    """The state of comparing this replica's result with the others: init, valid, invalid, inconclusive,
+    no_check or too_late.
+    """
     canonical: bool = False
     """True if this replica's result is the task's result."""
     digest: str | None = None
@@ -117,7 +119,9 @@ class Case(_ApiModel):
     feedback: Feedback | None = None
     """Feedback on the mismatch, if the output is wrong."""
     test_isolation: Mapping[str, Any] | None = None
-    """For a function test: whether it was ``isolated``, and otherwise the ``reason``."""
+    """For a test that calls the program's functions: whether it ran ``isolated`` in a sandbox of its
+    own, and otherwise the ``reason``.
+    """
     stdout: str = ""
     """The start of the standard output."""
 
@@ -211,7 +215,7 @@ class Task(_ApiModel):
     parameters: Mapping[str, Any] = dataclasses.field(default_factory=dict)
     """The values that a template was filled with."""
     reduces: str = ""
-    """The batch whose reduce task this is."""
+    """If this is a reduce task, which combines the results of a batch: the ID of that batch."""
     retried_by: str = ""
     """The task that replaced this one in the batch."""
     quorum: int = 1
@@ -360,7 +364,7 @@ class Assignment(_ApiModel):
     active: bool = True
     """False if the problem was deleted, or its owner does not teach the course."""
     version: int | None = None
-    """The version of the problem that the assignment is pinned to. None follows the active version."""
+    """The fixed version of the problem that the assignment uses. None follows the active version."""
     max_score: float = 0.0
     timezone: str = "UTC"
     hidden: bool = False
@@ -432,9 +436,11 @@ class Executor(_ApiModel):
     """The architecture of the images that the executor can run, such as amd64. Empty if none."""
     no_images_reason: str = ""
     credit: float = 0.0
-    """The credit for the executor's results, in seconds of a typical core."""
+    """The CPU time that the executor has contributed, in seconds of a typical core."""
     reliability: Sequence[Mapping[str, Any]] = ()
-    """The executor's reputation per task class. ``note`` says why it receives no tasks."""
+    """How reliable the executor has been for each class of task (its ``app`` label, or else its
+    language). ``note`` says why it receives no tasks.
+    """
     last_report: str = ""
 
 
@@ -446,7 +452,7 @@ class Judicator(_ApiModel):
     version: str = ""
     leader: bool = False
     term: int | None = None
-    """The leadership term, if the judicator is the leader."""
+    """The number of the current leadership period, if this judicator is the leader."""
     address: str = ""
     clock_offset: float = 0.0
     """Seconds by which the clock of the judicator's machine is ahead of the store's time."""

@@ -1,4 +1,7 @@
-"""Workspaces over Accord's own HTTP API, for its commands. Programs use E2B's client."""
+"""A client for workspaces, which are containers that live for many commands.
+
+The ``accord`` commands use this client and Accord's own HTTP API. Users' programs use E2B's client.
+"""
 
 from __future__ import annotations
 
@@ -36,7 +39,9 @@ class WorkspaceClient:
         return json.loads(response.content) if response.content else None
 
     def build(self, snapshot: str, **fields: Any) -> Any:
-        """Build a snapshot, and return the build's JSON once it is ready or has failed."""
+        """Build a snapshot (named files from which workspaces start), and return the build's JSON once
+        it is ready or has failed.
+        """
         build = self.call("POST", "snapshots", snapshot, "builds", **fields)
         while build["status"] == "building":
             self._http.sleep(_BUILD_POLL_SECONDS)
@@ -57,7 +62,9 @@ class WorkspaceClient:
     def wait(
         self, workspace: str, process: str, write: Callable[[str, bytes], object]
     ) -> Mapping[str, Any]:
-        """Pass each piece of a process's output to ``write`` with its stream's name, and return its end."""
+        """Pass each piece of a process's output to ``write`` with its stream's name, and return how the
+        process ended.
+        """
         path = _path("workspaces", workspace, "processes", process)
         output = {"next_offset": 0, "done": False}
         delays = iter(_RETRY_DELAYS_SECONDS)
