@@ -1,1 +1,4 @@
-"""The composition root of each process. The only package that imports both the kernel and the apps."""
+"""Builds each process from its components.
+
+This is the only package that imports both Accord's base system and its apps (optional features).
+"""

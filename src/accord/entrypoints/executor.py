@@ -1,4 +1,7 @@
-"""Entry point of the executor: builds the service and runs it until stopped."""
+"""Entry point of the executor: builds the service and runs it until stopped.
+
+Boot, the supervisor of a machine's services, starts this process and restarts it if it fails.
+"""
 
 from __future__ import annotations
 
@@ -27,8 +30,8 @@ from accord.sandbox.diagnose import explain_weak_isolation, inspect_host
 APPS: list[Callable[..., AbstractContextManager[None]]] = [
     workspaces.serve,
 ]
-"""The apps that run in the executor. Each takes the settings, the ``ExecutorKernel`` and the
-sandbox provider, and runs during its context.
+"""The apps (optional features) that run in the executor. Each takes the settings, the
+``ExecutorKernel`` and the sandbox provider, and runs during its context.
 """
 
 _HEARTBEAT_INTERVAL_SECONDS = 2.0
@@ -42,11 +45,12 @@ def run(settings: Settings, stop: threading.Event, heartbeat: Path) -> None:
 
     Raises Unavailable if the executor hangs, and SandboxError for any other fatal failure.
     """
-    # In a cluster, time out early enough to fail over to another judicator before the lease expires.
+    # In a cluster, time out early enough to reach another judicator before this executor counts as
+    # lost.
     timeout_options = (
         {"response_timeout": settings.executor.lease / 3} if settings.node.role else {}
     )
-    # A long poll must not block pushes.
+    # Use separate connections, so that a long poll for work does not delay the delivery of results.
     polls, pushes = connect_many(settings, 2, **timeout_options)
 
     def reset_connections() -> None:

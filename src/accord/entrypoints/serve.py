@@ -1,4 +1,6 @@
-"""Entry point of the processes that Boot starts: ``accord serve SERVICE|node --config FILE``."""
+"""Entry point of the processes that Boot, the service supervisor, starts:
+``accord serve SERVICE|node --config FILE``.
+"""
 
 from __future__ import annotations
 
@@ -38,7 +40,9 @@ _GATEWAY_MODULES = (
 )
 _PR_SET_PDEATHSIG = 1
 _FDS_PER_CONNECTION = 4
-"""Each gateway connection also needs one to a judicator, and as many again may be waiting to be served."""
+"""The file descriptors needed per concurrent request. Each gateway connection also needs one to a
+judicator, and as many again may be waiting to be served.
+"""
 
 
 def serve(argv: list[str]) -> int:
