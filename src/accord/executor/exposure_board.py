@@ -1,4 +1,5 @@
-"""Tells the executors of one machine what the others run and wait for.
+"""Tells the executors of one machine what the others run and wait for, so that hidden test cases do not
+run beside a program that could learn them.
 
 They share a file of fixed-size records. A record counts only while its executor holds a read lock on its
 first byte, so a crash leaves nothing behind, and no executor ever blocks on another's lock.
@@ -51,9 +52,9 @@ _decoder = msgspec.json.Decoder(tuple[str, Claim])
 class ExposureBoard:
     """One executor's view of the shared file. Not thread-safe.
 
-    ``server`` identifies an ``accord up``, whose claims do not concern another one. It is empty for
-    a node, which respects all claims. Raises OSError if the file cannot be opened or is not
-    private.
+    ``server`` identifies a standalone server, which ignores the claims of other standalone servers. It
+    is empty for a cluster node, which respects all claims. Raises OSError if the file cannot be opened
+    or is not private.
     """
 
     def __init__(self, path: Path, server: str) -> None:

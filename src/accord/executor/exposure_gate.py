@@ -1,4 +1,5 @@
-"""Keeps hidden test cases and other runs apart in time, by the rules of ``core.grading.exposure``.
+"""Keeps hidden test cases from running at the same time as programs that could learn them through the
+shared kernel. ``core.grading.exposure`` decides which runs conflict.
 
 A run's *exposure* is its user together with the hidden test cases that it can see.
 """
@@ -15,9 +16,9 @@ from accord.executor.exposure_board import Claim, ExposureBoard, log_board_failu
 from accord.ports.clock import Clock
 
 MAX_WAIT_SECONDS = 20.0
-"""The longest that a run waits for admission. The replica is then handed back, which frees its slot
-and does not count as an attempt. It may wait twice, and both waits together must stay within
-``Policy.grace``.
+"""The longest that a run waits for admission. The replica is then handed back to the judicator, which
+frees its slot and does not count as an attempt. It may wait twice, and both waits together must stay
+within ``Policy.grace``, the time allowed beyond a task's limits.
 """
 _POLL_SECONDS = 0.1
 """How often a waiting run checks whether it was stopped, and what other executors have claimed."""
@@ -32,8 +33,9 @@ and so pass data to another.
 class ExposureGate:
     """Admits runs that do not conflict, in order of arrival. Thread-safe.
 
-    Equal runs are admitted together, so that one user's many submissions alternate between two phases
-    instead of running one at a time. With a ``board``, the runs of the machine's other executors count too.
+    Runs with the same exposure are admitted together, so that one user's many submissions alternate
+    between their public and their hidden test cases instead of running one at a time. With a ``board``,
+    the runs of the machine's other executors count too.
     """
 
     def __init__(self, clock: Clock, board: ExposureBoard | None = None) -> None:

@@ -59,7 +59,7 @@ class DirectoryLock:
 
 
 def load_instance_key(directory: Path, ids: IdGenerator) -> str:
-    """Return the key that identifies this installation across registrations, creating it on first use.
+    """Return the key that identifies this installation across restarts, creating it on first use.
 
     Raises Corrupt if the key file is empty.
     """

@@ -1,4 +1,8 @@
-"""A replica on this executor, and the activities that run it on slots."""
+"""A replica on this executor, and the activities that run it on slots.
+
+A *slot* is the capacity for one running task. A *push* is a report that sends results or progress to a
+judicator.
+"""
 
 from __future__ import annotations
 
@@ -64,8 +68,8 @@ class Job:
         self.key = key
         self.registration = registration
         self.assignment = assignment
-        """The judicator's assignment. None if the job was restored from the spool, or cancelled
-        before its assignment arrived.
+        """The judicator's order to run this replica. None if the job is a result that was restored from
+        disk, or was cancelled before that order arrived.
         """
         self.resources = Resources(1, 0)
         """The slots and memory that the job occupies."""

@@ -3,6 +3,9 @@
 The table knows which jobs exist. ``run_queue`` accounts for their resources, ``slots.dispatcher`` gives
 them to slots, and ``report_loop`` delivers their outcomes. They share the table's lock, so every poll lists
 a complete set of jobs. Nothing that grows with the number of test cases happens under it.
+
+A *poll* asks a judicator for work, and a *push* sends it results. Until then, results wait on disk in
+the *spool*. A job is *handed back* by returning it to the judicator without running it.
 """
 
 from __future__ import annotations
@@ -23,13 +26,12 @@ from accord.ports.clock import Clock
 from accord.ports.reports import AssignedReplica, FinishedReplica, HeldReplica
 
 MAX_SETTLED_KEYS = 10_000
-"""This many replicas whose results are stored are remembered so that a late response does not run
-them again.
-"""
+"""How many delivered replicas are remembered, so that a late poll response does not run them again."""
 
 
 class IdleSlots:
-    """The slots that wait for work. The last to arrive is woken first, because its worker is warm.
+    """The slots that wait for work. The last to arrive is woken first, because its worker process was
+    used most recently.
 
     The caller holds ``lock``.
     """

@@ -6,7 +6,8 @@ the older one with Superseded. A push (see ``Outbox``) sends results at once. Wo
 live output briefly, so that a short program costs one push. Failed calls are retried for the whole of an
 outage. ``Watchdog`` handles calls that hang.
 
-A *registration* identifies one run of an executor process, from its start until it exits.
+A *registration* identifies one run of an executor process, from its start until it exits. The *lease*
+is how long an executor may send no report before it counts as lost.
 """
 
 from __future__ import annotations
@@ -81,7 +82,7 @@ class RegistrationState:
                 self.jobs.wake_all()
 
     def update_info(self, info: ExecutorInfo) -> None:
-        """Send another hello for the same registration. Running replicas continue."""
+        """Send the executor's changed description with the next poll. Running replicas continue."""
         with self.jobs.changed:
             self.info = info
             self.set_registered(registered=False)
@@ -341,7 +342,9 @@ still included.
 MIN_OUTPUT_INTERVAL_SECONDS = 0.1
 """Limits how often a run's live output is pushed, because each push costs a store write."""
 UPLOAD_TTL_SECONDS = 1200.0
-"""A blob that no stored result references may be swept, so it is uploaded again after this time."""
+"""A blob that no stored result references may be deleted by the judicator, so it is uploaded again
+after this time.
+"""
 _RESEND_BACKOFF_MIN_SECONDS = 0.2
 _RESEND_BACKOFF_MAX_SECONDS = 5.0
 """The bounds of the backoff before resending a result that was neither stored nor permanently rejected."""
@@ -495,7 +498,7 @@ def _limit_chunks(chunks: Iterator[Chunk]) -> Iterator[Chunk]:
 
 RECONNECT_AFTER_LEASES = 3
 EXIT_AFTER_LEASES = 6
-"""If calls still hang after this many lease periods, the executor exits and Boot restarts it."""
+"""If calls still hang after this many lease periods, the executor exits and its supervisor restarts it."""
 
 
 class _WatchedCall:

@@ -1,4 +1,7 @@
-"""Which jobs wait and which run, and how much more work the executor should ask for. Not thread-safe."""
+"""Which jobs wait and which run, and how much more work the executor should ask for. Not thread-safe.
+
+A *job* is a replica on this executor.
+"""
 
 from __future__ import annotations
 
@@ -28,7 +31,9 @@ class RunQueue:
         self.reserved = Resources(0, 0)
         """Resources of running and waiting jobs."""
         self.withheld_memory = 0
-        """The bytes that apps have reserved."""
+        """The bytes of memory that other features, such as workspaces, have reserved. Jobs cannot use
+        them.
+        """
         self._in_use = Resources(0, 0)
         """Resources of running jobs and helpers."""
         self._helpers: list[SlotActivity] = []
@@ -119,7 +124,7 @@ class RunQueue:
 
 
 class Demand:
-    """What a poll asks for. Nothing is requested while ``is_paused`` returns True."""
+    """Computes how much work to request from the judicator: none while ``is_paused`` returns True."""
 
     def __init__(self, queue: RunQueue, clock: Clock, is_paused: Callable[[], bool]) -> None:
         self._queue = queue

@@ -173,7 +173,9 @@ exit while reports hang.
 """
 _THREAD_RESTART_DELAY_SECONDS = 1.0
 _DISK_ESTIMATE_COUNT = 30
-"""The highest of this many checks counts, because file systems free the blocks of deleted files late."""
+"""How many recent measurements of the disk space are kept. The highest counts, because file systems
+free the blocks of deleted files late.
+"""
 _MIN_DISK_CHANGE_BYTES = 128 << 20
 _DISK_CHECK_INTERVAL_SECONDS = 1.0
 
@@ -252,7 +254,7 @@ class ExecutorService:
         self._disk_estimates: deque[int] = deque(maxlen=_DISK_ESTIMATE_COUNT)
         self._caches: Sequence[CacheIndex | EnvironmentCache] = ()
         self.kernel: ExecutorKernel | None = None
-        """The parts of the executor that apps may use, once it has started."""
+        """The parts of the executor that apps (optional features) may use, once it has started."""
 
     @property
     def failure(self) -> str | None:

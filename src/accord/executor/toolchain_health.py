@@ -31,7 +31,7 @@ PACKAGE_DATABASES = (
     "/var/lib/pacman/local",
     "/etc/ld.so.cache",
 )
-"""One of these changes whenever a system package does."""
+"""The package managers' databases. One of them changes whenever a system package does."""
 _SYSTEM_DIRS = ("lib", "lib64", f"lib/{os.uname().machine}-linux-gnu")
 _GCC_DIRS = ("lib*/gcc", "include/*-linux-gnu", "include/c++", "include")
 _NODE_DIRS = ("share/nodejs", "lib/node_modules")
@@ -54,7 +54,7 @@ _INSTALL_DIRS: Mapping[str, Sequence[str]] = {
 """Where distributions put a language's files, as globs under /usr and /usr/local."""
 _MAX_DIRS_PER_ROOT = 100
 _MAX_FILES_PER_ROOT = 300
-"""Every failed test case costs one ``stat`` of each."""
+"""The most files per directory tree in a fingerprint. Every failed test case costs one ``stat`` of each."""
 
 
 class Fingerprint(NamedTuple):
@@ -66,12 +66,17 @@ class Fingerprint(NamedTuple):
 
 
 def take_fingerprint(paths: Iterable[str]) -> Fingerprint:
-    """A directory changes when an entry is added, removed or replaced, as package managers do."""
+    """Return a digest of these paths' metadata, and the time of their latest change.
+
+    A directory changes when an entry is added, removed or replaced, which is how package managers
+    update files.
+    """
     states = []
     for path in paths:
         try:
             info = os.stat(path)  # noqa: PTH116 - hundreds of calls; pathlib is slower
-        except OSError:  # then its directory has changed
+        except OSError:
+            # A removed file shows as a change of its directory.
             continue
         states.append((info.st_ctime, info.st_ino, info.st_size))
     return Fingerprint(
@@ -99,7 +104,8 @@ def list_toolchain_files(
 def _list_top_of_tree(root: str) -> Iterator[str]:
     directories = [root]
     files = list[str]()
-    for directory in itertools.islice(directories, _MAX_DIRS_PER_ROOT):  # it grows: breadth first
+    # The list grows during the loop, which makes this a breadth-first walk.
+    for directory in itertools.islice(directories, _MAX_DIRS_PER_ROOT):
         yield directory
         with contextlib.suppress(OSError):  # it is unreadable, or has just been removed
             for entry in sorted(os.scandir(directory), key=lambda entry: entry.name):

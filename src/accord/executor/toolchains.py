@@ -1,6 +1,10 @@
 """Detects this host's own toolchains, and says what those and installed ones need in a sandbox.
 
 A language is advertised only if its probe succeeds in a sandbox, where its tasks will run.
+
+An *installed* toolchain is one that Accord distributes as an archive. A *preset* is a language's
+compile and run commands, its *probe* prints the version, and its *canary* is a program that is known to
+be correct.
 """
 
 from __future__ import annotations
@@ -68,7 +72,9 @@ _HEAP_FULL_PATTERN = re.compile(
     rb"|OutOfMemoryError: (?:Cannot reserve \d+ bytes of d|D)irect buffer memory"  # limited by -Xmx too
 )
 _GO_HEAP_FULL_PATTERN = re.compile(rb"^fatal error: (?:runtime: )?out of memory$", re.MULTILINE)
-"""A single allocation that the kernel refuses. Smaller ones end at the memory limit."""
+"""Matches Go's error for one allocation so large that the kernel refuses it. With smaller ones, the
+program is killed at the memory limit.
+"""
 _DEAD_THREAD_PATTERN = re.compile(
     rb'^Exception(?: in thread "[^\n]{0,200}"|:) java.lang.OutOfMemoryError', re.MULTILINE
 )
@@ -271,7 +277,7 @@ class Toolchains:
             return []
         if spec.language:
             name = self._name_for(spec) or ""
-            # Executors do not know the sample of a language that is not built in.
+            # Executors have no canary for a language that is not built in.
             has_canary = name in self._installed and spec.language in PRESETS
             return [name] if has_canary or name in self._versions else []
         commands = (step.command for step in (spec.compile, spec.execute) if step)
@@ -453,8 +459,8 @@ def add_runtime_flags(
     """Add flags that make a language runtime respect the step's memory limit and flush its output.
 
     By default, runtimes size their heap from the host's memory and exceed the limit before they collect
-    garbage. The command's own flags come later and take precedence. ``recorder_dir`` is the sandbox
-    provider's recorder directory.
+    garbage. The command's own flags come later and take precedence. ``recorder_dir`` is the directory
+    in the sandbox with the scripts that flush output.
     """
     heap = limits.memory * 3 // 4 // MIB
     stack = min(limits.memory // 8, _MAX_STACK_BYTES) // MIB

@@ -1,9 +1,9 @@
 """The compile cache: reuses the work directory that an identical compile step produced.
 
 The key covers the user, the toolchain and its files, the disk limit and every spec field except
-``FIELDS_NOT_IN_KEY``. So new fields are included by default, and users never share compiler output. If many
-tasks with the same program start at once, one compiles and the others wait. A sweep of one C++ program
-runs 25 times as many tasks per second as without the cache.
+``FIELDS_NOT_IN_KEY``. So new fields are included by default, and users never share compiler output. If
+many tasks with the same program start at once, one compiles and the others wait. A batch of runs of one
+C++ program runs 25 times as many tasks per second as without the cache.
 """
 
 from __future__ import annotations
@@ -41,7 +41,8 @@ FIELDS_NOT_IN_KEY = frozenset(
         "data",
         "outputs",
         "cases",
-        "case_pack",  # The pack's files are part of the source by compile time.
+        # Files that come bundled with the test cases are part of the source by compile time.
+        "case_pack",
         "stop_at_failure",
         "total_timeout",
         "check",
@@ -148,7 +149,7 @@ class CompileCache:
             return None if name in self._uncacheable else name
 
     def join(self, key: str, stop: threading.Event) -> AbstractContextManager[SharedCall]:
-        """Join a concurrent identical compile step. The leader compiles and calls ``store``."""
+        """Join a concurrent identical compile step. The first run to join compiles and calls ``store``."""
         return self._calls.join(key, stop)
 
     @contextmanager

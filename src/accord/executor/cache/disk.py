@@ -1,9 +1,9 @@
 """The executor's LRU disk cache for task inputs and compiler output.
 
 An item is a file that starts with the SHA-256 of the rest, which is verified on every open, unless the
-item is large and unchanged since this executor wrote or verified it. If several runs need the same item, one
-fetches it and the others wait (``SingleFlight``). Each slot worker reads and writes the files itself
-(``DiskCache``); only the bookkeeping (``CacheIndex``) is shared.
+item is large and unchanged since this executor wrote or verified it. If several runs need the same
+item, one fetches it and the others wait (``SingleFlight``). Each worker process reads and writes the
+files itself (``DiskCache``); only the bookkeeping (``CacheIndex``) is shared.
 """
 
 from __future__ import annotations
@@ -27,9 +27,7 @@ from accord.sandbox.guest.unzip import write_all
 CHUNK_BYTES = 1 << 20
 _CHECKSUM_BYTES = 32
 LARGE_ITEM_BYTES = 8 << 20
-"""From this size on, the ledger is asked whether an item is already verified, because hashing it
-again would cost much more.
-"""
+"""An item of at least this size is not hashed again if it has been verified and is unchanged."""
 _ITEM_NAME_PATTERN = re.compile(r"[a-z]+-[0-9a-f]{64}")
 _MAX_ITEM_DIVISOR = 4
 """An item may fill at most 1/N of the cache, so that it cannot evict all others."""

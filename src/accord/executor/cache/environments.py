@@ -7,6 +7,8 @@ A layer is unpacked in ``staging`` and then renamed to ``layers/KEY-BYTES-RANDOM
 it whole or absent. A name is never reused, because idle sandboxes may still mount an evicted layer.
 
 ``checksums/KEY`` holds the digest of a layer's files. A layer that no longer matches it is fetched again.
+
+An environment is a set of Python packages or a container image that tasks run with.
 """
 
 from __future__ import annotations
@@ -53,7 +55,9 @@ from accord.sandbox.guest.file_trees import hash_tree
 _LAYER_NAME_PATTERN = re.compile(r"(?P<key>[0-9a-f]{64})-(?P<size>\d+)-\w+")
 _MAX_DISK_RESERVE_BYTES = 1024 * MIB
 _DISK_RESERVE_DIVISOR = 20
-"""1/N of the disk's bytes, up to the maximum, stays free for the results of other tasks."""
+"""Unpacking leaves 1/N of the disk, up to ``_MAX_DISK_RESERVE_BYTES``, free for the results of other
+tasks.
+"""
 _RESERVED_INODES = 1000
 _MAX_REMEMBERED_ERRORS = 1000
 _RECHECK_BACKOFF_FACTOR = 100.0
@@ -64,7 +68,9 @@ _log = logs.get_logger("executor.environments")
 UnpackedEnvironment = Mount | ImageRoot
 """A mount of Python packages, or an image."""
 _ErrorKey = tuple[str, ...]
-"""Identifies a whole environment. Its layers share its CPU time, so one that fails may work in another."""
+"""The key of a remembered unpacking error: a whole environment, not one layer. Layers share their
+environment's CPU time limit, so a layer that fails in one environment may work in another.
+"""
 
 
 class EnvironmentSource(Protocol):
@@ -100,7 +106,7 @@ class LayerFiles:
     """
 
     reserve_factor = 1
-    """Unpacking leaves this multiple of the disk's reserve free."""
+    """The factor by which the disk space that unpacking leaves free is multiplied."""
     key_prefix = ""
     """The start of each layer's key, so that layers with other owners are never reused."""
 
@@ -126,7 +132,7 @@ class LayerFiles:
 class EnvironmentCache:
     """Keeps up to ``max_bytes`` of layers, and more only while they are all in use. Thread-safe.
 
-    ``first_uid`` is the sandbox provider's. Under root it decides who owns the layers.
+    ``first_uid`` is the lowest uid that sandboxes run as. Under root it decides who owns the layers.
     """
 
     def __init__(

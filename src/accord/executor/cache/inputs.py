@@ -24,9 +24,11 @@ from accord.sandbox.guest.unzip import write_all
 
 CHUNK_BYTES = 1 << 20
 _LIVE_INPUT_POLL_SECONDS = 20.0
-"""How long a judicator holds a request for live input."""
+"""How long a judicator holds a request for live input, which a user sends to a running program."""
 _MAX_OPEN_PACKS = 8
-"""Packs stay open so that the next submission to a problem skips verifying the whole pack's checksum."""
+"""The most packs that stay open. A pack is one blob with all test cases of a task. Keeping it open lets
+the next submission to a problem skip verifying its checksum.
+"""
 
 
 class BlobSource(Protocol):

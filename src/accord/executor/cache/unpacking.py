@@ -1,4 +1,6 @@
-"""Runs the sandboxes that unpack an environment's archives. The host never reads an archive itself."""
+"""Runs the sandboxes that unpack the archives of an environment (Python packages or an image). The host
+never reads an archive itself.
+"""
 
 from __future__ import annotations
 

@@ -48,8 +48,9 @@ from accord.sandbox.launch.mounts import FUNCTION_TEST_FILES, HOST_RUNTIME_DIR
 
 _USAGE_FIELDS = ("wall_time", "cpu_time", "peak_memory")
 _PROBLEM_OVERTIME = 1.25
-"""A problem's test case may run on to this multiple of its time limits. One that ends by then is
-borderline: the CPU time of the same run varies by about as much.
+"""The overtime factor: a test case of a stored problem is killed only at this multiple of its time
+limits. One that exceeds a limit but ends by then is borderline, because CPU time varies by about as
+much between runs.
 """
 _MAX_BORDERLINE_RUNS = 3
 _PYTHON_MAIN_FILE = "main.py"
@@ -66,9 +67,9 @@ class CasePlan(msgspec.Struct, frozen=True, kw_only=True):
     """The test cases of a task."""
 
     spec: Spec
-    """The task's spec, with the test cases, checks and files of the pack inlined."""
+    """The task's spec, with the test cases, checks and files from its pack (the blob that bundles them)."""
     test_set: TestSet | None = None
-    """The header of the pack, if there is one."""
+    """The pack's list of test cases, groups and checks, if there is a pack."""
     is_problem: bool = False
     hidden_indexes: frozenset[int] = frozenset()
     """The hidden test cases, whose outputs must not be disclosed."""
@@ -126,8 +127,9 @@ def judge(
 ) -> tuple[Result, CheckResult]:
     """Run the prepared program once and check it. Return its result, and what it earned of ``points``.
 
-    ``hidden_index`` is the test case's index if it is hidden. ``mode`` applies to a function test. The
-    streams stay in ``outputs``. Raises if the program or a checker cannot be run.
+    ``hidden_index`` is the test case's index if it is hidden. ``mode`` applies to a function test,
+    which is test code that calls the program's functions. The streams stay in ``outputs``. Raises if
+    the program or a checker cannot be run.
     """
     execute = partial(
         runner.execute,
@@ -263,7 +265,8 @@ def run_case(run: Run, runner: ProgramRunner, plan: CasePlan, index: int) -> Cas
 def _is_borderline(result: Result) -> bool:
     """Return whether the program exceeded a time limit, but ended by itself within the overtime."""
     step = result.execute or StepResult()
-    if result.test_isolation and result.feedback:  # its test has failed: a rerun is another guess
+    if result.test_isolation and result.feedback:
+        # The function test has already failed, so a rerun would give the program a second guess.
         return False
     return result.verdict is Verdict.TIME_LIMIT and step.exit_code is not None
 
@@ -290,7 +293,10 @@ def _read_case_input(run: Run, plan: CasePlan, index: int, content: Content) -> 
 def _run_passes(
     run: Run, runner: ProgramRunner, plan: CasePlan, index: int, file_prefix: str
 ) -> CaseOutcome:
-    """Run all passes of a test case once, each in a clean sandbox."""
+    """Run all passes of a test case once, each in a clean sandbox.
+
+    There are several passes if the checker asks to run the program again on a new input.
+    """
     case = plan.spec.cases[index]
     is_hidden = index in plan.hidden_indexes
     outputs = Outputs(run, file_prefix, partial(_read_case_input, run, plan, index))
@@ -388,7 +394,9 @@ def _with_peak_usage(result: Result, previous: Result) -> Result:
 
 
 def run_grader(run: Run, grader: Runnable, call: GraderCall) -> CheckResult:
-    """Judge a group with the problem's grader, in a sandbox. Raises if it cannot be run."""
+    """Score a group of test cases by running the problem's scoring program in a sandbox. Raises if it
+    cannot be run.
+    """
     request = CheckerRequest(spec=grader_spec(grader, call), files={})
     try:
         return parse_grader_output(call, run_checker(run, request, keep_prepared=True))

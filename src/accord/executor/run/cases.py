@@ -4,6 +4,9 @@ The program is compiled once, and each test case gets a clean sandbox with a cop
 directory. The task's own slot runs them in order (``run_cases``), and lends chunks of them to idle slots
 (``run_chunk``). Results and outputs are merged in test case order, so they do not depend on timing:
 the result of a test case that turns out to be skipped is dropped.
+
+*Samples* are the public test cases, and *confidential* ones are those that the task's user may not
+read. A *grader* is a problem's own program that scores a group of test cases.
 """
 
 from __future__ import annotations
@@ -131,7 +134,8 @@ def _switch_to_confidential(run: Run, runner: ProgramRunner) -> None:
     """Wait until no other run could learn of the hidden test cases. Raises Stopped."""
     runner.clean_up()  # closes the compiler's sandbox
     if not run.observer.wait_for_privacy():
-        run.started = False  # only the samples ran, and repeating them is free
+        # Only the samples have run, so this replica does not count as an attempt.
+        run.started = False
         run.control.cancel(StopReason.HANDED_BACK)
     run.raise_if_stopped()
     run.is_confidential = True

@@ -111,7 +111,7 @@ def _collect_feedback_files(runner: ProgramRunner) -> dict[str, bytes]:
         if isinstance(item, OutputFile):
             files[item.path] = b"".join(item.chunks)
         elif item == NEXT_PASS_INPUT_PATH:
-            # Dropping it would accept the program before its last pass.
+            # Without the next input the program would not run again, and would be accepted too early.
             raise Invalid(
                 f"The files in {FEEDBACK_DIR} are larger than {MAX_FEEDBACK_DIR_BYTES >> 20} MiB "
                 "together. Write less.",

@@ -64,7 +64,9 @@ class CheckerRequest(msgspec.Struct, frozen=True, kw_only=True):
     files: Mapping[str, ChunkSource]
     """The files to check, by path in the work directory."""
     shares_toolchain: bool = False
-    """True if ``spec`` has the program's toolchain, as a function test must."""
+    """True if ``spec`` has the program's toolchain, as a function test (code that calls the program's
+    functions) must.
+    """
     stdin: ChunkSource | None = None
     """Standard input, of at most ``max_stdin_bytes``."""
     max_stdin_bytes: int = 0
@@ -99,7 +101,9 @@ class CheckerRunner:
         self._run = run
         self._on_checker_error = on_checker_error
         self._feedback_files: dict[str, ChunkSource] = {}
-        """The files that the checker left for its next pass."""
+        """The files that the checker left for the next pass: another run of the program on the same
+        test case.
+        """
         self._passes = 0
         self.next_input: Content | None = None
         """The input for the program's next pass, if the checker asked for one."""

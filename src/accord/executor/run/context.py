@@ -44,7 +44,9 @@ class RunContext(msgspec.Struct, frozen=True, kw_only=True):
     settings: SandboxSettings
     clock: Clock
     open_live_input: Callable[[TaskId], AbstractContextManager[int]]
-    """A function that returns a context with the read end of a pipe that carries a task's live input."""
+    """A function that returns a context with the read end of a pipe that carries the input which a user
+    sends while the task runs.
+    """
 
 
 class StopReason(enum.Enum):
@@ -137,7 +139,9 @@ class CaseLender(Protocol):
         """
 
     def take_back(self, chunk: CaseChunk, report: bytes) -> None:
-        """End a loan with its encoded ``ChunkReport``. Cases that are missing from it are pending again."""
+        """Take back lent test cases, given the encoded report of their results. Those that are missing
+        from the report are pending again.
+        """
 
 
 class RunObserver:
@@ -159,7 +163,10 @@ class RunObserver:
         """Note that lent test cases from ``index`` on are no longer needed. Called from any thread."""
 
     def wait_for_privacy(self) -> bool:
-        """Block until confidential test cases may start. Return False if the replica must be handed back."""
+        """Block until hidden test cases may start, because no run that could learn them is in progress.
+
+        Return False if the replica must be returned to the judicator instead.
+        """
         return True
 
 
@@ -178,7 +185,7 @@ class Run(msgspec.Struct, kw_only=True):
     control: RunControl = msgspec.field(default_factory=RunControl)
     observer: RunObserver = msgspec.field(default_factory=RunObserver)
     pack: PackReader | None = None
-    """The task's test case pack, once it is open."""
+    """The reader of the blob that bundles the task's test cases, once it is open."""
     is_confidential: bool = False
     """True once the run's sandboxes, including those of checkers, see test cases that its user may
     not read.

@@ -58,7 +58,7 @@ MAX_OUTPUT_NAME_BYTES = 128 << 10
 document stores them. Further files are dropped and listed as ``…``.
 """
 _MAX_SNAPSHOT_FILES = 100_000
-"""The maximum number of files and directories in a snapshot."""
+"""The maximum number of files and directories in a snapshot, a saved copy of the work directory."""
 
 StepOutcome = tuple[StepResult, Verdict]
 """A step's result without its streams, which stay in the ``Outputs``, and its verdict."""
@@ -155,7 +155,8 @@ class ProgramRunner:
         ]
         if isinstance(self._environment, Mount):
             mounts.append(self._environment)
-        # Audits run programs of any user, so they must not reuse each other's sandboxes.
+        # Audits (reruns that check an executor) run programs of any user, so they must not reuse each
+        # other's sandboxes.
         user = "" if self._task.user == AUDIT_USER else self._task.user
         if user and self._run.is_confidential:
             user += " " + exposure_of(self._run.assignment.task, confidential=True).secret
@@ -174,7 +175,9 @@ class ProgramRunner:
         self._run.control.attach(self._sandbox)
 
     def _acquire_toolchain(self) -> SandboxSetup:
-        """Fetch the toolchain if it is an installed one. Raises ToolchainBroken if it is unusable."""
+        """Fetch the toolchain if Accord installed it, unlike the host's own. Raises ToolchainBroken if
+        it is unusable.
+        """
         toolchains = self._context.toolchains
         toolchain = self._spec.toolchain
         if toolchain and toolchain.is_installed and self._toolchain_files is None:
@@ -442,12 +445,17 @@ class ProgramRunner:
             env=env,
             limits=step.limits,
             stdin=stdin,
-            record_crash=recorded or argv[0] in ("perl", "ruby"),  # for the signal at a time limit
+            # Perl and Ruby need this too, to get the signal that flushes their output at a time limit.
+            record_crash=recorded or argv[0] in ("perl", "ruby"),
             fresh_interpreter=max(self._spec.redundancy.min_quorum, quorum_of(self._task)) > 1,
         )
 
     def _can_record_exceptions(self, step: Step) -> bool:
-        """Return True for Python programs, but not for comparison runs or scripts, which may run several."""
+        """Return whether the step's uncaught Python exceptions can be recorded.
+
+        They cannot for a shell script, which may run several programs, or for a run that compares
+        replicas' results.
+        """
         return (
             toolchain_language(self._spec.language or "") == "python"
             and not isinstance(step.command, str)

@@ -50,7 +50,7 @@ class RunOutcome(msgspec.Struct, frozen=True, kw_only=True):
 def run_replica(run: Run, warm: WarmWorkerHolder | None = None) -> RunOutcome:
     """Run the replica and clean up. Never raises: errors become a Failure.
 
-    A warm worker stays alive in ``warm``, if that is given.
+    If ``warm`` is given, it keeps a program that serves several tasks alive for the next one.
     """
     start = run.context.clock.monotonic()
     outputs = Outputs(run, read_input=partial(_read_input, run))
@@ -86,7 +86,9 @@ def run_replica(run: Run, warm: WarmWorkerHolder | None = None) -> RunOutcome:
 
 
 def _read_input(run: Run, content: Content) -> Iterator[bytes]:
-    """Yield a content. With an expected output, stdin is a test file, and normalized like a test case's."""
+    """Yield the bytes of an input. If the task has an expected output, stdin is normalized as a test
+    case's input is.
+    """
     spec = run.assignment.task.spec
     chunks = run.read(content)
     is_test_file = spec.expected is not None and content == spec.execute.stdin
@@ -100,7 +102,8 @@ def _run_once(run: Run, outputs: Outputs) -> Result:
 
 
 def _prepare_and_judge(run: Run, outputs: Outputs, mode: TestMode) -> tuple[Result, CheckResult]:
-    if outputs.streams:  # a function test may run twice
+    if outputs.streams:
+        # A test of the program's functions may run twice, so drop the first run's output.
         outputs.discard()
     spec = run.assignment.task.spec
     with ProgramRunner(run, spec) as runner:
@@ -122,7 +125,7 @@ def _build_finished(run: Run, end: Result | Failure | None) -> FinishedReplica:
     is_handed_back = run.control.stop_reason is StopReason.HANDED_BACK and not run.started
     started = run.started or isinstance(end, Result)
     if end is None and has_confidential_cases(run.assignment.task):
-        # Running only the compiler and the samples does not use up an attempt.
+        # Running only the compiler and the public test cases does not use up an attempt.
         started = started and run.is_confidential
     return FinishedReplica(
         task=run.assignment.task.id,

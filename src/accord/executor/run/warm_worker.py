@@ -57,7 +57,8 @@ def warm_key(task: Task) -> object:
     never kept.
     """
     spec = task.spec
-    if not spec.warm_worker or task.user == AUDIT_USER:  # audits run programs of any user
+    # Audits (reruns that check an executor) run programs of any user, so they share no worker.
+    if not spec.warm_worker or task.user == AUDIT_USER:
         return None
     return task.user, replace(spec, source=spec.source and replace(spec.source, files={}))
 

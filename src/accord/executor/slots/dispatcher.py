@@ -1,4 +1,8 @@
-"""Gives jobs to free slots, lets idle slots help with test cases, and records what slots report."""
+"""Gives jobs to free slots, lets idle slots help with test cases, and records what slots report.
+
+A *job* is a replica on this executor, and a *push* is a report that sends results or progress to a
+judicator.
+"""
 
 from __future__ import annotations
 
@@ -37,7 +41,9 @@ class Dispatcher:
         self._queue = jobs.queue
         self._clock = clock
         self._offers: dict[Job, None] = {}
-        """Running jobs that may have test cases to lend. The slot that asks removes the offer."""
+        """Running jobs that may have test cases to lend. A job is removed when an idle slot asks it for
+        test cases.
+        """
         self._last_finished_at = -math.inf
         self.metrics_registry = CollectorRegistry()
         self._run_metrics = SlotMetrics(self.metrics_registry)

@@ -43,8 +43,8 @@ from accord.executor.workers.shared import SharedCalls, SharedParts
 from accord.sandbox.pool import IDLE_TTL_SECONDS
 
 WORKER_IDLE_TTL_SECONDS = IDLE_TTL_SECONDS
-"""How long an idle worker process is kept. An idle worker is worth its memory only while it has
-warm sandboxes.
+"""How long an idle worker process is kept. An idle worker is worth its memory only while it keeps
+sandboxes for reuse.
 """
 WARM_WORKER_IDLE_TTL_SECONDS = 30
 _WARM_WORKER_CHECK_SECONDS = 1
@@ -79,12 +79,14 @@ class Slot:
         self._worker: WorkerHandle | None = None
         self._gate_pass = GatePass()
         self._warm_job: Job | None = None
-        """The last job of the warm worker, while that is alive. The slot keeps that job's admission
-        by the exposure gate.
+        """The last job of the warm worker, while that is alive. The slot keeps that job's permission to
+        run, so that conflicting hidden test cases keep waiting.
         """
         self._warm_key: object = None
         self._held = ExitStack()
-        """The environments of the current work, or of the warm worker."""
+        """Holds the packages and images that the current work or the warm worker uses, so that they
+        stay cached.
+        """
 
     def run(self) -> None:
         """Work until the job table is closed or the slot's sandbox cannot be cleaned up."""
@@ -159,7 +161,8 @@ class Slot:
         spool = self._parts.spool
         if not isinstance(end, Result):
             spool.drop_files(entry.key)
-        # An empty outcome needs no spooling, because the end of the registration implies it.
+        # A stopped run need not be saved to disk: if this process exits, the judicator knows that its
+        # runs have ended.
         if end is None:
             return
         try:

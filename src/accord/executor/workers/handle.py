@@ -32,8 +32,8 @@ RESPONSE_TIMEOUT_SECONDS = 15
 """A worker counts as hung if it leaves a ping or a message unanswered for this long."""
 _PING_INTERVAL_MS = 2000
 _PING = Borrow(sequence=-1, slots=0)
-"""A request that only checks that the worker responds. No work item has this sequence number, so
-nothing is lent.
+"""A request that only checks that the worker responds. No work item has this sequence number, so the
+worker hands out no test cases.
 """
 
 
@@ -86,7 +86,7 @@ class WorkerHandle:
             self._deadline.start()
 
     def end_work(self) -> None:
-        """Note that the work is over. No interrupt may follow until the next one."""
+        """Record that the current work item is over. No interrupt may be sent until the next item starts."""
         if self._deadline is not None:
             self._deadline.cancel()
             self._deadline = None

@@ -1,4 +1,6 @@
-"""Starts slot workers, as forks of the template process."""
+"""Starts each slot's worker process by forking the *template*, a process that has already loaded the
+workers' code.
+"""
 
 from __future__ import annotations
 

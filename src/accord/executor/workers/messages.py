@@ -78,7 +78,9 @@ class Progress(NamedTuple):
 
     phase: Phase | None
     streams: dict[str, tuple[bytes, int]]
-    """For each stream name, the new bytes at the stream's beginning, and the stream's total size."""
+    """For each stream name, the new bytes and the stream's total size. Only the start of a long stream
+    is sent this way; the rest is read from its file.
+    """
     offers_cases: bool
 
 

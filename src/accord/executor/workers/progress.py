@@ -1,4 +1,7 @@
-"""Sends a run's phases, live output and offers of test cases from its worker to the executor."""
+"""Sends a run's phases, live output and offers of test cases from its worker to the executor.
+
+An *offer* says that idle slots may borrow some of the run's test cases.
+"""
 
 from __future__ import annotations
 
@@ -85,7 +88,9 @@ class ProgressSender(RunObserver):
 
     def offer_cases(self, lender: CaseLender) -> None:
         if self.lender is not None:
-            return  # from now on, each loan says whether there are more
+            # One offer is enough: each response to a borrowing slot says whether more test cases
+            # remain.
+            return
         with self._changed:
             self.lender = lender
             if self._offers_at_once:

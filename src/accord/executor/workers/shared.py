@@ -131,8 +131,8 @@ class SharedCalls:
 class ExecutorLink:
     """A worker's ``work`` connection, and its stand-in for the ``SharedParts``. Thread-safe.
 
-    Methods raise OSError or EOFError if the executor is gone. They ignore ``stop``, because the executor
-    knows when it has stopped a work.
+    Methods raise OSError or EOFError if the executor is gone. They ignore ``stop``, because the
+    executor knows when it has stopped a work item.
     """
 
     def __init__(self, connection: Connection) -> None:

@@ -99,7 +99,8 @@ def _run_worker(
         ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0)
         if os.getppid() == template_pid:  # the template may have died before prctl took effect
             signal.signal(signal.SIGCHLD, signal.SIG_DFL)
-            # The scheduler may give a session the share of one process, and samples must be on time.
+            # Linux may give a whole session the CPU share of one process. With its own session, the
+            # worker can check resource usage on time.
             os.setsid()
             with suppress(OSError):  # the name is only a convenience
                 Path("/proc/self/comm").write_text(f"{WORKER_NAME_PREFIX}{slot}")
