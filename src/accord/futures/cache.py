@@ -1,4 +1,8 @@
-"""Finds the calls that earlier runs have finished or left running. The cache is their batches."""
+"""Finds the function calls that earlier runs of a script have finished or left running.
+
+There is no separate storage: results are read from those runs' batches on the server. The *project* is
+the caller's own code and data files, which are sent with the calls.
+"""
 
 from __future__ import annotations
 
@@ -154,7 +158,9 @@ class ResultCache:
         return self._changes[key]
 
     def fetch(self, earlier: EarlierCall, call: Call) -> wire.Record | None:
-        """Return the record of a finished call, or None if it is gone or has read other calls' old output."""
+        """Return the record of a finished call, or None if it is gone or has read a file that calls
+        have rewritten since.
+        """
         task_id = earlier.task.id
         try:
             if task_id not in self._records:

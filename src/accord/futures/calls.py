@@ -96,8 +96,12 @@ class Call:
     needs: Needs
     min_group_size: int = 1
     submitted_ns: int = 0
-    """The time of submission, by the clock of files. The call must see what was written before."""
+    """The time of submission in nanoseconds, comparable to file timestamps. The call must see files
+    written earlier.
+    """
     has_run_again: bool = False
-    """True once the call has been sent again with a newer project."""
+    """True once the call has been sent again with a newer copy of the caller's files."""
     has_old_code: bool = False
-    """True while the call is attached to a run from before an edit, whose exception would prove nothing."""
+    """True while the call waits for a task that was started before the code was edited. An exception
+    from that task says nothing about the current code.
+    """

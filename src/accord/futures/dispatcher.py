@@ -1,4 +1,6 @@
-"""Turns an executor's calls into the tasks of a batch, and the tasks' outcomes into results."""
+"""Turns the calls of an ``accord.futures.Executor`` into the tasks of a batch, and the tasks' outcomes
+into results.
+"""
 
 from __future__ import annotations
 
@@ -61,7 +63,9 @@ class _Group:
 
     calls: dict[int, Call]
     is_attached: bool = False
-    """True for a task of an earlier run. Only the calls that this run has made too are known."""
+    """True if an earlier run of the script submitted the task. Of its calls, only those that this run
+    has made too are known.
+    """
     is_withdrawn: bool = False
     """True if the task is cancelled because one of its calls is. The others are sent again."""
     output: OutputForwarder | None = None
@@ -448,7 +452,9 @@ class Dispatcher:
     def _drop_outdated(
         self, group: _Group, ran: dict[Call, wire.Record]
     ) -> dict[Call, wire.Record]:
-        """Return the records, except those of calls that must run again with a newer project."""
+        """Return the calls' outcomes, except for calls that must run again with a newer copy of the
+        caller's files.
+        """
         newer = self._retry(lambda: self._refresher.find_outdated(ran))
         if newer:
             replacements = {call.template: template for call, template in newer.items()}
@@ -489,7 +495,7 @@ class Dispatcher:
 
 
 def _find_failed_calls(group: _Group, result: Mapping[str, Any], finished: int) -> list[Call]:
-    """Return the calls to blame for a task that ended after ``finished`` calls, without a footer."""
+    """Return the calls to blame for a task whose worker died after ``finished`` calls."""
     if result["verdict"] is None:
         is_expected = group.is_withdrawn or group.is_attached
         return [] if is_expected else list(group.calls.values())

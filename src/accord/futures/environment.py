@@ -1,4 +1,8 @@
-"""Gives functions the caller's packages: one Accord environment for each state of its virtual environment."""
+"""Gives functions the caller's packages: one Accord environment for each state of its virtual environment.
+
+An Accord environment is a set of packages stored on the server. The *project*, the caller's own code
+and data files, is sent separately.
+"""
 
 from __future__ import annotations
 

@@ -188,7 +188,8 @@ class Executor(futures.Executor):
         weakref.finalize(self, self._dispatcher.shut_down)
 
     def _choose_worker_name(self) -> str:
-        """Return a new name for this executor's warm workers.
+        """Return a new name for this executor's worker processes. Only tasks with the same name reuse a
+        process.
 
         As in a new process pool, calls must not see state that another executor's calls have left.
         """

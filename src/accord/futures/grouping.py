@@ -86,7 +86,7 @@ class Grouper:
         return size, size < ideal
 
     def forget(self, name: str) -> None:
-        """Send a function's calls singly again, after one of them has killed its worker."""
+        """Send a function's calls one per task again, after one of them has killed its worker."""
         function = self._functions.setdefault(name, _Function())
         function.measured_calls = 0
         function.seconds_per_call = math.inf
@@ -94,8 +94,9 @@ class Grouper:
     def take(self, in_flight: int, *, is_slow: bool) -> list[Call]:
         """Return the next group, or nothing if the calls should wait until more is known.
 
-        Beyond the workers, only groups of their final size are sent, so that the server goes on if the
-        caller is gone. ``is_slow`` means that no task has ended for long, so calls are probably long.
+        If all workers are busy, only groups that have reached their final size are sent. They queue on
+        the server, which runs them even if the caller exits. ``is_slow`` means that no task has ended
+        for long, so calls are probably long.
         """
         has_free_worker = in_flight < self._workers
         if not has_free_worker and (self._is_capped or in_flight >= _MAX_TASKS_IN_FLIGHT):

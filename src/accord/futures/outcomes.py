@@ -26,7 +26,7 @@ from accord.futures.worker import wire
 
 _FRAME_WITHOUT_SOURCE = re.compile(r'^  File "(.+)", line (\d+), in .+\n(?!    )', re.MULTILINE)
 _DEPENDENT_WRITES = ("create", "initialize", "modify")
-"""These kinds of write rest on the absence of a file, or on its content."""
+"""The kinds of file write that depend on the file's absence or earlier content, and so can conflict."""
 _CONFLICT_ADVICE = (
     "Calls do not share a file system. Return the data and write it in your script, give each call a "
     "new file of its own, or use a database server."
@@ -38,7 +38,7 @@ def print_notice(text: str) -> None:
 
 
 def split_records(client: Client, task_id: str) -> Iterator[memoryview]:
-    """Yield the encoded records of a task, and its footer."""
+    """Yield a task's encoded records (the outcome of each call), and the footer that marks their end."""
     data = memoryview(client.file(task_id, f"outputs/{wire.RECORDS_OUTPUT}"))
     while len(data) >= (end := wire.LENGTH_BYTES + int.from_bytes(data[: wire.LENGTH_BYTES])):
         yield data[wire.LENGTH_BYTES : end]
@@ -137,7 +137,8 @@ class Deliverer:
         problems = {call: explain_missed_files(call, record) for call, record in records.items()}
         writers: list[Call] = []
         for call, record in records.items():
-            # What C code writes is found by the next scan, so any call since the last may have written it.
+            # Files written by C code are found only at the worker's next scan, so a conflict is blamed
+            # on every call since the previous scan.
             writers.append(call)
             if conflict := self._save_files(call, record, task_id, is_cached=is_cached):
                 problems |= dict.fromkeys(writers, conflict)
@@ -223,14 +224,15 @@ class Deliverer:
         except Exception:  # noqa: BLE001  # the class is missing here, or takes other arguments
             category = UserWarning
             warning = UserWarning(message)
-        # The worker's filters have let it pass, as in a local pool. Filters by module do not apply.
+        # The warning has passed the worker's filters, as in a local pool. Filters by module do not
+        # apply here.
         warnings.warn_explicit(
             warning, category, filename, line, "__main__", self._warning_registry
         )
 
 
 def is_reusable(call: Call, record: wire.Record) -> bool:
-    """Return whether a cached call has missed no file, and has lost no write to a conflict."""
+    """Return whether a cached call found every file that it needed, and has lost no write to a conflict."""
     for portable, how, data in record.get("files", ()):
         path = Path(to_local(portable))
         if how in _DEPENDENT_WRITES and _may_come_back(path, call.template.project):

@@ -1,7 +1,7 @@
 """Pickles functions and arguments, uploads their large parts once, and notes the modules that they need.
 
-Importable code is pickled by reference, because its files travel with the project. Code of the main script
-or a notebook is pickled by value.
+Importable code is pickled by reference, because its files are sent with the calls. Code of the main
+script or a notebook is pickled by value.
 """
 
 from __future__ import annotations
@@ -121,7 +121,7 @@ class _BufferReader(io.RawIOBase):
 
 @dataclass
 class Needs:
-    """What the pickles of one call refer to."""
+    """The uploaded blobs and the modules that are needed to unpickle one call."""
 
     modules: set[str] = field(default_factory=set)
     """The modules that define the pickled objects, and those that the pickled functions import."""

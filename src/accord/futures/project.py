@@ -83,12 +83,14 @@ class Archive:
 
 
 def to_portable(path: str | Path) -> str:
-    """Return an absolute path as the sandbox mirrors it. A Windows drive becomes a directory."""
+    """Return an absolute path in the form that the sandbox's copy of the project uses. A Windows drive
+    becomes a directory.
+    """
     return str(path) if os.sep == "/" else "/" + str(path).replace("\\", "/").replace(":", "", 1)
 
 
 def to_local(portable: str) -> str:
-    """Convert a path as the sandbox mirrors it back to a path on this machine."""
+    """Convert a result of ``to_portable`` back to a path on this machine."""
     return portable if os.sep == "/" else str(Path(f"{portable[1:2]}:{portable[2:]}"))
 
 
@@ -192,7 +194,7 @@ class Project:
         if isinstance(directory, Path):
             return [directory]
         home = self.script.parent if self.script else self.cwd
-        # As in "python scripts/train.py", which reads data/x.csv.
+        # The project may be above the script: "python scripts/train.py" may read data/x.csv.
         is_cwd_project = home.is_relative_to(self.cwd) and any(
             (self.cwd / marker).exists() for marker in _PROJECT_MARKERS
         )
@@ -287,7 +289,9 @@ class Project:
         return not is_same and self.contains(path) and not self._find_skip_reason(path)
 
     def is_newer(self, older: Project, paths: set[Path], before_ns: int) -> bool:
-        """Return whether these files or directories have gained anything since a scan, and before a time."""
+        """Return whether one of ``paths`` changed or gained an entry after the scan ``older``, but no
+        later than the time ``before_ns``.
+        """
         for path in paths:
             state = self.files.get(path)
             is_new = state and state != older.files.get(path) and path not in older.skipped
@@ -307,7 +311,9 @@ class Project:
         )
 
     def is_clutter(self, path: Path) -> bool:
-        """Return whether a listing may lack a path: it is hidden, a tool's, or this program's own output."""
+        """Return whether a call can do without a path when it lists a directory: the path is hidden,
+        belongs to a tool, or is this program's own output.
+        """
         return path.name.startswith(".") or self.skipped.get(path) in (_TOOL_REASON, _OUTPUT_REASON)
 
     def explain_missing(self, path: Path) -> str:

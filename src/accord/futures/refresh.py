@@ -1,6 +1,7 @@
 """Lets calls see the files that were written before their submission, as they do in a local pool.
 
-Sending the project again replaces the workers, so it is done only for files that calls turn out to need.
+Sending the caller's files again restarts the workers, so it is done only for files that calls turn out
+to need.
 """
 
 from __future__ import annotations
@@ -19,7 +20,9 @@ _MAX_WATCHED_FILES = 20
 
 
 class ProjectRefresher:
-    """Gives calls a newer template if theirs lacks something that they read. Thread-safe."""
+    """Gives a call a newer task template (the files and settings that it runs with) if its own lacks
+    something that it reads. Thread-safe.
+    """
 
     def __init__(self, templates: TemplateBuilder) -> None:
         self._templates = templates
@@ -34,7 +37,7 @@ class ProjectRefresher:
             return self._refresh(template, self._watched, submitted_ns) or template
 
     def find_outdated(self, records: Mapping[Call, wire.Record]) -> dict[Call, TaskTemplate]:
-        """Return a newer template for each call that has missed a file or read its old content."""
+        """Return a newer template for each call that has failed to find a file or read its old content."""
         outdated = {}
         for call, record in records.items():
             missed = [path for path, is_mirrored in record.get("missed", ()) if is_mirrored]

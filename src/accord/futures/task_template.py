@@ -1,4 +1,7 @@
-"""What all tasks of one ``accord.futures.Executor`` share: limits, files, packages and initializer."""
+"""What all tasks of one ``accord.futures.Executor`` share: limits, files, packages and initializer.
+
+The *project* is the caller's own code and data files.
+"""
 
 from __future__ import annotations
 
@@ -163,7 +166,8 @@ class TemplateBuilder:
     def refresh(
         self, template: TaskTemplate, paths: set[Path], before_ns: int
     ) -> TaskTemplate | None:
-        """Return a newer template if ``template`` lacks changes to ``paths`` from before a time.
+        """Return a newer template if ``template`` lacks changes to ``paths`` that were made by the time
+        ``before_ns``.
 
         Raises ProjectTooLarge, or OSError if a file vanishes meanwhile.
         """

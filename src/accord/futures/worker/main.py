@@ -1,4 +1,8 @@
-"""Serves tasks by the protocol of warm workers (docs/reference/warm-workers.md), each a group of calls."""
+"""The main loop of a worker, which stays alive to serve many tasks, each a group of function calls.
+
+It returns a *record* with each call's outcome, and a *footer* at the end of each task.
+docs/reference/warm-workers.md has the protocol.
+"""
 
 from __future__ import annotations
 
@@ -216,7 +220,8 @@ class Worker:
                 function = self._serializer.load(payload)
                 self._function = payload, function
             elif type(function) is not FunctionType or function.__closure__:
-                # As in a pool, a bound object is new in each call, but the globals keep their values.
+                # As in a process pool, each call gets a fresh copy of a closure or callable object, but
+                # the globals keep their values.
                 before = dict(main)
                 function = self._serializer.load(payload)
                 main.update(before)

@@ -1,4 +1,7 @@
-"""Plain values as JSON. Unlike a pickle, it names no class, and repeats no part by reference."""
+"""Encodes plain values, such as numbers, strings and built-in containers, as JSON.
+
+Unlike a pickle, the encoding names no class and has no references, so untrusted data is safe to decode.
+"""
 
 from __future__ import annotations
 

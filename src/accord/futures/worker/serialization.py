@@ -1,4 +1,7 @@
-"""Loads a call's pickles and pickles its outcome. Paths in the project are translated both ways."""
+"""Loads a call's pickles and pickles its outcome.
+
+Paths in the project (the caller's own files) are translated between the caller's machine and the sandbox.
+"""
 
 from __future__ import annotations
 
@@ -16,7 +19,10 @@ from .wire import Arguments, Payload
 
 
 class Serializer:
-    """``root`` is the project directory, and ``blobs`` holds the large buffers by digest."""
+    """Unpickles calls and pickles their outcomes.
+
+    ``root`` is the project directory, and ``blobs`` holds the large buffers by digest.
+    """
 
     def __init__(self, root: str, blobs: Path) -> None:
         self.root = root

@@ -34,7 +34,9 @@ _CHUNK_BYTES = 1 << 20
 Payload = tuple[bytes | str, tuple[str, ...]]
 """A pickle or the digest of the blob that holds it, and the digests of its out-of-band buffers."""
 Arguments = tuple[tuple[str | None, ...] | None, tuple[Payload, ...]]
-"""``(None, one payload of (args, kwargs))``, or the keyword (None if positional) and payload of each."""
+"""A call's pickled arguments: either None and one payload of ``(args, kwargs)``, or each argument's
+keyword (None if positional) and each argument's payload.
+"""
 SandboxPath = tuple[str, bool]
 """A path as the caller would name it, and whether the call looked for it in ``PROJECT_DIR``."""
 Listing = tuple[SandboxPath, list[str], list[str]]
@@ -70,7 +72,7 @@ class Group(TypedDict):
 
 
 class CallSummary(TypedDict, total=False):
-    """A call as people and the cache see it."""
+    """A short description of a call and its outcome, for display and for cache lookups."""
 
     call: str
     key: str
@@ -103,7 +105,7 @@ class Record(TypedDict, total=False):
     missed: list[SandboxPath]
     listings: list[Listing]
     reads: list[str]
-    """The files that the call has read or missed, and the directories that it has listed."""
+    """The files that the call has read or failed to find, and the directories that it has listed."""
     notices: list[str]
     """Messages about effects of the call that do not reach the caller."""
 

@@ -1,4 +1,6 @@
-"""Finds the files that calls write, so that they come back or are reported."""
+"""Finds the files that function calls write in the sandbox, to send them back to the caller or warn
+that they are lost.
+"""
 
 # ruff: noqa: PTH100, PTH110, PTH112, PTH113, PTH116, PTH123  # os.path, because pathlib is too slow for a scan after every call
 
@@ -18,7 +20,7 @@ _MAX_NOTICES = 20
 
 
 class WrittenFiles:
-    """Watches the project directory ``root``, and what Python code opens for writing elsewhere."""
+    """Watches ``root``, the copy of the caller's files, and what Python code opens for writing elsewhere."""
 
     def __init__(self, root: str, own_dir: str) -> None:
         self._root = root
@@ -85,7 +87,7 @@ class WrittenFiles:
         return self._known.get(path) != (info.st_size, info.st_mtime_ns)
 
     def note_read(self, path: str) -> None:
-        """Record that later writes of a file may rest on its content, or on its absence."""
+        """Record that later writes of a file may depend on its content, or on its absence."""
         if self._opened.get(path) != "replace":
             self._read_paths.add(path)
 
@@ -105,7 +107,9 @@ class WrittenFiles:
                     yield entry.path, (info.st_size, info.st_mtime_ns)
 
     def collect(self, record: Record, max_bytes: int) -> None:
-        """Add the changes since the last time to a record, with at most ``max_bytes`` of data."""
+        """Add the file changes since the last ``collect`` to a call's outcome, with at most
+        ``max_bytes`` of data.
+        """
         opened, self._opened = self._opened, {}
         before, self._known = self._known, dict(self._scan(self._root))
         files = [
