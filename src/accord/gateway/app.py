@@ -55,7 +55,7 @@ class PortRouter:
 
     Args:
         site: serves every port except ``debug_port``.
-        debug_port: the port of the debug service.
+        debug_port: the port of the debug service, which serves the API with diagnostics.
         make_debug_app: builds the debug service on its first request.
     """
 

@@ -1,4 +1,6 @@
-"""What an app adds to the gateway. The apps are listed by hand in ``entrypoints/gateway_apps.py``."""
+"""What an app (optional feature) adds to the gateway. The apps are listed by hand in
+``entrypoints/gateway_apps.py``.
+"""
 
 from __future__ import annotations
 
@@ -21,8 +23,8 @@ class MenuItem(msgspec.Struct, frozen=True):
     """A page in the website's menu."""
 
     position: int
-    """The sort key of the page. Sections are sorted by their first page. The kernel uses multiples
-    of ten.
+    """The sort key of the page. Sections are sorted by their first page. The gateway's own pages use
+    multiples of ten.
     """
     section: str
     """The entry of the top bar that the page belongs to, such as Admin. A new name adds an entry."""
@@ -56,7 +58,9 @@ class GatewayExtension(msgspec.Struct, frozen=True, kw_only=True):
     OpenAPI document.
     """
     compat_apis: Sequence[Blueprint] = ()
-    """Compatible APIs. Each is served only if the setting ``gateway.compat_apis`` lists its name."""
+    """Emulated APIs of other systems, such as Judge0. Each is served only if the setting
+    ``gateway.compat_apis`` lists its name.
+    """
     large_body_paths: Sequence[str] = ()
     """Paths whose clients cannot upload blobs, so a JSON body may have ``gateway.max_body_bytes``."""
     schemas: Mapping[type[msgspec.Struct], Mapping[str, Any]] = {}
@@ -69,13 +73,15 @@ class GatewayExtension(msgspec.Struct, frozen=True, kw_only=True):
     """
     menu: Sequence[MenuItem] = ()
     includes: Mapping[str, str] = {}
-    """Maps the name of a kernel template to the app's template that it includes."""
+    """Maps the name of one of the gateway's own templates to the app's template that it includes."""
     metrics: Callable[[], Iterable[Sample]] = tuple
     """Returns the app's samples during a request for ``/metrics``. May raise AccordError."""
     task_policy: TaskPolicy | None = None
     mcp_tools: Mapping[str, McpTool] = {}
     wrap_wsgi: Callable[[Any, Services], Any] | None = None
-    """Wraps the website's WSGI application, to take the requests with their own hosts or credentials."""
+    """A function that wraps the website's WSGI application, so that the app can intercept requests that
+    use its own host names or credentials.
+    """
 
 
 def current_extensions() -> Sequence[GatewayExtension]:

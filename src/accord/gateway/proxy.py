@@ -1,4 +1,5 @@
-"""The reverse proxy that listens on the gateway's address when HTTPS or a compatible API is enabled.
+"""The reverse proxy that listens on the gateway's address when HTTPS or an emulated API, such as
+SandboxFusion's, is enabled.
 
 It terminates TLS, which the PyPI build of uWSGI cannot. Local clients may use plain HTTP on the same port,
 so that no command needs the certificate. Remote plain HTTP requests are redirected to ``https``.
@@ -97,7 +98,9 @@ _BAD_REQUEST_RESPONSE = (
 )
 _MAX_RESPONSE_BYTES = _SLOW_CLIENT_BUDGET_BYTES // 2
 _MAX_ANONYMOUS_RESPONSE_BYTES = 256 << 10
-"""The limit until the gateway has named a user. An app may pass such a request to untrusted code."""
+"""The maximum size of a response to a request that has no authenticated user. Such a response may come
+from untrusted code.
+"""
 _TOO_LARGE_MESSAGE = (
     b"The response is too large for this path. Ask for less output, or use another path."
 )
@@ -108,7 +111,8 @@ _TOO_LARGE_RESPONSE = b"HTTP/1.1 422 Unprocessable Content\r\nContent-Length: %d
 _SEND_TIMEOUT_SECONDS = 60.0
 """The time allowed for a client to read its response."""
 
-# Reward clients (RL training) give up after a silence of 10 seconds more than the sum of both timeouts.
+# Training clients give up after a silence of the request's compile timeout, plus its run timeout, plus
+# 10 seconds.
 _TIMEOUT_FIELD_PATTERN = re.compile(rb'"(compile|run)_timeout" *: *(\d+(?:\.\d+)?)')
 _DEFAULT_STEP_TIMEOUT_SECONDS = 10.0
 _DEADLINE_MARGIN_SECONDS = _IDENTIFY_TIMEOUT_SECONDS + 2.0
@@ -127,7 +131,9 @@ the program.
 _MAX_TRACKED_REQUESTS = 100_000
 _REQUESTS_PER_WINDOW = 10
 _RATE_WINDOW_SECONDS = 0.05
-"""The rate limit per gateway process: about as many requests as it can handle."""
+"""The window of the rate limit. Each gateway process gets ``_REQUESTS_PER_WINDOW`` requests in this
+time, about as many as it can handle.
+"""
 
 _log = logs.get_logger("gateway")
 _ids = SystemIds()
@@ -377,7 +383,7 @@ class Proxy:
         disconnects.
         """
         key = PROXY_KEY_PREFIX + _ids.random_string()
-        # older clients do not support chunked responses.
+        # An early start needs a chunked response, which HTTP/1.0 clients do not support.
         can_start_early = request.version == b"1.1"
         retrier = gevent.spawn(self._retry_until_result, request, key, host)
         watcher = gevent.spawn(_wait_for_disconnect, client)

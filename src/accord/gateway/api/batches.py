@@ -107,7 +107,7 @@ from accord.ports.clock import Clock
 from accord.ports.judicator import ResultsPage
 
 PAGE_SIZE = 100
-"""Tasks per judicator call, when reading results or replaying."""
+"""The number of tasks per judicator call, when reading results or resubmitting tasks."""
 EVENT_INTERVAL_SECONDS = 0.5
 """The minimum time between two events."""
 _MAX_RESULT_RETRIES = 20
@@ -213,7 +213,9 @@ def batch_created_response(batch_id: BatchId) -> Response:
 
 
 TaskParserFactory = Callable[[TaskParser], Callable[[object], NewTask]]
-"""Given a task parser, returns a function that builds tasks from an app's own document format."""
+"""A function that takes a task parser, and returns a function that builds tasks from the document
+format of an app (optional feature).
+"""
 
 
 def create_custom_batch(

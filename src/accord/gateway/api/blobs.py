@@ -88,7 +88,8 @@ def get(path: BlobPath, query: NoQuery) -> Response:  # noqa: ARG001  # refuses 
     if size is not None:
         read = partial(judicator.read_blob, digest)
         try:
-            read(0, 1)  # the size of a truncated blob must not be believed, even if it is 0
+            # This read raises Corrupt for a truncated blob, even for one whose size is now 0.
+            read(0, 1)
             return download_response(Download(name=digest, size=size, etag=digest, read=read))
         except Corrupt:
             if request.method != "HEAD":  # HEAD only asks whether an upload is needed

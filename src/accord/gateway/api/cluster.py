@@ -1,4 +1,4 @@
-"""The cluster API: health, executors, judicators, credit and storage."""
+"""The cluster API: health, executors, judicators, credit (CPU time used and contributed) and storage."""
 
 from __future__ import annotations
 

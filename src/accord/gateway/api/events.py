@@ -70,7 +70,9 @@ def events(path: TaskPath, query: EventsQuery) -> Response:
 
 
 def event_stream(events: Iterator[str]) -> Response:
-    """Return a response that streams ``events``, and holds a request slot. Raises TooManyRequests."""
+    """Return a response that streams ``events``, and counts toward the user's limit on open requests.
+    Raises TooManyRequests.
+    """
     slot = current_services().acquire_request_slot(current_caller().user)
     response = Response(events, content_type=EVENT_STREAM_TYPE)
     response.call_on_close(slot.close)

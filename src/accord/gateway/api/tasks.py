@@ -211,7 +211,8 @@ def submit_deduplicated(
 ) -> Task:
     """Submit a task, or return the caller's existing task with the same content and ``scope``.
 
-    The more ``waiting_requests`` this process has, the more tasks it sends together.
+    ``waiting_requests`` is how many requests of this process wait for a result. If many do, new tasks
+    are sent to the judicator in groups.
     """
     services = current_services()
     parser = _task_parser(caller.user)
@@ -250,7 +251,7 @@ def task_created_response(task: Task, query: ReadQuery = ReadQuery()) -> Respons
 def wait_until_done(view: TaskView, wait: float, *, is_synchronous: bool = False) -> TaskView:
     """Wait up to ``wait`` seconds for a newly submitted task to finish, and return its latest state.
 
-    Returns early if the task is unschedulable, the user has no free request slot or no judicator is
+    Returns early if the task is unschedulable, the user has too many open requests or no judicator is
     reachable. The task is already stored, so the caller must get its URL in any case.
 
     If the client of a synchronous request disconnects, this cancels the task and raises GatewayTimeout.

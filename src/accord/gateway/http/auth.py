@@ -194,7 +194,9 @@ class Caller(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class TaskPolicy(Protocol):
-    """An app's rules for tasks with hidden test cases. They are called during a request."""
+    """The rules of an app (optional feature) for tasks with hidden test cases. They are called during a
+    request.
+    """
 
     def may_see_hidden_cases(self, caller: Caller, task: Task) -> bool:
         """Return whether someone who does not own the test cases may see the task unredacted."""

@@ -23,9 +23,7 @@ Accepting, reading and starting a request take one iteration each.
 """
 _MAX_KNOWN_SECRETS = 10_000
 _LOCK_STRIPES = 1000
-"""The number of locks that clients are hashed to. Clients whose keys hash to the same stripe share
-one turn.
-"""
+"""The number of locks that clients are hashed to. Clients that share a lock are scheduled as one client."""
 _WORKER_THREADS = 3
 """The number of users whose work runs at once. Each extra thread delays the serving thread by one
 more thread switch.
@@ -142,7 +140,7 @@ _thread_locks: defaultdict[str, threading.Lock] = defaultdict(threading.Lock)
 
 
 _FRAGMENTS_PER_YIELD = 500
-"""This many template fragments render within a few milliseconds."""
+"""How many template fragments are rendered before other requests get a turn. They take a few milliseconds."""
 
 
 def render_cooperatively(template_name: str, **context: Any) -> str:

@@ -37,8 +37,8 @@ from accord.metrics import catalog
 WARNING_HEADER = "Accord-Warning"
 """The response header that warns a submitter who is close to the storage limit."""
 METRICS_DIR_VARIABLE = "PROMETHEUS_MULTIPROC_DIR"
-"""The environment variable that names the directory where the uWSGI processes share their metrics and the
-users' slots.
+"""The environment variable that names the directory where the uWSGI processes share their metrics and
+each user's count of open requests.
 """
 _METRICS_FILE_BYTES = 1 << 20
 """The preallocated size of a metrics file, which is enough for all routes."""
@@ -161,7 +161,7 @@ def _log_request(
 ) -> None:
     rule = request.url_rule
     forwarded_for = request.environ.get("HTTP_X_FORWARDED_FOR")
-    # Boot's health check asks for a static file every few seconds.
+    # The service supervisor's health check asks for a static file every few seconds.
     is_routine = request.method == "GET" and (request.endpoint or "").endswith("static")
     _log.log(
         logging.DEBUG if is_routine else logging.INFO,

@@ -42,7 +42,7 @@ _CHUNKED_KEY = "accord.chunked"
 _LARGE_BODY_KEY = "accord.large_body"
 """The WSGI environ key that is true if the path takes more than ``MAX_DOCUMENT_BYTES`` of JSON."""
 NDJSON_TYPE = "application/x-ndjson"
-"""Bodies of this type are streamed, and have no size limit."""
+"""The media type of JSON lines. Such bodies are streamed, and have no size limit."""
 BLOBS_PATH = "/api/v1/blobs/"
 """Uploads below this path are streamed, and have no size limit."""
 MAX_LINE_BYTES = 1 << 20
@@ -51,7 +51,7 @@ _DRAIN_TIMEOUT_SECONDS = 10.0
 """How long the unread rest of a body is read and discarded."""
 _CHUNK_BYTES = 64 * 1024
 _LINES_PER_YIELD = 1000
-"""This many blank lines take about a millisecond to read."""
+"""How many lines are read before other requests get a turn. As many blank lines take about a millisecond."""
 _REPEATABLE_PARAMETERS = frozenset({"status", "label"})
 MAX_DOCUMENT_BYTES = 4 << 20
 """The size limit for a JSON body or a form. File parts and blobs may be larger."""

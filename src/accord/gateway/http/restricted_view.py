@@ -29,12 +29,17 @@ _replace = msgspec.structs.replace
 
 
 def restrict_judicator(judicator: Judicator) -> Judicator:
-    """Wrap a judicator so that neither it nor its channel reveals machines."""
+    """Wrap a judicator client so that no call reveals machines, even one sent directly over its
+    connection.
+    """
     return JudicatorStub.for_channel(RestrictedChannel(judicator.channel))
 
 
 class RestrictedChannel(Channel):
-    """Enforces the visibility of each call. A REDACTED call without a redactor is refused."""
+    """Passes on, redacts or refuses each judicator call, according to the call's declared ``visibility``.
+
+    A call that must be redacted but has no entry in ``REDACTORS`` is refused.
+    """
 
     def __init__(self, inner: Channel) -> None:
         self._inner = inner

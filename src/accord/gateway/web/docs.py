@@ -15,7 +15,9 @@ _CONTENT_SECURITY_POLICY = (
     "default-src 'none'; script-src 'self'; style-src 'self' 'unsafe-inline'; img-src 'self' data:; "
     "connect-src 'self'; form-action 'self'; base-uri 'none'; frame-ancestors 'none'"
 )
-"""The theme and the diagrams use inline styles. Scripts stay restricted: the origin holds the login."""
+"""The Content Security Policy of the documentation. It allows inline styles, which the theme and the
+diagrams use. Scripts stay restricted, because these pages share their origin with the sign-in cookie.
+"""
 
 blueprint = Blueprint("docs", __name__, url_prefix="/docs")
 

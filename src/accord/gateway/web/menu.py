@@ -45,7 +45,7 @@ class MenuSection(msgspec.Struct, frozen=True):
 
 
 def build_menu(caller: Caller) -> list[MenuSection]:
-    """Return the sections with the kernel's and the apps' pages that the caller may see, in order."""
+    """Return the menu's sections in order, with the built-in and extension pages that the caller may see."""
     items = [*_KERNEL_ITEMS, *(item for app in current_extensions() for item in app.menu)]
     visible = [item for item in items if item.is_visible_to(caller)]
     pages_by_section: dict[str, list[MenuItem]] = {}

@@ -111,12 +111,13 @@ def _base_context() -> dict[str, Any]:
 
 @blueprint.app_template_global()
 def app_includes(template: str) -> list[str]:
-    """Return the app templates that a core template includes."""
+    """Return the extensions' templates that one of the gateway's own templates includes."""
     return [app.includes[template] for app in current_extensions() if template in app.includes]
 
 
 def _current_viewer() -> Viewer | None:
-    is_outage = g.get("is_outage")  # then the store must not be asked
+    # During an outage, no token may be looked up in the store.
+    is_outage = g.get("is_outage")
     if is_outage and is_token_required(current_services().settings.gateway):
         return None
     try:
@@ -324,7 +325,8 @@ def submit_sign_in() -> PageResponse:
 
 
 def enter_site(login_secret: str, next_url: str, notice: str = "") -> BaseResponse:
-    """Set the cookie of a login that began on another site, and lead on to ``next_url``.
+    """Set the cookie of a login that began on another site, and return a page that continues to
+    ``next_url``.
 
     A redirect would count as part of that site's request, so the browser would withhold the cookie. With a
     ``notice``, the page waits for a click.

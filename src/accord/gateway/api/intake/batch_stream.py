@@ -41,7 +41,8 @@ ErrorT = TypeVar("ErrorT", bound=AccordError)
 def add_list(writer: BatchWriter, tasks: Sequence[NewTask], first: int, *, close: bool) -> Batch:
     """Add ``tasks[first:]``. Raises the judicator's errors, with the task's index in the field path."""
     try:
-        for index, task in enumerate(tasks[first:], first):  # sending a chunk yields to others
+        # Sending a chunk lets other requests run, so this loop needs no pauses of its own.
+        for index, task in enumerate(tasks[first:], first):
             writer.add(task, len(serialization.encode(task)), index)
         return writer.flush(close=close)
     except AccordError as error:

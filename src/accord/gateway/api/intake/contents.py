@@ -1,6 +1,8 @@
 """Stores a submission's sources and inputs: small ones in the task, large ones as separate blobs.
 
 ``accord run`` parses tasks without a gateway, so this module and ``task`` must not import Flask or gevent.
+
+A *content* is either form: the bytes themselves, or the digest of their blob.
 """
 
 from __future__ import annotations

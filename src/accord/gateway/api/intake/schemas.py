@@ -66,7 +66,9 @@ _EXAMPLES: Mapping[str, _Schema] = {
 
 
 def request_schemas(extensions: Iterable[GatewayExtension]) -> dict[str, _Schema]:
-    """Return, by name, the schemas of the request bodies that the kernel and these apps parse themselves."""
+    """Return, by name, the schemas of the request bodies that the gateway and these extensions parse
+    themselves.
+    """
     app_examples = {type_: example for app in extensions for type_, example in app.schemas.items()}
     examples = {**_EXAMPLES, **{type_.__name__: example for type_, example in app_examples.items()}}
     roots = [Submission, BatchIn, TasksIn, *app_examples]

@@ -92,9 +92,9 @@ SECRET_SAFE_FIELDS = frozenset({"limits", "deadline", "priority", "retry"})
 
 _NON_SPEC_FIELDS = frozenset(Submission.__struct_fields__) - frozenset(Spec.__struct_fields__)
 _SPOOL_MEMORY_BYTES = 1 << 20
-"""A case pack larger than this is built in a temporary file."""
+"""A case pack (one blob with all of a task's test cases) larger than this is built in a temporary file."""
 _CHUNKS_PER_YIELD = 100
-"""This many test case contents are packed within a millisecond."""
+"""How many chunks of test data are packed before other requests get a turn. They take under a millisecond."""
 _INTERACTOR_WAIT_SECONDS = 5.0
 """Extra wall time for an interactive program, because the interactor's turns count as the program's
 wall time.
@@ -340,7 +340,9 @@ def _has_function_test(cases: object) -> bool:
 
 
 def webhook_assimilation(url: object) -> Assimilation:
-    """Return the assimilation that calls ``url``. Raises Invalid if that is not a string."""
+    """Return the value of a task's ``assimilate`` field (what to do with its result) that calls the
+    webhook ``url``. Raises Invalid if that is not a string.
+    """
     if not isinstance(url, str):
         raise Invalid("on_finish must be a URL, such as https://…", field="on_finish")
     return Assimilation(handler="webhook", options={"url": url})
@@ -465,7 +467,8 @@ def expand_runnable(
 def _resolve_language(
     document: Document, field_prefix: str, list_presets: Callable[[], Mapping[str, Preset]]
 ) -> Preset | None:
-    """Return the language's preset, and replace an alias in ``document`` with its canonical name.
+    """Return the language's preset (its compile and run commands), and replace an alias in ``document``
+    with its canonical name.
 
     At the top level, ``python@3.12`` also adds a version requirement. Raises Invalid.
     """

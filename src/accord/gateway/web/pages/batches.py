@@ -54,7 +54,7 @@ class ParameterValues(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class ReduceTaskSummary(msgspec.Struct, frozen=True, kw_only=True):
-    """The reduce task, as shown on the batch page."""
+    """The reduce task, which combines a batch's results, as shown on the batch page."""
 
     task: TaskOut
     explanation: str
@@ -123,7 +123,7 @@ def _summarize_axis(axis: Axis) -> ParameterValues:
 
 
 def _format_values(axis: Axis) -> str:
-    """Format an axis's values, eliding the middle of a long one.
+    """Format a parameter's values, eliding the middle of a long one.
 
     >>> _format_values(RangeAxis(name="n", start=0, stop=1000, step=2))
     '0, 2, 4, … 994, 996, 998'

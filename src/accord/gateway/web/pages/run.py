@@ -186,7 +186,7 @@ def _parse_comparison(form: MultiDict[str, str]) -> dict[str, Any]:
 
 
 def _parse_redundancy(form: MultiDict[str, str]) -> dict[str, Any]:
-    """Return the form's redundancy policy."""
+    """Return the form's settings for running several replicas and comparing their results."""
     if not form.get("quorum"):
         return {}
     policy: dict[str, Any] = {"min_quorum": forms.parse_integer(form["quorum"], "quorum")}

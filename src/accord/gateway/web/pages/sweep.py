@@ -1,4 +1,4 @@
-"""The form that starts a parameter sweep."""
+"""The form that starts a parameter sweep: a batch that runs one program for each combination of values."""
 
 from __future__ import annotations
 

@@ -256,7 +256,9 @@ def _wrong_answer_cases(task: Task, result: Result) -> list[tuple[int, Case, Cas
 
 
 def _read_case_text(task: Task, content: Content, size: int) -> str:
-    """Read the start of a test case's file. In a case pack, it is neither inline nor a blob of its own."""
+    """Read the start of a test case's file, which may be inside the blob that bundles the task's test
+    cases.
+    """
     pack = load_case_pack(task.spec, current_services().judicator)
     if pack is None:
         return _read_text(content, 0, size)

@@ -22,7 +22,7 @@ from accord.gateway.web.widgets.progress_bar import DONE_STATUSES, FAILED_STATUS
 from accord.gateway.web.widgets.scatter_plot import build_scatter_plot
 
 PAGE_SIZE = 200
-"""Tasks per scatter plot, per bulk request and per read of a download."""
+"""The number of tasks per scatter plot, per bulk request and per read of a download."""
 
 blueprint = Blueprint("tasks", __name__)
 

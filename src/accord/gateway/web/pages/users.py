@@ -68,7 +68,7 @@ def revoke(token_id: str) -> Response:
 
 
 def _redirect_to_index(*, saved: str | None = None, revoked: str | None = None) -> Response:
-    """Lead to the list, which reports the stored state of the changed user or token."""
+    """Redirect to the user list, which shows the stored state of the changed user or token."""
     return redirect(
         url_for(".index", search=request.args.get("search") or None, saved=saved, revoked=revoked),
         303,

@@ -7,7 +7,7 @@ const MAX_EDITABLE_BYTES = 256 << 10; // larger files are uploaded instead of op
 const UNCONFIRMED = "The server did not confirm that it has your program. Try again.";
 const form = document.querySelector("form[data-playground]");
 const area = form.querySelector("[data-editor]");
-const language = form.querySelector("#language"); // this and the next two are absent from the retry form
+const language = form.querySelector("#language"); // this element and the next two are absent from the retry form
 const files = form.querySelector("#files");
 const selection = form.querySelector("#chosen");
 const options = [...(language?.options ?? [])];
@@ -138,7 +138,7 @@ function showLoginEnded() {
   showMessage("Your login has ended, so your program was not stored. Its text is kept. ", "alert");
   const link = document.createElement("a");
   link.className = "alert-link";
-  link.href = window.location.pathname + window.location.search; // leads through the sign-in page
+  link.href = window.location.pathname + window.location.search; // the browser then goes through the sign-in page
   link.textContent = "Sign in again";
   link.addEventListener("click", () => keepUnsent(form, true));
   document.querySelector("#result [role=alert]").append(link, ". If you came from another site, open its link again in another tab, and then try again here.");

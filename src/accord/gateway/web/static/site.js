@@ -92,7 +92,7 @@ document.addEventListener("click", closeDropdowns);
 document.addEventListener("keyup", closeDropdowns);
 document.addEventListener("toggle", makeTablesFocusable, true);
 window.addEventListener("resize", makeTablesFocusable);
-document.getElementById("sign-out")?.addEventListener("submit", () => sessionStorage.clear()); // the drafts
+document.getElementById("sign-out")?.addEventListener("submit", () => sessionStorage.clear()); // deletes the saved form drafts
 document.querySelector("form[data-continue]")?.submit();
 protectForms();
 localizeTimes(document);

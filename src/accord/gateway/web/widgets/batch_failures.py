@@ -119,7 +119,8 @@ def _find_failures(summary: TaskSummary, task: Task) -> Iterator[Failure]:
     for row in failed_calls:
         yield Failure(summary, "", shorten_line(row.error), shorten_line(row.call))
     ending, message = _describe_ending(summary, task)
-    # A worker exits with 1 after a call has raised. Anything else is a failure of its own.
+    # A task of ``accord.futures`` exits with 1 if a call has raised. Any other ending is a separate
+    # failure.
     if not failed_calls or ending != "exit code 1":
         yield Failure(summary, ending, shorten_line(message))
 

@@ -1,4 +1,4 @@
-"""A task's result in a person's words: a headline, and sentences that add to it without repeating it."""
+"""Describes a task's result in plain language: a headline, and sentences with further details."""
 
 from __future__ import annotations
 
