@@ -12,7 +12,9 @@ from accord.core.model.limits import MIB
 from accord.core.scheduling.matching import RequirementClass
 
 MAX_REQUIREMENT_LABELS = 50
-"""Limits the cardinality of the ``requirements`` label. Further requirement classes are counted together."""
+"""Limits the cardinality of the ``requirements`` label. Further requirement classes (combinations of
+language, resources and tags that tasks need) are counted together.
+"""
 OVERFLOW_LABEL = "other"
 
 
@@ -265,7 +267,7 @@ METRICS: tuple[Metric, ...] = tuple(v for v in list(globals().values()) if isins
 
 
 MIN_FREE_DISK_FRACTION = 0.1
-"""Databases need this much free space to clean up."""
+"""The fraction of a disk that should stay free, because databases need space to clean up."""
 
 
 def is_disk_low(free: int | None, size: int | None) -> bool:

@@ -184,6 +184,6 @@ def _work_seconds(
     if isinstance(result, ParkedPoll):
         return None  # the poll is observed when it gets its response
     if isinstance(result, ReportResponse):
-        # If held_seconds is larger, the poll was parked.
+        # If held_seconds is larger, the poll waited outside this call, so there is nothing to subtract.
         return seconds - result.held_seconds if result.held_seconds <= seconds else seconds
     return None if call.waits and arguments[-1] else seconds
