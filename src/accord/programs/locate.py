@@ -15,7 +15,9 @@ from accord.core.model.errors import Unavailable
 from accord.programs.conda_forge import CHANNEL, install_packages
 
 SYSTEM_DIRECTORY = Path("/usr/local/lib/accord")
-"""Where root installs programs. Root's home would not do: services and sandboxes run under other uids."""
+"""Where root installs programs. Root's home directory is unsuitable, because services and sandboxes run
+under other uids.
+"""
 _USER_DIRECTORY = "~/.local/lib/accord"
 
 Version = tuple[int, ...]
