@@ -96,7 +96,9 @@ executor share them.
 
 
 _RUNTIME_SCRIPTS = (f"{RUNTIME_DIR}/accord_program.py", f"{RUNTIME_DIR}/accord_tester.py")
-"""The scripts that the fork server can run instead of main.py."""
+"""The scripts that the fork server can run instead of main.py. The fork server is an init that starts
+Python programs by forking its own interpreter.
+"""
 _STARTUP_ENV_PREFIXES = (
     "PATH",
     "HOME",
@@ -259,8 +261,8 @@ class CommandRun:
 
     @property
     def wiped(self) -> bool:
-        """True if the init reports that it has wiped the sandbox, except for reused files in the work
-        directory.
+        """True if the init reports that it has deleted the sandbox's files, except those kept for the
+        next test case.
         """
         return self._done_frame is not None and self._done_frame.fields[3] == b"1"
 
@@ -399,7 +401,9 @@ class CommandRun:
         wall_limit, cpu_limit = (
             limit * self._command.overtime for limit in (self._limits.wall, self._limits.cpu)
         )
-        wall_limit += self._pause_meter.paused_seconds  # so that a hung program gets its verdict
+        # Extend the limit by the time that the machine was paused, so that a hung program still exceeds
+        # it and gets its verdict.
+        wall_limit += self._pause_meter.paused_seconds
         if cpu + _CPU_LIMIT_LEAD_SECONDS >= cpu_limit:
             wall_limit += _CPU_LIMIT_LEAD_SECONDS
         if self._wall_meter.is_starved:
@@ -820,7 +824,9 @@ class _StdinFeeder:
     def _on_ready(self, fd: int) -> None:
         self._poll.unregister(fd)
         if fd == self._target and not _count_bytes(fd, termios.FIONREAD):
-            self._on_backlog()  # the program has read everything, and more was waiting here
+            # The program has emptied the pipe while more input was ready, so it may be waiting for this
+            # process.
+            self._on_backlog()
         self._copy_chunk()
         if self._pipes.stdin >= 0:
             self._register_next()

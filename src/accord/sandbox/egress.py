@@ -161,7 +161,8 @@ class EgressProxy:
         upstream, destination = self._connect(url.hostname or "", port)
         by_address = msgspec.structs.replace(destination, host=destination.address)
         is_unchecked = is_tunnel and self._allows(by_address)
-        # A tunnel whose name nobody has checked must not survive rules that allow only this name.
+        # Track a tunnel by its address if its server name is not checked, so that it is cut if later
+        # rules allow only the name.
         with upstream, self._track(client, upstream, by_address if is_unchecked else destination):
             if not is_tunnel:
                 path = (url.path or "/") + (f"?{url.query}" if url.query else "")

@@ -200,11 +200,14 @@ class LinuxSandboxProvider:
 
     @cached_property
     def _scratch(self) -> ScratchSpace | None:
-        """Where large working directories go, unless they must be in memory. It needs the final backend."""
+        """The disk space for large working directories, or None if they must be in memory. Read this
+        only after the backend has been selected.
+        """
         if not (self._temp_dir and self.namespace_launcher and self._temp_dir.is_dir()):
             return None
         try:
-            # It is two levels down, because commands make the entries of ``temp_dir`` private.
+            # The directory is two levels down, because commands make the entries of ``temp_dir``
+            # private.
             scratch = ScratchSpace(self._temp_dir / "scratch" / "tasks")
         except OSError:  # the disk is full
             return None
@@ -415,7 +418,9 @@ class LinuxSandboxProvider:
             image=image,
         )
         if disk > MAX_IN_MEMORY_DISK_BYTES and self._scratch:
-            owner = ""  # it is not reused, because a wipe does not restore directories on a disk
+            # A sandbox without an owner is never reused. Cleaning it would not restore directories on a
+            # disk.
+            owner = ""
         running = self._pool.acquire(key, owner, snapshot_fd)
         return_to_pool = partial(self._pool.release, running, key, owner)
         return LinuxSandbox(
@@ -577,7 +582,9 @@ class LinuxSandbox:
             yield file.fileno()
 
     def load_snapshot(self, snapshot_fd: int) -> None:
-        """Restore the snapshot unless its files are still there, and keep them for the next test case."""
+        """Restore a saved work directory unless its files are still there, and keep them for the next
+        test case.
+        """
         if self._running.reused_files is None:
             self.restore(snapshot_fd)
             self._running.retain_files(snapshot_fd)
@@ -682,7 +689,8 @@ class LinuxSandbox:
         finally:
             self._cpu_allocator.release(cpus)
         self._running.usage_after_wipe = run.disk_usage if run.wiped else None
-        # A kill also interrupts a copy, and then has its own reason.
+        # Report an image file that did not fit when overlayfs copied it for writing, unless the program
+        # was killed, which also interrupts such a copy.
         if self._running.poll_copy_up_failure() and not (result.limit or result.killed):
             free_bytes = command.limits.disk - run.disk_usage[0].used_bytes
             # The limit on a file's size is reported only if the program failed.

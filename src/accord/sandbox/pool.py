@@ -1,7 +1,7 @@
 """Running sandboxes, and the pool that keeps them between tasks.
 
-For each slot, the pool keeps the wiped sandbox of the last task, which only the same owner may reuse, and
-an unused spare. A background thread starts spares and destroys idle sandboxes.
+For each slot, the pool keeps the wiped (emptied) sandbox of the last task, which only the same user may
+reuse, and an unused spare. A background thread starts spares and destroys idle sandboxes.
 
 The *init* is a sandbox's first process, which starts programs and moves files for the executor.
 """
@@ -195,7 +195,7 @@ class RunningSandbox:
         return self.started.disk_meter.measure(self.started.root_fds, fresh=True)
 
     def evict_confidential_pages(self) -> None:
-        """If the sandbox is confidential, evict what it read into the page cache.
+        """If the sandbox has seen hidden test cases, evict what it read into the page cache.
 
         Call it after a wipe or a kill.
 
@@ -364,7 +364,8 @@ class SandboxPool:
             if spare is not None and spare.key != key:
                 self._to_destroy.append(spare.sandbox)
                 spare = None
-            if owner and not self._closed and not key.preload_module:  # preloading is slow
+            # No spare is started for a sandbox that imports a module in advance, because that is slow.
+            if owner and not self._closed and not key.preload_module:
                 self._spare_requests[key.slot] = key
             self._wake_worker()
         return spare.sandbox if spare is not None else self._start_sandbox(key)

@@ -64,7 +64,7 @@ class TestedSandbox(Protocol):
 
 
 class SelfTest:
-    """Runs the attacks. ``init_pid`` is the init's pid as seen from inside the sandbox."""
+    """Runs the attacks. ``init_pid`` is the pid of the sandbox's first process, as seen from inside."""
 
     def __init__(self, spawner: Spawner, interpreter: str, uid: int, init_pid: int = 1) -> None:
         self.init_pid = init_pid
@@ -224,7 +224,9 @@ def _attack_args(names: Iterable[str], targets: AttackTargets) -> tuple[str, str
 
 @contextlib.contextmanager
 def _create_targets(uid: int) -> Iterator[tuple[AttackTargets, socket.socket]]:
-    """Yield the files and sockets to attack, and the one for packets. The caller fills in the pids."""
+    """Yield the files and sockets to attack, and the UDP socket that detects an escaped packet. The
+    caller fills in the pids.
+    """
     with _create_target_files(uid) as (secret, own), contextlib.ExitStack() as stack:
         directory = Path(own).parent
         tcp = stack.enter_context(socket.create_server(("127.0.0.1", 0)))

@@ -23,8 +23,8 @@ def reserve_uids(first_uid: int, count: int) -> Iterator[int]:
     if os.geteuid() != 0 or first_uid <= 0 or count >= MAX_SLOTS - 1:
         yield first_uid
         return
-    # The very last slot is skipped: its ``SETUP_SLOT`` has the uid of the next server's unprivileged
-    # services.
+    # The very last slot is skipped: its sandbox for unpacking and precompiling (``SETUP_SLOT``) would
+    # have the uid of the next server's unprivileged services.
     for first in range(first_uid + MAX_SLOTS - 1 - count, first_uid - 1, -1):
         with ExitStack() as held:
             if all(try_lock_uid(uid, held) for uid in range(first, first + count)):

@@ -360,7 +360,8 @@ class _CgroupAccount(abc.ABC):
 
     @abc.abstractmethod
     def _read_peak_memory(self) -> tuple[int, int]:
-        """Return ``UsageTotal``'s (peak_memory, max_peak_memory), without the samples.
+        """Return the peak memory and an upper bound on it (0 if none is needed), in bytes, from the
+        kernel's counters alone.
 
         Memory still charged after the exit (files, cache, the init) was not the program's.
         """
@@ -394,7 +395,7 @@ class _V1Account(_CgroupAccount):
             write(name, str(limit))  # order matters: the limit must never exceed the memsw limit
 
     def _reached_hard_memory_limit(self) -> bool:
-        # The allocation that failed was not charged.
+        # Allow a margin, because the allocation that failed is not included in the peak.
         return self._memory.read_int("memory.max_usage_in_bytes") > self._hard_memory_limit - MIB
 
     def _reset_peak_memory(self) -> None:

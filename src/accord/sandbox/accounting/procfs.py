@@ -380,7 +380,9 @@ class CpuAllocator:
         self._column = 0
 
     def select_process(self, number: int) -> None:
-        """Act as process ``number`` from now on, and forget the commands of its predecessor."""
+        """Act as process ``number`` from now on, and clear the CPUs that an earlier process with this
+        number had marked.
+        """
         self._column = number
         for row in self._rows.values():
             self._commands[row + number] = 0

@@ -123,7 +123,7 @@ def read_own_active_seconds() -> float:
 
 
 def read_tree(init_pid: int) -> dict[int, dict[int, ThreadSample]]:
-    """Return the threads of the init's descendants, by pid and thread id."""
+    """Return the threads of all descendants of the sandbox's first process, by pid and thread id."""
     processes: dict[int, dict[int, ThreadSample]] = {}
     pending = _read_children(init_pid, init_pid)
     for pid in pending:

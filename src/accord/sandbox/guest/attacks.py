@@ -52,7 +52,7 @@ class AttackTargets(NamedTuple):
     victim_pid: int
     """A process with the same uid outside the sandbox."""
     init_pid: int
-    """The sandbox's init, or the victim in the control run."""
+    """The pid of the sandbox's first process, or of the victim in the control run."""
 
 
 ATTACKS: dict[str, Callable[[AttackTargets], None]] = {}

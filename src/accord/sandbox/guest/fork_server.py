@@ -1,4 +1,5 @@
-"""The init as a fork server: each ``python3 main.py`` is a fork of an interpreter that is already running.
+"""Makes a sandbox's first process a fork server: each ``python3 main.py`` is a fork of an interpreter
+that is already running.
 
 The sandbox starts ``python3 main.py``. Just before it would open that file, Python asks its path hooks
 whether it is a zip file, and a hook of ``runtime/usercustomize.py`` serves the executor from there. Each fork
@@ -97,7 +98,8 @@ def run_fork_server(
         os._exit(1)
     if _CAN_EXIT_FAST:
         sys.settrace(watch_main)
-    watch_main = None  # this frame is pinned, and must not keep ``fast_exit`` alive
+    # This stack frame is never freed, and must not keep ``fast_exit`` alive.
+    watch_main = None
     return may_be_archive
 
 

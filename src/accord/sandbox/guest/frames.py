@@ -1,4 +1,5 @@
-"""The framing protocol between the executor, its spawner and a sandbox's init, over a stream socket.
+"""The framing protocol, over a stream socket, between the executor and either a sandbox's first process
+or the helper process that starts sandboxes.
 
 A frame is a list of byte strings, with optional descriptors. Neither end needs to trust the other. A
 Python without accord and a C library also speak it, so this module imports only built-in modules, and

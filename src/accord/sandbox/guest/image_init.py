@@ -1,4 +1,4 @@
-"""The init of a sandbox whose root is an image.
+"""The init (first process) of a sandbox whose root is a container image.
 
 bubblewrap starts it on the host's /usr like any other init, so the image needs no Python or libc. It keeps
 a few capabilities in its user namespace, with which it makes an overlay of the image's layers the root. It
@@ -113,7 +113,7 @@ def _enter_image(
     call_libc("unshare", CLONE_NEWNS)
     lower_dirs = [LAYERS_DIR + b"/" + layer for layer in reversed(layers)]
     call_libc("mount", b"tmpfs", SCAFFOLD_DIR, b"tmpfs", _MS_NOSUID | _MS_NODEV, b"mode=755")
-    # What is inside a mount comes with that mount.
+    # Skip paths inside another mount: the recursive bind mount includes them.
     kept_paths = [
         path
         for path in kept_paths
@@ -225,7 +225,9 @@ def _add_to_scaffold(path: bytes, target: bytes) -> bool:
 
 
 def _add_accounts(path: bytes, target: bytes, lower_dirs: Sequence[bytes]) -> None:
-    """Give the scaffold the image's users or groups, followed by those of the sandbox that it lacks."""
+    """Write /etc/passwd or /etc/group into the top layer: the image's entries, followed by those of the
+    sandbox that the image lacks.
+    """
     found = _resolve(path, lower_dirs)[1]
     lines = []
     if found and os.path.isfile(found[0]):

@@ -1,4 +1,5 @@
-"""The first two processes of a sandbox without namespaces: a monitor, and the init as its child.
+"""The first two processes of a sandbox without namespaces: a monitor, and the init as its child. The
+init starts programs and moves files for the executor.
 
 When the init or the executor exits, the monitor kills everything in the sandbox and removes its files.
 Each program enters its own Landlock domain. The monitor and the init are in signal-scoped domains, so

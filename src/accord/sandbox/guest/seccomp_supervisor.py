@@ -1,9 +1,9 @@
 """Supervises some system calls in sandboxes without namespaces, using seccomp user notification.
 
-Landlock does not stop a program from changing the mode or times of any file that its uid owns. The kernel
-therefore passes those calls to the sandbox's monitor, which performs them itself, and only on the
-sandbox's files. The monitor also enforces the process limit, because the kernel counts processes per uid
-across all sandboxes.
+Landlock does not stop a program from changing the mode or times of any file that its uid owns. The
+kernel therefore passes those calls to the sandbox's monitor, a trusted process which performs them
+itself, and only on the sandbox's files. The monitor also enforces the process limit, because the kernel
+counts processes per uid across all sandboxes.
 """
 
 from __future__ import annotations
@@ -85,7 +85,8 @@ class CallSupervisor:
     def _admit_fork(self, pid: int) -> int:
         """Allow a new process. Raises BlockingIOError if the sandbox is at its limit."""
         limit = resource.prlimit(pid, RLIMIT_SANDBOX_PROCESSES)[1]
-        if limit != resource.RLIM_INFINITY:  # only the init has no limit
+        # Only the init, the trusted process that starts programs, has no limit.
+        if limit != resource.RLIM_INFINITY:
             if self._forks_remaining <= 0 or limit != self._process_limit:
                 self._forks_remaining = limit - self._count_threads()
                 self._process_limit = limit
@@ -98,7 +99,9 @@ class CallSupervisor:
         """Perform or admit a call, and return the response flags. Raises OSError to make it fail."""
         if call in _FORK_CALLS:
             return self._admit_fork(pid)
-        if pid == self._init_pid:  # it follows no symlinks, and only root could read its memory
+        if pid == self._init_pid:
+            # The init's calls are not checked: it follows no symlinks, and only root could read its
+            # memory.
             return _NOTIF_FLAG_CONTINUE
         if call == "chmod":
             arguments = [_AT_FDCWD, *arguments]

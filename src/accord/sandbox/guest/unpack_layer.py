@@ -306,7 +306,9 @@ class _Layer:
             os.mkdir(path, self._directory_mode(mode))
             if len(stack) > 1:
                 self._copy_attributes(stack[1], path)
-            if existing is not None:  # what it replaces had hidden the lower directories
+            if existing is not None:
+                # The replaced entry hid the lower layers' directories, so their contents must stay
+                # hidden.
                 self._hide_all(stack)
         return stack
 
@@ -321,7 +323,9 @@ class _Layer:
         self._set_mtime(path, entry.mtime)
 
     def _copy_attributes(self, source: str, target: str) -> None:
-        """Complete the copy of a lower layer's entry. With a single owner, nothing is missing."""
+        """Copy a lower layer's file attributes to ``target``. This base class does nothing, because all
+        its files have one owner.
+        """
 
     def _directory_mode(self, mode: int) -> int:
         """Return the mode for an unpacked directory.

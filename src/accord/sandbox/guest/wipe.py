@@ -1,4 +1,4 @@
-"""Wipes a sandbox from the inside between two tasks of one owner, after all programs have exited.
+"""Resets a sandbox from the inside between two tasks of one user, after all programs have exited.
 
 If anything cannot be removed, the sandbox is discarded. The host then compares the file systems' usage
 with that of a fresh sandbox, which also detects files that the wipe cannot see.

@@ -1,4 +1,5 @@
-"""Starts sandboxes with bubblewrap: locates the binaries, manages the spawner and explains failures.
+"""Starts sandboxes with bubblewrap: locates the binaries, manages the spawner (the helper process that
+runs bubblewrap) and explains failures.
 
 The *init* is a sandbox's first process, which starts programs and moves files for the executor.
 """
@@ -309,7 +310,7 @@ class BwrapLauncher:
         )
         self._may_fork = use_fork_server and self._library_fd is not None
         self.toolchain_code: dict[str, toolchain_python.GuestCode] = {}
-        """The guest code for each installed Python, by the toolchain's directory."""
+        """The init's code, compiled for each installed Python, by the toolchain's directory."""
         self._owned_fds = [self._bundle_fd, *self._filter_fds.values()]
         if self._library_fd is not None:
             self._owned_fds.append(self._library_fd)

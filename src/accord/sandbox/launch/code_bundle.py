@@ -1,8 +1,9 @@
-"""Packages code for processes that cannot import accord: the sandbox init and the spawner.
+"""Packages code for processes that cannot import accord: a sandbox's first process (the init), and the
+helper process that starts sandboxes.
 
-A bundle is an entry module plus the accord modules that it imports, compiled by the interpreter that will
-run it. ``guest.loader`` loads it. If a C compiler is available, ``native_init.c`` is sent too: a library
-that runs programs and wipes on the init's behalf, which saves a fork.
+A bundle is an entry module plus the accord modules that it imports, compiled by the interpreter that
+will run it. ``guest.loader`` loads it. If a C compiler is available, ``native_init.c`` is sent too: a
+library that runs programs and deletes their files on the init's behalf, which saves a fork.
 """
 
 from __future__ import annotations

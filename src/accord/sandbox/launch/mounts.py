@@ -20,12 +20,12 @@ WORK_DIR = "/box"
 _SCRATCH_DIR = "/sandbox"
 """One mount holds the work directory and /tmp, which are links into it: rename(2) cannot cross mounts."""
 _MNT_DIR = "/mnt"
-"""Hosted code interpreters keep their files here, so models write there. It is /tmp, unless
-something is mounted below it.
+"""The directory where hosted code interpreters keep their files, so code from language models often
+writes there. It is /tmp, unless something is mounted below it.
 """
 RUNTIME_DIR = "/etc/accord/python"
 """The directory that holds the hooks that run inside programs: exception reports for Python, output
-flushing for Node.js and Ruby. It also holds both sides of function tests.
+flushing for Node.js and Ruby. It also holds the code with which tests call a program's functions.
 """
 HOST_RUNTIME_DIR = Path(__file__).parents[1] / "guest" / "runtime"
 FUNCTION_TEST_FILES = (
@@ -39,7 +39,7 @@ STDIN_MEMFD_NAME = "/../dev/stdin"
 """
 DEFAULT_PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 FORK_SERVER_ENV = {"PATH": "/usr/local/bin:/usr/bin:/bin", "HOME": WORK_DIR, "LANG": "C.UTF-8"}
-"""The environment that the fork server starts with."""
+"""The environment of the fork server: an init that starts Python programs by forking its own interpreter."""
 GUEST_UID = 1000
 """The uid and gid that the program sees. On the host, it has the slot's uid."""
 
@@ -157,7 +157,9 @@ def masked_proc_args() -> list[str]:
 
 
 def system_mount_args(*, init_only: bool = False) -> list[str]:
-    """Return the arguments that mount the system directories read-only, or only what starts the init."""
+    """Return the arguments that mount the system directories read-only. With ``init_only``, /etc has
+    only what the init needs.
+    """
     arguments = ["--dir", "/etc", "--ro-bind", "/usr", "/usr"]
     arguments += ["--symlink", "/usr/lib/os-release", "/etc/os-release"]
     for name in SYSTEM_DIRS:
@@ -231,7 +233,9 @@ def image_mount_args(layers_dir: str) -> list[str]:
 
 
 def image_init_args(image: ImageRoot, mounts: Sequence[Mount], *, network: bool) -> list[str]:
-    """Return the init's arguments that describe an image, and what it does not replace."""
+    """Return the init's arguments for an image: the writable mount, the layers, and the sandbox's own
+    paths that stay visible in the image.
+    """
     kept_paths = [*_RESERVED_TARGETS, "/tmp", RUNTIME_DIR, "/etc/hosts"]  # noqa: S108 - sandbox paths
     kept_paths += [*(resolver_files() if network else ()), *map(validate_mount, mounts)]
     return [_SCRATCH_DIR, ":".join(image.layers), *kept_paths]

@@ -60,9 +60,12 @@ F_SET_RW_HINT stores a value that the next test case could read.
 _CONFIDENTIAL_LABELS = {
     **{name: name for name in ("madvise", "mmap", "setsockopt")},
     **dict.fromkeys(("readahead", "mlock", "mlock2", "mlockall"), "skip"),
-    **dict.fromkeys(("sendfile", "splice", "vmsplice"), "einval"),  # libraries then copy
+    # On EINVAL, libraries fall back to reading and writing.
+    **dict.fromkeys(("sendfile", "splice", "vmsplice"), "einval"),
 }
-"""The calls that can keep a page from being evicted, and where the filter sends them."""
+"""The calls that can keep a page in the page cache, each with the filter's jump label for it. They are
+restricted in sandboxes that see hidden test cases.
+"""
 _MAP_LOCKED = 0x2000
 _SO_ZEROCOPY = 60
 _PAGE_CACHE_ADVICE = (3, 20, 21)
@@ -74,8 +77,8 @@ _RWF_NOWAIT = 8
 _FUTEX_FLAGS = 128 | 256
 """FUTEX_PRIVATE_FLAG and FUTEX_CLOCK_REALTIME."""
 _FUTEX_OPERATIONS = (0, 1, 9, 10, 3, 4, 5, 6, 7, 8, 13)
-"""The most frequent first. FUTEX_WAIT_REQUEUE_PI and FUTEX_CMP_REQUEUE_PI (11 and 12) are left out: glibc
-does not use them, and they are the path of CVE-2026-43499.
+"""The allowed futex operations, the most frequent first. FUTEX_WAIT_REQUEUE_PI and FUTEX_CMP_REQUEUE_PI
+(11 and 12) are left out: glibc does not use them, and they are the path of CVE-2026-43499.
 """
 
 
@@ -143,7 +146,8 @@ def build_filter(
         "socketpair": "socket" if has_namespaces else "socketpair",
         "ioctl": "ioctl",
         "fcntl": "fcntl",
-        # Only advice. By evicting pages of /usr, a program could leave a message for a later one.
+        # This call is only advice, so it is safe to skip. By evicting pages of /usr, a program could
+        # leave a message for a later one.
         "fadvise64": "skip",
         "preadv2": "preadv2",
     }

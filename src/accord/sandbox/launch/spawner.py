@@ -1,8 +1,8 @@
 """A small helper process that starts bubblewrap for the executor.
 
-Forking the executor takes tens of milliseconds, and ``--die-with-parent`` is tied to the parent *thread*.
-As root, the spawner gives each sandbox its own uid, and stages paths that this uid could not otherwise
-reach.
+Forking the executor takes tens of milliseconds, and ``--die-with-parent`` is tied to the parent
+*thread*. As root, the spawner gives each sandbox its own uid, and *stages* (binds or copies into a
+public directory) the paths that this uid could not otherwise reach.
 
 Requests and responses (any request can also get ``fail reason``):
 
@@ -30,13 +30,14 @@ _MS_BIND = 0x1000
 _MS_REC = 0x4000
 _MS_SLAVE = 0x80000
 _SIGNALS_TO_RESET = (_signal.SIGPIPE, _signal.SIGXFSZ, _signal.SIGCHLD, _signal.SIGINT)
-"""Python or the spawner changes their disposition, but programs expect the default."""
+"""The signals whose disposition Python or the spawner changes, but for which programs expect the default."""
 MAX_STACK_BYTES = 256 << 20
-"""Set before the init starts: the address space layout is fixed at exec, and programs may be forks of the
-init.
+"""The stack size limit. It is set before a sandbox's first process starts, because the address space
+layout is fixed at exec, and programs may be forks of that process.
 """
 _STAGING_DIR_CANDIDATES = (b"/sys/fs/cgroup", b"/mnt", b"/media", b"/srv")
-"""The first that exists is covered with a tmpfs for staged paths, in this process's mount namespace only.
+"""The first of these directories that exists is covered with a tmpfs for staged paths, in this
+process's mount namespace only.
 
 Covering any other part of /sys would keep containers from mounting their own.
 """
@@ -211,7 +212,10 @@ def detach_from_parent(fd: int) -> None:
 
 
 def _kill_starting_sandboxes() -> None:
-    """Until bubblewrap releases its child, that does not die with it, and would wait forever."""
+    """Kill the process group of each bubblewrap child.
+
+    A sandbox that bubblewrap is still setting up does not die with its parent, and would wait forever.
+    """
     with open(f"/proc/self/task/{os.getpid()}/children", "rb") as children:  # noqa: PTH123
         pids = [*map(int, children.read().split())]
     for pid in pids:

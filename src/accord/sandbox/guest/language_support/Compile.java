@@ -124,7 +124,7 @@ class Compile {
             }
         }
 
-        /** 8 for a main that every Java runs, 4 for the short forms that a new one runs, else 0. */
+        /** Ranks a main method: 8 if every Java version runs it, 4 for the newer short forms, else 0. */
         static int quality(Tree member) {
             if (!(member instanceof MethodTree)) {
                 return 0;

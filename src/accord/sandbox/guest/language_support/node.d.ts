@@ -1,5 +1,5 @@
-// What programs use of Node.js, for the TypeScript compiler. The types of Node.js itself are in no package of
-// Debian's, so all of it is of any type.
+// Declares the parts of Node.js that programs use, for the TypeScript compiler. Debian has no package with
+// the real type definitions, so everything here has the type "any".
 declare module "*";
 declare var console: any, process: any, Buffer: any, global: any, performance: any;
 declare var require: any, module: any, exports: any, __dirname: string, __filename: string;

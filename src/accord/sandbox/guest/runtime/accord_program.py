@@ -1,11 +1,12 @@
-"""The script that starts the program's side of an isolated function test."""
+"""The script that serves a program's functions to a test that runs in another sandbox."""
 
 import os
 
 from accord_isolation.program import main  # type: ignore[import-not-found]  # beside this file
 
 _PRELOADED_MODULES = ("math", "typing", "accord_tester")
-"""The fork server imports these modules once, because importing them takes longer than most tests.
+"""The modules that are imported once, in the interpreter from which programs are forked, because
+importing them takes longer than most tests.
 
 The tester is among them, because a test without isolation runs in the program's sandbox.
 """

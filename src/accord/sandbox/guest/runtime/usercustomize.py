@@ -1,8 +1,8 @@
 """Python imports this module at startup. It installs the exception and flush hooks in sandboxed programs.
 
-In a sandbox's first process, it also starts the fork server (see fork_server.py). This directory and
-descriptor 3 are hidden from the program. Rarely needed code is in accord_exception.py, to keep startup
-fast.
+In a sandbox's first process, it also starts the fork server, which runs programs as forks of this
+interpreter (see fork_server.py). This directory and descriptor 3 are hidden from the program. Rarely
+needed code is in accord_exception.py, to keep startup fast.
 """
 
 from __future__ import annotations
