@@ -2,6 +2,9 @@
 
 A TOML file, the environment (``ACCORD_GROUP_FIELD``) and the command line (``--group-field``) can all set
 the same values, in increasing order of precedence. ``load`` merges and validates them.
+
+Each of these sources is a *layer*. An *app* is an optional feature, such as autoscaling, which can have
+its own table of settings.
 """
 
 from __future__ import annotations
@@ -260,7 +263,7 @@ class SandboxSettings(msgspec.Struct, frozen=True, kw_only=True):
 
 _MAX_HELD_REQUESTS_PER_PROCESS = 1024
 MAX_STREAMS_PER_PROCESS = 1024
-"""The number of long requests of apps that a gateway process serves in addition to
+"""The number of long-lived streaming requests to apps that a gateway process serves in addition to
 ``gateway.concurrency``.
 """
 COMPAT_APIS = ("sandboxfusion", "piston", "judge0", "mcp", "e2b")
@@ -377,7 +380,9 @@ class GatewaySettings(msgspec.Struct, frozen=True, kw_only=True):
         return urlsplit(self.external_url).path.rstrip("/")
 
     def compat_environment(self, api_name: str) -> str | None:
-        """Return the name of a compatible API's environment, if it has one."""
+        """Return the name of the environment (packages or image) for an emulated API such as Judge0, if
+        one is configured.
+        """
         pairs = (entry.partition("=") for entry in self.compat_environments)
         return next((name for api, _, name in pairs if api == api_name), None)
 
@@ -836,7 +841,8 @@ def dump(settings: Settings, *, has_secrets: bool = True) -> str:
     """Return the settings as JSON that ``load`` accepts. Secrets are the settings named ``*_secret``."""
     values = msgspec.to_builtins(settings)
     if not has_secrets:
-        values["judicator"]["webhooks"] = []  # they need their secret
+        # Webhooks are left out too, because they need their signing secret.
+        values["judicator"]["webhooks"] = []
         for fields in (*values.values(), *values["apps"].values()):
             if isinstance(fields, dict):
                 fields.update({name: "" for name in fields if name.endswith("_secret")})

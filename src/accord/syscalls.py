@@ -4,7 +4,8 @@ CPython includes a call only if the headers that it was compiled against declare
 (conda-forge's, for example) use old headers. These functions always call the C library, so every build runs
 the same code. Each raises OSError as its counterpart in ``os`` does.
 
-The sandbox spawner bundles this module, so it imports only the standard library and the calls' numbers.
+This module is sent to the helper process that starts sandboxes, so it imports only the standard library
+and the calls' numbers.
 """
 
 from __future__ import annotations
