@@ -49,7 +49,8 @@ spec:
             procMount: Unmasked
           resources:
             requests: {cpu: "2", memory: 2Gi}
-            # Each slot may use a task's limits.memory plus its limits.disk, which is also held in memory.
+            # Each slot may use a task's limits.memory plus up to 256 MiB of files, which are held in memory.
+            # A larger limits.disk uses the data volume below.
             limits: {memory: 4Gi}
           volumeMounts:
             - {name: data, mountPath: /var/lib/accord}
