@@ -39,6 +39,7 @@ BENCHMARKS = {
 }
 """With options that shorten each. The tests check that they run, not what they measure."""
 CLIENT_INSTALLATION = "pip install ."
+LANGUAGE_INSTALLATION = "accord language install cpp java"  # run by platforms/test_languages.py
 
 
 @pytest.fixture(scope="module")
@@ -113,7 +114,7 @@ def test_the_sdist_contains_everything_that_make_needs(checkout):
 
 def test_every_command_of_the_readme_is_run_by_a_test():
     commands = {*INLINE_COMMANDS, *(b.script.strip() for b in BLOCKS if b.script[:5] == "make ")}
-    assert commands == {*MAKE_COMMANDS, *BENCHMARKS, CLIENT_INSTALLATION}
+    assert commands == {*MAKE_COMMANDS, *BENCHMARKS, CLIENT_INSTALLATION, LANGUAGE_INSTALLATION}
 
 
 @pytest.mark.parametrize("block", JOBS, ids=lambda block: " ".join(block.script.split()[:2]))
