@@ -59,4 +59,4 @@ spec:
         - name: tokens
           secret: {secretName: tokens, defaultMode: 0440, items: [{key: executor, path: executor}]}
         - name: data
-          emptyDir: {sizeLimit: 10Gi}
+          emptyDir: {}  # without a sizeLimit, because the executor schedules by the disk's free space
