@@ -235,8 +235,6 @@ struct Result {
   8: optional double fetch_time
   /** The score, if the test cases come from a case pack. */
   9: optional double points
-  /** When students may see the score: visible, after_due_date or after_published. */
-  60: optional string score_visibility
   /** A msgpack document of SpilledCases of accord.core. */
   10: optional binary spilled_cases
   /** The score of each group of the case pack that was judged, by its position from 0. */
@@ -245,6 +243,8 @@ struct Result {
   12: optional TestIsolation test_isolation
   /** Set if the task has a language. */
   40: optional ToolchainInfo toolchain
+  /** When students may see the score: visible, after_due_date or after_published. */
+  60: optional string score_visibility
 }
 
 /** An infrastructure failure that prevented a replica from running. */
@@ -393,8 +393,6 @@ struct Report {
   7: optional list<HeldReplica> progress
   8: optional list<Chunk> output
   9: optional list<HeldReplica> held_replicas
-  /** The bytes of the executor's `disk` that its replicas have reserved. */
-  50: optional i64 reserved_disk
   10: optional i32 vacant
   11: optional double wait
   12: optional bool draining
@@ -404,6 +402,8 @@ struct Report {
   14: optional i32 load
   /** In a poll: the executor's disk is too full to start tasks. */
   15: optional bool disk_full
+  /** The bytes of the executor's `disk` that its replicas have reserved. */
+  50: optional i64 reserved_disk
 }
 
 /** A replica to run. The task document refers to blobs by digest; fetch them with read_blob. */

@@ -209,6 +209,12 @@ def test_the_library_writes_the_same_bytes(name, data):
         assert write(*header, payload) == ours
 
 
+def test_fields_are_declared_in_the_order_in_which_they_are_written():
+    for name, struct in vars(codec.THRIFT_MODULE).items():
+        field_ids = list(getattr(struct, "thrift_spec", ()))
+        assert field_ids == sorted(field_ids), name
+
+
 FACTS = st.none() | st.integers() | st.floats(allow_nan=False) | STRINGS
 
 
