@@ -210,8 +210,8 @@ def test_the_library_writes_the_same_bytes(name, data):
 
 
 def test_fields_are_declared_in_the_order_in_which_they_are_written():
-    for name, struct in vars(codec.THRIFT_MODULE).items():
-        field_ids = list(getattr(struct, "thrift_spec", ()))
+    for name, definition in vars(codec.THRIFT_MODULE).items():
+        field_ids = list(getattr(definition, "thrift_spec", ()))
         assert field_ids == sorted(field_ids), name
 
 
