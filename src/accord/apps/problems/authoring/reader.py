@@ -19,6 +19,7 @@ import msgspec
 
 from accord.apps.problems.authoring import guest, packages
 from accord.apps.problems.authoring.packages.model import ProblemPackage
+from accord.apps.problems.model import unit_tests
 from accord.cli.user.run import describe_outcome
 from accord.client import Client, Conflict
 from accord.config import Settings
@@ -106,6 +107,7 @@ def _bundle_reader() -> bytes:
 
         add("main.py", Path(guest.__file__).read_bytes())
         add("accord/__init__.py", b"")
+        add(f"{unit_tests.__name__.replace('.', '/')}.py", Path(unit_tests.__file__).read_bytes())
         for package in ("accord.client", packages.__name__, "yaml"):
             spec = find_spec(package)
             root = Path(spec.origin or "").parent if spec else Path()
