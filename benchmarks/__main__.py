@@ -1,5 +1,6 @@
 """Measures users' jobs against peers and controls: ``python -m benchmarks [JOB ...]``.
 
+Run it on an idle machine, because it counts the CPU time of all processes.
 Prints a Markdown table. With ``--write``, it replaces the table and the chart in docs/benchmarks.md.
 """
 
@@ -18,7 +19,7 @@ import msgspec
 
 from benchmarks.isolate_peer import make_isolate_jobs
 from benchmarks.jobs import JOBS, Job, make_human_eval_job, make_sandboxfusion_job
-from benchmarks.server import adopt_orphans, read_cpu_seconds, start_server
+from benchmarks.server import read_machine_cpu_seconds, start_server
 
 DOCS_DIR = Path(__file__).parent.parent / "docs"
 ROUNDS = 3
@@ -37,15 +38,11 @@ class Row(msgspec.Struct, frozen=True):
         return [ours / theirs for ours, theirs in zip(self.accord_ms, self.control_ms, strict=True)]
 
 
-def measure_ms(work: Callable[[int], object], count: int, other_pid: int | None = None) -> float:
-    """Return the CPU milliseconds per item."""
-
-    def read_seconds() -> float:
-        return read_cpu_seconds() + (read_cpu_seconds(other_pid) if other_pid else 0.0)
-
-    before = read_seconds()
+def measure_ms(work: Callable[[int], object], count: int) -> float:
+    """Return the CPU milliseconds per item, of the whole machine."""
+    before = read_machine_cpu_seconds()
     work(count)
-    return 1000 * (read_seconds() - before) / count
+    return 1000 * (read_machine_cpu_seconds() - before) / count
 
 
 def measure(job: Job, url: str, rounds: int) -> Row:
@@ -54,7 +51,7 @@ def measure(job: Job, url: str, rounds: int) -> Row:
     pairs = [
         (
             measure_ms(partial(job.run, url), job.count),
-            measure_ms(job.control, job.count, job.control_pid),
+            measure_ms(job.control, job.count),
         )
         for _ in range(rounds)
     ]
@@ -117,7 +114,7 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=ROUNDS)
     parser.add_argument("--write", action="store_true")
     parser.add_argument("--human-eval", type=Path, metavar="CHECKOUT")
-    parser.add_argument("--sandboxfusion", nargs=2, metavar=("URL", "PID"))
+    parser.add_argument("--sandboxfusion", metavar="URL")
     parser.add_argument("--isolate", type=Path, metavar="PROGRAM")
     options = parser.parse_args()
     if unknown := set(options.jobs) - JOBS.keys():
@@ -126,10 +123,9 @@ def main() -> None:
     if options.human_eval:
         jobs.append(make_human_eval_job(options.human_eval))
     if options.sandboxfusion:
-        jobs.append(make_sandboxfusion_job(options.sandboxfusion[0], int(options.sandboxfusion[1])))
+        jobs.append(make_sandboxfusion_job(options.sandboxfusion))
     if options.isolate:
         jobs += make_isolate_jobs(options.isolate)
-    adopt_orphans()
     os.environ.pop("ACCORD_URL", None)
     with start_server("--compat") as url:
         rows = [measure(job, url, options.rounds) for job in jobs]

@@ -73,8 +73,6 @@ class Job(msgspec.Struct, frozen=True):
     run: Callable[[str, int], object]
     control_name: str
     control: Callable[[int], object]
-    control_pid: int | None = None
-    """The control's server, whose CPU time counts too."""
 
 
 def make_cases() -> list[dict[str, str]]:
@@ -207,12 +205,10 @@ JOBS = {
 }
 
 
-def make_sandboxfusion_job(url: str, pid: int) -> Job:
+def make_sandboxfusion_job(url: str) -> Job:
     """Compare with a SandboxFusion server on this machine."""
     control = partial(send_run_code_requests, url)
-    return msgspec.structs.replace(
-        JOBS["run_code"], control_name="SandboxFusion", control=control, control_pid=pid
-    )
+    return msgspec.structs.replace(JOBS["run_code"], control_name="SandboxFusion", control=control)
 
 
 def evaluate(url: str, data: Path) -> None:

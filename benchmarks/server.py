@@ -34,9 +34,19 @@ def adopt_orphans() -> None:
     ctypes.CDLL(None).prctl(_PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
 
 
-def read_cpu_seconds(pid: int | None = None) -> float:
-    """Return the CPU time of this or another process, with all of its descendants, dead or alive."""
-    total, root = 0.0, psutil.Process(pid)
+def read_machine_cpu_seconds() -> float:
+    """Return how long all CPUs have been busy, with any process or in the kernel."""
+    times = psutil.cpu_times()
+    return times.user + times.nice + times.system + times.irq + times.softirq
+
+
+def read_cpu_seconds() -> float:
+    """Return the CPU time of this process and its descendants.
+
+    It omits processes that nobody has waited for, such as those of a sandbox that was destroyed.
+    """
+    total = 0.0
+    root = psutil.Process()
     for process in (root, *root.children(recursive=True)):
         with suppress(psutil.NoSuchProcess):
             total += sum(process.cpu_times()[:4])
