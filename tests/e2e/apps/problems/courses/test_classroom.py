@@ -133,7 +133,7 @@ def test_course_from_roster_to_scores(school: School, browser: Browser) -> None:
     expect(student.locator("#scores")).not_to_contain_text("bob")
 
     teacher = sign_in(browser, f"{school.site}/sign-in#{school.teacher['ACCORD_TOKEN']}")
-    teacher.get_by_role("link", name="Scores").click()
+    teacher.goto("/courses/algo/scores")  # other tests may have given this teacher more courses
     row = teacher.get_by_role("row").filter(has_text="bob@uni.example")
     expect(row).to_contain_text("0")
     other = sign_in(browser, rows[1]["link"])
