@@ -6,7 +6,7 @@ up, and take short turns in random order. Each is measured with its own version 
 
 A JOB may also be a file of HumanEval's or MBPP's problems, whose solutions ``accord eval`` judges.
 
-CPU time includes the client, the server and the sandboxes. Wall time means little unless the machine is idle.
+Run it on an idle machine, because it counts the CPU time of all processes.
 """
 
 from __future__ import annotations
@@ -23,24 +23,23 @@ from contextlib import ExitStack
 from pathlib import Path
 
 from benchmarks.jobs import JOBS, evaluate
-from benchmarks.server import adopt_orphans, read_cpu_seconds, start_server
+from benchmarks.server import read_machine_cpu_seconds, start_server
 
 TURNS = 9
 
 
 def serve_turns() -> None:
     """Start a server, and print the CPU and wall seconds of each job that is named on stdin."""
-    adopt_orphans()
     os.environ.pop("ACCORD_URL", None)
     with start_server("--compat") as url:
         for line in sys.stdin:
-            cpu, started = read_cpu_seconds(), time.monotonic()
+            cpu, started = read_machine_cpu_seconds(), time.monotonic()
             if job := JOBS.get(line.strip()):
                 job.run(url, job.count)
             else:
                 evaluate(url, Path(line.strip()))
             wall = time.monotonic() - started
-            print(json.dumps({"CPU": read_cpu_seconds() - cpu, "wall": wall}), flush=True)
+            print(json.dumps({"CPU": read_machine_cpu_seconds() - cpu, "wall": wall}), flush=True)
 
 
 def take_turn(side: subprocess.Popen[str], job: str) -> dict[str, float]:

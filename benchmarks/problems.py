@@ -40,7 +40,7 @@ from accord.core.model.task import Task
 from accord.ports.blobs import BlobStore
 from accord.ports.store import Store
 from accord.stores.factory import open_storage
-from benchmarks.server import read_cpu_seconds, start_server
+from benchmarks.server import read_machine_cpu_seconds, start_server
 
 PROBLEMS, CASES_PER_PROBLEM = 35_000, 20
 USERS, SCOREBOARD_PROBLEMS, ATTEMPTS = 500, 20, 2
@@ -129,16 +129,16 @@ def fill_store(data: str, problem_count: int) -> None:
 
 
 def print_latency(name: str, call: Callable[[], object]) -> None:
-    """Print the latency of the first call and of later calls, and the server's CPU time per call, in ms."""
-    cpu_at_start, start = read_cpu_seconds(), time.perf_counter()
+    """Print the latency of the first call and of later calls, and the machine's CPU time per call, in ms."""
+    cpu_at_start, start = read_machine_cpu_seconds(), time.perf_counter()
     call()
     first, times = (time.perf_counter() - start) * 1000, []
-    cpu_before = read_cpu_seconds()
+    cpu_before = read_machine_cpu_seconds()
     for _ in range(ROUNDS):
         start = time.perf_counter()
         call()
         times.append((time.perf_counter() - start) * 1000)
-    cpu = (read_cpu_seconds() - cpu_before) * 1000 / ROUNDS
+    cpu = (read_machine_cpu_seconds() - cpu_before) * 1000 / ROUNDS
     summary = f"{statistics.median(times):.0f} ms, at most {max(times):.0f} ms"
     cpu_summary = f"CPU {cpu:.0f} ms, the first time {(cpu_before - cpu_at_start) * 1000:.0f} ms"
     print(f"{name}: {summary}, the first time {first:.0f} ms; {cpu_summary}", flush=True)

@@ -1,6 +1,7 @@
 """What a workspace costs: ``python -m benchmarks.workspaces [IDLE_COUNT]``.
 
-Latencies are medians of wall time, so the machine should be idle. A whole task is the control.
+Run it on an idle machine: it reports median wall times, and the CPU time of all processes.
+A whole task is the control.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ import psutil
 
 from accord.client import Client
 from accord.client.workspaces import WorkspaceClient
-from benchmarks.server import adopt_orphans, read_cpu_seconds, start_server
+from benchmarks.server import read_machine_cpu_seconds, start_server
 
 REPETITIONS = 30
 IDLE_SECONDS = 20.0
@@ -24,12 +25,12 @@ MEMORY_BYTES = 16 << 20
 
 def report(name: str, work: Callable[[], object]) -> None:
     work()
-    cpu, seconds = read_cpu_seconds(), []
+    cpu, seconds = read_machine_cpu_seconds(), []
     for _ in range(REPETITIONS):
         started = time.monotonic()
         work()
         seconds.append(time.monotonic() - started)
-    cpu_ms = 1000 * (read_cpu_seconds() - cpu) / REPETITIONS
+    cpu_ms = 1000 * (read_machine_cpu_seconds() - cpu) / REPETITIONS
     print(f"{name}: {1000 * statistics.median(seconds):.0f} ms, {cpu_ms:.0f} ms of CPU", flush=True)
 
 
@@ -43,15 +44,14 @@ def read_memory_bytes() -> int:
 
 
 def measure_idle_load() -> float:
-    """Return the share of a core."""
-    cpu = read_cpu_seconds() - time.process_time()
+    """Return the share of a core that the machine uses while no request is sent."""
+    cpu = read_machine_cpu_seconds()
     time.sleep(IDLE_SECONDS)
-    return (read_cpu_seconds() - time.process_time() - cpu) / IDLE_SECONDS
+    return (read_machine_cpu_seconds() - cpu) / IDLE_SECONDS
 
 
 def main() -> None:
     idle_count = int(sys.argv[1]) if sys.argv[1:] else 500
-    adopt_orphans()
     with (
         start_server("--workspaces-memory-share", "0.9", "--workspaces-user-share", "1") as url,
         Client(url) as client,
