@@ -1,8 +1,11 @@
-"""Tells the executors of one machine what the others run and wait for, so that hidden test cases do not
-run beside a program that could learn them.
+"""Tells the executors of one machine which runs the others have started or are about to start.
 
-They share a file of fixed-size records. A record counts only while its executor holds a read lock on its
-first byte, so a crash leaves nothing behind, and no executor ever blocks on another's lock.
+Sandboxes share a kernel, so a program that sees hidden test cases could leak them to another
+program that runs at the same time. Executors use this information to keep such runs apart.
+
+The executors share a file of fixed-size records. A record counts only while its executor holds a
+read lock on its first byte, so a crash leaves nothing behind, and no executor ever blocks on
+another's lock.
 """
 
 from __future__ import annotations
@@ -98,7 +101,8 @@ class ExposureBoard:
         try:
             server, claim = _decoder.decode(line)
         except ValueError:
-            # The record is being replaced, and its new owner reads our claims afterwards.
+            # Another executor is overwriting the record. Skipping it is safe, because that executor
+            # checks our claims before it starts its run.
             return None
         return claim if server == self._server or not (server and self._server) else None
 

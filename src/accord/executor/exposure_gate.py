@@ -16,8 +16,10 @@ from accord.executor.exposure_board import Claim, ExposureBoard, log_board_failu
 from accord.ports.clock import Clock
 
 MAX_WAIT_SECONDS = 20.0
-"""The longest that a run waits for admission. The replica is then handed back to the judicator, which
-frees its slot and does not count as an attempt. It may wait twice, and both waits together must stay
+"""The longest that a run waits for admission.
+
+The run is then returned to the judicator (the scheduler) and does not count as an attempt. A run
+may wait twice: before its public and before its hidden test cases. Both waits together must stay
 within ``Policy.grace``, the time allowed beyond a task's limits.
 """
 _POLL_SECONDS = 0.1
@@ -154,7 +156,10 @@ def _reset_device_times() -> None:
 
 
 class GatePass:
-    """One replica's admission. It also covers the slots that help with its test cases."""
+    """One run's permission to execute programs.
+
+    It also covers test cases that other threads run for it.
+    """
 
     def __init__(self) -> None:
         self.exposure: Exposure | None = None

@@ -1,7 +1,7 @@
 """A replica on this executor, and the activities that run it on slots.
 
-A *slot* is the capacity for one running task. A *push* is a report that sends results or progress to a
-judicator.
+A *replica* is one attempt to run a task. A *slot* is the capacity for one running task. A *push* is
+a report that sends results or progress to a judicator, the server that assigns tasks.
 """
 
 from __future__ import annotations
@@ -20,7 +20,10 @@ from accord.ports.reports import AssignedReplica, FinishedReplica
 
 
 class SlotActivity:
-    """What one slot does for a job: run it, or help with its test cases. Guarded by the table's lock."""
+    """What one slot does for a job: run it, or help with its test cases.
+
+    Guarded by the lock of the executor's ``JobTable``.
+    """
 
     def __init__(self, job: Job) -> None:
         self.job = job
@@ -81,7 +84,7 @@ class Job:
         """The other slots that run the job's test cases."""
         self.phase: Phase | None = None
         self.unsent_phase: Phase | None = None
-        """The phase to push, until a judicator has it."""
+        """The job's latest phase, such as compiling; None once a judicator has received it."""
         self.streams: dict[str, StreamMirror] = {}
         self.acknowledged_bytes: dict[str, int] = {}
         """How much live output a judicator has received, by stream."""
@@ -131,7 +134,11 @@ class Job:
         )
 
     def ended_unstarted(self, *, killed: bool) -> FinishedReplica:
-        """Return the report that this replica was cancelled (``killed``) or handed back before it ran."""
+        """Return the report that this replica never ran.
+
+        It was cancelled if ``killed`` is set, and is otherwise returned to the judicator for
+        reassignment.
+        """
         task, number = self.key
         return FinishedReplica(
             task=task, number=number, registration=self.registration, killed=killed, started=False

@@ -4,8 +4,9 @@ The table knows which jobs exist. ``run_queue`` accounts for their resources, ``
 them to slots, and ``report_loop`` delivers their outcomes. They share the table's lock, so every poll lists
 a complete set of jobs. Nothing that grows with the number of test cases happens under it.
 
-A *poll* asks a judicator for work, and a *push* sends it results. Until then, results wait on disk in
-the *spool*. A job is *handed back* by returning it to the judicator without running it.
+A *replica* is one attempt to run a task, and a *slot* is a thread that runs one at a time. A *poll*
+asks a judicator (the scheduler) for work, and a *push* sends it results. Until then, results wait
+on disk in the *spool*. A job is *handed back* by returning it to the judicator without running it.
 """
 
 from __future__ import annotations

@@ -1,10 +1,14 @@
-"""The report loop between an executor and a judicator: polls fetch work, pushes deliver results.
+"""The loop in which an executor fetches work from a judicator (the scheduler) and sends results.
 
-A poll carries the number of vacant slots at the time it was sent, and the judicator holds it open. So
-there are two pollers: when more slots become free, the idle one sends a new poll, and the judicator ends
-the older one with Superseded. A push (see ``Outbox``) sends results at once. Workers delay phases and
-live output briefly, so that a short program costs one push. Failed calls are retried for the whole of an
-outage. ``Watchdog`` handles calls that hang.
+Every request is a *report*, of which there are two kinds: *polls* fetch work, and *pushes* deliver
+results.
+
+A poll carries the number of vacant slots at the time it was sent, and the judicator delays its
+response until it has work (long polling). So there are two pollers: when more slots become free,
+the idle one sends a new poll, and the judicator ends the older one with Superseded. A push (see
+``Outbox``) sends results at once. Workers delay progress updates and live output briefly, so that a
+short program costs one push. Failed calls are retried for the whole of an outage. ``Watchdog``
+handles calls that hang.
 
 A *registration* identifies one run of an executor process, from its start until it exits. The *lease*
 is how long an executor may send no report before it counts as lost.
@@ -241,8 +245,10 @@ class Poller:
                 self._not_before = now + self._no_change_backoff.next()
 
     def _accept_assignments(self, report: Report, response: ReportResponse) -> int:
-        """Queue the assignments and return how many were new. If a newer poll is in flight, it gets them
-        again.
+        """Queue the assignments and return how many were new.
+
+        They are ignored if a newer poll is in flight, because the response to that poll repeats
+        them.
         """
         with self._jobs.changed:
             return self._jobs.assign(response.assign) if self._latest_poll is report else 0
@@ -313,7 +319,8 @@ class Pusher:
                 response = _send_report(self._judicator, report)
         except AccordError as error:
             self._state.handle_error(error, "push")
-            # Two failures in a row suggest more than a lost response.
+            # One failure may be only a lost response. After two in a row, the judicator may have
+            # lost the live output too, so it is sent again.
             if self._consecutive_failures:
                 self._outbox.handle_failure(push)
             self._consecutive_failures += 1
@@ -336,8 +343,9 @@ def _send_report(judicator: ExecutorCalls, report: Report) -> ReportResponse:
 MAX_STREAM_BYTES_PER_PUSH = 64 << 10
 MAX_OUTPUT_BYTES_PER_PUSH = 1 << 20
 MAX_RESULT_BYTES_PER_PUSH = 2 << 20
-"""A soft limit on the results in one push, far below the frame size: the result that crosses it is
-still included.
+"""A soft limit on the results in one push.
+
+The result that crosses it is still included, so it is far below the maximum size of an RPC message.
 """
 MIN_OUTPUT_INTERVAL_SECONDS = 0.1
 """Limits how often a run's live output is pushed, because each push costs a store write."""
@@ -456,7 +464,10 @@ class Outbox:
 
 
 def _may_send_result(job: Job, now: float) -> bool:
-    """Return whether the result may join this push. One that was never refused may join any push."""
+    """Return whether the result may be sent now.
+
+    A result waits for ``retry_at`` only if the judicator has refused it before.
+    """
     return job.retry_at <= now or not job.refusals
 
 

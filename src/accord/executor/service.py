@@ -4,6 +4,10 @@ Start reading here. A task arrives in a poll response (``report_loop``). A slot 
 ``job_table`` and hands it to its worker process (``workers``), which runs it in a sandbox (``run.replica``,
 ``sandbox.linux``). The slot writes the result to disk (``spool``). The ``Uploader`` sends large outputs
 first, and a push delivers the rest.
+
+The *judicator* is the server that assigns tasks, and a *replica* is one attempt to run a task. A
+*poll* is a long-polling request for work, and a *push* is a request that carries results. A *slot*
+is a thread that runs one replica at a time.
 """
 
 from __future__ import annotations
@@ -63,8 +67,10 @@ from accord.ports.sandbox import SandboxProvider
 UPLOAD_CHUNK_BYTES = 1 << 20
 NO_SPACE_RETRY_SECONDS = 2.0
 NO_SPACE_TIMEOUT_SECONDS = 45.0
-"""A result that the store has no room for is dropped after this long, because the spool itself may be what
-fills the disk. By then the judicator has deleted its leftovers.
+"""How long a result may wait for room in the store before it is dropped.
+
+It cannot wait forever, because its own files may be what fills the disk. The timeout leaves the
+judicator time to delete unused files.
 """
 
 
@@ -268,7 +274,7 @@ class ExecutorService:
 
     @property
     def is_cut_off(self) -> bool:
-        """True if no judicator has responded to a poll for twice as long as it may hold one."""
+        """True if no poll has been answered for twice the long-poll timeout."""
         last_response_at = self._state.last_poll_response_at if self._state else -math.inf
         return self._clock.monotonic() - last_response_at > 2 * self._settings.executor.poll + 1
 

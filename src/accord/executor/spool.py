@@ -1,8 +1,8 @@
 """The executor's disk spool: output of running programs, and results that are not yet stored.
 
 A stream (``OutputCapture``) starts in memory and spills to a file. A result's entry has a SHA-256
-checksum, and is written after its blob files are synced. If a crash leaves it torn, the replica runs again.
-Each entry is a file, ``TASK.NUMBER.result``.
+checksum, and is written after its blob files are synced. If a crash leaves it incomplete, the task
+runs again. Each entry is a file, ``TASK.NUMBER.result``.
 """
 
 from __future__ import annotations
@@ -33,7 +33,11 @@ _HEADER = struct.Struct(f"!{len(_MAGIC)}s32sQ")
 """An entry's header: the magic bytes, and the SHA-256 digest and size of the encoded entry that follows."""
 _ENTRY_SUFFIX = ".result"
 _DISK_SIZE_DIVISOR = 16
-"""The spool is full at 1/N of its disk. On a single machine, storing a result needs twice its size again."""
+"""The spool may fill at most 1/N of its disk.
+
+The share is small because the store may be on the same disk, and needs twice a result's size to
+receive it.
+"""
 _CREATE_FLAGS = os.O_WRONLY | os.O_CREAT | os.O_TRUNC
 
 ReplicaKey = tuple[TaskId, int]

@@ -31,7 +31,10 @@ PACKAGE_DATABASES = (
     "/var/lib/pacman/local",
     "/etc/ld.so.cache",
 )
-"""The package managers' databases. One of them changes whenever a system package does."""
+"""The files that record the installed system packages.
+
+At least one changes with every package update.
+"""
 _SYSTEM_DIRS = ("lib", "lib64", f"lib/{os.uname().machine}-linux-gnu")
 _GCC_DIRS = ("lib*/gcc", "include/*-linux-gnu", "include/c++", "include")
 _NODE_DIRS = ("share/nodejs", "lib/node_modules")

@@ -1,9 +1,10 @@
 """The compile cache: reuses the work directory that an identical compile step produced.
 
 The key covers the user, the toolchain and its files, the disk limit and every spec field except
-``FIELDS_NOT_IN_KEY``. So new fields are included by default, and users never share compiler output. If
-many tasks with the same program start at once, one compiles and the others wait. A batch of runs of one
-C++ program runs 25 times as many tasks per second as without the cache.
+``FIELDS_NOT_IN_KEY``. A field that is added to the spec is therefore part of the key by default,
+and users never share compiler output. If many tasks with the same program start at once, one
+compiles and the others wait. A batch of runs of one C++ program runs 25 times as many tasks per
+second as without the cache.
 """
 
 from __future__ import annotations
@@ -69,7 +70,10 @@ _LENGTH_PREFIX_BYTES = 4
 
 
 class CompileEntry(msgspec.Struct, frozen=True, kw_only=True):
-    """The header of a cache item. The streams and then the work directory follow it."""
+    """The header of a cache item.
+
+    The compiler's stdout, its stderr and the work directory follow it, in this order.
+    """
 
     verdict: Verdict
     step: StepResult
@@ -154,7 +158,11 @@ class CompileCache:
 
     @contextmanager
     def find(self, key: str, *, waited: bool) -> Iterator[CachedCompile | None]:
-        """Yield the cached step, or None. A caller that ``waited`` for it gets even an irreproducible one."""
+        """Yield the cached step, or None.
+
+        A step that a limit or a signal ended is normally ignored, because a rerun might succeed. It
+        is used only if the caller has ``waited`` for that very step to finish.
+        """
         fd = self._cache.open(key)
         if fd is None:
             yield None

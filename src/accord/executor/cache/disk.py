@@ -67,7 +67,10 @@ class CacheLedger(Protocol):
 
 
 class CacheIndex:
-    """The ledger of the one process that owns the directory. Evicts the least recently used items."""
+    """The ``CacheLedger`` of the process that owns the directory.
+
+    It evicts the least recently used items.
+    """
 
     def __init__(self, root: Path, max_bytes: int) -> None:
         self._root = root

@@ -1,14 +1,18 @@
-"""Task environments on the executor's disk: an LRU cache of unpacked layers that survives restarts.
+"""Caches unpacked task environments on the executor's disk.
 
-Python packages are one layer. A layer of an image may link to or delete files of those below it, so it is
-keyed by its own digest and theirs, like containerd's chain IDs. Images with the same base share it.
+An *environment* is a set of Python packages or a container image that tasks run with. It consists
+of *layers*, each unpacked from one archive. The cache survives restarts, and evicts the least
+recently used layers.
+
+Python packages are one layer. A layer of an image may link to or delete files of those below it, so
+it is keyed by its own digest and theirs, like containerd's chain IDs. Images with the same base
+share its layers.
 
 A layer is unpacked in ``staging`` and then renamed to ``layers/KEY-BYTES-RANDOM``, so that a crash leaves
 it whole or absent. A name is never reused, because idle sandboxes may still mount an evicted layer.
 
-``checksums/KEY`` holds the digest of a layer's files. A layer that no longer matches it is fetched again.
-
-An environment is a set of Python packages or a container image that tasks run with.
+``checksums/KEY`` holds the digest of a layer's files. A layer that no longer matches it is fetched
+again.
 """
 
 from __future__ import annotations
@@ -108,7 +112,10 @@ class LayerFiles:
     reserve_factor = 1
     """The factor by which the disk space that unpacking leaves free is multiplied."""
     key_prefix = ""
-    """The start of each layer's key, so that layers with other owners are never reused."""
+    """A prefix for each layer's cache key.
+
+    A subclass changes it, so that it never reuses layers whose files have other owners.
+    """
 
     def unpack(
         self,
@@ -228,7 +235,9 @@ class EnvironmentCache:
 
     def _release_layers(self, names: Sequence[str]) -> None:
         with self._lock:
-            for name in reversed(names):  # a layer is useless without those below it
+            # Lower layers are marked as used last, so they are evicted after the layers that need
+            # them.
+            for name in reversed(names):
                 key = name.partition("-")[0]
                 self._layers[key].users -= 1
                 self._layers.move_to_end(key)
@@ -324,7 +333,8 @@ class EnvironmentCache:
             (staging / FILES_NAME).rename(path)
             layer = _Layer(path, size, users=1)
             digest, layer.trusted_until = self._hash_layer(path)
-            with suppress(OSError):  # the layer's next check then fetches it again
+            # Without its checksum, the layer fails its next check and is fetched again.
+            with suppress(OSError):
                 (self._checksums_dir / key).write_bytes(digest)
             with self._lock:
                 self._layers[key] = layer

@@ -1,4 +1,9 @@
-"""Streams a task's inputs: small ones from its document, others from the cache or the judicator."""
+"""Streams a task's input files to the run that needs them.
+
+Small inputs are embedded in the task. Larger ones are *blobs*, files that are identified by their
+digest. They come from the executor's disk cache or from the judicator, the server that assigns
+tasks.
+"""
 
 from __future__ import annotations
 
@@ -24,7 +29,7 @@ from accord.sandbox.guest.unzip import write_all
 
 CHUNK_BYTES = 1 << 20
 _LIVE_INPUT_POLL_SECONDS = 20.0
-"""How long a judicator holds a request for live input, which a user sends to a running program."""
+"""The long-poll timeout of a request for live input, which a user sends to a running program."""
 _MAX_OPEN_PACKS = 8
 """The most packs that stay open. A pack is one blob with all test cases of a task. Keeping it open lets
 the next submission to a problem skip verifying its checksum.

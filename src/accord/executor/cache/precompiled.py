@@ -47,8 +47,9 @@ _MAX_LIBRARY_BYTES = 1024 * MIB
 _MAX_LIBRARIES = 8
 """The maximum number of cached libraries. The least recently used library is evicted first."""
 _MIN_IDLE_SECONDS = 3600.0
-"""An optional library evicts only one that has been unused this long. Otherwise a user who cycles through
-libraries could keep a CPU busy.
+"""The minimum idle time before a library may be evicted for one that programs can do without.
+
+Otherwise a user who cycles through libraries could keep a CPU busy with rebuilding them.
 """
 _BUILD_LIMITS = Limits(
     wall=600.0,

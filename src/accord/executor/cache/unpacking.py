@@ -1,5 +1,6 @@
-"""Runs the sandboxes that unpack the archives of an environment (Python packages or an image). The host
-never reads an archive itself.
+"""Unpacks the archives of a task's Python packages or image for the environment cache.
+
+The archives are untrusted, so they are parsed only inside sandboxes.
 """
 
 from __future__ import annotations
@@ -92,8 +93,9 @@ class Unpacker:
     def compile_bytecode(self, staging: Path, slot: int) -> bool:
         """Replace the archive with one of the unpacked packages' bytecode. Return whether there is any.
 
-        Their mount is read-only, so Python would otherwise compile them on every run. Their own
-        interpreter is untrusted code, so it runs as the task would, and can write only to a pipe.
+        The packages' mount is read-only, so Python would otherwise compile them on every run. The
+        packages may bring their own interpreter, which is untrusted code, so it runs as the task
+        would, and can write only to a pipe.
         """
         mount = self._mount(staging / FILES_NAME, PACKAGES_MOUNT_POINT)
         root = mount.target or mount.source

@@ -1,1 +1,1 @@
-"""Runs one replica: compile, run the test cases, check the output."""
+"""Runs one replica (one attempt at a task): compiles, runs test cases and checks the output."""

@@ -65,7 +65,8 @@ def run_autograder(run: Run, pack: CasePackRef, outputs: Outputs) -> Result:
     except ValueError as error:
         return replace(result, feedback=Feedback(check="autograder", message=str(error)))
     if not autograder.reaches_score(results.total, pack.points):
-        # The verdict does not cover hidden tests, which a fault of the machine may have failed.
+        # The verdict can be ok although hidden tests have failed. Lost points are therefore checked
+        # like a wrong answer, in case a fault of the machine caused them.
         confirm_verdict(run, Verdict.WRONG_ANSWER)
     return replace(
         result,

@@ -3,6 +3,10 @@
 ``judge`` launches the program, runs its interactor if any, and checks its output.
 
 A task without test cases is judged by the same function. ``cases`` decides which test case runs where.
+
+An *interactor* is a program that talks to the submission through pipes. A *function test* is test
+code that calls the submission's functions. A *problem* is a stored exercise whose test cases may be
+hidden from the submitter.
 """
 
 from __future__ import annotations
@@ -97,7 +101,10 @@ class SpilledStream(msgspec.Struct, frozen=True):
 
 
 class CaseOutcome(msgspec.Struct, frozen=True, kw_only=True):
-    """A finished test case, in a form that can travel between slots. A hidden one has no outputs."""
+    """A finished test case, in a form that can be sent to another worker process.
+
+    A hidden one has no outputs.
+    """
 
     index: int
     result: Result
@@ -407,7 +414,9 @@ def run_grader(run: Run, grader: Runnable, call: GraderCall) -> CheckResult:
 def _blame_checker_error(run: Run, subject: str, error: Invalid) -> CheckResult:
     """Handle the failure of a problem's checker, which was validated when the problem was created.
 
-    So the host is blamed first and the replica retried; if the checker fails again, the output is blamed.
+    The first failure is therefore attributed to this machine: it raises, and the task is retried.
+    If the checker has also failed in an earlier attempt, the program's output is taken to be the
+    cause, and a failing result is returned.
     """
     if not is_checker_bug(error):
         raise SandboxError("The problem's checker cannot be run on this executor.") from error
@@ -449,8 +458,8 @@ def create_case_runner(run: Run, plan: CasePlan) -> ProgramRunner:
 def module_to_preload(spec: Spec, read: Callable[[Content], Iterable[bytes]]) -> str:
     """Return a module whose import would take longer than most test cases, or an empty string.
 
-    That is ``numpy`` if the program imports it, or else the program's side of function tests. ``read``
-    returns the bytes of a content.
+    That is ``numpy`` if the program imports it, or else the module that serves the calls of
+    function tests. ``read`` returns the bytes of a content.
     """
     if _can_preload_numpy(spec, read):
         return "numpy"

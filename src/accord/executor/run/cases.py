@@ -5,8 +5,9 @@ directory. The task's own slot runs them in order (``run_cases``), and lends chu
 (``run_chunk``). Results and outputs are merged in test case order, so they do not depend on timing:
 the result of a test case that turns out to be skipped is dropped.
 
-*Samples* are the public test cases, and *confidential* ones are those that the task's user may not
-read. A *grader* is a problem's own program that scores a group of test cases.
+A *slot* is one of the executor's worker processes. *Samples* are the public test cases, and
+*confidential* ones are those that the task's user may not read. A *grader* is a problem's own
+program that scores a group of test cases.
 """
 
 from __future__ import annotations
@@ -67,8 +68,9 @@ _MAX_CHUNK_CASES = 32
 it ends, and users see them only then.
 """
 _CHUNKS_PER_SLOT = 2
-"""A chunk is a slot's even share of the pending test cases divided by this, so chunks shrink and
-the slots end at the same time.
+"""Into how many chunks a slot's share of the pending test cases is split.
+
+Chunks shrink as fewer test cases remain, so all slots finish at about the same time.
 """
 _SMALL_SOURCE_BYTES = 64 << 10
 _FEW_CASES = 30
@@ -171,7 +173,7 @@ def _try_case(run: Run, runner: ProgramRunner, plan: CasePlan, index: int) -> Ch
         try:
             outcome = run_case(run, runner, plan, index)
             confirm_verdict(run, outcome.result.verdict)
-            # The interruption did no harm, and cannot affect the next test case.
+            # The verdict stands, so forget any outside signal or pause before the next test case.
             run.interruption = ""
             report = ChunkReport(outcomes=(outcome,))
         except Exception as error:  # noqa: BLE001 - it becomes the outcome of the whole run
@@ -214,7 +216,10 @@ def _exceeds_total_timeout(spec: Spec, seconds: float) -> bool:
 
 
 def _needs_snapshot(plan: CasePlan) -> bool:
-    """Return False for a single run, and for few test cases of one small source file."""
+    """Return whether to save the prepared work directory and restore it for each test case.
+
+    That does not pay off for a single run, or for a few test cases of one small source file.
+    """
     spec = plan.spec
     # A problem or a function test may repeat a test case, so even a single one can run more than once.
     may_repeat = plan.is_problem or (has_function_tests(spec) and (spec.compile or spec.data))

@@ -1,6 +1,7 @@
 """Runs a checker or interactor in a sandbox of its own.
 
-A checker runs right after the program. The program's sandbox still exists then, but nothing runs in it.
+A checker judges a program's output, and an interactor talks to the program while it runs. A checker
+runs right after the program. The program's sandbox still exists then, but nothing runs in it.
 """
 
 from __future__ import annotations
@@ -105,7 +106,11 @@ def _read_start(outputs: Outputs, name: str) -> bytes:
 
 
 def _collect_feedback_files(runner: ProgramRunner) -> dict[str, bytes]:
-    """Return the checker's output files by path. Raises Invalid if the next input exceeds the limit."""
+    """Return the checker's output files by path.
+
+    A checker can have the program run again by writing its next input to one of these files. Raises
+    Invalid if that file exceeds the size limit.
+    """
     files: dict[str, bytes] = {}
     for item in runner.list_output_files(_MAX_FEEDBACK_FILES, MAX_FEEDBACK_DIR_BYTES):
         if isinstance(item, OutputFile):

@@ -29,7 +29,10 @@ from accord.executor.run.interactor import Pipes, run_interaction
 from accord.ports.sandbox import Mount
 
 FIRST_CHECKER_SLOT = MAX_SLOTS
-"""Checkers use slots from this number on, which submitted programs never use."""
+"""The first sandbox slot number for checkers.
+
+Submitted programs use lower numbers, so they never share a slot with a checker.
+"""
 
 _CHECKER_MOUNT_POINT = "/accord"
 _BUILTIN_CHECKER_PATH = f"{_CHECKER_MOUNT_POINT}/accord/checker/main.py"

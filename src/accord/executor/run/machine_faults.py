@@ -1,8 +1,10 @@
 """Decides whether the machine, and not the program, may have caused a bad verdict.
 
-A broken toolchain can be proven, so it never gives a verdict. An interruption cannot: a program can send
-itself any signal. So an interrupted run is repeated while the judicator allows it, and then its verdict
-stands. Neither counts against the executor.
+A broken toolchain can be proven, so a run that fails with one never gets a verdict. An
+*interruption* is a signal or a pause from outside the sandbox. It cannot be proven, because a
+program can send itself any signal. An interrupted run is therefore repeated as often as the
+judicator (the scheduler) allows, and then its verdict stands. Neither kind of fault counts against
+the executor's reliability.
 """
 
 from __future__ import annotations
@@ -41,6 +43,7 @@ def note_interruption(run: Run, result: CommandResult, *messages: OutputCapture)
     ``messages`` are the streams in which a parent may report the death of its child.
     """
     signum = result.signal or (result.exit_code or 0) - _SHELL_SIGNAL_OFFSET
+    # With hidden test cases, a message about a killed child counts only if the program failed.
     # Otherwise a student who always prints "Killed" would get another try after each wrong answer.
     is_credible = result.exit_code != 0 or not has_hidden_cases(run.assignment.task)
     if result.disturbed_seconds >= _MIN_INTERRUPTION_SECONDS:
@@ -77,7 +80,7 @@ def confirm_verdict(run: Run, verdict: Verdict) -> None:
 def find_machine_fault(run: Run) -> SandboxError | None:
     """Return the fault of the machine that may have made the run fail, if any.
 
-    No checker may be running: this uses its sandbox.
+    No checker may be running: the toolchain is tested in the checker's sandbox.
     """
     if run.control.stop.is_set():
         return None

@@ -27,8 +27,8 @@ ContentReader = Callable[[Content], Iterator[bytes]]
 class Outputs:
     """The captured streams and the files in the replica's directory, whose names start with ``prefix``.
 
-    Those without a prefix are the task's own: users follow their streams and phases live.
-    ``read_input`` replaces ``Run.read``.
+    Outputs with an empty prefix belong to the task itself, and users can watch them live.
+    ``read_input`` yields the bytes of an input, and defaults to ``run.read``.
     """
 
     def __init__(self, run: Run, prefix: str = "", read_input: ContentReader | None = None) -> None:

@@ -1,4 +1,7 @@
-"""Prepares and runs one program in a sandbox, be it a submission or a checker."""
+"""Prepares and runs one program, a submission or a checker, in a sandbox.
+
+A *step* is one command with its limits: the compilation or the execution.
+"""
 
 from __future__ import annotations
 
@@ -175,8 +178,10 @@ class ProgramRunner:
         self._run.control.attach(self._sandbox)
 
     def _acquire_toolchain(self) -> SandboxSetup:
-        """Fetch the toolchain if Accord installed it, unlike the host's own. Raises ToolchainBroken if
-        it is unusable.
+        """Return the toolchain's mounts and variables.
+
+        A toolchain that Accord distributes as an archive is fetched first. Raises ToolchainBroken
+        if it is unusable.
         """
         toolchains = self._context.toolchains
         toolchain = self._spec.toolchain

@@ -1,8 +1,9 @@
 """Runs one replica: fetch inputs, compile, execute, collect outputs and clean up the sandbox.
 
-There are three outcomes: a Result (the programs ran to a verdict, good or bad), a Failure (the run could
-not be carried out, and is retried elsewhere unless the input is bad), or an external stop. The sandbox is
-verified to be empty before any of them is reported.
+A *replica* is one attempt to run a task. There are three outcomes: a Result (the programs ran to a
+verdict, good or bad), a Failure (the run could not be carried out, and is retried elsewhere unless
+the input is bad), or an external stop. The sandbox is verified to be empty before any of them is
+reported.
 
 Nothing in this package knows about jobs, workers or reports, so any process can call ``run_replica``.
 """
@@ -63,7 +64,8 @@ def run_replica(run: Run, warm: WarmWorkerHolder | None = None) -> RunOutcome:
             result = run_autograder(run, spec.case_pack, outputs)
         else:
             result = run_cases(run, outputs) if number_of_cases(spec) else _run_once(run, outputs)
-        if not result.cases:  # each test case is confirmed on the slot that ran it
+        # Test cases have already been checked for faults of the machine, one by one.
+        if not result.cases:
             confirm_verdict(run, result.verdict)
         end = replace(
             result,
@@ -86,8 +88,10 @@ def run_replica(run: Run, warm: WarmWorkerHolder | None = None) -> RunOutcome:
 
 
 def _read_input(run: Run, content: Content) -> Iterator[bytes]:
-    """Yield the bytes of an input. If the task has an expected output, stdin is normalized as a test
-    case's input is.
+    """Yield the bytes of an input.
+
+    If the task has an expected output, a stdin that was saved with a byte order mark or as UTF-16
+    is converted to plain UTF-8.
     """
     spec = run.assignment.task.spec
     chunks = run.read(content)

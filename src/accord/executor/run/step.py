@@ -1,4 +1,4 @@
-"""One step of a task: its command line, its input, and the verdict on how it ended."""
+"""Builds the command line and stdin of a compile or execute step, and derives its verdict."""
 
 from __future__ import annotations
 

@@ -1,8 +1,9 @@
 """Warm workers: programs that outlive their task, to serve the next ones with the same ``warm_worker``.
 
-To the sandbox, a warm worker is one long command, so its limits are enforced between tasks too. A task is a
-request on its stdin and a response on its descriptor 3; docs/reference/warm-workers.md has the protocol.
-The slot decides when the worker must stop (``slots/slot.py``).
+To the sandbox, a warm worker is one long command, so its limits are enforced between tasks too. A
+task is a request on its stdin and a response on its descriptor 3; docs/reference/warm-workers.md
+has the protocol. The slot, the executor's thread that runs these tasks, decides when the worker
+must stop (``slots/slot.py``).
 """
 
 from __future__ import annotations
@@ -203,7 +204,10 @@ class _WarmWorker:
     # -- the request ---------------------------------------------------------------------
 
     def _send_files(self, needed: Mapping[str, Content]) -> None:
-        """Send a request up to its last byte. Files of earlier tasks stay while they take little room."""
+        """Send a request with the files that the worker lacks, except for the final newline.
+
+        That newline starts the task. Files of earlier tasks are kept while they take little room.
+        """
         new = {path: item for path, item in needed.items() if self._files.get(path) != item}
         self._files |= new
         limits = self._spec.execute.limits
@@ -262,7 +266,8 @@ class _WarmWorker:
         if exit_code is not None:
             idle_limits = replace(limits, cpu=_IDLE_CPU_SECONDS, wall=_IDLE_WALL_SECONDS)
             total = self._start_lap.result()(idle_limits)
-        # The kernel's own CPU limit is for the whole life of a process, and twice the task's.
+        # The kernel limits the CPU time of the worker's whole life to twice the task's limit. The
+        # worker is kept only while enough of that remains for another full task.
         self.is_reusable = total is not None and total.cpu_time < limits.cpu - _IDLE_CPU_SECONDS
         if total is None:
             if kill:

@@ -1,7 +1,7 @@
 """Gives jobs to free slots, lets idle slots help with test cases, and records what slots report.
 
-A *job* is a replica on this executor, and a *push* is a report that sends results or progress to a
-judicator.
+A *slot* is a thread that runs one job at a time. A *job* is one attempt to run a task on this
+executor, and a *push* is a report that sends results or progress to a judicator.
 """
 
 from __future__ import annotations
@@ -76,7 +76,8 @@ class Dispatcher:
         activity = self._queue.start_next()
         activity.job.phase = Phase.FETCHING
         activity.job.since = self._clock.monotonic()
-        # The finished job may have freed capacity for several, or this slot was woken to help.
+        # Wake another slot: there may be capacity for more jobs, or this slot may have consumed a
+        # wake-up that was meant for helping with test cases.
         if self._queue.can_start_next() or self._offers:
             self._jobs.idle_slots.wake()
         if not self._jobs.is_refill_requested and self._jobs.demand.is_queue_low():

@@ -1,10 +1,12 @@
 """A slot's thread in the executor: hands work to the slot's worker and serves it until the work is done.
 
-The worker is started when it is needed, and exits after a while without work. If it dies or hangs, the
-replica that it worked on fails, and the next work gets a new worker.
+A *slot* is the capacity for one running task, and its *worker* is the process that runs the task's
+sandboxes. The worker is started when it is needed, and exits after a while without work. If it dies
+or hangs, the replica that it worked on fails, and the next work gets a new worker.
 
-A task may leave its program alive as a warm worker. The slot then counts as free, and stops that program as
-soon as anything else needs the slot or its memory, or must not run beside it.
+A task may leave its program alive to serve similar tasks. Such a program is called a *warm worker*.
+The slot then counts as free, and stops that program as soon as anything else needs the slot or its
+memory, or must not run beside it.
 """
 
 from __future__ import annotations
@@ -48,7 +50,11 @@ sandboxes for reuse.
 """
 WARM_WORKER_IDLE_TTL_SECONDS = 30
 _WARM_WORKER_CHECK_SECONDS = 1
-"""How long an idle warm worker can delay hidden test cases, or hold memory that a running task reserved."""
+"""The interval at which an idle slot checks whether its warm worker must stop.
+
+It must if it keeps hidden test cases from starting, or holds memory that a running task has
+reserved.
+"""
 
 _decode_entry = serialization.Decoder(SpoolEntry)
 
@@ -69,7 +75,10 @@ class SlotParts(msgspec.Struct, frozen=True):
 
 
 class Slot:
-    """Runs one activity at a time. Its thread calls ``run``."""
+    """Runs one job, or one chunk of another job's test cases, at a time.
+
+    Its thread calls ``run``.
+    """
 
     def __init__(self, number: int, parts: SlotParts) -> None:
         self._number = number

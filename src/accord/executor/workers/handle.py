@@ -1,6 +1,7 @@
-"""The executor's end of a slot worker.
+"""The object through which the executor controls one worker process.
 
-A *work item* is a replica, or a chunk of its test cases, that a slot hands to its worker process.
+A *slot* is the executor's capacity for one running task. A *work item* is a run of a task, or a
+chunk of its test cases, that a slot hands to its worker process.
 """
 
 from __future__ import annotations
@@ -102,7 +103,10 @@ class WorkerHandle:
         return False
 
     def request_loan(self, request: Borrow | GiveBack) -> Loan:
-        """Borrow or return test cases. A dead worker has none; its own slot reports the failure."""
+        """Ask this worker for test cases to run on another slot, or return their results.
+
+        A dead worker yields an empty ``Loan``, and its own slot reports the failure.
+        """
         with self._loan_lock, suppress(EOFError, OSError):
             try:
                 # A late response would be mistaken for the response to this request.

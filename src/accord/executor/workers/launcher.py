@@ -34,8 +34,10 @@ _TEMPLATE_MAIN = (
     "import gc, sys; gc.disable(); sys.path[:] = sys.argv[2:]; "
     "from accord.executor.workers.template import main; main(int(sys.argv[1]))"
 )
-"""The template process's startup code. It disables garbage collection, which would leave holes in
-the template's pages, which each worker would then fill and copy.
+"""The template process's startup code.
+
+It disables garbage collection, which would leave gaps in the template's memory pages. Each worker
+would allocate in those gaps, and so get private copies of pages that could be shared.
 """
 
 

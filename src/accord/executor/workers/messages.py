@@ -7,7 +7,8 @@
 Both ends are the executor's own code, so messages are pickled. Large values are msgpack, which is faster,
 and which the executor passes on without decoding if it can.
 
-A *work item* is a replica, or a chunk of its test cases, that a slot hands to its worker process.
+A *slot* is the executor's capacity for one running task. A *work item* is a run of a task (a
+*replica*), or a chunk of its test cases, that a slot hands to its worker process.
 """
 
 from __future__ import annotations
@@ -91,7 +92,10 @@ class CaseCutoff(NamedTuple):
 
 
 class Call(NamedTuple):
-    """Calls a method of ``SharedCalls``. The response is a ``Reply``."""
+    """A worker's request to the executor, such as for a blob.
+
+    It names a method of ``SharedCalls``. The response is a ``Reply``.
+    """
 
     method: str
     args: tuple[Any, ...]
@@ -110,8 +114,9 @@ class WorkDone(NamedTuple):
     """The last message of a work item."""
 
     outcome: bytes
-    """An encoded ``SpoolEntry`` for a whole replica, or an encoded ``ChunkReport`` for a chunk of
-    test cases.
+    """The encoded result.
+
+    It is a ``SpoolEntry`` for a replica, or a ``ChunkReport`` for a chunk of test cases.
     """
     reusable: bool
     """False if a sandbox could not be cleaned up."""

@@ -1,6 +1,7 @@
 """Sends a run's phases, live output and offers of test cases from its worker to the executor.
 
-An *offer* says that idle slots may borrow some of the run's test cases.
+A *phase* is a stage such as compiling or running. An *offer* says that idle slots may borrow some
+of the run's test cases.
 """
 
 from __future__ import annotations
@@ -20,8 +21,9 @@ from accord.ports.clock import Clock
 INTERACTIVE_DELAY_SECONDS = 0.03
 """A phase is reported once it has lasted this long, and output is buffered this long."""
 BULK_DELAY_SECONDS = 1.0
-"""How long phases and output are held back for tasks with test cases or in a batch. Most end
-sooner, and then cost the executor and the judicator only their result.
+"""How long phases and output are held back for tasks with test cases or in a batch.
+
+Most such tasks end sooner, and then send only their result.
 """
 _OFFER_DELAY_SECONDS = 0.25
 """A task that started with all slots busy offers its test cases only if it takes this long."""

@@ -2,7 +2,8 @@
 
 The main thread runs the work. Others receive interrupts, lend test cases and send progress meanwhile.
 
-A *work item* is a replica, or a chunk of its test cases, that a slot hands to its worker process.
+A *slot* is the executor's capacity for one running task. A *work item* is a run of a task (a
+*replica*), or a chunk of its test cases, that a slot hands to its worker process.
 """
 
 from __future__ import annotations
@@ -168,7 +169,7 @@ class Worker:
     def _lend_cases(self) -> None:
         while True:
             request: Borrow | GiveBack = self._connections.loans.recv()
-            # Reading in this order ensures that the lender does not belong to a later work item.
+            # ``lender`` is read before ``_sequence``, so it cannot belong to a later work item.
             lender = self._progress.lender
             chunk = None
             if lender is None or request.sequence != self._sequence:
