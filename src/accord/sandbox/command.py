@@ -232,7 +232,8 @@ class CommandRun:
     ) -> CommandResult | None:
         """Give the running program new limits that count from now, and return its usage so far.
 
-        Return None if it has ended or exceeded a limit.
+        This serves a long-lived program that handles one task after another. Return None if it has
+        ended or exceeded a limit.
         """
         with self._lap_lock:
             if self._is_over or self._done_frame is not None:
@@ -354,7 +355,8 @@ class CommandRun:
         self._next_sample_at = now + interval
 
     def _check_usage(self) -> None:
-        if self._sampled_cpu is not None and self._meter.is_idle():  # only time has passed
+        # no process has run since the last sample
+        if self._sampled_cpu is not None and self._meter.is_idle():
             # A measurement that ran in the background may have ended since.
             if self._sandbox.disk_meter.is_on_data_disk and self._measure_disk(fresh=False)[2]:
                 self._on_limit_exceeded("disk")
@@ -413,7 +415,11 @@ class CommandRun:
             self._on_limit_exceeded("wall")
 
     def _has_unread_request(self) -> bool:
-        """Return whether a fork of the init has yet to read its request. Killing it would end the init."""
+        """Return whether the program is a fork of the init that has not read its start request yet.
+
+        Such a fork reads the request from the init's socket. It must not be killed before then, or
+        the init would exit too.
+        """
         has_started = self._pidfd >= 0 and self._sandbox.fork_server_env is not None
         return has_started and bool(
             _count_bytes(self._sandbox.connection.socket.fileno(), termios.TIOCOUTQ)

@@ -1,10 +1,18 @@
-"""Lets a sandbox that has only its loopback interface reach named hosts, through an HTTP proxy.
+"""An HTTP proxy through which sandboxed programs reach the hosts that they are allowed to.
 
-The sandbox creates a listening socket and hands it out. The proxy accepts on it outside the sandbox, so
-this needs no root, tap device or firewall.
+The sandbox has no network except its loopback interface. It creates a listening socket there, and
+passes the descriptor to the executor. The proxy runs in the executor: it accepts the program's
+connections on that socket, and opens its own connections to the remote hosts. This needs no root,
+tap device or firewall.
 
-Many sites can share one address. So a connection that is allowed only because of its host's name must be
-TLS with that server name, or a single HTTP request, whose ``Host`` the proxy sets.
+A connection must be allowed by two sets of rules: ``host_rules``, which is the administrator's
+setting ``sandbox.allowed_hosts``, and ``own_rules``, which further restricts one sandbox.
+
+A program sends either a plain HTTP request, or ``CONNECT`` to open a *tunnel*. Many sites can share
+one IP address, so a program could connect to an allowed name and then ask that server for a
+forbidden site. Unless the address itself is allowed, a tunnel must therefore carry either TLS whose
+server name (SNI) is the allowed name, or a single HTTP request. The proxy always overwrites the
+``Host`` header of the HTTP requests that it parses.
 """
 
 from __future__ import annotations
@@ -64,7 +72,10 @@ class _Destination(msgspec.Struct, frozen=True):
 
 
 class EgressProxy:
-    """Serves one sandbox until ``close``. It takes over the descriptor of a listening socket."""
+    """The proxy of one sandbox. It serves in background threads until ``close`` is called.
+
+    It takes ownership of ``listener_fd``, the listening socket that was created inside the sandbox.
+    """
 
     def __init__(
         self,
@@ -76,26 +87,30 @@ class EgressProxy:
         ] = contextlib.nullcontext,
     ) -> None:
         self._reserve_connection = reserve_connection
-        """The returned context lasts for one connection, and raises Unavailable to refuse it."""
+        """Returns a context manager that is entered for the duration of each connection.
+
+        The caller can limit connections with it: if it raises Unavailable, the program gets a 403
+        response.
+        """
         self._listener = socket.socket(fileno=listener_fd)
         self._host_rules = host_rules
         self.own_rules = own_rules
         self._lock = threading.Lock()
         self._connections: dict[tuple[socket.socket, socket.socket], _Destination] = {}
-        """The destination of each open connection, by its sockets to the program and to the host."""
+        """The destination of each open connection, keyed by (program's socket, remote host's socket)."""
         self._free_connections = threading.Semaphore(_MAX_CONNECTIONS)
         self._closed = threading.Event()
         threading.Thread(target=self._accept, name="egress", daemon=True).start()
 
     def restrict(self, own_rules: NetworkRules) -> None:
-        """Replace the sandbox's own rules, and cut the open connections that they do not allow."""
+        """Replace ``own_rules``, and close the open connections that the new rules forbid."""
         with self._lock:
             if own_rules != self.own_rules:
                 self.own_rules = own_rules
                 self._cut_forbidden_connections()
 
     def close(self) -> None:
-        """Stop accepting, and cut all open connections."""
+        """Stop accepting connections, and close all open ones."""
         self._closed.set()
         _shut_down(self._listener)
         with self._lock:
@@ -123,7 +138,10 @@ class EgressProxy:
                 ).start()
 
     def _next_client(self) -> socket.socket:
-        """Wait for a connection, also while descriptors or memory are short. Raises OSError."""
+        """Accept the next connection.
+
+        Retries while this process lacks file descriptors or memory, and raises any other OSError.
+        """
         while True:
             try:
                 return self._listener.accept()[0]
@@ -161,8 +179,9 @@ class EgressProxy:
         upstream, destination = self._connect(url.hostname or "", port)
         by_address = msgspec.structs.replace(destination, host=destination.address)
         is_unchecked = is_tunnel and self._allows(by_address)
-        # Track a tunnel by its address if its server name is not checked, so that it is cut if later
-        # rules allow only the name.
+        # A tunnel to an allowed IP address is not inspected, so it can reach any site at that
+        # address. It is recorded under the address, so that it is closed if the rules later allow
+        # only the name.
         with upstream, self._track(client, upstream, by_address if is_unchecked else destination):
             if not is_tunnel:
                 path = (url.path or "/") + (f"?{url.query}" if url.query else "")
@@ -191,7 +210,13 @@ class EgressProxy:
                 del self._connections[client, upstream]
 
     def _connect(self, host: str, port: int) -> tuple[socket.socket, _Destination]:
-        """Connect to the very address that was checked, so that the name cannot change in between."""
+        """Resolve ``host`` and connect to the first allowed address that responds.
+
+        Raises _Refused if there is none.
+
+        The connection goes to the IP address that was checked. Resolving the name again could yield
+        a forbidden address (DNS rebinding).
+        """
         reason = (
             "it leads to a private address. An administrator can add that to sandbox.allowed_hosts"
         )
@@ -207,10 +232,13 @@ class EgressProxy:
         raise _Refused(f"{host[:200]} cannot be reached: {reason}.")
 
     def _resolve(self, host: str, port: int) -> list[str]:
-        """Return the host's addresses that the sandbox's own rules allow. Raises _Refused.
+        """Return the IP addresses of ``host`` that ``own_rules`` allows.
 
-        If those rules allow none, raise ConnectionError, so that the program gets no response. A test for
-        "the network is off" would take even a 403 for a working network.
+        Raises _Refused if the administrator's rules forbid the name, or if it cannot be resolved.
+
+        Raises ConnectionError if ``own_rules`` forbids the host, which closes the connection
+        without a response. Users turn the network off with those rules, and a program that checks
+        this would take any HTTP response, even a 403, for a working network.
         """
         if not self.own_rules.allows_name(host):
             raise ConnectionError("The sandbox's rules deny the host.")
@@ -236,7 +264,10 @@ def _shut_down(connection: socket.socket) -> None:
 def _forward_named_tunnel(
     client: socket.socket, upstream: socket.socket, received: bytes, destination: _Destination
 ) -> None:
-    """Forward a tunnel's content, of which ``received`` is the start, to no other site than the host."""
+    """Forward a tunnel, and ensure that it asks the server only for ``destination.host``.
+
+    ``received`` holds the bytes that the program has already sent through the tunnel.
+    """
     received = received or client.recv(4096)
     if not received.startswith(_TLS_HANDSHAKE_BYTE):  # Node.js tunnels plain HTTP too
         request, parser = _read_request(client, received)
@@ -289,7 +320,11 @@ def _read_request(client: socket.socket, received: bytes) -> tuple[h11.Request, 
 
 
 def _rewrite(request: h11.Request, path: str, destination: _Destination) -> h11.Request:
-    """Return the request as the host gets it. Raises _Refused if the host could read another one in it."""
+    """Return the request to forward, with its ``Host`` set to the destination.
+
+    Raises _Refused if it has no absolute path, or has both Content-Length and Transfer-Encoding.
+    The server might then read part of the body as a second request (request smuggling).
+    """
     names = {name for name, _ in request.headers}
     if not path.startswith("/") or {b"content-length", b"transfer-encoding"} <= names:
         raise _Refused("The request needs a path, and only one header for the length of its body.")
@@ -325,7 +360,10 @@ def _forward_request(
 def _relay(
     client: socket.socket, upstream: socket.socket, filter_sent: Callable[[bytes], bytes] = bytes
 ) -> None:
-    """Copy in both directions until the host closes. The program's bytes pass through ``filter_sent``."""
+    """Copy data in both directions until the remote host closes the connection or it times out.
+
+    The program's bytes pass through ``filter_sent``.
+    """
     peers = {client.fileno(): (client, upstream), upstream.fileno(): (upstream, client)}
     poll = select.poll()
     for fd, (source, _) in peers.items():

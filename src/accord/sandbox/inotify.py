@@ -18,7 +18,7 @@ class InotifyEvent(NamedTuple):
     """A change to a watched file, or to an entry of a watched directory."""
 
     watch: int
-    """What ``add_watch`` returned; -1 if events were lost."""
+    """The watch id that ``add_watch`` returned; -1 if events were lost."""
     mask: int
     name: bytes
     """The entry's name; empty for the watched file itself."""

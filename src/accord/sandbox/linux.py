@@ -5,6 +5,10 @@ alone. pool.py keeps them between tasks, and command.py supervises one command. 
 the sandbox is in guest/.
 
 The *init* is a sandbox's first process, which starts programs and moves files for the executor.
+
+A *slot* is the executor's capacity for one running task. The *self-test* tries known escapes from
+inside a sandbox before any untrusted code runs. To *wipe* a sandbox is to delete its files so that
+it can be reused.
 """
 
 from __future__ import annotations
@@ -186,8 +190,10 @@ class LinuxSandboxProvider:
         return provider
 
     def select_slot(self, slot: int) -> None:
-        """Share the CPUs with the forks of the other slots; see ``from_setup``. Call it before starting a
-        thread. Raises OSError.
+        """Set up this forked process as the worker of ``slot``. Raises OSError.
+
+        This starts the helper that launches sandboxes, and joins the table in which all workers
+        share out the CPUs. Call it before starting any thread.
         """
         self._spawner.start_as_fork()
         self._cpu_allocator.select_process(slot)
@@ -206,8 +212,8 @@ class LinuxSandboxProvider:
         if not (self._temp_dir and self.namespace_launcher and self._temp_dir.is_dir()):
             return None
         try:
-            # The directory is two levels down, because commands make the entries of ``temp_dir``
-            # private.
+            # The directory is two levels down, because Accord's CLI makes the direct entries of
+            # ``temp_dir`` private, and sandboxes' uids must be able to enter this one.
             scratch = ScratchSpace(self._temp_dir / "scratch" / "tasks")
         except OSError:  # the disk is full
             return None
@@ -418,8 +424,8 @@ class LinuxSandboxProvider:
             image=image,
         )
         if disk > MAX_IN_MEMORY_DISK_BYTES and self._scratch:
-            # A sandbox without an owner is never reused. Cleaning it would not restore directories on a
-            # disk.
+            # Clearing the owner keeps the sandbox from being reused, because a wipe cannot fully
+            # reset directories on a disk.
             owner = ""
         running = self._pool.acquire(key, owner, snapshot_fd)
         return_to_pool = partial(self._pool.release, running, key, owner)
@@ -623,8 +629,9 @@ class LinuxSandbox:
             )
 
     def _wipe_if_over_disk_limit(self, response: SandboxFrame) -> bool:
-        """Return whether a successful write exceeded the disk limit. If so, wipe the sandbox, or else kill
-        it.
+        """Return whether a successful write exceeded the disk limit.
+
+        If so, wipe the sandbox, and kill it if that fails.
         """
         if response.verb != b"ok" or not self._started.disk_meter.is_over_limit(
             self._started.root_fds

@@ -1,7 +1,8 @@
 """Running sandboxes, and the pool that keeps them between tasks.
 
-For each slot, the pool keeps the wiped (emptied) sandbox of the last task, which only the same user may
-reuse, and an unused spare. A background thread starts spares and destroys idle sandboxes.
+For each slot (the capacity for one running task), the pool keeps the wiped (emptied) sandbox of the
+last task, which only the same user may reuse, and an unused spare. A background thread starts
+spares and destroys idle sandboxes.
 
 The *init* is a sandbox's first process, which starts programs and moves files for the executor.
 """
@@ -266,7 +267,10 @@ def wait_for_exit(pidfd: int, timeout: float) -> bool:
 
 IDLE_TTL_SECONDS = 120.0
 _SPARE_TTL_SECONDS = 5.0
-"""A slot that has been idle this long keeps only one sandbox: a second one saves 20 ms, and takes 3 MiB."""
+"""How long an idle slot keeps a spare beside its last sandbox.
+
+A spare saves 20 ms at the next start, but takes 3 MiB.
+"""
 _LARGE_IDLE_TTL_SECONDS = 1.0
 """How long an idle sandbox with large reused files is kept. If there is another test case, it
 starts immediately.

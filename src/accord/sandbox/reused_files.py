@@ -1,4 +1,4 @@
-"""Keeps a task's files in the sandbox between test cases, so that they are copied once per slot.
+"""Keeps a task's files in the sandbox between test cases, so that they are copied only once.
 
 The host watches the work directory with inotify. If a program modifies one of these files, the sandbox is
 wiped and they are copied again. If it only adds files, those are removed.

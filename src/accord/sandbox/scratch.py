@@ -1,7 +1,9 @@
 """Large working directories, which are on the executor's disk instead of in memory.
 
-The scheduler reserves their space, and a ``DiskBudget`` bounds them, as it does the files of workspaces. Each
-has a budget of its own, because each slot is a process of its own.
+The sandbox provider uses them for tasks with a high disk limit. The scheduler reserves the space,
+but the file system does not enforce the limit. So a ``DiskBudget`` measures each directory
+periodically. Directories cannot share that object, because each running task is supervised by a
+separate process.
 """
 
 from __future__ import annotations
@@ -29,13 +31,23 @@ from accord.sandbox.guest.file_trees import MIN_ENTRY_BYTES, DeletedFiles, measu
 _LOCAL_FILE_SYSTEMS = frozenset({"btrfs", "ext3", "ext4", "f2fs", "xfs"})
 """These file systems are not in memory, and can hold the upper layer of an image."""
 _MIN_FREE_BYTES = 2 << 30
-"""An executor that starts with less keeps the files in memory, so that it can still run large tasks."""
+"""The free disk space that an executor needs at startup to put working directories on the disk.
+
+With less, it keeps them in memory, so that it can still run tasks with a high disk limit.
+"""
 _METADATA_DIVISOR = 1000
-"""The file system's own blocks may add this fraction, so that a file as large as the limit still fits."""
+"""A directory may exceed its limit by 1/N.
+
+This allows for the file system's own blocks, so that a file as large as the limit still fits.
+"""
 
 
 def _count_free_bytes(directory: Path) -> int:
-    """Return what tasks may still write. They give way before workspaces do, because they can run again."""
+    """Return how many bytes tasks may still write to this disk.
+
+    An extra reserve is subtracted, so that on a full disk tasks are stopped before workspaces
+    (long-lived sandboxes) are. Unlike a workspace, a task can be run again.
+    """
     space = disk.measure(directory)
     return max(0, int(count_spare_bytes(space)) - space.reserve())
 
@@ -68,12 +80,14 @@ class ScratchSpace:
     def create_directory(self, uid: int) -> ScratchDirectory:
         """Return a new directory that only this uid can reach. Raises OSError."""
         with _open_directory(self.path) as fd:
-            fcntl.flock(fd, fcntl.LOCK_SH)  # until it has its own lock, the directory looks stale
+            # This keeps ``remove_stale`` from deleting the new directory before it is locked.
+            fcntl.flock(fd, fcntl.LOCK_SH)
             return ScratchDirectory(Path(tempfile.mkdtemp(dir=self.path)), uid)
 
     def remove_stale(self) -> None:
         """Delete the directories of processes that have died."""
-        if not any(self.path.iterdir()):  # always so on NFS, which cannot lock a directory
+        # On NFS, where the lock below would fail, the directory is never used and so always empty.
+        if not any(self.path.iterdir()):
             return
         with _open_directory(self.path) as fd:
             fcntl.flock(fd, fcntl.LOCK_EX)
@@ -113,7 +127,7 @@ class ScratchMeter(DiskMeter):
         self._directory = directory
         self._init_pid = init_pid
         self._metadata_bytes = max_bytes // _METADATA_DIVISOR
-        # The caller of ``measure`` ends the sandbox, so an eviction has nothing to do.
+        # ``evict`` does nothing, because the caller of ``measure`` stops the sandbox itself.
         self._bounded = BoundedDirectory(
             user="", max_bytes=max_bytes, measure=self._measure_files, evict=lambda _: None
         )
@@ -121,7 +135,10 @@ class ScratchMeter(DiskMeter):
         self._budget.add(self._bounded)
 
     def measure(self, roots: Sequence[int], *, fresh: bool) -> Sequence[DiskUsage]:
-        """Return the usage. Raises Starved if the disk is almost full although the limit is kept."""
+        """Return the usage of the sandbox's directories.
+
+        Raises Starved if the disk is almost full although the program is within its limit.
+        """
         bounded = self._bounded
         if fresh:
             used_bytes = self._measure_files().used_bytes
@@ -129,7 +146,8 @@ class ScratchMeter(DiskMeter):
             bounded.may_have_changed = True
             self._budget.enforce()
             used_bytes = bounded.used_bytes
-        # What was measured does not matter here: the program may hide files, or its writes may have failed.
+        # A full disk stops the run even if the program seems to use little space: it may be hiding
+        # files, or its writes may have failed.
         must_stop = bounded.is_evicted or not _count_free_bytes(self._directory.path)
         if must_stop and max(used_bytes, bounded.used_bytes) <= bounded.max_bytes:
             raise Starved("The executor's disk was almost full. Free some space.")

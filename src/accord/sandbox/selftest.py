@@ -120,8 +120,9 @@ class SelfTest:
         return errors
 
     def _run_outside(self, targets: AttackTargets) -> dict[str, str]:
-        """Run the controls outside the sandbox with the slot's uid, or with the executor's if they need
-        root.
+        """Run the attacks outside the sandbox.
+
+        They run with the sandbox's uid, or with the executor's if they need root.
         """
         unprivileged = [name for name in ATTACKS if name not in ROOT_ATTACKS]
         return self._run_controls(os.geteuid(), ROOT_ATTACKS, targets) | self._run_controls(
@@ -144,7 +145,7 @@ class SelfTest:
 
     @contextlib.contextmanager
     def spawn_victim(self) -> Iterator[SpawnedProcess | None]:
-        """Yield a process with the slot's uid outside the sandbox, or None if it did not start."""
+        """Yield a process with the sandbox's uid outside the sandbox, or None if it did not start."""
         read_fd, write_fd = os.pipe()
         argv = [self._interpreter, "-I", "-S", "-c", VICTIM_SOURCE]
         try:

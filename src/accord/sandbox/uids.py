@@ -16,15 +16,17 @@ from accord.core.scheduling.executor import MAX_SLOTS
 def reserve_uids(first_uid: int, count: int) -> Iterator[int]:
     """Yield the first of ``count`` consecutive uids that no other command has during the block.
 
-    The kernel counts processes and pipes by uid. The uids are those of an executor's last slots, which
-    only the largest machines use. Without root, sandboxes have the caller's uid and nothing is reserved.
-    Raises SandboxError if too few are free.
+    The kernel counts processes and pipes by uid. An executor has one uid for each task that it can
+    run at once, counting up from ``first_uid``. The uids are taken from the top of that range,
+    which only the largest machines use. Without root, sandboxes have the caller's uid and nothing
+    is reserved. Raises SandboxError if too few are free.
     """
     if os.geteuid() != 0 or first_uid <= 0 or count >= MAX_SLOTS - 1:
         yield first_uid
         return
-    # The very last slot is skipped: its sandbox for unpacking and precompiling (``SETUP_SLOT``) would
-    # have the uid of the next server's unprivileged services.
+    # The highest uid is skipped. Sandboxes that unpack and precompile run at a fixed offset
+    # (``SETUP_SLOT``) above the first uid, which would then be the uid of another Accord server's
+    # unprivileged services.
     for first in range(first_uid + MAX_SLOTS - 1 - count, first_uid - 1, -1):
         with ExitStack() as held:
             if all(try_lock_uid(uid, held) for uid in range(first, first + count)):

@@ -37,7 +37,7 @@ _MAX_CONTROL_FILE_BYTES = 16 << 10
 _PAGE_BYTES = os.sysconf("SC_PAGE_SIZE")
 _HUGE_PAGE_BYTES = _PAGE_BYTES // 8 * _PAGE_BYTES
 _INIT_PROCESSES = 1
-"""The sandbox's init process is in the cgroup, and counts toward its process limit."""
+"""The processes that are added to the limit, because the sandbox's init is in the cgroup too."""
 _IDLE_INIT_CPU_SECONDS = 0.0003
 """An init that used less CPU time than this between two commands still has the same memory usage."""
 _DEFAULT_CPU_SHARES = "1024"
@@ -243,9 +243,10 @@ class _CgroupAccount(abc.ABC):
         self._oom_kills_before = 0
         self._refused_forks_before = 0
         self._pids_peak_before = 0
-        """The cgroup's counters of OOM kills, refused forks and peak processes after the last
-        command. They cannot change between commands: an init that is killed or cannot fork runs no
-        more.
+        """The cgroup's counters of OOM kills, refused forks and peak processes after the last command.
+
+        They are the baseline for the next command. They need not be read again before it, because
+        only the init runs in between, and the sandbox ends if the init is killed or cannot fork.
         """
         try:
             self._configure()
@@ -472,7 +473,8 @@ class _V2Account(_CgroupAccount):
         peak = self._memory.read_int("memory.peak")
         if peak > self._peak_before:
             return peak - self._memory.read_int("memory.current"), 0
-        # An earlier command's peak hides this one's.
+        # The peak counter cannot be reset, and still shows an earlier command's peak. The pages
+        # that this command faulted in are an upper bound for its own.
         return 0, self._read_touched_bytes() - self._touched_before
 
     def _read_touched_bytes(self) -> int:

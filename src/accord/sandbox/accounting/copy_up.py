@@ -1,8 +1,11 @@
-"""Notices that a program tried to change a file of its image, and the copy of the file did not fit.
+"""Detects that a program could not change a file of its container image for lack of disk space.
 
-overlayfs copies a file before its first change, into a temporary file in its work directory. It deletes a
-failed copy at once, so measuring the disk would miss it. Only a complete copy gets the original's
-attributes, and inotify reports that.
+The sandbox uses this to report an exceeded limit.
+
+overlayfs copies a file before its first change, into a temporary file in its work directory. It
+deletes a failed copy at once, so measuring the disk would miss it. Only a complete copy gets the
+original's attributes, so a copy has failed if inotify reports that it was closed but not that its
+attributes were set.
 """
 
 from __future__ import annotations

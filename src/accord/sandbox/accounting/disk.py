@@ -48,7 +48,10 @@ class DiskMeter:
     in_memory = True
     """True if a cgroup counts the files as memory."""
     is_on_data_disk = False
-    """True for a large working directory. It must be measured before it is deleted, and is not reused."""
+    """True for a working directory that is too large for memory, and so is on the executor's disk.
+
+    It must be measured before it is deleted, and is not reused.
+    """
 
     def __init__(self, own_inodes: int = 1) -> None:
         self._own_inodes = own_inodes

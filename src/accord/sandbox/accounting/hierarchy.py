@@ -61,7 +61,8 @@ def acquire_v2_base(clock: Clock) -> Path:
             _check_controllers(mount)
             own = _read_own_v2_cgroup()
             base = mount / (own.parent if own.name == _LEAF_NAME else own)
-            # Only systemd creates init.scope. Without it, nobody else manages what we can write to.
+            # Only systemd creates init.scope. On a machine without systemd, any writable cgroup may
+            # be used.
             if (mount / "init.scope").is_dir() and not (
                 os.access(base, os.W_OK) and (own.name == _LEAF_NAME or _is_delegated(own))
             ):
@@ -118,7 +119,7 @@ def _move_processes_to_leaf(base: Path) -> None:
 def _is_delegated(own: PurePosixPath) -> bool:
     """Return whether systemd has delegated the innermost unit that contains this cgroup."""
     units = [part for part in own.parts if part.endswith((".service", ".scope"))]
-    # A user@ unit is delegated to the user's systemd.
+    # A user@ unit is delegated to the user's own systemd instance, not to Accord.
     if not units or units[-1].startswith("user@"):
         return False
     if _CONTAINER_SCOPE_PATTERN.fullmatch(units[-1]):
@@ -131,7 +132,7 @@ def _is_delegated(own: PurePosixPath) -> bool:
         return _call_systemd("systemctl", manager, "show", "-pDelegate", "--", units[-1]) == (
             "Delegate=yes"
         )
-    except CgroupUnavailable:  # asking for a scope reports the reason
+    except CgroupUnavailable:  # The caller then requests a new scope, and reports why that fails.
         return False
 
 
@@ -187,7 +188,10 @@ def _check_no_limit_is_escaped(mount: Path, own: PurePosixPath, destination: Pur
 
 
 def _wait_until_moved(unit: str, clock: Clock) -> PurePosixPath:
-    """Wait for systemd's job, which runs after the response."""
+    """Wait until systemd has moved this process into ``unit``, and return the new cgroup.
+
+    The move happens some time after systemd has acknowledged the request.
+    """
     deadline = clock.monotonic() + _SYSTEMD_TIMEOUT_SECONDS
     while (own := _read_own_v2_cgroup()).name != unit:
         if clock.monotonic() > deadline:

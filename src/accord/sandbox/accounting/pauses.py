@@ -2,6 +2,8 @@
 
 The thread that supervises a command wakes several times a second. If it is late, and neither ran nor waited
 for a CPU in that time, it was paused.
+
+The caller uses this to avoid blaming a program for wall time in which it could not run.
 """
 
 from __future__ import annotations

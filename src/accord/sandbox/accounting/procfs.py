@@ -64,7 +64,7 @@ class _ProcAccount:
         return _ProcMeter(limits, self._init_pid, self._write_counter)
 
     def evict_page_cache(self) -> None:
-        """Do nothing: only a cgroup records who read a page."""
+        """Do nothing: without a cgroup, the kernel does not record which cached pages a sandbox has read."""
 
     def close(self) -> None:
         self._write_counter.close()

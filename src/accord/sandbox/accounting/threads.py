@@ -1,4 +1,8 @@
-"""Reads from /proc what a sandbox's threads are doing. Times are in seconds."""
+"""Reads from /proc what a sandbox's threads are doing. Times are in seconds.
+
+wall_time.py and sleeps.py use these samples to tell a program's own waits from waits for a busy
+CPU.
+"""
 
 from __future__ import annotations
 

@@ -159,7 +159,7 @@ class WallMeter:
         self._pidfd = pidfd
 
     def note_killed(self) -> None:
-        """Stop charging: how long a killed program takes to exit depends on the machine alone."""
+        """Stop counting wall time: how long a killed program takes to exit depends on the machine alone."""
         self._killed_at = min(self._killed_at, threads.read_clock())
 
     def note_blocked_by_host(self) -> None:

@@ -60,9 +60,16 @@ ATTACKS: dict[str, Callable[[AttackTargets], None]] = {}
 ROOT_ATTACKS: set[str] = set()
 """The attacks whose control run needs root."""
 KILL_ATTACK = "kill a host process"
-"""The host also checks this attack's result itself."""
+"""The attack that kills a process.
+
+The host does not trust its report, and checks that the victim is alive.
+"""
 PACKET_ATTACK = "send a packet to a host port"
-"""Only the host knows this attack's result: a packet to the sandbox's own loopback is sent without error."""
+"""The attack that sends a UDP packet.
+
+Only the host can tell whether it succeeded, because sending to the sandbox's own loopback interface
+raises no error either.
+"""
 
 
 def attack(

@@ -17,7 +17,7 @@ MIN_ENTRY_BYTES = 4096
 """Each name counts as at least this much, so that a limit on bytes also bounds inodes."""
 MAX_DIRECTORY_DEPTH = 3000
 _MAX_THREAD_DESCRIPTORS = 20_000
-"""After this many descriptors, only the main thread of each process is examined."""
+"""The number of descriptors after which only each process's main thread is examined, to bound the time."""
 _CLOCK_REALTIME_COARSE = 5
 _STAT_BLOCK_BYTES = 512
 _CHUNK_BYTES = 1 << 20
@@ -78,7 +78,10 @@ def _measure_entries(directory_fd: int, subdirectories: list[str]) -> int:
 
 
 class DeletedFiles:
-    """The files that exist only because a process holds them. ``proc_dir`` is a sandbox's own /proc."""
+    """Measures the deleted files that still take space because a process has them open.
+
+    ``proc_dir`` is the sandbox's own /proc.
+    """
 
     def __init__(self, proc_dir: str) -> None:
         self.disk_bytes = 0

@@ -163,16 +163,22 @@ def _reinit_preloaded_modules() -> None:
 
 
 def _open_usual_streams() -> None:
-    """Open the streams that most programs can keep: stdin at the start of a file, and two pipes.
+    """Create ``sys.stdin``, ``sys.stdout`` and ``sys.stderr`` in advance, so that forks need not.
 
-    They must not be frozen, or the output of a finalizer would never be flushed.
+    They suit the usual case: stdin is a file, and the outputs are pipes.
+
+    Call this after ``gc.freeze``. Frozen streams would never flush what a finalizer prints.
     """
     os.dup2(2, 1)  # stdin is /dev/null, and stderr a pipe
     _reopen_std_streams()
 
 
 def _reopen_std_streams() -> None:
-    """Open the standard streams as Python does at startup. They remember the kind of their descriptor."""
+    """Open the standard streams as Python does at startup.
+
+    This is needed when their descriptors change, because a stream caches properties such as whether
+    it can seek.
+    """
     for fd, name in enumerate(("stdin", "stdout", "stderr")):
         old_stream = getattr(sys, name)
         mode = "w" if fd else "r"
@@ -230,8 +236,8 @@ class _FastExit:
 def _has_returned(main: FrameType) -> bool:
     """Return whether main.py has ended without an exception. Nothing else reveals that the exit code is 0.
 
-    A debugger can raise one at the last instruction. Python then sets ``sys.last_type``, or, for SystemExit
-    and before 3.13, keeps ``__file__``.
+    A debugger can raise an exception at the last instruction. Python then sets ``sys.last_type``,
+    or, for SystemExit and before 3.13, keeps ``__file__``.
     """
     return (
         main.f_code.co_code[main.f_lasti] == _RETURN_OPCODE

@@ -1,9 +1,9 @@
 """The framing protocol, over a stream socket, between the executor and either a sandbox's first process
 or the helper process that starts sandboxes.
 
-A frame is a list of byte strings, with optional descriptors. Neither end needs to trust the other. A
-Python without accord and a C library also speak it, so this module imports only built-in modules, and
-numbers are sent as decimal strings.
+A frame is a list of byte strings, with optional descriptors. Neither end needs to trust the other.
+The protocol is also used by a Python that cannot import accord, and by C code, so this module
+imports only built-in modules, and numbers are sent as decimal strings.
 """
 
 from __future__ import annotations

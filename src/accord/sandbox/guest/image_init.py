@@ -131,7 +131,8 @@ def _enter_image(
     overlay_fds = _mount_overlay([SCAFFOLD_DIR, *lower_dirs], overlay_dir)
     for path in mounts:
         call_libc("mount", path, NEW_ROOT + targets[path], None, MS_RECURSIVE_BIND, None)
-    # Changing the upper directory behind the overlay's back is undefined.
+    # Hide the overlay's upper directory from programs: modifying it directly is undefined behavior
+    # in overlayfs.
     call_libc("mount", b"tmpfs", NEW_ROOT + overlay_dir, b"tmpfs", _MS_RDONLY, b"mode=555")
     pivot_root(NEW_ROOT)
     return overlay_fds

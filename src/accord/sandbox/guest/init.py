@@ -131,7 +131,10 @@ def serve(
 
 
 def protect_init() -> int:
-    """Keep programs out of this process, and its state out of programs. Return the C library's handle."""
+    """Make the init untraceable, and keep programs from inheriting its descriptors and ignored signals.
+
+    Return the C library's handle.
+    """
     libc: int = _ctypes.dlopen(None, 0)  # type: ignore[arg-type]  # the process itself
     _make_undumpable(libc)
     _reset_ignored_signals(libc)
@@ -417,8 +420,9 @@ class _Reaper:
     def wait_for_exit(self, pid: int, own_wait: float) -> float:
         """Reap orphans until ``pid`` exits, and return when it did. It is not reaped.
 
-        ``own_wait`` is this process's run queue time before it started ``pid``. On a busy machine it
-        learns of the exit late, by as much as that has grown since ``pid`` was last seen alive.
+        ``own_wait`` is this process's run queue time before it started ``pid``. On a busy machine
+        this process notices the exit late, because it must wait for a CPU. Its run queue time since
+        ``pid`` was last seen alive is therefore subtracted.
         """
         while True:
             wait_now = _read_schedstat("self")[1]

@@ -1,4 +1,8 @@
-"""Load a code bundle and call its last module's ``main``: ``python3 -c SOURCE CODE_FD SOCKET_FD ...``."""
+"""The first code that Python runs in a sandbox, where the accord package is not installed.
+
+Usage: ``python3 -c SOURCE CODE_FD SOCKET_FD ...``. It reads a list of compiled modules from
+CODE_FD, executes them in order, and calls the last one's ``main`` with the remaining arguments.
+"""
 
 import marshal
 import sys

@@ -176,7 +176,7 @@ static void send_outcome(int connection, int error)
 
 /* -- timing a program ---------------------------------------------------------------------- */
 
-static volatile unsigned long start_micros; /* of the running program */
+static volatile unsigned long start_micros; /* when the running program started */
 static unsigned long own_wait_micros; /* our run queue time when the program was last seen alive */
 static int quick_exit_millis; /* a program that exits within this time gets no "ready" frame */
 static int own_schedstat_fd = -1;
@@ -254,7 +254,8 @@ static void parse_request_header(struct request *request, char *word, size_t *ar
     request->max_file_bytes = strtoul(word, &word, 10);
 }
 
-/* Each word is NUL-terminated for free: the next word's big-endian length is below 2^24. */
+/* Parses the request in ``frame``. The words need no copy to be NUL-terminated: each is followed by
+   the next word's big-endian length, whose first byte is 0. */
 static struct request parse_request(size_t size)
 {
     struct request request = {.argv = words};
@@ -308,7 +309,8 @@ static int report_start_error(const char *what)
     return 126;
 }
 
-/* Without dprintf, whose buffer would leave the name in the heap that later forks inherit. */
+/* Prints why a program could not be started. It avoids dprintf, whose buffer would leave the program's
+   name in the heap that later forks inherit. */
 static void report_exec_error(const char *name, int error)
 {
     const char *parts[] = {"accord: cannot run '", name, "': ", strerror(error), "\n"};
@@ -452,7 +454,7 @@ static int inherited_libraries;
 
 static int read_library_count(struct dl_phdr_info *first, size_t size, void *unused)
 {
-    return (int)first->dlpi_adds; /* of the whole process; any but 0 ends the iteration */
+    return (int)first->dlpi_adds; /* counts the whole process's libraries; nonzero ends the iteration */
 }
 
 static int is_pipe(int fd)
@@ -782,7 +784,8 @@ static int is_flat_snapshot(int snapshot, off_t at)
     return 0;
 }
 
-/* Like ``set_times`` of snapshot.py. Returns 0 on failure. */
+/* Sets a file's mode and mtime. Its atime is set far in the future, so that the kernel never updates it
+   and it cannot reveal what another test case read. Returns 0 on failure. */
 static int set_mode_and_times(int fd, mode_t mode, int64_t mtime_nanos)
 {
     const struct timespec times[2] = {{INT64_MAX / NANOS, INT64_MAX % NANOS},

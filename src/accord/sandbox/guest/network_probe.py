@@ -1,4 +1,8 @@
-"""Print the reachable addresses, then ``tried``: ``python3 -c SOURCE TIMEOUT HOST:PORT...``."""
+"""A script with which an executor checks that its firewall blocks sandboxed programs.
+
+Usage: ``python3 -c SOURCE TIMEOUT HOST:PORT...``. It prints each address that it can connect to,
+and then ``tried`` to show that it ran to the end.
+"""
 
 import socket
 import sys

@@ -1,7 +1,8 @@
 """The init's privileges, and how a child drops its own before it runs a program.
 
-As root without a user namespace, the init keeps uid 0 as its real and saved uid but has no capabilities,
-and programs run as the slot's uid. For sandboxes without any namespaces, see landlock_init.py.
+As root without a user namespace, the init keeps uid 0 as its real and saved uid but has no
+capabilities, and programs run as the slot's uid: an unprivileged uid that no other running task
+has. For sandboxes without any namespaces, see landlock_init.py.
 
 The *init* is a sandbox's first process, which starts programs and moves files for the executor.
 """
@@ -61,7 +62,7 @@ class RootConfinement(Confinement):
         self._uid = uid
 
     def set_up_init(self, root_fds: Sequence[int]) -> None:
-        """Give the writable directories to the slot's uid, and drop all capabilities permanently."""
+        """Give the writable directories to the programs' uid, and drop all capabilities permanently."""
         for root in root_fds:
             os.fchown(root, self._uid, self._uid)
         os.setgroups([])

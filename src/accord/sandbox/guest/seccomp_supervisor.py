@@ -113,7 +113,7 @@ class CallSupervisor:
                 os.open(f"/proc/{pid}/fd/{dir_fd}", os.O_PATH | os.O_CLOEXEC)
             )
         else:
-            # These two have no flags.
+            # chmod and fchmodat take no flags, and always follow symbolic links.
             follow = call in ("chmod", "fchmodat") or not flags & _AT_SYMLINK_NOFOLLOW
             fd = self._open_as_caller(
                 pid, dir_fd, _read_process_path(pid, path_address), follow=follow

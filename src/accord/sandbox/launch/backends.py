@@ -1,6 +1,7 @@
 """Selects the sandbox backend: the configured one, or the strongest that works on this machine.
 
-A backend that starts but fails the self-test is an error, never a reason to fall back to a weaker one.
+The self-test tries known escapes from inside a sandbox. A backend that starts but fails it is an
+error, never a reason to fall back to a weaker one.
 """
 
 from __future__ import annotations

@@ -100,7 +100,9 @@ class Spawner:
         self._staged: dict[tuple[str, tuple[int, ...]], tuple[tuple[int, int], str]] = {}
 
     def start_as_fork(self) -> None:
-        """Start the helper without a new interpreter, which takes 15 ms and 3 MiB. Raises OSError.
+        """Start the helper as a fork of this process.
+
+        That saves the 15 ms and 3 MiB of a new interpreter. Raises OSError.
 
         This process must have no threads, and no secrets in its memory.
         """
@@ -134,7 +136,10 @@ class Spawner:
         return self._stage(real, b"copy", _program_files(Path(real)))
 
     def stage_image(self, image: ImageRoot, uid: int) -> str:
-        """Return a path of the image's directory at which its layers belong to a sandbox's uid."""
+        """Return an id-mapped view of the image's directory, in which the layers belong to ``uid``.
+
+        Without root, return the directory itself.
+        """
         real = os.path.realpath(image.directory)
         if os.geteuid() != 0:
             return real
@@ -142,7 +147,9 @@ class Spawner:
         return self._stage(real, b"map", {real: real}, (layer.st_uid, layer.st_gid, uid, 1))
 
     def stage_shifted(self, directory: str, first_owner: int, first_uid: int, count: int) -> str:
-        """Return a read-only view of a directory in which ``count`` owners start at ``first_uid``.
+        """Return a read-only, id-mapped view of a directory.
+
+        In it, the ``count`` uids from ``first_owner`` on appear as those from ``first_uid`` on.
 
         Groups are shifted in the same way. Only root can call this.
         """
@@ -242,7 +249,7 @@ class Spawner:
 
 
 class StartedSandbox(msgspec.Struct, frozen=True, kw_only=True):
-    """A sandbox whose init has sent ``hello``."""
+    """A sandbox whose init has reported that it is ready."""
 
     connection: FrameSocket
     pidfd: int

@@ -26,7 +26,10 @@ from accord.sandbox import guest
 from accord.syscall_numbers import SYSCALL_NUMBERS
 
 _ACCORD_IMPORT_PATTERN = re.compile(r"^from (accord\.[\w.]+) import ", re.MULTILINE)
-"""Bundled modules may import each other only in this form. Parsing them would slow down every start."""
+"""Matches the only form of import that bundled modules may use for each other.
+
+A pattern is used because parsing the modules would slow down every start.
+"""
 
 _COMPILE_BUNDLE_SCRIPT = """
 import marshal, sys

@@ -41,7 +41,10 @@ DEFAULT_PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 FORK_SERVER_ENV = {"PATH": "/usr/local/bin:/usr/bin:/bin", "HOME": WORK_DIR, "LANG": "C.UTF-8"}
 """The environment of the fork server: an init that starts Python programs by forking its own interpreter."""
 GUEST_UID = 1000
-"""The uid and gid that the program sees. On the host, it has the slot's uid."""
+"""The uid and gid that the program sees.
+
+On the host, it has the uid that the sandbox was started with.
+"""
 
 SYSTEM_DIRS = ("bin", "sbin", "lib", "lib64", "lib32", "libx32")
 _INIT_ETC_PATTERNS = ("alternatives", "ld.so.cache")

@@ -99,7 +99,10 @@ class _SpawnServer:
         self.connection.send(b"ok", target)
 
     def _create_user_namespace(self, uid_map: bytes, gid_map: bytes) -> int:
-        """Return a descriptor of a new user namespace. A child holds it until then."""
+        """Return a descriptor of a new user namespace.
+
+        A child process creates the namespace, and stays alive until the descriptor is open.
+        """
         parent_end, child_end = _socket.socketpair()
         pid = os.fork()
         if pid == 0:

@@ -80,7 +80,8 @@ def compile_guest_code(source: str, open_sandbox: Callable[[Mount], Sandbox]) ->
             raise Starved("The installed Python was stopped while it compiled Accord's code.")
         return bytes(output)
 
-    key = (source, _COMPILE_SCRIPT, modules, files)  # the name of a layer is never reused
+    # The directory identifies the toolchain's contents, because its name is never reused.
+    key = (source, _COMPILE_SCRIPT, modules, files)
     try:
         output = user_cache.get_or_compute("bytecode", key, run_compiler)
         code = msgspec.json.decode(output, type=GuestCode)

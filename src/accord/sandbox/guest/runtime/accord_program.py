@@ -8,7 +8,8 @@ _PRELOADED_MODULES = ("math", "typing", "accord_tester")
 """The modules that are imported once, in the interpreter from which programs are forked, because
 importing them takes longer than most tests.
 
-The tester is among them, because a test without isolation runs in the program's sandbox.
+The test runner, ``accord_tester``, is among them, because a test without isolation runs in the
+program's sandbox.
 """
 
 if "ACCORD_PRELOADS" in os.environ:  # set only while a fork server starts

@@ -133,7 +133,11 @@ def _run_as_init(path: str) -> None:
 
 
 def _set_up_fork() -> None:
-    """Do what importing this module would have done, or leave no trace if the program does not ask for it."""
+    """Prepare a fork of the fork server to look like a newly started Python.
+
+    It installs the hooks if the program's environment has PYTHONPATH, and otherwise removes all
+    traces of this module.
+    """
     if sys.argv[0] != "main.py":  # a script of this directory, whose main never returns
         script = __import__(sys.argv[0][len(_RUNTIME_DIR) + 1 : -len(".py")])
         _install_hooks()

@@ -1,10 +1,11 @@
-"""The runtime of function tests: a data boundary between a test and a program, each in its own sandbox.
+"""Lets test code call a submitted program's functions while each runs in a sandbox of its own.
 
 In an isolated test, the program sees only the requests that the test makes, with their arguments, and
 affects the test only through the data in its replies.
 
 - Both sides use ``values`` and ``scientific``, which say what data is, and ``codec``, which sends it.
-- ``program`` and ``loader`` run beside the untrusted program. The promise does not depend on them.
+- ``program`` and ``loader`` run beside the untrusted program. The isolation holds even if the
+  program tampers with them.
 - ``connection`` sends the test's requests, ``handles`` stand for the program's objects, and ``names``
   gives the test its entry points.
 - ``tester`` runs a test and reports, with ``script`` to explain a failure and ``watch`` to notice what

@@ -52,9 +52,15 @@ _MAX_IDENTIFIED_LENGTH = 50
 _CACHED_INTS = range(-5, 257)
 _MAX_JSON_INT = 1 << 63
 _MAX_PARSER_FRAMES = 10_000
-"""Under a higher recursion limit, deeply nested JSON could overflow the C stack."""
+"""The recursion limit while parsing.
+
+With a higher one, deeply nested JSON could overflow the C stack.
+"""
 _RESERVED_BYTES_PER_MESSAGE_BYTE = 4
-"""An element of an array of objects takes 8 bytes of memory, and at least 2 bytes of a message."""
+"""How much memory a message may allocate for arrays, per byte of its own size.
+
+An element of an array of objects takes 8 bytes of memory, and at least 2 bytes of a message.
+"""
 _HEADER_BYTES = 4
 _SCALAR_CLASSES = frozenset((str, float, bool, type(None)))
 _DATA_TYPES = {**STANDARD_TYPES, **SCIENTIFIC_TYPES}
@@ -95,7 +101,7 @@ class Channel:
 
 
 class _Shared:
-    """A container that both sides have, with the items that it had when it last crossed."""
+    """A container of which both sides have a copy, with the items that it had when it was last sent."""
 
     __slots__ = ("container", "data_type", "is_attribute", "items")
 
@@ -173,7 +179,11 @@ class Codec(abc.ABC):
         return STANDARD_TYPES.get(f"{cls.__module__}.{cls.__name__}") or find_scientific_type(cls)
 
     def _classify(self, cls: type) -> tuple[str | int, ValueType] | None:
-        """Return the tag and data type of a class in the table, a record, or an empty subclass."""
+        """Return the tag and data type of a class, or None if its instances cannot be sent by value.
+
+        They can if the class is in ``_DATA_TYPES``, is a record class or a plain named tuple, or
+        extends a standard type without adding members.
+        """
         if data_type := self.find_library_type(cls):
             return data_type.name, data_type
         bases: Any = cls.__mro__[:-1]

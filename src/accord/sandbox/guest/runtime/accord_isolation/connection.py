@@ -75,14 +75,20 @@ class Connection(Codec):
         self.failure: Unsupported | ProgramEnded | None = None
         """The first failure of the boundary. It fails the test, even if the test catches it."""
         self.on_unsupported: Callable[[], None] = lambda: None
-        """A refusal calls this function to end the test, which could otherwise catch it and wait forever."""
+        """Called to end the test at once when it does something unsupported.
+
+        An exception alone is not enough, because the test could catch it and then wait forever.
+        """
         self.obstacle = ""
         """The first thing that the test did that may not work across sandboxes, as a sentence.
 
         If this happens with the reference solution, the test should run without isolation.
         """
         self.doubt = ""
-        """Why a failure of the test may be due to the boundary, and must be reported as unsupported."""
+        """A sentence that says how the isolation may have changed the test's behavior, or an empty string.
+
+        If it is set and the test fails, the failure is reported as unsupported.
+        """
         self.used_interface: set[str] = set()
         """The attributes and operators that the test has tried to use on the program's objects."""
         self.refused_name = ""

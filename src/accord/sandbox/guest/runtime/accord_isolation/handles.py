@@ -34,7 +34,7 @@ if TYPE_CHECKING:
 
 
 _FREE_METHODS = ("__iter__", "__next__", "__len__", "__bool__")
-"""Like calls and conversions to text, these requests need not be in a test's interface."""
+"""The special methods that a test may always use, even if its interface does not list them."""
 _BINARY_OPERATORS = "add sub mul matmul truediv floordiv mod divmod pow lshift rshift and or xor"
 _OTHER_OPERATORS = "getitem setitem delitem reversed neg pos abs invert int float index round"
 _INTERFACE_NAMES = {

@@ -1,4 +1,7 @@
-"""Imports the program in its own sandbox, for an isolated test as well as for one without isolation."""
+"""Imports the submitted program into this process, so that a test can call its functions.
+
+It is used both when the test runs in another sandbox and when it runs in this process.
+"""
 
 from __future__ import annotations
 

@@ -1,7 +1,8 @@
 """How an isolated test gets the program's names: by importing its modules, or as if both were one file.
 
-Only the *entry points*, the names under test, come from the program. All other names are the test's
-own, so the program gains nothing by redefining a builtin, a library or a helper.
+An *isolated* test runs in another sandbox than the program that it tests. Only the *entry points*,
+the names under test, come from the program. All other names are the test's own, so the program
+gains nothing by redefining a builtin, a library or a helper.
 """
 
 from __future__ import annotations
@@ -23,7 +24,11 @@ if TYPE_CHECKING:
     from .connection import Connection
 
 _USUAL_CONSTANTS = ("inf", "pi")
-"""Programs usually import these numbers, but list them as defined, because a number has no ``__module__``."""
+"""Constants that a program may define without being refused for shadowing the test's names.
+
+Programs usually import them from ``math``. They still appear to be the program's own, because a
+number has no ``__module__``.
+"""
 
 
 class Exports:
@@ -100,7 +105,8 @@ class ProgramImporter:
         else:
             names = sorted(name for name in wanted if self._is_under_test(exports, name))
             for name in sorted(exports.defined.intersection(wanted).difference(names)):
-                # The test would check Python's own pow, say, and not the program's.
+                # The program defines a name such as ``pow``, for which the test would silently use
+                # Python's own. That is refused, because the wrong function would be tested.
                 is_harmless = name.startswith("__") or name in _USUAL_CONSTANTS
                 if not is_harmless and not self.has_own_copy(name):
                     self._connection.refuse(describe_undeclared_name(name))

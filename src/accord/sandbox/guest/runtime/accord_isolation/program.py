@@ -1,6 +1,10 @@
 """The program's side of an isolated test: it performs each request and sends one reply.
 
-Nothing here is trusted. The program can replace all of it, and gains no more than by returning other data.
+An *isolated* test runs in another sandbox, and calls the program's functions through pipes. It
+refers to the program's objects by number, through proxies called *handles*.
+
+Nothing here is trusted. The program can replace all of it, and gains no more than by returning
+other data.
 
 A request is ``[operation, dropped handles, *arguments]``. A reply is ``[status, value, stdout, stderr]``,
 where the status is ``return``, ``raise`` or ``unsupported``. A call that returns one of its immutable
@@ -156,7 +160,7 @@ class _Server:
         }
 
     def serve(self) -> NoReturn:
-        """Answer requests. Raises EOFError when the tester has ended."""
+        """Answer requests. Raises EOFError when the test's process has ended."""
         while True:
             try:
                 reply = self._codec.encode(self._perform(self._channel.receive()))

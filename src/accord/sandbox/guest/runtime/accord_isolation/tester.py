@@ -97,7 +97,7 @@ class _IsolatedRun:
             is_reference=options.mode == "reference",
         )
         self._taken_names: dict[str, Any] | None = None
-        """The names that the test got from the program, if it follows the program."""
+        """The names that the test got from the program, if it uses them without an import."""
 
     def run(self, script: Script) -> Report:
         self.connection.on_unsupported = lambda: _exit_with(self._finish(script), self.report_fd)
@@ -131,7 +131,7 @@ class _IsolatedRun:
         return report
 
     def _prepare(self, script: Script) -> None:
-        """Give the test its helpers, and its entry points if it follows the program."""
+        """Give the test its helper code and, if it uses them without an import, its entry points."""
         options = self._options
         follows_program = options.follows_program(script)
         names = vars(self._module) if follows_program else {"__name__": "__main__"}
@@ -140,7 +140,9 @@ class _IsolatedRun:
         if options.has_files:
             sys.path.insert(0, self._work_dir.path)
         else:
-            os.unlink(options.path)  # it has the expected text, and a result could be its path
+            # The test's file holds the expected values, and the program could return its path for
+            # the test to read.
+            os.unlink(options.path)
         watch_test(self.connection, self._is_test_file)
         sys.meta_path.insert(0, self._importer)
         if os.path.exists(_HELPERS_PATH):
@@ -154,7 +156,9 @@ class _IsolatedRun:
         exports = self._importer.load(options.modules[0], is_script=True)
         for helper in self._helpers.values():
             if type(helper) is type and helper.__module__ == "__main__":
-                self.connection.find_type(helper)  # the program may return one before it gets one
+                # Announce the class now: the program may return an instance before it has received
+                # one.
+                self.connection.find_type(helper)
         wanted = () if options.entry_points else script.undefined_names
         self._taken_names = self._importer.take_names(exports, wanted)
         names.update(self._taken_names)
@@ -188,7 +192,9 @@ class _IsolatedRun:
             if self._options.mode == "checked" and connection.doubt:
                 return (
                     connection.doubt
-                )  # the reference had no obstacle, so the program should change
+                    # The reference solution passed in isolation, so the message tells the submitter
+                    # what to change.
+                )
             return f"{connection.obstacle} That needs a test without isolation."
         mentioned = script.mentioned_names | self._importer.mentioned_names
         if uncaught := connection.foreign_errors & mentioned:
@@ -222,7 +228,10 @@ class _IsolatedRun:
 
 
 class _PlainRun:
-    """Runs the test in the program's process. Exiting or skipping fails, but a cheat can pass."""
+    """Runs the test in the program's process.
+
+    A program that exits or skips the test fails, but one that tampers with the test can pass.
+    """
 
     connection = None
 
@@ -232,7 +241,8 @@ class _PlainRun:
         self.report_fd = os.dup(1)
 
     def run(self, script: Script) -> Report:
-        # The loader lets the program's files replace any module, so this cannot wait.
+        # This must come before the loader is created, which lets the program's files replace any
+        # module.
         if _PREPARE_NAME.encode() in script.source and not _hide_other_tests(script.code):
             return {"status": "failed", "message": "The other tests could not be hidden."}
         modules = self._options.modules
@@ -281,9 +291,11 @@ class _PlainRun:
 
 
 def _list_implied_entry_points(script: Script) -> list[str]:
-    """Return the usual functions and classes, such as ``deepcopy``, of a test that needs no other name.
+    """Return the library names, such as ``deepcopy``, that must not be imported for this test.
 
-    One of them must be under test, so an empty program would pass if a library supplied them.
+    Common library names are normally imported for a test that lacks them. But if it lacks no other
+    name, one of them must be the function under test, and an empty program would pass with the
+    library's version.
     """
     if script.mentioned_names.isdisjoint(USUAL_IMPORTS):  # this check is much faster than the next
         return []
@@ -315,7 +327,11 @@ def _list_traceback_code(error: BaseException) -> list[CodeType]:
 
 
 def _is_successful_exit(error: BaseException) -> bool:
-    """Return whether code asked by name to exit with 0. A program may have defined ``f = sys.exit``."""
+    """Return whether ``error`` is a deliberate exit with code 0.
+
+    The exiting code must mention ``exit``, ``quit`` or ``SystemExit``. Otherwise a program could
+    pass by defining the function under test as ``f = sys.exit``.
+    """
     if not isinstance(error, SystemExit):
         return False
     codes = [

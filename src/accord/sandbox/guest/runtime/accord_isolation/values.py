@@ -16,7 +16,10 @@ if TYPE_CHECKING:
 
 
 class Unsupported(BaseException):
-    """Something cannot cross the boundary. The argument says what, and what to change."""
+    """A value or an action cannot be passed between the two sandboxes.
+
+    The argument is a message that says what to change.
+    """
 
 
 class ValueType:
@@ -135,7 +138,10 @@ def pair_items(items: list[Any]) -> zip[tuple[Any, Any]]:
 
 
 def has_plain_zone(value: Any) -> bool:
-    """Return whether a time is naive or has a fixed offset. Any other time zone is code."""
+    """Return whether a time is naive or has a fixed offset.
+
+    Other time zones have methods, so they cannot be copied as data.
+    """
     return value.tzinfo is None or type(value.tzinfo) is __import__("datetime").timezone
 
 
@@ -162,7 +168,7 @@ _BASIC_CLASSES = {
     cls.__name__: cls
     for cls in (bool, int, float, complex, str, bytes, tuple, list, dict, set, frozenset)
 }
-"""The basic classes cross as values themselves, for example as the factory of a ``defaultdict``."""
+"""The classes that can themselves be sent as values, such as the factory of a ``defaultdict``."""
 _UNNAMED_CLASSES: dict[str, type] = {
     type(value).__name__: type(value)
     for mapping in ({0: 0}, collections.OrderedDict({0: 0}))

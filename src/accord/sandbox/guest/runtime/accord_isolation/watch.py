@@ -2,8 +2,11 @@
 
 It also notices a program's attempts to skip its test.
 
-A test is not isolated if the reference solution may have passed it by accident, for example
-because a patch never reached it. This module also stops a test from running replies as code.
+A test is first tried with a reference solution. If it performs such an action, the solution may
+have passed by accident, for example because a patch never reached it. That test then runs in the
+program's own process.
+
+This module also stops a test from running the program's replies as code.
 """
 
 from __future__ import annotations
