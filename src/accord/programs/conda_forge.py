@@ -1,7 +1,7 @@
 """Installs packages from conda-forge into a directory, without root and without conda.
 
-py-rattler runs in a child process, which has its own umask, ends at once on Ctrl-C, and takes the package
-index out of memory when it exits.
+The installer, py-rattler, runs in a child process. That way it has its own umask, Ctrl-C ends it at
+once, and the memory of the package index is freed when it exits.
 """
 
 from __future__ import annotations

@@ -36,8 +36,10 @@ for archive in *.deb; do
     rm "$archive"
 done
 """
-"""This script turns the downloaded packages into a root file system. It must run in a sandbox, because
-one package's files may lie behind an absolute link of another.
+"""This script turns the downloaded packages into a root file system.
+
+It must run in a sandbox, because one package may create a symbolic link to an absolute path,
+through which another would then write to the host.
 """
 
 

@@ -1,4 +1,8 @@
-"""Finds a program by its setting, on PATH or in Accord's own directory, and installs it there."""
+"""Finds the third-party programs that Accord runs, and installs those that are missing.
+
+A program's setting takes precedence, then PATH, then Accord's own directory. Missing programs are
+installed into that directory from conda-forge.
+"""
 
 from __future__ import annotations
 
