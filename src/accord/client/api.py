@@ -67,9 +67,11 @@ class Client(CourseMethods):
     def tolerate_outages(
         self, seconds: float, on_outage: Callable[[], None] = lambda: None
     ) -> None:
-        """Retry requests for this long while the server is down, but at least the default nine seconds.
+        """Retry requests for ``seconds`` while the server is down.
 
-        ``on_outage`` is called when a request goes on waiting beyond those nine seconds.
+        The default and minimum is nine seconds.
+
+        ``on_outage`` is called when a request is still being retried after nine seconds.
         """
         self._http.outage_seconds = seconds
         self._http.on_outage = on_outage
@@ -192,7 +194,7 @@ class Client(CourseMethods):
     def get(self, task_id: str, wait: float = 0.0) -> Task:
         """Return a task. With ``wait``, block until it is done, for at most that many seconds.
 
-        Raises Unschedulable only with ``wait``.
+        With ``wait``, raises Unschedulable if no known executor can run the task.
         """
         path = _task_path(task_id) + (f"?wait={wait:g}" if wait > 0 else "")
         return Task.from_json(self._http.json("GET", path, idempotent=True, extra_time=wait))
@@ -276,7 +278,7 @@ class Client(CourseMethods):
         A broken stream resumes after the last event received. ``after`` is an event ID to start from.
         """
         last_event_id = after
-        task_id = self.get(task_id).id  # resolve the alias "last" once: it can change
+        task_id = self.get(task_id).id  # the alias "last" may mean a newer task later
 
         def resume() -> Iterator[Event]:
             nonlocal last_event_id
@@ -416,7 +418,7 @@ class Client(CourseMethods):
         return usage
 
     def judicators(self) -> Sequence[Judicator]:
-        """Return all judicators."""
+        """Return all judicators, the server processes that schedule tasks."""
         page = self._http.json("GET", "/api/v1/judicators", idempotent=True)
         return [Judicator.from_json(item) for item in page["items"]]
 
@@ -439,7 +441,11 @@ class Client(CourseMethods):
         return [StoreMember.from_json(item) for item in page["servers"]]
 
     def control_executor(self, executor: str, action: str) -> Executor:
-        """Apply an action to an executor: ``drain``, ``quarantine``, ``release`` or ``forget``."""
+        """Apply an action to an executor: ``drain``, ``quarantine``, ``release`` or ``forget``.
+
+        ``drain`` and ``quarantine`` stop it from getting new tasks, ``release`` undoes that, and
+        ``forget`` removes a lost executor from the list.
+        """
         path = f"/api/v1/executors/{quote(executor, safe='')}/{quote(action, safe='')}"
         return Executor.from_json(self._http.json("POST", path))
 

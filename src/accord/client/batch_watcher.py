@@ -1,4 +1,7 @@
-"""Polls a batch for results, with few requests regardless of its size."""
+"""Polls a batch for results, with few requests regardless of its size.
+
+A caller that wants results as they finish alternates between ``poll`` and ``wait``.
+"""
 
 from __future__ import annotations
 

@@ -163,7 +163,7 @@ class BatchMethods:
     def batch(self, batch_id: str, wait: float = 0.0) -> Batch:
         """Return a batch. With ``wait``, block until it is done, for at most that many seconds.
 
-        Raises Unschedulable only with ``wait``.
+        With ``wait``, raises Unschedulable if no known executor can run the batch's next task.
         """
         path = _batch_path(batch_id) + (f"?wait={wait:g}" if wait > 0 else "")
         return self._request_batch("GET", path, extra_time=wait)
@@ -191,7 +191,7 @@ class BatchMethods:
         """
         if not (body := encode_changes(changes)):
             return self._request_batch("POST", _batch_path(batch_id) + "/retry")
-        batch_id = self.batch(batch_id).id  # resolve the alias "last" once: it can change
+        batch_id = self.batch(batch_id).id  # the alias "last" may mean a newer batch later
         self._replay_all(_batch_path(batch_id), body)
         return self.batch(batch_id)
 

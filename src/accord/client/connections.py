@@ -53,7 +53,8 @@ class GatewayPool:
         ``timeout`` is in seconds per socket operation. Network errors raise Unreachable, also while the
         body is read. An exception from iterating over ``body`` propagates unchanged.
         """
-        # The URL's credentials need the Authorization header.
+        # The user and password in the URL take the Authorization header, so the token moves to
+        # another.
         if self._gateway.auth and "Authorization" in headers:
             headers = {**headers, "X-Auth-Token": headers["Authorization"].removeprefix("Bearer ")}
         headers = {"User-Agent": "accord", **headers, **_basic_auth("Authorization", self._gateway)}
@@ -146,7 +147,7 @@ def _parse_http_url(url: str, label: str) -> Url:
 def _find_proxy(gateway: Url) -> Url | None:
     """Return the proxy for the gateway, according to ``HTTP_PROXY``, ``HTTPS_PROXY`` and ``NO_PROXY``.
 
-    A proxy cannot reach our loopback.
+    A gateway on this machine is always contacted directly, because a proxy could not reach it.
     """
     scheme = gateway.scheme or ""
     proxy = getproxies().get(scheme)

@@ -43,8 +43,8 @@ class PythonTarget:
 def detect_target(client: Client, version: str = LOCAL_PYTHON_VERSION) -> PythonTarget:
     """Return the target that fits most executors, or this machine if there are no executors.
 
-    Volunteers' machines are left out, because they could claim anything.
-    Raises AccordClientError if the version is malformed or the request fails.
+    Public executors are left out: volunteers run them, so what they report is untrusted. Raises
+    AccordClientError if the version is malformed or the request fails.
     """
     if not re.fullmatch(r"3\.\d+", version):
         raise AccordClientError(f"The version of Python must be like 3.12, not {version!r}.")

@@ -1,4 +1,4 @@
-"""Reads which function calls a task of ``accord.futures`` holds."""
+"""Lists the function calls in a task of ``accord.futures``, which packs several calls into each task."""
 
 from __future__ import annotations
 

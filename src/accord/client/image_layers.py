@@ -1,4 +1,4 @@
-"""Reads an image's layers on the user's machine, to find its programs and refuse it early.
+"""Reads a container image's layers before they are uploaded, to list its programs and reject bad ones.
 
 Executors trust none of this: they check each layer again while they unpack it.
 """

@@ -1,4 +1,8 @@
-"""Checks the symbolic links of a directory that may have been downloaded, before its files are uploaded."""
+"""Checks a directory's symbolic links before its files are uploaded.
+
+The directory, such as a problem package, may come from a stranger. A link in it could otherwise
+make the user upload a private file from elsewhere on their machine.
+"""
 
 from __future__ import annotations
 
@@ -6,7 +10,10 @@ import os
 from pathlib import Path
 
 _CONTEST_FILES = ("contest.yaml", "problems.yaml")
-"""The files that mark the parent of a contest's problem packages, also in a download without Git's files."""
+"""The files that mark a contest's directory, which holds its problem packages.
+
+They identify it even if it was downloaded without ``.git``.
+"""
 
 
 def check_link(path: Path, root: Path) -> None:
@@ -33,7 +40,7 @@ def is_hidden(path: Path) -> bool:
 def find_repository(package: Path) -> Path | None:
     """Return the Git repository or the contest directory that a package is part of, or None.
 
-    A home directory is never one, even if its settings are kept in Git.
+    A home directory is never returned, even if its dotfiles are kept in Git.
     """
     real = package.resolve()
     home = Path.home().resolve()

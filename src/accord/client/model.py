@@ -166,7 +166,10 @@ class Task(_ApiModel):
     feedback: Feedback | None = None
     """Feedback on the mismatch, if the status is ``wrong_answer`` or ``format_error``."""
     test_isolation: Mapping[str, Any] | None = None
-    """With function tests: whether all were ``isolated``, and otherwise the first ``reason``."""
+    """For tests that call the program's functions: whether all ran ``isolated`` in their own sandbox.
+
+    If not, ``reason`` explains the first that did not.
+    """
     score: float | None = None
     """Points earned, out of ``max_score``. None without test cases or without a verdict."""
     max_score: float | None = None
@@ -249,7 +252,7 @@ class Task(_ApiModel):
 
     @property
     def agreeing_count(self) -> int:
-        """The number of replicas that agree with the task's result, including the canonical one."""
+        """The number of replicas that agree with the task's result, including the one that produced it."""
         return sum(replica.validity == "valid" for replica in self.replicas)
 
     @property
@@ -384,7 +387,7 @@ class Assignment(_ApiModel):
     count_compile_errors: bool = False
     """Whether a program that does not compile uses an attempt."""
     grades_published: bool = False
-    """Whether students see the scores and tests that an autograder hides until then."""
+    """Whether grades are published, which shows students the results that an autograder had hidden."""
     scoring_submission: str = "best"
     """The submission that counts: best or last."""
 

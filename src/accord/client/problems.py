@@ -87,10 +87,11 @@ class ProblemMethods(BatchMethods):
 
         An autograder takes named files or an archive. All other problems need a ``language``.
 
-        The arguments are as in ``submit``. The task's ``score`` is None until there is a verdict. Teachers
-        and assistants can submit to an assignment for the student ``user``. A program that the student has
-        already submitted to the assignment returns the earlier task. With ``test_run``, only the visible test
-        cases run, and the task does not count.
+        ``source`` is one file's content or a mapping from path to content, ``archive`` is a zip
+        file, and ``key`` is the idempotency key. The task's ``score`` is None until there is a
+        verdict. Teachers and assistants can submit to an assignment for the student ``user``. A
+        program that the student has already submitted to the assignment returns the earlier task.
+        With ``test_run``, only the visible test cases run, and the task does not count.
         """
         document = spec(source, language=language, archive=archive, name=name, labels=labels)
         options = {"headers": {"Idempotency-Key": key or new_idempotency_key()}, "json": document}

@@ -312,7 +312,7 @@ def wait_until_done(
         if current.done:
             return current
         check_schedulable(current)
-        resource_id = current.id  # "last" could refer to a newer one by the next poll
+        resource_id = current.id  # the alias "last" may mean a newer one later
         remaining -= wait_seconds
         if remaining <= 0:
             raise TimeoutError(f"{type(current).__name__} {resource_id} is still {current.status}.")
