@@ -59,7 +59,10 @@ class _Changes:
 
     edits: list[str]
     outputs: set[str]
-    """Files that calls have written, and their directories."""
+    """The changed files that remote calls wrote, and their directories.
+
+    ``edits`` has all other changes.
+    """
 
 
 class ResultCache:
@@ -116,7 +119,10 @@ class ResultCache:
         return hash_parts(key, self._occurrences[key])
 
     def find(self, call: Call) -> EarlierCall | None:
-        """Return the newest earlier run of a call that no edit has invalidated, preferably a finished one."""
+        """Return the newest earlier run of a call whose code and files are unchanged.
+
+        A finished run is preferred.
+        """
         candidates = self._calls.pop(call.summary["key"], [])
         valid = [c for c in candidates if not self._describe_edits(c, call)]
         if not valid and self._ignores_edits:

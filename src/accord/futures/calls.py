@@ -1,4 +1,4 @@
-"""A pending remote call, its future, and the errors that only remote calls have."""
+"""The state of a function call submitted to ``accord.futures.Executor``, its future, and its errors."""
 
 from __future__ import annotations
 

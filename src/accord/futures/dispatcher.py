@@ -1,5 +1,8 @@
 """Turns the calls of an ``accord.futures.Executor`` into the tasks of a batch, and the tasks' outcomes
 into results.
+
+Short calls are packed into *groups*, and each group becomes one task. A *worker* is the remote
+Python process that runs them.
 """
 
 from __future__ import annotations
@@ -40,8 +43,9 @@ from accord.futures.worker import wire
 T = TypeVar("T")
 
 _BATCH_IDLE_TIMEOUT_SECONDS = 20.0
-"""After this long without a sign of life, the server closes the caller's batch. If the caller comes
-back, it opens another.
+"""The server closes the batch if it gets no request for this long.
+
+The dispatcher then opens another one for later calls.
 """
 _HEARTBEAT_SECONDS = 5.0
 _SLOW_AFTER_SECONDS = 5.0
@@ -237,7 +241,9 @@ class Dispatcher:
 
     def _form_groups(self) -> None:
         """Move calls to ``_unsent``. Requires the lock."""
-        # Only with a cache is it useful for calls of unknown duration to outlive their caller.
+        # Calls of unknown duration are normally held back until a worker is free. With a cache they
+        # are sent after a while anyway: they then finish even if the script exits, and its next run
+        # finds their results.
         has_cache = CACHE_LABEL in self._batch_fields["labels"]
         is_slow = has_cache and _read_clock() - self._last_progress_at > _SLOW_AFTER_SECONDS
         while calls := self._grouper.take(self._in_flight, is_slow=is_slow):
@@ -479,7 +485,7 @@ class Dispatcher:
             self._last_progress_at = _read_clock()
             if has_died and result["verdict"]:
                 self._grouper.forget(name)
-            elif records:  # replicated calls report no time
+            elif records:  # calls that run redundantly report no duration
                 seconds = sum(record.get("seconds", wall / len(records)) for record in records)
                 self._grouper.record(name, len(records), seconds, wall - seconds)
 
@@ -499,7 +505,8 @@ def _find_failed_calls(group: _Group, result: Mapping[str, Any], finished: int) 
     if result["verdict"] is None:
         is_expected = group.is_withdrawn or group.is_attached
         return [] if is_expected else list(group.calls.values())
-    # Earlier calls of the group have used part of the limit, so this one gets a task of its own.
+    # Earlier calls of the group have used part of the task's limits, so this call is not blamed for
+    # exceeding them. It is sent again.
     is_unfair = finished > 0 and result["verdict"] not in ("ok", "runtime_error")
     call = group.calls.get(finished)
     return [] if call is None or is_unfair or call.has_old_code else [call]

@@ -125,14 +125,17 @@ def ensure_environment(client: Client, target: PythonTarget, *, with_packages: b
 
 
 def _stat_search_path() -> tuple[tuple[str, int], ...]:
-    """Return the directories with packages, and times that change when one is installed."""
+    """Return each directory of ``sys.path`` with its mtime, which changes when a package is installed."""
     directories = (Path(entry) for entry in sys.path if entry)
     return tuple((str(path), path.stat().st_mtime_ns) for path in directories if path.is_dir())
 
 
 @functools.lru_cache(maxsize=1)
 def _list_packages(search_path: tuple[tuple[str, int], ...]) -> dict[str, Distribution]:
-    """Return the installed packages by their pinned requirement. Editable ones travel with the project."""
+    """Return the installed packages by their pinned requirement.
+
+    Editable ones are left out, because their files are sent with the project.
+    """
     by_name: dict[str, Distribution] = {}
     for package in distributions(path=[entry for entry, _ in search_path]):
         is_wheel = package.read_text("WHEEL") is not None

@@ -54,12 +54,13 @@ _MAX_CACHE_NAME_CHARS = 128
 class Executor(futures.Executor):
     """Runs functions on a cluster. Use it as a context manager, or call ``shutdown``.
 
-    The leading arguments are those of ``ProcessPoolExecutor``. Without ``max_workers``, all slots are used.
-    Workers are always new interpreters, whatever ``mp_context`` says.
+    The leading arguments are those of ``ProcessPoolExecutor``. Without ``max_workers``, as many
+    calls run at once as the cluster has slots (places for one running task). Workers are always new
+    interpreters, whatever ``mp_context`` says.
 
     Args:
-        url: with ``token``, as in ``accord.client.Client``.
-        name: of the batch that holds the calls.
+        url: the server's address. It defaults to ``ACCORD_URL``, and ``token`` to ``ACCORD_TOKEN``.
+        name: the name of the batch that holds the calls.
         cache: a name under which finished and running calls are found again by a later run.
         cache_ignores_edits: use cached results even if code, project files or packages have changed.
         project: the directory to send with the calls, or False for none. By default it is found from the
@@ -68,8 +69,8 @@ class Executor(futures.Executor):
         environment: the name of an environment, or None if the executors have the packages. By default
             functions get the caller's packages, and its Python version if no executor has that.
         progress: show a progress bar in a terminal or notebook.
-        limits: for each call. They default to the server's caps, and to a slot's share of memory and
-            at most 2 GiB of disk space.
+        limits: the resource limits of each call. They default to the server's caps, and to a slot's
+            share of memory and at most 2 GiB of disk space.
         untrusted: protect this machine, and calls from each other, if they run untrusted code. Each call gets
             a process of its own, results must be plain values, and every exception is a ``RemoteError``.
         output_dir: with ``untrusted``, the files of each call go into its subdirectory ``future.task``.

@@ -1,7 +1,9 @@
-"""Identifies a call across runs of a script, which its pickle does not.
+"""Computes the cache key of a remote function call, which stays the same across runs of a script.
 
-A pickle depends on the order of sets, on which equal objects are identical, on line numbers, and on random
-ids of the script's classes. A fingerprint also keeps data apart from code, so that results can outlive a fix.
+The call's pickle cannot serve as the key. A pickle depends on the order of sets, on which equal
+objects are identical, on line numbers, and on random ids of the script's classes. A fingerprint
+also keeps data apart from code, so that a user can choose to keep cached results after editing the
+code.
 """
 
 from __future__ import annotations

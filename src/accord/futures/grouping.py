@@ -1,4 +1,9 @@
-"""Decides which calls become a task, and when. Short calls share a task, because each task has a cost."""
+"""Packs the function calls of ``accord.futures`` into groups, each of which becomes one task.
+
+Every task has a fixed overhead, so short calls share one. The size of a group follows from the
+measured duration of earlier calls. A *worker* is a remote Python process that runs one task at a
+time.
+"""
 
 from __future__ import annotations
 
@@ -10,18 +15,24 @@ from accord.futures.calls import Call
 
 _MIN_GROUP_SECONDS = 0.5
 _MAX_GROUP_SECONDS = 10.0
-"""The bounds of the duration that a group of calls should have. Results of a group arrive together,
-and others wait for its slot.
+"""The bounds of the duration that a group of calls should have.
+
+The maximum exists because a group's results arrive only at its end, and other tasks wait for it
+meanwhile.
 """
 _MIN_WORK_PER_OVERHEAD = 4
-"""A group should take at least this multiple of its task's overhead. Groups get longer if workers
-must start again often, as when users take turns on the slots.
+"""A group should take at least this multiple of its task's overhead.
+
+Groups get longer if workers must start again often, as when users take turns on the same executors.
 """
 _MIN_SPLIT_SECONDS = 0.02
-"""Less work than this is not worth a task of its own, so none of it is left for a worker that is busy."""
+"""If a function's unsent calls take less than this in total, only the free workers share them.
+
+Otherwise a share is kept for each busy worker too.
+"""
 _MAX_GROUP_CALLS = 1000
 _MAX_GROWTH = 16
-"""A group has at most this many times the calls that have been measured."""
+"""A group may be at most this many times as large as the number of calls measured so far."""
 _MAX_GROUP_INLINE_BYTES = 4 << 20
 _MAX_GROUP_BLOBS = 100
 _MAX_GROUP_BLOB_BYTES = 256 << 20

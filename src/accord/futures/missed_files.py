@@ -17,7 +17,7 @@ from accord.futures.project import to_local
 from accord.futures.worker import wire
 
 _TOOL_NAMES = frozenset({".git", ".gitignore", ".hg", "__pycache__"})
-"""Libraries look for these names, and work without them."""
+"""The names whose absence is never reported, because libraries look for them but work without them."""
 
 
 def explain_missed_files(call: Call, record: wire.Record) -> str:
@@ -68,7 +68,8 @@ def _explain_missed_path(call: Call, path: Path, *, is_mirrored: bool) -> str:
             f"Accord sent {path}, but to another path. Pass the path as an argument, or make it "
             "relative to __file__ or to the working directory."
         )
-    # A local pool does not promise either that a call sees what is written after its submission.
+    # A file that was written after the call's submission is not reported. A local process pool
+    # would not guarantee that the call sees it either.
     if is_mirrored and path not in project.skipped and not _predates(path, call):
         return ""
     return project.explain_missing(path)

@@ -1,4 +1,8 @@
-"""Brings what a call did to the caller: its result or exception, its output, its warnings and its files."""
+"""Delivers the outcome of a remote function call: its result or exception, output, warnings and files.
+
+This runs on the caller's machine. The *worker*, the remote process that ran the calls, returns one
+*record* for each call.
+"""
 
 from __future__ import annotations
 
@@ -92,7 +96,7 @@ class OutputForwarder:
 def _write_text(stream: Any, text: str) -> None:
     if text and stream is not None:
         encoding = getattr(stream, "encoding", None) or "utf-8"
-        with suppress(OSError, ValueError):  # a closed stream must not cost the results
+        with suppress(OSError, ValueError):  # a closed stream must not fail the calls
             stream.write(text.encode(encoding, "backslashreplace").decode(encoding))
             stream.flush()
 
@@ -277,7 +281,10 @@ def _decode(record: wire.Record, project: Project) -> tuple[Any, BaseException |
 
 
 def _add_source_line(frame: re.Match[str]) -> str:
-    """Complete a frame whose source only the caller has, as that of a notebook's cell."""
+    """Add the source line to a frame of a remote traceback.
+
+    The worker lacks some sources, such as a notebook's cells.
+    """
     line = linecache.getline(frame[1], int(frame[2])).strip()
     return f"{frame[0]}    {line}\n" if line else frame[0]
 

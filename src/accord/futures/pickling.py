@@ -49,7 +49,10 @@ class Blob:
     digest: str
     size: int
     owner: object = None
-    """The object that the bytes came from. While it is held, no other can have its address."""
+    """The object that the bytes came from.
+
+    It is kept alive so that its address, which identifies the blob, is not reused.
+    """
     last_user: Future[Any] | None = None
     """The future of the last call that uses the bytes. Once it is done, the caller may modify the
     object.
@@ -64,7 +67,10 @@ class BlobUploader:
         self._lock = threading.Lock()
         self._uploaded: set[str] = set()
         self._in_use: weakref.WeakValueDictionary[object, Blob] = weakref.WeakValueDictionary()
-        """The buffers of unfinished calls, which hold their blobs."""
+        """The blobs of buffers, by address, size and checksum.
+
+        An entry lasts while a call refers to it.
+        """
 
     def put(self, data: bytes | memoryview, digest: str = "") -> Blob:
         digest = digest or hashlib.sha256(data).hexdigest()
@@ -133,7 +139,8 @@ class Needs:
 class CallPickler:
     """Pickles the parts of one call, that of ``future``.
 
-    Absolute paths in ``directories`` are translated for the sandbox. Each maps to its path without links.
+    Absolute paths in ``directories`` are translated for the sandbox. It maps each of the caller's
+    directories to its path with symbolic links resolved.
     """
 
     def __init__(
@@ -223,7 +230,7 @@ _MAIN_GLOBALS = Deferred(vars, Deferred(importlib.import_module, "__main__"))
 
 
 class SharedReducers(cloudpickle.Pickler):  # type: ignore[misc]  # cloudpickle has no types
-    """Handles what cloudpickle cannot, or would get wrong on another machine."""
+    """A pickler with fixes for values that cloudpickle rejects, or would restore wrongly elsewhere."""
 
     def reducer_override(self, value: Any) -> Any:
         if isinstance(value, Path):
@@ -300,7 +307,11 @@ class _Pickler(SharedReducers):
 
 @functools.lru_cache(maxsize=1024)
 def _find_imports(code: CodeType) -> set[str]:
-    """Return the modules that code imports. The package of ``python -m`` stands for relative imports."""
+    """Return the modules that code imports.
+
+    If it imports any, the package of a ``python -m`` script is added, because relative imports need
+    it.
+    """
     names = {str(op.argval) for op in dis.get_instructions(code) if op.opname == "IMPORT_NAME"}
     return names and {*names, get_main_package()}
 

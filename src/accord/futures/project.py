@@ -1,4 +1,8 @@
-"""The caller's project: its own modules and the data files beside them, which travel as one zip archive."""
+"""Collects the caller's *project*: its own modules and the data files beside them.
+
+``accord.futures.Executor`` sends them with the function calls, as one zip archive. Hidden files,
+credentials and files that Git ignores are left out.
+"""
 
 from __future__ import annotations
 
@@ -185,7 +189,11 @@ class Project:
                 self._add_file(root)
 
     def rescan(self, packages: Iterable[Path]) -> Project:
-        """Return the project as it is now. As in a pool, workers do not follow a change of directory."""
+        """Scan the project's files again, and return the result.
+
+        The original working directory is kept even if the caller has changed its own, as in a local
+        process pool.
+        """
         return Project(self._directory, packages, self.cwd)
 
     def _find_roots(self, directory: Path | bool) -> list[Path]:  # noqa: FBT001

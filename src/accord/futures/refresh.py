@@ -1,4 +1,7 @@
-"""Lets calls see the files that were written before their submission, as they do in a local pool.
+"""Sends the caller's files again when remote function calls need a newer version.
+
+In a local process pool, a call sees every file that was written before its submission. Remote calls
+see a copy, which can be out of date.
 
 Sending the caller's files again restarts the workers, so it is done only for files that calls turn out
 to need.

@@ -261,7 +261,8 @@ class TemplateBuilder:
             "execute": ["python3", "-c", _START_WORKER],
             "limits": self._limits,
             "data": {"sha256": self._blobs.put(archive.data, archive.digest).digest},
-            # An untrusted worker may refuse to exit, so each task names a new one.
+            # Tasks with the same name here share a process. Untrusted calls must not, so the name
+            # is left empty, and ``build_task`` gives each task a random one.
             "warm_worker": ""
             if options.is_untrusted
             else hash_parts(options.worker_name, setup, given),
@@ -272,7 +273,8 @@ class TemplateBuilder:
             fields["requires"] = {"language_version": LOCAL_PYTHON_VERSION, **requires}
         if not options.has_cache:
             return TaskTemplate(project, files, fields, {}, Fingerprint("", ""))
-        # The code of a script or a notebook counts through the functions that are pickled from it.
+        # The script and notebooks are left out of the manifest, because the cache key already
+        # covers the functions that are pickled from them.
         script = to_portable(project.script or "")
         manifest = {
             path: digest
@@ -358,10 +360,12 @@ def _count_usable_memory(executor: Executor) -> int:
 def _choose_limits(
     caps: Mapping[str, float], machines: Sequence[tuple[int, int]], given: Mapping[str, float]
 ) -> dict[str, float]:
-    """Return the server's highest limits, except for memory, because a task reserves that.
+    """Return the limits of a call: ``given``, with the server's maximums (``caps``) as defaults.
 
-    A call gets a slot's share of the smallest machine, given as (bytes, slots). It is rounded down to a
-    power of two, as the scheduler rounds up.
+    Memory has a lower default, because the scheduler reserves a task's whole memory limit.
+    ``machines`` has each executor's bytes of memory and its slots, the number of tasks that it runs
+    at once. The default is the smallest share per slot. It is rounded down to a power of two,
+    because the scheduler would round it up.
 
     >>> _choose_limits({"wall": 9, "cpu": 9, "memory": 8 << 30}, [(23 << 30, 8)], {"wall": 5})
     {'wall': 5, 'cpu': 9, 'memory': 2147483648}
@@ -378,14 +382,21 @@ def _choose_limits(
 
 
 def _lower_disk_cap(caps: Mapping[str, float], bytes_per_slot: Sequence[int]) -> dict[str, float]:
-    """Return the caps with a disk limit that leaves room for a call in every slot, as tasks reserve it."""
+    """Return the caps with a lower disk limit.
+
+    The scheduler reserves a task's whole disk limit, so a high one would keep executors from
+    running as many calls as they could.
+    """
     has_room = min(bytes_per_slot, default=0) >= _MAX_DEFAULT_DISK_BYTES
     disk = _MAX_DEFAULT_DISK_BYTES if has_room else _MIN_DEFAULT_DISK_BYTES
     return {**caps, "disk": min(disk, caps.get("disk", disk))}
 
 
 def _fetch_caps(client: Client) -> Mapping[str, Any]:
-    """Return the server's highest limits. Unlike a health check, this outlasts a failover."""
+    """Return the highest limits that the server allows.
+
+    If it is briefly unavailable, wait for it.
+    """
     try:
         return client.health().get("caps") or {}
     except Unavailable:

@@ -1,7 +1,8 @@
-"""Brings the outcome of a call with untrusted code to the caller. That code controls its worker.
+"""Delivers the outcomes of function calls for ``Executor(untrusted=True)``.
 
-So all that a task returns may be forged. It is never unpickled, affects no other call, and names no path
-outside the task's own output directory.
+Untrusted code controls the remote process that runs it, so everything that its task returns may be
+forged. That data is therefore never unpickled, affects no other call, and cannot write outside the
+task's own output directory.
 """
 
 from __future__ import annotations
@@ -25,7 +26,10 @@ _MAX_NOTICES = 20
 
 
 class UntrustedDeliverer(Deliverer):
-    """For tasks of one call each. Their files go to ``output_dir``/TASK, or nowhere if that is None."""
+    """Completes the futures of untrusted calls, each of which has its own task.
+
+    Their files go to ``output_dir``/TASK, or nowhere if that is None.
+    """
 
     def __init__(self, output_dir: Path | None) -> None:
         super().__init__()

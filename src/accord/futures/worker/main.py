@@ -72,7 +72,10 @@ def _receive_files(request: dict[str, Any], requests: IO[bytes], work_dir: Path)
 
 
 def _buffer_c_output_by_line() -> Callable[[None], object]:
-    """Return C's ``fflush``. A worker never exits normally, which would write what extensions print."""
+    """Make C's stdout line-buffered, and return C's ``fflush``.
+
+    A worker never exits normally, so what C extensions print would otherwise stay in the buffer.
+    """
     try:
         import ctypes
     except ImportError:  # this Python was built without it
@@ -97,7 +100,8 @@ class Worker:
         self._root = str(work_dir / wire.PROJECT_DIR)
         self._serializer = Serializer(self._root, work_dir / wire.BLOB_DIR)
         for directory in (self._setup["cwd"], *self._setup["directories"]):
-            with suppress(FileExistsError, NotADirectoryError):  # ``files`` has put a file there
+            # the user has sent a file at this path
+            with suppress(FileExistsError, NotADirectoryError):
                 Path(self._root + directory).mkdir(parents=True, exist_ok=True)
         os.chdir(self._root + self._setup["cwd"])
         sys.path[:0] = [self._root + path for path in self._setup["sys_path"]]

@@ -1,7 +1,8 @@
-"""Records which paths a call's Python code reads, lists or misses.
+"""Records which paths a remote function call reads, lists or fails to find in its sandbox.
 
-The caller compares them with its own files (``accord.futures.missed_files``). What C libraries and other
-programs read is not seen, except for SQLite databases.
+The caller compares them with its own files (``accord.futures.missed_files``), to notice a call that
+needed a file which was not sent. What C libraries and other programs read is not seen, except for
+SQLite databases.
 """
 
 # ruff: noqa: PTH100, PTH208  # os.path, because pathlib is too slow for every open()
@@ -151,7 +152,10 @@ class ReadFiles:
                 _add_bounded(self._reads, path)
 
     def keep_for_later_calls(self) -> None:
-        """Repeat what was missed so far in every record, as imports and initializers affect all calls."""
+        """Remember the paths missed so far, and report them for every later call too.
+
+        They were missed by imports or initializers, which affect all calls.
+        """
         self._startup_missed |= self._list_missed()
         self._startup_listed |= self._listed
 

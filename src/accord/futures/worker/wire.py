@@ -1,4 +1,8 @@
-"""What the caller and the worker exchange. Only built-in types are pickled, so neither needs the other."""
+"""The files and messages between ``accord.futures.Executor`` (the caller) and its remote workers.
+
+A *worker* is the process that runs function calls in a sandbox. The messages contain only built-in
+types, so neither side needs the other's classes to unpickle them.
+"""
 
 from __future__ import annotations
 
@@ -58,7 +62,7 @@ class Setup(TypedDict):
     is_untrusted: bool
     """True if results and records are plain values instead of pickles."""
     is_replicated: bool
-    """True if outputs are compared, so that they must not depend on timing."""
+    """True if each task runs several times and the outputs are compared, so they must not contain timings."""
 
 
 class Group(TypedDict):

@@ -121,7 +121,7 @@ class WrittenFiles:
             f"wrote {path}, which stays in the sandbox. Use a path inside the project"
             for path in opened
             if not path.startswith((self._root + "/", "/dev/", "/proc/"))
-            and "/." not in path  # libraries keep their caches there
+            and "/." not in path  # libraries keep caches in hidden directories
             and os.path.isfile(path)
         ]
         notices += [
