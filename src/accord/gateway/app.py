@@ -220,7 +220,10 @@ def make_api(
 
 
 def _storage_warning(judicator: Judicator, user: str) -> str:
-    """Return ``UserStorage.warning``, or "" on error: a warning must never fail or stall a request."""
+    """Return the warning for a user who is near the storage quota, or "".
+
+    An error or a timeout also gives "", because a warning must never fail or stall a request.
+    """
     try:
         (storage,) = map_with_timeout(judicator.storage, [user], _STORAGE_WARNING_TIMEOUT_SECONDS)
     except AccordError:

@@ -44,7 +44,7 @@ class MemoryBudget:
 
 
 REQUEST_MEMORY = MemoryBudget(48 << 20)
-"""The budget for what requests have read and not yet passed on."""
+"""The budget for the bytes that requests have received but not yet forwarded."""
 
 
 class Buffer:

@@ -1,5 +1,6 @@
-"""What an app (optional feature) adds to the gateway. The apps are listed by hand in
-``entrypoints/gateway_apps.py``.
+"""The interface through which an app (optional feature) adds APIs and pages to the gateway.
+
+``entrypoints/gateway_apps.py`` lists the apps.
 """
 
 from __future__ import annotations
@@ -36,7 +37,7 @@ class MenuItem(msgspec.Struct, frozen=True):
 
 
 class McpTool(msgspec.Struct, frozen=True, kw_only=True):
-    """A tool for language models."""
+    """A tool that an app offers to language models through the Model Context Protocol (MCP)."""
 
     description: str
     properties: Mapping[str, Any]

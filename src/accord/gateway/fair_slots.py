@@ -1,4 +1,7 @@
-"""Shares a limited number of slots between users, for the proxy's greenlets."""
+"""A semaphore that is fair between users. The gateway's reverse proxy limits its requests with it.
+
+A *slot* is one permit of the semaphore. It is for gevent greenlets, and is not thread-safe.
+"""
 
 from __future__ import annotations
 
@@ -10,8 +13,9 @@ from gevent.event import Event
 class FairSlots:
     """A semaphore that gives each freed slot to the waiting user who holds the fewest.
 
-    One user may take all of ``capacity``. Everyone else still gets ``guaranteed`` slots on top of it at
-    once, because a slot may be held for an hour.
+    One user may take all of ``capacity``. Every other user then still gets ``guaranteed`` slots
+    immediately, beyond ``capacity``. They cannot be made to wait for a release, because a slot may
+    be held for an hour.
     """
 
     def __init__(self, capacity: int, guaranteed: int) -> None:

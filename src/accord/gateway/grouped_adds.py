@@ -1,8 +1,9 @@
-"""Sends the tasks of concurrent requests to the judicator in one call.
+"""Submits the tasks of concurrent HTTP requests to the judicator (the scheduler) in one call.
 
-Tasks that arrive together are also stored, assigned and reported together, which costs the judicator much
-less than one by one. A group stays open only while many requests wait for results, so the delay is small
-beside their wait.
+Tasks that arrive together are also stored, assigned and reported together, which costs the
+judicator much less than one by one. A task is delayed to collect a group only while many requests
+are already waiting for results. The delay is then small compared with the time that it would queue
+anyway.
 """
 
 from __future__ import annotations

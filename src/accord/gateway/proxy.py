@@ -4,15 +4,20 @@ SandboxFusion's, is enabled.
 It terminates TLS, which the PyPI build of uWSGI cannot. Local clients may use plain HTTP on the same port,
 so that no command needs the certificate. Remote plain HTTP requests are redirected to ``https``.
 
-The proxy also outlives gateway restarts. Some clients count any failure as a wrong program, so it buffers
-their requests (``retried_paths``) and retries them until there is a result. It does so only for a client that
-the gateway has authenticated and that is still connected, and it shares its capacity between users.
+The proxy also outlives gateway restarts. Some clients, such as training jobs, count any failed
+request as a wrong program, so it buffers their requests (``retried_paths``) and retries them until
+there is a result. It does so only for a client that the gateway has authenticated and that is still
+connected, and it shares its capacity between users.
 
 Each such request gets an idempotency key, so that its retries join one task. A new request gets a new key
 and runs again. If the client leaves, the proxy disconnects from the gateway, which cancels the task.
 
-Clients also give up after a silence. So a response that is late starts before its result is known, with
-spaces in front of its JSON. Every client reads those, whereas some fail on "100 Continue".
+Clients also time out if they receive nothing for a while. If a result is late, the proxy therefore
+starts a 200 response, and sends spaces until it can send the JSON. JSON parsers skip leading
+spaces, whereas some clients fail on the alternative, "100 Continue".
+
+To learn who sent a request before buffering it, the proxy sends the gateway a *probe*: a health
+check with the same headers, whose response names the user.
 """
 
 from __future__ import annotations
@@ -289,7 +294,8 @@ class Proxy:
             uploader = gevent.spawn(_relay_request, client, upstream)
             try:
                 while chunk := upstream.recv(_CHUNK_BYTES):
-                    # A reader may pause, as a pager does.
+                    # There is no timeout, because a client may stop reading for long, as when its
+                    # output goes to a pager.
                     with self._slow_clients.wait_for_client(host, None):
                         client.sendall(chunk)
             finally:

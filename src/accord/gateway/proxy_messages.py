@@ -1,4 +1,4 @@
-"""The HTTP messages that ``gateway.proxy`` inspects. h11 parses them."""
+"""Parses and encodes the HTTP messages that the gateway's reverse proxy inspects, using h11."""
 
 from __future__ import annotations
 

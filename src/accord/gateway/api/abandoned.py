@@ -1,4 +1,8 @@
-"""Cancels the task of a synchronous request whose client has left, so that it frees its slot."""
+"""Cancels a task when the HTTP client that waits for its result has disconnected.
+
+Endpoints that run a program and respond with its output use this, so that executors do not spend
+time on results that nobody will read.
+"""
 
 from __future__ import annotations
 
@@ -38,8 +42,11 @@ def check_client_connected(task: Task) -> None:
 
 def _may_be_retried(task: Task) -> bool:
     key = idempotency_key(request)
-    if key is None or not (task.key or task.retry_of):  # Judge0's API uses no keys
+    # The task was submitted without the key, as by the Judge0 API, so a retry could not find it.
+    if key is None or not (task.key or task.retry_of):
         return False
-    if key.startswith(PROXY_KEY_PREFIX):  # the proxy hangs up only after its own client has
+    # Accord's reverse proxy made this key. It retries only if the gateway closed the connection,
+    # and disconnects by itself only after its own client has left.
+    if key.startswith(PROXY_KEY_PREFIX):
         return bool(request.environ.get(IS_EVICTED_KEY, lambda: False)())
     return True

@@ -1,4 +1,9 @@
-"""The batch API, including the result and event streams."""
+"""The batch API, including the result and event streams.
+
+A batch is a list of tasks, or a *template*: one task with placeholders that is run for each
+combination of parameter values. The views validate requests and pass them to the judicator, the
+server that stores and schedules tasks.
+"""
 
 from __future__ import annotations
 
@@ -252,7 +257,11 @@ def _create_from_json(query: CreateQuery) -> Batch:
 
 
 def create_sweep(document: dict[str, Any]) -> Batch:
-    """Submit a template batch from a form, whose files cannot be hashed for an idempotency key."""
+    """Submit a template batch from a web form.
+
+    It has no idempotency key, because that needs a hash of the request, and the form's uploaded
+    files cannot be hashed as JSON.
+    """
     batch_in = read_head(document, BatchIn)
     parser = _batch_parser(_require_submitter(), batch_in)
     return current_services().judicator.create_batch(parser.build_sweep(batch_in, None, ""))

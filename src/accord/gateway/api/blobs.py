@@ -2,6 +2,8 @@
 
 An interrupted upload is kept for an hour. ``HEAD`` reports how much has arrived, and a ``PUT`` with
 ``Content-Range`` resumes it. Responses never reveal whether another user has the same content.
+
+The gateway passes the bytes on to a judicator, the server that stores tasks and their files.
 """
 
 from __future__ import annotations
@@ -174,7 +176,9 @@ class BlobUpload:
         chunk.
         """
         if start:
-            self._judicator.upload_size(self._name)  # also selects the judicator that has it
+            # This call also directs the following writes to the judicator that has the partial
+            # upload.
+            self._judicator.upload_size(self._name)
         offset = start
         for chunk in _iter_chunks(read):
             check_token()

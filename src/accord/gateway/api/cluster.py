@@ -1,4 +1,7 @@
-"""The cluster API: health, executors, judicators, credit (CPU time used and contributed) and storage."""
+"""The cluster API: health, executors, judicators, credit (CPU time used and contributed) and storage.
+
+A *judicator* is a server process that stores and schedules tasks.
+"""
 
 from __future__ import annotations
 
@@ -48,7 +51,7 @@ api = api_blueprint("cluster", "Cluster", API_PREFIX)
 
 
 class ProxyLoad(BaseModel):
-    """The SandboxFusion requests that the proxy holds."""
+    """The requests to the SandboxFusion-compatible API that Accord's reverse proxy is handling."""
 
     running: int
     pending: int = Field(description="The requests that wait because the capacity is used up.")
@@ -56,7 +59,7 @@ class ProxyLoad(BaseModel):
 
 
 class HealthProblemOut(BaseModel):
-    """Something that affects users now."""
+    """A fault of the cluster that currently affects users."""
 
     code: str = Field(description=f"One of: {', '.join(HEALTH_PROBLEM_SUMMARIES)}.")
     message: str = Field(
@@ -121,7 +124,7 @@ class ExecutorPath(BaseModel):
 def live(query: NoQuery) -> Response:  # noqa: ARG001  # refuses parameters
     """Check that this gateway's process responds.
 
-    It contacts no other process, so restarts may depend on it.
+    It contacts no other process, so it is safe to restart the gateway whenever this check fails.
     """
     return json_response(ProbeOut(problems=[]))
 
@@ -173,12 +176,20 @@ def _proxy_load() -> ProxyLoad | None:
 
 @api.get("/executors", responses={200: ExecutorsOut}, operation_id="list_executors")
 def executors(query: NoQuery) -> Response:  # noqa: ARG001  # refuses parameters
-    """List the executors. Only administrators see their reputation per 'app' label."""
+    """List the executors.
+
+    Their reliability is tracked separately for each value of the tasks' 'app' label. Only
+    administrators see those entries.
+    """
     return json_response(ExecutorsOut(items=[executor_out(e) for e in visible_executors()]))
 
 
 def visible_executors() -> list[Executor]:
-    """Return the executors, without users' labels unless the caller is an administrator. Raises Forbidden."""
+    """Return the executors as the caller may see them. Raises Forbidden.
+
+    Reliability statistics that are named after a user's task label are shown only to
+    administrators.
+    """
     caller = current_caller()
     caller.require_machine_access()
     all_executors = current_services().judicator.executors()
@@ -194,9 +205,10 @@ def _without_labels(executor: Executor) -> Executor:
 
 
 def redact_requirements(counts: Mapping[str, int]) -> dict[str, int]:
-    """Redact task counts that are keyed by requirements.
+    """Return pending task counts, keyed by what the tasks require, as the caller may see them.
 
-    A tag that no executor offers is text from a submitter, so only administrators see it.
+    A required tag that no executor offers is arbitrary text from a submitter. It is replaced by
+    "unknown", except for administrators.
     """
     if current_caller().admin:
         return dict(counts)
@@ -221,7 +233,10 @@ def redact_requirements(counts: Mapping[str, int]) -> dict[str, int]:
     "/executors/<name>/<action>", responses={200: ExecutorOut}, operation_id="apply_executor_action"
 )
 def executor_action(path: ExecutorPath, query: NoQuery) -> Response:  # noqa: ARG001  # refuses parameters
-    """Drain, quarantine or release an executor, or forget a lost one."""
+    """Drain, quarantine or release an executor, or forget a lost one.
+
+    Draining and quarantining stop the executor from getting new tasks, and releasing resumes them.
+    """
     return json_response(executor_out(apply_executor_action(path)))
 
 
@@ -240,7 +255,10 @@ def apply_executor_action(path: ExecutorPath) -> Executor:
 
 @api.get("/credit", responses={200: CreditOut}, operation_id="get_credit")
 def credit(query: NoQuery) -> Response:  # noqa: ARG001  # refuses parameters
-    """Get the credit of users and owners, as of a few seconds ago. Only administrators see other users."""
+    """Get the CPU time that users have consumed and that executors' owners have contributed.
+
+    The totals are a few seconds old. Only administrators see other users.
+    """
     return json_response(CreditOut.from_sources(visible_credit()))
 
 

@@ -35,7 +35,7 @@ class EnvironmentPath(BaseModel):
 
 
 class ImageIn(BaseModel):
-    """What an image's manifest does not say about it."""
+    """Details of an uploaded image that its manifest does not contain."""
 
     reference: str = Field(default="", max_length=500, description="Where it was pulled from.")
     commands: list[str] = Field(

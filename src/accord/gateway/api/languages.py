@@ -1,4 +1,8 @@
-"""The API for languages, and for the toolchains that administrators install."""
+"""The API for languages, and for the toolchains that administrators install.
+
+A *toolchain* is one installation of a language's compiler or interpreter. It is either on an
+executor's own machine, or is uploaded as archives that executors fetch.
+"""
 
 from __future__ import annotations
 
@@ -130,7 +134,10 @@ def find_language(text: str) -> tuple[Preset, str]:
 
 
 def languages_out(executors: Sequence[Executor], installations: Installations) -> list[LanguageOut]:
-    """Return each language with its toolchains, and the online executors for it, except volunteers'."""
+    """Return each language with its toolchains and online executors.
+
+    Volunteers' machines are left out.
+    """
     online = [executor for executor in own_executors(executors) if accepts_work(executor)]
     chooser = ToolchainChooser(installations.toolchains, lambda: executors, "none")
     languages = []
@@ -229,7 +236,10 @@ def index(query: NoQuery) -> Response:  # noqa: ARG001  # refuses parameters
 
 @api.put("/toolchains/<name>", responses={200: InstallationOut}, operation_id="put_toolchain")
 def put(path: ToolchainPath, body: InstallationIn) -> Response:
-    """Install a toolchain for all users. An earlier one of this name stays for those who use it."""
+    """Install a toolchain for all users.
+
+    An earlier toolchain of this name is kept for the tasks that already use it.
+    """
     current_caller().require_role(Role.ADMIN)
     if len(body.layers) > 1 and not body.image_shell:
         raise Invalid("Only an image has several layers. Set image_shell.", field="layers")

@@ -1,4 +1,4 @@
-"""``GET /metrics``: cluster statistics from a judicator, and this gateway's request metrics.
+"""``GET /metrics``: cluster statistics from the scheduler (judicator), and this gateway's request metrics.
 
 Each uWSGI process counts in files under ``PROMETHEUS_MULTIPROC_DIR``, and any process can sum them.
 """
@@ -70,7 +70,8 @@ def cluster_samples(judicator: Judicator) -> list[Sample]:
 def _stats_samples(stats: ClusterStats) -> list[Sample]:
     tasks = stats.tasks
     executors = stats.executors
-    # The counts of verdicts would reveal each submission's verdict while a scoreboard is frozen.
+    # Only administrators get counts by verdict. Others could watch them change, and so learn each
+    # submission's verdict while a contest's scoreboard is frozen.
     shown = (
         {*Status} if current_caller().admin else {*OPEN_STATUSES, Status.FAILED, Status.CANCELLED}
     )

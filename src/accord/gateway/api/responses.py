@@ -1,9 +1,8 @@
 """The API's response models, and the functions that fill them from the core's structs.
 
-A field with the same name in the core's struct needs only its line in the model;
-``ApiDocument.from_sources`` copies it. Output is inlined as text, up to 64 KiB per stream, with invalid
-UTF-8 replaced; the exact bytes are under ``files/``. Times are ISO 8601 in UTC, durations are seconds, and
-sizes are bytes.
+``ApiDocument.from_sources`` copies each field that has the same name in the model and in the core's
+struct. Output is inlined as text, up to 64 KiB per stream, with invalid UTF-8 replaced; the exact
+bytes are under ``files/``. Times are ISO 8601 in UTC, durations are seconds, and sizes are bytes.
 """
 
 from __future__ import annotations
@@ -228,7 +227,10 @@ class ToolchainOut(ApiDocument):
 
 
 class TestIsolationOut(ApiDocument):
-    """Whether a function test ran apart from the program, which could otherwise have cheated it."""
+    """Whether test code that calls the program's functions ran in a sandbox of its own.
+
+    If not, the program could have tampered with the test.
+    """
 
     SOURCES = (TestIsolation,)
 
@@ -538,7 +540,10 @@ class PageOut(ApiDocument):
 
 
 class ReputationOut(ApiDocument):
-    """An executor's reputation for one task class: the 'app' label, otherwise the language, otherwise any."""
+    """How reliable an executor has been for one class of tasks.
+
+    A task's class is its 'app' label, otherwise its language, otherwise 'any'.
+    """
 
     SOURCES = (Reputation,)
 
@@ -573,7 +578,7 @@ class ReputationOut(ApiDocument):
 
 
 class CreditOut(ApiDocument):
-    """Total credit, in CPU seconds on a machine with benchmark 1."""
+    """The total CPU time used and contributed (credit), in seconds of a typical core."""
 
     SOURCES = (Credit,)
 
@@ -608,7 +613,7 @@ class StorageOut(BaseModel):
 
 
 class ExecutorOut(ApiDocument):
-    """A machine that runs replicas."""
+    """A machine that runs tasks."""
 
     SOURCES = (Executor, ExecutorInfo)
     COMPUTED = frozenset({"isolation", "isolation_reason", "isolation_checks", "reliability"})
@@ -1062,7 +1067,8 @@ def _spec_value_json(value: object) -> object:
 def batch_out(view: BatchView, path_prefix: str | None = None) -> BatchOut:
     """Build the response for a batch. ``rate`` is in tasks per second, ``eta`` in seconds.
 
-    A stream, which outlives its request, must give the links' ``path_prefix``.
+    ``path_prefix`` is put before each link, and defaults to that of the current request. An event
+    stream must pass it, because it runs after the request's context has ended.
     """
     batch = view.batch
     rate = view.counters.throughput(view.now)

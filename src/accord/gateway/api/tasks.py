@@ -1,4 +1,8 @@
-"""The task API: submit, list, get, wait, cancel, retry, purge and explain."""
+"""The task API: submit, list, get, wait, cancel, retry, purge and explain.
+
+The views validate requests and pass them to the judicator, the server that stores and schedules
+tasks. A *replica* is one run of a task on an executor.
+"""
 
 from __future__ import annotations
 
@@ -239,7 +243,8 @@ def task_created_response(task: Task, query: ReadQuery = ReadQuery()) -> Respons
     view = TaskView(task=task, status=status_of(task))
     if query.wait:
         release_upload_slot()
-        # A score or a webhook is still wanted after the client has left.
+        # A task is cancelled when its client disconnects, unless its result is still needed: for a
+        # retry with the same key, for a score or for a webhook.
         is_scored = bool(task.spec.case_pack and task.spec.case_pack.problem)
         is_synchronous = not (task.key or is_scored or awaits_delivery(task))
         view = wait_until_done(view, query.wait, is_synchronous=is_synchronous)
@@ -516,7 +521,11 @@ def apply_edits(tasks: Sequence[Task], changes: object) -> list[NewTask]:
 
 
 def _check_problem_retry(task: Task, changes: object) -> None:
-    """Raise Forbidden for changes to a submission, because its problem decides everything but the program."""
+    """Raise Forbidden if ``changes`` would edit a submission to a problem.
+
+    The problem defines the tests and limits, and a changed program must be submitted to it as a new
+    attempt.
+    """
     pack_ref = task.spec.case_pack
     if pack_ref and pack_ref.problem and changes:
         raise Forbidden(

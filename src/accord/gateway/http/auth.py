@@ -1,7 +1,10 @@
 """Authentication, authorization, and the services that views use.
 
-A request carries a token or the sign-in cookie. With tokens off, a local request without either is the
-administrator's.
+A request carries a token or the sign-in cookie. With tokens off, a local request without either is
+treated as coming from the administrator.
+
+The *judicator* is the server that stores and schedules tasks, and that checks tokens. A *slot* is a
+permit for one concurrent request, of which each user has a limited number.
 """
 
 from __future__ import annotations
@@ -97,7 +100,10 @@ class Services(msgspec.Struct, frozen=True, kw_only=True):
     problems: TtlCache[list[HealthProblem]]
     """Returns the cluster's health problems, cached for a second. Call it with "" as the cache key."""
     backlog: Callable[[str], Backlog]
-    """Returns what is pending and why, cached for a second. Call it with "" as the cache key."""
+    """Returns the pending tasks, grouped by why they wait, cached for a second.
+
+    Call it with "" as the cache key.
+    """
     acquire_upload_slot: Callable[[UserName], ExitStack]
     """Waits for one of the user's slots for large request bodies in memory."""
     task_policies: Sequence[TaskPolicy]
@@ -367,7 +373,8 @@ def get_authorized(fetch: Callable[[float], View], wait: float) -> View:
         if caller.admin:
             return fetch(wait)
         try:
-            # Check ownership before waiting. Both failures raise the same bare NotFound.
+            # Check ownership before waiting. A missing task and another user's task raise the same
+            # bare NotFound, so that the caller cannot tell them apart.
             view = fetch(0.0)
         except NotFound as error:
             raise NotFound from error
@@ -401,7 +408,7 @@ def make_upload_limiter(
 ) -> Callable[[UserName], ExitStack]:
     """Return the function that blocks until it has taken one of a user's upload slots.
 
-    Without tokens there is one user, who gets the slots of each process.
+    Without tokens all requests belong to one user, so the limit applies to each process separately.
     """
     slots = open_user_slots(
         "uploads", _UPLOAD_SLOTS_PER_USER, shared_dir if needs_tokens(settings) else None

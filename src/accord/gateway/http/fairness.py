@@ -58,7 +58,11 @@ class FairAdmission:
         self._turn_locks: defaultdict[int, threading.Lock] = defaultdict(threading.Lock)
 
     def wait_for_turn(self, secret: str, host: str) -> None:
-        """Block until it is this request's turn. Requests without a known token share one turn per host."""
+        """Block until it is this request's turn.
+
+        Clients take turns, one request each. A client is identified by its token if that is known
+        to be valid, and otherwise by its host.
+        """
         self._arrivals += 1
         self._drain_accept_queue()
         client_key = secret if secret in self._valid_secrets else f"{host} {bool(secret)}"
@@ -90,7 +94,7 @@ class FairAdmission:
             self._queue_drained = None
 
     def mark_valid(self, secret: str) -> None:
-        """Record that a secret has authenticated, so that it gets its own turn."""
+        """Record that a token is valid, so that its requests are scheduled as a client of their own."""
         self._valid_secrets[secret] = None
 
 

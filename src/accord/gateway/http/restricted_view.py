@@ -1,6 +1,8 @@
-"""The judicator as teachers and course members see it, with machine details removed.
+"""Hides the cluster's machines from teachers and course members.
 
-Views get it from ``auth.current_services``, so no page, response or stream can forget to redact.
+This module wraps the client of the judicator, the server that stores and schedules tasks, and
+removes executors' names and other details from its responses. Views get the wrapped client from
+``auth.current_services``, so no page, response or stream can forget to redact.
 """
 
 from __future__ import annotations

@@ -1,5 +1,7 @@
-"""Answers requests for the cluster's status within seconds, even if the judicators or the store are
-down.
+"""Keeps the health and status endpoints responsive during an outage.
+
+Ordinary requests wait for the judicators (the schedulers) and their database to come back. Status
+requests first run a health check with a short timeout, and report the outage instead.
 """
 
 from __future__ import annotations
@@ -53,7 +55,8 @@ def check_before_status_request(endpoint: str | None, services: Services) -> Non
         services.problems.discard("")
     if not is_outage(problems):
         return
-    # No token can be checked now, so only the local administrator learns about machines.
+    # Tokens cannot be checked during an outage. So details about machines are shown only to a local
+    # request, which needs no token.
     g.services = services
     g.is_outage = True
     if is_local:

@@ -69,7 +69,11 @@ class UserSlots:
 
 @functools.cache
 def _open_shared(per_user: int, lock_file: Path) -> UserSlots:
-    """Return one object per file: a process's locks are the same through any of its descriptors."""
+    """Return this process's only ``UserSlots`` for a file.
+
+    Two objects would not exclude each other, because POSIX record locks belong to the whole
+    process.
+    """
     return UserSlots(per_user, lock_file)
 
 

@@ -1,4 +1,4 @@
-"""The website's navigation: a few sections named after what people come to do, each with its pages."""
+"""Builds the website's navigation menu: the sections of the top bar, each with its pages."""
 
 from __future__ import annotations
 

@@ -160,7 +160,7 @@ def _find_referring_page() -> str:
     """Return the path and query of the page whose form was posted, or else those of the home page."""
     target = safe_redirect_target(re.sub(r"^https?://[^/]*", "", request.referrer or ""))
     path = unquote(target.partition("?")[0]).removeprefix(request.script_root)
-    # The response to an earlier post may have a URL that cannot be opened.
+    # The referring page may itself be the response to a POST, whose URL does not accept GET.
     return target if current_app.url_map.bind("").test(path, "GET") else site_path("/")
 
 
@@ -202,7 +202,7 @@ def send_line(task_id: str) -> PageResponse:
 
 @blueprint.get("/dead-letters")
 def dead_letter_groups() -> PageResponse:
-    """Show the dead letters, grouped by failure."""
+    """Show the dead letters (tasks that have failed and will not be retried), grouped by cause."""
     return render_template(
         "dead_letters.html", groups=dead_letters.list_groups(None, current_caller())
     )
@@ -210,7 +210,7 @@ def dead_letter_groups() -> PageResponse:
 
 @blueprint.post("/dead-letters/<group>/replay")
 def replay(group: str) -> PageResponse:
-    """Replay one page of a dead letter group, with the limits given in the form."""
+    """Resubmit one page of a group of failed tasks, with the limits given in the form."""
     limits = forms.parse_limits(request.form)
     edit = {"limits": limits} if limits else None
     dead_letters.replay(group, edit, current_caller())
@@ -222,7 +222,7 @@ def replay(group: str) -> PageResponse:
 
 @blueprint.get("/executors")
 def executors() -> PageResponse:
-    """Show the executors and their owners' credit."""
+    """Show the executors, and the CPU time (credit) that each owner has contributed."""
     visible = visible_executors()
     credit = visible_credit().owners
     rows = [(executor_out(e), e.last_report, _available_actions(e)) for e in visible]
@@ -276,7 +276,7 @@ def executor_action(name: str, action: str) -> PageResponse:
 
 @blueprint.get("/judicators")
 def judicators() -> PageResponse:
-    """Show the judicators, and in a cluster the etcd and MongoDB members."""
+    """Show the judicators (schedulers), and in a cluster the etcd and MongoDB members."""
     current_caller().require_machine_access()
     statuses, members = current_members()
     servers = [StoreMemberOut.from_sources(node) for node in members]

@@ -113,7 +113,7 @@ class BatchFields(msgspec.Struct, frozen=True, kw_only=True):
     idle_timeout: Annotated[float | None, constraint(minimum=1, maximum=YEAR_SECONDS)] = None
     """Close an open batch once nothing, not even an empty list, was added for this many seconds."""
     assimilate: str | Assimilation | None = None
-    """The default assimilator for the batch's tasks."""
+    """The default handler, such as a webhook, that receives the result of each of the batch's tasks."""
     after: _AfterField | None = None
     """The default dependencies for the batch's tasks, written as in a task."""
     on_finish: str | None = None
@@ -141,7 +141,7 @@ class BatchIn(BatchFields, frozen=True, kw_only=True):
     csv: str | UploadedText | None = None
     """A table of parameters that vary together, with a header. Upload a large one first, as a blob."""
     cushion: Annotated[int | None, constraint(minimum=1, maximum=MAX_CUSHION)] = None
-    """How many unsent tasks to keep generated ahead from the template."""
+    """How many of the template's tasks are created in advance and kept waiting for an executor."""
 
 
 class TasksIn(msgspec.Struct, frozen=True, kw_only=True):
@@ -252,7 +252,8 @@ class BatchParser:
         self, document: Mapping[str, Any], axes: Sequence[Axis], table: CsvTable | None
     ) -> NewTask:
         template = call_with_field_prefix("template", lambda: self.parse_task(document))
-        # The judicator fills in the placeholders of each test case.
+        # Decode the test cases, so that their placeholders can be filled in when the tasks are
+        # generated.
         template = msgspec.structs.replace(template, spec=unpack_inline_cases(template.spec))
         self._check_no_placeholders_in_blobs(template.spec, axes)
         self._check_first_and_last(template, axes, table)

@@ -43,7 +43,7 @@ _MAX_SENT_DIGESTS = 1024
 
 
 class ContentCalls(Protocol):
-    """The calls of a judicator that a submission's contents need; see ``ports.judicator``."""
+    """The calls to the judicator (the server that stores tasks and blobs) that this module needs."""
 
     def blob_size_for(self, digest: Digest, user: UserName, /) -> int | None: ...
     def allow_blob(self, digest: Digest, user: UserName, /) -> int | None: ...

@@ -1,4 +1,8 @@
-"""OpenAPI schemas for request bodies: generated from the structs, then extended with the short forms."""
+"""Builds the OpenAPI schemas of the request bodies that submit tasks and batches.
+
+They are generated from the structs, and then extended with the *short forms* that the API also
+accepts, such as a plain string in place of a ``source`` object.
+"""
 
 from __future__ import annotations
 

@@ -88,7 +88,7 @@ EDITABLE_FIELDS = (
 )
 """Fields that a retry may change."""
 SECRET_SAFE_FIELDS = frozenset({"limits", "deadline", "priority", "retry"})
-"""The editable fields that cannot make a program reveal its secrets."""
+"""The editable fields whose change cannot make a program reveal its secret environment variables."""
 
 _NON_SPEC_FIELDS = frozenset(Submission.__struct_fields__) - frozenset(Spec.__struct_fields__)
 _SPOOL_MEMORY_BYTES = 1 << 20
@@ -552,9 +552,11 @@ def _expected_or_default(submission: Submission) -> ExpectedOutput | None:
 
 
 def fill_redundancy_defaults(submission: Submission, requested: Document) -> Redundancy:
-    """Derive the replica limits that were not given from the quorum and the retry rules.
+    """Return the task's redundancy settings, with defaults for the limits that were not given.
 
-    A quorum of eight, with nothing else, is therefore a valid policy.
+    A task can run several times (*replicas*), and the *quorum* is the number of results that are
+    compared. The limits on replicas are derived from the quorum and the retry rules, so that a
+    request may give a quorum of eight and nothing else.
     """
     if not (requested or submission.public or submission.retry):
         return submission.redundancy
@@ -563,7 +565,9 @@ def fill_redundancy_defaults(submission: Submission, requested: Document) -> Red
     explicit = {
         name: getattr(redundancy, name) for name, value in requested.items() if value is not None
     }
-    if submission.public:  # the cluster's own executors are trusted unless a quorum is given
+    # A public task may run on volunteers' machines, so by default two owners must agree. Unless a
+    # quorum is given, one result from a trusted executor is enough ("adaptive").
+    if submission.public:
         public_defaults = {
             "min_quorum": 2,
             "distinct": "owner",

@@ -1,4 +1,7 @@
-"""Template context for the task page: source code, diffs and resource usage."""
+"""Template context for the task page: source code, diffs and resource usage.
+
+A *replica* is one run of the task. A task may have several, whose results are compared.
+"""
 
 from __future__ import annotations
 

@@ -1,5 +1,5 @@
 // The Run page's options: the table of test cases, and fields that apply only sometimes.
-// It must listen before playground.js restores the draft, so the page loads it first.
+// The page loads this file first: its listeners must exist when playground.js restores the saved form.
 const form = document.querySelector("form[data-playground]");
 const rows = document.getElementById("case-editor").tBodies[0];
 const { language, flags, stdin, live_input: liveInput } = form.elements;

@@ -39,7 +39,10 @@ _MAX_SAMPLED_CALLS = 2000
 calls.
 """
 _SAMPLE_PARTS = 4
-"""The sample comes from this many parts of the batch: a sweep often fails differently at each end."""
+"""The sample is spread over this many parts of the batch.
+
+Different parameter values often fail for different reasons.
+"""
 
 
 class Failure(msgspec.Struct, frozen=True):

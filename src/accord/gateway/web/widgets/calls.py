@@ -1,4 +1,7 @@
-"""The function calls of a task, which the workers of ``accord.futures`` list in an output file."""
+"""Reads the Python function calls that a task has run, for the task and batch pages.
+
+``accord.futures`` packs several calls into one task, which lists them in an output file.
+"""
 
 from __future__ import annotations
 

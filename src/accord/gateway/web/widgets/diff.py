@@ -1,4 +1,4 @@
-"""A side-by-side diff of an output against the expected output or another replica's.
+"""A side-by-side diff of an output against the expected output or that of another run of the task.
 
 Lines are compared by position, as in grading, so this takes linear time.
 """

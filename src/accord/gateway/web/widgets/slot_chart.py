@@ -1,4 +1,7 @@
-"""The home page chart: one row per slot, with the last minute's runs as bars."""
+"""The home page chart: one row per slot, with the last minute's runs as bars.
+
+A *slot* is an executor's capacity for one running task.
+"""
 
 from __future__ import annotations
 
