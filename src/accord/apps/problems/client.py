@@ -19,7 +19,10 @@ load_service(SERVICE)
 
 
 def problem_client() -> ProblemStub:
-    """Return a stub for the current request. It hides machines from teachers and course members."""
+    """Return a stub that uses the current request's channel to the judicator.
+
+    For teachers and course members, that channel removes details of the machines from responses.
+    """
     return ProblemStub.for_channel(current_services().judicator.channel)
 
 

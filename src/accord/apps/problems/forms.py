@@ -54,7 +54,8 @@ def parse_times(fields: Mapping[str, Any], zone: str) -> dict[str, Any]:
 def parse_time(text: str, field: str, zone: str) -> float | None:
     """Parse a time into seconds since the epoch, or None if it is empty. Raises Invalid.
 
-    Without a zone of its own it is in ``zone``, and the first of two if the clocks go back then.
+    A time without a UTC offset is read in ``zone``. If it occurs twice because daylight saving time
+    ends, the first occurrence is used.
 
     >>> [parse_time(f"1970-01-01 03:00{z}", "", "Europe/Berlin") for z in ("", " UTC", " UTC+02:00")]
     [7200.0, 10800.0, 3600.0]
@@ -63,7 +64,7 @@ def parse_time(text: str, field: str, zone: str) -> float | None:
     seconds = parse_timestamp(text, field)
     if seconds is None or re.fullmatch(r"[\d.e+]+", text):
         return seconds
-    if ":" not in text:  # people disagree on whether it means the start or the end of the day
+    if ":" not in text:  # a date alone could mean the start or the end of that day
         raise Invalid(f"{field} has no time of day. Write it as 2026-12-24 18:00.", field=field)
     if not 0 <= seconds <= MAX_TIME_SECONDS:
         raise Invalid(f"{field} must lie between the years 1970 and 3000.", field=field)

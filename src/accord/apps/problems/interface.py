@@ -1,6 +1,8 @@
-"""The RPC interface of problems and courses; see ``ports.calls``.
+"""The calls that the gateway makes to the judicator for problems and courses.
 
-No value of a ``user`` argument bypasses the visibility rules. Unfiltered data has separate calls.
+A call that filters its result for a ``user`` does so for every value of that argument, even an
+empty one. Unfiltered data has separate calls, such as ``list_all_problems``. ``ports.calls``
+defines the decorators.
 """
 
 from __future__ import annotations
@@ -132,8 +134,9 @@ class AssignmentCalls(Protocol):
 
         Raises NotFound if they may see none.
 
-        A plain name is their own problem, or else their assignments of that name or problem, and a problem
-        that is shared with them.
+        A name without a course means the user's own problem, if they have one of that name.
+        Otherwise it matches their assignments, by the assignment's or the problem's name, and a
+        problem that is shared with them.
         """
 
     @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
@@ -171,8 +174,8 @@ class AssignmentCalls(Protocol):
     def copy_course(self, course: str, user: str, copy: CourseCopy) -> Course:
         """Create a course with the assignments of another, and invite its teachers.
 
-        The closed assignments of the original keep their versions from then on. Raises NotFound, NameTaken
-        or Invalid.
+        The closed assignments of the original stop following new versions of their problems. Raises
+        NotFound, NameTaken or Invalid.
         """
 
 
@@ -189,10 +192,11 @@ class SubmissionCalls(Protocol):
 
     @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
     def find_duplicate(self, key: str, user: str, program: str) -> DuplicateSearch:
-        """Search a user's latest 100 submissions for one whose ``hash_program`` is ``program``.
+        """Search a user's latest 100 submissions for one whose language and source have the digest
+        ``program`` (from ``hash_program``).
 
-        Only a submission that the target's version judges, and that can still count, is a duplicate. Raises
-        NotFound.
+        Only a submission to the problem version now in use, and that can still count, is a
+        duplicate. Raises NotFound.
         """
 
     @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
@@ -234,7 +238,11 @@ class ScoreCalls(Protocol):
 
     @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
     def jury_board(self, name: str) -> ContestBoard:
-        """Return a contest's scoreboard including the verdicts that the freeze hides. Raises NotFound."""
+        """Return a contest's scoreboard as its staff see it.
+
+        It includes the verdicts of the last minutes, which are hidden from participants. Raises
+        NotFound.
+        """
 
     @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
     def all_adjustments(self, key: str) -> Adjustments:
@@ -278,7 +286,9 @@ class CourseCalls(Protocol):
 
     @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
     def set_members(self, name: str, members: Members) -> Course:
-        """Add or update students and assistants, without issuing tokens. Names are read as in ``enroll``.
+        """Add or update students and assistants, without issuing tokens.
+
+        A name that another teacher created stands for the separate user ``NAME@OWNER``.
 
         Raises NotFound, StorageFull or Invalid.
         """
@@ -304,7 +314,8 @@ class CourseCalls(Protocol):
 
         ``roster`` has their rows of the class list, by the names in ``students``.
 
-        A name that another teacher created stands for ``NAME@OWNER``. With ``reissue``, also replace the
-        tokens of existing users. Raises Invalid if the course's owner did not create one of those, if a
-        co-teacher names one who is also in another course, or above the owner's quota of users.
+        A name that another teacher created stands for ``NAME@OWNER``. With ``reissue``, also
+        replace the tokens of existing users. Raises Invalid if that concerns a user whom the
+        course's owner did not create, or if a co-teacher requests it for a user who also attends a
+        course that they do not teach. Also raises Invalid above the owner's quota of users.
         """

@@ -1,4 +1,4 @@
-"""The settings of courses: the table ``courses``."""
+"""The server settings for courses, read from ``[courses]`` in the configuration file."""
 
 from __future__ import annotations
 
@@ -13,4 +13,8 @@ class CourseSettings(AppSettings, frozen=True, kw_only=True):
     ROLES = ("judicator",)
 
     max_users_per_teacher: int = 2000
-    """How many users the courses of one teacher may create in total. Each user has a storage quota."""
+    """How many users the courses of one teacher may create in total.
+
+    Every new user gets their own storage quota, so this limit bounds the storage that one teacher
+    can hand out.
+    """

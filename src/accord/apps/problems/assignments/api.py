@@ -46,7 +46,7 @@ def get(path: AssignmentPath, query: NoQuery) -> Response:  # noqa: ARG001  # re
 
 @api.put("/assignments/<assignment>", responses={200: AssignmentOut}, operation_id="put_assignment")
 def put(path: AssignmentPath, query: NoQuery, body: AssignmentIn) -> Response:  # noqa: ARG001  # rejects query parameters
-    """Create or update an assignment. Omitted fields are unchanged. Scores follow at once."""
+    """Create or update an assignment. Omitted fields are unchanged. Scores change immediately."""
     target = save_assignment(path.course, path.assignment, body.model_dump(exclude_unset=True))
     return json_response(assignment_out(target))
 

@@ -28,7 +28,7 @@ AssignmentName = Annotated[
 
 
 def _given_fields(**options: Any) -> dict[str, Any]:
-    """Return the options that were given, with None for the word that removes a value."""
+    """Return the options that were given. The word "none" becomes None, which clears a field."""
     return {k: None if v == "none" else v for k, v in options.items() if v is not None}
 
 
@@ -83,7 +83,7 @@ def set_assignment(
     url: Url = None,
     token: Token = None,
 ) -> None:
-    """Create an assignment, or change its rules. Scores follow at once.
+    """Create an assignment, or change its rules. Existing scores change immediately.
 
     Example: accord assignment set algo/hw1 --closes '2026-12-24 18:00' --late-days 3
     """
@@ -197,7 +197,7 @@ def adjust(
 ) -> None:
     """Give one student a later deadline, extra attempts, manual points or a comment.
 
-    They replace earlier ones.
+    Each option replaces the value that the student had before.
 
     Example: accord assignment adjust algorithms/two-sum ada --points 5 --comment 'Clear names.'
     """

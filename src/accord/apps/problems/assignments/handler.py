@@ -174,8 +174,9 @@ class AssignmentHandler(AssignmentCalls):
         raise problem_not_found(reference)
 
     def _find_problem(self, name: str, user: UserName) -> ProblemEntry | None:
-        """Return the user's own problem of this name, or else the one that has this name without an
-        ``@OWNER`` suffix.
+        """Return the user's own problem of this name, or else another teacher's, or None.
+
+        The first teacher to use a name gets ``NAME``; later ones get ``NAME@OWNER``.
         """
         entries = (find_entry(self._store, n) for n in (scoped_name(name, user), name))
         own, plain = (entry if entry and entry.version else None for entry in entries)

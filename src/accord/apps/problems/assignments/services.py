@@ -1,4 +1,7 @@
-"""Read and change assignments, and copy courses, as the caller. The API and the pages share this."""
+"""Read and change assignments, and copy courses, with the access rights of the current caller.
+
+The HTTP API and the website both use these functions.
+"""
 
 from __future__ import annotations
 
@@ -30,7 +33,7 @@ def visible_assignments(course: Course) -> list[Target]:
         return [*problem_client().list_all_assignments(course.name).items]
     now = current_services().clock.now()
     targets = problem_client().list_assignments(course.name, current_caller().user).items
-    # A teacher whose token lacks the role sees what students see.
+    # A teacher of the course whose token lacks the teacher role sees what students see.
     return [target for target in targets if target.role == "student" or target.is_published(now)]
 
 

@@ -1,1 +1,1 @@
-"""From a package to a stored problem: reading it, and verifying it with its example submissions."""
+"""Reads a problem package, verifies it with its example submissions, and stores it."""

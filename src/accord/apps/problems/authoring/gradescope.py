@@ -19,8 +19,8 @@ _DEFAULT_BASE_IMAGE = "gradescope/autograder-base"
 _DEFAULT_BASE_ENVIRONMENT = "autograder-base"
 """If the teacher has an environment of this name, it replaces the default image."""
 _MAX_QUOTED_CHARS = 1500
-# These are the steps that Gradescope documents for its own builds. A build keeps only a few kilobytes of
-# output, and an error is at the end.
+# These are the steps that Gradescope documents for its own builds. Accord keeps only a few
+# kilobytes of a build's output, so the script prints the end of the log, where an error would be.
 _BUILD_SCRIPT = r"""set -e
 export DEBIAN_FRONTEND=noninteractive
 cd /autograder
@@ -201,7 +201,10 @@ def _try_solution(
 def _judge_solution(
     task: Task, results: Mapping[str, Any], points: float | None
 ) -> tuple[Trial, float]:
-    """Compare the solution's score with the given points. Without those, it must pass every test."""
+    """Compare the solution's score with ``points``, and return the outcome and the full score.
+
+    If ``points`` is None, the solution must pass every test.
+    """
     score = results["score"]
     failed = [test for test in results["tests"] if test["status"] == "failed"]
     actual = f"{score:g} points"

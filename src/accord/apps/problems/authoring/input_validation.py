@@ -1,6 +1,6 @@
 """Run a package's input validators on its test cases, as ordinary tasks of the teacher.
 
-An invalid input is a warning: the problem is judged as its package says all the same.
+An invalid input only causes a warning. It remains a test case of the problem.
 """
 
 from __future__ import annotations
@@ -29,7 +29,11 @@ class _NotRun(Exception):
 def validate_inputs(
     client: Client, validators: Sequence[InputValidator], resolve_files: ResolveFiles
 ) -> Iterator[Trial]:
-    """Yield a result for each validator that is a program, and one for any invalid inputs."""
+    """Yield a result for each validator that Accord can run.
+
+    If the package has deliberately invalid inputs, a last result says whether each of them was
+    rejected by some validator.
+    """
     invalid_names = [case["name"] for case in validators[0].invalid] if validators else []
     unrejected = set(invalid_names)
     has_run_all = True
@@ -71,7 +75,7 @@ def _build_trial(name: str, expected: str, actual: str, warning: str) -> Trial:
 
 
 def _drop_repeats(cases: Sequence[Mapping[str, Any]]) -> list[Mapping[str, Any]]:
-    """Leave out links to an earlier input that have the same arguments."""
+    """Return the cases without duplicates: links to one input file with the same arguments."""
     first: dict[object, Mapping[str, Any]] = {}
     for case in cases:
         first.setdefault((case["stdin"].resolve(), *case["args"], *case["files"].values()), case)
@@ -101,7 +105,10 @@ def _run_on_cases(client: Client, program: Document, cases: Sequence[Document]) 
 
 
 def _explain_rejection(client: Client, program: Document, case: Document) -> str:
-    """Run the validator on one input again, to have its message apart from those for the others."""
+    """Return why the validator rejects an input.
+
+    The validator runs again on this input alone, so that its output concerns no other input.
+    """
     task = _run(client, program, cases=[case])
     lines = (task.stderr.strip() or task.stdout.strip()).splitlines()
     reason = lines[-1].strip() if lines else f"it must exit with {_VALID_EXIT_CODE}"

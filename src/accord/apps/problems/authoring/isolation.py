@@ -1,8 +1,9 @@
-"""Decides which of a problem's Python tests can be *isolated*: run in another sandbox than the program.
+"""Decides which of a problem's Python tests can be *isolated*: run in another sandbox than the
+program.
 
-It tries them that way on the package's accepted example submissions. That also shows which of the
-program's names a test uses (``entry_points``), which attributes and operators of its objects
-(``interface``), and whether the test must see changes to arguments (``write_back``).
+This module runs the tests isolated against the package's accepted example submissions. That also
+shows which of the program's names a test uses (``entry_points``), which attributes and operators of
+its objects (``interface``), and whether the test must see changes to arguments (``write_back``).
 """
 
 from __future__ import annotations
@@ -30,7 +31,10 @@ def has_function_tests(problem: Mapping[str, Any]) -> bool:
 def decide_isolation(
     problem: Document, run_accepted: Callable[[Document], Mapping[str, TrialRun]]
 ) -> None:
-    """Give each test case either ``interface`` and ``write_back``, or ``unisolated``, unless it has one.
+    """Record in each test case of ``problem`` whether and how it is isolated.
+
+    An isolated case gets ``interface`` and ``write_back``. Any other gets ``unisolated``, which
+    holds the reason. Values that the teacher has set are kept.
 
     ``run_accepted`` runs the accepted examples on a problem, and returns their runs by name. Without such
     examples nothing changes. Raises Invalid if the problem requires isolation and a test cannot have it.
@@ -39,7 +43,7 @@ def decide_isolation(
     cases = [case for group in problem["groups"] for case in group.get("cases", ())]
     if tester.get("isolated") is False:
         return
-    # All test cases run, in one group, because each adds to the entry points.
+    # All test cases run, even after a failure, because each may use further entry points.
     trial_cases = [{k: v for k, v in case.items() if k not in _MODE_FIELDS} for case in cases]
     trial = {name: value for name, value in problem.items() if name != "grader"}
     trial["interactor"] = {**tester, "reference": True}
@@ -48,7 +52,8 @@ def decide_isolation(
     entry_points = set(tester.get("entry_points", ()))
     for index, case in enumerate(cases):
         isolation = combine_isolations(run[index] for run in runs)
-        # Without isolation, an inline test needs its entry points only to tell them from usual imports.
+        # Entry points are also recorded for an unisolated test whose code is in the test case
+        # itself. They distinguish the program's names from names that are imported by default.
         if isolation and (isolation.isolated or "test" in case):
             entry_points.update(isolation.entry_points)
         if isolation is None or case.get("unisolated"):

@@ -1,4 +1,8 @@
-"""A ``Client`` that calls the gateway's own API within its process, with the rights of the current caller."""
+"""A ``Client`` that calls the gateway's own API within its process, with the rights of the current
+caller.
+
+It lets the website push an uploaded package with the same code as the command line.
+"""
 
 from __future__ import annotations
 

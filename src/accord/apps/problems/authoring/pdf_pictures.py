@@ -1,4 +1,7 @@
-"""Convert the PDF pages of a statement to pictures through a task, because a PDF is untrusted."""
+"""Convert the PDF pages of a statement to pictures when a problem is pushed.
+
+A PDF is untrusted, so the conversion runs as a task, in a sandbox.
+"""
 
 from __future__ import annotations
 
@@ -25,7 +28,9 @@ page.
 def convert_pdf_pictures(
     client: Client, problem: Mapping[str, Any], report: Callable[[str], None]
 ) -> Mapping[str, Any]:
-    """Return the problem with an SVG for each picture that is a PDF's page, or without that picture."""
+    """Return the problem with each picture that is a PDF page converted to SVG. Pages that do not
+    exist or cannot be converted are left out.
+    """
     pictures = problem.get("pictures")
     pages_by_pdf: dict[Path, dict[str, int]] = {}
     for name, picture in pictures.items() if isinstance(pictures, dict) else ():
@@ -76,6 +81,7 @@ def _convert(
         )
     elif task.status != "success" or not converted:
         report(f"{pdf.name} could not be converted in full ({task.status}). Convert it to PNG")
-    with suppress(Conflict):  # a replica may still be running; the task then expires as usual
+    # If a redundant run of the task is still going, the task is left to expire as usual.
+    with suppress(Conflict):
         client.purge(task.id)
     return converted

@@ -66,7 +66,8 @@ def read_in_sandbox(
     if not task.raw["outputs"]:
         raise TooLarge(f"The package is too large to upload here. {_ADVICE}")
     result = io.BytesIO(client.file(task.id, f"outputs/{guest.OUTPUT_FILE}"))
-    with suppress(Conflict):  # a replica may still be running; the task then expires as usual
+    # If a redundant run of the task is still going, the task is left to expire as usual.
+    with suppress(Conflict):
         client.purge(task.id)
     return run_in_thread(lambda: load_result(result, directory, settings))
 

@@ -46,7 +46,8 @@ def push_package(
     if audience is not None:
         problem["audience"] = audience
     elif "audience" not in problem:
-        with suppress(NotFound, Invalid):  # Invalid: the name is only that of others' assignments
+        # Invalid means that the user has no such problem, but several assignments match the name.
+        with suppress(NotFound, Invalid):
             problem["audience"] = client.problem(name).raw.get("audience") or {}
     if package.autograder:
         return push_autograder(
@@ -100,7 +101,8 @@ def push_package(
     problem["limits"] = limits_with_time(problem, verifier.time_limit)
     _raise_full_score(problem["groups"], trials, verifier.full_score)
     unpinned = verifier.languages - {choice["language"] for choice in choices}
-    if unpinned and "environment" not in problem:  # pin the toolchains that were just verified
+    # Submissions must keep getting the toolchains with which the examples were verified.
+    if unpinned and "environment" not in problem:
         defaults = dict.fromkeys(sorted(unpinned), DEFAULT_SELECTOR)
         problem["toolchains"] = defaults | problem.get("toolchains", {})
     stored = client.put_problem(name, problem)
@@ -113,13 +115,14 @@ def _read_pinned_choices(client: Client, name: str) -> list[dict[str, Any]]:
     """Return the ``language_choices`` of an existing problem whose toolchain is already fixed."""
     try:
         choices = client.problem(name).raw.get("language_choices", ())
-    except (NotFound, Invalid):  # Invalid: the name is only that of others' assignments
+    # Invalid means that the user has no such problem, but several assignments match the name.
+    except (NotFound, Invalid):
         return []
     return [choice for choice in choices if choice["pinned"]]
 
 
 def _check_for_pypy(client: Client, report: Callable[[str], None]) -> bool:
-    """Return whether the server has PyPy, and report what follows from that."""
+    """Return whether the server has PyPy. Report that it will be tried, or how to install it."""
     toolchains = client.language_details().get("python", {}).get("toolchains", ())
     if any(toolchain["name"] == "python@pypy" for toolchain in toolchains):
         report("An example has failed, so the examples run again with PyPy")
@@ -131,7 +134,7 @@ def _check_for_pypy(client: Client, report: Callable[[str], None]) -> bool:
 def _raise_full_score(
     groups: list[dict[str, Any]], trials: Sequence[Trial], full_score: float
 ) -> None:
-    """If an example exceeds the full score because nothing bounds it, let it define the full score."""
+    """Raise the full score to the best example's score, unless the package states a maximum."""
     roots = [group for group in groups if not group.get("parent")]
     best = max((trial.score or 0.0 for trial in trials), default=0.0)
     if len(roots) == 1 and best > full_score:

@@ -72,7 +72,10 @@ def describe_case(name: str, case: Case) -> str:
 
 
 def slowest_bounding_seconds(example: ExampleSubmission, run: TrialRun) -> float | None:
-    """Return the highest CPU time that the time limit must leave a margin for, or None."""
+    """Return the highest CPU time among the test cases that the example must finish in time.
+
+    The time limit is derived from this value. It is None if there are no such test cases.
+    """
     rules = (rule for rule in example.expectations if rule.time_bound == "lower")
     times = (case.cpu_time or 0.0 for rule in rules for _, case in run.cases_in(rule))
     return max(times, default=None)
@@ -93,8 +96,8 @@ def assess(
 ) -> Trial:
     """Compare an example submission's results with what its package expects.
 
-    One run is under the time limit. The other is under the limit times the package's safety margin, which
-    a submission that is meant to be too slow should exceed too.
+    ``run`` was under the time limit. ``margin_run`` was under the limit times the package's safety
+    margin, which a submission that is meant to be too slow should exceed too.
     """
     rules = example.expectations
     errors = [error for rule in rules for error in _errors(rule, run)]
@@ -162,9 +165,10 @@ def describe_expectations(example: ExampleSubmission) -> str:
 
 
 def _has_verdict(verdict: str | None, codes: Sequence[str]) -> bool:
-    """Return whether a verdict is among the format's codes.
+    """Return whether a verdict matches one of the given Kattis codes, such as WA or TLE.
 
-    Judges differ on too much output: some stop the program, and others let it run out of time.
+    Too much output matches every failure, because judges differ: some stop the program, and others
+    let it run out of time.
     """
     if verdict == Verdict.OUTPUT_LIMIT:
         return any(code != "AC" for code in codes)
@@ -176,7 +180,8 @@ def _errors(rule: Expectation, run: TrialRun) -> Iterator[str]:
     if not run.cases:
         yield run.summary
         return
-    # DOMjudge, and the drafts of 2025-09, reject a partly correct program but give it points.
+    # DOMjudge, and the drafts of the Kattis format 2025-09, reject a partly correct program but
+    # give it points.
     is_partial = rule.full_score is False and run.score > 0
     if not (_has_verdict(run.verdict, rule.overall) or is_partial):
         yield run.summary

@@ -47,7 +47,10 @@ Runs = dict[str, TrialRun]
 
 
 def limits_with_time(problem: Mapping[str, Any], cpu_seconds: float | None) -> Document:
-    """Return the problem's limits with this CPU time, and a wall time that only stops waiting programs."""
+    """Return the problem's limits with this CPU time and a matching wall time.
+
+    The default wall time is so generous that only a program that sleeps or blocks reaches it.
+    """
     limits = dict(problem.get("limits", {}))
     if cpu_seconds is None:
         return limits
@@ -90,8 +93,9 @@ class Verifier:
         self._sources: dict[str, Document] = {}
         self._versions: dict[float | None, Problem] = {}
         self.time_limit: float | None = problem.get("limits", {}).get("cpu")
-        """The problem's time limit in CPU seconds. None until it is derived, or if no example
-        submission allows that.
+        """The problem's time limit in CPU seconds.
+
+        None until it is derived, or if there is no example to derive it from.
         """
 
     @property
@@ -131,7 +135,8 @@ class Verifier:
         run = self._await_run(task, stored, [case["name"] for case in cases])
         errors = [
             describe_case(name, case) if output.is_valid else f"the invalid {name} is accepted"
-            for output, (name, case) in zip(outputs, run.cases, strict=False)  # none if it failed
+            # run.cases is empty if the task failed.
+            for output, (name, case) in zip(outputs, run.cases, strict=False)
             if (case.verdict == "ok") != output.is_valid
         ]
         expected = "accepted" if all(output.is_valid for output in outputs) else "as labeled"
@@ -168,8 +173,10 @@ class Verifier:
         return self._run_all(examples, self.time_limit or _CALIBRATION_CPU_SECONDS)
 
     def _list_languages(self) -> tuple[Sequence[str], str]:
-        """Return the languages of the problem's image or else the executors, and a phrase that says
-        where the other languages are missing.
+        """Return the available languages, and the start of the message for a missing one.
+
+        The languages are those of the problem's image if it has one, or else those of the
+        executors.
         """
         if name := self._problem.get("environment"):
             for environment in self._client.environments(str(name)):
@@ -178,7 +185,7 @@ class Verifier:
         return self._client.languages(), "no executor has"
 
     def _detect_added_language(self, example: ExampleSubmission) -> ExampleSubmission:
-        """Return the example with its language, if its suffix is that of one that was added to the server."""
+        """Return the example with its language set, if it uses one that an administrator added."""
         names = list_files(example.path)
         if example.language is not None or any(map(language_from_suffix, names)):
             return example
@@ -210,7 +217,8 @@ class Verifier:
         is_derived = self.time_limit is None
         calibration = self._calibrate(examples) if is_derived else {}
         runs, margin_runs = self._run_under_limit(examples, calibration)
-        # Programs that must be fast on only some test cases could not run without a limit.
+        # The calibration left out programs that must be fast on only some test cases, because they
+        # may run very long on the others. Their times are known now, and may raise the limit.
         while is_derived and self._raise_time_limit(examples, runs):
             runs, margin_runs = self._run_under_limit(examples, calibration)
         if is_derived and self.time_limit:
@@ -375,7 +383,7 @@ def _load_source(
         can_install = language in PRESETS and who_lacks == "no executor has"
         hint = f" (accord language install {language})" if can_install else ""
         return f"{who_lacks} {language}{hint}"
-    if (preset := PRESETS.get(language)) is None:  # an administrator has defined it
+    if (preset := PRESETS.get(language)) is None:  # a language that an administrator has added
         return {"language": language, "files": files}
     sources = [name for name in files if name.endswith(preset.suffixes)]
     if len(files) > 1 and not preset.compile_all:

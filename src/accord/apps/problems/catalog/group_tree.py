@@ -19,7 +19,7 @@ def order_groups(groups: Sequence[Group], *, has_grader: bool) -> list[Group]:
     children = _children_by_parent(groups)
 
     def walk(parent: str) -> Iterator[list[int]]:
-        """Yield the numbers of each child's subtree."""
+        """Yield, for each child of ``parent``, the indexes of that child and its descendants."""
         for number in children[parent]:
             subtrees = list(walk(groups[number].name)) if groups[number].name else []
             if not (subtrees or groups[number].cases):
@@ -66,7 +66,9 @@ def _children_by_parent(groups: Sequence[Group]) -> defaultdict[str, list[int]]:
 
 
 def _check_order(groups: Sequence[Group], order: Sequence[int]) -> None:
-    """Check that samples come before hidden test cases, and requirements before what needs them."""
+    """Check that samples come before hidden test cases, and each group after those in its
+    ``require_pass``.
+    """
     ancestors: dict[str, set[str]] = {"": set()}
     has_hidden = False
     for number in order:

@@ -195,7 +195,10 @@ class ProblemHandler(ProblemCalls):
             )
 
     def _store_version(self, new: ProblemVersion, number: int) -> ProblemVersion:
-        """Store the version under the first free number from ``number``. A crash may have left orphans."""
+        """Store the version under the first free number from ``number``.
+
+        A number can be taken already if an earlier call crashed before it updated the entry.
+        """
         for candidate in itertools.count(number):
             tests = replace(
                 new.case_pack, problem=new.name, version=candidate, owner=new.owner, show=new.show

@@ -75,7 +75,10 @@ MAX_INLINE_BYTES = 64 << 10
 _MAX_IN_MEMORY_BYTES = 8 << 20
 _CHUNK_BYTES = 1 << 20
 _MAX_NAMED_SAMPLES = 200
-"""The most samples that results list by name. Every submission stores their names."""
+"""The most samples that results list by name.
+
+It is limited because every submission stores a copy of the names.
+"""
 _MAX_LISTED_TESTS = 8
 _PLACEHOLDER_COMMAND = ("true",)
 """Stands in for the submission's command during validation."""
@@ -257,7 +260,10 @@ class ProblemIntake:
         return environment
 
     def _store_public_files(self, problem: Problem) -> dict[str, Content]:
-        """Upload the pictures and attachments as blobs, because every submission reads the version."""
+        """Upload the pictures and attachments as blobs, and return them by path.
+
+        Even small ones are kept out of the version document, which is read for every submission.
+        """
         files = {
             f"{kind}/{name}": self._blobs.enqueue(io.BytesIO(file.inline)) if file.inline else file
             for kind in ("pictures", "attachments")
@@ -325,7 +331,10 @@ def _describe_unisolated_tests(tester: Interactor | None, cases: Sequence[Case])
 
 
 def _normalize_language(name: str) -> str:
-    """Replace an alias. An unknown name stays, because packages list languages that a server lacks."""
+    """Return the standard name for a language or its alias.
+
+    An unknown name stays, because packages list languages that a server lacks.
+    """
     try:
         preset, variant = find_language(name)
     except Invalid:
@@ -353,7 +362,11 @@ def _placeholder_step(problem: Problem) -> Step:
 
 
 def _with_function_tests(spec: Spec, problem: Problem) -> Spec:
-    """Return the spec with the problem's tests of Python functions, if any, and an empty Python program."""
+    """Return the spec to validate for a problem whose tests call Python functions.
+
+    It gets those tests, and an empty program in place of the submission. For other problems, the
+    spec is unchanged.
+    """
     if problem.interactor is None or problem.interactor.protocol != PYTHON_PROTOCOL:
         return spec
     return replace(

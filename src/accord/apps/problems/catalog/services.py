@@ -1,4 +1,6 @@
-"""What the caller may see of a problem and do with it. The API and the pages share this.
+"""What the caller may see of a problem and do with it.
+
+The HTTP API and the website both use these functions.
 
 A *target* is what a submission is made to: an assignment, or a problem outside any course.
 """
@@ -77,7 +79,10 @@ def get_target(reference: str, *, any_assignment: bool = False) -> Target:
 
 
 def get_version(target: Target, number: int = 0) -> ProblemVersion:
-    """Return the version that judges a target, or for its staff another one. Raises NotFound."""
+    """Return the problem version that judges a target, or version ``number`` if given.
+
+    Only staff may read other versions. Raises NotFound.
+    """
     if number not in (0, target.entry.version) and not caller_grades(target):
         raise NotFound(f"Only its teachers can see other versions of {target.reference}.")
     return problem_client().get_any_problem(target.entry.name, number or target.entry.version)
@@ -230,7 +235,7 @@ def render_problem_statement(
 def _function_test_warnings(version: ProblemVersion) -> tuple[str, ...]:
     """Return warnings about tests that run in the submission's own process.
 
-    For tests that version 0.2 has stored, the warning asks the teacher to push the problem again.
+    For tests that Accord 0.2 stored, the warning asks the teacher to push the problem again.
     """
     if version.has_test_modes or not version.case_pack.interactor_memory:
         return version.unisolated_tests

@@ -170,7 +170,7 @@ def _show_as_source(text: str) -> RenderedStatement:
 
 
 def _estimate_cells(markdown: str) -> int:
-    """Return about the most cells that the tables can have. A blank line ends a table."""
+    """Estimate the maximum number of table cells in the text. A blank line ends a table."""
     cells = 0
     columns = 0
     for line in re.split(r"\r\n?|\n", markdown):

@@ -123,7 +123,8 @@ def list_choices(
     choices = []
     for name in sorted(version.languages or names):
         language, _, variant = name.partition("@")
-        # Unless the owner lists it, no variant may get around the one version that the problem uses.
+        # Offer other versions of a language only if the owner lists them. Otherwise a submitter
+        # could use one to bypass the toolchain that the problem has pinned.
         is_other_version = variant[:1].isdigit() or (variant and language in version.toolchains)
         if is_other_version and not version.languages:
             continue

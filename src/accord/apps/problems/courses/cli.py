@@ -327,7 +327,7 @@ def scores(
         print(table, end="")
         return
     header, *rows = csv.reader(io.StringIO(table))
-    # Problem names have no spaces, but the headings of their details do.
+    # Hide detail columns such as "hw1 submitted", which are those with a space in the heading.
     shown = [i for i in range(header.index("user"), len(header)) if " " not in header[i]]
     print_table([header[i] for i in shown], [[row[i] for i in shown] for row in rows])
 

@@ -1,10 +1,11 @@
 """The judicator's RPC handler for courses and their members' tokens.
 
-Each course is one key-value pair, updated by compare-and-swap. A token issued by a course works as long
-as its user belongs to that course. A user's *creator* is the owner of the course that issued their first
-token; no other teacher's course ever issues one for them. The creator can sign in as that user. So when
-another teacher lists that name, as a student for example, the user gains no rights, and the name stands
-for a separate user (``resolve_names``).
+Each course is one key-value pair, updated by compare-and-swap. A token issued by a course works as
+long as its user belongs to that course. A user's *creator* is the owner of the course that issued
+their first token; no other teacher's course ever issues one for them. The creator can sign in as
+that user. That user must therefore never gain access to another teacher's course. If another
+teacher enrolls the same name, a separate user
+``NAME@TEACHER`` is enrolled instead (``resolve_names``).
 """
 
 from __future__ import annotations
@@ -117,7 +118,7 @@ class CourseHandler(CourseCalls):
         self._store = store
         self._ids = ids
         self._independent_users: set[UserName] = set()
-        """A cache for ``_is_independent``, which never becomes false again."""
+        """The users known to have a token from an administrator. A user never loses this status."""
 
     def list_courses(self, user: str) -> Courses:
         return Courses(
@@ -153,18 +154,25 @@ class CourseHandler(CourseCalls):
     def _is_independent(self, user: UserName) -> bool:
         """Return whether an administrator gave the user a token.
 
-        Doing so revokes their course-issued tokens.
+        That revokes the tokens that courses issued to the user, so no teacher can sign in as them.
         """
         if user not in self._independent_users:
             self._independent_users.update(t.user for t in self._store.tokens() if not t.group)
         return user in self._independent_users
 
     def _signs_in_elsewhere(self, user: UserName) -> bool:
-        """Return whether single sign-on decides who this is. No course creates or renames such a user."""
+        """Return whether the name is an email address whose owner signs in through single sign-on.
+
+        No course creates or renames such a user.
+        """
         return self._verifies_addresses and ids.is_email_name(user)
 
     def _lower_addresses(self, names: Iterable[UserName]) -> dict[UserName, UserName]:
-        """Return each name as single sign-on would spell it, unless a user already has that name."""
+        """Map each name to the user name to use.
+
+        Email addresses are lowercased, as single sign-on does, unless a user with the original
+        spelling exists.
+        """
         users = {name: name for name in names}
         if mixed := {name for name in users if name != name.lower()}:
             mixed -= {user.name for user in self._store.users()}
@@ -256,8 +264,8 @@ class CourseHandler(CourseCalls):
             document = encode(course)
             if len(document) > len(stored or b""):
                 self._check_quota(key, course.owner, len(document))
-            # Also revoke the tokens of those who join, so that no token of an earlier membership comes
-            # back to life.
+            # Revoke the course's tokens of users who leave or join. For a user who rejoins, a token
+            # from the earlier membership would otherwise become valid again.
             self._revoke_tokens(name, {*(current.members if current else ())} ^ {*course.members})
             return document, course
 

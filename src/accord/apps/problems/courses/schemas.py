@@ -19,7 +19,7 @@ class CoursePath(BaseModel):
 
 
 class ContestIn(BaseModel):
-    """What makes a course a contest."""
+    """The times and ranking rules of a course that is a contest."""
 
     model_config = ConfigDict(extra="forbid", allow_inf_nan=False)
 

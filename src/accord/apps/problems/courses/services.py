@@ -1,4 +1,7 @@
-"""What the caller may see of a course and do with it. The API and the pages share this."""
+"""What the caller may see of a course and do with it.
+
+The HTTP API and the website both use these functions.
+"""
 
 from __future__ import annotations
 
@@ -142,7 +145,8 @@ def _assign(course: Course, problem: str) -> Assignment:
 def get_assignable_problem(course: Course, name: str, field: str) -> ProblemEntry:
     """Return a problem that a teacher of the course owns, and the caller may add. Raises Invalid.
 
-    The course's staff will see its hidden test cases, so only its owner or an administrator may.
+    The course's staff will see the hidden test cases, so only the problem's owner or an
+    administrator may add it.
     """
     who = current_caller()
     try:

@@ -36,7 +36,8 @@ class TextRenderer:
             )
         self._remaining_chars -= len(text)
         if text_format != "md":
-            # Markdown leaves one line of HTML as it is, so only the statement's sanitizer applies.
+            # Reuse the Markdown renderer as an HTML sanitizer. The text becomes a single line of
+            # HTML, which Markdown passes through unchanged.
             line_break = "<br>" if text_format == "simple_format" else "&#10;"
             text = f"<div>{line_break.join(text.splitlines()).replace('$', '&#36;')}</div>"
         return run_in_thread(partial(render_statement, text)).html

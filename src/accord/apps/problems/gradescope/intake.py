@@ -59,7 +59,8 @@ def build_version(name: ProblemName, owner: UserName, body: AutograderIn) -> Pro
         "limits": override_limits(defaults, body.limits, caps),
         # For scheduling and confidentiality, the whole run is one hidden test case.
         "groups": [{"cases": [{"points": body.points, "expected": ""}]}],
-        # An audit must compare only the verdict and the score, because the files contain timings.
+        # If the run is repeated to check an executor, only the verdict and the score may be
+        # compared, because the output files contain timings.
         "redundancy": {"comparator": "exact"},
     }
     version = ProblemIntake(services, new_pending_blobs(owner), owner).build_version(name, document)

@@ -1,4 +1,7 @@
-"""What the caller may see of an autograder's results. The API and the pages share this."""
+"""What the caller may see of an autograder's results.
+
+The HTTP API and the website both use these functions.
+"""
 
 from __future__ import annotations
 
@@ -106,7 +109,7 @@ def _read_log(result: Result) -> str:
 
 
 def _list_released(task: Task) -> Collection[str]:
-    """Return the visibilities of the parts that the caller may see now."""
+    """Return the Gradescope visibilities, such as "after_due_date", that the caller may see now."""
     if current_caller().may_see_hidden_cases(task):
         return get_args(Visibility)
     key = summary_of(task).submitted_to or ""
@@ -120,7 +123,10 @@ def _list_released(task: Task) -> Collection[str]:
 
 
 def _list_tests(results: AutograderResults, released: Collection[str]) -> list[AutograderTestOut]:
-    """Return the released tests, sorted by number. A test has the same number for staff and students."""
+    """Return the tests whose visibility is in ``released``, sorted by number.
+
+    A test has the same number for staff and students.
+    """
     tests = [
         AutograderTestOut(
             number=str(position if test.number is None else test.number),
@@ -140,7 +146,10 @@ def _list_tests(results: AutograderResults, released: Collection[str]) -> list[A
 
 
 def add_released_scores(target: Target, summaries: Sequence[TaskSummary]) -> list[TaskSummary]:
-    """Fill in the scores that summaries lack because of hidden tests, if the caller may see them."""
+    """Return the summaries with the scores that the caller may see now.
+
+    A stored summary has no score if the autograder hides some of its tests.
+    """
     if not target.entry.is_autograder:
         return list(summaries)
     services = current_services()

@@ -18,7 +18,12 @@ RULE_NAMES = ("opens", "closes", "late_days", "late_penalty", "max_attempts", "s
 
 
 class Assignment(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """A problem in a course. ``AssignmentIn`` describes the fields. Times are seconds since the epoch."""
+    """A problem in a course, with its deadline and rules. Times are seconds since the epoch.
+
+    Late submissions are accepted for
+    ``late_days`` after ``closes``, and lose ``late_penalty`` percent per day. If ``version`` is
+    None, the problem's active version is used.
+    """
 
     name: str
     """The assignment's name, which is unique in its course."""

@@ -88,7 +88,10 @@ def compute_cells(
     jury: bool,
     combine: Combine | None = None,
 ) -> dict[UserName, ContestCell]:
-    """Return each user's result in one problem. Only the ``jury`` sees through the freeze."""
+    """Return each user's result in one problem.
+
+    Verdicts from the freeze are included only if ``jury`` is set, which is the staff's view.
+    """
     hidden_from = math.inf if jury else contest.freezes
     submissions_by_user = group_submissions(attempts, target.entry.version)
     free = find_free_tasks(attempts, target)

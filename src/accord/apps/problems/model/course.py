@@ -22,7 +22,7 @@ UserNames = Annotated[tuple[UserName, ...], constraint(maxItems=MAX_MEMBERS)]
 
 
 class Contest(msgspec.Struct, frozen=True, kw_only=True):
-    """What makes a course a contest."""
+    """The times and ranking rules of a course that is a contest."""
 
     starts: Annotated[float, constraint(minimum=1, maximum=MAX_TIME_SECONDS)]
     """When the contest starts, in seconds since the epoch. Participants see the problems from then on."""
@@ -54,7 +54,7 @@ class CourseChange(msgspec.Struct, frozen=True, kw_only=True):
     assignments: Annotated[tuple[Assignment, ...] | None, constraint(maxItems=MAX_ASSIGNMENTS)] = (
         None
     )
-    """All assignments, in display order. One whose name the course already has keeps its rules."""
+    """All assignments, in display order. An existing assignment of the same name is kept as it is."""
     contest: Contest | None = None
     removes_contest: bool = False
     """True to turn a contest back into an ordinary course."""

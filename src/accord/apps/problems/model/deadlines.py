@@ -72,7 +72,7 @@ class Deadline(NamedTuple):
 
 @functools.cache
 def list_timezones() -> frozenset[str]:
-    """Return the names of the IANA database. Some systems add their own zone to it."""
+    """Return the IANA time zone names, without the "localtime" that some systems add."""
     return frozenset(zoneinfo.available_timezones() - {"localtime"})
 
 

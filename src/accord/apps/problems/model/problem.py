@@ -45,8 +45,10 @@ from accord.core.scheduling.executor import host_selector
 from accord.core.scheduling.toolchains import pin_key
 
 MIN_CONFIDENTIAL_ISOLATION = "bwrap+cgv1"
-"""The weakest isolation level that protects hidden test cases. Only a cgroup records which pages a
-hidden test case read, so that they can be evicted.
+"""The weakest isolation level that protects hidden test cases.
+
+A submission could encode hidden input in which file pages it loads into the page cache, for a later
+run to detect. Only with cgroups can those pages be evicted after the run.
 """
 
 replace = msgspec.structs.replace
@@ -82,8 +84,9 @@ class ProblemSettings(msgspec.Struct, frozen=True, kw_only=True):
     languages: Annotated[tuple[str, ...], constraint(maxItems=64)] = ()
     """The languages and variants that are allowed, such as python and python@pypy. By default all."""
     toolchains: Annotated[Mapping[str, str], constraint(maxProperties=64)] = {}
-    """The version, variant or digest of the toolchain for a language, as in {"python": "pypy"}. Other
-    languages keep what they had, at first the toolchain of their first submission. "default" resets that.
+    """The version, variant or digest of the toolchain for a language, as in {"python": "pypy"}. A
+    language that is not listed keeps its current toolchain, initially the one that its first
+    submission got. "default" selects the server's current default.
     """
     limits: Limits = Limits()
     """The resource limits per test case. A test case may override them."""
@@ -102,7 +105,9 @@ class ProblemSettings(msgspec.Struct, frozen=True, kw_only=True):
     audience: Audience = Audience()
     """The users who may see the problem without an assignment. By default only its owner."""
     unlisted: bool = False
-    """Leave the problem out of lists of problems, as ``push`` does with its temporary one."""
+    """Leave the problem out of lists of problems, as ``accord problem push`` does with the
+    temporary problem on which it verifies a package.
+    """
     exam: bool = False
     """Run nothing else on a machine while it runs this problem's hidden test cases, whoever submitted it.
     This keeps students from leaking them to each other, and costs throughput. An exam runs only
@@ -113,7 +118,7 @@ class ProblemSettings(msgspec.Struct, frozen=True, kw_only=True):
     requires: Requirements = Requirements()
     """The requirements that an executor must meet."""
     redundancy: Redundancy = Redundancy()
-    """The number of replicas, and how their results are compared."""
+    """How many independent runs (replicas) a submission gets, and how their results are compared."""
 
 
 class Problem(ProblemSettings, frozen=True, kw_only=True):
@@ -188,9 +193,12 @@ class ProblemVersion(ProblemSettings, frozen=True, kw_only=True):
     driver_languages: tuple[str, ...] = ()
     """The languages for which the problem adds a main program (a driver) to each submission."""
     unisolated_tests: tuple[str, ...] = ()
-    """Sentences that name the function tests that run in the program's process, with the reason."""
+    """Warnings that name the Python tests that run in the submission's own process, and say why."""
     has_test_modes: bool = False
-    """False if version 0.2 stored it, which did not record how its function tests can be isolated."""
+    """Whether the version records which Python tests can run apart from the submission.
+
+    False for versions that Accord 0.2 stored.
+    """
     case_pack: CasePackRef
     """The case pack. Its digest is never revealed to submitters."""
     environment: Environment | None = None
@@ -324,7 +332,7 @@ def selector_for(version: ProblemVersion, language: str, variant: str) -> str:
     """Return the ``requires.language_version`` of the submissions in a language or a variant of it."""
     if version.environment and version.environment.decides_toolchain(language):
         return version.environment.host_python
-    # Only problems that version 0.2 stored have a version in their requirements.
+    # Only problems that Accord 0.2 stored have a language version in ``requires``.
     default = variant or version.requires.language_version
     return version.toolchains.get(pin_key(language, variant), default)
 
@@ -335,7 +343,9 @@ def apply_problem(spec: Spec, version: ProblemVersion) -> Spec:
     default_command = PRESETS[language].run if language in PRESETS else spec.execute.command
     submitted = spec.case_pack or version.case_pack
     variant = submitted.variant
-    if variant is None:  # version 0.2 also copied the problem's version number into this field
+    # Accord 0.2 stored no variant. Its language_version held either the submitter's variant, such
+    # as pypy, or the problem's language version, such as 3.11.
+    if variant is None:
         requested = spec.requires.language_version
         variant = requested if requested[:1].isalpha() else ""
     choice = pin_key(language, variant)
@@ -345,7 +355,8 @@ def apply_problem(spec: Spec, version: ProblemVersion) -> Spec:
         limits=version.language_limits.get(choice)
         or version.language_limits.get(language, version.limits),
     )
-    # A checker follows the choice of a version, but is not written for a variant such as PyPy.
+    # The checker uses the language version that the owner chose, but not a variant such as PyPy,
+    # for which it may not have been written.
     checker_selectors = {
         name: selector
         for name, selector in version.toolchains.items()
@@ -362,7 +373,8 @@ def apply_problem(spec: Spec, version: ProblemVersion) -> Spec:
         stop_at_failure=version.stop_at_failure,
         case_pack=replace(
             version.case_pack,
-            # An autograder gets the same metadata when it grades a submission again.
+            # For an autograder, the pack holds the submission's metadata, which a rejudge must
+            # keep.
             pack=submitted.pack if submitted.is_autograder else version.case_pack.pack,
             source_name=submitted.source_name,
             assignment=submitted.assignment,

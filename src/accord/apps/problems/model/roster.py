@@ -42,8 +42,10 @@ _SPELLINGS = str.maketrans(
 _FORMULA_START_PATTERN = re.compile(
     r"""(?:^|(?<=[;\t\r\n]))(?=[ "]{0,20}(?:[=@]|[+-](?![\d .e+-]{0,40}$)))"""
 )
-"""Matches where a spreadsheet would begin a formula. Signed numbers are harmless. In many countries it
-splits cells at semicolons, and then does not see the quotes around a line break.
+"""Matches where a spreadsheet would begin a formula.
+
+Signed numbers are harmless. A formula can also begin after a semicolon or a line break: in many
+locales a spreadsheet splits at semicolons, and so ignores the quoting of a comma-separated file.
 """
 
 
@@ -63,7 +65,7 @@ class Roster(msgspec.Struct, frozen=True, kw_only=True):
     profiles: Mapping[UserName, Profile] = {}
 
     def profile_of(self, user: UserName) -> Profile:
-        """Return a member's name and section. Those who have no profile may have a row."""
+        """Return a member's name and section, from their profile or else from the class list."""
         return self.profiles.get(user) or _extract_profile(_cells_of(self, user))
 
 
@@ -173,7 +175,8 @@ def parse_roster(text: str) -> list[dict[str, str]]:
 def extract_user_names(rows: Sequence[Mapping[str, str]]) -> list[UserName]:
     """Return a user name for each row. Raises Invalid for an unusable or duplicate name.
 
-    It is the first that the row has of: a login, an e-mail address, a name, the first column.
+    The name is derived from the first of these that the row has: a login, an e-mail address, a
+    name, the first column.
 
     >>> extract_user_names([{"Name": "Zoë Müller", "Points": "3"}])
     ['zoe.muller']
@@ -210,7 +213,10 @@ def _is_email(text: str) -> bool:
 
 
 def check_address_unchanged(roster: Roster, user: UserName) -> None:
-    """Raise Invalid if the user's name is a respelling of their address, and so may be another person's."""
+    """Raise Invalid if the listed email address had to be altered to make a valid user name.
+
+    For example, a+b@x.org becomes a-b@x.org, which may be another person's address.
+    """
     listed = next(filter(None, _name_candidates(_cells_of(roster, user))), "")
     if listed.lower() != user == _respell(listed):
         raise Invalid(
@@ -236,7 +242,9 @@ def _normalize_user_name(text: str, number: int) -> UserName:
 
 
 def escape_formulas(cell: str) -> str:
-    """Return a CSV cell in which a spreadsheet finds no formula. Students may have chosen their names.
+    """Return a CSV cell in which a spreadsheet finds no formula.
+
+    Cells are untrusted, because students may have chosen their own names.
 
     >>> [escape_formulas(cell) for cell in ("=A1", "a;@b", "-1.5")]
     ["'=A1", "a;'@b", '-1.5']

@@ -54,7 +54,7 @@ class Score(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     submitted: float | None = None
     """When the counted submission was made, in seconds since the epoch."""
     days_late: int = 0
-    """The days that had begun between the user's deadline and the counted submission."""
+    """The number of days by which the counted submission was late, rounded up."""
     manual_points: float | None = None
     state: str = ""
     """``hidden`` if an autograder hides the score, or ``ungraded`` if it gave no result. Otherwise empty."""
@@ -122,9 +122,9 @@ def _uses_attempt(submission: TaskScore, target: Target) -> bool:
 
 
 def find_free_tasks(attempts: Sequence[TaskScore], target: Target) -> set[TaskId]:
-    """Return the tasks of submissions that began as a compile error that used no attempt.
+    """Return the tasks of submissions that use no attempt because they first failed to compile.
 
-    They use none after a rejudge either.
+    Such a submission stays free even if it compiles when it is rejudged.
     """
     if target.rules.count_compile_errors:
         return set()
@@ -204,10 +204,12 @@ def score_submissions(
     *,
     free: Collection[TaskId],
 ) -> Score | None:
-    """Return a user's score from their submissions, oldest first. None if there is nothing to score.
+    """Return a user's score from their submissions, oldest first. None if there is nothing to
+    score.
 
-    The best submission is the one that is worth most after its late penalty. With ``combine``, the score
-    may exceed that one's. ``free`` comes from ``find_free_tasks``.
+    The best submission is the one that is worth most after its late penalty. ``combine`` adds up
+    subtasks from several submissions, which may give a higher score. ``free`` holds the tasks that
+    use no attempt.
     """
     manual = adjustment.points
     if not submissions:
@@ -361,8 +363,10 @@ def select_for_rejudge(attempts: Iterable[TaskScore], version: int) -> list[Task
 
 
 def _may_get_another_result(submission: TaskScore, target: Target) -> bool:
-    """Return whether the same files should be graded again, because an autograder has failed on them, or
-    may have limited the student's submissions itself.
+    """Return whether an autograder might grade the same files differently next time.
+
+    That is so if it gave no result. It is also assumed if the assignment has no attempt limit,
+    because the autograder may then enforce a rate limit of its own.
     """
     if not target.entry.is_autograder or submission.status in OPEN_STATUSES:
         return False

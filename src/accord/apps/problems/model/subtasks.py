@@ -42,7 +42,8 @@ def combine_subtasks(
         group = groups[position]
         if group.name and group.aggregation == "sum" and not group.case_count:
             parts = children[group.name]
-            # With ignore_sample, only the last subgroup counts.
+            # The group's score is the sum of all its subgroups or, with Kattis's option
+            # ignore_sample, the score of the last one. The results show which applies.
             for counted in (parts, parts[-1:]):
                 if adds_up(position, counted):
                     return math.fsum(map(best, counted))

@@ -78,13 +78,13 @@ class Target(msgspec.Struct, frozen=True, kw_only=True):
         return math.inf if closes is None else max(closes, adjustment.extension or 0)
 
     def deadline(self, adjustment: Adjustment) -> Deadline:
-        """Return a student's deadline. An extension also outlasts a contest."""
+        """Return a student's deadline. An extension applies even beyond the end of a contest."""
         due = self.due_time(adjustment)
         end = max(self.contest.ends, adjustment.extension or 0) if self.contest else math.inf
         return Deadline(min(due, end), min(add_days(due, self.rules.late_days, self.timezone), end))
 
     def list_released(self, adjustment: Adjustment, now: float) -> set[str]:
-        """Return the visibilities of an autograder's tests and scores that a student may see now."""
+        """Return the Gradescope visibilities whose tests and scores a student may see now."""
         released = {"visible"}
         cutoff = self.deadline(adjustment).cutoff
         if self.rules.grades_published:
@@ -113,7 +113,8 @@ def problem_target(entry: ProblemEntry) -> Target:
 def assignment_key(course: Course, assignment: Assignment) -> ProblemName:
     """Return the key under which an assignment's submissions are stored.
 
-    It is derived, so an assignment that was removed by mistake can be added again.
+    The key is deterministic, so an assignment that is removed and added again gets its submissions
+    back.
     """
     digest = hashlib.sha256(f"{course.created!r} {assignment.problem}".encode()).hexdigest()
     return ProblemName(f"{course.name}/{assignment.name}/{digest[:12]}")

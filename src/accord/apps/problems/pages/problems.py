@@ -222,7 +222,10 @@ def _read_named_files() -> dict[str, Any]:
 
 
 def _find_confirmed_submission(target: Target) -> Task | None:
-    """Return the submission that the URL asks to confirm, if it belongs to this assignment or problem."""
+    """Return the submission just made, which the query string names for a confirmation message.
+
+    Returns None if there is none, or if it belongs to another assignment or problem.
+    """
     task_id = request.args.get("submitted") or request.args.get("duplicate")
     if not task_id:
         return None
@@ -234,7 +237,7 @@ def _find_confirmed_submission(target: Target) -> Task | None:
 
 
 def _count_rejudged() -> int | None:
-    """Return the size of the stored batch that the URL asks to confirm, or None if there is none."""
+    """Return how many submissions are in the rejudge batch that the query string names, or None."""
     if not (batch_id := request.args.get("rejudged")):
         return None
     try:

@@ -101,7 +101,7 @@ def _render_score_cell(tasks_url: str, score: Score) -> str:
 def _render_contest(course: Course) -> str:
     teaches = caller_grades_course(course)
     user = current_caller().user
-    key = f"{course.name} {hash(course)}"  # a change of the course shows at once
+    key = f"{course.name} {hash(course)}"  # any change to the course invalidates the cache
     board, rows = _load_board(key) if teaches else _participant_cache()(key)
     own_row = f'<tr data-user="{user}"'
     return render_template(
@@ -117,7 +117,11 @@ def _render_contest(course: Course) -> str:
 
 
 def _participant_cache() -> TtlCache[tuple[ContestBoard, str]]:
-    """Return the participants' view by contest. Only a participant's request may use it."""
+    """Return the cache of scoreboards as participants see them.
+
+    It is filled with the current caller's rights, so a staff request must never use it: that would
+    cache hidden verdicts.
+    """
     cache: TtlCache[tuple[ContestBoard, str]] = current_app.extensions.setdefault(
         __name__, TtlCache(_load_board, current_services().clock, PARTICIPANT_CACHE_SECONDS)
     )

@@ -140,7 +140,7 @@ def _with_roster(roster: Roster, header: Row, rows: Mapping[UserName, Row]) -> s
 
 
 def _to_csv(lines: Iterable[Row]) -> str:
-    """Return CSV that a spreadsheet shows as it is."""
+    """Return CSV, with cells escaped so that a spreadsheet does not evaluate them as formulas."""
     text = io.StringIO()
     csv.writer(text, lineterminator="\n").writerows(
         [escape_formulas(c) if isinstance(c, str) else c for c in line] for line in lines
@@ -205,7 +205,8 @@ def zip_submissions(
                 if (judged := result_of(stored)) and judged.toolchain:
                     toolchain = str(judged.toolchain)
                 for name, content in _source_files(restore_source_name(stored.spec)).items():
-                    # A deleted or damaged file must fail before its entry exists.
+                    # Read the file before creating its zip entry, because a streamed entry cannot
+                    # be taken back if the file is missing or damaged.
                     chunks = read(content)
                     if len(first := next(chunks, b"")) < content.size:
                         # Reading to the end verifies the digest. The empty chunks hand control

@@ -118,7 +118,9 @@ class ScoreHandler(ScoreCalls):
         return [attempt for attempt in attempts if attempt.user in students]
 
     def _cached(self, key: Hashable, target: Target, compute: Callable[[Adjustments], T]) -> T:
-        """Call ``compute`` unless the target, its attempts, students and adjustments are unchanged."""
+        """Return the result of ``compute``, cached until the target or its tasks, students or
+        adjustments change.
+        """
         adjustments = find_adjustments(self._store, target.key)
         marks = self._store.task_score_fingerprints((target.key,))
         inputs = (marks, target, adjustments, self._students_of(target))
@@ -329,7 +331,7 @@ class ScoreHandler(ScoreCalls):
 
 
 def _hide(score: Score) -> Score:
-    """Remove the points, and which submission counts, because that tells which one was best."""
+    """Return the score without its points and its task, which would reveal the best submission."""
     return Score(user=score.user, problem=score.problem, attempts=score.attempts, state="hidden")
 
 

@@ -1,4 +1,6 @@
-"""Read scores and change adjustments as the caller. The API and the pages share this.
+"""Read scores and change adjustments, with the access rights of the current caller.
+
+The HTTP API and the website both use these functions.
 
 An *adjustment* is one student's extension, extra attempts, manual points and comment in an assignment.
 """
@@ -46,7 +48,10 @@ VERDICTS_PAGE_SIZE = 100
 
 
 def scores_out(target: Target) -> ScoresOut:
-    """Return the caller's own score, or all for staff. A problem's owner also gets its assignments'."""
+    """Return the caller's own score, or all scores for staff.
+
+    A problem's owner also gets the scores in all assignments of the problem.
+    """
     user = None if caller_grades(target) else current_caller().user
     targets = {related.key: related for related in list_related_targets(target)}
     query = ScoresQuery(
@@ -139,7 +144,10 @@ def build_scoreboard(course: Course, problem: str = "", section: str = "") -> Sc
 
 
 def fetch_contest_board(course: Course, section: str = "") -> ContestBoard:
-    """Return a contest's scoreboard as the caller may see it. A section keeps its overall ranks."""
+    """Return a contest's scoreboard as the caller may see it.
+
+    ``section`` selects the rows of one section's students, who keep their overall ranks.
+    """
     students = {*_select_students(course, section)}
     if not caller_grades_course(course):
         return problem_client().contest_board(course.name, current_caller().user)

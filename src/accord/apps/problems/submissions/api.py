@@ -1,6 +1,8 @@
 """The HTTP API for submissions and rejudging.
 
-A submission is an ordinary task whose test cases come from the problem.
+A submission is an ordinary task whose test cases come from the problem. To *rejudge* a submission
+is to run it again, against the current version of the problem. An *assignment* is a problem within
+a course.
 """
 
 from __future__ import annotations
@@ -67,9 +69,11 @@ _SUBMIT_OPENAPI: dict[str, Any] = {
     operation_id="submit_to_problem",
 )
 def submit(path: ProblemPath, query: SubmitQuery) -> Response:
-    """Submit a program to a problem. A JSON array, or NDJSON with one program per line, creates a batch.
+    """Submit a program to a problem. A JSON array, or NDJSON with one program per line, creates a
+    batch.
 
-    If you have an assignment of this name or problem, the submission is made to that.
+    If one of your courses has an assignment with this name or this problem, the submission counts
+    for that assignment, unless you own the problem.
     """
     return _submit(path.problem, query)
 
@@ -81,7 +85,7 @@ def submit(path: ProblemPath, query: SubmitQuery) -> Response:
     operation_id="submit_to_assignment",
 )
 def submit_to_assignment(path: AssignmentPath, query: SubmitQuery) -> Response:
-    """Submit a program to an assignment: your own, or that of one of your students."""
+    """Submit your own program to an assignment or, as a teacher or assistant, a student's program."""
     return _submit(path.reference, query)
 
 
@@ -106,7 +110,7 @@ def _submit(reference: str, query: SubmitQuery) -> Response:
 
 @api.get("/<problem>/submissions", responses={200: PageOut}, operation_id="list_submissions")
 def submissions(path: ProblemPath, query: SubmissionsQuery) -> Response:
-    """List a problem's submissions, newest first: your own, or everyone's if you own it."""
+    """List a problem's submissions, newest first. Its owner sees all, and other users their own."""
     return _list_submissions(path.problem, query)
 
 
@@ -114,7 +118,10 @@ def submissions(path: ProblemPath, query: SubmissionsQuery) -> Response:
     "/submissions", responses={200: PageOut}, operation_id="list_assignment_submissions"
 )
 def assignment_submissions(path: AssignmentPath, query: SubmissionsQuery) -> Response:
-    """List an assignment's submissions, newest first: your own, or everyone's for its staff."""
+    """List an assignment's submissions, newest first.
+
+    Teachers and assistants see all, and students their own.
+    """
     return _list_submissions(path.reference, query)
 
 
@@ -125,7 +132,7 @@ def _list_submissions(reference: str, query: SubmissionsQuery) -> Response:
 
 @api.post("/<problem>/rejudge", responses={201: BatchOut}, operation_id="rejudge_problem")
 def rejudge(path: ProblemPath, query: NoQuery, body: RejudgeIn) -> Response:  # noqa: ARG001  # rejects query parameters
-    """Rejudge the submissions that the active version has not judged yet.
+    """Rejudge the submissions that have not run against the problem's active version yet.
 
     The new tasks form a batch. The old tasks and their scores are kept.
     """
@@ -134,5 +141,5 @@ def rejudge(path: ProblemPath, query: NoQuery, body: RejudgeIn) -> Response:  # 
 
 @assignments_api.post("/rejudge", responses={201: BatchOut}, operation_id="rejudge_assignment")
 def rejudge_assignment(path: AssignmentPath, query: NoQuery, body: RejudgeIn) -> Response:  # noqa: ARG001  # rejects query parameters
-    """Rejudge the students' submissions that the assignment's version has not judged yet."""
+    """Rejudge the submissions that have not run against the assignment's problem version yet."""
     return batch_created_response(start_rejudge(path.reference, body.user or ""))

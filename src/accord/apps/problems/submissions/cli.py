@@ -83,7 +83,8 @@ def _submit_file(
 ) -> Task:
     fields = program_fields(str(path), language, None, None)
     source_fields = {field: fields[field] for field in ("source", "archive") if field in fields}
-    if "source" in source_fields and fields["name"]:  # included code may import it by this name
+    # Keep the file name, because the problem's own code may import the file by that name.
+    if "source" in source_fields and fields["name"]:
         source_fields["source"] = {fields["name"]: fields["source"]}
     return client.submit_to(
         problem,

@@ -1,4 +1,4 @@
-"""Who sees the hidden test cases of a submission. ``rules`` decides who may add or change one."""
+"""Tells the gateway who may see the hidden test cases of a submission."""
 
 from __future__ import annotations
 

@@ -123,7 +123,10 @@ class ProblemRules(SubmissionRules):
         _check_version(target.entry, [task])
 
     def must_keep(self, task: Task) -> bool:
-        """Return whether the submission's course exists. A removed assignment may be added again."""
+        """Return whether a submission must be kept, which is so while its course exists.
+
+        This includes submissions to a removed assignment, because it may be added again.
+        """
         pack = task.spec.case_pack
         if pack is None or not pack.assignment:
             return False

@@ -1,4 +1,7 @@
-"""Submit to a problem, and rejudge, as the caller. The API and the pages share this."""
+"""Submit to a problem and rejudge, with the access rights of the current caller.
+
+The HTTP API and the website both use these functions.
+"""
 
 from __future__ import annotations
 
@@ -127,7 +130,8 @@ def _upload_program(version: ProblemVersion, document: object, user: UserName) -
 def _fingerprint_zip(data: bytes) -> str:
     """Return a digest of an archive's directory, or an empty string if it is unreadable.
 
-    Nothing is unpacked. Checksums are enough, because a student can collide only with their own submissions.
+    Nothing is unpacked. The CRCs in the directory can be forged, but the digest is only compared
+    with the same student's earlier submissions.
     """
     try:
         with zipfile.ZipFile(io.BytesIO(data)) as archive:
@@ -160,8 +164,8 @@ def submission_factory(reference: str) -> Factory:
 def _get_version_for_caller(target: Target) -> ProblemVersion:
     who = current_caller()
     who.require_role(Role.SUBMITTER)
-    # If the submitter may read the hidden test cases, the submission need not be kept apart from their
-    # other runs.
+    # A run of hidden test cases is normally kept apart from its submitter's other runs, to which it
+    # could leak them. ``reader`` lifts that for staff, who may read them anyway.
     return _bind_version(target, reader=who.user if caller_grades(target) else "")
 
 
@@ -234,9 +238,11 @@ def _check_language(spec: Spec, version: ProblemVersion) -> None:
 def list_visible_submissions(
     target: Target, user: str | None, limit: int, cursor: str | None = None
 ) -> TaskPage:
-    """Return a page of submissions, newest first. Only staff can choose ``user``, or get everyone's.
+    """Return a page of submissions, newest first. Only staff can choose ``user``, or get
+    everyone's.
 
-    A problem's owner also gets those to its assignments. Raises Forbidden if a student names another user.
+    A problem's owner also gets the submissions to its assignments. Raises Forbidden if a student
+    names another user.
     """
     query = TaskQuery(user=current_caller().user, limit=limit, cursor=cursor)
     if caller_grades(target):
@@ -259,9 +265,10 @@ def list_visible_submissions(
 def start_rejudge(reference: str, user: str) -> BatchId:
     """Rejudge the submissions of ``user`` ("": all users) as the caller, and return the batch.
 
-    A problem includes the assignments that follow its active version. Raises NotFound, Forbidden, Invalid
-    if those are in several courses, or AlreadyDone if there is nothing to rejudge. If the files of some
-    submissions have expired, it starts the others and then raises NotFound.
+    Rejudging a problem also rejudges the assignments that follow its active version. Raises
+    NotFound, Forbidden, Invalid if those are in several courses, or AlreadyDone if there is nothing
+    to rejudge. If the files of some submissions have expired, it starts the others and then raises
+    NotFound.
     """
     target = get_owned_target(reference)
     version = target.entry.version
@@ -273,7 +280,8 @@ def start_rejudge(reference: str, user: str) -> BatchId:
         )
     keys = [t.key for t in targets]
     for choice in list_language_choices(get_version(target)):
-        if not choice.available:  # the owner should choose another before any score changes
+        # The toolchain is gone. The owner should replace it before any score changes.
+        if not choice.available:
             raise Invalid(explain_missing_pin(target.entry.name, choice.toolchain))
     progress = problem_client().rejudge(keys, user, "", "")
     if (batch := progress.batch) is None:

@@ -35,7 +35,8 @@ def adapt_source(document: dict[str, Any], version: ProblemVersion) -> tuple[dic
             ((name, content),) = files.items()
             source = {"files": {preset.file: content}}
         elif isinstance(files, dict) and preset.name in version.driver_languages:
-            # The problem's own main program takes the place of the main file, which a task must have.
+            # A task must have a main file, but this problem supplies the main program. So add an
+            # empty placeholder if the submission has none.
             source = (
                 source if preset.compile_all else {**source, "files": {preset.file: "", **files}}
             )
@@ -44,7 +45,10 @@ def adapt_source(document: dict[str, Any], version: ProblemVersion) -> tuple[dic
 
 
 def check_source_size(spec: Spec, version: ProblemVersion) -> None:
-    """Raise Invalid if the submission exceeds the problem's limit. A zip archive counts as compressed."""
+    """Raise Invalid if the submission exceeds the problem's limit.
+
+    For a zip archive, the compressed size counts.
+    """
     size = sum(content.size for _, content in contents_in(spec.source))
     if version.max_source_bytes is not None and size > version.max_source_bytes:
         raise Invalid(

@@ -64,7 +64,9 @@ def _exposes_hidden_tests(whole: CasePackRef) -> bool:
 
 
 def _exposes_tester_files(tests: TestSet, sample_count: int) -> bool:
-    """Return whether a visible function test runs beside the program, with the files that all tests share."""
+    """Return whether a visible Python test runs in the program's sandbox, and brings along the
+    files that it shares with the hidden tests.
+    """
     tester = tests.interactor
     if tester is None or tester.protocol != function_tests.PYTHON_PROTOCOL or tester.source is None:
         return False

@@ -43,7 +43,9 @@ def run_driver(name: str, argv: list[str], stdin: bytes, expected: bytes) -> Non
     if exit_code or _split_lines(stdout) != _split_lines(expected):
         sys.exit(f"{name}: {_find_reason(stderr + stdout, exit_code)}")
     if exit_request is not None:
-        raise exit_request  # the tester checks that it is the driver's, and not the program's
+        # Pass the exit on. The test harness verifies that the driver requested it, and not the
+        # submission.
+        raise exit_request
 
 
 def _split_lines(output: bytes) -> list[bytes]:

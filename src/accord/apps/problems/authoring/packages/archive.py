@@ -23,14 +23,15 @@ def unpack_package(archive: Path, target: Path) -> Path:
     try:
         with zipfile.ZipFile(archive) as file:
             entries = file.infolist()
-            # Reading stops at the declared size, so that cannot be understated.
+            # zipfile stops reading an entry at its declared size, so an archive cannot evade this
+            # limit by declaring less than it holds.
             if len(entries) > MAX_ENTRIES or sum(e.file_size for e in entries) > MAX_UNPACKED_BYTES:
                 raise ValueError(
                     f"{archive} holds more than {MAX_ENTRIES} files or {MAX_UNPACKED_BYTES >> 30} GiB. "
                     "Unpack it yourself, and pass the directory."
                 )
-            # An autograder's scripts may write to an empty directory. In other formats, one would
-            # look like a test group or a program.
+            # Empty directories are kept only for an autograder, whose scripts may write to them. In
+            # other formats, an empty directory would look like a test group or a program.
             is_autograder = any(PurePosixPath(e.filename).name == "run_autograder" for e in entries)
             for entry in sorted(entries, key=_is_link):
                 if is_autograder or not entry.filename.endswith(("/", "\\")):

@@ -1,4 +1,9 @@
-"""The example submissions of a Kattis package or a plain directory, and the results that they must get."""
+"""The example submissions of a Kattis package or a plain directory, and the results that they must
+get.
+
+A plain directory is a problem that consists of test files, without ``problem.yaml``. "The format"
+is the Kattis package format, and problemtools is its reference implementation.
+"""
 
 from __future__ import annotations
 
@@ -49,8 +54,10 @@ _PLAIN_RULES: Mapping[str, Mapping[str, Any]] = {
     "time_limit_exceeded": {"permitted": ("AC", "WA", "TLE"), "required": ("TLE",)},
     "run_time_error": {"required": ("RTE",)},
 }
-"""The results that example submissions must get in a plain directory. A plain directory runs all
-test cases, so its first error says little.
+"""The results that example submissions must get in a plain directory.
+
+Such a problem runs all test cases even after a failure, so these rules look at the verdict of every
+test case, not only at the first failure.
 """
 _RULE_KEYS = ("permitted", "required", "score", "message", "use_for_time_limit")
 _SUBMISSION_KEYS = ("language", "entrypoint", "authors", "model_solution")
@@ -225,9 +232,9 @@ def _list_submissions(root: Path) -> Iterator[tuple[str, Path]]:
 
 
 def special_language(path: Path) -> str | None:
-    """Return the language if the format decides it differently from Accord's file suffixes.
+    """Return a program's language where the package format differs from Accord's suffix rules.
 
-    It is empty for Accord's languages that the format lacks.
+    Returns None if the suffix rules apply, and "" for R and SQL, which the format does not have.
     """
     if path.suffix.lower() in (".r", ".sql"):
         return ""

@@ -13,7 +13,11 @@ from accord.apps.problems.authoring.packages.statements import read_statement
 _PROBLEM_KEYS = ("title", "limits", "audience", "requires", "max_source_bytes", "exam")
 _OWN_KEYS = ("points", "base_image")
 _FILE_TIME = 1_577_836_800
-"""All files get this time, so that the same files reuse a build. Wheels reject times before 1980."""
+"""The modification time of all packed files.
+
+It is fixed, so that equal files give an equal archive and the image is not built again. It is not
+0, because Python wheels cannot be built from files older than 1980.
+"""
 _PRIVILEGED_COMMAND_PATTERN = re.compile(
     r"^[^#\n]*?(?<![\w.-])(sudo|su|runuser|setpriv|chown|useradd|service|apt(?:-get)?|curl|wget|"
     r"git (?:pull|clone|fetch)|pip3? install) ",
@@ -41,7 +45,7 @@ def read_autograder(root: Path, scratch: Path) -> ProblemPackage:
     settings.reject_unknown((*_PROBLEM_KEYS, *_OWN_KEYS))
     problem = {key: value for key, value in settings.values.items() if key in _PROBLEM_KEYS}
     notes = []
-    # An autograder's other documents, such as its README, were not written for students.
+    # Only statement.md is shown. Other documents, such as a README, were not written for students.
     if (root / "statement.md").is_file():
         statement = read_statement(root, {})
         problem = {**statement.fields, **problem}
@@ -59,7 +63,7 @@ def read_autograder(root: Path, scratch: Path) -> ProblemPackage:
 
 def _pack_files(root: Path, archive: Path) -> Path:
     def normalize(entry: tarfile.TarInfo) -> tarfile.TarInfo | None:
-        # Changing the title or the limits must not repeat the build.
+        # These files are left out, so that a new title or limit does not rebuild the image.
         if entry.name in ("./.git", "./accord.yaml", "./statement.md"):
             return None
         path = root / entry.name
@@ -80,7 +84,10 @@ def _pack_files(root: Path, archive: Path) -> Path:
 
 
 def reject_decorators(root: Path) -> None:
-    """Raise ValueError if the tests of another format set their points or visibility for Gradescope."""
+    """Raise ValueError if a package that is not an autograder uses Gradescope's test decorators.
+
+    The points and visibility that the decorators set would be ignored.
+    """
     for directory in ("unit_tests", "include", "tests"):
         for path in sorted((root / directory).rglob("*")):
             is_source = path.suffix in (".py", ".java") and path.is_file()

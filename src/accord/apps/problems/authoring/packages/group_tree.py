@@ -1,6 +1,8 @@
 """Reads the directory ``data`` of a Kattis package into the API's tree of groups.
 
-Each group is named by its path under ``data``, and the root is named ``data``.
+Each group is named by its path under
+``data``, and the root is named ``data``. The format has two versions, ``legacy`` and ``2025-09``;
+problemtools is its reference implementation.
 """
 
 from __future__ import annotations
@@ -63,7 +65,10 @@ _GRADER_FLAGS: Mapping[str, Mapping[str, Any]] = {
 
 
 def uses_legacy_graders(data_dir: Path) -> bool:
-    """Return whether ``testdata.yaml`` has the legacy keys, as problemtools expects even in newer drafts."""
+    """Return whether any ``testdata.yaml`` has grading keys of the legacy format.
+
+    Packages in a draft of 2025-09 may have them too, because problemtools expects them there.
+    """
     files = (Settings.load(path) for path in data_dir.rglob("testdata.yaml"))
     return any(key in settings for settings in files for key in _LEGACY_GRADING_KEYS)
 
@@ -105,7 +110,11 @@ class GroupTree:
     # -- the legacy format ---------------------------------------------------------------
 
     def read_legacy(self, overrides: Mapping[str, Any]) -> None:
-        """Read groups whose keys are inherited one by one. ``overrides`` come from ``problem.yaml``."""
+        """Read the groups of the legacy format, where a group inherits each key that it does not
+        set.
+
+        ``overrides`` come from ``problem.yaml``, and apply to every group.
+        """
         self._check_top_level()
         self._read_legacy_group(self._data_dir, "", {}, overrides)
         if not self._scoring:
@@ -161,7 +170,9 @@ class GroupTree:
     # -- 2025-09 -------------------------------------------------------------------------
 
     def read_current(self, *, draft: bool) -> None:
-        """Read the groups of version 2025-09. In a ``draft``, groups without a score share what is left."""
+        """Read the groups of version 2025-09. In a ``draft`` of that version, groups without a
+        score share their parent's remaining points.
+        """
         self._check_top_level()
         root = self._load_current(self._data_dir, None)
         self._reject_scoring_keys(root, "belongs in secret or one of its groups")
@@ -177,7 +188,7 @@ class GroupTree:
         )
 
     def _root_rules(self) -> dict[str, Any]:
-        if self._scoring:  # the verdict and the score are those of secret
+        if self._scoring:  # only the group "secret" decides the verdict and the score
             return {"ignore_sample": True}
         return {"points": 1, "stop_at_failure": True}
 
@@ -223,7 +234,10 @@ class GroupTree:
         *,
         draft: bool,
     ) -> float | None:
-        """Set the points of a group and its test cases. Return those of a subgroup that states none."""
+        """Set the points of a group and its test cases.
+
+        Return the default maximum score of its subgroups, or None if there is no maximum.
+        """
         if not self._scoring:
             return None
         if max_score is None:

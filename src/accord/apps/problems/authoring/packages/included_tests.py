@@ -132,7 +132,8 @@ def _convert_group(group: Mapping[str, Any], argv: Sequence[str]) -> dict[str, A
     cases = [_to_function_test(case, argv) for case in group.get("cases", ())]
     if not group.get("sample"):
         return {**group, "cases": cases}
-    # Results name the samples only if these carry their own points.
+    # Results list samples by name only if their group has no scoring rules. So each case gets 0
+    # points, instead of the group.
     return {"name": "sample", "sample": True, "cases": [case | {"points": 0} for case in cases]}
 
 

@@ -24,7 +24,10 @@ Input = tuple[Mapping[str, Any], Settings]
 def read_input_validators(
     root: Path, valid: Sequence[Input], invalid: Sequence[Input], notes: list[str]
 ) -> list[InputValidator]:
-    """Return the validators. Those that are not programs get a warning in ``notes``. Raises ValueError."""
+    """Return the validators. Raises ValueError.
+
+    Each validator in a language that Accord cannot run adds a warning to ``notes``.
+    """
     validators = []
     for directory in (root / name for name in _DIRECTORY_NAMES):
         entries = list_directory(directory)
@@ -69,7 +72,7 @@ def _build_case(case: Mapping[str, Any], settings: Settings, validator: Path) ->
 
 
 def _find_args(settings: Settings, validator: Path) -> Sequence[str]:
-    """Return the arguments for all validators, or those that a mapping has for this one."""
+    """Return a validator's arguments, which the settings give for all validators or by name."""
     key = "input_validator_args" if "input_validator_args" in settings else "input_validator_flags"
     if not isinstance(settings.values.get(key), Mapping):
         return settings.words(key)

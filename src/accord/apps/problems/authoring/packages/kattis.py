@@ -59,7 +59,10 @@ _DESCRIPTIVE_KEYS = (
 _JUDGING_WORD_PATTERN = re.compile(
     "limit|time|memory|scor|point|grad(?:er|ing)|valid|check|interact|tolerance|reject|range|librar|pass"
 )
-"""An unknown key of ``problem.yaml`` with one of these words was meant to affect the results."""
+"""Matches unknown keys of ``problem.yaml`` that were probably meant to affect the results.
+
+Such a key is an error, while other unknown keys only cause a warning.
+"""
 _LIMIT_KEYS = (
     "time_limit",
     "time_resolution",
@@ -133,7 +136,8 @@ def read_kattis(root: Path, scratch: Path) -> ProblemPackage:
     types = _problem_types(meta, root)
     checking = _checking_fields(root, meta, types)
     tree = _read_groups(root, meta, version, types, checking)
-    # For drafts, problemtools is the reference, and it applies the legacy rules.
+    # A draft package without submissions.yaml gets the legacy rules for example submissions, as it
+    # does in problemtools, the format's reference implementation.
     is_configured = version == _VERSION or (root / "submissions/submissions.yaml").is_file()
     group_names = [group["name"] for group in tree.groups]
     examples = (
@@ -165,7 +169,8 @@ def read_kattis(root: Path, scratch: Path) -> ProblemPackage:
         notes=[*notes, *tree.notes, *statement.notes],
         timing=_read_timing(limits, version),
         score_ranges=tree.score_ranges,
-        # Legacy graders depend on which test cases are skipped.
+        # Legacy groups must still stop at a failure: running the remaining test cases would change
+        # their scores.
         judge_all_cases=is_configured and not _has_legacy_groups(root, version),
     )
 
@@ -347,7 +352,10 @@ def _load_grader(root: Path, groups: Sequence[Mapping[str, Any]]) -> dict[str, A
 
 
 def _sample_outputs(problem: Mapping[str, Any]) -> Iterator[ExampleOutput]:
-    """Yield the samples' outputs as submitters see them. Other answer files need not be valid outputs."""
+    """Yield the sample outputs that submitters see, which the checker must accept.
+
+    Other answer files are only data for the checker, and need not be valid outputs.
+    """
     samples = (case for group in problem["groups"] if group["sample"] for case in group["cases"])
     for case in samples:
         stdin = case["stdin"]

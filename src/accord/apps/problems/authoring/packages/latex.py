@@ -35,7 +35,10 @@ _PREAMBLE = r"""
 \renewcommand{\subfigure}[2][]{#2 \emph{#1}}
 \renewcommand{\subfloat}[2][]{#2 \emph{#1}}
 """
-"""The commands of Kattis's problemset.cls and Polygon's olymp.sty, and boxes that pandoc would drop."""
+"""Defines the commands of Kattis's problemset.cls and Polygon's olymp.sty for pandoc.
+
+It also redefines box commands whose content pandoc would drop.
+"""
 _LAYOUT_COMMANDS = (
     "noindent|indent|centering|center|raggedright|raggedleft|[hv]fill|(?:small|med|big)skip|newpage|"
     "clearpage|tiny|scriptsize|footnotesize|small|normalsize|[lL]arge|LARGE|[hH]uge|nextsample|"
@@ -127,7 +130,10 @@ class LatexConverter:
     # -- before pandoc -------------------------------------------------------------------
 
     def _prepare(self, match: re.Match[str]) -> str:
-        """Rewrite what pandoc would drop. It keeps a figure's caption only beside a single picture."""
+        """Return the replacement for a piece of LaTeX that pandoc would drop.
+
+        For example, pandoc keeps a caption only if its figure consists of a single picture.
+        """
         if match["literal"]:
             return match[0]
         if match["include"]:

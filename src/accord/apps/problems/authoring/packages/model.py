@@ -1,4 +1,7 @@
-"""The data that is read from a problem package. All of it is plain data and paths."""
+"""The data types that the readers of problem packages return.
+
+They hold only plain data and paths, so a reader in a sandbox can return them as JSON.
+"""
 
 from __future__ import annotations
 
@@ -34,7 +37,7 @@ class Expectation:
     full_score: bool | None = None
     """Whether the submission should get the full score. A deviation is only a warning."""
     message: str = ""
-    """A part of the validator's message for at least one test case."""
+    """Text that must occur in the output validator's message for at least one test case."""
     time_bound: str = ""
     """``lower`` if the submission must finish well within the time limit, ``upper`` if it must
     exceed the limit by a margin.
@@ -94,9 +97,9 @@ class Timing:
     resolution: float = 1.0
     """A derived time limit is a multiple of this many seconds."""
     strict_multiplier: bool = False
-    """True if a given time limit that leaves less than ``multiplier`` is an error."""
+    """True if it is an error when the stated time limit is less than ``multiplier`` requires."""
     strict_margin: bool = False
-    """True if missing ``safety_margin`` is an error rather than a warning."""
+    """True if it is an error, not a warning, when a slow submission ends within the margin."""
 
     def time_limit(self, slowest: float) -> float:
         """Derive the time limit from the time of the slowest submission, both in seconds."""
@@ -121,9 +124,10 @@ class UnitTests:
     reference: str
     """The name of the example submission that decides which tests there are."""
     isolate: bool | None = None
-    """For pytest: True if all tests must run in another sandbox than the submission, False if none may.
+    """For pytest: True if all tests must run in another sandbox than the submission, False if none
+    may.
 
-    With None, those tests run in another sandbox that can.
+    With None, each test runs in another sandbox if it works there.
     """
 
 
@@ -159,7 +163,7 @@ class ProblemPackage:
     """Warnings about ignored parts of the package."""
     timing: Timing = Timing()
     score_ranges: Mapping[str, Interval] = dataclasses.field(default_factory=dict)
-    """The scores that a group may give, by its name."""
+    """The range of scores that each group may give, by group name."""
     judge_all_cases: bool = False
     """True if the expectations concern even the test cases that follow a failure."""
     unit_tests: UnitTests | None = None

@@ -36,11 +36,13 @@ _ASSIGNMENT_KEYS = (
 
 
 def read_package(path: str | Path, scratch: Path | None = None) -> ProblemPackage:
-    """Load a Kattis, DOMjudge, Polygon or Gradescope package, or a directory of tests. It may be zipped.
+    """Load a Kattis, DOMjudge, Polygon or Gradescope package, or a directory of tests. It may be
+    zipped.
 
-    Archives and packages with constants are unpacked to the empty directory ``scratch``, by default one
-    that is deleted at exit. Raises ValueError, naming the file and the fix, if Accord cannot judge the
-    package as its format specifies, or if a link leaves its repository.
+    Archives and packages with constants are unpacked to the empty directory ``scratch``, by default
+    one that is deleted at exit. Raises ValueError, naming the file and the fix, if Accord cannot
+    judge the package as its format specifies, or if a symbolic link points outside both the package
+    and the Git repository that contains it.
     """
     from accord.apps.problems.authoring.packages import gradescope
     from accord.apps.problems.authoring.packages.archive import unpack_package
@@ -116,12 +118,13 @@ def _with_overrides(package: ProblemPackage, root: Path) -> ProblemPackage:
                 f"belongs to an assignment. Remove it, and use: accord assignment set COURSE/NAME {option}",
             )
     timing = package.timing
-    if "cpu" in limits:  # the teacher knows better than the package's margins
+    if "cpu" in limits:  # a limit in accord.yaml need not meet the package's safety margins
         timing = dataclasses.replace(timing, strict_multiplier=False, strict_margin=False)
     problem = {name: value for name, value in problem.items() if value}
     package = dataclasses.replace(package, problem=problem, timing=timing)
     isolate = read_isolate(test_settings)
-    # What accord.yaml gives in the API's form has no paths, and has not been checked yet.
+    # isolate_included_tests expects these fields as a package reader builds them, with paths. If
+    # accord.yaml sets them, they hold unvalidated API values instead.
     has_raw_fields = overrides.values.keys() & {"groups", "include", "files"}
     if package.unit_tests or has_raw_fields or isolate is False:
         return package

@@ -37,7 +37,8 @@ def read_plain(root: Path) -> ProblemPackage:
             case | {"name": f"{prefix}/{case['name']}".lstrip("/")}
             for case in find_cases(directory, allow_missing_expected=bool(checker or interactor))
         ]
-        # The other subdirectories of the top one need not hold test cases.
+        # Do not descend from the top directory, whose subdirectories may hold other things, such as
+        # example submissions.
         children = [] if directory == data_dir else filter(Path.is_dir, list_directory(directory))
         for child in sorted(children, key=lambda path: natural_sort_key(path.name)):
             cases += collect(child)

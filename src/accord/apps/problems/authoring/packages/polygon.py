@@ -201,7 +201,10 @@ def _build_groups(
     *,
     show_samples: bool,
 ) -> list[dict[str, Any]]:
-    """Return the tree of groups. Samples are also in their own groups, which costs no second run."""
+    """Return the tree of groups.
+
+    A sample may appear both in the group "sample" and in its scoring group, but runs only once.
+    """
     if not tests:
         raise ValueError(f"{root / 'problem.xml'} has no tests. Add some in Polygon.")
     declared = {group.get("name", ""): group for group in testset.findall("groups/group")}

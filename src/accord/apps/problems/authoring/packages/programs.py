@@ -29,7 +29,8 @@ def accord_language(code: str) -> str:
 def find_program(root: Path, *names: str) -> Path | None:
     """Return the first file or directory with one of these names, or None.
 
-    A name that ends in s is a directory of programs. Raises ValueError if it holds several.
+    A plural name, such as ``graders``, is a directory that contains the program. Raises ValueError
+    unless it contains exactly one.
     """
     candidates = (
         root / f"{name}{suffix}" for name in names for suffix in ("", *CHECKER_LANGUAGE_BY_SUFFIX)

@@ -114,7 +114,10 @@ class Settings:
         return value
 
     def interval(self, key: str) -> tuple[float | None, float | None]:
-        """Return two numbers, or one number twice. An infinite or missing bound is None."""
+        """Return the bounds of a range.
+
+        A single number is both bounds. An infinite or missing bound is None.
+        """
         words = self.words(key) or ("-inf", "inf")
         try:
             low, high = map(float, words * 2 if len(words) == 1 else words)

@@ -56,7 +56,9 @@ class Statement:
 
 
 def read_statement(root: Path, meta: Mapping[str, Any]) -> Statement:
-    """Read the statement, preferring English. The package's links must have been checked.
+    """Read the statement, preferring English.
+
+    The caller must have checked that the package's symbolic links are safe to follow.
 
     ``meta`` may have the title as ``name``, possibly by language.
     """
@@ -191,7 +193,8 @@ class _Reader:
         if "\0" in name or not path.is_relative_to(root):
             return None
         is_hidden = any(part.startswith(".") for part in path.relative_to(root).parts)
-        return path if not is_hidden and os.path.isfile(path) else None  # noqa: PTH113  # never raises
+        # unlike Path.is_file, it never raises
+        return path if not is_hidden and os.path.isfile(path) else None  # noqa: PTH113
 
     def _read_file(self, name: str) -> str | None:
         path = self._find(name)

@@ -1,6 +1,7 @@
 """Reads a problem that is graded by the teacher's unit tests, from the directory ``unit_tests``.
 
-Only the server can tell which tests there are, so ``accord problem push`` fills in the test cases.
+The returned problem has no test cases yet. ``accord problem push`` finds them later, by running the
+tests on the reference solution in a sandbox.
 """
 
 from __future__ import annotations

@@ -45,12 +45,15 @@ Document = dict[str, Any]
 
 
 class _PytestListing(msgspec.Struct, frozen=True):
-    """What ``accord_pytest`` prints."""
+    """The list of tests that the driver ``accord_pytest.py`` prints for the reference solution."""
 
     tests: list[tuple[str, str, str]] = []
     """Each test's node id, outcome and message."""
     helpers: str = ""
-    """The reference's imports of libraries, which a test may get through ``import *``."""
+    """The statements with which the reference solution imports libraries.
+
+    A test may rely on those names through ``from solution import *``.
+    """
 
 
 def add_unit_tests(
@@ -148,7 +151,10 @@ def _read_program(name: str) -> str:
 
 
 def _with_files(code: Mapping[str, Any], files: Mapping[str, str]) -> Document:
-    """Add a driver, but leave the main class to Java's compile step, which also sets the class path."""
+    """Return the included code with more files, and without a main file.
+
+    Java's compile step then finds the main class itself, and also sets the class path.
+    """
     return {**code, "files": {**code["files"], **files}, "main": ""}
 
 

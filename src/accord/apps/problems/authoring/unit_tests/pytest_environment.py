@@ -1,4 +1,7 @@
-"""Give a problem the pytest that is installed with Accord, so that no executor needs one."""
+"""Pack the pytest that is installed with Accord as an environment for a problem's tests.
+
+Executors then do not need to have pytest installed.
+"""
 
 from __future__ import annotations
 
@@ -27,14 +30,15 @@ def provide_pytest(client: Client) -> str:
 
 @functools.cache
 def _build_archive() -> bytes:
-    """Return a .tar.gz without times, so that the server and the executors store it once."""
+    """Return pytest as a .tar.gz without timestamps, so that every push yields the same blob."""
     buffer = io.BytesIO()
     with (
         gzip.GzipFile("", "wb", 1, buffer, mtime=0) as compressed,
         tarfile.open(fileobj=compressed, mode="w") as archive,
     ):
         for file in sorted(f for name in _DISTRIBUTIONS for f in metadata.files(name) or ()):
-            if ".." not in file.parts and file.suffix != ".pyc":  # scripts lie outside
+            # Paths with ".." are console scripts outside site-packages.
+            if ".." not in file.parts and file.suffix != ".pyc":
                 entry = tarfile.TarInfo(file.as_posix())
                 content = file.read_binary()
                 entry.size = len(content)

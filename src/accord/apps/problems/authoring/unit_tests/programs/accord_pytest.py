@@ -1,7 +1,8 @@
 """Runs the pytest test with the given node id, and fails with its message unless it passed.
 
-Without an argument, it runs all tests on the reference solution, and prints what ``discovery`` needs to know
-as JSON. ``accord-modules.json`` then names the program's modules.
+Without an argument, it runs all tests on the reference solution, and prints their outcomes as JSON,
+from which the problem's test cases are built. ``accord-modules.json`` then names the program's
+modules.
 """
 
 from __future__ import annotations
@@ -47,7 +48,7 @@ class _Outcomes:
 
 def run_pytest(*arguments: str) -> dict[str, tuple[str, str]]:
     """Return the outcome and message of each test, by node id."""
-    import pytest  # slow, and not needed to remove tests
+    import pytest  # imported late: it is slow, and _remove_other_tests does not need it
 
     outcomes = _Outcomes()
     exit_code = pytest.main([*_OPTIONS, *arguments], plugins=[outcomes])
@@ -65,7 +66,11 @@ def _is_test_file(path: Path) -> bool:
 
 
 def describe_tests(modules: list[str]) -> dict[str, Any]:
-    """Run all tests. Return them as [node id, outcome, message], and the code of their helpers."""
+    """Run all tests, and return ``tests`` and ``helpers``.
+
+    ``tests`` has [node id, outcome, message] for each test. ``helpers`` has the statements with
+    which the reference solution imports libraries.
+    """
     tests = [
         [node_id, outcome, "".join(filter(str.isprintable, message))]
         for node_id, (outcome, message) in run_pytest().items()
@@ -76,7 +81,7 @@ def describe_tests(modules: list[str]) -> dict[str, Any]:
 def _parse(path: Path) -> ast.Module:
     try:
         return ast.parse(path.read_bytes())
-    except (SyntaxError, ValueError):  # pytest reports it, if a test imports it
+    except (SyntaxError, ValueError):  # pytest reports the error if a test imports the file
         return ast.Module([], [])
 
 
@@ -146,8 +151,8 @@ def _run_test(node_id: str) -> None:
         sys.exit("The test did not run.")
 
 
-# If a test shares its sandbox with the program, accord_isolation/tester.py first runs this file under
-# this name.
+# If a test shares its sandbox with the program, the test harness first runs this file with this
+# ``__name__``, before it loads the program.
 if __name__ == "__before_program__":
     _remove_other_tests(sys.argv[1])
 elif __name__ == "__main__":

@@ -42,7 +42,8 @@ def parse_report(data: bytes) -> list[ReportedTest]:
     """
     if len(data) > _MAX_REPORT_BYTES or data.count(b"<") > _MAX_REPORT_TAGS:
         return []
-    # Inside an element, a document type is an error, so no entity can be declared.
+    # Wrapping the reports in an element makes any DOCTYPE a syntax error. So a report cannot
+    # declare entities, which XML attacks rely on.
     document = b"<reports>" + _DECLARATION_PATTERN.sub(b"", data) + b"</reports>"
     try:
         root = ElementTree.fromstring(document.decode("utf-8", "replace"))  # noqa: S314
@@ -58,7 +59,7 @@ def _parse_test(element: ElementTree.Element) -> ReportedTest:
             text = detail.get("message") or (detail.text or "").strip().partition("\n")[0]
             message = " ".join(text[:_MAX_MESSAGE_CHARS].split())
             return ReportedTest(*names, outcome, message or f"The test {outcome}.")
-    # GoogleTest marks a disabled test in this way alone.
+    # GoogleTest marks a disabled test only by this attribute, without a <skipped> element.
     return ReportedTest(*names, "skipped" if element.get("status") == "notrun" else "passed", "")
 
 
