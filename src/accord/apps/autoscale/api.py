@@ -36,7 +36,7 @@ class PinPath(PoolPath):
 
 
 class DecisionOut(ApiDocument):
-    """A decision, and the figures behind it."""
+    """A scaling decision, and the figures behind it."""
 
     SOURCES = (ScalingDecision,)
 

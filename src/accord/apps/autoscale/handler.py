@@ -48,7 +48,8 @@ class PoolHandler(PoolCalls):
         min_isolation: str,
     ) -> dict[RequirementClass, str]:
         """For each set of task requirements, describe which pool would start an executor for it."""
-        stored = self.list_pools()  # a new pool has no record until the leader's first pass
+        # A new pool has no record until the autoscaling job has run once.
+        stored = self.list_pools()
         records = [stored.get(pool.name) or PoolRecord(pool=pool) for pool in pools]
         return forecast(records, classes, min_isolation)
 

@@ -40,7 +40,10 @@ def extend(settings: Settings, kernel: Kernel) -> JudicatorExtension:
 def extend_with_scalers(
     pools: Sequence[PoolSettings], scalers: Mapping[str, Scaler], kernel: Kernel
 ) -> JudicatorExtension:
-    """Build the extension. ``scalers`` is keyed by pool name; another program scales a pool without one."""
+    """Build the extension.
+
+    ``scalers`` is keyed by pool name; a pool without a scaler is left to an external autoscaler.
+    """
     context = kernel.context
     records = PoolHandler(context.store, [pool.name for pool in pools])
     job = AutoscaleJob(

@@ -83,7 +83,7 @@ class PoolRecord(msgspec.Struct, frozen=True, kw_only=True):
     """The stored state of a pool."""
 
     pool: PoolSettings
-    """The pool's settings, as configured on the leader."""
+    """The pool's settings, from the configuration of the server that last scaled it."""
     desired_size: int = 0
     pinned_size: int | None = None
     """The size that an administrator pinned, regardless of demand."""
@@ -121,7 +121,7 @@ class PoolMachine(msgspec.Struct, frozen=True):
 
 
 class ScalingTimers(msgspec.Struct, frozen=True, kw_only=True):
-    """Timers kept in the leader's memory. A new leader restarts them."""
+    """Timers that are kept only in memory. They restart when another server takes over scaling."""
 
     absent_since: Mapping[ExecutorName, float] = {}
     """Since when each machine has had no live executor."""
@@ -412,7 +412,8 @@ def _removal_phases(
         for n in {*record.removal_phases, *previous_names}
         if n not in machines and n in snapshot.executors
     ]
-    # A machine that is gone stays in this phase until its executor is lost and forgotten.
+    # A machine that is gone stays in this phase until its executor has timed out and the executor's
+    # record has been deleted.
     phases = dict.fromkeys(sorted(gone), RemovalPhase.REMOVED)
     for name, phase in record.removal_phases.items():
         if name in machines and (phase is not RemovalPhase.RESUMING or _is_drained(machines[name])):

@@ -1,4 +1,4 @@
-"""The settings of autoscaling: the table ``scaling``."""
+"""The server settings for autoscaling, read from ``[scaling]`` in the configuration file."""
 
 from __future__ import annotations
 
@@ -74,7 +74,11 @@ class PoolSettings(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def max_startup_seconds(self) -> float:
-        """``startup_timeout`` or its default. A Slurm job that is replaced loses its place in the queue."""
+        """``startup_timeout`` or its default.
+
+        Slurm's default is long, because replacing a job that is still waiting would lose its place
+        in the queue.
+        """
         return self.startup_timeout or (7 * 86_400.0 if self.scaler == "slurm" else 300.0)
 
 

@@ -104,10 +104,10 @@ def _is_csharp_project(document: Mapping[str, Any]) -> bool:
 def run_compat_task(api_name: str, document: Mapping[str, Any]) -> Task:
     """Submit a task and return it once it is done. Raises the errors of ``wait_for_result``.
 
-    A request with the Idempotency-Key of an earlier one joins that one's tasks. If the document has
-    no memory limit, which is the default of the imitated services, a program that exceeds Accord's
-    default runs again with all that an executor has. Reserving that much for every program would
-    leave most slots idle.
+    A request with the Idempotency-Key of an earlier one waits for the earlier request's tasks
+    instead of creating new ones. If the document has no memory limit, which is the default of the
+    imitated services, a program that exceeds Accord's default runs again with as much memory as an
+    executor has. Reserving that much for every program would let only a few programs run at a time.
     """
     task = _submit_and_wait(api_name, document)
     result = result_of(task)
@@ -186,7 +186,7 @@ def _retry(task: Task) -> Task:
 
 
 def executor_infos() -> list[ExecutorInfo]:
-    """Return the descriptions of the cluster's own executors."""
+    """Return the descriptions of the executors, except public ones that volunteers run."""
     return [executor.info for executor in own_executors(current_services().judicator.executors())]
 
 

@@ -1,6 +1,7 @@
 """The check of ``accord doctor`` for the libraries that code benchmarks assume.
 
-A program that lacks one fails like a wrong one, so a training run would silently learn from it.
+If a library is missing, a correct program fails just as a wrong one does, so a training run would
+silently get wrong rewards.
 """
 
 from __future__ import annotations

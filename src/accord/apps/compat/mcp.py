@@ -132,7 +132,8 @@ def handle_message() -> Response:
             {**envelope, "result": _dispatch(message["method"], message.get("params"))}
         )
     except _JsonRpcError as rpc_error:
-        # The stdio bridge sends no version header and cannot relay an HTTP status.
+        # ``accord mcp``, which forwards messages from stdin, sends no version header. It cannot
+        # pass an HTTP status on, so it gets the error with status 200.
         status = rpc_error.status if "MCP-Protocol-Version" in request.headers else 200
         return plain_json_response({**envelope, "error": rpc_error.error}, status)
 

@@ -195,10 +195,11 @@ def execute() -> Response:
 
 
 def _choose_version(language: str, requested: str, versions: list[str]) -> str | None:
-    """Return the installed version that shares the longest prefix with the request, else the default.
+    """Return the installed version that shares the longest prefix with the request, else the
+    default.
 
-    Clients pin the versions of Piston's packages, which no other machine has. But Python 3 is no
-    substitute for Python 2.
+    Clients ask for the exact versions of Piston's packages, which are rarely installed here, so a
+    different version is accepted. Returns None if another major version of Python is requested.
     """
     match = _VERSION_PATTERN.fullmatch(requested)
     if match is None and not _VERSION_RANGE_PATTERN.fullmatch(requested):

@@ -71,7 +71,8 @@ class Runner(msgspec.Struct, frozen=True, kw_only=True):
         ``"$@"``.
         """
         command = ("bash", "-c", self.run, "accord") if isinstance(self.run, str) else self.run
-        # The executor adds these flags only to the outermost command.
+        # Add flags such as Java's heap size now. The executor adds them only to the outermost
+        # command, which will be bash.
         command = add_runtime_flags(command, msgspec.convert(limits, Limits))
         return msgspec.structs.replace(self, run=("bash", "-c", script, "accord", *command))
 

@@ -165,7 +165,7 @@ def _check_coverage(samples: Sequence[Sample], problem_count: int, max_k: int | 
 
 
 def _digest(samples: Sequence[Sample]) -> str:
-    """Hash what was read, and not the files: a pipe can be read only once."""
+    """Return a digest of the parsed input. The files may be pipes, which cannot be read again."""
     problems = {sample.problem.task_id: sample.problem for sample in samples}
     programs = [(sample.problem.task_id, sample.program) for sample in samples]
     return hashlib.sha256(repr((problems, programs)).encode()).hexdigest()

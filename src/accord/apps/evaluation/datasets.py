@@ -1,4 +1,7 @@
-"""Reads problems and samples as in HumanEval, MBPP, EvalPlus, BigCodeBench and LeetCodeDataset."""
+"""Reads the problems and samples for ``accord eval``. A *sample* is a program that a model wrote.
+
+The formats are those of HumanEval, MBPP, EvalPlus, BigCodeBench and LeetCodeDataset.
+"""
 
 from __future__ import annotations
 
@@ -41,7 +44,8 @@ class HumanEvalProblem(msgspec.Struct, frozen=True, kw_only=True):
 class LeetCodeProblem(HumanEvalProblem, frozen=True, kw_only=True):
     """A problem in LeetCodeDataset's format.
 
-    ``prompt`` has imports and helpers. A sample follows it, like the reference, ``completion``.
+    ``prompt`` has imports and helpers. A sample is appended to it. ``completion`` is the reference
+    solution.
     """
 
     completion: str
@@ -198,7 +202,8 @@ def _complete_solution(problem: Problem, solution: str) -> str:
     """Return the program with what the data set's harness puts before it."""
     if isinstance(problem, LeetCodeProblem):
         return f"{problem.prompt}\n{solution}"
-    if isinstance(problem, BigCodeBenchProblem):  # BigCodeBench calls this calibration
+    # Prepend the prompt's imports and an empty function. BigCodeBench calls this calibration.
+    if isinstance(problem, BigCodeBenchProblem):
         stub = f"{problem.code_prompt}\n    pass\n" if problem.code_prompt else ""
         return f"{_BIGCODEBENCH_GLOBALS}{stub}{solution}"
     return solution
@@ -223,7 +228,8 @@ def assemble_test(problem: HumanEvalProblem | MbppProblem) -> str:
     if isinstance(problem, MbppProblem):
         setup = [*problem.test_imports, *filter(None, [problem.test_setup_code])]
         return "\n".join([*setup, problem.test or "\n".join(problem.test_list)])
-    test = _MAIN_GUARD_PATTERN.sub("if False", problem.test)  # no harness runs it as a script
+    # Disable the __main__ block, because no data set's harness runs the test as a script.
+    test = _MAIN_GUARD_PATTERN.sub("if False", problem.test)
     classes = _TEST_CLASS_PATTERN.findall(test)
     if isinstance(problem, BigCodeBenchProblem):
         classes = ["TestCases"]

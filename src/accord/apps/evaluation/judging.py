@@ -149,7 +149,7 @@ class Judge:
     def _run(self, step: str, jobs: Sequence[Job], labels: Mapping[str, str]) -> list[Outcome]:
         """Run the jobs, or resume them. Return their outcomes in the same order.
 
-        Those that an earlier run of the command left without a verdict go into a further batch.
+        Jobs that an earlier run of the command left without a verdict go into a further batch.
         """
         outcomes = [NOT_SUBMITTED] * len(jobs)
         pending = list(range(len(jobs)))

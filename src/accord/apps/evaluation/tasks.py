@@ -41,7 +41,10 @@ DEFAULT_TIMEOUT_SECONDS = {
     EvalPlusProblem: 60.0,
     BigCodeBenchProblem: 240.0,
 }
-"""Each data set gets the timeout of its harness. MBPP has none, and one of its solutions can take 10 s."""
+"""The default timeout of each data set, taken from its own harness.
+
+MBPP has none, and one of its solutions can take 10 s.
+"""
 _MAX_INLINE_BYTES = 8 << 10
 """The largest content that is sent inside a task. Larger ones are uploaded once for all samples."""
 
@@ -53,7 +56,10 @@ def start_call_timer(seconds):
     signal.signal(signal.SIGPROF, stop)
     signal.setitimer(signal.ITIMER_PROF, seconds)
 """
-"""This module limits the CPU time of one call. A program that disables it still has the task's limit."""
+"""The source of a module that limits the CPU time of one call.
+
+A program that disables the timer is still subject to the task's limit.
+"""
 _EVALPLUS_TEST = """\
 candidate = {entry_point}
 import call_timer, evalplus_suite
@@ -65,10 +71,16 @@ for arguments, expected, seconds in suite.calls({field!r}):
         assert actual == expected
         assert suite.accepts(arguments, actual, expected)
 """
-"""The test asserts equality first, because the message of that assertion shows both values."""
+"""The template of an EvalPlus test.
+
+For a wrong result it asserts equality first, because the message of that assertion shows both
+values.
+"""
 _EVALPLUS_MEMORY_BYTES = 4 << 30
-"""EvalPlus's own memory limit applies only to tests that are not isolated. Only results that are too large
-to send need that much, and reserving it for every sample would leave slots idle.
+"""EvalPlus's own memory limit, which is used only for tests that are not isolated.
+
+Only problems whose results are too large to send between sandboxes need that much. Reserving it for
+every sample would let fewer samples run at a time.
 """
 _BIGCODEBENCH_MEMORY_BYTES = 2 << 30
 """The default memory limit for BigCodeBench, whose problems import pandas, scikit-learn and the like."""
@@ -158,7 +170,9 @@ class TaskBuilder:
         return limits | ({"memory": memory} if memory else {})
 
     def _build_tests(self, problem: Problem) -> tuple[dict[str, Any], dict[str, Any]]:
-        """Return the tests by the name of their case, and the interactor that runs them."""
+        """Return the tests by the name of their case, and the task's ``interactor`` field, which
+        describes how they run.
+        """
         tester: dict[str, Any] = {"protocol": "python"}
         if isinstance(problem, EvalPlusProblem):
             suite = importlib.resources.files(__package__).joinpath("evalplus_suite.py")
@@ -185,7 +199,10 @@ class TaskBuilder:
         return {case: self._content(test) for case, test in tests.items()}, tester
 
     def _content(self, text: str) -> str | Mapping[str, str]:
-        """Return text for a content field. A lone surrogate becomes the program's syntax error."""
+        """Return text as the value of a task's file: inline, as base64, or as an uploaded blob.
+
+        A lone surrogate is passed through, so that the program fails with a syntax error.
+        """
         data = text.encode("utf-8", "surrogatepass")
         if len(data) > _MAX_INLINE_BYTES:
             return self._upload(io.BytesIO(data))
@@ -193,7 +210,7 @@ class TaskBuilder:
 
 
 def _split_names(problem: HumanEvalProblem | MbppProblem, test: str) -> tuple[list[str], str]:
-    """Return the names that are under test, and the code of the test's own copy of all others.
+    """Return the names that a test takes from the sample, and code that defines its other names.
 
     MBPP names no entry point, so all of its reference's definitions that the test names are under test.
     """

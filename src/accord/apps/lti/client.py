@@ -12,7 +12,7 @@ load_service(SERVICE)
 
 
 def lti_client() -> LtiStub:
-    """Return a stub for the current request. It hides machines from teachers and course members."""
+    """Return a stub that uses the current request's channel to the judicator."""
     return LtiStub.for_channel(current_services().judicator.channel)
 
 

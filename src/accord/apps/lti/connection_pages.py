@@ -48,7 +48,7 @@ def resync(connection_id: str) -> Response:
 
 @blueprint.post("/<connection_id>/maximum/<assignment>")
 def copy_maximum(connection_id: str, assignment: str) -> Response:
-    """Give the LMS's column the maximum of its assignment."""
+    """Set the maximum points of the LMS's gradebook column to those of its assignment."""
     lti_client().copy_maximum(connection_id, current_caller().user, assignment)
     return redirect(url_for(".index"), 303)
 

@@ -1,7 +1,9 @@
-"""The stored state: connections between LMS courses and Accord's, and the grades that each has been sent.
+"""Stores the connections to a learning management system (LMS), and the grades sent to it.
 
-Only a teacher of both courses makes a connection. A link names just an assignment, so whoever edits links in
-one LMS course cannot reach another course of Accord.
+A *connection* joins a course in the LMS to a course in Accord, and only a teacher of both can
+create it. A link in the LMS names an assignment but no course, so editing a link cannot give access
+to another Accord course. A *launch* is the LTI message that the LMS sends when someone opens a
+link.
 """
 
 from __future__ import annotations
@@ -224,6 +226,6 @@ class ConnectionStore:
 
 
 def _deliveries_key(connection: Connection, column: str) -> str:
-    # The key includes the course's creation time, so that nothing left from an earlier connection
-    # clears a grade.
+    # The key includes the course's creation time. Otherwise, deliveries left from a deleted course
+    # would look like withdrawn grades, and clear them in the LMS.
     return f"{_DELIVERIES_PREFIX}{connection.id}/{connection.course_created}/{column}"

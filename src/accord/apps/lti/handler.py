@@ -192,7 +192,7 @@ class LtiHandler(LtiCalls):
         self._connections.update(
             connection.id, lambda old: replace(old, instructors=(*old.instructors, subject))
         )
-        if subject in connection.students:  # the next synchronization removes them
+        if subject in connection.students:  # synchronize the class list now, which removes them
             self._connections.set_fields(connection.id, sync_due=0.0)
 
     def _find_assignment(self, course: str, name: str) -> AssignmentSummary | None:
@@ -244,7 +244,8 @@ class LtiHandler(LtiCalls):
             course=course,
             course_created=summary.created,
         )
-        # When a link is edited, the launch names its old assignment.
+        # When a link is edited, the launch still names the old assignment, so ignore that
+        # parameter.
         services = replace(request, custom=None)
         connection = self._connections.create(apply_launch(new, services))
         if connection.course != course:

@@ -31,7 +31,10 @@ class Instructors:
         self._issuers = issuers
 
     def record_launch(self, person: Person, lms_course: str, *, is_instructor: bool) -> None:
-        """Record a person's role in a course. If they now teach none, revoke their teacher's tokens."""
+        """Record a person's role in a course.
+
+        If they now teach none, revoke their tokens that have the teacher role.
+        """
         logins = [
             token
             for token in self._identities.list_login_tokens(person)

@@ -1,4 +1,7 @@
-"""The remote calls of this app, and their documents."""
+"""The calls that the gateway makes to the judicator for LTI, and their result types.
+
+LTI is the protocol that connects Accord to a learning management system (LMS), such as Moodle.
+"""
 
 from __future__ import annotations
 
@@ -31,13 +34,16 @@ class LaunchResult(msgspec.Struct, frozen=True, kw_only=True):
     notice: str = ""
     """What to tell the user before they go on."""
     ticket: str = ""
-    """A secret for ``choose_assignment``. It replaces a cookie, which a frame may not have."""
+    """A secret for ``choose_assignment``.
+
+    It is used instead of a cookie, which browsers may block inside the LMS's frame.
+    """
     user: str = ""
     choices: tuple[Choice, ...] = ()
 
 
 class DeepLinkResponse(msgspec.Struct, frozen=True, kw_only=True):
-    """What the browser posts to the LMS."""
+    """The teacher's choice of an assignment, as a signed message that the browser posts to the LMS."""
 
     return_url: str
     jwt: str
@@ -123,10 +129,11 @@ class LtiCalls(Protocol):
 
     @rpc(callers=GATEWAYS, retry=never, visibility=VISIBLE)
     def accept_launch(self, id_token: str, state: str, login_hash: str) -> LaunchResult:
-        """Verify a launch, once. Raises Forbidden, NotFound or Unavailable.
+        """Verify a launch, and reject any replay of it. Raises Forbidden, NotFound or Unavailable.
 
-        ``login_hash`` is the SHA-256 of the secret for a new login. It is "" unless the browser has shown
-        that it began this launch; then only a deep linking request is accepted.
+        ``login_hash`` is the SHA-256 of the secret for a new login. It is "" unless the browser has
+        shown that it began this launch; with "", only a teacher's request to choose an assignment
+        (deep linking) is accepted.
         """
 
     @rpc(callers=GATEWAYS, retry=never, visibility=VISIBLE)

@@ -1,7 +1,8 @@
-"""The pages to which an LMS sends a browser.
+"""The pages to which a learning management system (LMS) sends a browser, in an LTI *launch*.
 
-None needs a third-party cookie. A launch that signs someone in happens in a window of its own, where
-Accord's cookies are first-party. Choosing an assignment stays in the LMS's frame, and uses no cookie.
+No page needs a third-party cookie. A launch that signs someone in happens in a window of its own,
+where Accord's cookies are first-party. Choosing an assignment stays in the LMS's frame, and uses no
+cookie.
 """
 
 from __future__ import annotations
@@ -49,7 +50,10 @@ def _show_error(error: AccordError) -> tuple[str, int]:
 
 @blueprint.route("/login", methods=["GET", "POST"])
 def login() -> str | BaseResponse:
-    """Begin a launch by asking the LMS for an ID token. Nothing that the request names is redirected to."""
+    """Begin a launch by asking the LMS for an ID token.
+
+    The redirect goes to the configured URL, never to one from the request.
+    """
     given = {name: request.values[name] for name in _LOGIN_PARAMETERS if name in request.values}
     platform = _find_platform(given.get("iss", ""), given.get("client_id"))
     if not given.get("login_hint"):
@@ -89,7 +93,8 @@ def launch() -> str | BaseResponse:
     if reason := request.form.get("error"):
         raise Forbidden(f"The LMS refused the launch ({reason[:100]}). Reload its page.")
     state = request.form.get("state", "")
-    # Without this check, someone could sign a victim in to their own account, and get their solutions.
+    # Check that this browser began the launch. Otherwise an attacker could sign a victim in to the
+    # attacker's account, and read the solutions that the victim submits.
     began_here = hash_token(request.cookies.get(_cookie_name(state), "")) == state != hash_token("")
     _, login_secret = current_services().ids.new_token()
     login_hash = hash_token(login_secret) if began_here else ""

@@ -1,4 +1,7 @@
-"""The parts of an LMS's messages that are used. Canvas sends null for much of what it leaves out."""
+"""The LTI messages that a learning management system (LMS) sends, with the fields that Accord uses.
+
+Many fields may be None, because Canvas sends null instead of omitting them.
+"""
 
 from __future__ import annotations
 
@@ -122,7 +125,8 @@ def describe_person(
 def read_access(roles: Collection[str]) -> Access | None:
     """Return the permissions for someone's roles in a course. None for others, such as observers.
 
-    Moodle's class list has the short names. Canvas adds roles in the institution, which do not count.
+    Moodle's class list has short role names, such as Learner. Canvas adds roles in the institution,
+    which do not count.
 
     >>> read_access(["Learner", "http://purl.imsglobal.org/vocab/lis/v2/institution/person#Instructor"])
     Access(role=<Role.SUBMITTER: 'submitter'>, student=True)

@@ -1,4 +1,4 @@
-"""The periodic job that sends grades to the LMS.
+"""The periodic job that sends grades to the learning management system (LMS).
 
 It is level-triggered: each pass compares the current grades with the stored deliveries, so it follows
 submissions, rejudging and adjustments alike. A changed grade is stored with its timestamp before it is sent,
@@ -31,8 +31,9 @@ and refuses equal ones.
 """
 INITIAL_RETRY_SECONDS = 30.0
 MAX_RETRY_SECONDS = 3600.0
-"""The bounds of the delay before resending a grade that the LMS has refused. During an outage,
-``FailureBackoff`` decides.
+"""The bounds of the delay before resending a grade that the LMS has refused.
+
+An outage of the whole LMS has a separate backoff.
 """
 _TURN_SECONDS = 3.0
 """How long the job sends the grades of one LMS course before it moves on to the next."""
@@ -49,13 +50,16 @@ def plan_deliveries(
 ) -> dict[str, Delivery]:
     """Return the deliveries for the grades that were read at ``now``. Both are by subject.
 
-    A delivery only ever gives way to one with a later timestamp, even if a former leader calls this late.
+    A delivery is replaced only by one with a later timestamp. So a delayed call, from a server that
+    used to run this job, cannot restore an old grade.
     """
     planned = dict(deliveries)
     for subject, grade in grades.items():
         last = deliveries.get(subject)
         comment = comments.get(subject, "")
-        if last and last.comment is None:  # an upgrade alone must not replace grades in the LMS
+        # Accord 0.2 sent no comments. Treat the comment as sent, because otherwise an upgrade would
+        # resend the grade, and overwrite any change made in the LMS.
+        if last and last.comment is None:
             last = replace(last, comment=comment)
             planned[subject] = last
         if (grade, comment) == ((last.grade, last.comment) if last else (None, "")):
@@ -76,7 +80,8 @@ def renew_deliveries(
         subject: Delivery(grade=None, comment="", timestamp=timestamp) for subject in cleared
     }
     for subject, old in deliveries.items():
-        if old.grade or old.comment or not old.is_sent:  # otherwise a grade is cleared only once
+        # A grade that has already been cleared is not cleared again.
+        if old.grade or old.comment or not old.is_sent:
             renewed[subject] = Delivery(
                 grade=old.grade, comment=old.comment, timestamp=max(timestamp, old.timestamp + 1)
             )

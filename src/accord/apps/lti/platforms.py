@@ -1,4 +1,7 @@
-"""What Accord sends to an LMS, and the key that signs it. PyLTI1p3 speaks the protocol."""
+"""The requests that Accord sends to a learning management system (LMS), and their signing key.
+
+The library PyLTI1p3 implements the protocol. A *line item* is a column of the LMS's gradebook.
+"""
 
 from __future__ import annotations
 

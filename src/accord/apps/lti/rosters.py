@@ -35,7 +35,9 @@ _log = logs.get_logger("lti")
 
 
 class SyncRosters:
-    """Enrolls the LMS's students, removes those who have left, and finds line items that nobody opened."""
+    """Enrolls the LMS's students, removes those who have left, and finds the gradebook columns of
+    links that nobody has opened yet.
+    """
 
     name = "lti_rosters"
     interval_seconds = 10.0
@@ -141,7 +143,7 @@ def _list_members(connection: Connection, services: CourseServices) -> list[LmsM
     except (Invalid, Unavailable):
         if connection.synced:
             raise
-        return None  # the tool's registration may not allow it
+        return None  # the LMS may not allow Accord to read class lists
 
 
 def _find_ungraded(

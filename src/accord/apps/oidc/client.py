@@ -12,7 +12,7 @@ load_service(SERVICE)
 
 
 def oidc_client() -> OidcStub:
-    """Return a stub for the current request. It hides machines from teachers and course members."""
+    """Return a stub that uses the current request's channel to the judicator."""
     return OidcStub.for_channel(current_services().judicator.channel)
 
 

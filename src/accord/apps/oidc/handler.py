@@ -1,4 +1,4 @@
-"""The judicator's handler for signing in. Authlib speaks the protocol."""
+"""The judicator's RPC handler for OpenID Connect sign-in. Authlib implements the protocol."""
 
 from __future__ import annotations
 

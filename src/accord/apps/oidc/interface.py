@@ -1,4 +1,7 @@
-"""The remote calls of this app, and the values that both sides derive from a secret."""
+"""The calls that the gateway makes to the judicator for sign-in and for users' own tokens.
+
+It also has the functions with which both sides derive the same values from a secret.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The pages that send a browser to the provider, and receive it back."""
+"""The pages that send a browser to the OpenID Connect provider, and receive it back."""
 
 from __future__ import annotations
 

@@ -61,7 +61,10 @@ def revoke(token_id: str) -> Response:
 
 @blueprint.route("/approve/<link_part>", methods=["GET", "POST"])
 def approve(link_part: str) -> str | tuple[str, int]:
-    """Make a token of the secret that ``accord login`` has generated. The secret never leaves its machine.
+    """Turn the secret that ``accord login`` has generated into a valid token.
+
+    The browser sees only the secret's hash: one part is in the link, and the other is a code that
+    the command prints.
 
     The user must type the code, so that a link from somebody else is not approved with one click.
     """

@@ -1,1 +1,5 @@
-"""What the apps for single sign-on share. It runs in the judicator: a gateway must not issue tokens."""
+"""Code that the two single sign-on apps, ``oidc`` and ``lti``, share.
+
+It runs in the judicator, the server that owns the database, because a gateway must not issue
+tokens.
+"""

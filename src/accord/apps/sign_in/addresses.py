@@ -20,7 +20,9 @@ from accord.judicator.state.versioned import scan_all, update_value
 from accord.ports.store import Store
 
 _HOLDER_PREFIX = "identity-address/"
-"""The prefix of the store keys ``ADDRESS/ISSUER_HASH``, which record who first had an address there."""
+"""The prefix of the store keys ``ADDRESS/ISSUER_HASH``, which record who first had the address at
+that issuer.
+"""
 _STATE_PREFIX = "identity-address-state/"
 """The prefix of the store keys that hold the ``_AddressState`` of each address."""
 _CONFIRMATION_TTL_SECONDS = 3600.0
@@ -48,7 +50,10 @@ class Person(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class _AddressState(msgspec.Struct, frozen=True, kw_only=True):
-    """The latest sign-in with an address, and the newcomer who waits for the next one."""
+    """The latest sign-in with an address, and the newcomer who is waiting for confirmation.
+
+    The next sign-in of the account's owner provides that confirmation.
+    """
 
     user: str = ""
     issuer: str = ""
@@ -85,7 +90,9 @@ class Addresses:
         if not person.address:
             return None
         user = self._join(person) if self.is_held_elsewhere(person) else person.address
-        # A repeated claim finds this value. It must lead to the address's account only if this one does.
+        # Record the person as the holder only if they get the account that is named after the
+        # address. Otherwise store a placeholder, so that repeating the claim cannot give them that
+        # account.
         value = person.key.encode() if user == person.address else b"-"
         holder = self._store.put_if_absent(_make_holder_key(person), value)
         return user if holder == value else None

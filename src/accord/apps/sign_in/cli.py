@@ -1,4 +1,4 @@
-"""``accord confirm-address``."""
+"""``accord confirm-address``: let a person reach their account from another sign-in provider."""
 
 from __future__ import annotations
 
@@ -21,7 +21,8 @@ def confirm_address(
 ) -> None:
     """Let an account be opened through another provider or LMS.
 
-    This applies to the next person who comes with the address from a new issuer within 30 days.
+    This applies to the next person who signs in with the address from a new provider or LMS within
+    30 days.
 
     Example: accord confirm-address ada@uni.example
     """

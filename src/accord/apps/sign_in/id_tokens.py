@@ -1,4 +1,4 @@
-"""Verifies OpenID Connect ID tokens. An LTI launch is one too."""
+"""Verifies OpenID Connect ID tokens, for both single sign-on and LTI, which uses the same format."""
 
 from __future__ import annotations
 

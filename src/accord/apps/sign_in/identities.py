@@ -1,8 +1,9 @@
 """The accounts of people for whom an identity provider or an LMS vouches, and their logins.
 
-An account belongs to an issuer and a subject, whatever else changes. It is named after the person's
-verified email address, so class lists can name it in advance. Two issuers that verify the same address
-can share the account; see ``addresses``.
+A person is identified by the *issuer* (the provider or LMS) and the *subject* (its ID for them), so
+they keep their account if their name or address changes. The account is named after the person's
+verified email address, so class lists can name it in advance. Two issuers that verify the same
+address can share the account; see ``addresses``.
 """
 
 from __future__ import annotations
@@ -55,7 +56,11 @@ class Identities:
         return UserName(stored.decode()) if stored else None
 
     def ensure_user(self, person: Person) -> UserName:
-        """Return a person's account, creating it if they are new. Raises Forbidden; see ``Addresses``."""
+        """Return a person's account, creating it if they are new.
+
+        Raises Forbidden if their email address has an account from another issuer, which must
+        confirm the address first.
+        """
         if user := self.find_user(person):
             return user
         name = self._addresses.claim(person) or self._create_unlisted_user(person)

@@ -1,4 +1,4 @@
-"""The settings of single sign-on: the tables ``oidc`` and ``lti``."""
+"""The server settings for single sign-on: ``[oidc]`` and ``[lti]`` in the configuration file."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Short-lived values that all judicators share, such as the nonces of ID tokens that were accepted."""
+"""Short-lived values that can be used only once, such as the nonces of accepted ID tokens.
+
+They are kept in the database, so a value cannot be replayed on another server.
+"""
 
 from __future__ import annotations
 

@@ -1,8 +1,8 @@
-"""Run executors as local processes.
+"""Run a pool's executors as local processes. Each of them counts as one *machine* of the pool.
 
-Each has a directory under ``pools/POOL`` and its own supervisor process (Boot), which outlives the
-judicator that started it but exits with the server's Boot. The directories are the only record of these
-executors.
+Each machine has a directory under ``pools/POOL`` and its own supervisor process (Boot), which
+outlives the judicator that started it but exits with the server's Boot. The directories are the
+only record of these executors.
 """
 
 from __future__ import annotations
@@ -111,7 +111,8 @@ class LocalScaler:
         child = services.start_detached(argv, layout.root, layout.log_dir / "boot.out")
         self._children.append(child)
         identity = pidfile.identify_process(child.pid)
-        if identity:  # the child writes this too, but maybe after our next check
+        # The child writes this file too, but possibly too late for the next list_machines call.
+        if identity:
             layout.pid_file("boot").write(identity)
 
     def _machine_settings(self, layout: DataLayout) -> Settings:
@@ -163,7 +164,7 @@ class LocalScaler:
                 pidfile.send_signal(identity, signal.SIGKILL)
                 pidfile.wait_for_exit(identity, services.POOL_SHUTDOWN_GRACE_SECONDS)
         self.list_machines()
-        with contextlib.suppress(OSError):  # another pool may be there
+        with contextlib.suppress(OSError):  # the directory may still hold another pool
             self._pool_dir.rmdir()
             self._pools_dir.rmdir()
 

@@ -1,4 +1,6 @@
-"""Runs a ``LocalScaler`` as root for a judicator that has given up root, because executors need it.
+"""A helper process that starts and stops a pool's local executors as root.
+
+Executors must be started as root, but the judicator, which scales the pools, drops its privileges.
 
 The helper reads the settings itself. The judicator can only ask for a number of executors, up to the pool's
 maximum, and stop them. Requests and responses are JSON lines.

@@ -177,17 +177,22 @@ class SlurmScaler:
             "chdir": "/",
             "output": str(output_path).replace("%", "%%"),
         }
-        # Accord's options come last, so that they win. A requeued job would reuse its name and its join
-        # token.
+        # Accord's options come last, so that they win. Requeueing is disabled, because a requeued
+        # job would reuse its executor's name and its join token.
         argv = [*pool.sbatch_options, "--parsable", "--no-requeue", "--nodes=1", "--ntasks=1"]
         argv += [f"--{option}={value}" for option, value in options.items() if value]
         job_id = self._run("sbatch", *argv, script=self._build_script(name)).partition(";")[0]
         self._jobs[name] = _Job(job_id.strip(), "PENDING", "None")
 
     def _build_script(self, name: ExecutorName) -> str:
-        """Return the job's script. Only its user can read it, unlike a command line with the token."""
+        """Return the job's script, which contains the join token.
+
+        Only the job's user can read a script, whereas other users could see a token on a command
+        line.
+        """
         base = self._settings
-        # A cgroup of the user's systemd would be outside the job, where Slurm cannot account for it.
+        # Do not use cgroups. One from the user's systemd would move the programs out of the job,
+        # where Slurm cannot account for them.
         sandbox = _replace(base.sandbox, cgroup="poll")
         executor = _replace(base.executor, metrics_port=0)
         settings = Settings(
@@ -254,7 +259,11 @@ class SlurmScaler:
 
 
 def _output_path(name: ExecutorName) -> Path:
-    """Return the file for a job's output. Unlike the data directory, the home directory is shared."""
+    """Return the file for a job's output.
+
+    It is in the home directory, which compute nodes share with this machine, unlike Accord's data
+    directory.
+    """
     state_dir = os.environ.get("XDG_STATE_HOME") or os.path.expanduser("~/.local/state")  # noqa: PTH111 - never raises
     return Path(state_dir, "accord", "slurm", f"{name}.out")
 

@@ -1,8 +1,11 @@
-"""The endpoints of Judge0 1.14.0: its CE flavor at the root, and its Extra CE flavor under ``/extra``.
+"""The endpoints of Judge0 1.14.0: its CE flavor at the root, and its Extra CE flavor under
+``/extra``.
 
-The official client takes its language IDs from the flavor, and its default language is only in Extra CE.
-Unless it has both addresses, it sends what CE does not list to Judge0's public cloud. So under ``/judge0``,
-CE also lists everything that Extra CE has. The root cannot: the client's own tests forbid that.
+The two flavors have different languages and language IDs. Judge0's official client defaults to a
+language that only Extra CE has. If it knows only a CE server, it sends such languages to Judge0's
+public cloud. To prevent that, ``/judge0`` serves a *combined* flavor: CE plus the languages of
+Extra CE. The root stays plain CE, because the client's test suite requires that CE lack those
+languages.
 """
 
 from __future__ import annotations
@@ -92,7 +95,9 @@ def statuses() -> Response:
 @_flavor.get("/languages", strict_slashes=False)
 @_flavor.get("/languages/all")
 def languages() -> Response:
-    """List the flavor's languages that some executor has; for the combined flavor, the others too."""
+    """List the flavor's languages that some executor has; the combined flavor also lists those that
+    are not installed.
+    """
     versions = installed_versions(API_NAME)
     is_combined = request.path.startswith(f"{_COMBINED_PREFIX}/")
     names = {
@@ -202,7 +207,11 @@ def _submit_if_schedulable(body: object) -> Task:
 
 
 def _read_body() -> object:
-    """Return the fields of JSON or of a form. curl labels JSON as a form by default."""
+    """Return the fields of a JSON or form body.
+
+    A form that looks like JSON is read as JSON, because curl sends the form content type by
+    default.
+    """
     is_form = request.mimetype == "application/x-www-form-urlencoded"
     if is_form and not request.get_data().lstrip().startswith(b"{"):
         return request.form.to_dict()

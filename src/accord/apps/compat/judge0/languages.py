@@ -1,4 +1,8 @@
-"""Judge0's languages, whose definitions have its file names and commands (``db/languages/active.rb``)."""
+"""Maps Judge0's language IDs to languages with Judge0's file names and commands.
+
+These follow ``db/languages/active.rb`` in Judge0's repository. Judge0 has two *flavors*, CE and
+Extra CE, each with its own language IDs.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +19,9 @@ UNKNOWN_ALIAS_ID = -1
 ABSENT_SHARED_LANGUAGES = {70: "Python 2"}
 """The languages that both flavors have and Accord does not, by their ID in CE."""
 _FIRST_CE_ID = 43
-"""The active languages of Judge0 Extra CE have lower IDs, so each flavor can accept the IDs of both."""
+"""The lowest ID of an active language in Judge0 CE. All IDs of Extra CE are lower, so an ID is
+unambiguous and either flavor can accept it.
+"""
 
 
 class Language(msgspec.Struct, frozen=True):

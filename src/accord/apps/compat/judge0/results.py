@@ -1,4 +1,4 @@
-"""Describes a task as a submission, with the fields and the encoding that the request asks for."""
+"""Renders a task as a Judge0 submission, with the fields and the encoding that were requested."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Validates a submission as ``app/models/submission.rb`` does, and submits it as a task."""
+"""Validates a Judge0 submission, and submits it as a task.
+
+The rules are those of ``app/models/submission.rb`` in Judge0's repository.
+"""
 
 from __future__ import annotations
 
@@ -159,7 +162,8 @@ def _task_document(submission: Submission) -> dict[str, Any]:
     if submission.max_file_size == 0:
         limits["file"] = 0
     if submission.stack_limit or submission.redirect_stderr_to_stdout:
-        # ulimit fails only above the memory limit, which then applies instead.
+        # Errors of ulimit are ignored. It fails only if the stack limit is above the memory limit,
+        # which then bounds the stack instead.
         stack = f"ulimit -s {submission.stack_limit} 2>&-; " if submission.stack_limit else ""
         redirect = " 2>&1" if submission.redirect_stderr_to_stdout else ""
         runner = runner.wrap(f'{stack}exec "$@"{redirect}', limits)

@@ -1,4 +1,4 @@
-"""``POST /run_code``.
+"""``POST /run_code``: SandboxFusion's endpoint that runs one program and returns its output.
 
 Training jobs give a reward of 0 for any response that is not a result. So a request waits for its result,
 and ``gateway.proxy`` holds it while the server is unavailable.
@@ -141,7 +141,9 @@ def run_code() -> Response:
     outputs = [glob.escape(_task_path(path)) for path in body.fetch_files]
     try:
         task = run_compat_task(API_NAME, {**fields, "stdin": body.stdin, "outputs": outputs})
-    except Unschedulable as error:  # training jobs turn a SandboxError into a reward of 0
+    # Respond with an HTTP error, since training jobs turn the status SandboxError into a reward of
+    # 0.
+    except Unschedulable as error:
         raise Invalid(error.message, field="language") from error
     if (result := result_of(task)) is None:
         return plain_json_response(error_response(explain_missing_result(task)))

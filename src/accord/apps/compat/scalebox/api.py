@@ -71,7 +71,7 @@ class Extra(IsolationOptions):
     special_judge_language: str | None = None
     return_full_case: bool | None = None
     capabilities: Any = None
-    """Version 0.2 had this option. Ignoring it would silently turn isolation off."""
+    """An option of Accord 0.2 that is now rejected. Ignoring it would turn test isolation off."""
 
 
 class Config(BaseModel):
@@ -111,7 +111,8 @@ def evaluate() -> Response:
     body = EvaluateRequest.model_validate(request.get_json(force=True))
     try:
         return _evaluate(body)
-    except Unschedulable as error:  # any response with "accepted" would become a reward
+    # Respond with an HTTP error, since a training job would use any regular response as a reward.
+    except Unschedulable as error:
         raise Invalid(error.message, field="config") from error
     except Invalid as error:
         # The task's field "language" is called "config.language" in this API.
@@ -142,7 +143,7 @@ def _evaluate(body: EvaluateRequest) -> Response:
 
 
 def _check_isolation(language: str, extra: Extra) -> None:
-    """Raise Invalid if an option of isolation would have no effect."""
+    """Raise Invalid if an option for running tests in a separate sandbox would have no effect."""
     if extra.capabilities is not None:
         raise Invalid(
             "capabilities was removed. Set isolated to true instead.",

@@ -1,6 +1,8 @@
-"""Tests of the type ``assert``: code that is appended to the program, as in HumanEval and MultiPL-E.
+"""Tests of the type ``assert``: code that is appended to the program, as in HumanEval and
+MultiPL-E.
 
-The rules are those of ``sandbox/datasets/humaneval.py`` and ``multiple.py`` for free-form completions.
+The rules are those of ScaleBox's ``sandbox/datasets/humaneval.py`` and ``multiple.py`` for
+free-form completions.
 """
 
 from __future__ import annotations
@@ -20,7 +22,10 @@ from accord.core.model.errors import Invalid
 
 _FIELD = "config.provided_data.test_cases"
 _TRUNCATED_LANGUAGES = ("bash", "cpp", "csharp", "java", "rust", "scala")
-"""In these languages the tests close the last function, so the code is cut at its stop tokens."""
+"""The languages whose tests begin by closing the program's last function.
+
+The model's code is therefore cut off at the first stop token, such as that closing brace.
+"""
 _WHOLE_LANGUAGES = (
     "go",
     "julia",
@@ -45,7 +50,10 @@ sys.modules["__main__"], __name__ = sys.modules[__name__], "__main__"
 with __import__("contextlib").suppress(SystemExit):
     exec(compile(open("solution.py", "rb").read(), "solution.py", "exec"))
 """
-"""The loader runs the code as a script, like ScaleBox. If it calls ``exit()``, the assertions still run."""
+"""The code that runs the solution as a script, as ScaleBox does.
+
+If the solution calls ``exit()``, the assertions still run.
+"""
 _NAME_PATTERN = re.compile(r"[^\W\d]\w*")
 _ATTRIBUTE_PATTERN = re.compile(r"\.([^\W\d]\w*)")
 _CPP_HEADERS = (
@@ -157,9 +165,12 @@ def _python_suite(
         "isolated": isolation.isolated,
     }
     entry_points = tester["entry_points"] = list(isolation.entry_points or ())
-    if entry := _NAME_PATTERN.match(entry_point.strip()):  # it may be Solution().add
+    # An entry point may be an expression such as Solution().add, of which the first name counts.
+    if entry := _NAME_PATTERN.match(entry_point.strip()):
         entry_points.append(entry[0])
-    if _PRELUDE_NAME_PATTERN.search(test):  # the prelude is slow, and modules need none
+    # The prelude is slow, so the test gets it only if it uses a name from typing or collections.
+    # Standard modules are available to a test without it.
+    if _PRELUDE_NAME_PATTERN.search(test):
         tester["source"] = {"files": {HELPERS_PATH: _PYTHON_PRELUDE}}
     interface = isolation.interface
     if isolation.isolated and (methods := _ATTRIBUTE_PATTERN.findall(entry_point)):

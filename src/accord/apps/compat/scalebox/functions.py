@@ -184,7 +184,8 @@ def function_suite(
             field="config.language",
         )
     harness = _HARNESSES[language]
-    # The code cannot contain its own digest.
+    # The program prints this marker after a test, which shows that it did not exit early. The code
+    # cannot have it hard-coded, because it is the code's own digest.
     marker = hashlib.sha256(code.encode()).hexdigest()[:16]
     blocks = run_in_thread(lambda: [_write_test(harness, *pair) for pair in enumerate(tests)])
     source = _Template(harness.program).substitute(

@@ -67,7 +67,10 @@ class Schedule(msgspec.Struct, frozen=True):
     run_all_cases: bool = False
     total_seconds: float = YEAR_SECONDS
     is_in_process: bool = False
-    """True for Python in a batch: ScaleBox runs several tests per worker, and kills them at the deadline."""
+    """True for Python tests in the form of ``/common_evaluate_batch``.
+
+    ScaleBox runs several of them per worker, and kills them at the total timeout.
+    """
 
 
 def run_suite(suite: Suite, schedule: Schedule) -> list[Json]:
@@ -98,7 +101,8 @@ def _iter_tests(suite: Suite, schedule: Schedule) -> Iterator[Json]:
     rest = error_response("Total Timeout")
     while done < count and now <= schedule.total_seconds:
         task = run_compat_task(API_NAME, _task_document(suite, schedule, done))
-        if status_of(task) is Status.CANCELLED:  # a failed test would count against the program
+        # Raise an error, because reporting the tests as failed would count against the program.
+        if status_of(task) is Status.CANCELLED:
             raise NoResult(f"Task {task.id} was cancelled. Send a new request.")
         result = result_of(task)
         if result is None:
