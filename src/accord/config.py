@@ -56,7 +56,10 @@ def config_error(message: str) -> Invalid:
 
 
 DEFAULT_POLICY = Policy(retry_jitter=0.2)
-"""``Policy`` itself defaults to no jitter, so that tests of the core are deterministic."""
+"""The default scheduling policy of a server, which adds jitter to retry delays.
+
+``Policy`` itself defaults to no jitter, so that tests are deterministic.
+"""
 
 INTERNAL_FIELDS = {
     "judicator": ("name", "reconnect", "blob_grace", "disk_reserve"),
@@ -174,7 +177,7 @@ class ExecutorSettings(msgspec.Struct, frozen=True, kw_only=True):
     name: str = ""
     """The executor's name, copied from ``node.name``. If empty, the name of the host is used."""
     owner: str = ""
-    """The owner of the machine. Tasks can ask for replicas on machines of different owners."""
+    """The owner of the machine. Tasks can ask for redundant runs on machines of different owners."""
     slots: int = 0
     """How many tasks run at the same time, at most 1,000. 0 means one per core."""
     tags: tuple[str, ...] = ()
@@ -184,9 +187,9 @@ class ExecutorSettings(msgspec.Struct, frozen=True, kw_only=True):
     drain: float = 30.0
     """Seconds that running tasks get to finish after SIGTERM. Other executors then run the rest."""
     first_uid: int = 200_000
-    """If the executor runs as root, slot n runs under this UID plus n. Checkers add another 1,000.
-    Executors on one machine need 3,000 UIDs each.
-    Under a root ``accord up``, the judicator, gateway and proxy run under this UID minus 1.
+    """If the executor runs as root, each concurrent task gets its own UID, counting up from this
+    one. Checkers add another 1,000. Executors on one machine need 3,000 UIDs each. Under a root
+    ``accord up``, the judicator, gateway and proxy run under this UID minus 1.
     """
     lease: float = 15.0
     """The seconds without a report after which this executor counts as lost, copied from
@@ -201,8 +204,8 @@ class ExecutorSettings(msgspec.Struct, frozen=True, kw_only=True):
     languages: tuple[ToolchainSettings, ...] = ()
     """Additional toolchains; see docs/howto/administration/toolchains.md."""
     benchmark: float = 0.0
-    """The relative speed of one core, used for credit. A typical core is 1. If 0, it is measured at
-    startup.
+    """The relative speed of one core, used to compute the credit that the executor earns for its
+    work. A typical core is 1. If 0, it is measured at startup.
     """
     metrics_port: int = 0
     """The port for the metrics of this process. 0 means no metrics."""
@@ -251,9 +254,9 @@ class SandboxSettings(msgspec.Struct, frozen=True, kw_only=True):
     max_archive_entries: int = 20_000
     """The maximum number of files and directories in a zip file."""
     max_output_files: int = 1_000
-    """The maximum number of output files per replica."""
+    """The maximum number of output files per run of a task."""
     max_output_bytes: int = 256 << 20
-    """The maximum total size of a replica's output files, in bytes."""
+    """The maximum total size of the output files of one run, in bytes."""
 
     @property
     def has_network(self) -> bool:
@@ -272,8 +275,10 @@ COMPAT_APIS = ("sandboxfusion", "piston", "judge0", "mcp", "e2b")
 _CORES_PER_GATEWAY_PROCESS = 4
 _MEMORY_PER_GATEWAY_PROCESS_BYTES = 512 << 20
 _MAX_DEFAULT_GATEWAY_PROCESSES = 8
-"""The most gateway processes that start by default. More would wait for the judicator, which needs
-over an eighth of a gateway's CPU time per request.
+"""The most gateway processes that start by default.
+
+More would not help: a request costs the judicator over an eighth of the CPU time that it costs a
+gateway, so eight gateway processes saturate it.
 """
 _CGROUP_MEMORY_LIMIT_PATHS = (
     "/sys/fs/cgroup/memory.max",
@@ -348,8 +353,9 @@ class GatewaySettings(msgspec.Struct, frozen=True, kw_only=True):
     ``sandboxfusion=benchmarks``. Each user of that API needs an environment of this name.
     """
     isolate_tests: bool = False
-    """Isolate function tests and ScaleBox's Python assertions unless a request says otherwise. Without a
-    reference solution they otherwise run in the program's process, where they can be cheated.
+    """Run Python tests that call a program's functions, including ScaleBox's assertions, in a
+    separate sandbox unless a request says otherwise. If this is off, tests without a reference
+    solution run in the program's process, where they can be cheated.
     """
     origins: tuple[str, ...] = ()
     """The origins whose pages may call the API with a token (CORS), such as

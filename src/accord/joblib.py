@@ -54,7 +54,10 @@ def _reject_unsupported(options: dict[str, Any]) -> None:
 
 
 class _LoopExecutor(Executor):
-    """Runs one ``Parallel`` loop. As with loky, the loops of a process share their workers."""
+    """Runs one ``Parallel`` loop.
+
+    As with joblib's default backend, the loops of a process share their workers.
+    """
 
     def __init__(self, nested_backend: tuple[Any, int | None], **options: Any) -> None:
         self._nested_backend = nested_backend
@@ -95,7 +98,7 @@ class AccordBackend(ParallelBackendBase):  # type: ignore[misc]  # joblib has no
         self._callbacks: ThreadPoolExecutor | None = None
 
     def effective_n_jobs(self, n_jobs: int | None) -> int:
-        """Return the number of concurrent calls. -1 means all slots of the cluster."""
+        """Return the number of concurrent calls. -1 means as many as the cluster can run at once."""
         if n_jobs == 0:
             raise ValueError("n_jobs == 0 in Parallel has no meaning")
         if n_jobs is not None and n_jobs > 0:
@@ -131,7 +134,8 @@ class AccordBackend(ParallelBackendBase):  # type: ignore[misc]  # joblib has no
     ) -> Future[Any]:
         """Schedule a batch of calls and return the future of their results.
 
-        They are submitted one by one, so that the cache does not depend on how joblib has batched them.
+        They are submitted one by one, so that the cache of results does not depend on how joblib
+        has batched them.
         """
         batch: Future[Any] = Future()
         if (workers := self._workers) is None:  # another thread has just aborted the loop
@@ -139,10 +143,11 @@ class AccordBackend(ParallelBackendBase):  # type: ignore[misc]  # joblib has no
             return batch
         try:
             _gather(workers.submit_all(func.items), batch)
-        except Exception as error:  # noqa: BLE001  # this may be a callback's thread, where nobody sees it
+        except Exception as error:  # noqa: BLE001  # pass the error to the future
             batch.set_exception(error)
         if callback is not None and batch.done():
-            # The callback submits the next batch, so a cached loop would recurse once for each.
+            # The batch is already done, as happens with cached results. Its callback submits the
+            # next batch, so calling it directly would recurse once per batch. Use a thread instead.
             self._callbacks = self._callbacks or ThreadPoolExecutor(1, "accord-joblib")
             self._callbacks.submit(callback, batch)
         elif callback is not None:

@@ -64,10 +64,12 @@ class JsonLinesFormatter(logging.Formatter):
 
 
 class MembershipLog:
-    """Logs one line when a member of a group is lost or returns, and when the group's leader changes.
+    """Logs one line when a member of a group is lost or returns, and when the group's leader
+    changes.
 
-    A start is quiet, because a member that was never up is not lost. Returns are warnings too, so that no
-    log level shows a loss without its end.
+    A member that has never been up is not reported as lost, which keeps the log quiet at startup. A
+    member's return is logged as a warning, like its loss, so that any log level shows both or
+    neither.
     """
 
     def __init__(self, log: logging.Logger, member_title: str, leader_title: str) -> None:

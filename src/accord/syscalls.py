@@ -112,10 +112,11 @@ def restrict_mounts(path: str, *, is_read_only: bool) -> None:
 
 
 def keep_freed_buffers() -> None:
-    """Make glibc reuse the buffers of 1 MiB in which files move, instead of faulting each one in again.
+    """Make glibc reuse freed 1 MiB file transfer buffers, instead of returning them to the kernel.
 
-    Freeing a large block raises its thresholds for mapping and trimming; see mallopt(3). Other C libraries
-    are not affected. Call this before any thread starts.
+    That avoids page faults for each new buffer. This function allocates and frees one large block,
+    which raises glibc's thresholds for mapping and trimming; see mallopt(3). Other C libraries are
+    not affected. Call this before any thread starts.
     """
     # Each arena keeps its own freed blocks, and by default there are eight arenas for each core.
     if hasattr(_libc, "mallopt"):

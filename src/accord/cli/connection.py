@@ -86,9 +86,11 @@ def _resolve_id(client: Client, id_or_prefix: str) -> str:
 
 
 def find_task_or_batch(client: Client, reference: str) -> Task | Batch:
-    """Return the task or batch with this id or id prefix. Raises CliError if there is none, or both.
+    """Return the task or batch with this id or id prefix. Raises CliError if there is none, or
+    both.
 
-    ``last`` is the newer of the user's last task and last batch. A task of that batch stands for the batch.
+    ``last`` is the newer of the user's last task and last batch. If that task belongs to that
+    batch, the batch is returned.
     """
     matches: list[Task | Batch] = []
     for fetch in (client.get, client.batch):
@@ -169,9 +171,10 @@ def load_server_settings(
 ) -> Settings:
     """Return the settings of the standalone server or judicator node in a data directory.
 
-    Raises CliError if there is neither, unless ``create`` is set. Even then, a directory other than the
-    default must exist, since its name may be misspelled, unless ``new_directory`` is set. In a container,
-    environment variables identify the node and its role before it has started.
+    Raises CliError if there is neither, unless
+    ``create`` is set. To catch misspelled paths, ``create`` still requires a directory other than
+    the default to exist; ``new_directory`` lifts that requirement. In a container, environment
+    variables identify the node and its role before it has started.
     """
     from accord.stores.factory import store_path
 
@@ -202,7 +205,11 @@ def load_server_settings(
 
 
 def _is_cluster_node(service_config: Path) -> bool:
-    """Read only the role from a service's settings, because a newer version may have written the others."""
+    """Return whether a service's settings file gives it a role in a cluster.
+
+    Only the role is read, because a newer version of Accord may have written settings that this one
+    rejects.
+    """
     try:
         return bool(msgspec.json.decode(service_config.read_bytes()).get("node", {}).get("role"))
     except FileNotFoundError:

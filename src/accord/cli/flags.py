@@ -1,7 +1,8 @@
 """Command classes whose help shows ``--wait`` instead of Typer's ``--wait <bool>``.
 
-They also pass on plain values themselves. Typer imports pydantic and builds a validator for every option,
-given or not. With that, ``accord run`` without a server takes 0.91 s of CPU time instead of 0.54.
+They also convert simple option values themselves, to start faster. Typer would import pydantic and
+build a validator for every option, given or not, and ``accord run`` without a server would then
+take 0.91 s of CPU time instead of 0.54.
 """
 
 from __future__ import annotations

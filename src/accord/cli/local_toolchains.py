@@ -31,7 +31,10 @@ if TYPE_CHECKING:
 _RECORD_FILE = "installation.json"
 _STAGING_PREFIX = ".partial-"
 _IMPORT_LOG_FILE = "imported-toolchains"
-"""In a server's data directory, this lists what was imported, so that a removed toolchain stays removed."""
+"""The file in a server's data directory that lists the toolchains already imported.
+
+It keeps a toolchain that was removed from the server from being imported again.
+"""
 _CHUNK_BYTES = 1 << 20
 
 
@@ -87,7 +90,8 @@ def list_local_presets() -> Mapping[str, Preset]:
 @contextmanager
 def open_staging() -> Iterator[Path]:
     """Wait for other installations, delete what interrupted ones left, and yield an empty directory."""
-    import fcntl  # Windows lacks it, and only lists toolchains
+    # Imported here because Windows has no fcntl, and uses this module only to list toolchains.
+    import fcntl
 
     _store_dir().mkdir(mode=0o700, parents=True, exist_ok=True)
     with (_store_dir() / ".lock").open("w") as lock:

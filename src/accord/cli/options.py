@@ -23,7 +23,10 @@ def parse_size(text: str) -> int:
 
 
 def parse_duration(text: str | float, unit: str = "s") -> float:
-    """Return a duration, such as 2m, in ``unit``. Typer also passes defaults. Raises BadParameter."""
+    """Return a duration, such as 2m, in ``unit``.
+
+    Raises BadParameter. ``text`` is a number if Typer passes the option's default.
+    """
     try:
         return units.parse_duration(str(text), unit)
     except ValueError as error:

@@ -102,7 +102,7 @@ def run(settings: Settings, stop: threading.Event, heartbeat: Path) -> None:
 
 
 def _record_isolation_warning(settings: Settings, isolation: Isolation) -> None:
-    """Log the warning, if there is one, and leave it for Boot to print."""
+    """Log a warning if the sandbox's isolation is weak, and write it to a file for Boot to print."""
     warning = explain_weak_isolation(isolation, settings.judicator.min_isolation, inspect_host())
     DataLayout(Path(settings.data)).isolation_warning_file.write_text(warning, encoding="utf-8")
     if warning:
@@ -131,7 +131,9 @@ def _start_watchdog(executor: ExecutorService, stop: threading.Event, heartbeat:
     def watch() -> None:
         registered = executor.wait_until_registered()
         while registered and not stop.is_set():
-            with contextlib.suppress(OSError):  # no inode is free; if that lasts, Boot restarts us
+            # The write fails if the disk has no free inode. If that lasts, Boot restarts the
+            # executor.
+            with contextlib.suppress(OSError):
                 write_heartbeat(heartbeat, is_cut_off=executor.is_cut_off)
             if executor.wait(_HEARTBEAT_INTERVAL_SECONDS):
                 break

@@ -1,4 +1,6 @@
-"""Entry point of the gateway, loaded by uWSGI. Imports are local, because gevent must patch first."""
+"""Entry point of the gateway, loaded by uWSGI. Imports are inside functions, because gevent must
+patch the standard library before other modules load.
+"""
 
 from __future__ import annotations
 
@@ -111,8 +113,10 @@ def application() -> Any:
 
 
 def _announce(judicator: Judicator) -> None:
-    """Make a first call without waiting for a request. The client then polls the judicators, which would
-    otherwise log an idle gateway as down.
+    """Make one call to the judicator at startup, and retry until it succeeds.
+
+    After its first call, the RPC client contacts the judicators periodically. Without that, they
+    would log a gateway that gets no requests as down.
     """
     import threading
     from contextlib import suppress
@@ -121,7 +125,7 @@ def _announce(judicator: Judicator) -> None:
     from accord.core.model.errors import AccordError
 
     while True:
-        with suppress(AccordError):  # the health check reports it
+        with suppress(AccordError):  # the health check reports an unreachable judicator
             judicator.registered_judicators()
             return
         SystemClock().wait_event(threading.Event(), _ANNOUNCE_RETRY_SECONDS)

@@ -1,4 +1,8 @@
-"""The gateway's extensions. Separate from ``gateway.py``, which must not import before gevent patches."""
+"""The list of the optional features (apps) that the gateway serves.
+
+It is separate from ``gateway.py``, which must not import them before gevent has patched the
+standard library.
+"""
 
 from accord.apps.autoscale.gateway_extension import AUTOSCALE
 from accord.apps.compat.gateway_extension import COMPAT

@@ -16,7 +16,8 @@ def main() -> NoReturn:
     # Imports create many objects and little garbage, and by default the garbage collector runs after
     # every 700 objects.
     gc.set_threshold(50_000, 20, 100)
-    if sys.argv[1:2] == ["serve"]:  # started by Boot: skip the CLI's imports
+    # A service that the supervisor has started does not need the CLI's imports.
+    if sys.argv[1:2] == ["serve"]:
         if not has_server_extra():
             print_error(f"'accord serve' needs the server extra. {server_extra_hint()}")
             sys.exit(EXIT_UNAVAILABLE)

@@ -1,4 +1,4 @@
-"""The proxy in front of the gateway."""
+"""Entry point of the proxy in front of the gateway, which serves HTTPS and retries requests."""
 
 from accord.apps.compat.proxy_paths import SANDBOXFUSION_PATHS
 from accord.boot import uwsgi

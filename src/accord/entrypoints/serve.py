@@ -31,7 +31,7 @@ from accord.entrypoints import settings as app_settings
 EXIT_CANNOT_START = 78
 """EX_CONFIG in sysexits.h: the configuration or the machine is at fault."""
 EXIT_HUNG = 75
-"""EX_TEMPFAIL in sysexits.h: the executor's reports hang, and a restart may help."""
+"""EX_TEMPFAIL in sysexits.h: the executor has hung, and a restart may help."""
 _GATEWAY_MODULES = (
     "accord.entrypoints.gateway",
     "accord.entrypoints.gateway_apps",

@@ -1,4 +1,7 @@
-"""The settings of the apps. Each entry point registers them before it loads a configuration."""
+"""Lists the settings classes of the optional features (apps).
+
+Each entry point registers them before it loads a configuration.
+"""
 
 from accord.config import register_app_settings
 

@@ -101,7 +101,8 @@ def init(
     authority_dir = data_dir / "node"
     if tokens is None or not Credentials(authority_dir).ca_key.exists():
         layout = DataLayout(data_dir)
-        # A node that runs here may be waiting for the certificates of another cluster.
+        # Lock the directory, which fails if a node is running in it. That node may be waiting for
+        # the certificates of another cluster.
         with layout.claim() if layout.run_dir.exists() else nullcontext():
             create_authority(authority_dir, SystemClock().now())
     print(

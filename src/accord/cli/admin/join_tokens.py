@@ -1,4 +1,9 @@
-"""Manages join tokens and node certificates from a judicator's data directory."""
+"""Creates and revokes join tokens, and lists and revokes nodes, for the administration commands.
+
+A *join token* lets a new machine obtain a TLS certificate for the cluster. These functions need the
+cluster's certificate authority, which is in the data directory of a judicator (a scheduling
+server).
+"""
 
 from __future__ import annotations
 

@@ -139,7 +139,9 @@ class Launcher:
     def start(self) -> None:
         """Start all services and wait until they are ready. Raises BootError, CliError or Invalid."""
         _check_judicator_exposure(self.settings)
-        if not self.settings.node.role:  # the judicator would refuse it too, but only after retries
+        # Fail early if the database has disappeared. The judicator checks this too, but its error
+        # would be reported only after several restarts.
+        if not self.settings.node.role:
             check_not_lost(self.layout.root / "store" / "accord.db")
         if self.settings.node.role:
             self._obtain_certificate()
@@ -381,7 +383,8 @@ def temporary_server(
     settings = load_settings(None, directory / "data", merged_overrides)
     try:
         with ExitStack() as stack:
-            # One more uid is for the unprivileged services, which have the uid below the first slot's.
+            # Reserve one uid for each concurrent sandbox (slot), and one below those for the
+            # services that drop root.
             uid_count = slot_count(settings.executor) + 1
             uid = stack.enter_context(reserve_uids(settings.executor.first_uid, uid_count))
             executor = replace(settings.executor, first_uid=uid + 1)

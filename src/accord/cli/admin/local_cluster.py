@@ -99,8 +99,8 @@ class LocalCluster:
     def leaders(self) -> dict[str, str]:
         """Map ``leader``, ``mongodb-primary`` and ``etcd-leader`` to node names.
 
-        Uses the first judicator that responds. Empty if none does. A dead leader is left out, although the
-        others name it until its lease expires.
+        Uses the first judicator that responds. Empty if none does. A dead leader is left out,
+        although the other nodes still report it until its leadership times out.
         """
         for node in self.nodes("judicator"):
             if node.boot_process and (

@@ -253,7 +253,7 @@ def maintain(
 ) -> None:
     """Keep a service stopped while you work on its data.
 
-    Boot starts it again when this command ends.
+    Boot, the service supervisor, starts it again when this command ends.
 
     Examples:
       accord maintain judicator --stop

@@ -101,8 +101,8 @@ def create_token(
 ) -> tuple[ids.TokenId, str]:
     """Store a new token and return its id and secret.
 
-    Revokes the tokens that a group issued under this user name: its manager knows them, and may have picked
-    the name in order to take over the account.
+    Revokes the tokens that a group, such as a course, issued under this user name. Whoever manages
+    the group knows them, and may have picked the name in order to take over the account.
     """
     token_id, secret = SystemIds().new_token()
     now = store.now()

@@ -461,7 +461,7 @@ ResultRow = Mapping[str, Any]
 
 
 def _expand_calls(client: Client, rows: Iterator[ResultRow]) -> Iterator[ResultRow]:
-    """Replace the row of a task of ``accord.futures`` by a row for each of its calls."""
+    """Yield the rows, with one row per call for tasks that ran several Python function calls."""
     for row in rows:
         if FUNCTIONS_LABEL not in row["labels"]:
             yield row

@@ -167,7 +167,8 @@ def check_parameters_used(task: Mapping[str, Any], names: Sequence[str]) -> None
     unused = [name for name in names if name not in used]
     unknown = [name for name in placeholder_names(without_code) if name not in names]
     if not unused:
-        for name in dict.fromkeys(unknown):  # only warn: awk '{print}' looks the same
+        # Only warn, because the braces may belong to the command, as in awk '{print}'.
+        for name in dict.fromkeys(unknown):
             print_error(
                 f"{{{name}}} has no parameter, and stays as it is. To fill it: --param {name}=…"
             )

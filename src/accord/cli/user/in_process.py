@@ -1,7 +1,8 @@
 """Runs one task in the command's own process, for ``accord run`` on a machine without a server.
 
-The gateway's parser admits the task and the executor's ``run_replica`` runs it, so limits and verdicts are
-those of a server. There is no scheduler: what needs one is left to a temporary server.
+The task is validated by the gateway's code and run by the executor's, so limits and verdicts are
+the same as on a server. There is no scheduler. For a task that needs one, ``accord run`` starts a
+temporary server instead.
 """
 
 from __future__ import annotations
@@ -68,7 +69,10 @@ SUPPORTED_FIELDS = frozenset(
 )
 """The arguments of ``Client.submit`` that work without a server. A task with any other needs one."""
 MAX_CASES = 10
-"""Without a server, test cases run one at a time. More than this justify a server, which uses every core."""
+"""The most test cases that run without a server, where they run one at a time.
+
+For more, it pays to start a temporary server, which uses every core.
+"""
 _CHUNK_BYTES = 1 << 20
 _REGISTRATION = RegistrationId("local")
 
@@ -122,7 +126,9 @@ class FinishedTask:
 
 @contextlib.contextmanager
 def open_provider() -> Iterator[tuple[Settings, SandboxProvider]]:
-    """Yield a sandbox provider with one slot, and its settings, whose data directory is temporary."""
+    """Yield a sandbox provider for one program at a time, and its settings, whose data directory is
+    temporary.
+    """
     with tempfile.TemporaryDirectory(prefix="accord-", ignore_cleanup_errors=True) as name:
         Path(name, "executor").mkdir()
         settings = merge_settings(None, Path(name), {})
@@ -262,7 +268,9 @@ def _create_context(
 ) -> RunContext:
     directory = Path(settings.data, "executor")
     libraries_dir = directory / "libraries"
-    for local in installed:  # Go's standard library is then compiled only once
+    # Keep compiled libraries beside the toolchain, so that Go's standard library is compiled only
+    # once.
+    for local in installed:
         if local.installation.toolchain == task.spec.toolchain:
             libraries_dir = Path(local.directory, "libraries")
     clock = SystemClock()
@@ -329,7 +337,11 @@ class _LiveStreams(RunObserver):
 
 
 def _run_and_stream(run: Run, streams: _LiveStreams, write_output: WriteOutput) -> RunOutcome:
-    """Run in another thread, so that neither a slow reader nor a signal holds up the limits."""
+    """Run the program and stream its output.
+
+    The run has its own thread, so that neither a slow reader of the output nor a signal delays the
+    enforcement of limits.
+    """
     outcomes: list[RunOutcome] = []
     ended = threading.Event()
 
@@ -358,7 +370,10 @@ def _run_and_stream(run: Run, streams: _LiveStreams, write_output: WriteOutput) 
 
 @contextlib.contextmanager
 def _postpone_suspension(until: threading.Event) -> Iterator[None]:
-    """Make Ctrl-Z wait. It would stop this process, which enforces the limits, but not the program."""
+    """Delay Ctrl-Z until ``until`` is set.
+
+    It would suspend this process, which enforces the limits, while the program keeps running.
+    """
 
     def suspend(*_: object) -> None:
         # Ignore further presses of Ctrl-Z while this one waits.

@@ -182,7 +182,8 @@ def map_(
             "name": options.name or default_batch_name(command),
             "labels": options.labels,
         }
-        if "after" in batch_fields:  # on each task, so that it also holds for those added later
+        # Set the dependencies on each task, so that they also apply to tasks that are added later.
+        if "after" in batch_fields:
             task["after"] = batch_fields.pop("after")
         progress = create_progress_display(clock, quiet=quiet)
         in_flight = InFlightJobs(

@@ -291,7 +291,9 @@ def with_files(fields: dict[str, Any], paths: Sequence[Path] | None) -> dict[str
         _path_in_sandbox(p).as_posix(): p.read_bytes() for p in paths or () if p not in directories
     }
     updated = dict(fields)
-    if directories and "archive" in updated:  # the program may be in a subdirectory
+    # Do not add to the program's archive: its files may be inside a top directory, which is
+    # stripped.
+    if directories and "archive" in updated:
         files |= {
             destination.as_posix(): file.read_bytes()
             for file, destination in _walk_files(directories)
@@ -427,7 +429,8 @@ class OutputStreamer:
     def copy_until_done(self) -> Task:
         """Copy output until the task is done, and return the task.
 
-        The output of a replicated task is only copied at the end, after the results have been compared.
+        If the task runs redundantly on several executors, its output is only copied at the end,
+        after the results have been compared.
         """
         if self._client.get(self._task_id).target_replicas < 2:
             for event in self._client.events(self._task_id):

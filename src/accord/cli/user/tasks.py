@@ -149,8 +149,8 @@ def show(
 ) -> None:
     """Show a task's status, result and output.
 
-    If the task ran more than once, a table lists its replicas and whether their results agree. The
-    canonical result is marked with *.
+    If the task ran more than once, a table lists its runs (replicas) and whether their results
+    agree. The accepted result is marked with *.
     """
     with connect(url, token) as client:
         task = client.wait(task_id) if wait else client.get(task_id)
@@ -290,7 +290,7 @@ def _case_row(case: Case) -> tuple[object, ...]:
 
 
 def format_agreement(task: Task) -> str:
-    """Describe how many results agree with the accepted one. Empty if the quorum is 1."""
+    """Describe how many results agree with the accepted one. Empty if the task needs only one."""
     if task.quorum < 2:
         return ""
     if not task.agreeing_count:
@@ -299,7 +299,7 @@ def format_agreement(task: Task) -> str:
 
 
 def replica_row(replica: Replica) -> tuple[object, ...]:
-    """Return the cells of a replica in the table of ``accord show``."""
+    """Return the cells for one run (replica) of a task in the table of ``accord show``."""
     executor = f"{replica.executor} of {replica.owner}" if replica.owner else replica.executor
     return (
         f"{replica.number}{' *' if replica.canonical else ''}",

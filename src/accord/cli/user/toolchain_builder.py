@@ -49,7 +49,10 @@ from accord.programs import conda_forge, debian
 
 _SETUP_LIMITS = Limits(wall=1800.0, cpu=1800.0, memory=4096 * MIB, file=2048 * MIB)
 _UNUSED_CONDA_DIRS = ("conda-meta", "share/man", "*-conda-linux-gnu/sysroot/usr/lib*/locale")
-"""These directories are deleted. Locales are half of GCC's size, and conda-meta names the machine."""
+"""The directories that are deleted from a conda installation.
+
+Locales are half of GCC's size, and conda-meta has details of the machine that installed it.
+"""
 _PACKAGE_NAME_PATTERN = re.compile(r"[\w.+-]+")
 _MAX_QUOTED_CHARS = 1500
 
@@ -171,7 +174,9 @@ class _Builder:
             self._report(f"copying {request.directory}")
             shutil.copytree(request.directory, self._files, symlinks=True)
             packages = []
-            if recipe.conda or recipe.debian:  # the recipe describes the layout of its packages
+            # The recipe's paths fit its own packages, not the user's directory, so use a generic
+            # PATH.
+            if recipe.conda or recipe.debian:
                 env = {"PATH": f"{self._mount_point}/bin:{self._mount_point}"}
             else:
                 self._run_setup(recipe.setup, env)
@@ -287,7 +292,8 @@ class _Builder:
             version, reason = run_probe(sandbox, self._preset, env)
             if toolchain.image_shell and run_probe(sandbox, PRESETS["bash"], env)[0]:
                 toolchain = replace(toolchain, image_shell="bash")
-            # Otherwise the test would pass with this machine's compiler, which executors may lack.
+            # Find out whether the compiler comes from the toolchain. Otherwise the test could pass
+            # with this machine's own compiler, which executors may lack.
             lookup = ("/bin/sh", "-c", 'command -v "$0"', program)
             location = run_probe(sandbox, replace(self._preset, probe=lookup), env)[0] or ""
         if version is None:
