@@ -1,4 +1,9 @@
-"""The HTTP API for workspaces."""
+"""The HTTP API for workspaces: long-lived sandboxes in which a user runs many commands.
+
+A workspace's *checkpoint* is the latest stored copy of its files. A workspace is *lost* if its
+sandbox ended unexpectedly with running processes or unsaved files. A *snapshot* is a named copy of
+the files. A *template* is what a new workspace starts from: a snapshot or an environment.
+"""
 
 from __future__ import annotations
 
@@ -190,7 +195,7 @@ class ChunkOut(BaseModel):
 
 
 class OutputOut(BaseModel):
-    """A part of a process's output, and its end once it is done."""
+    """A part of a process's output, and its exit status once it is done."""
 
     chunks: list[ChunkOut]
     next_offset: int

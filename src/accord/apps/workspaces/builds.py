@@ -1,6 +1,7 @@
 """Builds a snapshot from an image and steps, by running them in a workspace.
 
-A build runs in a thread of the gateway that accepted it. If that dies, the build's document expires.
+A build runs in a thread of the gateway that accepted it. The thread keeps extending the expiry of
+the build's database record (its *document*), so the record expires if the gateway dies.
 
 A ``Setup`` is what a workspace starts from: an image, layers of file changes, and defaults for commands.
 """
@@ -43,7 +44,7 @@ from accord.gateway.buffers import MemoryBudget
 from accord.gateway.http.auth import Services
 
 LEASE_SECONDS = 60.0
-"""A running build renews its document and its workspace well within this time."""
+"""The lifetime of a build's document and workspace. A running build keeps renewing both."""
 FAILED_TTL_SECONDS = 3600.0
 _STEP_TIMEOUT_SECONDS = 3600.0
 _MAX_LOG_LINES = 1000
@@ -59,7 +60,11 @@ It lets a user run about 250 builds at once.
 """
 _PULLED_PREFIX = "pulled-"
 _KEPT_BUILDS = 100
-"""Some clients build their template again for each sample. This many builds of a tag are kept."""
+"""How many builds of one name and tag are kept.
+
+Older ones are deleted, because some clients build their template again for every sample that they
+evaluate.
+"""
 _MIN_BUILD_TTL_SECONDS = 600.0
 _MAKE_DIRECTORY_FUNCTION = r"""
 set -e
@@ -134,9 +139,10 @@ class Recipe(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Build:
-    """Turns a snapshot that is not ready into one that is, or that has an error.
+    """Runs the build of a snapshot, and then marks the snapshot as ready or stores the error.
 
-    ``source`` is the SHA-256 of the token that asks for the build. The build ends with that token.
+    ``source`` is the SHA-256 of the token that requested the build. The build is cancelled if that
+    token expires or is revoked.
     """
 
     def __init__(self, services: Services, snapshot: Snapshot, recipe: Recipe, source: str) -> None:
@@ -171,7 +177,9 @@ class Build:
         self._renewals.wake()
 
     def _check_wanted(self) -> None:
-        """Kill the running step and raise NotFound, if the build was deleted or its token has ended."""
+        """Kill the running step and raise NotFound, if the build was deleted or its token is
+        invalid.
+        """
         if self._is_deleted or not access.has_permission(self._services, self._source):
             self._delete_workspace()
             raise NotFound("The build has been deleted, or its token is not valid any more.")

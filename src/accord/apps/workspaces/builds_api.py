@@ -1,4 +1,9 @@
-"""The HTTP API that builds a snapshot from an image and a script, and lets tasks run in the result."""
+"""The HTTP API for building a container image from a base image, some files and a script.
+
+``accord problem push`` uses it for Gradescope autograders. A build runs in the background, and its
+result is a *snapshot*: a named set of files from which workspaces (long-lived sandboxes) can start.
+It can also be saved as an *environment*: a named image in which ordinary tasks can run.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +24,10 @@ from accord.gateway.http.errors import api_blueprint
 from accord.gateway.http.parsing import NoQuery
 
 _BUILD_MEMORY_BYTES = 2 << 30
-"""Package managers such as conda need more memory than a workspace has by default."""
+"""The memory limit of a build.
+
+It is above the default for workspaces, which is too low for package managers such as conda.
+"""
 
 api = api_blueprint("builds", "Workspaces", f"{API_PREFIX}/snapshots/<name>/builds")
 
@@ -59,7 +67,7 @@ class BuildOut(BaseModel):
 
 
 class BuildEnvironmentIn(BaseModel):
-    """The environment that receives a build's image."""
+    """The name of the environment under which a build's image is saved."""
 
     model_config = ConfigDict(extra="forbid")
 
@@ -129,7 +137,10 @@ def show(path: BuildPath, query: NoQuery) -> Response:  # noqa: ARG001  # reject
 
 @api.post("/<build_id>/environment", responses={204: None}, operation_id="save_build_environment")
 def save_as_environment(path: BuildPath, body: BuildEnvironmentIn) -> Response:
-    """Create or replace an environment with the files of a finished build."""
+    """Save a finished build's image as an environment, so that tasks can run in it.
+
+    An existing environment of that name is replaced.
+    """
     setup = _get_build(path).setup
     if setup.environment is None or setup.layers:
         raise Invalid(

@@ -78,7 +78,7 @@ def list_workspaces(json: Json = False, url: Url = None, token: Token = None) ->
 
 @app.command()
 def show(workspace: WorkspaceId, json: Json = False, url: Url = None, token: Token = None) -> None:
-    """Show a workspace, with its latest commands and losses."""
+    """Show a workspace, with its latest commands and any losses of processes or files."""
     with _connect(url, token) as client:
         item = client.call("GET", "workspaces", workspace)
     if json:
@@ -203,7 +203,7 @@ def resume(
 
 @app.command()
 def restore(workspace: WorkspaceId, url: Url = None, token: Token = None) -> None:
-    """Let a lost workspace continue from its last checkpoint, without its processes."""
+    """Restart a workspace whose sandbox was lost from its last stored files, without its processes."""
     with _connect(url, token) as client:
         client.call("POST", "workspaces", workspace, "restore")
 

@@ -69,14 +69,15 @@ class WorkspaceCalls(Protocol):
     def create_workspace(self, workspace: Workspace) -> Workspace:
         """Store a new workspace, unless its ID exists. Raises Invalid or StorageFull.
 
-        It has an hour to fetch its image. Its timeout starts when the caller moves its deadline.
+        Its first deadline is in an hour, which leaves time to fetch its image. Once it runs, the
+        caller sets the real timeout with ``move_workspace_deadline``.
         """
 
     @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
     def get_workspace(self, workspace_id: str) -> Workspace:
-        """Return a workspace, after recording the loss of its executor.
+        """Return a workspace. If its executor has been lost, that is recorded first.
 
-        Raises NotFound, also after a timeout.
+        Raises NotFound, also for a workspace that was killed at its timeout.
         """
 
     @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
@@ -124,8 +125,8 @@ class WorkspaceCalls(Protocol):
     def list_snapshots(self, user: UserName, name: str) -> Snapshots:
         """Return summaries of the user's snapshots with this name, or of all if the name is empty.
 
-        A summary lacks the files and settings (``setup``), and only the start of the log and of the
-        error.
+        A summary lacks the files and settings (``setup``), and has only the start of the log and of
+        the error.
         """
 
     @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
@@ -145,7 +146,10 @@ class WorkspaceCalls(Protocol):
 
     @rpc(callers=_OWN_EXECUTORS, retry=always, visibility=HIDDEN)
     def update_workspaces(self, executor: str, updates: Updates) -> Leases:
-        """Store the updates durably. Raises StorageFull if a layer exceeds its user's quota."""
+        """Store an executor's reports durably, and return how long it may keep each workspace.
+
+        Raises StorageFull if a checkpoint exceeds its user's quota.
+        """
 
 
 @remote(SERVICE)
@@ -158,7 +162,10 @@ class GrantCalls(Protocol):
 
     @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
     def add_grant(self, workspace_id: str, grant: Grant) -> Grant:
-        """Return the grant with the same source, or else store this one. A ninth replaces the oldest."""
+        """Return the grant with the same source, or else store this one.
+
+        A workspace keeps only its eight newest grants.
+        """
 
     @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
     def list_grants(self, workspace_id: str) -> Grants:

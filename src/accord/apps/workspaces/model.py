@@ -1,4 +1,9 @@
-"""The stored state of workspaces and snapshots, and its rules."""
+"""The stored state of workspaces and snapshots, and its rules.
+
+A *workspace* is a long-lived sandbox. Its *checkpoint* is the latest stored copy of its files, as
+*layers*: archives that each hold the changes since the previous one. A *snapshot* is a named copy
+from which new workspaces can start.
+"""
 
 from __future__ import annotations
 
@@ -41,9 +46,10 @@ class Setup(msgspec.Struct, frozen=True, kw_only=True):
     """No commands, or two: one that a new workspace starts, and one that succeeds once it is ready."""
     memory: int = DEFAULT_MEMORY_BYTES
     is_lost_at_memory_limit: bool = False
-    """True for an image or a build whose memory limit nobody has chosen.
+    """Whether an out-of-memory kill counts as a loss of the workspace, not as a program's failure.
 
-    Docker would set no limit, so a kill at this one must not pass for a result of the program.
+    It is set for an image or a build whose memory limit nobody has chosen. Docker would run those
+    without a limit, so the program is not at fault.
     """
     cpus: int = 0
     """The number of cores, or 0 for all of the executor's."""
@@ -166,7 +172,7 @@ def move_deadline(workspace: Workspace, deadline: Deadline, now: float) -> Works
 
 
 class Snapshot(msgspec.Struct, frozen=True, kw_only=True):
-    """A ``Setup`` under a name. Several can have the same name: the latest one with a tag counts."""
+    """A ``Setup`` under a name. If several have the same name and tag, the newest is used."""
 
     user: UserName
     name: str

@@ -184,7 +184,8 @@ class _Repository:
     def _check_target(self, url: str) -> None:
         """Raise ValueError unless the URL is a listed registry's, or is HTTPS to a public host.
 
-        If a name then resolves to a private address after all, the server there has no certificate for it.
+        Requiring HTTPS defeats DNS rebinding: if the name later resolves to a private address, the
+        server there has no certificate for it.
         """
         parts = urllib3.util.parse_url(url)  # the same parser as for the request
         if parts.netloc in self._listed_hosts and parts.scheme in ("http", "https"):

@@ -1,7 +1,11 @@
-"""What users do with workspaces and snapshots, whichever API they call.
+"""The gateway's operations on workspaces and snapshots, shared by its APIs and the website.
 
-A ``Setup`` is what a workspace starts from: an image, layers of file changes, and defaults for commands.
-A ``Session`` sends one request's calls to a workspace.
+A *workspace* is a long-lived sandbox. A *snapshot* is a named copy of a workspace's files. A
+*template* is the name from which a new workspace is created: that of a snapshot, or of an
+*environment* (a stored container image or set of Python packages).
+
+A ``Setup`` holds what a template stands for: an image, layers of file changes, and defaults for
+commands. A ``Session`` sends one request's calls to a workspace.
 """
 
 from __future__ import annotations
@@ -42,10 +46,14 @@ from accord.gateway.http.auth import Services, current_caller, current_services
 from accord.gateway.http.slow_clients import MARK_STREAM_KEY
 
 DEFAULT_TEMPLATES = ("base", "code-interpreter-v1")
-"""These names stand for the executors' toolchains, unless a user has a template of the same name."""
+"""The template names that work without a snapshot or an environment of that name.
+
+They then select the environment configured for the E2B API, or else the executor's own compilers
+and interpreters.
+"""
 NAME_PATTERN = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,127}")
 BUILD_CACHE_NAME = ".cache"
-"""The name of the snapshots that hold results of build steps. No user can choose it."""
+"""The reserved snapshot name under which the results of image build steps are cached."""
 _MAX_METADATA_BYTES = 2048
 _MAX_METADATA_KEYS = 64
 _READY_TIMEOUT_SECONDS = 300.0
@@ -54,7 +62,11 @@ _streams_lock = threading.Lock()
 
 
 def open_session(workspace_id: str, *, is_reading: bool = False, generation: int = 0) -> Session:
-    """Return a session for the caller's workspace. Raises NotFound for another user's, except to an admin."""
+    """Return a session for one of the caller's workspaces. Administrators may open any workspace.
+
+    ``is_reading`` skips the check that the caller may use workspaces. A nonzero ``generation`` ties
+    the session to the workspace's sandbox with that serial number. Raises NotFound or Forbidden.
+    """
     caller = current_caller()
     services = current_services()
     if not is_reading:
@@ -72,7 +84,7 @@ def delete_workspace(workspace_id: str) -> None:
 
 
 def fetch_workspace(services: Services, workspace_id: str) -> Workspace:
-    """Return anyone's workspace. Raises WorkspaceGone."""
+    """Return a workspace without checking who owns it. Raises WorkspaceGone."""
     try:
         if NAME_PATTERN.fullmatch(workspace_id):
             return services.judicator.channel.call(WorkspaceCalls.get_workspace, workspace_id)
@@ -94,7 +106,11 @@ def list_own_workspaces() -> Sequence[Workspace]:
 def describe_state(
     workspace: Workspace, now: float
 ) -> Literal["running", "idle", "paused", "lost"]:
-    """Return a workspace's state. An ``idle`` one has no sandbox, and its next request starts one."""
+    """Return a workspace's state.
+
+    An ``idle`` one has no sandbox, and its next request starts one. A ``lost`` one has unexpectedly
+    lost processes or files, and must be restored.
+    """
     if workspace.is_lost:
         return "lost"
     if workspace.is_paused(now):
@@ -104,12 +120,13 @@ def describe_state(
 
 @contextlib.contextmanager
 def hold_stream(user: UserName) -> Iterator[None]:
-    """Count the current request against the limit on open streams, instead of that on ordinary requests.
+    """Count the current request as a long-lived one (a *stream*) during the block.
 
-    Raises TooManyRequests.
+    Streams have their own limit, so that they do not use up the gateway's capacity for short
+    requests. Raises TooManyRequests if the user has too many.
     """
     with _streams_lock:
-        # Whatever one user holds, another can get half of what is left.
+        # A user may take at most half of the capacity that other users leave free.
         if _open_streams[user] >= MAX_STREAMS_PER_PROCESS - _open_streams.total():
             raise TooManyRequests(
                 "Too many of your requests to workspaces are open.", retry_after=2
@@ -125,9 +142,10 @@ def hold_stream(user: UserName) -> Iterator[None]:
 
 @contextlib.contextmanager
 def hold_session(session: Session) -> Iterator[None]:
-    """Count the current request as a stream that keeps a workspace's document in memory.
+    """Count the current request as a stream, and charge its memory to the user during the block.
 
-    Raises TooManyRequests or OverBudget.
+    The charge is the size of the workspace's record, which the session keeps in memory. Raises
+    TooManyRequests or OverBudget.
     """
     size = len(encode(session.workspace))
     with hold_stream(session.payer), REQUEST_MEMORY.reserve(session.payer, size):
@@ -149,7 +167,10 @@ def check_timeout(seconds: float) -> float:
 def create_workspace(
     services: Services, user: UserName, template: str, setup: Setup, **fields: Any
 ) -> Session:
-    """Store a workspace and start it. ``fields`` are those of ``Workspace``. On failure, none is left."""
+    """Store a workspace and start it.
+
+    ``fields`` are those of ``Workspace``. If it fails to start, it is deleted again.
+    """
     fields.setdefault("has_private_ports", True)
     workspace = Workspace(
         id=owner_key(user) + services.ids.random_string()[:24],
@@ -204,8 +225,9 @@ def _run_start_commands(session: Session) -> None:
 
 
 def find_setup(services: Services, user: UserName, template: str) -> Setup:
-    """Return what a name stands for: a snapshot as ``NAME``, ``NAME:TAG`` or ``NAME:ID``, or an environment.
+    """Return the setup of a template.
 
+    ``template`` names a snapshot, as ``NAME``, ``NAME:TAG`` or ``NAME:ID``, or an environment.
     Raises NotFound.
     """
     name, _, tag = template.partition(":")
@@ -232,7 +254,7 @@ def find_setup(services: Services, user: UserName, template: str) -> Setup:
 
 
 def customize(setup: Setup, env: Mapping[str, str], memory: int | None, cpus: int | None) -> Setup:
-    """Return a template's setup with what a request has added."""
+    """Return a template's setup with the variables, memory and CPUs that a request asks for."""
     if memory:
         setup = replace(setup, memory=memory, is_lost_at_memory_limit=False)
     return replace(setup, env={**setup.env, **env}, cpus=cpus or setup.cpus)
@@ -247,7 +269,9 @@ def set_network_rules(session: Session, rules: NetworkRules) -> None:
     if not workspace.network and rules != NetworkRules(deny=(ALL_ADDRESSES,)):
         raise Invalid("The workspace was created without a network. Create one that has it.")
     services.judicator.channel.call(WorkspaceCalls.set_network_rules, workspace.id, rules)
-    session.call(Measure(), Usage)  # waits for a start that may have read the earlier rules
+    # A sandbox that is still starting may have read the old rules. The first call waits for it to
+    # start, and the second makes it read the rules again.
+    session.call(Measure(), Usage)
     session.call(Refresh(), type(None))
 
 
@@ -259,7 +283,9 @@ def pause(session: Session, *, keeps_processes: bool) -> None:
     if session.workspace.executor:
         usage = session.call(Measure(), Usage)
         if usage.can_freeze or not usage.has_processes:
-            session.checkpoint()  # if the files cannot be stored, the workspace goes on running
+            # Save before pausing, so that the workspace keeps running if its files cannot be
+            # stored.
+            session.checkpoint()
         elif keeps_processes:
             raise NotSupported(
                 "The workspace's executor has no cgroups, so it cannot suspend processes. End them first, "
@@ -288,7 +314,11 @@ def restore(session: Session) -> None:
 
 
 def capture_setup(session: Session, *, needs_processes: bool) -> Setup:
-    """Return a workspace's current files. Raises NotSupported if it has processes that would be missed."""
+    """Store a workspace's current files, and return a setup from which a copy can start.
+
+    Processes cannot be copied. If ``needs_processes`` is set, a workspace with running processes
+    raises NotSupported, and one that is paused but still in memory raises NotDone.
+    """
     state = describe_state(session.workspace, current_services().clock.now())
     if state == "paused" and session.workspace.executor and needs_processes:
         raise NotDone("The workspace is paused with its processes. Resume it first.")
@@ -303,7 +333,7 @@ def capture_setup(session: Session, *, needs_processes: bool) -> Setup:
 
 
 def fork(session: Session, setup: Setup, timeout: float | None) -> Session:
-    """Start a new workspace with a captured setup, and otherwise like this one."""
+    """Start a new workspace from ``setup``, with the owner and options of the session's workspace."""
     original = session.workspace
     names = (
         "metadata",
@@ -355,7 +385,7 @@ def list_snapshots(services: Services, user: UserName, name: str = "") -> Sequen
 def find_snapshot(
     services: Services, user: UserName, name: str, snapshot_id: str
 ) -> Snapshot | None:
-    """Return a whole snapshot, or None if it does not exist."""
+    """Return a snapshot with its setup and log, or None if it does not exist."""
     if not NAME_PATTERN.fullmatch(snapshot_id):
         return None
     try:

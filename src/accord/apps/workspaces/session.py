@@ -160,7 +160,7 @@ class Session:
         """
         is_paused = self.workspace.is_paused(self._clock.now())
         # Only a new request resumes a paused workspace. One in progress would otherwise undo every
-        # pause, even the one that follows the removal of its user.
+        # pause, even the pause that is imposed when the owner loses access.
         may_resume = self.workspace.resumes_on_request and not self.generation
         try:
             if is_paused and may_resume and not may_be_paused:
@@ -177,8 +177,9 @@ class Session:
         if workspace.is_paused(self._clock.now()) and not (may_be_paused and workspace.executor):
             raise NotDone(f"The workspace {workspace.id} is paused. Resume it first.")
         if self.generation and (workspace.generation != self.generation or not workspace.executor):
-            # Before a call has any effect, the executor marks a current checkpoint as out of date,
-            # which increases ``sequence``.
+            # The sandbox has ended. The call may go to a new one only if it had no effect. An
+            # unchanged ``sequence`` proves that: before any effect, the executor marks a current
+            # checkpoint as out of date, which increases ``sequence``.
             if not (
                 unsent and unsent.is_checkpoint_current and unsent.sequence == workspace.sequence
             ):
@@ -237,7 +238,7 @@ class Session:
                 self._channel.call(RelayCalls.relay_call, call, _RELAY_WAIT_SECONDS)
 
     def checkpoint(self, *, merges_all: bool = False) -> None:
-        """Store the files, also those of a paused workspace, and read the document that has them."""
+        """Store the workspace's files, even if it is paused, and reload its document."""
         if self.workspace.executor or merges_all:
             try:
                 self.call(protocol.Checkpoint(merges_all=merges_all), type(None))
@@ -312,7 +313,10 @@ class Session:
         return output
 
     def follow(self, process: ProcessInfo) -> Generator[Output]:
-        """Yield a process's output up to its end. Closing the iterator earlier kills only a helper."""
+        """Yield a process's output until it exits.
+
+        Closing the iterator early kills a helper, but leaves a user's command running.
+        """
         output = Output(chunks=(), next_offset=process.offset)
         try:
             while output.end is None:
@@ -352,7 +356,7 @@ class Session:
             self.control(process.id, detaches=True, signal=number)
 
     def run(self, command: str, max_bytes: int, **options: Any) -> tuple[End, bytes]:
-        """Run a shell command. Return its end, and the last bytes of its output."""
+        """Run a shell command. Return its exit status, and the last bytes of its output."""
         text = b""
         for output in self.follow(self.start(shell_argv(command), text=command, **options)):
             text = b"".join([text, *(data for _, data in output.chunks)])[-max_bytes:]
@@ -464,7 +468,7 @@ def check_variables(env: Mapping[str, str]) -> None:
 
 
 def shell_argv(command: str) -> tuple[str, ...]:
-    """Return what runs a command in bash, or in sh if the image has no bash."""
+    """Return the argv that runs a command in bash, or in sh if the image has no bash."""
     return (
         "/bin/sh",
         "-c",

@@ -1,4 +1,4 @@
-"""The settings of workspaces: the table ``workspaces``."""
+"""The server settings for workspaces (long-lived sandboxes): ``[workspaces]`` in the configuration."""
 
 from __future__ import annotations
 
@@ -16,8 +16,9 @@ class WorkspaceSettings(AppSettings, frozen=True, kw_only=True):
     memory_share: float = 0.5
     """The share of an executor's memory that workspaces may reserve. 0: it runs none."""
     user_share: float = 0.75
-    """The share of an executor's memory and file descriptors for workspaces that one user may hold, of what
-    other users leave. Set it to 1 on a server with only one user.
+    """The fraction of an executor's workspace memory and file descriptors that one user may
+    reserve. It applies to the amount that other users have not reserved. Set it to 1 on a server
+    with only one user.
     """
     single_user: bool = False
     """Give workspaces only the user root, for an executor that has no range of uids. Changing a file's

@@ -24,9 +24,10 @@ ENVD_PORT = 49983
 CODE_PORT = 49999
 UPLOAD_PATH = "/e2b-uploads/"
 UPLOADS_NAME = ".uploads"
-"""The snapshots of this name, which no user can choose, each hold an archive for a build.
+"""The reserved snapshot name under which archives that are uploaded for builds are stored.
 
-Their two tags are the secret of the upload's address, and the SHA-256 of the token that asked for it.
+Each such snapshot has two tags: the secret in the upload URL, and the SHA-256 of the token that
+asked for it.
 """
 _MAX_BODY_BYTES = 4 << 20
 _COPIES_PER_BODY = 3
@@ -76,7 +77,7 @@ def release_request(_error: BaseException | None) -> None:
 
 
 def format_time(seconds: float) -> str:
-    """Return a time as RFC 3339 has it."""
+    """Format seconds since the epoch as RFC 3339."""
     moment = datetime.datetime.fromtimestamp(seconds, datetime.UTC)
     return moment.isoformat(timespec="microseconds").replace("+00:00", "Z")
 

@@ -198,7 +198,8 @@ def create() -> Response:
             services.customize(setup, body.env_vars, (body.memory_mb or 0) * MIB, body.cpu_count),
             timeout=body.timeout,
             metadata=body.metadata,
-            network=True,  # even if the rules deny everything, because they can change
+            # Always enable the network, because rules that deny everything can be changed later.
+            network=True,
             network_rules=network.to_rules(allows_internet=body.allow_internet_access),
             has_private_ports=not network.allow_public_traffic,
             on_timeout=on_pause if body.auto_pause else Expiry.KILL,
@@ -257,7 +258,11 @@ def _paginate(items: Sequence[tuple[str, Any]], *, is_ascending: bool = False) -
 
 @blueprint.get("/sandboxes/<sandbox_id>")
 def show(sandbox_id: str) -> Response:
-    """Describe a sandbox. E2B has no state for one that is lost, so that raises an error."""
+    """Describe a sandbox.
+
+    Raises an error if it has unexpectedly lost its processes or files, because E2B has no state for
+    that.
+    """
     session = services.open_session(sandbox_id, is_reading=True)
     session.check_not_lost()
     return plain_json_response(_describe(session.workspace))
@@ -312,7 +317,10 @@ def update_network(sandbox_id: str) -> Response:
 
 @blueprint.post("/sandboxes/<sandbox_id>/pause")
 def pause(sandbox_id: str) -> Response:
-    """Pause a sandbox. Its memory is kept only on its executor, and without it the sandbox is lost."""
+    """Pause a sandbox.
+
+    Its memory stays on its executor, so its processes do not survive the loss of that executor.
+    """
     session = services.open_session(sandbox_id)
     if session.workspace.is_paused(current_services().clock.now()):
         raise NotDone("The sandbox is already paused.")
@@ -487,7 +495,7 @@ def list_tags(name: str) -> Response:
 
 @blueprint.post("/v3/templates")
 def create_template() -> Response:
-    """Reserve a build. Its files and steps follow."""
+    """Create a pending build. Later requests upload its files and start it."""
     access.require_permission()
     body = parse_body(_NewTemplate)
     context = current_services()
@@ -521,7 +529,10 @@ def create_template() -> Response:
 
 @blueprint.get("/templates/<_name>/files/<files_hash>")
 def offer_upload(_name: str, files_hash: str) -> Response:
-    """Tell whether an archive is there, and where to send it. That address is its only credential."""
+    """Return whether a build's archive is already stored, and a URL to which to upload it.
+
+    The URL contains a secret, so the upload needs no token.
+    """
     access.require_permission()
     context = current_services()
     user = current_caller().user
@@ -542,7 +553,7 @@ def offer_upload(_name: str, files_hash: str) -> Response:
 
 @blueprint.post("/v2/templates/<name>/builds/<build_id>")
 def start_build(name: str, build_id: str) -> Response:
-    """Start a reserved build."""
+    """Start a pending build with the steps in the request."""
     access.require_permission()
     snapshot = _find_build(name, build_id)
     body = parse_body(_Recipe)

@@ -109,7 +109,8 @@ def _stream(make_messages: Callable[[], Generator[dict[str, Any]]]) -> Response:
     wait_writable = request.environ.get(WAIT_WRITABLE_KEY, lambda _: None)
 
     def envelope(message: dict[str, Any], flags: int = 0) -> bytes:
-        # A client reads the output of a background command only when its caller waits for that.
+        # Tolerate a long stall: E2B's client does not read a background command's output until the
+        # application waits for that command.
         wait_writable(protocol.MAX_STREAM_STALL_SECONDS)
         data = json.dumps(message).encode()
         return _ENVELOPE.pack(flags, len(data)) + data
@@ -125,7 +126,8 @@ def _stream(make_messages: Callable[[], Generator[dict[str, Any]]]) -> Response:
                     yield envelope(message)
         except (AccordError, HTTPException) as error:
             status, text = describe_sandbox_error(error)
-            if status == 502 and g.get("has_started"):  # the client then asks /health
+            # With this message, the client calls /health to find out whether the sandbox is gone.
+            if status == 502 and g.get("has_started"):
                 text = "The connection to the sandbox ended before the stream completed"
             trailer = {"error": describe_connect_error(status, text)}
         yield envelope(trailer, _END_OF_STREAM_FLAG)
@@ -192,7 +194,8 @@ def _follow(process: ProcessInfo) -> Generator[dict[str, Any]]:
                 yield {"event": {"data": {name: base64.b64encode(data).decode()}}}
             if output.end is not None:
                 if output.end.out_of_memory and output.end.exit_code != 0:
-                    # Clients and agents show only the output of a command that has failed.
+                    # Put the note on stderr too, because clients show a failed command's output,
+                    # not its status text.
                     note = base64.b64encode(f"accord: {protocol.OUT_OF_MEMORY_NOTE}\n".encode())
                     yield {"event": {"data": {"stderr": note.decode()}}}
                 yield {"event": {"end": _describe_end(output.end)}}
@@ -413,7 +416,10 @@ def remove_watcher() -> Response:
 
 @blueprint.get("/files")
 def download() -> Response:
-    """Return a file. A browser must never render it: this may be the website's origin."""
+    """Return a file as a download.
+
+    A browser must never render it, because its scripts could then run with the website's origin.
+    """
     size, chunks = _session().read_file(_resolve(request.args.get("path", "")))
     headers = {
         "Content-Disposition": "attachment",

@@ -47,7 +47,9 @@ def forward(
     """
     if "websocket" in request.headers.get("Upgrade", "").lower():
         return error_response(501, "Accord does not forward WebSocket connections.")
-    if port == PROXY_PORT and session.workspace.network:  # anyone could reach the allowed hosts
+    # Forwarding to the workspace's outbound proxy would let any client reach the hosts that it
+    # allows.
+    if port == PROXY_PORT and session.workspace.network:
         return error_response(403, f"Port {port} is the sandbox's proxy. Serve on another port.")
     if _is_accord_secret(request.args.get("X-Auth-Token", ""), grants):
         return error_response(400, "The program would see your token. Remove it from the address.")
@@ -90,7 +92,8 @@ def forward(
         headers.append(("Transfer-Encoding", "chunked"))
 
     def read_body() -> Generator[bytes]:
-        with contextlib.closing(events), contextlib.suppress(h11.ProtocolError):  # cut off
+        # A protocol error means that the program's response was cut off.
+        with contextlib.closing(events), contextlib.suppress(h11.ProtocolError):
             for event in events:
                 if isinstance(event, h11.Data) and event.data:
                     yield encode_chunk(bytes(event.data)) if is_chunked else bytes(event.data)
@@ -101,11 +104,12 @@ def forward(
 
 
 def _may_pass(name: str, value: str, *, has_own_origin: bool) -> bool:
-    if name == "set-cookie":  # one with a domain would reach other workspaces
+    if name == "set-cookie":  # a cookie with a domain would reach other workspaces
         return has_own_origin and "domain" not in value.lower().partition(";")[2]
     if name.startswith("x-accel-"):  # nginx would obey it
         return False
-    return name not in (*_HOP_HEADERS, PROXY_USER_HEADER.lower())  # the proxy would believe it
+    # Accord's own proxy trusts this header to name the user, so a program must not set it.
+    return name not in (*_HOP_HEADERS, PROXY_USER_HEADER.lower())
 
 
 def _is_accord_secret(text: str, grants: Sequence[Grant]) -> bool:

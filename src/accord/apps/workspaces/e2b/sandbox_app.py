@@ -1,4 +1,5 @@
-"""Serves the requests that go to one sandbox. They never reach the website's application.
+"""Serves E2B's requests for the processes, files and ports of one sandbox. They never reach the
+website's application.
 
 They name the sandbox by ``Host: PORT-ID.DOMAIN`` or by two headers, and carry its token instead of a user's.
 
@@ -222,7 +223,7 @@ def _find_signer(services: Services) -> str:
 
 
 def _store_upload(user: str, upload_id: str, secret: str) -> Response:
-    """Store an archive for a build, at the address that ``control.offer_upload`` has made."""
+    """Store an archive for a build. The secret in the URL authorizes the upload."""
     services: Services = g.services
     offer = workspaces.find_snapshot(services, UserName(user), UPLOADS_NAME, upload_id)
     if offer is None or not is_same_secret(secret, offer.tags[0]):

@@ -143,7 +143,8 @@ class Checkpoints:
                 )
             if is_exact:
                 self._saved = before
-            # A process can write to a mapped file without changing its ctime, which the index relies on.
+            # Later layers build on this one only if no process exists. Changes are detected by
+            # ctime, and a process could write to a memory-mapped file without changing that.
             if is_exact and before.has_only_files:
                 self._replace_base(layers, index)
 

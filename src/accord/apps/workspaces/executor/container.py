@@ -316,7 +316,8 @@ class Container:
         """
         if self.read_memory_bytes() <= self.spec.memory_bytes:
             return
-        if self._memfd_bytes:  # they may have been closed since they were measured
+        # The in-memory files (memfds) may have been closed since they were measured.
+        if self._memfd_bytes:
             self.measure_deleted_files()
         sizes: dict[psutil.Process, int] = {}
         for pid in procfs.descendants(self.pid):

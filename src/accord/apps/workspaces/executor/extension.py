@@ -25,7 +25,7 @@ from accord.sandbox.linux import LinuxSandboxProvider
 
 load_service(SERVICE)  # at import, before there are other threads
 _RELAY_TIMEOUT_SECONDS = 3.0
-"""The timeout for relay calls to a judicator.
+"""The timeout for fetching gateways' calls from a judicator, and for replying to them.
 
 It is short, so that the executor switches away from a hung judicator before the others consider the
 executor absent.

@@ -200,7 +200,7 @@ class WorkspaceHost:
             return _REFUSED_RETRY_SECONDS
         try:
             calls = self._judicators.poll(self._describe_offer())
-        except Forbidden:  # this is a volunteer's executor
+        except Forbidden:  # volunteers' executors may not run workspaces
             return _REFUSED_RETRY_SECONDS
         except NotSupported:  # the judicator has an older version
             return _UPGRADE_RETRY_SECONDS
@@ -259,7 +259,7 @@ class WorkspaceHost:
         except AccordError as error:
             if (
                 instance.is_stopping or not instance.container.is_alive
-            ):  # that may be the real cause
+            ):  # the container's end may have caused the error
                 return reply(outcome=Outcome.LOST, is_moving=True)
             return reply(outcome=Outcome.FAILED, error_code=error.code, message=error.message)
         return reply(outcome=Outcome.DONE, result=msgspec.msgpack.encode(result))
@@ -325,7 +325,10 @@ class WorkspaceHost:
         return _WATCH_INTERVAL_SECONDS if tenants else _IDLE_WATCH_INTERVAL_SECONDS
 
     def _check(self, tenant: Tenant, instance: Instance) -> None:
-        """Start what is due for a workspace. Raises SandboxError if its container has failed."""
+        """Start the actions that are due for a workspace, such as pausing it or saving its files.
+
+        Raises SandboxError if its container has failed.
+        """
         now = self._clock.monotonic()
         if not instance.container.is_alive:
             raise SandboxError("Its sandbox has ended unexpectedly.")
@@ -416,5 +419,6 @@ def _start_thread(target: Callable[[], None]) -> None:
 
     try:
         threading.Thread(target=run, name="workspace", daemon=True).start()
-    except RuntimeError:  # no thread can start, but the caller has marked the work as begun
+    # No thread can start. Do the work here, because the caller has already marked it as begun.
+    except RuntimeError:
         run()

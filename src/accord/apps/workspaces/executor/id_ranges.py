@@ -109,7 +109,7 @@ def map_ids(pid: int, ids: IdRange) -> None:
         if is_root or ids.count == 1:
             Path(f"/proc/{pid}/{kind}_map").write_text(mapping)
             continue
-        # The executor's own id follows the range. Containers do not get it.
+        # The executor's own id is mapped right after the range. Containers get only the range.
         argv = f"new{kind}map {pid} {mapping} {ids.count} {own} 1".split()
         result = subprocess.run(argv, check=False, capture_output=True, text=True)
         if result.returncode:

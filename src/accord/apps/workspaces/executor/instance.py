@@ -388,7 +388,10 @@ class Instance:
         return count
 
     def record_memory_kills(self) -> None:
-        """Add new kills at the memory limit to the history. Raises SandboxError if one is a loss."""
+        """Add new kills at the memory limit to the history.
+
+        Raises SandboxError if a kill makes the workspace lost.
+        """
         count = self._count_memory_kills()
         if count > self._recorded_kill_count:
             self._recorded_kill_count = count

@@ -21,9 +21,10 @@ _OUTAGE_TIMEOUT_SECONDS = 60.0
 _UPLOAD_CHUNK_BYTES = 1 << 20
 _POLL_SECONDS = 3.0
 _MAX_CONCURRENT_STORE_CALLS = 8
-"""Further calls wait on the executor.
+"""The most concurrent calls that store state. Further calls wait on the executor.
 
-At a busy judicator they would time out, and their retries would add to its load.
+If they were all sent, they would time out at a busy judicator, and their retries would add to its
+load.
 """
 
 
@@ -55,7 +56,10 @@ class Judicators:
         permits: FairSemaphore,
         cancel: threading.Event | None = None,
     ) -> T:
-        """Retry until ``cancel`` is set, or without one for a limited time."""
+        """Retry a call while the judicators are unavailable.
+
+        Retries end when ``cancel`` is set or, if it is None, after a timeout.
+        """
         deadline = self._clock.monotonic() + _OUTAGE_TIMEOUT_SECONDS
         backoff = Backoff(self._ids.jitter)
         while True:

@@ -1,4 +1,4 @@
-"""A process in a workspace: its input, its buffered output and its end."""
+"""The executor's handle on a process in a workspace: its input, buffered output and exit status."""
 
 from __future__ import annotations
 
@@ -46,7 +46,10 @@ A user's processes take these pauses in turn, which limits the executor's work.
 _INPUT_TIMEOUT_SECONDS = 30.0
 _POLL_SECONDS = 0.5
 _LINGER_SECONDS = 0.02
-"""A read that has some output waits this long for more, or for the end. That saves most commands a call."""
+"""How long a read that has some output waits for more, or for the process to exit.
+
+Most commands then need only one read.
+"""
 
 
 class Process:
@@ -119,7 +122,8 @@ class Process:
     def run(self, kill: Callable[[], object], finish: Callable[[End], End | None]) -> None:
         """Buffer the output until the process ends, and return when all its descriptors are closed.
 
-        ``finish`` returns the end to report, or None if it is not a result of the program.
+        ``finish`` returns the exit status to report, or None if the infrastructure ended the
+        process.
         """
         end = None
         try:
@@ -142,7 +146,10 @@ class Process:
             self._discard_output()
 
     def _wait_for_exit(self, kill: Callable[[], object]) -> End | None:
-        """Buffer output until the process exits. Return its end, or None if the container has ended."""
+        """Buffer output until the process exits.
+
+        Return its exit status, or None if the container has ended.
+        """
         while True:
             now = self._container.read_running_time()
             if now >= self._kill_at:
@@ -251,7 +258,8 @@ class Process:
     def read(self, offset: int, wait: float = READ_WAIT_SECONDS) -> Output:
         """Return the output from an offset on.
 
-        Raises TooLarge if it was dropped, SandboxError if it is lost.
+        Raises TooLarge if that output was dropped, and SandboxError if the infrastructure ended the
+        process.
         """
         with self._changed:
             self._read_offset = max(self._read_offset, offset)

@@ -91,7 +91,8 @@ class Runtime(LayerFiles):
         }
         self.delete(self.directory)
         directory.mkdir(exist_ok=True)
-        directory.chmod(0o711)  # for the workspaces' uids. Other users cannot enter its parent
+        # The workspaces' uids must pass through. Other users cannot enter the parent directory.
+        directory.chmod(0o711)
 
     @contextlib.contextmanager
     def open_filter(self, *, allow_inotify: bool = False) -> Iterator[int]:

@@ -1,4 +1,8 @@
-"""Repeats the attacks of the sandbox's self-test in a workspace, which has more privileges than a task."""
+"""Checks that a workspace's container is safe, before the executor runs its first workspace.
+
+It repeats the escape attempts with which the sandboxes of tasks are tested, because a workspace has
+more privileges than a task.
+"""
 
 from __future__ import annotations
 

@@ -57,7 +57,9 @@ from accord.sandbox.launch.mounts import DEFAULT_PATH
 _DESCRIPTORS_PER_CONTAINER = 14
 _DESCRIPTORS_PER_CONNECTION = 2
 _DRAINING_IDLE_SECONDS = 5.0
-"""On a draining executor, a workspace without processes moves after this long without requests."""
+"""How long a workspace without processes may go without requests before it leaves an executor that
+is being drained.
+"""
 _IDLE_RETRY_SECONDS = 60.0
 _LEASE_TOLERANCE_SECONDS = 2.0
 
@@ -308,7 +310,7 @@ class Tenant:
     # -- idling ------------------------------------------------------------------------------
 
     def choose_idle_action(self, instance: Instance, now: float) -> Callable[[], None] | None:
-        """Return what is due for a workspace in which no process runs, if anything."""
+        """Return the action that is due for an idle or paused workspace (save or end it), or None."""
         is_draining = self._lease is not None and self._lease.is_draining
         idle_seconds = now - self.used_at
         if idle_seconds > self._settings.idle_seconds and instance.is_paused:

@@ -14,7 +14,10 @@ from accord.sandbox.guest.unpack_layer import ID_COUNT
 DEFAULT_USER = "user"
 """The account that E2B's clients expect. If an image lacks it, it is created when it is first needed."""
 DEFAULT_USER_ID = 60_100
-"""This uid is above those that useradd assigns, so the image's own accounts get their usual numbers."""
+"""The default user's uid.
+
+It is above those that useradd assigns, so accounts that are added later get their usual numbers.
+"""
 DEFAULT_HOME = f"/home/{DEFAULT_USER}"
 _MAX_FILE_BYTES = 4 << 20
 
@@ -96,7 +99,7 @@ def _read_entries(path: str) -> list[list[str]]:
     try:
         with open(_open_regular_file(path, os.O_RDONLY), "rb") as file:
             text = os.fsdecode(file.read(min(os.fstat(file.fileno()).st_size, _MAX_FILE_BYTES)))
-    except OSError:  # root can still run commands, and repair it
+    except OSError:  # treat it as empty, so that root can still run commands and repair the file
         return []
     return [line.split(":") for line in text.splitlines() if line.count(":") >= 3]
 

@@ -1,6 +1,7 @@
-"""A container's pid 1, which starts its processes. No limit depends on its cooperation.
+"""The *agent*: the pid 1 of a workspace's container, which starts processes for the executor.
 
-The agent has the privileges of the container's root, but processes can neither signal nor trace it.
+The executor enforces all limits from outside, without the agent's cooperation. The agent has the
+privileges of the container's root, but processes can neither signal nor trace it.
 
 Each request is a frame with a name, arguments as JSON, and descriptors. The response is ``ok json`` with
 descriptors, or ``fail reason``. The ``_handle_`` methods describe the requests.
@@ -45,7 +46,7 @@ OBSERVED_PATHS = (
     "/proc/sysvipc/msg",
     "/proc/sysvipc/sem",
 )
-"""The executor gets a descriptor of each, so that it can watch the container without the agent."""
+"""The paths for which the executor gets descriptors, to watch the container without the agent."""
 _TIOCSPTLCK = 0x4004_5431
 _TIOCGPTPEER = 0x5441
 _PR_SET_DUMPABLE = 4
@@ -189,7 +190,8 @@ class Agent:
                 and options["is_default_user"]
                 and account.uid == DEFAULT_USER_ID
             ):
-                # E2B's clients expect access to any file. This account may use sudo anyway.
+                # Keep root's capabilities for file operations, because E2B's clients expect access
+                # to any file. This grants nothing new, since the default account may use sudo.
                 call_libc("prctl", _PR_SET_SECUREBITS, _SECBIT_NO_SETUID_FIXUP, 0, 0, 0)
             os.setgroups(account.groups)
             os.setresgid(account.gid, account.gid, account.gid)

@@ -9,7 +9,9 @@ from __future__ import annotations
 
 import sys
 
-if "" in sys.path:  # the working directory may have a token.py, which only the cells may import
+# Keep files in the working directory, such as a token.py, from shadowing the modules imported
+# below. The path is restored for the cells.
+if "" in sys.path:
     sys.path.remove("")
 
 import ast
@@ -167,7 +169,11 @@ def _run_shell(command: str) -> None:
 
 
 def _find_new_packages() -> None:
-    """Let a cell import what pip has just installed. Python skips a missing user directory."""
+    """Let a cell import what pip has just installed.
+
+    Python leaves the user's site-packages out of ``sys.path`` if that directory did not exist at
+    startup.
+    """
     directory = site.getusersitepackages()
     if site.ENABLE_USER_SITE and directory not in sys.path:
         system = [sys.path.index(path) for path in site.getsitepackages() if path in sys.path]

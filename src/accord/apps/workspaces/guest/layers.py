@@ -28,7 +28,9 @@ if TYPE_CHECKING:
     from typing import IO, Any
 
     Index = dict[str, tuple[int, int, bool, int]]
-    """For each path, parents first: the inode, the file type, whether it hides the image's, and the ctime."""
+    """For each path, parents first: the inode, the file type, whether it hides the image's entry at
+    that path, and the ctime.
+    """
 
 _WHITEOUT_PREFIX = ".wh."
 _WHITEOUT_OWNER = "whiteout"
@@ -291,7 +293,8 @@ def apply_layer(file: IO[bytes]) -> None:
             directories.append(info)
     for info in directories:  # creating their entries has changed their times
         with _shorten("/" + info.name) as short:
-            if not os.statvfs(short).f_flag & os.ST_RDONLY:  # otherwise a mount covers it
+            # A read-only directory is a mount point, whose attributes cannot be changed.
+            if not os.statvfs(short).f_flag & os.ST_RDONLY:
                 restore_attributes(short, info)
 
 

@@ -248,7 +248,8 @@ def _mount_overlay(lower_dirs: Sequence[str], state_dir: str) -> None:
     # The options must fit into one page, so the layers are named only by their descriptors.
     os.chdir("/proc/self/fd")
     lower = ":".join(map(os.path.basename, lower_dirs))
-    # The files never outlive the machine. Without "volatile", the container's end would sync the whole disk.
+    # "volatile" skips syncing, which is safe because these files are never used after a reboot.
+    # Without it, the container's end would sync the whole disk.
     options = (
         f"lowerdir={lower},upperdir={state_dir}/upper,workdir={state_dir}/work,userxattr,volatile"
     )
@@ -256,10 +257,14 @@ def _mount_overlay(lower_dirs: Sequence[str], state_dir: str) -> None:
 
 
 def _mount_host_path(source: str, target: str, is_writable: bool) -> bool:
-    """Mount a path of the host. Return False if a watch on it would show which files others use."""
+    """Mount a path of the host.
+
+    Return False if inotify on it would show which files other sandboxes use.
+    """
     is_directory = os.path.isdir(source)
     if is_directory and not is_writable:
-        # Events do not pass through an overlay. But a directory with mounts below it cannot be a layer.
+        # An overlay hides the inotify events of other sandboxes. It fails for a directory with
+        # mounts below it, which then gets a bind mount.
         with contextlib.suppress(OSError):
             mount(
                 "overlay",
@@ -278,7 +283,7 @@ def _configure_namespaces(memory_bytes: int, id_count: int) -> None:
         fcntl.ioctl(sock, _SIOCSIFFLAGS, struct.pack("16sH22x", b"lo", _IFF_UP))
     write_file(f"{_ROOT}/proc/sys/net/ipv4/ip_unprivileged_port_start", "0")
     write_file(f"{_ROOT}/proc/sys/net/ipv4/ping_group_range", f"0 {id_count - 1}")
-    # Only a cgroup would count the memory of System V messages and semaphores.
+    # Limit System V messages and semaphores, because their memory is not counted without a cgroup.
     ipc_limits = {"msgmni": str(min(32_000, memory_bytes >> 22)), "sem": "32000 64000 500 1024"}
     for name, value in ipc_limits.items():
         with contextlib.suppress(PermissionError):  # older kernels allow it only to the host's root

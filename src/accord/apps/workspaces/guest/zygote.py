@@ -105,7 +105,8 @@ def _run_init(
     os.setsid()
     _rename_process(b"init")
     is_inotify_safe = enter_root(options, has_cgroup=bool(cgroup_fds))
-    # The kernel applies the limit at this moment to the sum of all of the zygote's containers.
+    # The limit that is in force when a user namespace is created caps the processes of all of the
+    # zygote's containers together.
     lower_limit(resource.RLIMIT_NPROC, options["max_user_processes"])
     unshare("user")
     parent.send(b"!")
@@ -204,7 +205,11 @@ def _measure_deleted(fds: list[int]) -> tuple[int, int, bool]:
 
 
 def _delete(_fds: list[int], path: str) -> None:
-    """Run rm, which copes with any depth. Only root keeps its capabilities when it starts a program."""
+    """Delete a tree with rm, which copes with any depth.
+
+    The process first becomes the namespace's root, because any other uid would lose its
+    capabilities when it starts rm.
+    """
     os.chdir(os.path.dirname(path))
     become_root()
     os.spawnlp(os.P_WAIT, "rm", "rm", "-rf", "--", os.path.basename(path))
@@ -259,7 +264,8 @@ def _enter_user_namespace(connection: FrameSocket, owner: int) -> None:
 
 def main(socket_fd: int, owner: bytes) -> None:
     """Serve until the executor disconnects. ``owner`` is the host uid that creates the user namespace."""
-    sys.meta_path.clear()  # a later import would find a workspace's files
+    # Disable imports, because a later one could load a workspace's untrusted files.
+    sys.meta_path.clear()
     connection = FrameSocket(_socket.socket(fileno=socket_fd))
     try:
         _enter_user_namespace(connection, int(owner))

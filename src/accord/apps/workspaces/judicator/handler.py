@@ -1,7 +1,7 @@
-"""The documents of workspaces and snapshots, and the choice of an executor.
+"""The judicator's RPC handler that stores workspaces and snapshots, and assigns executors.
 
-Everything is lazy. A timeout is a comparison with the time, and a lost executor is noticed by the next
-request, so an idle workspace costs a judicator nothing.
+There are no timers per workspace. A deadline is checked when the workspace is read, and a lost
+executor is noticed by the next request, so an idle workspace costs a judicator nothing.
 """
 
 from __future__ import annotations

@@ -1,6 +1,7 @@
 """Relays calls between gateways and executors, and knows which executors are there.
 
-Nothing here is stored. An executor polls one judicator, and the others forward to that one.
+Executors accept no connections. Each polls one of the judicators (the scheduling servers) for
+calls, and the other judicators forward its calls to that one. All state is in memory.
 """
 
 from __future__ import annotations
@@ -30,9 +31,12 @@ _MAX_CALLS_PER_POLL = 16
 _PEER_TIMEOUT_SECONDS = 1.0
 _PEER_CACHE_TTL_SECONDS = 0.5
 _MAX_ROUTE_AGE_SECONDS = 3.0
-"""An older route may lead to a judicator that hangs, which would hold the call until it times out."""
+"""How long to remember which judicator an executor polls.
+
+Older information may lead to a judicator that hangs, which would delay the call until it times out.
+"""
 _REGISTRY_TIMEOUT_SECONDS = 0.2
-"""If the registry takes longer than this, the last known judicators are asked."""
+"""The timeout for listing the other judicators. After it, the last known list is used."""
 
 
 class _Mailbox:
@@ -51,11 +55,11 @@ class _Waiter:
 
 
 class Relay(RelayCalls):
-    """Implements ``RelayCalls``.
+    """Queues each call until its executor polls, and hands the reply back to the caller.
 
     Args:
         list_peers: returns a channel to each other judicator, by address. Raises Unavailable.
-        on_poll: receives each executor's offer.
+        on_poll: receives the capacity for workspaces that an executor reports with each poll.
     """
 
     def __init__(
@@ -77,7 +81,10 @@ class Relay(RelayCalls):
         self._answers: TTLCache[Channel, Hosts] = TTLCache(
             math.inf, _MAX_ROUTE_AGE_SECONDS, clock.monotonic
         )
-        """Each peer's latest list of executors. It outlasts one late answer, which a busy peer may give."""
+        """Each peer's latest list of executors.
+
+        An entry lives long enough that a busy peer may miss one request.
+        """
         self._is_closed = False
 
     def close(self) -> None:
@@ -100,7 +107,8 @@ class Relay(RelayCalls):
             mailbox.host = host
             mailbox.absent_at = self._clock.monotonic() + _PRESENCE_SECONDS
             mailbox.poll_count = number = mailbox.poll_count + 1
-            mailbox.has_calls.notify_all()  # an earlier poll may have a dead connection
+            # End any earlier poll of this executor, whose connection may be dead.
+            mailbox.has_calls.notify_all()
             if not mailbox.calls:
                 self._clock.wait(mailbox.has_calls, min(wait, POLL_SECONDS))
             count = (
