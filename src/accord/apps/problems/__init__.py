@@ -15,9 +15,8 @@ Each part imports only from the rows below its own:
 ``model``                      values and pure rules
 =============================  ==============================================================
 
-The parts from
-``submissions`` to ``courses`` use the same file names. ``handler`` implements ``interface`` in the
-judicator (the service that owns the database), ``schemas`` has the requests and responses of the
-HTTP API, ``services`` has the operations with their access checks, and ``api`` and ``cli`` are the
-endpoints.
+The parts from ``submissions`` to ``courses`` use the same file names. ``handler`` implements
+``interface`` in the judicator (the service that owns the database), ``schemas`` has the requests
+and responses of the HTTP API, ``services`` has the operations with their access checks, and ``api``
+and ``cli`` are the endpoints.
 """

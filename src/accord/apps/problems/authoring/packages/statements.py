@@ -193,7 +193,7 @@ class _Reader:
         if "\0" in name or not path.is_relative_to(root):
             return None
         is_hidden = any(part.startswith(".") for part in path.relative_to(root).parts)
-        # unlike Path.is_file, it never raises
+        # Unlike Path.is_file, os.path.isfile never raises.
         return path if not is_hidden and os.path.isfile(path) else None  # noqa: PTH113
 
     def _read_file(self, name: str) -> str | None:
