@@ -1,4 +1,7 @@
-"""Decide whether a judicator's etcd bootstraps a cluster, joins one, or waits.
+"""Decide whether a starting etcd member bootstraps a cluster, joins one, or waits.
+
+Each judicator (scheduler) node runs one etcd member. Its process supervisor, ``accord.boot``,
+probes the other nodes and passes their responses to these functions.
 
 Nodes that start together must never form two clusters. A node that does not respond may already have one,
 so silence is never taken as "no cluster".
@@ -100,9 +103,9 @@ def decide_by_members(
     """Decide whether to bootstrap, join or wait, for a node that was given all ``initial_members``,
     including itself.
 
-    The list identifies the cluster, which works only with a majority, so two clusters cannot form. Waiting
-    for a majority of responses first rules out that this node has merely lost its data while the others
-    are down.
+    Two clusters cannot form, because each would need a majority of the same list. The node
+    bootstraps only once a majority is up. Otherwise a node that has lost its data could bootstrap
+    again while the existing cluster is down.
     """
     formed = _working_cluster(responses)
     if formed is not None:
@@ -125,9 +128,9 @@ def decide_by_discovery(
 ) -> BootstrapDecision:
     """Decide whether to bootstrap, join or wait, for a node that discovers the others' addresses by name.
 
-    The lowest address bootstraps once all others have responded that they have no cluster, which is also
-    their promise not to bootstrap one. It starts with ``initial_size`` members if that is set, and
-    otherwise alone, for the others to join.
+    The lowest address bootstraps once all others have responded that they have no cluster, which is
+    also their promise not to bootstrap one. The cluster starts with ``initial_size`` members if
+    that is set. Otherwise it starts with one member, and the others join it.
     """
     formed = _working_cluster(responses)
     if formed is not None:

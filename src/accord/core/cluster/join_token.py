@@ -36,7 +36,7 @@ class JoinToken(msgspec.Struct, frozen=True, kw_only=True, array_like=True):
     """True if any number of nodes may use the token until it expires. Otherwise only one may."""
 
     owner: str = ""
-    """The volunteer's name, if the token is for a volunteer's executor."""
+    """The name of the volunteer, if the token is for an untrusted executor that a volunteer contributes."""
 
     @property
     def name(self) -> str:

@@ -176,7 +176,10 @@ def removal_blocker(
 
 
 def _next_rename(view: ReplicaSetView) -> RenameMember | None:
-    """Fix names after nodes swap addresses, since MongoDB identifies its members by address."""
+    """Return the renaming of a member whose address now belongs to another node, or None.
+
+    MongoDB identifies members by address, so their names go stale when nodes swap addresses.
+    """
     names = {address: name for name, address in view.registered.items()}
     for member in view.members:
         name = names.get(member.address, member.name)
@@ -186,7 +189,10 @@ def _next_rename(view: ReplicaSetView) -> RenameMember | None:
 
 
 def _next_removal(view: ReplicaSetView, *, settled: bool) -> RemoveMember | StepDown | None:
-    """Remove an unregistered member, unreachable ones first."""
+    """Return the change that removes an unregistered member, or None. Unreachable members go first.
+
+    ``settled`` is true if the vote of the last added voter already counts.
+    """
     registered_addresses = set(view.registered.values())
     unregistered = [m for m in view.members if m.address not in registered_addresses]
     for member in sorted(unregistered, key=lambda m: m.address in view.healthy):

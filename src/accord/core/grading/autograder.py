@@ -20,16 +20,18 @@ RESULTS_FILE = "results.json"
 LOG_FILE = "stdout"
 """The file with all that the autograder has printed."""
 OUTPUT_PREFIX = "autograder/"
-"""The directory of both files among a result's output files."""
+"""The directory among a result's output files that holds ``RESULTS_FILE`` and ``LOG_FILE``."""
 MAX_RESULTS_BYTES = 4 * MIB
 MAX_SCORE = 1e9
-"""The bound of a score in both directions. Penalties and extra credit are not cut off."""
+"""The maximum absolute value of a score. Within it, a score may be negative or above the full score."""
 NOT_ISOLATED_REASON = (
     "The autograder runs in the submission's sandbox, so a submission can read its tests and "
     "forge its score."
 )
 _MAX_REPAIRED_BYTES = MIB
-"""The largest file that is parsed without a schema, which takes many times its size in memory."""
+"""The largest file whose non-standard JSON is repaired. The repair parses the whole file into
+Python objects, which take many times its size in memory.
+"""
 _SCORE_DECIMALS = 6
 
 Visibility = Literal["visible", "after_due_date", "after_published", "hidden"]
@@ -52,7 +54,9 @@ class ReportedTest(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def outcome(self) -> str | None:
-        """The word ``passed`` or ``failed``, or None for a test that only informs."""
+        """``passed`` or ``failed``, or None if the test has no status and lacks a score or maximum
+        score.
+        """
         if self.status or self.score is None or self.max_score is None:
             return self.status
         return "passed" if self.score >= self.max_score else "failed"
@@ -104,8 +108,10 @@ def has_autograder(spec: Spec) -> bool:
 
 
 def normalize_json(data: bytes) -> bytes:
-    r"""Return standard JSON for a file that may quote a submission's output in any encoding, or have the
-    extensions that Python writes. Raises ValueError or RecursionError if the file is malformed.
+    r"""Convert a file to standard JSON in UTF-8.
+
+    The file may contain invalid UTF-8 from a submission's output, or values such as NaN that
+    Python's ``json`` writes. Raises ValueError or RecursionError if it is malformed.
 
     >>> normalize_json(rb'[NaN, "\udc80"]')
     b'["NaN", "?"]'
@@ -147,8 +153,10 @@ def reaches_score(score: float, full_score: float) -> bool:
 
 
 def decide_verdict(results: AutograderResults, full_score: float) -> Verdict:
-    """Return ok for the full score. If the score is hidden, only the visible tests decide, because
-    students see the verdict at once.
+    """Return the verdict ok if the submission has the full score, and otherwise wrong_answer.
+
+    Students see the verdict at once. So if the score is hidden, the verdict only says whether a
+    visible test failed.
     """
     if results.score_visibility == "visible":
         is_correct = reaches_score(results.total, full_score)

@@ -71,7 +71,7 @@ class TestSet(msgspec.Struct, frozen=True, kw_only=True):
     include: Mapping[str, IncludedCode] = {}
     """Code that is compiled and run with the submission, by language."""
     grader: Runnable | None = None
-    """The program that judges the groups with ``grader_args``."""
+    """The program that computes the verdict and score of each group that sets ``grader_args``."""
 
 
 _decode_test_set = serialization.Decoder(TestSet)
@@ -174,7 +174,9 @@ class PackReader:
 
 
 def pack_inline_cases(spec: Spec) -> Spec:
-    """Move the validated test cases of a spec into one inline pack, which the judicator does not open.
+    """Move the validated test cases of a spec into one pack that is stored inside the spec.
+
+    The scheduler passes a pack on without decoding it, which saves CPU time.
 
     The spec is returned unchanged if a test case refers to a blob, which must stay visible to the
     garbage collection of blobs, or if ``delay_bound`` (the time until a result is due) must be checked
@@ -219,7 +221,8 @@ def unpack_inline_cases(spec: Spec) -> Spec:
 def expand_spec(spec: Spec, tests: TestSet) -> Spec:
     """Return the spec with the pack's test cases, checks and files inlined.
 
-    For a problem, the submitter's own checks are discarded: their checker could leak hidden test cases.
+    If the task is a submission to a teacher's problem, the submitter's own checks are discarded:
+    their checker could leak hidden test cases.
     """
     if spec.case_pack and spec.case_pack.problem:
         spec = replace(spec, check=(), expected=None, interactor=None, total_timeout=None)

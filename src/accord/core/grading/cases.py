@@ -1,4 +1,8 @@
-"""Test cases: the spec and limits of each, their points, and their combined result."""
+"""Test cases: the spec and limits of each, their points, and their combined result.
+
+The test cases are either listed in a task's spec or stored in a *pack*, one blob that holds them
+all. Their results are *spilled* to a blob if they are too many for the task's document.
+"""
 
 from __future__ import annotations
 
@@ -52,7 +56,8 @@ def spec_for_case(spec: Spec, case: Case) -> Spec:
     """Return the spec that runs only this test case."""
     step = spec.execute
     expected = spec.expected
-    stdin = case.test or case.stdin or step.stdin  # a function test is its interactor's input
+    # If the test case has ``test`` code that calls the program, that code replaces its input.
+    stdin = case.test or case.stdin or step.stdin
     step = replace(step, stdin=stdin, limits=case.limits or step.limits)
     if case.args:
         step = replace(step, args=(*step.args, *case.args))
@@ -187,7 +192,7 @@ def format_points(points: float) -> str:
 def deciding_case_index(cases: Sequence[CaseResult], verdict: Verdict) -> int | None:
     """Return the index of the first test case with this verdict, or of the last if the verdict is ok.
 
-    Groups may give a verdict that no test case has. The result is None then.
+    Return None if no test case has the verdict, which the rules of a test group can cause.
     """
     matching = [n for n, case in enumerate(cases) if case.verdict is verdict]
     return matching[-1 if verdict is Verdict.OK else 0] if matching else None

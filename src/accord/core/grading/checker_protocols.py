@@ -9,6 +9,9 @@
   with 42 (correct) or 43 (wrong).
 
 Any other behavior is the checker's fault and raises Invalid. It is never a wrong answer.
+
+An *interactor* is a checker that runs at the same time as the program, connected to its standard
+input and output.
 """
 
 from __future__ import annotations
@@ -75,7 +78,9 @@ _TESTLIB_REJECTIONS = {
 """The prefix of testlib's message, by exit code."""
 _TESTLIB_POINTS_EXIT_CODE = 7
 _MAX_UNREAD_BYTES = 32 << 10
-"""With more unread output than this (half of a pipe's buffer), a blocked program printed too much."""
+"""If a blocked program has left more output unread than this (half of a pipe's buffer), it is
+blamed for printing too much.
+"""
 _TESTLIB_PARTIAL_PATTERN = re.compile(r"partially correct \((\d+)\)(.*)")
 _TESTLIB_POINTS_PATTERN = re.compile(r"points (\S+)(.*)")
 _KATTIS_ACCEPTED = 42
@@ -208,7 +213,7 @@ def grade_interaction(
 ) -> CheckResult:
     """Return the result of an interaction. The side that failed first is at fault.
 
-    Raises Invalid if that is the interactor.
+    Raises Invalid if the interactor failed first.
     """
     if interaction.program_exited_first and interaction.verdict is not Verdict.OK:
         return CheckResult(interaction.verdict, _diagnose_deadlock(check, interaction))
@@ -223,7 +228,7 @@ def grade_interaction(
 def _diagnose_deadlock(check: Check, interaction: InteractionResult) -> Feedback | None:
     """Explain who waited for whom if the program hit its wall limit while mostly idle.
 
-    Raises Invalid if it was the interactor's turn.
+    Raises Invalid if the interactor is at fault: it was busy, or left the program's output unread.
     """
     step = interaction.step
     interactor_step = interaction.interactor_output.step or StepResult()

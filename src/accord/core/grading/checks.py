@@ -1,9 +1,10 @@
 """Output checks: which ones a run needs, and the interface to the built-in checker.
 
-Right after a successful run, the executor checks the output's format (``Spec.check``), then compares it
-with the expected output (``Spec.expected``). It compares small outputs in its own process. Anything that
-interprets a user's pattern, schema or program runs in a separate sandbox with nothing left of the checked
-program. There, the files are under ``results/``: ``stdin``, ``stdout``, ``answer`` and ``outputs/PATH``.
+Right after a successful run, the executor checks the output's format (``Spec.check``), then
+compares it with the expected output (``Spec.expected``). It compares small outputs in its own
+process. Anything that interprets a user's pattern, schema or program runs in a separate sandbox in
+which no process or file of the checked program remains. There, the files are under ``results/``:
+``stdin``, ``stdout``, ``answer`` and ``outputs/PATH``.
 
 * The built-in checker is ``accord.checker``. It prints one JSON object.
 * A custom checker follows one of the ``checker_protocols``.
@@ -71,11 +72,13 @@ class CheckResult(msgspec.Struct, frozen=True):
     points: float | None = None
     """The absolute score, if a Kattis output validator or a grader gave one."""
     has_withheld_changes: bool = False
-    """True if a function test (Python code that calls the program) and the program share a value, and
-    one side's change to it was not copied to the other.
+    """True if a test that calls the program's functions from another sandbox exchanged a value with
+    it, and one side then changed its copy without the other side seeing the change.
     """
     test_needs: TestIsolation | None = None
-    """The names, attributes and operators of a reference solution that the function test used in this run."""
+    """The names, attributes and operators of a reference solution that a test used when it called
+    the solution's functions.
+    """
 
 
 class Check(msgspec.Struct, frozen=True, kw_only=True):
@@ -193,7 +196,8 @@ def checker_disk_bytes(size: int) -> int:
 
 
 def check_seconds_per_run(spec: Spec) -> float:
-    """Return the maximum seconds for checking one run, which count toward the replica's deadline.
+    """Return the maximum seconds for checking one run, which count toward the executor's deadline
+    for reporting the result.
 
     This includes the checks that are stored in a blob with the test cases (``spec.case_pack``).
     """

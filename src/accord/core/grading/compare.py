@@ -1,9 +1,9 @@
 """Compare two outputs: by lines, by tokens, by numbers within a tolerance, or as JSON.
 
-``validator`` calls this for inline outputs. The file is also the built-in program that compares large
-outputs in a sandbox, so it must need only Python 3.8. In the sandbox it runs as ``compare.py TYPE
-OPTIONS N...``, reads ``results/N/stdout`` for each N, and prints the groups of equal Ns and those it
-could not parse.
+``lifecycle.validator`` calls this to compare small outputs of redundant runs (replicas) of a task.
+The file is also the built-in program that compares large outputs in a sandbox, so it must need only
+Python 3.8. In the sandbox it runs as ``compare.py TYPE OPTIONS N...``, reads ``results/N/stdout``
+for each N, and prints the groups of equal Ns and those it could not parse.
 """
 
 from __future__ import annotations
@@ -146,9 +146,9 @@ def iter_folded_lines(text: bytes) -> Iterator[bytes]:
 
 
 def lenient_lines_match(expected: bytes, actual: bytes) -> bool:
-    """Compare two lines as the ScaleBox judge does. It allows decimal numbers to differ slightly.
+    """Compare two lines as the ScaleBox judge does, allowing decimal numbers to differ slightly.
 
-    However, two integers must be equal however large they are.
+    Two integers must be exactly equal, however large they are.
 
     >>> lenient_lines_match(b"0.25", b".2500001"), lenient_lines_match(b"1000000", b"1000001")
     (True, False)

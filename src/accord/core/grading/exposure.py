@@ -1,4 +1,5 @@
-"""Which runs must not overlap on a machine, because one could pass a hidden test case to the other.
+"""Decide which runs must not overlap on an executor, because one could pass a hidden test case to
+the other.
 
 Sandboxes share a kernel, so two running programs can always signal each other, for example through futexes
 in a shared library. Only keeping them apart in time closes all such channels.
@@ -55,7 +56,8 @@ def exposure_of(task: Task, *, confidential: bool) -> Exposure:
     return Exposure(
         user=task.user,
         secret=f"{pack.problem} {pack.version}",  # another version may make more cases public
-        is_exam=pack.exam or task.user == AUDIT_USER,  # an audit runs another user's program
+        # An audit reruns another user's program as a system user, so the real user is unknown.
+        is_exam=pack.exam or task.user == AUDIT_USER,
     )
 
 

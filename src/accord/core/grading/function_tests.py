@@ -1,12 +1,16 @@
 """Function tests: Python code that calls a program's functions.
 
-They are an interactor with the protocol ``python``, and ``sandbox/guest/runtime/accord_isolation`` runs them.
-This module decides how often and in which mode a test runs, and turns the tester's report into a verdict.
-The mode depends only on the test case and the interactor, so a program can never change it.
+In a task's spec they appear as ``interactor`` (a program that talks to the submission) with the
+protocol ``python``, and ``sandbox/guest/runtime/accord_isolation`` runs them. This module decides
+how often and in which mode a test runs, and turns the tester's report into a verdict. The mode
+depends only on the test case and the interactor, so a program can never change it.
 
 The *tester* is the process that runs the test. An *isolated* test has its own sandbox, so the program
 cannot cheat it, and values are copied between the two. With *write-back*, later changes to those values
 are copied too.
+
+A *reference solution* is a trusted, correct program. Running a test on it shows whether the test
+can be isolated.
 """
 
 from __future__ import annotations
@@ -50,7 +54,9 @@ TEST_PATH = ".accord-test.py"
 the tester's own main.py runs.
 """
 HELPERS_PATH = "accord_helpers.py"
-"""The tester's file that holds an isolated test's own copy of the helpers that the program has too."""
+"""The file in the tester's sandbox with helper code that both the test and the program use. An
+isolated test gets its own copy.
+"""
 ASSERTION_CHECK = "assert"
 """The ``check`` of the feedback on a failed ``assert`` statement. For any other failure it is ``test``."""
 UNSUPPORTED_CHECK = "unsupported"
@@ -80,9 +86,12 @@ class TestMode(msgspec.Struct, frozen=True, kw_only=True):
     """How one run of a function test is made."""
 
     mode: Literal["plain", "reference", "checked", "strict"] = "plain"
-    """``plain`` runs the test in the program's process; the other modes isolate it. ``reference``
-    records which names and attributes of a trusted solution the test uses. ``checked`` is for a test
-    for which these are known, and ``strict`` for one that may use more than it is allowed.
+    """One of these modes:
+
+    - ``plain`` runs the test in the program's process. All other modes isolate it.
+    - ``reference`` records which names and attributes of a reference solution the test uses.
+    - ``checked`` is for a test case that states its ``interface`` and ``write_back``.
+    - ``strict`` is for any other isolated test, which may need more access than it is given.
     """
     entry_points: tuple[str, ...] = ()
     interface: tuple[str, ...] = ()
@@ -122,7 +131,9 @@ def find_unisolated_reason(tester: Interactor, case: Case) -> str:
 
 
 def apply_isolation_default(tester: Interactor | None, *, is_default: bool) -> Interactor | None:
-    """Set ``isolated`` in a new task's or problem's function tests, if they or the server imply it."""
+    """Return the tester with ``isolated`` set to true if it is unset, and either the tester
+    requires isolation or the server isolates tests by default (``is_default``).
+    """
     if tester is None or tester.protocol != PYTHON_PROTOCOL or tester.isolated is not None:
         return tester
     return replace(tester, isolated=True) if is_default or tester.require_isolation else tester
@@ -364,7 +375,9 @@ def tester_spec(spec: Spec, runtime_dir: str, mode: TestMode) -> Spec:
 def unisolated_step(spec: Spec, runtime_dir: str, mode: TestMode) -> Step:
     """Return the step that runs the test in the program's process, within the program's limits."""
     tester = spec.interactor or DEFAULT_TESTER
-    # HOME is the work directory, so a .pth file of the program would run before the tests can hide files.
+    # Disable the user's site-packages. HOME is the working directory, so a submitted .pth file
+    # would otherwise run at Python's start, and could read the tests' files before the tester hides
+    # them.
     has_files = list_unisolated_files(spec).keys() - {TEST_PATH}
     protection = {"PYTHONNOUSERSITE": "1"} if has_files else {}
     return replace(
@@ -428,7 +441,9 @@ def grade_function_test(interaction: InteractionResult) -> CheckResult:
 
 
 def grade_unisolated_test(output: bytes, step: StepResult, verdict: Verdict) -> CheckResult:
-    """Return the result of a test that ran in the program's process. Raises Invalid if it is at fault."""
+    """Return the result of a test that ran in the program's process. Raises Invalid if the test
+    itself is at fault.
+    """
     message = f"The program {describe_exit(step)} before the test had finished."
     return _grade(_parse_report(output) or _Report(status="failed", message=message), verdict)
 

@@ -164,7 +164,8 @@ def full_scores(groups: Sequence[TestGroup], cases: Sequence[Case]) -> tuple[flo
 def score_limit(groups: Sequence[TestGroup], cases: Sequence[Case]) -> float:
     """Return a score that no program can exceed.
 
-    It may be above the full score: a group that stops early takes the minimum or average of fewer parts.
+    The limit may be above the full score. A group that stops early takes the minimum or average of
+    fewer test cases, which can be higher than that of all of them.
     """
 
     def visit(node: _Node) -> float:

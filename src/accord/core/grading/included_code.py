@@ -58,7 +58,11 @@ def include_code(spec: Spec, included: IncludedCode, source_name: str) -> Spec:
 
 
 def _submission_name(preset: Preset, included: IncludedCode, source_name: str) -> str:
-    """Return the first name that no included file has, starting with the submitter's own."""
+    """Return the file name for a single-file submission: the first candidate that no included file
+    has.
+
+    The name under which the file was submitted is preferred.
+    """
     names = [source_name, included.submission_name, preset.file]
     if preset.name in _FIXED_ENTRY_LANGUAGES and preset.file not in included.files:
         names = [preset.file]

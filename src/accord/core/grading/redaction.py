@@ -169,7 +169,10 @@ def _redact_case(case: CaseResult) -> CaseResult:
 
 
 def _redact_isolation(isolation: TestIsolation | None) -> TestIsolation | None:
-    """Keep only whether the test was isolated from the program, and whether any case was unsupported.
+    """Redact the report on a test that calls the program's functions.
+
+    Keep only whether the test ran in its own sandbox, and whether any test case needed something
+    that this isolation does not support.
 
     The reason may quote the test, and an exact count could encode a hidden input.
     """

@@ -1,6 +1,7 @@
-"""Validate and clamp a result before it is stored, since the executor may be a volunteer's machine.
+"""Validate and clamp a reported result before it is stored, because its executor may be untrusted.
 
-Credit, statistics and web pages all rely on the times that the executor reports.
+Credit (the accounting of CPU work), statistics and web pages all rely on the times that the
+executor reports.
 """
 
 from __future__ import annotations
@@ -39,7 +40,7 @@ from accord.core.model.spec import (
 replace = msgspec.structs.replace
 
 
-# -- plausibility limits -------- --------------------------------------------------------
+# -- plausibility limits -----------------------------------------------------------------
 
 
 _MAX_CASE_DETAILS_BYTES = 128 << 10
@@ -55,14 +56,17 @@ _VERDICT_CODES = bytes(VERDICT_BY_CODE)
 WALL_SLACK_SECONDS = 10.0
 """A loaded machine may take this long to stop a run at its wall limit."""
 CPU_SLACK_SECONDS = 1.0
-"""Each core may run this long before a limit is noticed or the clock is started."""
+"""The CPU time per core that a run may use beyond its limit, because measuring starts late and
+limits are enforced with a delay.
+"""
 
 
 def sanitize_result(result: Result, spec: Spec, cores: int, elapsed: float) -> Result:
     """Clamp a result to what a machine with ``cores`` cores can have produced in ``elapsed`` seconds.
 
-    Wall time is limited by the wall limit and by ``elapsed``, the time since the replica was sent. CPU
-    time is limited by the CPU limit and by the wall time on all cores. Negative and NaN values become 0.
+    Wall time is limited by the wall limit and by ``elapsed``, the time since the task was sent to
+    the executor. CPU time is limited by the CPU limit and by the wall time on all cores. Negative
+    and NaN values become 0.
 
     Test cases, a compile step and files that the spec did not ask for are dropped, as are all test cases
     if the program did not run. Feedback is limited too. Test case results are only limited in size here;
@@ -161,7 +165,8 @@ def _sanitize_spilled_cases(spilled: SpilledCases | None, case_count: int) -> Sp
 
 def _requested_files(files: Mapping[str, Content], spec: Spec) -> Mapping[str, Content]:
     """Return the files that match ``outputs``. Each test case's files are in their own directory."""
-    if not files or spec.warm_worker:  # a warm worker chooses its own files
+    # A warm worker (a program that serves several tasks) names its output files itself.
+    if not files or spec.warm_worker:
         return files
     matches = compile_globs(spec.outputs)
     has_cases = number_of_cases(spec) > 0
@@ -182,7 +187,9 @@ def _truncate_exception(step: StepResult | None) -> StepResult | None:
 def _clamp_times(
     result: StepResult | None, runs: Mapping[Limits, int], cores: int, elapsed: float
 ) -> StepResult | None:
-    """Clamp the wall and CPU time of a result that covers ``runs``, counted by their limits."""
+    """Clamp the total wall and CPU time of several runs. ``runs`` maps each set of limits to the
+    number of runs that had it.
+    """
     if result is None:
         return result
     max_wall = sum(count * (limits.wall + WALL_SLACK_SECONDS) for limits, count in runs.items())

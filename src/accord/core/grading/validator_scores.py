@@ -17,8 +17,8 @@ from accord.core.grading.groups import TestGroup, group_ranges
 from accord.core.model.spec import Case, Spec
 
 _TOLERANCE = 1e-6
-"""How far a score may exceed its limit through rounding. Validators print a third of 100 points
-with six decimals.
+"""How far a score may exceed its limit through rounding. For example, validators print a third of
+100 points with six decimals.
 """
 
 

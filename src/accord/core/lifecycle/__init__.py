@@ -1,1 +1,3 @@
-"""The state machines of tasks and batches: admission, transitioner and validator."""
+"""The state machines of tasks and batches: validation of submissions, state transitions, and
+comparison of results.
+"""

@@ -1,10 +1,11 @@
 """Admission control: validation of submitted tasks and batches.
 
-The gateway validates a submission before forwarding any of it, and the judicator validates it again.
-Constraints on a single field are declared on that field (see ``serialization``). Every check raises
-Invalid, naming the field.
+The gateway validates a submission before forwarding any of it, and the judicator (the scheduler)
+validates it again. Constraints on a single field are declared on that field (see
+``serialization``). Every check raises Invalid, naming the field.
 
-Rule numbers such as C1 refer to docs/reference/redundancy.md.
+A *replica* is one run of a task on one executor. Rule numbers such as C1 refer to
+docs/reference/redundancy.md.
 """
 
 from __future__ import annotations
@@ -352,8 +353,10 @@ def _check_language_version(spec: Spec) -> None:
 
 
 def _check_public(spec: Spec) -> None:
-    """Check that a public task exposes nothing private to volunteers, and that no single owner decides its
-    result.
+    """Validate a public task, which may run on volunteers' untrusted machines.
+
+    It must have no secrets or hidden test cases, and must require matching results from the
+    machines of two owners.
     """
     if not spec.public:
         return
@@ -380,7 +383,9 @@ def _check_public(spec: Spec) -> None:
 
 
 def _check_live_input(spec: Spec) -> None:
-    """Check that a task with live input has a single replica and no other source or consumer of input."""
+    """Check that a task that accepts input while it runs has a single replica, and no other source
+    or consumer of input.
+    """
     if not spec.live_input:
         return
     redundancy = spec.redundancy
@@ -452,8 +457,10 @@ def _check_replica_counts(redundancy: Redundancy) -> None:
 
 
 def _check_delay_bound(spec: Spec) -> None:
-    """Check that a run within its limits can report in time, since a late report counts against the
-    executor.
+    """Check that ``delay_bound``, the time allowed for reporting a result, covers the task's time
+    limits.
+
+    Otherwise a normal run could be reported late, which would harm its executor's reputation.
     """
     delay_bound = spec.redundancy.delay_bound
     field = "redundancy.delay_bound"
@@ -594,7 +601,9 @@ def _child_containers(value: object) -> list[object]:
 
 
 def _check_checker(program: Runnable, caps: Limits, field_prefix: str) -> None:
-    """Validate a checker or comparator program. It must leave the directory for the results free."""
+    """Validate a checker or comparator program. None of its files may be in ``RESULTS_DIR``, where
+    the outputs to check are placed.
+    """
     check_runnable(program, caps, field_prefix)
     for path in program.source.files if program.source else ():
         if path.split("/", 1)[0] == RESULTS_DIR:

@@ -3,6 +3,8 @@
 The batch document holds the request and its progress. The store keeps the task counts by status next to it
 (``BatchCounters``) and updates them in the same commits as the tasks. ``next_step`` derives the next action
 from this state alone, so a batch interrupted by a crash resumes and reaches the same end.
+
+A batch may have a *reduce task*, which runs after all its other tasks and receives their results.
 """
 
 from __future__ import annotations
@@ -27,7 +29,7 @@ MAX_THROUGHPUT_BUCKETS = 61
 SUBMISSION_IDLE_TIMEOUT_SECONDS = 3600.0
 """After this long, an interrupted submission is closed with the tasks received so far."""
 ALWAYS_DUE = 1 << 62
-"""A threshold that every task count is below."""
+"""A threshold above any task count, so that the batch always needs attention."""
 
 RETRYABLE_STATUSES = frozenset(s for s in Status if s.done and s is not Status.SUCCESS)
 """The statuses of the tasks that a batch retry resubmits: every final status except success."""
@@ -83,7 +85,9 @@ class NewBatch(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Batch(msgspec.Struct, frozen=True, kw_only=True):
-    """The stored batch document. Every update is a compare-and-swap on ``version``. Times are store time."""
+    """The stored batch document. Every update is a compare-and-swap on ``version``. Times are by
+    the database's clock.
+    """
 
     id: BatchId
     user: UserName
@@ -129,7 +133,9 @@ class Batch(msgspec.Struct, frozen=True, kw_only=True):
     purging: bool = False
     """True while the batch and its tasks are being deleted. It is hidden from then on."""
     toolchains: Mapping[str, ToolchainInfo] = {}
-    """The toolchains that the batch's tasks use, by the language and version that they ask for."""
+    """The exact compiler or interpreter chosen for the batch's tasks, by the language and version
+    that they ask for.
+    """
     problems: tuple[str, ...] = ()
     """The problems to which the batch's tasks were submitted."""
 
@@ -224,8 +230,8 @@ class BatchView(msgspec.Struct, frozen=True, kw_only=True):
     explanation: str = ""
     """A short explanation of the status and of what happens next."""
     unschedulable: str = ""
-    """Why no known executor or pool can run the batch's next task, or empty. Lists of batches leave
-    this unset.
+    """Why no known executor, and no pool that starts executors on demand, can run the batch's next
+    task, or empty. Lists of batches leave this unset.
     """
 
 

@@ -2,7 +2,8 @@
 
 Rule numbers such as S1 refer to docs/reference/redundancy.md.
 
-A *registration* identifies one run of an executor process, from its start until it exits.
+A *replica* is one run of a task on one executor. A *registration* identifies one run of an executor
+process, from its start until it exits.
 
 A *comparison run* is an extra run that compares the results of a task's replicas in a sandbox.
 """
@@ -20,7 +21,7 @@ from accord.core.model.task import DependencyOutcome
 
 
 class Claimed(msgspec.Struct, frozen=True, kw_only=True, tag=True):
-    """An executor claims a ready replica (rules S1-S3)."""
+    """An executor takes an unsent replica in order to run it (rules S1-S3)."""
 
     number: int
     executor: ExecutorName
@@ -67,7 +68,7 @@ class Killed(msgspec.Struct, frozen=True, kw_only=True, tag=True):
 
 
 class HandedBack(msgspec.Struct, frozen=True, kw_only=True, tag=True):
-    """An executor returns a replica that it has not started, because it is draining or refused the slot."""
+    """An executor returns a replica unstarted, because it is shutting down or has no capacity for it."""
 
     number: int
     executor: ExecutorName
@@ -75,12 +76,13 @@ class HandedBack(msgspec.Struct, frozen=True, kw_only=True, tag=True):
 
 
 class Lost(msgspec.Struct, frozen=True, kw_only=True, tag=True):
-    """An executor's registration is gone: its lease expired, or it registered again without its replicas.
+    """An executor's registration is gone: it stopped reporting, or it registered again without its
+    replicas.
 
-    Applies to that registration's replicas in progress; ``registration`` None matches any registration.
-    ``numbers`` restricts it to those replicas; None means all of them and the comparison run. With
-    ``numbers``, set ``comparison`` if the comparison run is lost too. ``not_started`` lists the replicas
-    known not to have started; all others count as started.
+    The event applies to that registration's replicas in progress; ``registration`` None matches any
+    registration. ``numbers`` restricts it to those replicas; None means all of them and the
+    comparison run. With ``numbers``, set ``comparison`` if the comparison run is lost too.
+    ``not_started`` lists the replicas known not to have started; all others count as started.
     """
 
     executor: ExecutorName
@@ -168,7 +170,7 @@ class Assimilated(msgspec.Struct, frozen=True, kw_only=True, tag=True):
 
 
 class Tick(msgspec.Struct, frozen=True, kw_only=True, tag=True):
-    """Time has passed: apply the rules that are now due (rules T1-T17)."""
+    """Time has passed, so deadlines, retry delays and file retention are checked (rules T1-T17)."""
 
 
 Event = (

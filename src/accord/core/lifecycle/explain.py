@@ -1,4 +1,8 @@
-"""Human-readable explanations of a task's status, for the API, the CLI and the website."""
+"""Human-readable explanations of a task's status, for the API, the CLI and the website.
+
+A *replica* is one run of a task on one executor. A task has several if it is retried, or if results
+are compared.
+"""
 
 from __future__ import annotations
 
@@ -83,10 +87,14 @@ class ClusterSnapshot(msgspec.Struct, frozen=True, kw_only=True):
     competing_users: int = 0
     """The number of other users with pending tasks for the same executors, at the same priority."""
     forecasts: Mapping[RequirementClass, str] = {}
-    """An explanation for each set of task requirements for which an executor will be started."""
+    """For each set of task requirements for which a new executor will be started, a sentence that
+    tells the user so.
+    """
     phases: Mapping[int, Phase] = {}
     hold_reason: str = ""
-    """A sentence explaining why the user's tasks are on hold, or empty if they are not."""
+    """A sentence explaining why the user's tasks are not being sent to executors, such as a full
+    disk. Empty if they are being sent.
+    """
     policy: Policy = Policy()
     dependencies: Mapping[str, str] = {}
     """A description of each pending dependency and its progress, by ID."""
@@ -225,7 +233,9 @@ def _assimilation_note(task: Task) -> str:
 
 
 def _batch_note(task: Task) -> str:
-    """Say whether the task was replaced in its batch, or is the batch's reduce task."""
+    """Say whether the task was replaced in its batch, or is the batch's reduce task, which combines
+    its results.
+    """
     if task.retried_by is not None:
         return f" Task {task.retried_by} replaces it in batch {task.batch}."
     if task.reduces is not None:

@@ -1,4 +1,6 @@
-"""A task's history: the timeline of its replicas, and where its time went."""
+"""A task's history for display: the timeline of its replicas (its runs on executors), and where its
+time went.
+"""
 
 from __future__ import annotations
 
@@ -35,9 +37,7 @@ class TimeBreakdown(msgspec.Struct, frozen=True, kw_only=True):
     pending: float | None = None
     """The time from submission until the first replica was sent to an executor."""
     earlier_attempts: float | None = None
-    """The time from sending the first replica until the displayed replica was sent, if others
-    failed or were sent before it.
-    """
+    """The time from sending the first replica until sending the replica whose result is shown."""
     fetching: float | None = None
     """The time spent fetching files and preparing the sandbox."""
     compiling: float | None = None

@@ -1,15 +1,22 @@
-"""The task state machine: a pure function from a task and an event to the next task.
+"""The task state machine: a pure function from a task and an event to the task's next state.
 
-``decide(task, event, now, policy)`` is the only way to change a task. Services store its outcome with a
-compare-and-swap and decide again on conflict. Every stage depends only on the task's current state, so
+``decide(task, event, now, policy)`` is the only way to change a task. The judicator (the scheduler)
+stores the new task with a compare-and-swap, and calls ``decide`` again on conflict. ``decide``
+first runs the event's handler, and then ``_STAGES``: functions that enforce deadlines, validate
+results, create retries and expire files. Each stage depends only on the task's current state, so
 after a crash a Tick (the event that time has passed) completes whatever was left undone.
 
+This module uses the following terms:
+
+- A *replica* is one run of a task on one executor. An executor *claims* a replica to run it. A task
+  may require *distinct* replicas: on different executors, or on machines of different owners.
+- The *quorum* is the number of results that must be compared before one is accepted. The accepted
+  result is the *canonical* one.
+- An *adaptive* task has a quorum of 1 as long as only trusted executors run it.
+- A *comparison run* is an extra run that compares the replicas' results in a sandbox.
+- A *registration* identifies one run of an executor process, from its start until it exits.
+
 Rule numbers such as C1 refer to docs/reference/redundancy.md.
-
-A *registration* identifies one run of an executor process, from its start until it exits.
-
-The *canonical* result is the one that is accepted as the task's result. A *comparison run* is an extra
-run that compares the replicas' results in a sandbox.
 """
 
 from __future__ import annotations
@@ -114,7 +121,9 @@ def create_task(
 def create_rejected_task(
     new_task: NewTask, task_id: TaskId, now: float, policy: Policy, origin: TaskOrigin, message: str
 ) -> Task:
-    """Return a batch member that cannot be run. It fails immediately as bad_input, with ``message``."""
+    """Return an already failed task, for an entry of a batch that is invalid. Its reason is
+    bad_input, with ``message``.
+    """
     failed = Replica(
         number=0,
         state=ReplicaState.OVER,
@@ -157,7 +166,9 @@ def _build_task(new_task: NewTask, task_id: TaskId, now: float, origin: TaskOrig
 
 
 def _starts_unreplicated(redundancy: Redundancy) -> bool:
-    """Return whether the quorum depends on which executor gets the first replica (rule S3)."""
+    """Return whether the task is adaptive, and so starts with one replica instead of its full
+    quorum (rule S3).
+    """
     return redundancy.adaptive and redundancy.min_quorum > 1
 
 
@@ -166,7 +177,7 @@ def _initial_target_replicas(redundancy: Redundancy) -> int:
 
 
 def decide(task: Task, event: Event, now: float, policy: Policy) -> Decision:
-    """Apply an event, then every rule that is due.
+    """Apply an event to a task, and then run the stages that act on its new state.
 
     Raises InvalidTransition if an invariant is violated, which indicates a bug in Accord.
     """
@@ -177,7 +188,8 @@ def decide(task: Task, event: Event, now: float, policy: Policy) -> Decision:
     if isinstance(handled, str):
         return Decision(task=task, refused=handled)
     if isinstance(event, Claimed) and handled.quorum == task.quorum:
-        # A claim cannot make other rules due (rule S1), unless it raised the quorum (rule S3).
+        # A claim that leaves the quorum unchanged gives the stages nothing to do. Only the time of
+        # the next Tick changes, because the replica now has a deadline (rules S1, S3).
         after = transitioner.schedule_next_pass(handled, now, policy)
     else:
         after = _apply_rules(handled, now, policy)
@@ -192,9 +204,10 @@ def decide(task: Task, event: Event, now: float, policy: Policy) -> Decision:
 
 
 def _on_claimed(task: Task, event: Claimed, now: float, policy: Policy) -> Task | str:
-    """Assign a replica (rules S1-S3).
+    """Assign an unsent replica to the executor that claims it, and set its report deadline
+    (rules S1-S3).
 
-    If replicas must be distinct, an executor never runs two of a task at once.
+    If replicas must be distinct, an executor never runs two replicas of a task at once.
     """
     replica = task.replica(event.number)
     if replica is None or replica.state is not ReplicaState.UNSENT or replica.not_before > now:
@@ -225,9 +238,10 @@ def _claim_refusal(task: Task, event: Claimed, now: float) -> str:
 
 
 def _record_first_claim(task: Task, event: Claimed, now: float) -> Task:
-    """The first replica sent fixes the platform (rule S1).
+    """Return the task with the fields that a claim sets: its start time, platform and quorum.
 
-    An untrusted executor requires the full quorum (rule S3).
+    If all replicas must run on the same OS or CPU type, the first executor determines that platform
+    (rule S1). If the executor is untrusted, an adaptive task gets its full quorum (rule S3).
     """
     if task.start_time is None:
         task = replace(task, start_time=now)
@@ -238,8 +252,9 @@ def _record_first_claim(task: Task, event: Claimed, now: float) -> Task:
 
 
 def _require_full_quorum(task: Task) -> Task:
-    """Require the configured quorum of an adaptive task, for which one result from a trusted executor
-    would have been enough (rule S3).
+    """Raise an adaptive task's quorum from 1 to the configured value (rule S3).
+
+    Any other task, and one that already has its result, is returned unchanged.
     """
     redundancy = task.spec.redundancy
     is_unreplicated = redundancy.adaptive and quorum_of(task) < redundancy.min_quorum
@@ -260,8 +275,10 @@ _EXECUTOR_TOO_OLD = Failure(
 def _on_reported(task: Task, event: Reported, now: float, policy: Policy) -> Task | str:
     """Record a replica's result or failure (rules R1-R3).
 
-    Any verdict counts as a success unless a retry rule matches it. An infrastructure failure is an error.
-    If replicas must be distinct, a second result from the same executor or owner is discarded.
+    The replica's outcome is success if the program got any verdict, even wrong_answer, unless the
+    task asks to retry that verdict. The outcome is client_error if the executor could not run the
+    program. If replicas must be distinct, a second result from the same executor or owner is
+    discarded.
     """
     replica = _assigned_replica(task, event)
     if isinstance(replica, str):
@@ -312,7 +329,11 @@ def _on_delayed(task: Task, event: Delayed, _now: float, policy: Policy) -> Task
 
 
 def _on_killed(task: Task, event: Killed, now: float, _policy: Policy) -> Task | str:
-    """Record that a sandbox is empty (rule F2). If no kill was requested, the executor was shut down."""
+    """Record that a replica was killed and none of its processes remain (rule F2).
+
+    If the task still needs a result, no kill was requested, so the executor must have been shut
+    down.
+    """
     replica = _assigned_replica(task, event)
     if isinstance(replica, str):
         return replica
@@ -326,10 +347,11 @@ def _on_killed(task: Task, event: Killed, now: float, _policy: Policy) -> Task |
 
 
 def _on_handed_back(task: Task, event: HandedBack, now: float, _policy: Policy) -> Task | str:
-    """End a replica that never started. A new one replaces it, with a backoff if this keeps happening.
+    """End a replica that its executor returned without starting it.
 
-    Its number is not reused, because a message about it may still be in flight. Nothing was attempted, so
-    it counts neither as an error nor toward the total (see ``transitioner.tally``).
+    A later stage creates a replacement, with a backoff if this keeps happening. The replacement
+    gets a new number, because a message about the old replica may still be in flight. The returned
+    replica counts toward neither the task's error limit nor its replica limit.
     """
     replica = _assigned_replica(task, event)
     if isinstance(replica, str):
@@ -377,8 +399,8 @@ def _on_cancel_requested(
 ) -> Task | str:
     """Cancel the task (rule F2). Idempotent; refused if the task ended in another way.
 
-    A replica that timed out on a live executor may still be running, so it is in progress again until the
-    executor reports on it.
+    A replica that timed out on a live executor may still be running, so it is set back to in
+    progress. The cancellation then waits until the executor confirms that the replica has stopped.
     """
     if task.error_mask & ErrorMask.CANCELLED:
         return task
@@ -518,7 +540,8 @@ def _on_dependents_notified(
 
 
 def _on_assimilated(task: Task, _event: Assimilated, now: float, _policy: Policy) -> Task | str:
-    """Record that the finished task has been passed to its handler (rules A1, A2).
+    """Record that the finished task has been passed to its completion handler, such as a webhook
+    (rules A1, A2).
 
     A task with neither a result nor an error is corrupt and fails as no_canonical.
     """
@@ -606,7 +629,8 @@ def _affects_comparison(event: Lost, run: ComparisonRun | None) -> bool:
 def _expire_comparison(task: Task, now: float, policy: Policy) -> Task:
     """Fail a comparison run that missed its deadline (rule T2).
 
-    This is skipped during a cancellation, which needs the executor's confirmation.
+    This is skipped during a cancellation, which must wait until the executor confirms that the run
+    has stopped.
     """
     run = task.comparison
     if run is None or not comparison.is_expired(run, now) or transitioner.is_cancelling(task):
@@ -623,9 +647,10 @@ def _end_comparison_backoff(task: Task, now: float, _policy: Policy) -> Task:
 
 
 def _request_late_validation(task: Task, _now: float, _policy: Policy) -> Task:
-    """Validate results that arrive after the canonical one (rule V1).
+    """Request validation of results that arrived after the canonical one was chosen (rule V1).
 
-    Their files would otherwise never be deleted (rule T12).
+    Files are deleted only once every result has been validated, so they would otherwise be kept
+    forever (rule T12).
     """
     if task.canonical is None or task.need_validate:
         return task
@@ -641,7 +666,8 @@ def _skip_validation_if_failed(task: Task, _now: float, _policy: Policy) -> Task
 def _drop_unneeded_comparison(task: Task, _now: float, _policy: Policy) -> Task:
     """End a comparison run that is no longer needed.
 
-    While cancelling, wait until its sandbox is empty (rule F2).
+    If the task is being cancelled, the run stays in progress until its executor confirms the kill
+    (rule F2).
     """
     run = task.comparison
     if run is None or not run.pending or task.need_validate:
@@ -664,8 +690,10 @@ _STAGES: transitioner.Stages = (
     transitioner.discard_redundant_outputs,
     transitioner.complete_file_deletion,
 )
-"""The stages that run after an event, with validation before any that can fail the task. One pass
-suffices.
+"""The stages that run after an event, in an order that makes one pass enough.
+
+Validation precedes the stages that can fail the task, so a result that has just arrived still
+counts.
 """
 
 
@@ -675,5 +703,7 @@ def _apply_rules(task: Task, now: float, policy: Policy) -> Task:
         task = stage(task, now, policy)
     after = transitioner.schedule_next_pass(task, now, policy)
     if task is before and now < task.transition_time <= after.transition_time:
-        after = task  # a pass that changes nothing must not postpone the periodic safety check
+        # Nothing changed, so keep the time of the next Tick. Otherwise repeated events could
+        # postpone that Tick forever.
+        after = task
     return transitioner.mark_done(after, now, policy)

@@ -4,7 +4,9 @@ The status is never stored on its own; the store keeps ``index_of`` next to the 
 are tasks that failed, or whose program used up its attempts. They are grouped by cause, so a thousand
 tasks with the same fault are listed as one line.
 
-Rule numbers such as T11 refer to docs/reference/redundancy.md.
+A *replica* is one run of a task on one executor. The *canonical* replica is the one whose result is
+accepted. A *comparison run* is an extra run that compares the replicas' results. Rule numbers such
+as T11 refer to docs/reference/redundancy.md.
 """
 
 from __future__ import annotations
@@ -86,7 +88,7 @@ class Reason(enum.StrEnum):
 
 
 MAX_EXACT_TOTAL = 10_000
-"""Lists stop counting here, and report that there are more."""
+"""The number of matching tasks at which a search stops counting, and reports only that there are more."""
 
 
 class TaskQuery(msgspec.Struct, frozen=True, kw_only=True):
@@ -240,7 +242,8 @@ def reason_of(task: Task) -> Reason | None:
 def result_of(task: Task) -> Result | None:
     """Return the result of the canonical (accepted) replica, or None if there is none yet.
 
-    Parts that need confirmation by another executor's owner and lack it are left out.
+    If the task may run on volunteers' machines, files and messages are left out unless a machine of
+    another owner reported the same ones.
     """
     if task.canonical is None:
         return None
@@ -259,8 +262,9 @@ def dependency_outcome_of(task: Task) -> DependencyOutcome:
 def displayed_replica(task: Task) -> Replica | None:
     """Return the replica to show to users, or None.
 
-    This is the canonical one, or else the latest that is in progress, has a result or failed, in that
-    order. What a volunteer reported is withheld unless it is confirmed.
+    This is the canonical one, or else the latest that is in progress, has a result or failed, in
+    that order. Output from a volunteer's machine is left out unless a machine of another owner
+    reported the same.
     """
     replica = _most_relevant_replica(task)
     return confirmed_part(task, replica) if replica and task.spec.public else replica
@@ -291,7 +295,8 @@ def summary_of(task: Task, phases: Mapping[int, Phase] | None = None) -> TaskSum
     case_pack = task.spec.case_pack if task.spec.case_pack and task.spec.case_pack.problem else None
     if case_pack and result and result.execute:
         step = redact_measurements(result.execute)
-    if case_pack and case_pack.is_test_run:  # it must stay out of the index of submissions
+    # A trial run on the visible test cases must not be indexed as a submission.
+    if case_pack and case_pack.is_test_run:
         case_pack = None
     return TaskSummary(
         id=task.id,
@@ -489,10 +494,14 @@ class TaskIndex(msgspec.Struct, frozen=True, kw_only=True):
     ready: str | None
     """The queue key of the comparison run or replica that can be sent now, or None."""
     priority: int
-    """The task's priority plus the sendable replica's boost (rule T11), clamped to ``MAX_ABS_PRIORITY``."""
+    """The task's priority plus the boost that its next replica gets if it is a retry (rule T11),
+    clamped to ``MAX_ABS_PRIORITY``.
+    """
     held_by: tuple[ExecutorName, ...]
-    """The executors with a replica or comparison run in progress, plus made-up executor names under
-    which the store indexes dependencies.
+    """The executors with a replica or comparison run in progress.
+
+    This also holds markers such as ``after:ID``, so that the same index finds the tasks that depend
+    on a task.
     """
     transition_time: float
     assimilate: bool
@@ -501,7 +510,9 @@ class TaskIndex(msgspec.Struct, frozen=True, kw_only=True):
     """The batch that the task counts toward. None once a retry has replaced it."""
     summary: TaskSummary
     points: float | None
-    """The score, or 0 for a submission that has no verdict but uses an attempt."""
+    """The score. It is 0 for a submission that has no verdict, but counts toward its user's limit
+    of attempts.
+    """
 
 
 def _uses_attempt_without_verdict(task: Task) -> bool:

@@ -1,4 +1,8 @@
-"""The transitioner: rules T1-T17 as small stages, each a pure function of the task's current state.
+"""The transitioner: times out and creates a task's replicas, fails hopeless tasks, and expires
+files.
+
+A *replica* is one run of a task on one executor. Each rule is a small *stage*: a pure function of
+the task's current state. A *pass* runs all stages once.
 
 A task interrupted between stages therefore always reaches the same end. A stage with nothing to do returns
 the same object. ``state_machine.decide`` runs ``PRE_VALIDATION_STAGES``, then validation, then
@@ -9,8 +13,10 @@ blob is deleted once no document references it. Digests are kept.
 
 Rule numbers such as T15 refer to docs/reference/redundancy.md.
 
-The *canonical* result is the one that is accepted as the task's result. *Assimilation* passes a
-finished task to its handler, such as a webhook.
+The *canonical* result is the one that is accepted as the task's result. It is chosen by the
+*validator*, once the task has its *quorum*: the number of results to compare. A replica is *handed
+back* if its executor returns it unstarted. *Assimilation* passes a finished task to its handler,
+such as a webhook.
 """
 
 from __future__ import annotations
@@ -56,7 +62,9 @@ replace = msgspec.structs.replace
 
 
 def transition(task: Task, now: float, policy: Policy) -> Task:
-    """Return the task after one pass of rules T1-T15. Accepts any state and never raises."""
+    """Return the task after one pass of all stages, without validation. Accepts any state and never
+    raises.
+    """
     for stage in (*PRE_VALIDATION_STAGES, *POST_VALIDATION_STAGES, schedule_next_pass, mark_done):
         task = stage(task, now, policy)
     return task
@@ -179,7 +187,8 @@ def extended_deadline(task: Task, replica: Replica, load: int, policy: Policy) -
     unchanged (rule S1).
 
     Time limits do not count waiting for a CPU, so a run can take ``load`` times as long. A task's
-    own ``delay_bound`` is never extended, and a volunteer's load is not trusted.
+    own ``delay_bound`` is never extended, and the load that a volunteer's machine reports is not
+    trusted.
     """
     is_fixed = task.spec.redundancy.delay_bound is not None or replica.volunteer
     if is_fixed or replica.state is not ReplicaState.IN_PROGRESS:
@@ -195,7 +204,8 @@ def extended_deadline(task: Task, replica: Replica, load: int, policy: Policy) -
 def expire_overdue_replicas(task: Task, now: float, _policy: Policy) -> Task:
     """End replicas past their report deadline as no_reply (rule T2).
 
-    This is skipped during a cancellation, which needs the executor's confirmation.
+    This is skipped during a cancellation, which must wait until the executor confirms that the
+    replica has stopped.
     """
     overdue = [r for r in task.replicas if _is_overdue(r, now)]
     if not overdue or is_cancelling(task):
@@ -221,9 +231,10 @@ _NO_REPLY_FIELDS = {
 
 
 def reject_late_results(task: Task, _now: float, _policy: Policy) -> Task:
-    """Mark a successful replica as ``too_late`` once the canonical files are deleted (rule T3).
+    """Mark unvalidated results as ``too_late`` once the canonical files, with which they would be
+    compared, are deleted (rule T3).
 
-    Its executor is not penalized.
+    Their executors are not penalized.
     """
     if not canonical_files_deleted(task):
         return task
@@ -241,7 +252,8 @@ def request_validation(task: Task, _now: float, _policy: Policy) -> Task:
 
 
 def fail_if_hopeless(task: Task, now: float, _policy: Policy) -> Task:
-    """Rules T6, T7, T9 and the task's deadline: fail a task that can no longer produce a result.
+    """Fail a task that can no longer produce a result, or whose deadline has passed
+    (rules T6, T7, T9).
 
     Skipped if there is a canonical result, because a finished task cannot fail afterward (Q1). Also
     skipped once the task is done, so that its failure reason never changes.
@@ -260,7 +272,8 @@ def fail_if_hopeless(task: Task, now: float, _policy: Policy) -> Task:
 def error_mask_for(task: Task, counts: ReplicaCounts) -> int:
     """Return the reasons for which the task must fail, as ErrorMask bits (rules T6, T7, T9).
 
-    They are an unsendable replica, bad input, and too many errors, lost executors or replicas.
+    The reasons are a replica that no executor can run, bad input, and too many errors, lost
+    executors or replicas.
     """
     redundancy = task.spec.redundancy
     mask = 0
@@ -338,7 +351,8 @@ def drop_unsent(task: Task, now: float) -> Task:
 
 
 def mark_done(task: Task, now: float, _policy: Policy) -> Task:
-    """Set the completion time, for a cancelled task once its sandboxes are empty (rules T10, V5).
+    """Set the completion time of a task that is done (rules T10, V5). A cancelled task is done only
+    once all its processes have stopped.
 
     A failed task also becomes ready for assimilation.
     """
@@ -414,7 +428,7 @@ def end_backoffs(task: Task, now: float, _policy: Policy) -> Task:
 
 
 def schedule_next_pass(task: Task, now: float, policy: Policy) -> Task:
-    """Set the task's next transition time (rule T15).
+    """Set ``transition_time``, when the task's next pass is due (rule T15).
 
     For an open task, it is at most ``SAFETY_NET_SECONDS`` from now.
     """
@@ -497,8 +511,8 @@ def files_expire_at(task: Task, policy: Policy) -> float:
 def mark_files_for_deletion(task: Task, now: float, policy: Policy) -> Task:
     """Mark the expired files of an assimilated task for deletion (rules T14, Q5).
 
-    The inputs and the canonical outputs are marked once the task is settled. The outputs of another
-    replica are marked as soon as its validity is known.
+    The inputs and the canonical outputs are marked once no more results can arrive. The outputs of
+    another replica are marked as soon as its validity is known.
     """
     if (
         task.assimilate_state is not Stage.DONE
@@ -532,7 +546,9 @@ def task_expires_at(task: Task) -> float:
 
 
 def discard_redundant_outputs(task: Task, now: float, _policy: Policy) -> Task:
-    """Mark the non-canonical outputs of a settled task for deletion without waiting for ``delete_delay``."""
+    """Mark the non-canonical outputs for deletion once no more results can arrive, without waiting
+    for ``delete_delay``.
+    """
     if task.canonical is None or task.assimilate_state is not Stage.DONE:
         return task
     return _mark_outputs(task, except_number=task.canonical) if is_settled(task, now) else task
@@ -769,8 +785,10 @@ def _liveness_violation(task: Task) -> str:
 
 
 def _requires_distinct_executors(task: Task) -> bool:
-    """Return whether replicas must run on different executors. A cancelled task may wait for two on the
-    same one.
+    """Return whether replicas must run on different executors.
+
+    A cancelled task is exempt. Cancelling sets timed-out replicas back to in progress, so one
+    executor may then have two.
     """
     return task.spec.redundancy.distinct != "none" and not task.error_mask & _CANCELLED
 
@@ -794,7 +812,9 @@ def _transition_violation(before: Task, after: Task) -> str:
             and timed_out_silently(replica)
             and updated.state is ReplicaState.IN_PROGRESS
         ):
-            continue  # reopened until its sandbox is confirmed empty (rule F2)
+            # Cancelling sets a timed-out replica back to in progress until its kill is confirmed
+            # (rule F2).
+            continue
         elif replica.state is ReplicaState.OVER and not _is_allowed_after_over(replica, updated):
             return f"replica {replica.number} was over and changed"
     return ""

@@ -1,8 +1,12 @@
-"""The validator (rules V1-V7): chooses the canonical (accepted) result and marks the others valid or invalid.
+"""The validator: compares the results of a task's replicas, which are its redundant runs on
+executors.
+
+Once the task has its *quorum* (the required number of results), the validator chooses the
+*canonical* (accepted) result, and marks the others valid or invalid.
 
 ``validate`` compares results through a ``Comparison``. If only a comparison run (an extra run in a
-sandbox) can tell whether they agree, nothing is decided until that run ends. ``results_agree`` compares
-how the programs terminated, then their outputs, by digest if that suffices.
+sandbox) can tell whether they agree, nothing is decided until that run ends. ``replicas_agree``
+compares how the programs terminated, then their outputs, by digest if that suffices.
 
 Rule numbers such as V1 refer to docs/reference/redundancy.md.
 """
@@ -121,9 +125,9 @@ class TaskComparison:
 
 
 def validate(task: Task, now: float, policy: Policy, comparison: Comparison | None = None) -> Task:
-    """Apply rules V1-V7 if validation is requested.
+    """Compare the task's results and set their validity, if ``need_validate`` is set (rules V1-V7).
 
-    Clears the request (rule V7), unless a comparison run is needed.
+    ``need_validate`` is then cleared, unless a comparison run is needed.
     """
     if not task.need_validate:
         return task
@@ -132,7 +136,7 @@ def validate(task: Task, now: float, policy: Policy, comparison: Comparison | No
         return _validate_late_results(task, comparison, now, policy)
     candidates = viable_replicas(task)
     if len(candidates) < quorum_of(task):
-        return replace(task, need_validate=False)  # rule V2
+        return replace(task, need_validate=False)  # too few results to compare (rule V2)
     return _choose_canonical(task, candidates, comparison, now, policy)
 
 
@@ -300,7 +304,7 @@ def _on_no_consensus(
 def _validate_late_results(task: Task, comparison: Comparison, now: float, policy: Policy) -> Task:
     """Compare late results with the canonical one (rule V1).
 
-    If that is unreadable, a mismatch is not penalized (rule Q9).
+    If the canonical result is unreadable, a result that differs is not marked invalid (rule Q9).
 
     If the canonical replica is missing from the document, the validation request stays set for an operator
     to notice.
@@ -309,7 +313,7 @@ def _validate_late_results(task: Task, comparison: Comparison, now: float, polic
     if canonical is None:
         return task
     late = [r for r in viable_replicas(task) if r.validity in _UNDECIDED_VALIDITIES]
-    if transitioner.canonical_files_deleted(task):  # rule Q7
+    if transitioner.canonical_files_deleted(task):  # nothing is left to compare with (rule Q7)
         return _finish_late_validation(
             task, [replace(r, validity=Validity.TOO_LATE) for r in late], now
         )
@@ -338,7 +342,9 @@ def _validate_late_replica(
     readability: Readability,
     agrees: bool | None,  # noqa: FBT001  # a comparison's outcome, not a flag
 ) -> Replica:
-    """Set a late replica's validity. A valid one gets the same credit as the canonical one."""
+    """Set a late replica's validity. A valid one gets the same credit (reward for its CPU work) as
+    the canonical one.
+    """
     if readability is Readability.UNREADABLE:
         return replace(replica, **_UNREADABLE_FIELDS)
     validated = _with_validity(replica, agrees)
@@ -346,9 +352,10 @@ def _validate_late_replica(
 
 
 def _finish_late_validation(task: Task, validated: Sequence[Replica], now: float) -> Task:
-    """Clear the request (rules V1, V7).
+    """Store the validated late replicas, and clear ``need_validate`` (rules V1, V7).
 
-    Another pass is due now, since files can be deleted after the last result.
+    The task is scheduled for an immediate check, because its files may be deleted once every result
+    is validated.
     """
     task = replace(task, need_validate=False)
     return replace(replace_replicas(task, validated), transition_time=now) if validated else task
@@ -371,7 +378,9 @@ _VALIDITY_BY_AGREEMENT = {True: Validity.VALID, False: Validity.INVALID, None: V
 
 
 MAX_PARSE_BYTES = MAX_INLINE_STREAM_BYTES
-"""The largest stdout that the validator parses itself: what a document holds inline anyway."""
+"""The largest stdout that the validator parses itself. Output up to this size is stored in the
+task's document, so no blob has to be read.
+"""
 
 MAX_DISTINCT_OUTPUTS = 16
 """The most distinct outputs that the validator compares pairwise. A comparison run handles any number."""
@@ -453,7 +462,7 @@ def _termination_key(result: Result) -> tuple[object, ...]:
 def _compares_output_on_failure(comparator: Comparator, result: Result) -> bool:
     """Return whether the output of a failed run is compared.
 
-    After a limit was hit it is not, since it is arbitrary.
+    It is not compared if the run hit a limit, because the output then ends at an arbitrary point.
     """
     return (
         isinstance(comparator, DefaultComparator | ExactComparator)
@@ -492,8 +501,10 @@ def _compare_exact(
 def _compare_files(
     comparator: FilesComparator, first: Result, second: Result, _max_bytes: int
 ) -> bool:
-    """Compare the listed files. If one is missing, compare all outputs instead: a missing file proves
-    nothing.
+    """Compare the listed output files.
+
+    If one is missing, compare all outputs instead, so that two results do not agree merely because
+    both lack the file.
     """
     both_have_files = all(
         path in first.output_files and path in second.output_files for path in comparator.paths

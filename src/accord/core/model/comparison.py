@@ -1,9 +1,10 @@
-"""Comparison runs: compare replicas' results in a sandbox when the core cannot do so itself.
+"""Comparison runs: extra runs that compare the results of a task's replicas (its redundant runs) in
+a sandbox.
 
-Large outputs, and results with a custom comparator, are compared on an executor that produced none of
-them. The task document holds the run: its candidates, its executor and finally its result, which
-``validator`` uses. While the run is pending, the task still awaits validation, and no result is marked
-valid or invalid.
+Large outputs, and results with a custom comparator, are compared on an executor that produced none
+of them. The task document holds the run: its *candidates* (the replicas to compare), its executor
+and finally its result, which ``validator`` uses. While the run is pending, the task still awaits
+validation, and no result is marked valid or invalid.
 
     unsent → in_progress → over (with a result)
       ↑            │
@@ -232,7 +233,9 @@ def full_spec(task: Task, run: ComparisonRun, builtin_source: Content) -> Spec:
 
 
 def _ok_candidates(task: Task, run: ComparisonRun) -> list[int]:
-    """Return the candidates with the verdict ok. The core compares the others itself."""
+    """Return the candidates with the verdict ok. The validator compares failed runs itself, without
+    a sandbox.
+    """
     replicas = [task.replica(number) for number in run.candidates]
     return [r.number for r in replicas if r and r.result and r.result.verdict is Verdict.OK]
 

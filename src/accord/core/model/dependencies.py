@@ -1,8 +1,8 @@
 """Task dependencies: when a dependent task starts, when it fails, and which files it receives.
 
-A task has no replicas until all its dependencies are done. It copies their outcomes and output files into
-its own document, so that it no longer needs them. Dependencies are immutable and must exist before the
-task does, so there can be no cycles.
+A task does not run until all its dependencies are done. It copies their outcomes and output files
+into its own document, so that it no longer needs them. Dependencies are immutable and must exist
+before the task does, so there can be no cycles.
 """
 
 from __future__ import annotations
@@ -23,14 +23,16 @@ RECHECK_INTERVAL_SECONDS = 86400.0
 dependency notifies its dependents when it ends.
 """
 MAX_DEPENDENCY_FILES_BYTES = 512 << 10
-"""The space for all dependencies' file entries in a task's document, which is sent as one message."""
+"""The maximum total size of the dependencies' file entries in a task's document. The document must
+fit into one RPC message.
+"""
 _FILE_ENTRY_OVERHEAD_BYTES = 100
 TOO_MANY_FILES = "one that kept too many files"
 """The failure recorded for a dependency whose file entries do not fit in the dependent task."""
 NOTIFY_DEPENDENTS_HOLDER = ExecutorName("after:")
 """The marker under which the store indexes done tasks that must still notify their dependents.
 
-The store can look up tasks by the executor that holds them. A marker is a made-up executor name, so
+The store can look up tasks by the executor that runs them. A marker is a made-up executor name, so
 that the same index also serves dependencies.
 """
 

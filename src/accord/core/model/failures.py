@@ -1,9 +1,10 @@
 """Classify failures, and decide on retries: how often, how soon, where and with how much memory.
 
-One table maps exceptions, signals, limits and exit codes to a failure class and a stable code. By default
-only infrastructure failures are retried, and network errors of tasks that may use the network; anything
-else that a program does is a result. A task's ``retry`` rules override this. While attempts remain, a
-failed replica gets the outcome *retried*: its result can be read but does not count.
+One table maps exceptions, signals, limits and exit codes to a failure class and a stable code. By
+default only infrastructure failures are retried, and network errors of tasks that may use the
+network; anything else that a program does is a result. A task's ``retry`` rules override this. Each
+attempt is a *replica*: one run of the task on one executor. While attempts remain, a failed replica
+gets the outcome *retried*: its result can be read, but does not become the task's result.
 """
 
 from __future__ import annotations
@@ -368,7 +369,7 @@ def _classify_exception(exception: ExceptionInfo) -> FailureKind:
     return _KINDS_BY_EXCEPTION["any"][0]
 
 
-# -- exception records --- ---------------------------------------------------------------
+# -- exception records -------------------------------------------------------------------
 
 _EXCEPTION_DECODER = msgspec.json.Decoder(ExceptionInfo)
 _MAX_TYPE_CHARS = 200
@@ -443,7 +444,7 @@ def truncate_exception_info(exception: ExceptionInfo) -> ExceptionInfo:
     )
 
 
-# -- which failures are retried --- ------------------------------------------------------
+# -- which failures are retried ----------------------------------------------------------
 
 
 DEFAULT_RETRY_RULES: Mapping[str, RetryRule] = {str(ErrorClass.NETWORK_FAIL): RetryRule(attempts=3)}
@@ -487,9 +488,11 @@ MAX_INTERRUPTED_REPLICAS = 2
 
 
 def may_repeat_interrupted_run(task: Task) -> bool:
-    """Return whether another replica would follow an interrupted one.
+    """Return whether the task would be retried if a replica reported an interruption: a failure
+    after a signal, a pause or a clock change.
 
-    A program can interrupt itself. It must then get its verdict, not make the task fail for lack of retries.
+    A program can cause such an interruption itself, on every attempt. So if no retry is left, the
+    executor must report the program's verdict instead, or the task would fail without one.
     """
     replicas = [r for r in counted_replicas(task) if r.outcome is not Outcome.DIDNT_NEED]
     rule = task.spec.retry.get(ErrorClass.INTERRUPTED)
@@ -573,7 +576,7 @@ def exhausted_retries_mask(task: Task) -> int:
     for replica in counted_replicas(task):
         bit = _ERROR_BIT_BY_OUTCOME.get(replica.outcome) if replica.outcome else None
         match = retry_rule_for_replica(task.spec, replica) if bit else None
-        # An interrupted run is left out, because it gets a verdict in the end.
+        # Interrupted runs never fail the task: the last attempt reports its verdict instead.
         if bit and match and replica.error_class is not ErrorClass.INTERRUPTED:
             name, rule = match
             counts[name] = counts.get(name, 0) + 1
@@ -581,7 +584,7 @@ def exhausted_retries_mask(task: Task) -> int:
     return mask
 
 
-# -- the next attempt ------- ------------------------------------------------------------
+# -- the next attempt --------------------------------------------------------------------
 
 
 def next_attempt(task: Task, policy: Policy) -> NextAttempt:
@@ -684,7 +687,8 @@ def delay_after_failures(count: int, policy: Policy) -> float:
 
 
 def delay_after_handbacks(count: int, policy: Policy) -> float:
-    """Return the delay in seconds after a task was handed back ``count`` times in a row.
+    """Return the delay in seconds after executors returned a task unstarted ``count`` times in a
+    row.
 
     >>> [delay_after_handbacks(n, Policy(initial_retry_delay=1.0)) for n in range(6)]
     [0.0, 0.0, 0.0, 1.0, 2.0, 4.0]

@@ -26,7 +26,9 @@ MAX_BATCH_INDEXES = 1 << 28
 which combines the results of the others.
 """
 MAX_ATTEMPTS_PER_INDEX = 1 << 7
-"""7 bits of a task id count the tasks that have successively held one index of a batch."""
+"""7 bits of a task id number the retries: a retried task of a batch keeps its index, and gets the
+next attempt number.
+"""
 
 _BASE32_DIGITS = "0123456789ABCDEFGHJKMNPQRSTVWXYZ"
 _BATCH_PREFIX_CHARS = 19

@@ -1,4 +1,5 @@
-"""OCI images as environments: reading their manifest and configuration, and the languages in them.
+"""Parse the OCI images that tasks run in: their manifest, their configuration, and the languages in
+them.
 
 The formats are those of the OCI image specification 1.1 (manifest.md, config.md), which Docker's schema 2
 shares.

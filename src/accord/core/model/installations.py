@@ -1,4 +1,10 @@
-"""The record of an installed toolchain, as a server and ``accord language install`` store it."""
+"""The records of installed toolchains, which the server and ``accord language install`` store.
+
+A *toolchain* is one exact version of a language's compiler or interpreter. An *installed* toolchain
+is one whose files Accord stores and executors download, as opposed to one that an executor's
+machine already has. A language that is not built into Accord also needs a *definition*, which gives
+the commands that compile and run its programs.
+"""
 
 from __future__ import annotations
 
@@ -16,23 +22,29 @@ from accord.core.model.result import SHORT_DIGEST_CHARS
 from accord.core.model.spec import Toolchain
 
 MIN_GLIBC_VERSION = (2, 28)
-"""Packages are chosen to run with this C library, which Debian 10 and RHEL 8 have."""
+"""The oldest glibc on which installed toolchains must run. Debian 10 and RHEL 8 have this version."""
 
 _definition_decoder = msgspec.json.Decoder(Preset | None)
 
 
 class Installation(msgspec.Struct, frozen=True, kw_only=True):
-    """An installed toolchain, with the facts about it that its tasks do not need."""
+    """An installed toolchain, with its origin and its language's definition. Only ``toolchain`` is
+    copied into tasks.
+    """
 
     toolchain: Toolchain
     packages: tuple[str, ...] = ()
-    """The exact packages that it was built from, or the reference of its image."""
+    """The exact packages that the toolchain was built from, or the reference of its container image."""
     definition_json: bytes = b"null"
-    """The encoded ``definition``. Its strict rules must not apply whenever the installations are read."""
+    """The language's definition as JSON.
+
+    It is decoded on demand, because decoding validates it strictly, and one rejected definition
+    must not make the whole list of installations unreadable.
+    """
 
     @property
     def definition(self) -> Preset | None:
-        """The language, unless it is built in."""
+        """The definition of the toolchain's language, or None for a built-in language."""
         definition: Preset | None = _definition_decoder.decode(self.definition_json)
         return definition
 
@@ -41,11 +53,17 @@ class Installations(msgspec.Struct, frozen=True, dict=True):
     """All installed toolchains of a server or a user."""
 
     all: tuple[Installation, ...] = ()
-    """The installations, newest first. An older one of the same name serves only those who pinned it."""
+    """The installations, newest first.
+
+    If several have the same name, new work gets the newest. The older ones remain for the problems
+    and batches that already use them.
+    """
 
     @functools.cached_property
     def offered(self) -> list[Installation]:
-        """The installations, followed by one for each other language that they provide."""
+        """All installations, followed by derived entries for other languages that their files
+        contain. For example, a C++ compiler also provides C.
+        """
         return [*self.all, *(other for entry in self.all for other in _derive_provided(entry))]
 
     @functools.cached_property
@@ -54,12 +72,18 @@ class Installations(msgspec.Struct, frozen=True, dict=True):
 
     @functools.cached_property
     def presets(self) -> Mapping[str, Preset]:
-        """The built-in languages, and the newest definition of each other one, by name."""
+        """The definitions of all languages by name: the built-in ones, and the newest of each added
+        language.
+        """
         definitions = [entry.definition for entry in reversed(self.all) if entry.definition]
         return {**{definition.name: definition for definition in definitions}, **PRESETS}
 
     def add(self, new: Installation) -> Installations:
-        """Return the installations with ``new`` as the newest. Raises Invalid if its names are unusable."""
+        """Return a copy with ``new`` as the newest installation.
+
+        Raises Invalid if its name is malformed or taken, or if its definition is missing or
+        conflicts with the installed one.
+        """
         toolchain = new.toolchain
         if "@" in toolchain.name:
             check_variant(toolchain.variant)
@@ -86,9 +110,11 @@ class Installations(msgspec.Struct, frozen=True, dict=True):
 
 
 def _derive_provided(installation: Installation) -> Iterator[Installation]:
-    """Yield an installation for each other language in the same files, such as c@16 for cpp.
+    """Yield an entry for each other language that an installation's files contain, such as c@16 for
+    cpp.
 
-    Each has a version in its name, so that it does not replace the executors' own toolchains.
+    The name includes the version, because a toolchain named just ``c`` would become the default for
+    C, in place of the compilers on the executors' machines.
     """
     toolchain = installation.toolchain
     preset = PRESETS.get(toolchain.language)
@@ -108,7 +134,9 @@ def _list_commands(definition: Preset) -> list[object]:
 
 
 def check_same_commands(new: Preset, installed: Preset | None) -> None:
-    """Raise Invalid if a definition would change the commands of those who use the installed one."""
+    """Raise Invalid if ``new`` has other commands than the installed definition, on which existing
+    problems may rely.
+    """
     if installed and _list_commands(new) != _list_commands(installed):
         raise Invalid(
             f"The language {new.name} is installed with other commands, which problems may rely on. "
@@ -119,7 +147,9 @@ def check_same_commands(new: Preset, installed: Preset | None) -> None:
 
 
 def with_digest(toolchain: Toolchain, definition: Preset | None) -> Toolchain:
-    """Return an installed toolchain with the digest of its files, variables and any own commands."""
+    """Return the toolchain with its ``digest`` set: a hash of its files, its environment variables
+    and, if there is a definition, the definition's commands.
+    """
     layers = [layer.digest for layer in toolchain.layers]
     commands = _list_commands(definition) if definition else []
     content = msgspec.json.encode(

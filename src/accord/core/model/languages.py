@@ -3,6 +3,8 @@
 Each is a TOML file, which docs/reference/languages.md describes. The built-in ones are in
 ``language_definitions``. Those that administrators add are stored with their toolchains (``installations``).
 Commands run in the working directory. A list is a program and its arguments; a string is a bash script.
+
+A *toolchain* is one exact version of a language's compiler or interpreter.
 """
 
 from __future__ import annotations
@@ -35,7 +37,9 @@ CommandLine = str | tuple[str, ...]
 
 _VARIANT_PATTERN = re.compile(r"[a-z0-9][a-z0-9.]{0,31}")
 _BUILT_IN_FIELDS = ("helper_file", "library", "mounts", "canary")
-"""Executors read these fields from their own copy of a definition, so other definitions cannot have them."""
+"""The fields that only built-in languages may set. Executors read them from the definitions shipped
+with Accord, so they would have no effect in an added language.
+"""
 _RESERVED_API_NAMES: Mapping[str, tuple[object, ...]] = {
     "judge0.ids": (10, 21, 25, 29, 30, 31, 32, 33, 43, 44, 89),
     "piston.names": (
@@ -47,7 +51,9 @@ _RESERVED_API_NAMES: Mapping[str, tuple[object, ...]] = {
         *("nodejs", "pytest", "scala", "typescript"),
     ),
 }
-"""The compatible APIs implement these names in code, and would never consult a definition for them."""
+"""The language names and ids that an added language must not use. Accord's Judge0, Piston and
+SandboxFusion APIs handle them in code, and would ignore the definition.
+"""
 
 _Name = Annotated[str, msgspec.Meta(pattern=r"^[a-z][a-z0-9_]{0,31}\Z")]
 _Alias = Annotated[str, msgspec.Meta(pattern=r"^[a-z0-9_.+#-]{1,32}\Z")]
@@ -59,7 +65,7 @@ _Variables = Mapping[Annotated[str, msgspec.Meta(pattern=r"^(?!PATH\Z)[A-Za-z_]\
 
 
 class _Table(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
-    """A table of a definition. A misspelled key is an error."""
+    """The base of all TOML tables in a language definition. An unknown key is an error."""
 
 
 class InstallRecipe(_Table, frozen=True, kw_only=True):
@@ -76,7 +82,9 @@ class InstallRecipe(_Table, frozen=True, kw_only=True):
     provides: tuple[_Name, ...] = ()
     """The other built-in languages that the packages from conda-forge contain, in the same version."""
     setup: str = ""
-    """A bash script that completes the files. It runs in a sandbox, in their directory."""
+    """A bash script that runs after the packages are installed. It runs in a sandbox, in the
+    toolchain's directory.
+    """
     path: tuple[str, ...] = ("bin",)
     """The toolchain's directories that come first on PATH."""
     env: _Variables = {}
@@ -85,7 +93,8 @@ class InstallRecipe(_Table, frozen=True, kw_only=True):
 
 class ApiCommands(_Table, frozen=True, kw_only=True):
     """The commands of a language in another system's API that Accord implements, such as Judge0's.
-    Without ``run``, they are the language's own.
+
+    If ``run`` is empty, the language's default commands are used.
     """
 
     compile: str = ""
@@ -97,7 +106,7 @@ class Judge0Entry(ApiCommands, frozen=True, kw_only=True):
 
     ids: tuple[Annotated[int, msgspec.Meta(ge=1, le=1_000_000)], ...]
     title: str = ""
-    """The name in the list of languages, with ``{}`` for the version."""
+    """The name in Judge0's list of languages, with ``{}`` for the version."""
     file: _FileName | None = None
 
 
@@ -304,7 +313,9 @@ def strip_top_directory(paths: Iterable[str]) -> list[str]:
 LANGUAGE_BY_SUFFIX: Mapping[str, str] = {
     suffix: name for name in sorted(PRESETS, reverse=True) for suffix in PRESETS[name].suffixes
 }
-"""A suffix that several languages share belongs to the first by name: .cs to csharp, not to dotnet."""
+"""The language of each file suffix. If several languages share one, the alphabetically first gets
+it: .cs means csharp, not dotnet.
+"""
 
 
 def language_from_suffix(path: str) -> str | None:

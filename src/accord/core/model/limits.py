@@ -1,4 +1,6 @@
-"""The limits of a step. Nothing is ever unlimited: every limit has a default and a cap."""
+"""The limits of a task's compile or execute step. Nothing is ever unlimited: every limit has a
+default and a cap.
+"""
 
 from __future__ import annotations
 
@@ -67,7 +69,8 @@ def override_limits(
     The other time limit is unchanged if ``base`` deliberately sets it lower. Wrong types are left
     for validation to reject.
 
-    The ``file`` limit follows ``disk`` in the same way.
+    If only ``disk`` is given, the ``file`` limit is raised to match, unless ``base`` sets it
+    separately.
 
     >>> override_limits({}, {"disk": 10**10}, DEFAULT_MAX_LIMITS)
     {'disk': 10000000000, 'file': 10000000000}

@@ -24,8 +24,9 @@ class SecretMasker:
     """A streaming filter: call it with chunks of output, and it passes them to ``sink`` with secrets
     masked.
 
-    A possible start of a secret is held back until the next chunk or ``end``. Both secrets and output are
-    untrusted, so the time depends only on the size of the output, however similar the secrets are.
+    A possible start of a secret is held back until the next chunk or ``end``. Both secrets and
+    output are untrusted, so the matching algorithm's running time must depend only on the size of
+    the output, however similar the secrets are.
     """
 
     def __init__(self, secrets: Iterable[str], sink: Callable[[bytes], None]) -> None:

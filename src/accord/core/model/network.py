@@ -29,7 +29,8 @@ class HostRules:
     >>> rules.allows("mirror", 3142, "10.1.2.3"), rules.allows("mirror", 3142, "10.2.0.1")
     (True, False)
 
-    The name ``*`` allows every public host. It never leads to a private address, even a listed one.
+    The name ``*`` allows every public host. A host that only ``*`` matches may not resolve to a
+    private address, even one in a listed network.
 
     >>> rules = HostRules(["*", "10.1.0.0/16"])
     >>> rules.allows("any.test", 443, "93.184.215.14"), rules.allows("any.test", 443, "10.1.2.3")

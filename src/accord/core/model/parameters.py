@@ -85,7 +85,7 @@ class ListAxis(msgspec.Struct, frozen=True, kw_only=True, tag="values"):
 
 
 class TableAxis(msgspec.Struct, frozen=True, kw_only=True, tag="rows"):
-    """A table of parameters that vary together. Allowed only as the first, slowest axis."""
+    """A table of parameters that vary together. It must be the first axis, which varies slowest."""
 
     names: tuple[str, ...]
     rows: Content

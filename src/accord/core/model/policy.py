@@ -1,6 +1,7 @@
 """Cluster-wide task policy. A submitter's per-task policy is ``spec.Redundancy``.
 
-Rule numbers such as D2 refer to docs/reference/redundancy.md.
+A *replica* is one run of a task on one executor. Rule numbers such as T11 refer to
+docs/reference/redundancy.md.
 """
 
 from __future__ import annotations
@@ -38,7 +39,7 @@ class Policy(msgspec.Struct, frozen=True, kw_only=True):
     Ignored if ``priority_on_over`` is set.
     """
     comparison_timeout: float = 600.0
-    """The time limit for a comparison run."""
+    """The time limit for a comparison run: an extra run that compares a task's results in a sandbox."""
     comparison_attempts: int = 3
     """The maximum attempts at a comparison run. If all fail, the results count as different."""
     network_allowed: bool = False

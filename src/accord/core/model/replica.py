@@ -1,4 +1,5 @@
-"""Replicas, and the comparison runs that compare their results in a sandbox.
+"""Replicas (the runs of a task on executors), and the comparison runs that compare their results in
+a sandbox.
 
 Both are stored inside their task's document.
 
@@ -18,7 +19,8 @@ from accord.core.model.result import ErrorClass, Result, Verdict
 class ReplicaState(enum.StrEnum):
     """A replica's state, which goes from unsent to in_progress to over.
 
-    A lost replica may go back while a cancellation waits for its sandbox.
+    If the task is cancelled, a replica that timed out goes back to in_progress until its executor
+    confirms the kill.
     """
 
     UNSENT = "unsent"
@@ -43,11 +45,11 @@ class Outcome(enum.StrEnum):
     DETACHED = "detached"
     """The replica's executor registered again and no longer had it."""
     RETRIED = "retried"
-    """The program ran to a verdict that the task's rules retry (``failures``)."""
+    """The program ran to a verdict for which the task's retry rules request another attempt."""
 
 
 class Validity(enum.StrEnum):
-    """The validator's decision on a successful replica's result."""
+    """The outcome of comparing a successful replica's result with those of the other replicas."""
 
     INIT = "init"
     VALID = "valid"
@@ -69,7 +71,9 @@ VALIDITY_LABELS = {
 
 
 class Stage(enum.StrEnum):
-    """The progress of passing a finished task to its handler, or of deleting files."""
+    """The progress of passing a finished task to its completion handler (such as a webhook), or of
+    deleting files.
+    """
 
     INIT = "init"
     READY = "ready"
@@ -111,7 +115,9 @@ class Replica(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     owner: str = ""
     """The owner of the executor; empty if it has none."""
     volunteer: bool = False
-    """True if the executor is a volunteer's, whose reports count only if another owner confirms them."""
+    """True if the executor is a volunteer's untrusted machine. Its reports count only if a machine
+    of another owner confirms them.
+    """
     registration: RegistrationId | None = None
     sent_time: float | None = None
     report_deadline: float | None = None
@@ -127,7 +133,9 @@ class Replica(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     message: str = ""
     """The reason for the outcome, if it needs one."""
     started: bool = False
-    """True if the program is known to have started; see ``FinishedReplica.started``."""
+    """True if the program is known to have started. A killed submission counts as started only if
+    it had reached a hidden test case.
+    """
     killed_at: float | None = None
     """When the replica's sandbox was reported empty after a kill."""
     validity: Validity = Validity.INIT

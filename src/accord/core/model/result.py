@@ -4,6 +4,10 @@ A *function test* is Python code that calls the program's functions. An *isolate
 sandbox, and its *boundary* is the set of values and operations that can pass between the two. A *pack*
 is one blob that holds all test cases of a task. A *host toolchain* is a compiler or interpreter from
 the executor's own machine, as opposed to one that Accord has installed.
+
+A *replica* is one run of a task on one executor. A *step* is its compile or execute command. A
+*reference solution* is a trusted, correct program, which is run to find out what a function test
+needs.
 """
 
 from __future__ import annotations
@@ -37,7 +41,9 @@ def inline_content(data: bytes) -> Content:
 
 
 def is_damaged(content: Content) -> bool:
-    """Return whether the content has inline bytes that do not match its digest. SQLite has no checksums."""
+    """Return whether the content has inline bytes that do not match its digest. SQLite has no
+    checksums, so it would not notice such corruption.
+    """
     return content.inline is not None and inline_content(content.inline) != content
 
 
@@ -74,7 +80,9 @@ class ErrorClass(enum.StrEnum):
     or the task.
     """
     INTERRUPTED = "interrupted"
-    """The run failed after a signal, a pause or a clock change. If that recurs, the verdict stands."""
+    """The run failed after a signal, a pause or a clock change. If the retries are interrupted too,
+    the last verdict is accepted.
+    """
     TOOLCHAIN_FAIL = "toolchain_fail"
     """The run failed while the machine's compiler or interpreter was broken, or being changed."""
     NO_SPACE = "no_space"
@@ -88,7 +96,9 @@ class ErrorClass(enum.StrEnum):
 
 
 TRANSIENT_ERROR_CLASSES = (ErrorClass.STARVED, ErrorClass.INTERRUPTED, ErrorClass.TOOLCHAIN_FAIL)
-"""The error classes that count neither against the executor nor toward ``max_error_replicas``."""
+"""The error classes that count neither against the executor's reputation nor toward
+``max_error_replicas``.
+"""
 
 
 class StackFrame(msgspec.Struct, frozen=True, kw_only=True):
@@ -174,7 +184,9 @@ class TestIsolation(msgspec.Struct, frozen=True, kw_only=True):
     reason: str = ""
     """Why the test is not isolated."""
     unsupported: int = 0
-    """The number of test cases in which the program left the boundary of the isolated test."""
+    """The number of test cases that needed a value or operation that cannot pass between the
+    isolated test and the program.
+    """
     write_back: bool = False
     """For a reference solution: whether the test needs to see changes to shared values."""
     used_interface: tuple[str, ...] | None = None
@@ -250,9 +262,10 @@ class CaseResult(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 class EncodedCases(msgspec.Struct, frozen=True, kw_only=True):
     """Test case results in the form in which they are sent and stored. ``Result.cases`` decodes them.
 
-    The judicator only limits and compares these byte strings, so its work does not grow with the number of
-    test cases. What replicas must agree on is separate from the rest, and is stored only once: an executor
-    cannot report one verdict for the comparison and another for display.
+    The judicator (the scheduler) only limits and compares these byte strings, so its work does not
+    grow with the number of test cases. What replicas must agree on is separate from the rest, and
+    is stored only once: an executor cannot report one verdict for the comparison and another for
+    display.
     """
 
     verdicts: bytes
@@ -477,8 +490,10 @@ def clamp(value: float, maximum: float) -> float:
 def sanitize_feedback(
     feedback: Feedback | None, verdict: Verdict, *, is_partial: bool = False
 ) -> Feedback | None:
-    """Keep feedback only for a failed check, a partial score, or a failed run, which an interactor
-    explains. Drop it if it is too long.
+    """Return the feedback, or None if it is too long or the verdict should have none.
+
+    Feedback is expected for a failed check, a partial score, and a failed run, on which an
+    interactor may comment.
     """
     is_expected = is_partial or verdict in _VERDICTS_WITH_FEEDBACK
     fits = _feedback_chars(feedback) <= MAX_INLINE_FEEDBACK_CHARS

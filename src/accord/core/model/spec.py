@@ -1,8 +1,17 @@
-"""What a user submits: the program, its test cases and checks, its requirements and its redundancy.
+"""The task spec, which users submit: a program, its test cases and checks, its requirements and its
+redundancy.
 
-A *pack* is one blob that holds all test cases of a task. A *host toolchain* is a compiler or
-interpreter from the executor's own machine; an *installed* one is stored on the server, and executors
-fetch it.
+The docstrings of the fields also appear in the API schema and the reference. They use the following
+terms:
+
+- A *replica* is one run of a task on one executor. The *quorum* is the number of replicas whose
+  results are compared.
+- A *problem* is a teacher's stored set of test cases, to which programs are submitted.
+- A *pack* is one blob that holds all test cases of a task.
+- A *toolchain* is one exact version of a compiler or interpreter. A *host* toolchain is on the
+  executor's own machine. An *installed* one is stored on the server, and executors fetch it.
+- A *function test* is Python code that calls the program's functions. An *isolated* one runs in
+  another sandbox than the program, so the program cannot tamper with it.
 """
 
 from __future__ import annotations
@@ -50,7 +59,7 @@ class Secret(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Step(msgspec.Struct, frozen=True, kw_only=True):
-    """One command."""
+    """One command of a task, which compiles or executes the program."""
 
     command: str | tuple[str, ...]
     """A string is a bash script. A list is a program and its arguments, run without a shell."""
@@ -83,7 +92,7 @@ class Runnable(msgspec.Struct, frozen=True, kw_only=True):
     """The step that runs the program."""
 
 
-# -- comparators: when results agree----------------------------------------------------------
+# -- comparators: when two replicas' results agree -------------------------------------------
 
 
 class DefaultComparator(msgspec.Struct, frozen=True, kw_only=True, tag_field="type", tag="default"):
@@ -139,7 +148,7 @@ Comparator = (
 """The rule by which two results of a task agree; ``validator`` applies it."""
 
 
-# -- output checks -------- ------------------------------------------------------------------
+# -- output checks ---------------------------------------------------------------------------
 
 
 class _OutputCheck(msgspec.Struct, frozen=True, kw_only=True, tag_field="type"):
@@ -314,18 +323,19 @@ class Interactor(Runnable, frozen=True, kw_only=True):
     modules: Annotated[tuple[str, ...], constraint(maxItems=100)] = ()
     """For python: the program's modules that the tests may import. Defaults to main."""
     entry_points: Annotated[tuple[str, ...], constraint(maxItems=MAX_TEST_NAMES)] = ()
-    """For python: the only names that an isolated test takes from the program. By default, those that it
-    imports from the program, or uses without defining them.
+    """For python: the only names of the program that an isolated test can access. The default is
+    the names that the test imports from the program, or uses without defining them.
     """
     isolated: bool | None = None
-    """For python: whether the tests run apart from the program. By default, a test case does if it has an
-    interface, or if the server has gateway.isolate_tests.
+    """For python: whether the tests run in another sandbox than the program. By default, a test
+    case is isolated if it sets interface, or if the server sets gateway.isolate_tests.
     """
     require_isolation: bool = False
     """For python: isolate the tests, and reject a test case that is marked unisolated."""
     reference: bool = False
-    """For python: the program is a trusted solution. Each test case's test_isolation then says whether it
-    can be isolated, and with which interface, write_back and entry_points.
+    """For python: treat the program as a trusted, correct solution. In the result, each test case's
+    test_isolation then says whether the test can be isolated, and which values of interface,
+    write_back and entry_points it needs.
     """
     passes: PassCount = 1
     """For kattis: the maximum number of runs per test case. The interactor writes the next run's input."""
@@ -349,19 +359,25 @@ class Case(msgspec.Struct, frozen=True, kw_only=True):
     limits: Limits | None = None
     """Limits for this test case. Omitted limits are those of the execute step."""
     checker_args: Annotated[tuple[str, ...], constraint(maxItems=100)] = ()
-    """Extra arguments for the checker or interactor, or the kattis comparison, appended to its own."""
+    """Extra arguments for this test case, appended to those of the checker, the interactor or the
+    kattis comparison.
+    """
     args: Annotated[tuple[str, ...], constraint(maxItems=100)] = ()
     """Extra arguments for the program, appended to its own."""
     files: Annotated[Mapping[str, Content], constraint(maxProperties=256)] = {}
     """Files placed in the working directory for this test case, by relative path."""
     unisolated: Annotated[str, constraint(maxLength=MAX_REASON_CHARS)] = ""
-    """If set, the reason why its function test runs in the program's process, where it can be cheated."""
+    """If set, the test code runs in the program's process, where the program can tamper with it.
+    The value is the reason.
+    """
     interface: Annotated[tuple[str, ...], constraint(maxItems=MAX_TEST_NAMES)] | None = None
-    """The attributes and operators that its isolated test may use on the program's objects, such as push
-    and __add__. * allows all.
+    """The attributes and operators that the isolated test code may use on the program's objects,
+    such as push and __add__. * allows all.
     """
     write_back: bool | None = None
-    """Whether its isolated test and the program see each other's changes to the values that they share."""
+    """Whether the isolated test code and the program see each other's later changes to arguments
+    and return values.
+    """
 
 
 class CasePackRef(msgspec.Struct, frozen=True, kw_only=True):
@@ -398,19 +414,25 @@ class CasePackRef(msgspec.Struct, frozen=True, kw_only=True):
     samples: int = 0
     """The number of leading test cases that are public samples."""
     sample_points: tuple[tuple[str, float], ...] = ()
-    """The name and points of the first samples, if each adds its own points to the score."""
+    """The names and points of the first samples, for display. They are listed only if the score is
+    a sum that includes their points.
+    """
     show: str = "tests"
-    """How much submitters see, copied from the problem's rules."""
+    """How much of a result submitters see: ``differences`` from the expected output, the verdicts
+    of the ``tests``, or only the ``score``.
+    """
     exam: bool = False
     """True if the problem is an exam."""
     is_autograder: bool = False
-    """True if an autograder in the task's image decides the score. ``pack`` is then not a case pack, but
-    the metadata that the autograder gets.
+    """True if an autograder (a teacher's grading script) in the task's image decides the score.
+    ``pack`` is then not a case pack, but the metadata that the autograder gets.
     """
     reader: UserName = UserName("")
     """The submitter, if they may read the hidden test cases anyway."""
     source_name: str = ""
-    """The name under which a single source file was submitted. Included code may import it."""
+    """The name under which a single source file was submitted. The problem's own source files may
+    import the submission by this name.
+    """
     assignment: str = ""
     """The assignment that the task was submitted to, as ``COURSE/NAME/ID``. Empty for a submission
     directly to the problem.
@@ -432,7 +454,7 @@ class CasePackRef(msgspec.Struct, frozen=True, kw_only=True):
         return self.assignment or self.problem
 
 
-# -- scheduling -- ---------------------------------------------------------------------------
+# -- scheduling ------------------------------------------------------------------------------
 
 
 class Requirements(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -447,7 +469,10 @@ class Requirements(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True
     isolation: Annotated[str, constraint(enum=("", *ISOLATION_LEVELS))] = ""
     """The minimum isolation level. If empty, the cluster's default."""
     language_version: Annotated[str, constraint(maxLength=100)] = ""
-    """A version prefix (3.11 matches 3.11.2) or a toolchain's name (pypy) or digest, or host or any."""
+    """The version of the language: a prefix (3.11 matches 3.11.2), or a toolchain's name (pypy) or
+    digest. With host, the executor's own compiler is used. With any, its version may also differ
+    between the tasks of a problem or batch.
+    """
 
 
 class Image(msgspec.Struct, frozen=True, kw_only=True):
@@ -490,13 +515,15 @@ class Environment(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True)
 
     @property
     def host_python(self) -> str:
-        """The version of Python that an executor must have for the environment; empty if it brings
-        its own.
+        """The version of Python that an executor must have for the environment; empty if the
+        environment includes Python.
         """
         return "" if self.image or self.interpreter else self.python
 
     def decides_toolchain(self, language: str) -> bool:
-        """Return whether programs in this environment have no choice of a toolchain for the language."""
+        """Return whether this environment determines the language's toolchain: it is an image, or
+        has packages for one Python version.
+        """
         return self.image is not None or (language == "python" and bool(self.python))
 
     @property
@@ -516,9 +543,13 @@ class Toolchain(ToolchainInfo, frozen=True, kw_only=True, omit_defaults=True):
     env: Mapping[str, str] = {}
     """The toolchain's environment variables, always with PATH."""
     provided_by: str = ""
-    """The language for which the files were installed, if that is another: cpp also provides c."""
+    """The language that was installed, if this toolchain came with another one. For example, it is
+    cpp for the C compiler of a C++ toolchain.
+    """
     image_shell: str = ""
-    """The shell of an image, bash or sh. If this is empty, the files are added to the host's."""
+    """If the toolchain is a container image, its shell: bash or sh. Otherwise empty, and the
+    sandbox sees the toolchain's files in addition to the host's.
+    """
 
     @property
     def is_installed(self) -> bool:
@@ -526,7 +557,9 @@ class Toolchain(ToolchainInfo, frozen=True, kw_only=True, omit_defaults=True):
 
     @property
     def is_named_variant(self) -> bool:
-        """True for one such as python@pypy, which only tasks that name it get."""
+        """True if the part after the @ is a name instead of a version, as in python@pypy. A task
+        gets such a toolchain only if it asks for it.
+        """
         return self.variant[:1].isalpha()
 
     @property
@@ -535,7 +568,9 @@ class Toolchain(ToolchainInfo, frozen=True, kw_only=True, omit_defaults=True):
 
     @property
     def environment(self) -> Environment:
-        """An installed toolchain's files. Executors fetch, unpack and cache them as they do an image."""
+        """An installed toolchain's files as an environment, so that executors can fetch, unpack and
+        cache them like an image.
+        """
         image = Image(
             manifest=self.layers[-1],
             architecture=self.architecture,
@@ -588,7 +623,7 @@ class Redundancy(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     or nothing (none).
     """
     adaptive: bool = False
-    """Accept one result if its executor is trusted."""
+    """Accept a single result, without a quorum, if its executor has a long record of correct results."""
 
 
 class Assimilation(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -638,7 +673,9 @@ class Spec(Runnable, frozen=True, kw_only=True, omit_defaults=True, dict=True):
     outputs: Annotated[tuple[str, ...], constraint(maxItems=100)] = ()
     """The output files to collect, as globs relative to the working directory."""
     environment: Environment | None = None
-    """The name of an environment, as of submission: an image to run in, or Python packages in /env."""
+    """The name of an environment: an image to run in, or Python packages in /env. Changes to it
+    after the submission do not affect the task.
+    """
     live_input: bool = False
     """Accept input while the program runs, from the task's page or through the API."""
     warm_worker: Annotated[str, constraint(maxLength=100)] = ""
@@ -648,8 +685,8 @@ class Spec(Runnable, frozen=True, kw_only=True, omit_defaults=True, dict=True):
     network: bool = False
     """Let the programs use the network. The administrator must allow it."""
     public: bool = False
-    """Allow volunteers' machines to run the task. They see all of it, and a result counts once two owners
-    agree.
+    """Allow volunteers' machines to run the task. Volunteers can read the whole task. A result is
+    accepted once the machines of two owners agree.
     """
     requires: Requirements = Requirements()
     """The requirements that an executor must meet."""
@@ -688,9 +725,13 @@ class Spec(Runnable, frozen=True, kw_only=True, omit_defaults=True, dict=True):
     verdict time_limit and the rest are skipped.
     """
     toolchain: Toolchain | None = None
-    """The program's toolchain. Set by Accord. If it is None, the executor chooses among its own."""
+    """The program's toolchain. Set by Accord. If it is None, the executor chooses among its host
+    toolchains.
+    """
     checker_toolchains: Mapping[str, Toolchain] = {}
-    """The installed toolchains of its checkers, interactor and comparator, by language. Set by Accord."""
+    """The installed toolchains of the task's checkers, interactor and comparator, by language. Set
+    by Accord.
+    """
 
     @property
     def problem(self) -> str:
@@ -713,7 +754,9 @@ class Spec(Runnable, frozen=True, kw_only=True, omit_defaults=True, dict=True):
 
     @property
     def image(self) -> Image | None:
-        """The image that the program runs in, which its toolchain or its environment may be."""
+        """The image that the program runs in: that of its toolchain, or else that of its
+        environment. None if neither is an image.
+        """
         if self.toolchain and self.toolchain.image_shell:
             return self.toolchain.environment.image
         return self.environment.image if self.environment else None

@@ -1,4 +1,5 @@
-"""The task document: a submitter's ``Spec`` together with the task's state and replicas.
+"""The task document: a submitter's ``Spec`` together with the task's state and its replicas (its
+runs on executors).
 
 The API, the wire and the stores use the same field names. A document is always replaced as a whole.
 
@@ -21,7 +22,7 @@ from accord.core.model.result import Content
 from accord.core.model.spec import Labels, Name, Priority, Spec, contents_in
 
 NEVER = 1e18
-"""The transition time of a task that has no timer pending."""
+"""The value of ``Task.transition_time``, the time of the task's next check, if no check is needed."""
 
 MAX_INLINE_STREAM_BYTES = 8 * 1024
 """An output stream longer than this is stored as a blob instead of in the document."""
@@ -42,7 +43,9 @@ class ErrorMask(enum.IntFlag):
     TOO_MANY_REPLICAS = 8
     CANCELLED = 16
     NO_CANONICAL = 32
-    """Assimilation was due without a result and without another reason (rule A2)."""
+    """The task was marked as finished with neither a result nor an error, so its document is
+    corrupt (rule A2).
+    """
     TOO_MANY_LOST = 64
     DEADLINE = 128
     BAD_INPUT = 256
@@ -73,11 +76,15 @@ class Task(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     parameters: Mapping[str, Scalar] = {}
     """The parameter values that were substituted into the batch's template to create this task."""
     reduces: BatchId | None = None
-    """The batch for which this task is the reduce task. A reduce task is not a member of that batch."""
+    """The batch whose results this task combines, as its reduce task. A reduce task is not a member
+    of that batch.
+    """
     retried_by: TaskId | None = None
     """The task that replaced this task in its batch. The batch no longer counts this one."""
     replayed_by: TaskId | None = None
-    """The task that resubmitted this one, if this one was a dead letter."""
+    """The task that resubmitted this failed one, which removes this one from the list of unresolved
+    failures (dead letters).
+    """
     labels: Mapping[str, str] = {}
     priority: int = 0
     key: str | None = None
@@ -97,19 +104,23 @@ class Task(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     target_replicas: int = 1
     """The number of replicas that the task should have. It increases when results disagree (rule V6)."""
     quorum: int | None = None
-    """The current quorum, if it differs from the spec's (rule S3); see ``quorum_of``."""
+    """The number of results needed, if it differs from the spec's. It is 1 while a trusted
+    executor's result would be enough (rule S3).
+    """
     hr_class: str = ""
-    """The homogeneous redundancy class: the platform that all this task's replicas must run on
-    (rules S1, T8).
+    """The homogeneous redundancy class: the OS or CPU type that all this task's replicas must run
+    on (rules S1, T8).
     """
     excluded_executors: tuple[ExecutorName, ...] = ()
-    """Executors that this task must not be sent to. For an audit, those that already returned a result."""
+    """Executors that this task must not be sent to. An audit, which reruns a task to check its
+    result, excludes the executors that have already run it.
+    """
     disputed_by: TaskId | None = None
-    """The audit that contradicts this task's result."""
+    """The audit (a rerun on other executors) whose result contradicts this task's."""
     compared_by: ExecutorName | None = None
-    """The executor of the comparison run that chose the canonical result, if one did."""
+    """The executor that ran ``comparison``, if that run decided which result is accepted."""
     comparison: ComparisonRun | None = None
-    """The comparison run that validation waits for, or whose result it uses."""
+    """The extra run that compares the replicas' results in a sandbox, if one is needed."""
     dependency_outcomes: tuple[DependencyOutcome, ...] = ()
     """The outcomes of the dependencies that are done."""
     has_dependents: bool = False
@@ -163,7 +174,8 @@ def referenced_blobs(task: Task) -> frozenset[Digest]:
     else:
         contents = []
     if pack and pack.assignment and pack.is_autograder:
-        # Rejudging needs the metadata, and hidden results may be published at the end of the term.
+        # Rejudging needs the metadata for the grading script, which is in ``pack``. Its output is
+        # kept too, because a teacher may publish hidden results at the end of the term.
         contents.append(pack.pack)
         for replica in task.replicas:
             contents += replica.result.contents() if replica.result else ()

@@ -69,10 +69,11 @@ class Token(msgspec.Struct, frozen=True, kw_only=True):
     revoked: float | None = None
     note: str = ""
     group: str = msgspec.field(default="", name="course")  # stored documents have the old name
-    """The group of users whose manager issued the token, and so knows its secret. Empty if there is none.
+    """The group of users, such as a course, whose manager issued the token and so knows its secret.
+    Empty if there is none.
 
-    An app defines the groups, and confirms on each use that the user is still a member. Such a token cannot
-    see the machines.
+    The app that defines the group confirms on each use that the user is still a member. Such a
+    token gives no access to information about the cluster's machines.
     """
     student: bool = False
     """True if the token cannot see information about the cluster's machines, although no group
@@ -81,7 +82,9 @@ class Token(msgspec.Struct, frozen=True, kw_only=True):
     issuer: str = ""
     """For a single sign-on login, the identity provider or LMS that authenticated the user."""
     parent: TokenId | None = None
-    """For a token that its user created, the token of the login that they did it from."""
+    """For a token that users created for themselves, the token of the login session in which they
+    did so.
+    """
 
     @property
     def can_see_machines(self) -> bool:
@@ -125,7 +128,7 @@ FLOOR_INODES = 50
 RESERVE_INODES = 200
 QUOTA_WARNING_RATIO = 0.8
 QUOTA_HOLD_RATIO = 1.25
-"""Results may exceed the quota by a quarter. Beyond that, the user's tasks are not sent."""
+"""Results may exceed the quota by a quarter. Beyond that, the user's tasks are not sent to executors."""
 _PURGE_HINT = "Delete done tasks that you no longer need: accord purge --done"
 
 
@@ -226,7 +229,9 @@ class Storage(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def disk_hold_reason(space: DiskSpace, reserve: int) -> str:
-    """Return why no tasks are sent if half the reserve is used up, otherwise an empty string."""
+    """Return why no tasks are sent to executors, or an empty string if they are. Sending stops once
+    half of the reserve is used.
+    """
     if space.free >= reserve // 2 and not space.lacks_inodes(RESERVE_INODES // 2):
         return ""
     return "The disk of the server is full. It stays pending until space is freed."

@@ -1,7 +1,11 @@
-"""Rules for the reports of volunteers' machines, which count only once another owner confirms them.
+"""Rules for results and failures that volunteers' untrusted machines report.
 
-All machines of one owner count as one. A comparator may ignore parts of a result, and nothing compares the
-messages of failures. Those parts stay in the task's document, but are withheld from its user.
+A *replica* is one run of a task on one machine. A volunteer's report of it counts only once a
+machine of another owner *confirms* it by reporting the same.
+
+All machines of one owner count as one. Accepting a result does not confirm all of it: the
+comparison may ignore some outputs, and always ignores failure messages. Unconfirmed parts stay in
+the task's document, but are withheld from its user.
 """
 
 from __future__ import annotations
@@ -90,7 +94,8 @@ def withhold_unconfirmed(task: Task) -> Task:
 def confirmed_part(task: Task, replica: Replica, *, keep_streams: bool = False) -> Replica:
     """Return a replica without the files, streams and messages that no other owner confirmed.
 
-    The server's own machines need no confirmation, except for their files if the user set a quorum.
+    The operator's own machines are trusted. Only their output files need confirmation, and only if
+    the task does not accept a single trusted result (``redundancy.adaptive``).
     """
     if not task.spec.public or (task.spec.redundancy.adaptive and not replica.volunteer):
         return replica

@@ -1,1 +1,1 @@
-"""Which executor gets which replica: matching, fair shares and reputation."""
+"""Decide which executor runs which task: matching, fair shares and reputation."""

@@ -1,10 +1,14 @@
-"""The judicators' model of an executor: capabilities, reputation, lease and prefetching.
+"""The scheduler's model of an executor: its capabilities, reputation, liveness and prefetching.
 
-A registration (one run of an executor process) is lost if it sends no report for the duration of a
-lease, or once both of its connections have broken. After a judicator outage, every executor gets a full
-lease to report. If runs are shorter than two round trips, slots would sit idle between polls, so the
-executor prefetches tasks (``PrefetchController``). For programs of 5 ms, that gives 2.2 times the
-throughput on one machine, and 4.9 times at a round trip of 20 ms.
+An executor polls a judicator (a scheduler node) for work, and each poll carries a *report* of its
+state. It has a number of *slots*, each of which runs one replica (one run of a task) at a time. A
+*toolchain* is a compiler or interpreter, and its *probe* is the command that prints its version.
+
+A registration (one run of an executor process) is lost if it sends no report within a timeout, the
+*lease*, or soon after its connections to the judicator have broken. After a judicator outage, every
+executor gets a full lease to report. If runs are shorter than two round trips, slots would sit idle
+between polls, so the executor prefetches tasks (``PrefetchController``). For programs of 5 ms, that
+gives 2.2 times the throughput on one machine, and 4.9 times at a round trip of 20 ms.
 """
 
 from __future__ import annotations
@@ -26,8 +30,8 @@ from accord.core.scheduling.reputation import DAY_SECONDS, Reliability, TrustPol
 MAX_SLOTS = 1_000
 """The maximum number of slots of one executor. Higher slot numbers are reserved for checker sandboxes."""
 SETUP_SLOT = 2 * MAX_SLOTS
-"""The slot number for sandboxes that precompile libraries or unpack environments. Under root, its
-uid owns the unpacked image layers.
+"""The slot number for sandboxes that precompile libraries or unpack environments. If the executor
+runs as root, each slot has its own uid, and this slot's uid owns the unpacked image layers.
 """
 MAX_BENCHMARK = 1000.0
 
@@ -75,7 +79,9 @@ class ExecutorInfo(msgspec.Struct, frozen=True, kw_only=True):
     cores: int = 1
     memory: int = 0
     disk: int | None = None
-    """The bytes of disk space for large working directories. None if it keeps them in memory too."""
+    """The bytes of disk space for large working directories. None if the executor keeps all working
+    directories in memory.
+    """
     slots: int = 1
     isolation: Isolation
     version: str = ""
@@ -86,7 +92,9 @@ class ExecutorInfo(msgspec.Struct, frozen=True, kw_only=True):
     run none.
     """
     toolchain_architecture: str = ""
-    """The CPU architecture of the installed toolchains that it can run. Empty if it can run none."""
+    """The CPU architecture for which the executor can run toolchains that it fetches from the
+    server. Empty if it can run none.
+    """
     no_images_reason: str = ""
     """Why the executor can run no images."""
     public: bool = False
@@ -245,7 +253,8 @@ def host_selector(pinned: ToolchainInfo) -> str:
     """Return the version constraint that selects, among an executor's own toolchains, the one that a
     problem or batch is fixed to.
 
-    It leaves out the patch level, because a security update must not stop every problem.
+    The constraint omits the patch level. Otherwise no executor would match after a security update
+    of the compiler.
 
     >>> host_selector(ToolchainInfo(name="java", version="javac 17.0.15"))
     '17.0'
@@ -334,7 +343,7 @@ def format_future_time(time: float, now: float) -> str:
     return f"{hour:02}:{minute:02} UTC{days_suffix}"
 
 
-# -- when its registration is lost ------------------------------------------------------------
+# -- when an executor is lost ------------------------------------------------------------
 
 
 class LeaseTimeouts(msgspec.Struct, frozen=True, kw_only=True):
@@ -416,7 +425,7 @@ class PrefetchController:
         self._mean_run_seconds = _moving_average(self._mean_run_seconds, seconds)
 
     def record_round_trip(self, seconds: float) -> None:
-        """Record the duration of a poll, excluding the time that the judicator held it."""
+        """Record the duration of a poll, excluding the time that the judicator spent waiting for tasks."""
         self._mean_round_trip = _moving_average(self._mean_round_trip, max(0.0, seconds))
 
     @property

@@ -1,10 +1,13 @@
 """Matching of pending tasks to executors.
 
-Few distinct sets of requirements exist, so executors are matched against *requirement classes*. Tasks with
-the same class, user and priority form a *queue*. ``score`` ranks the queues that an executor can serve,
-and the tasks at the head of the best queue are claimed.
+Few distinct sets of requirements exist, so executors are matched against *requirement classes*.
+Tasks with the same class, user and priority form a *queue*. ``score`` ranks the queues that an
+executor can serve, and the tasks at the head of the best queue are claimed, that is, assigned to
+it.
 
-Rule numbers such as S1 refer to docs/reference/redundancy.md.
+A *replica* is one run of a task on one executor. A *comparison run* is an extra run that compares
+the replicas' results. A *slot* is an executor's capacity for one small run at a time. Rule numbers
+such as S1 refer to docs/reference/redundancy.md.
 """
 
 from __future__ import annotations
@@ -45,7 +48,9 @@ class RequirementClass(msgspec.Struct, frozen=True, kw_only=True):
 
     language: str = ""
     version: str = ""
-    """The toolchain version constraint (see ``matches_version``)."""
+    """The required version of the compiler or interpreter: a prefix such as 3.11, or a name such as
+    pypy.
+    """
     checker_languages: tuple[str, ...] = ()
     """The other languages that the task's checkers and interactor need. They run outside its image."""
     tags: tuple[str, ...] = ()
@@ -53,7 +58,7 @@ class RequirementClass(msgspec.Struct, frozen=True, kw_only=True):
     memory: int = 0
     """Bytes that a machine must have, rounded up to a power of two of at least 512 MiB."""
     reserved_memory: int = 0
-    """Bytes of memory reserved while the task runs, rounded up more finely."""
+    """Bytes of memory reserved while the task runs, rounded up by at most a quarter."""
     disk: int = 0
     """Bytes reserved for a large working directory, or 0 for one that is always in memory."""
     isolation: str = ""
@@ -373,7 +378,12 @@ def platform_mismatch(task: Task, os: str, cpu: str) -> str:
 
 
 def is_platform_unconfirmed(task: Task, info: ExecutorInfo, others: Iterable[Executor]) -> bool:
-    """Return whether a volunteer would commit the task to a platform that no other owner has (rule S1)."""
+    """Return whether this executor would tie the task to a platform that no other owner's executor
+    has.
+
+    The first replica determines the platform of all replicas (rule S1), so nobody could confirm
+    this executor's result.
+    """
     homogeneous = task.spec.redundancy.homogeneous
     if homogeneous == "none" or task.hr_class:
         return False
@@ -395,11 +405,12 @@ def should_avoid(
 ) -> bool:
     """Return whether the task should not be sent to this executor now.
 
-    ``others`` are the other online executors that satisfy its class. After an infrastructure fault, an
-    executor on which the task has failed less often is preferred, so that neither a bad host nor a bad
-    task strikes twice in a row. The preference ends AVOIDANCE_TIMEOUT_SECONDS after the last fault,
-    because the better executor may be busy for hours. An executor that keeps handing the task back is
-    avoided in the same way.
+    ``others`` are the other online executors that satisfy its class. After an infrastructure fault,
+    an executor on which the task has failed less often is preferred, so that a faulty machine does
+    not fail the task repeatedly, and a harmful task does not hit one machine repeatedly. The
+    preference ends AVOIDANCE_TIMEOUT_SECONDS after the last fault, because the better executor may
+    be busy for hours. An executor that keeps returning the task unstarted is avoided in the same
+    way.
     """
     if is_excluded(task, executor, owner):
         return True
@@ -436,8 +447,10 @@ def should_avoid_for_comparison(
 
 
 def is_excluded(task: Task, executor: ExecutorName, owner: str = "") -> bool:
-    """Return whether the executor is barred, or it or its owner already has a replica that must be
-    distinct.
+    """Return whether the executor must not run the task.
+
+    That is so if the task excludes it, if its owner has failed the task too often, or if replicas
+    must be independent and it or its owner already has one.
     """
     if task.spec.public and owner in barred_owners(task):
         return True
@@ -470,8 +483,10 @@ def may_run_comparison(task: Task, executor: ExecutorName, owner: str = "") -> b
 
 
 def _is_same_source(task: Task, replica: Replica, executor: str | None, owner: str) -> bool:
-    """Return whether the two executors count as one under ``distinct``. Ownerless executors are
-    independent.
+    """Return whether ``executor`` and the replica's executor count as the same under
+    ``redundancy.distinct``.
+
+    Two executors without an owner count as different.
     """
     distinct = task.spec.redundancy.distinct
     if distinct == "none":

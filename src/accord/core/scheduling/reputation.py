@@ -1,13 +1,15 @@
 """Executor reputation: quotas, quarantine, trust, credit and audits.
 
-One small document per executor and task class (usually the language) determines the daily quota, the
-quarantine, and whether results are accepted without replication. Constants come from BOINC where noted.
-Random draws are passed in as arguments, and times are store time.
+One small document per executor and task class (usually the language) determines the daily quota,
+the quarantine, and whether results are accepted without replication. Constants come from BOINC
+where noted. Random draws are passed in as arguments, and times are by the database's clock.
 
 Rule numbers such as S4 refer to docs/reference/redundancy.md.
 
-An *adaptive* task accepts a single result from a trusted executor. An *audit* reruns a task on other
-executors after a trusted one has returned a wrong result.
+A *replica* is one run of a task on one executor, and a *slot* is an executor's capacity for one
+replica at a time. *Credit* measures the CPU work of valid replicas. An *adaptive* task accepts a
+single result from a trusted executor, except in random *spot checks*. An *audit* reruns a task on
+other executors after a trusted one has returned a wrong result.
 """
 
 from __future__ import annotations
@@ -187,8 +189,9 @@ def after_success(record: Reliability, policy: TrustPolicy) -> Reliability:
     """Record a reported verdict. The quarantine ends, and the quota doubles up to the default, then grows
     by one.
 
-    BOINC raises the quota only for a valid result. Here, thousands of results per hour may be waiting for
-    a second one, and the quota only targets executors that waste the work they are sent.
+    BOINC raises the quota only for a valid result. Accord does not wait for validation: thousands
+    of results per hour may be waiting for a second result, so a healthy executor would use up its
+    quota meanwhile.
     """
     quota = _quota(record, policy)
     quota = min(2 * quota, policy.daily_quota) if quota < policy.daily_quota else quota + 1
@@ -221,8 +224,9 @@ def after_invalid(
 ) -> Reliability:
     """Record an invalid result, which resets all trust.
 
-    Set ``suspend`` if the executor was trusted and the task relied on that. A result that was merely
-    outvoted does no harm, and may come from a nondeterministic program.
+    Set ``suspend`` if the executor was trusted and the task relied on that. A result that was
+    merely outvoted by other replicas was never accepted, and may come from a nondeterministic
+    program.
     """
     quota = _quota(record, policy)
     suspension = policy.suspension * 2.0 ** min(record.invalid_results, 16)
@@ -452,7 +456,7 @@ def reputation_events(before: Task, after: Task) -> tuple[ReputationEvent, ...]:
     events: list[ReputationEvent] = []
     for replica in new:
         events += _replica_events(after, old_by_number.pop(replica.number, None), replica)
-    # Replicas that are no longer in the task were handed back.
+    # Replicas that are no longer in the task were returned unstarted.
     handed_back = (r for r in old_by_number.values() if r.state is ReplicaState.IN_PROGRESS)
     events += [_build_event(after, replica, ReputationEventKind.EXCUSED) for replica in handed_back]
     return tuple(events + _confirmation_events(before, after))
@@ -491,7 +495,8 @@ def _confirmation_events(before: Task, after: Task) -> list[ReputationEvent]:
 def _is_evidence_about(task: Task, replica: Replica) -> bool:
     """Return whether the task's result may change the reputation of this replica's executor.
 
-    The reputation of the server's own machines decides about private work, so volunteers have no say in it.
+    Results from volunteers' machines alone never change the reputation of the operator's own
+    machines. Otherwise volunteers could influence which machines are trusted with private tasks.
     """
     if replica.volunteer or not task.spec.public:
         return True
@@ -578,7 +583,11 @@ _EVENT_HANDLERS: Mapping[
 
 
 def _event_kinds(earlier: Replica | None, replica: Replica) -> list[ReputationEventKind]:
-    """Classify a replica's change. Program failures, aborts and hand-backs are not the executor's fault."""
+    """Return the kinds of event that a replica's change causes.
+
+    The executor is not blamed if the program failed, or if the replica was aborted or returned
+    unstarted.
+    """
     kinds = []
     was_in_progress = earlier is not None and earlier.state is ReplicaState.IN_PROGRESS
     if earlier is None or earlier.outcome is not replica.outcome:
@@ -648,11 +657,12 @@ def claimed_credit(replica: Replica, benchmark: float) -> float:
 
 
 def grant_credit(task: Task, benchmarks: Mapping[ExecutorName, float]) -> Task:
-    """Return the task with credit granted to its valid replicas: each gets the median of their claims.
+    """Return the task with credit granted to its valid replicas: each gets the median of their
+    ``claimed_credit``.
 
-    Volunteers' claims count only if there are no others, and then the lower median is taken, so that no
-    single owner can raise it. A replica validated later gets the same as the others (V1). An unknown
-    benchmark counts as 1.
+    Volunteers' claims count only if there are no others, and then the lower median is taken, so
+    that no single owner can raise it. A replica validated later gets the same as the others
+    (rule V1). An unknown benchmark counts as 1.
     """
     valid = [r for r in task.replicas if r.validity is Validity.VALID]
     if not valid:

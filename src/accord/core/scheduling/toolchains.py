@@ -1,11 +1,13 @@
-"""Decides which toolchain compiles and runs a program.
+"""Decide which toolchain (an exact version of a compiler or interpreter) compiles and runs a
+program.
 
-A task names a language and, in ``requires.language_version``, a *selector*: a version prefix, the name of a
-variant such as pypy, the start of a digest, or one of ``HOST_SELECTORS``. The toolchain is then either an
-*installed* one, whose files executors fetch from the server, or a *host* toolchain of the executor.
+A task names a language and, in ``requires.language_version``, a *selector*: a version prefix, the
+name of a variant such as pypy, the start of a digest, or ``host`` or ``any`` for the executor's own
+toolchain. The toolchain is then either an *installed* one, whose files executors fetch from the
+server, or a *host* toolchain of the executor.
 
-A problem or a batch has *pins*: the toolchain that each selector got the first time. Its later tasks get the
-same one, whatever has been installed or has joined since.
+A problem or a batch has *pins*: the toolchain that each selector got the first time. Its later
+tasks get the same one, even if newer toolchains or executors have been added since.
 """
 
 from __future__ import annotations
@@ -47,9 +49,10 @@ def select_installed(
 ) -> Toolchain | None:
     """Return the installed toolchain for a selector, or None if a host toolchain is to be used.
 
-    ``installed`` has the newest first. A name or digest wins, then the toolchain that was installed under
-    the language's plain name, then the hosts', then one that was installed with a version. So installing
-    ``java@21`` changes nothing for tasks that already had a Java.
+    ``installed`` has the newest first. The order of preference is: an exact match of name or
+    digest; a toolchain installed under the language's plain name; a host toolchain; a toolchain
+    installed with a version in its name. So installing ``java@21`` changes nothing for tasks that
+    already had a Java.
     """
     if selector in HOST_SELECTORS:
         return None
@@ -70,7 +73,9 @@ def select_installed(
 
 
 class ToolchainChooser:
-    """Chooses among the ``installed`` toolchains, newest first, and those of the cluster's own executors."""
+    """Chooses among the ``installed`` toolchains, newest first, and the host toolchains of the
+    executors that are not volunteers'.
+    """
 
     def __init__(
         self,
@@ -84,7 +89,9 @@ class ToolchainChooser:
 
     @functools.cached_property
     def _executors(self) -> list[Executor]:
-        """The executors are listed on demand, because most tasks are bound without them."""
+        """The executors that are not volunteers'. They are listed on first use, because most
+        choices do not need them.
+        """
         return own_executors(self._list_executors())
 
     @property
@@ -117,7 +124,8 @@ class ToolchainChooser:
             except Invalid as error:
                 error.fields["field"] = fields_by_language.get(language, "language")
                 raise
-            # A checker takes any host toolchain, because it must run on the program's executor.
+            # A checker is never tied to one host toolchain, because it must run on whichever
+            # executor runs the program.
             if chosen and chosen.is_installed:
                 checker_toolchains[language] = chosen
         if toolchain is None and not checker_toolchains:
@@ -165,14 +173,16 @@ class ToolchainChooser:
 
     def _choose_host(self, spec: Spec, language: str, selector: str) -> ToolchainInfo | None:
         """Return the host toolchain to pin. It has no version if any that matches the selector will do."""
-        # A batch's owner who names a version accepts all that match. Volunteers have all kinds.
+        # Pin no exact version if the selector allows any, if volunteers' diverse machines may run
+        # the task, or if a batch asks for a version prefix.
         if selector == ANY_HOST or spec.public or (selector[:1].isdigit() and not spec.problem):
             is_present = self._has_host_toolchain(language, selector)
             return ToolchainInfo(name=language) if is_present else None
         needs = replace(class_from_spec(spec, ""), checker_languages=())
         suitable = [e for e in self._executors if satisfies(e, needs, self._min_isolation)]
         quorum = 1 if spec.redundancy.distinct == "none" else spec.redundancy.min_quorum
-        # If no version can reach the quorum, none is pinned, and the replicas must agree across versions.
+        # A task may need results from several executors (its quorum). If no version is on enough
+        # executors, none is pinned, and results from different versions are compared.
         return _find_most_common(suitable, language, selector, quorum)
 
     def _load_pinned(self, spec: Spec, pinned: ToolchainInfo) -> Toolchain | None:
@@ -224,7 +234,11 @@ def explain_missing_pin(problem: str, pinned: ToolchainInfo) -> str:
 
 
 def _format_install_argument(toolchain: ToolchainInfo) -> str:
-    """Return what to install. An added language's definition is removed with its last toolchain."""
+    """Return the argument of ``accord language install`` that installs this toolchain again.
+
+    A language that is not built in needs its TOML file, because its definition is deleted with its
+    last toolchain.
+    """
     if toolchain.language in PRESETS:
         return toolchain.name
     return pin_key("FILE.toml", toolchain.variant)
@@ -233,7 +247,10 @@ def _format_install_argument(toolchain: ToolchainInfo) -> str:
 def _find_most_common(
     executors: Collection[Executor], language: str, selector: str, min_executors: int = 1
 ) -> ToolchainInfo | None:
-    """Return the matching host toolchain with the most slots, among the online executors if any has one."""
+    """Return the matching host toolchain whose executors can run the most tasks at once, or None.
+
+    Offline executors count only if no online one has a match.
+    """
     matches = [
         (executor, ToolchainInfo(name=name, version=executor.info.languages[name]))
         for executor in executors
@@ -253,7 +270,9 @@ def _find_most_common(
 def describe_host_differences(
     executors: Iterable[Executor], installed: Iterable[Toolchain]
 ) -> list[str]:
-    """Describe each host toolchain whose version differs, unless an installed one replaces it."""
+    """Return a warning for each host toolchain whose version differs between executors, unless an
+    installed one replaces it.
+    """
     holders: dict[str, dict[str, list[str]]] = {}
     for executor in filter(accepts_work, own_executors(executors)):
         for name, version in executor.info.languages.items():
