@@ -1,8 +1,9 @@
-"""Authorize the remote calls that each node makes to a judicator.
+"""Authorize the remote calls that each node makes to a judicator (a scheduler node).
 
-Each call declares its allowed callers (``ports.calls``). In addition, an executor may report only for
-itself and read only the blobs of its own tasks. A volunteer's executor also has a daily upload limit, may
-reference only its owner's uploads in results, and cannot choose its owner.
+Each call declares its allowed callers (``ports.calls``). In addition, an executor may report only
+for itself and read only the blobs of its own tasks. An untrusted executor that a volunteer (its
+*owner*) contributes also has a daily upload limit, may reference only its owner's uploads in
+results, and cannot choose its owner.
 """
 
 from __future__ import annotations
@@ -263,7 +264,9 @@ class _ExecutorAccess:
         today = self._store.now() // _SECONDS_PER_DAY
         with self._lock:
             day, remaining_bytes = self._upload_allowance.get(owner, (None, 0))
-            if day != today:  # two days' uploads must fit into one user's share of the disk
+            # Start a new day. The limit is at most half of a user's default storage quota, because
+            # the uploads of two days can be on disk at once.
+            if day != today:
                 remaining_bytes = min(
                     MAX_DAILY_UPLOAD_BYTES,
                     self._store.disk_space().size // DEFAULT_QUOTA_DIVISOR // 2,

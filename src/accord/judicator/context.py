@@ -1,4 +1,6 @@
-"""The objects shared by all parts of one judicator. Their state is reloaded from the store on restart."""
+"""The objects shared by all parts of one judicator (scheduler) process. Their state is reloaded
+from the store on restart.
+"""
 
 from __future__ import annotations
 
@@ -25,8 +27,8 @@ from accord.ports.clock import Clock
 from accord.ports.store import Store
 
 _IDLE_FLUSH_INTERVAL_SECONDS = 3600.0
-"""The time between flushes of executors' report times while none arrives. It is long, because every
-arriving executor wakes the loop.
+"""The idle interval of the loop that stores executors' report times. It can be long, because each
+newly connected executor wakes the loop.
 """
 
 
@@ -74,8 +76,10 @@ class JudicatorContext:
         self.watchers = WatchRegistry(clock)
 
     def _flush_arrivals(self) -> float:
-        """Store the report times of newly arrived executors before their last judicator declares them
-        lost.
+        """Store the report times of newly connected executors, and return the seconds until the
+        next call.
+
+        The judicator to which they were connected before would otherwise declare them lost.
         """
         self.sessions.flush()
         return _IDLE_FLUSH_INTERVAL_SECONDS

@@ -1,5 +1,5 @@
-"""The interface through which an app (a feature such as problems or workspaces) extends the judicator.
-``entrypoints/judicator.py`` lists the apps.
+"""The interface through which an app (a feature such as problems or workspaces) extends the
+judicator, the scheduler. ``entrypoints/judicator.py`` lists the apps.
 
 At startup the judicator calls each app's factory once with the ``Kernel``, and gets a
 ``JudicatorExtension`` back.
@@ -35,7 +35,9 @@ class Kernel(msgspec.Struct, frozen=True, kw_only=True):
     list_peer_addresses: Callable[[], Sequence[str]]
     """Returns the addresses of the other judicators. Raises Unavailable."""
     charge_usage: Callable[[UserName, float], None]
-    """Adds slot-seconds to a user's fair share."""
+    """Records executor time that a user has consumed, for fair-share scheduling. The unit is one
+    task slot for one second.
+    """
     accounts: AccountHandler
     list_running: Callable[[], Iterable[tuple[ExecutorName, RequirementClass]]] = tuple
     """Returns what all apps run on executors, other than tasks. Call it only after the factories return."""
@@ -49,7 +51,9 @@ class JudicatorExtension(msgspec.Struct, frozen=True, kw_only=True):
     ``ports.calls``.
     """
     leader_jobs: Sequence[PeriodicJob] = ()
-    """Periodic jobs that only the leader runs. Each has its own loop, so a slow one delays no other."""
+    """Periodic jobs that only the elected leader among the judicators runs. Each has its own loop,
+    so a slow one delays no other.
+    """
     blob_roots: Callable[[], Iterable[BlobUser]] = tuple
     """Returns the app's objects with the blobs that garbage collection must keep."""
     storage_usage: Callable[[], Mapping[UserName, int]] = dict
@@ -59,9 +63,11 @@ class JudicatorExtension(msgspec.Struct, frozen=True, kw_only=True):
     check_token: Callable[[Token], Token | None] | None = None
     """Takes a valid token. Returns it with its current restrictions, or None to reject it."""
     submission_rules: SubmissionRules | None = None
-    """Decides who may add or change submissions to problems. Only one app may have them."""
+    """Decides who may add or change submissions to problems. Only one app may set this."""
     list_running: Callable[[], Iterable[tuple[ExecutorName, RequirementClass]]] = tuple
-    """Returns the app's work on executors, other than tasks. Such executors must not be scaled away."""
+    """Returns the app's work on executors, other than tasks. The autoscaler must not stop these
+    executors.
+    """
     forecast: Forecast | None = None
     """Reports the sets of task requirements for which the app will start an executor."""
     close: Callable[[], None] = lambda: None
@@ -110,8 +116,8 @@ class CompositeExtension:
     def check_token(self, token: Token) -> Token | None:
         """Return the token as restricted by the apps, or None if one rejects it.
 
-        A group's token is valid only while its user is a member, so it is rejected if no app can confirm
-        that.
+        A token issued for a group of users, such as a course, is valid only while its user is a
+        member, so it is rejected if no app can confirm that.
         """
         if token.group and not self._token_checks:
             return None
@@ -123,7 +129,11 @@ class CompositeExtension:
         return token
 
     def forecast(self, classes: Collection[RequirementClass]) -> Mapping[RequirementClass, str]:
-        """Merge the forecasts of all apps. If several serve the same requirements, the first app wins."""
+        """Return the requirements for which any app will start an executor, each with an
+        explanation.
+
+        If several apps serve the same requirements, the first app's explanation is used.
+        """
         forecasts = [
             extension.forecast(classes)
             for extension in reversed(self._extensions)

@@ -1,4 +1,5 @@
-"""Wires the parts of a judicator together.
+"""Build a judicator (a scheduler node) from its RPC handlers and periodic jobs, and start and stop
+it.
 
 All state can be reloaded from the store, so any judicator on the same store can serve any call. Each call
 is declared in a Protocol, and served by the handler that implements it.
@@ -60,7 +61,9 @@ from accord.ports.stub import JudicatorStub
 
 
 class SyncExecutorPresence:
-    """Stores report times, expires disconnected executors and ends sessions that are no longer registered."""
+    """Stores when executors last reported, declares disconnected ones lost, and ends the sessions
+    of those that are lost or have restarted.
+    """
 
     name = "presence"
     interval_seconds = 0.0
@@ -127,12 +130,12 @@ class JudicatorService(JudicatorStub):
     Args:
         spool: A directory for unfinished uploads, used by this process alone.
         address: The address announced to the registry.
-        assimilators: The assimilators by name.
-        call_peer: Calls another judicator by address, with a timeout of seconds.
-        servers: Returns the status of the backing servers.
+        assimilators: The handlers for finished tasks, by name.
+        call_peer: Calls another judicator by address, with a timeout of a few seconds.
+        servers: Returns the status of the etcd and MongoDB members.
         node_names: Returns the names of all judicator nodes, including those that are down.
         nodes: Issues certificates to nodes that join the cluster.
-        apps: The factories of the extensions; see ``extension``.
+        apps: For each app, the function that creates its RPC handlers and jobs.
     """
 
     def __init__(

@@ -1,4 +1,8 @@
-"""Periodic jobs, mostly the leader's. Each does whatever is due, so it also finishes what a crash left."""
+"""The scheduler's periodic jobs, most of which run only on the elected leader.
+
+Each job does whatever the stored state says is due, so it also finishes work that a crash
+interrupted.
+"""
 
 from accord.judicator.daemons.periodic import JobRunner, PeriodicJob
 

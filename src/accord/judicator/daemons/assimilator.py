@@ -1,4 +1,8 @@
-"""The assimilator: passes each finished task to its handler, which is built in or comes from a plugin."""
+"""Pass each finished task to the completion handler that its submitter chose.
+
+Such a handler is called an *assimilator*, as in BOINC. It is built in or comes from a plugin.
+``AssimilateTasks`` is the periodic job that calls the handlers.
+"""
 
 from __future__ import annotations
 
@@ -39,9 +43,9 @@ _job_log = logs.get_logger("jobs")
 class AppendAssimilator:
     """Appends each task's result to a JSON Lines file in its user's directory.
 
-    The option ``file`` names the file. By default there is one per batch, and one for all other tasks.
-    Each line has a ``token``. A crash can leave two lines with the same token, or a partial line that is
-    not valid JSON; readers should skip those.
+    The option ``file`` names the file. By default there is one per batch, and one for all other
+    tasks. Each line has a ``token``, which is the task's id. A crash can leave two lines with the
+    same token, or a partial line that is not valid JSON; readers should skip those.
     """
 
     def __init__(self, directory: Path) -> None:

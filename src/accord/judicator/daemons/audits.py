@@ -1,9 +1,11 @@
-"""Audits: find colluding executors by rerunning a task for which one was caught with a wrong result.
+"""Audits: when an executor is caught with a wrong result, rerun that task on other executors to
+find those that collude with it.
 
-An *audit* is a task of a system user that runs the same program on other executors; this module is its
-assimilator, the handler that receives it when it is done. ``core.scheduling.reputation`` evaluates the
-results, and ``state.reputation`` records the outcome. The first round asks a sample. If two executors
-gave the same wrong result, all are asked. A crash may lose an audit until another executor is caught.
+An *audit* is a task of a system user that runs the same program on other executors; this module is
+its assimilator, the handler that receives it when it is done. ``core.scheduling.reputation``
+evaluates the results, and ``state.reputation`` records the outcome. The first round runs on a
+sample of the executors. If two of them give the same wrong result, further rounds run on all the
+others. An audit that has not been submitted yet is lost if this process crashes.
 """
 
 from __future__ import annotations
@@ -38,7 +40,7 @@ from accord.ports.clock import IdGenerator
 AUDIT_PRIORITY = 100
 """Audits go first, because wrong results may be accepted until they end."""
 QUEUE_ALLOWANCE_SECONDS = 300.0
-"""The time that an audit may wait for slots, on top of twice the time limit of one run."""
+"""The time that an audit may wait for free executors, on top of twice the time limit of one run."""
 NONDETERMINISM_COOLDOWN_SECONDS = 3600.0
 """A task class (usually a language) is not audited for this long after one of its tasks proved
 nondeterministic.
@@ -84,8 +86,8 @@ class Auditor:
         return opened_count
 
     def _should_audit(self, task: Task, now: float) -> bool:
-        """Return whether the task's files exist, its results can be compared here, and no cooldown
-        applies.
+        """Return whether the task's files exist, its results can be compared without a sandbox, and
+        no cooldown applies.
         """
         with self._lock:
             in_cooldown = now < self._cooldown_until.get(task_class(task), 0.0)

@@ -1,4 +1,8 @@
-"""The jobs of the leader, in several loops so that a slow job does not delay the others."""
+"""The periodic jobs that only the leader runs. The judicators (scheduler nodes) elect one leader
+among themselves.
+
+The jobs run in several loops, so that a slow job does not delay the others.
+"""
 
 from __future__ import annotations
 
@@ -32,7 +36,8 @@ MAX_JOB_INTERVAL_SECONDS = 1.0
 class LeaderJobs:
     """Runs the election, and the leader's jobs while this judicator leads.
 
-    ``start`` and ``stop`` are idempotent. The keyword arguments come from the extensions.
+    ``start`` and ``stop`` are idempotent. The keyword arguments are contributed by apps that extend
+    the judicator.
     """
 
     def __init__(
@@ -62,7 +67,7 @@ class LeaderJobs:
             FailUnsendable(context, forecast),
             wake_when_task_due=True,
         )
-        """The jobs that keep individual tasks moving."""
+        """The jobs that handle task deadlines, lost executors, and tasks that no executor can run."""
         self.slow_jobs = self._make_runner(
             AssimilateTasks(store, blobs, context.task_updater, assimilators),
             FinalizeBatches(context, task_factory, assimilators),

@@ -47,7 +47,9 @@ class JobCounters:
         self.failures = 0
         self.consecutive_failures = 0
         self.last_error: tuple[type[Exception], str] = (Exception, "")
-        """The type and message of the last failure. Its traceback would keep the job's data in memory."""
+        """The type and message of the last failure. The exception itself is not kept, because its
+        traceback would keep the job's data in memory.
+        """
         self.next_run_at = 0.0
         """When the job runs next, by the monotonic clock."""
 
@@ -55,7 +57,8 @@ class JobCounters:
 class JobRunner:
     """Runs jobs in turn every ``interval`` seconds, while ``may_run`` returns True.
 
-    With ``wake_when_task_due`` it wakes earlier if a task's transition time comes first.
+    With ``wake_when_task_due`` it wakes earlier if a task's deadline or retry delay ends before
+    then.
     """
 
     def __init__(

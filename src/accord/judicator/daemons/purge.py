@@ -66,7 +66,9 @@ class PurgeOldTasks:
 
 
 class PruneDepartedExecutors:
-    """Deletes the records of executors that left long ago. Containers get a new name on each start."""
+    """Deletes the records of executors that left long ago. They would pile up, because an executor
+    in a container gets a new name on each start.
+    """
 
     name = "prune_departed_executors"
     interval_seconds = 3600.0

@@ -1,4 +1,9 @@
-"""The transitioner: handles deadlines, back-offs, lost executors, and what a crash left unfinished."""
+"""Periodic jobs that handle task deadlines, retry delays, lost executors, and tasks that no
+executor can run.
+
+The leader among the judicators (scheduler nodes) runs them. A *pass* is one run of a job. An
+executor *holds* the replicas (runs of tasks) that are assigned to it and have not ended.
+"""
 
 from __future__ import annotations
 
@@ -28,7 +33,9 @@ MAX_DUE_TASKS_DURING_GRACE = 10_000
 overdue tasks that are skipped after an outage stay at the head of the list.
 """
 LOST_EXECUTOR_SETTLE_SECONDS = 60.0
-"""After this long, every assignment of a task that was in flight for a lost executor has ended."""
+"""How long a lost executor is checked for tasks on every pass. An assignment that was in flight
+when it was lost has been stored by then.
+"""
 UNSENDABLE_PAGE_SIZE = 200
 MAX_UNSENDABLE_PAGES = 10
 """The most pages of unsendable tasks (those that no executor can run) that one pass reads, which bounds
@@ -168,7 +175,8 @@ class ExpireExecutors:
         for executor in lost_executors:
             key = (executor.name, executor.last_report)  # changes if the executor came back
             first_seen, last_seen = previous.get(key, (now, now))
-            # Check on every pass while claims may be in flight, and only occasionally after that.
+            # Check on every pass while assignments may be in flight, and only occasionally after
+            # that.
             if (
                 now < first_seen + LOST_EXECUTOR_SETTLE_SECONDS
                 or now >= last_seen + LOST_EXECUTOR_SETTLE_SECONDS
@@ -265,7 +273,9 @@ class FailUnsendable:
     def _keep_unserved(
         self, queue_keys: list[str], executors: Iterable[Executor], alive_since: float | None
     ) -> list[str]:
-        """Return the queues that no executor can serve. Without ``alive_since``, silent ones count too."""
+        """Return the queues that no executor can serve. Without ``alive_since``, executors that
+        stopped reporting count as available.
+        """
         available = [
             executor
             for executor in executors

@@ -1,4 +1,5 @@
-"""The ``webhook`` assimilator: notifies an HTTP endpoint when a task or batch is done.
+"""The completion handler (assimilator) ``webhook``, which notifies an HTTP endpoint when a task or
+batch is done.
 
 Each delivery is a POST that follows Standard Webhooks (standardwebhooks.com), signed with a shared
 secret (``v1``, HMAC-SHA256). Only URLs that the administrator has allowed are called.

@@ -1,7 +1,8 @@
-"""The background steps of batches: generate tasks from a template, cancel, retry, conclude, purge.
+"""The periodic jobs that advance batches: generate tasks from a template, cancel, retry, mark as
+done, purge.
 
-Each pass processes one page of every batch that is due. The batch and that page's tasks are written in one
-commit, so the next pass resumes exactly there.
+Each pass (one run of a job) processes one page of tasks for every batch that needs work. The batch
+and that page's tasks are written in one commit, so the next pass resumes exactly there.
 """
 
 from __future__ import annotations
@@ -132,8 +133,10 @@ class AdvanceBatches:
     # -- steps; each returns the amount of work ------------------------------------------
 
     def _generate(self, batch: Batch, counters: BatchCounters, now: float) -> int:
-        """Create the next tasks of a template, up to the number of unsent tasks that the batch
-        keeps ready, in one commit with its counter.
+        """Create the next tasks from the batch's template, until ``batch.cushion`` tasks are
+        pending.
+
+        The tasks and the batch's count of generated tasks are stored in one commit.
         """
         if batch.template is None or not self._storage.has_capacity(batch.user):
             return 0
@@ -195,15 +198,15 @@ class AdvanceBatches:
                 updated = _replace(batch, last_added_at=now)
                 if retries and not self._store.add_to_batch(updated, retries):
                     return 0
-        except (
-            Forbidden,
-            NotFound,
-        ) as error:  # the problem has closed or changed since the request
+        except (Forbidden, NotFound) as error:
+            # The tasks are submissions to a problem that has closed or changed since the retry was
+            # requested.
             extra = {"action": "retry_refused", "batch": batch.id, "reason": error.message}
             _log.info("The retry of a batch was refused", extra=extra)
             return self._end_retry(batch)
         events = {task.id: (Replaced(by=next_attempt_id(task.id)),) for task in to_retry}
-        # Otherwise the next pass repeats this page.
+        # Advance the cursor only if every task was updated, so that the next pass repeats this page
+        # otherwise.
         if len(self._task_updater.apply_events_to(to_retry, events)) == len(to_retry):
             self._retry_cursors[batch.id] = (requested_at, tasks[-1].id)
         return len(tasks)
@@ -386,7 +389,9 @@ class FinalizeBatches:
     def _deliver_webhook(
         self, batch: Batch, counters: BatchCounters, assimilation: Assimilation
     ) -> int:
-        """Deliver ``batch.done``. After a crash it may be delivered again, with the same token."""
+        """Deliver the webhook ``batch.done``. After a crash it may be delivered again, with the
+        same ``webhook-id``.
+        """
         handler = self._assimilators.get(assimilation.handler)
         if isinstance(handler, WebhookAssimilator):
             payload = {name: getattr(batch, name) for name in ("id", "name", "labels", "total")}
@@ -419,5 +424,5 @@ class FinalizeBatches:
             spec=_replace(reduce_task.spec, data=data),
         )
         task_id = reduce_task_id(batch.id, batch.reduce_round)
-        now = self._store.now()  # gathering may have taken long
+        now = self._store.now()  # archiving the results may have taken long
         return self._task_factory.create(new_task, task_id, now, TaskOrigin(reduces=batch.id))

@@ -1,4 +1,7 @@
-"""Users, their quotas and their tokens."""
+"""The remote calls with which gateways authenticate tokens, and manage users, quotas and tokens.
+
+A *login* is a session with a secret of its own, which is accepted in place of its token's secret.
+"""
 
 from __future__ import annotations
 

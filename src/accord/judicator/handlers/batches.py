@@ -1,6 +1,8 @@
 """The remote calls for batches: create, extend, read, cancel, retry, purge.
 
 ``daemons.work_generator`` does the work that follows: it generates, cancels or resubmits the tasks.
+
+A batch's optional *reduce task* runs last, and combines the results of its other tasks.
 """
 
 from __future__ import annotations
@@ -98,7 +100,9 @@ class BatchHandler(BatchCalls):
         pins: dict[str, ToolchainInfo] = {}
         if new_batch.template is not None:
             fields["template"] = self._toolchains.bind(new_batch.template, pins)
-        if new_batch.reduce is not None:  # it may use other toolchains than the batch's tasks
+        # The reduce task may use other compiler versions than the other tasks, so it does not get
+        # ``pins``.
+        if new_batch.reduce is not None:
             fields["reduce"] = self._toolchains.bind(new_batch.reduce)
         is_template = new_batch.source is BatchSource.TEMPLATE
         batch = Batch(
@@ -181,7 +185,9 @@ class BatchHandler(BatchCalls):
     def _plan_extension(
         self, batch: Batch, at: int, tasks: Sequence[NewTask], *, close: bool
     ) -> tuple[Batch, Sequence[Task]]:
-        """Return the extended batch and its new tasks. Tasks at existing indexes are repeats of a request."""
+        """Return the extended batch and its new tasks. Tasks at indexes that already exist come
+        from a repeated request, and are not added again.
+        """
         if any(
             task.user != batch.user and not is_problem_author(batch.user, task) for task in tasks
         ):

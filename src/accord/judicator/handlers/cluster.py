@@ -1,4 +1,7 @@
-"""The remote calls for the status of judicators and backing servers, and for node certificates."""
+"""The remote calls that report the status of the judicators (scheduler nodes), etcd and MongoDB.
+
+The *registry* lists the live judicators and their elected leader. In a cluster it is kept in etcd.
+"""
 
 from __future__ import annotations
 
@@ -24,13 +27,13 @@ from accord.ports.nodes import CertificateRequest, NodeCalls, NodeCredentials
 from accord.ports.registry import RegisteredJudicator
 
 PeerCaller = Callable[[str, Callable[[Judicator], Any]], Any]
-"""A function that calls another judicator by address, with a timeout of seconds. Raises its errors,
-or Unavailable.
+"""A function that calls another judicator by address, with a timeout of a few seconds. It raises
+the remote call's errors, or Unavailable.
 """
 PEER_TIMEOUT_SECONDS = 1.5
 REGISTRY_TIMEOUT_SECONDS = 0.5
-"""If the registry does not respond within this time, the last known judicators are asked. The
-registry needs a majority.
+"""If the registry does not respond within this time, the last known judicators are used. The
+registry cannot respond while etcd has no majority.
 """
 MAX_SERVERS_AGE_SECONDS = 15.0
 MEMBER_CACHE_TTL_SECONDS = 1.0
@@ -172,7 +175,8 @@ class ClusterHandler(ClusterCalls):
         now = self._clock.monotonic()
         if now - cached_at >= MEMBER_CACHE_TTL_SECONDS:
             members = [
-                # A Unix socket is unreachable remotely; no address means "keep the current one".
+                # A Unix socket is unreachable remotely. An empty address tells the caller to keep
+                # the address that it used.
                 msgspec.structs.replace(member, address="")
                 if member.address.startswith("/")
                 else member

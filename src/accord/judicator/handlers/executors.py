@@ -1,4 +1,8 @@
-"""The remote calls with which administrators list, drain, quarantine, release and forget executors."""
+"""The remote calls with which administrators list, drain, quarantine, release and forget executors.
+
+A drained or quarantined executor gets no new tasks. Releasing it ends either state. Forgetting
+deletes the record of an executor that has stopped reporting.
+"""
 
 from __future__ import annotations
 

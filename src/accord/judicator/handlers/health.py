@@ -1,4 +1,6 @@
-"""Finds out whether users are served, and if not, why."""
+"""Check whether the cluster can serve users, and diagnose why not. Status commands and pages show
+the result.
+"""
 
 from __future__ import annotations
 
@@ -21,8 +23,11 @@ _SUSPICION_SECONDS = 0.2
 that is costly.
 """
 _SILENT_LEASE_FRACTION = 2 / 3
-"""An executor counts as silent after this fraction of its lease, the timeout after which it is lost. An
-executor reports three times per lease, and the time of its report is stored within a fifth of one.
+"""The fraction of the executor timeout (``settings.lease``) after which an executor counts as
+unresponsive.
+
+A healthy executor stays below it: it reports every third of the timeout, and storing the report's
+time takes at most another fifth.
 """
 _MAX_NAMED_EXECUTORS = 5
 _STORE_JOB = "presence"
@@ -48,7 +53,8 @@ class HealthChecker:
         self._servers = servers
         self._failing_jobs = failing_jobs
         self._read = Probe(self._check_executors, context.clock)
-        # This write changes nothing, but waits for the write lock, or for a majority.
+        # This write changes nothing, but like any write it needs SQLite's write lock or MongoDB's
+        # majority.
         self._write = Probe(lambda: context.store.touch({ExecutorName(""): 0.0}), context.clock)
         self._leader = Probe(elector.registry.leader, context.clock)
         self._bucket = Probe(context.blobs.check_service, context.clock)

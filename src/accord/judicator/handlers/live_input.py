@@ -1,7 +1,7 @@
 """Live input: what users send to a program's stdin while it runs.
 
-It is stored like live output, as a stream that belongs to no replica. So any judicator can serve it to any
-executor, and a retry reads it from the beginning.
+It is stored in the database, as a stream of the task instead of one run. So any judicator
+(scheduler node) can serve it to any executor, and a retry reads it from the beginning.
 """
 
 from __future__ import annotations
@@ -78,7 +78,8 @@ class LiveInputHandler(InputWriteCalls, InputReadCalls):
                 data = self._store.output(
                     task_id, LIVE_INPUT_REPLICA, _DATA_STREAM, offset, STREAM_CHUNK_BYTES
                 )
-                # Poll, because the change feed does not report input that another judicator stored.
+                # Poll, because the store's change notifications do not cover input that another
+                # judicator stored.
                 if data or is_closed or not watch.wait(LIVE_STREAM_POLL_SECONDS):
                     return LiveInput(data=data, ended=is_closed and not data)
 

@@ -30,7 +30,9 @@ from accord.judicator.state.long_poll import Watch
 RECHECK_SECONDS = 5.0
 """A long poll checks this often, because changes of executors and pools do not wake it."""
 CONFIRM_SECONDS = 0.5
-"""A long poll for something unschedulable lasts this long, so a caller that repeats it does not spin."""
+"""How long a long poll waits if its task is already unschedulable. The delay keeps a caller that
+polls again from busy-looping.
+"""
 STARTUP_GRACE_SECONDS = 60.0
 """For this long after the judicators start, an executor outside the pools may have yet to register."""
 _MAX_CHECKED_DEPENDENCIES = 20
@@ -70,7 +72,9 @@ class Schedulability:
         return ""
 
     def explain_batch(self, batch: Batch) -> str:
-        """Return why the batch's first queued task or its reduce task is unschedulable, if it is."""
+        """Return why the batch's first queued task or its final (reduce) task is unschedulable, if
+        it is.
+        """
         if batch.done is not None or batch.cancel_requested_at is not None:
             return ""
         if batch.reduce_task:
@@ -111,10 +115,12 @@ class Schedulability:
         return bool(self._forecast({RequirementClass()}))
 
     def _list_known_executors(self) -> list[Executor]:
-        """Return the executors that are here or may come back.
+        """Return the executors that are online, or were lost recently enough that they may come
+        back.
 
-        The list is empty until an online executor has reported since the last outage. Before that, the
-        records may be out of date: people restart a server after they have installed a language.
+        The list is empty until an online executor has reported since the last outage. Before that,
+        the records may be out of date: a server is often restarted because a language was
+        installed.
         """
         self._executors.refresh_if_stale()
         executors = self._executors.all()

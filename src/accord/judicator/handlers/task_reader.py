@@ -1,4 +1,9 @@
-"""The remote calls that read one task: ``get`` with a long poll, and ``follow``."""
+"""The remote calls that read one task: ``get`` with a long poll, and ``follow``.
+
+``follow`` streams a task's status and output. A *replica* is one run of the task on one executor. A
+*view* is the task together with its derived status. Each executor sends its output to one of the
+judicators (scheduler nodes).
+"""
 
 from __future__ import annotations
 
@@ -176,7 +181,8 @@ class TaskReader(TaskReadCalls):
 
     def _next_chunks(self, task: Task, replica: Replica, offsets: dict[str, int]) -> list[Chunk]:
         """Return the next chunk of each stream: from the result if there is one, else from live output."""
-        if replica.volunteer and replica.result is None:  # nobody can have confirmed it yet
+        # A volunteer's machine is untrusted, so its live output is not shown.
+        if replica.volunteer and replica.result is None:
             return []
         result_streams = output_streams(replica.result) if replica.result else None
         live_sizes = (

@@ -1,4 +1,6 @@
-"""The remote calls for tasks: add, cancel, retry, purge, list, explain. See also ``task_reader``."""
+"""The remote calls for tasks: add, cancel, retry, purge, list, explain. The calls that read or wait
+for one task are in ``task_reader``.
+"""
 
 from __future__ import annotations
 
@@ -54,7 +56,7 @@ response.
 
 
 class TaskFactory:
-    """Validates new tasks, gives them ids and their first replicas, and stores all or none of them."""
+    """Validates new tasks, gives them ids and their initial state, and stores all or none of them."""
 
     def __init__(
         self,
@@ -236,7 +238,8 @@ def is_same_submission(new_task: NewTask, stored: Task) -> bool:
     spec = new_task.spec
     pack = spec.case_pack
     if pack and pack.is_autograder and stored.spec.case_pack:
-        # An autograder's metadata has the time of the request, so it differs in a retry.
+        # The metadata for a grading script includes the time of the request, so ignore it: it
+        # differs when a request is repeated.
         pack = msgspec.structs.replace(pack, pack=stored.spec.case_pack.pack)
         spec = msgspec.structs.replace(spec, case_pack=pack)
     fields = (name for name in NewTask.__struct_fields__ if name != "spec")
@@ -288,7 +291,9 @@ class TaskHandler(TaskCalls):
         originals = self._store.get(list(retry_ids)) if retry_ids else {}
         failed_ids = [id_ for id_, task in originals.items() if dependency_outcome_of(task).failed]
         events = {id_: (Replayed(by=retry_ids[id_]),) for id_ in failed_ids}
-        if events:  # the retried tasks stop being dead letters, and dependents can follow the retry
+        # Link each failed task to its retry. It then leaves the list of unresolved failures, and a
+        # retried dependent task can wait for the retry.
+        if events:
             self._task_updater.apply_events(events)
         return added
 

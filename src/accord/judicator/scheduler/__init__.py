@@ -1,1 +1,3 @@
-"""BOINC's scheduler: takes the results that executors report and assigns them replicas."""
+"""The scheduler proper, modeled on BOINC's: stores the results that executors report, and assigns
+them new work.
+"""

@@ -1,10 +1,11 @@
-"""Choose the pending replicas to assign to an executor, and claim them.
+"""Choose the pending replicas (runs of tasks) to assign to an executor, and claim them.
 
 A *poll* is an executor's request for work, and a *claim* records an assignment in the task. The
-evaluator decides which users' queues are served next. Among the first tasks of those queues, the ones
-whose blobs the executor has cached are preferred. Each claim is one compare-and-swap; polls on the same
-judicator reserve their candidates to avoid conflicts. An executor's track record limits how many tasks
-of each class (usually the language) it gets; at that limit the claim looks further down the queue.
+evaluator decides which users' queues are served next. Among the first tasks of those queues, the
+ones whose blobs the executor has cached are preferred. Each claim is one compare-and-swap; polls on
+the same judicator (scheduler process) reserve their candidates to avoid conflicts. An executor's
+track record limits how many tasks of each class (usually the language) it gets; at that limit the
+claim looks further down the queue.
 """
 
 from __future__ import annotations
@@ -57,8 +58,8 @@ from accord.ports.reports import AssignedReplica
 from accord.ports.store import QueueStore
 
 MAX_REPLICAS_PER_POLL = 256
-"""The most replicas that one poll is assigned, and the most that an executor may hold before its
-first valid result.
+"""The most replicas that one poll is assigned, and the most that may be assigned to an executor at
+once before its first valid result.
 """
 MAX_ASSIGNMENT_BYTES = 4 << 20
 """The maximum size of the assignments in one response, which is well below the size limit of an RPC
@@ -166,7 +167,11 @@ class ReplicaClaimer:
         )
 
     def _max_held_runs(self, executor: Executor) -> int:
-        """Return how many runs the executor may hold: twice its capacity, as half may have just ended."""
+        """Return how many runs may be assigned to the executor at once.
+
+        The limit is twice what it can run and prefetch, because that many may have ended without
+        being reported yet. It is lower until the executor has returned a valid result.
+        """
         limit = 2 * executor.info.slots * (1 + MAX_PREFETCH_PER_SLOT)
         return (
             limit
@@ -362,9 +367,11 @@ class ClaimAttempt:
         self.blocked_classes: set[tuple[str, UserName | None]] = set()
         """The requirement classes that later rounds skip, for one user or (None) for all."""
         self.restricted_users: set[UserName | None] = set()
-        """The users with a task that the executor may not get because of their own failures."""
+        """The users whose tasks this executor may not get, because their earlier tasks failed on it."""
         self.skipped_users: Collection[UserName | None] = ()
-        """The last round skips the restricted users, so that their backlog cannot hide others' tasks."""
+        """The users whose queues are skipped. In the last round these are ``restricted_users``, so
+        that their many tasks cannot keep the executor from reaching other users' tasks.
+        """
 
     def should_skip_queue(self, key: str, queue: Queue) -> bool:
         return (
@@ -404,7 +411,8 @@ def _claimed_run_number(event: Claimed | ComparisonClaimed, task: Task) -> int:
 def make_assignment(task: Task, number: int, registration: RegistrationId) -> AssignedReplica:
     """Build what the executor is sent: the task without other replicas' results, or its comparison run.
 
-    Replicas on which the checker failed are included.
+    Replicas on which the output checker failed are included, so that the executor can recognize a
+    repeated failure.
     """
     own_replicas = tuple(r for r in task.replicas if r.number == number)
     checker_failures = tuple(r for r in task.replicas if r.error_class is ErrorClass.CHECKER_FAIL)
@@ -456,7 +464,9 @@ class ClassQuota:
     def __init__(self, record: Reliability, remaining: int, blamed: set[UserName]) -> None:
         self.record = record
         self.blamed = blamed
-        """If not empty, the limit applies only to tasks that come from all of these users."""
+        """The users whose tasks caused the executor's recent failures. If there are any, the limit
+        applies only to a task for which each of them is the submitter or the problem's author.
+        """
         self.remaining = remaining
         self.sent_count = 0
 

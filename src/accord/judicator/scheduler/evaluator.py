@@ -4,6 +4,9 @@ A *requirement class* is a distinct set of task requirements. A *queue* holds th
 class, user and priority. Matches between executors and requirement classes are cached. If the next task
 needs more resources than are free, one executor reserves what it frees for that task. One task in
 ``ANTI_STARVATION_INTERVAL`` may come from a lower priority.
+
+A *slot* is an executor's capacity for one small run at a time. A *turn* is a number of tasks taken
+from one user's queues.
 """
 
 from __future__ import annotations
@@ -132,7 +135,9 @@ class Reservation(msgspec.Struct, frozen=True):
 
 
 class Evaluator:
-    """Chooses queues by priority and fair share. Thread-safe. ``filter_sendable`` drops queues on hold."""
+    """Chooses queues by priority and fair share. Thread-safe. ``filter_sendable`` removes the
+    queues whose tasks must not be sent now, such as those of users over their storage quota.
+    """
 
     def __init__(
         self,
@@ -472,9 +477,10 @@ class _UserUsage:
 class FairShareTracker:
     """Tracks each user's executor time. The user with the least usage per weight is served next.
 
-    Usage is in slot-seconds. That of ended runs decays with a half-life of ``USAGE_HALF_LIFE_SECONDS``; a
-    run in progress counts for its elapsed or its expected time. The state is local to this process: each
-    judicator shares out its own executors, and all users start from zero after a restart. Thread-safe.
+    Usage is in slot-seconds. That of ended runs decays with a half-life of
+    ``USAGE_HALF_LIFE_SECONDS``; a run in progress counts for its elapsed or its expected time. The
+    state is local to this process: each scheduler process divides the executors that poll it, and
+    all users start from zero after a restart. Thread-safe.
     """
 
     def __init__(self) -> None:
@@ -515,9 +521,9 @@ class FairShareTracker:
     def set_pending_users(self, users: frozenset[UserName], now: float) -> None:
         """Set the users who have pending tasks.
 
-        A user who joins starts level with the least served user, or at most one run above. So regardless
-        of past usage, nobody waits for more than one turn of each other user, or gets more than one turn
-        ahead.
+        The usage of a user who newly has pending tasks is adjusted to that of the least served
+        user, plus at most one typical run. So regardless of past usage, nobody waits for more than
+        one turn of each other user, or gets more than one turn ahead.
         """
         if users == self._pending_users:
             return

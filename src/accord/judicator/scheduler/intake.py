@@ -1,4 +1,4 @@
-"""Store what executors report about their replicas: results, phases and live output."""
+"""Store what executors report about their replicas (runs of tasks): results, phases and live output."""
 
 from __future__ import annotations
 

@@ -1,4 +1,5 @@
-"""Compare the runs that an executor lists in a poll with those that the store has for it.
+"""Compare the runs that an executor lists in a poll (its request for work) with those that the
+store has for it.
 
 Each poll lists all of them, so every difference is found, even after a lost response or a restart.
 
@@ -41,7 +42,9 @@ class Reconciliation(msgspec.Struct, frozen=True, kw_only=True):
     to_cancel: tuple[ReplicaKey, ...] = ()
     """Runs that the executor must kill or forget."""
     events: Mapping[TaskId, tuple[Event, ...]] = {}
-    """Events for the tasks: a registration is gone, or replicas never arrived."""
+    """The events to apply to tasks whose runs the executor no longer has, because it restarted or
+    never received them.
+    """
     held_runs: frozenset[ReplicaKey] = frozenset()
     """The runs that the store has in progress on this executor, including those that compare a task's
     results.
@@ -141,8 +144,9 @@ def _missing_run_event(
 def _should_cancel_unheld_run(task: Task | None, number: int, executor: ExecutorName) -> bool:
     """Return whether the executor must stop a run that the store does not have in progress on it.
 
-    Not if its completion was just reported: the response to that report settles it. Nor if it was given up
-    as lost and nobody else runs the task yet: its late result is still accepted.
+    It must, with two exceptions. A run whose completion was just reported needs no cancellation,
+    because that report is acknowledged. A run that was declared lost may continue while no other
+    executor runs the task, because its late result is still accepted.
     """
     if task is not None and is_comparison_number(number):
         return not _has_reported_comparison(task.comparison, number, executor)

@@ -1,17 +1,19 @@
-"""How a task is assigned: the judicator's side of the report loop.
+"""Handle ``report``, the call through which executors deliver results and get work from the
+judicator (the scheduler).
 
 The judicator never calls an executor. The executor calls ``report``, either to *push* results, which is
 answered at once, or to *poll* for work. A poll states its free capacity and lists the runs that it holds.
 
-1. The poll registers with ``PollRegistry``, which *flags* it whenever a task that it could run becomes
-   ready, or a task that it holds changes. A new poll starts out flagged.
-2. Each time it is flagged, it checks the store. First it *reconciles* the executor's list with the store's:
-   a lost assignment is sent again, and a run that is no longer needed is cancelled.
-3. Then it *claims* replicas for the free capacity. ``ReplicaClaimer`` chooses them, by priority and fair
-   share, and writes this executor into each task with a compare-and-swap. That write is the assignment:
-   of two polls that want the same replica, only one succeeds.
-4. If there is something to tell the executor, or the poll's time is up, it gets its response. Otherwise it
-   waits for the next flag. Under an RPC server it is *parked* meanwhile, so that it needs no thread.
+1. The poll registers with ``PollRegistry``, which *flags* it whenever a task that it could run
+   becomes ready, or a task that it holds changes. A new poll starts out flagged.
+2. Each time it is flagged, it checks the store. First it *reconciles* the executor's list with the
+   store's: a lost assignment is sent again, and a run that is no longer needed is cancelled.
+3. Then it *claims* replicas (runs of tasks) for the free capacity. ``ReplicaClaimer`` chooses them,
+   by priority and fair share, and writes this executor into each task with a compare-and-swap. That
+   write is the assignment: of two polls that want the same replica, only one succeeds.
+4. If there is something to tell the executor, or the poll's time is up, it gets its response.
+   Otherwise it waits for the next flag. Under an RPC server it is *parked* meanwhile, so that it
+   needs no thread.
 """
 
 from __future__ import annotations
@@ -169,7 +171,7 @@ class ReportHandler(ReportCalls):
                         sequence=poll.report.sequence,
                         seconds_left=poll.deadline - self._clock.monotonic(),
                         resume=partial(self._wait_for_work, poll),
-                        close=cleanup.pop_all().close,  # the poll stays registered until then
+                        close=cleanup.pop_all().close,  # the poll stays registered until ``close``
                     )
                 if outcome is WaitOutcome.TIMED_OUT:
                     return self._respond(poll)

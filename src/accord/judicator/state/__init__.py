@@ -1,1 +1,3 @@
-"""State that handlers and daemons share. All of it can be rebuilt from the store."""
+"""The in-memory state that the scheduler's RPC handlers and periodic jobs share. All of it can be
+rebuilt from the store.
+"""

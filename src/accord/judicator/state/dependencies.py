@@ -1,7 +1,7 @@
 """Notify tasks when their dependencies end. The rules are in ``core.model.dependencies``.
 
-A task or batch with dependents stays flagged in its own document until all of them have been notified, so
-a new leader resumes where the last one stopped.
+A task or batch with dependents stays flagged in its own document until all of them have been
+notified, so notification resumes after a crash or a failover.
 """
 
 from __future__ import annotations
@@ -38,7 +38,9 @@ NOTIFY_PAGE_SIZE = 100
 """The number of dependents notified per commit."""
 MAX_ENDED_TASKS_PER_PASS = 500
 CACHE_TTL_SECONDS = 1.0
-"""How long "has not ended yet" is cached. A new task checks again after a longer time than this."""
+"""How long the state of a dependency is cached. A stale "not ended" is harmless, because a new task
+checks its dependencies again after the entry has expired.
+"""
 
 _replace = msgspec.structs.replace
 _EndCache = dict[tuple[UserName, str], DependencyOutcome | None]

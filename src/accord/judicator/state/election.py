@@ -1,4 +1,10 @@
-"""Leader election: this judicator campaigns for a term, renews it and resigns."""
+"""Elect the leader among the judicators (scheduler nodes), which runs the cluster-wide periodic
+jobs.
+
+A *term* is one numbered period of leadership, which expires unless it is renewed. To *campaign* is
+to try to start one. Each judicator also *announces* itself, which keeps its entry in the registry
+of live judicators from expiring.
+"""
 
 from __future__ import annotations
 
@@ -12,7 +18,9 @@ from accord.ports.clock import Clock
 from accord.ports.registry import RegisteredJudicator, Registry
 
 CLOCK_DRIFT_MARGIN = 0.1
-"""The last fraction of a term is not trusted, because clocks run at different rates."""
+"""The fraction of a term's TTL by which the leader stops early, because its clock may run slower
+than the registry's.
+"""
 _log = logs.get_logger("election")
 
 

@@ -1,9 +1,13 @@
-"""The executors known to this judicator: their sessions, their connections, and a cache of their records.
+"""The executors known to this judicator (scheduler process): their sessions, their connections, and
+a cache of their records.
 
 An ``ExecutorSession`` is one registration that reports here. It holds no state that the store lacks, so an
 executor may switch to another judicator at any time, which records its arrival at once.
 
-A *registration* identifies one run of an executor process, from its start until it exits.
+A *registration* identifies one run of an executor process, from its start until it exits. The
+executor keeps sending *reports*, of which the first carries its *hello*: a description of itself.
+It is *lost* if it sends none within a timeout, the *lease*. A *replica* is one run of a task on one
+executor.
 """
 
 from __future__ import annotations
@@ -266,8 +270,8 @@ class SessionRegistry(ConnectionListener):
     def _check_not_a_clone(self, stored: Executor, info: ExecutorInfo, now: float) -> None:
         """Raise NameTaken if the stored executor still runs on another copy of the data directory.
 
-        A reboot looks the same at first. So this raises Unavailable until the stored executor has either
-        reported again or missed its lease.
+        A reboot also changes ``directory_id``, so at first it cannot be told from a copy. So this
+        raises Unavailable until the stored executor has either reported again or missed its lease.
         """
         if not info.directory_id or stored.info.directory_id in ("", info.directory_id):
             return
@@ -503,7 +507,8 @@ class ExecutorCache:
         executors = self._store.executors()
         with self._lock:
             self._last_read = now, executors
-            # Otherwise this read may predate a concurrent update.
+            # Keep the cache as it is if it was updated meanwhile, because this read may predate
+            # that update.
             if self._update_count == update_count:
                 self._by_name = {executor.info.name: executor for executor in executors}
                 self.benchmarks.update({e.info.name: e.info.benchmark for e in executors})
@@ -567,8 +572,8 @@ class ExecutorCache:
             self.benchmarks.pop(name, None)
 
     def live_registrations(self) -> frozenset[tuple[ExecutorName, RegistrationId]]:
-        """Return the registrations of executors that are not lost. A cancellation waits for these to
-        confirm.
+        """Return the registrations of executors that are not lost. A cancelled task waits for these
+        executors to confirm that its runs have stopped.
         """
         return frozenset(
             (executor.name, executor.info.registration)

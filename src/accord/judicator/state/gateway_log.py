@@ -1,6 +1,7 @@
 """Logs when a gateway is lost or returns.
 
-A gateway calls only one judicator at a time. That one keeps an expiring entry for it, which all can read.
+A gateway calls only one judicator (scheduler node) at a time. That judicator keeps an expiring
+entry for the gateway in etcd, where all judicators can read it.
 """
 
 from __future__ import annotations
@@ -16,8 +17,8 @@ from accord.ports.store import ExpiringMap
 
 POLL_INTERVAL_SECONDS = 3.0
 GATEWAY_TIMEOUT_SECONDS = 15.0
-"""A gateway counts as lost after this long without a call. A gateway asks for the list of
-judicators every second. This leaves it time to change judicators.
+"""A gateway counts as lost after this long without a call. A live gateway calls every second, so
+the timeout leaves it enough time to switch to another judicator.
 """
 _KEY_PREFIX = "accord/gateways/"
 

@@ -3,6 +3,10 @@
 New work is *promised* to as many polls as have capacity for it. A promise is only a hint; a poll must
 still claim the task in the store. A poll registers *before* it reads the store and is flagged with
 whatever happens meanwhile, so no wakeup is lost.
+
+A *replica* is one run of a task. A *queue* holds the pending tasks with the same requirements, user
+and priority. An executor *holds* the tasks that are assigned to it, and has one *slot* for each
+that it can run at once.
 """
 
 from __future__ import annotations
@@ -93,7 +97,7 @@ class PollRegistry:
         self._polls: dict[ExecutorName, LongPoll] = {}
         self._closed = False
 
-    # -- for the poll's thread------------------------------------------------------------
+    # -- for the poll's thread -----------------------------------------------------------
 
     def register(
         self,

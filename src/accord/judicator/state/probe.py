@@ -1,4 +1,8 @@
-"""A status query that may hang, shared by everyone who asks while it runs."""
+"""Run a status query that may hang, such as one to etcd, without blocking the health checks that
+need it.
+
+Concurrent callers share one run of the query.
+"""
 
 from __future__ import annotations
 

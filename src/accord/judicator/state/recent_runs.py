@@ -1,6 +1,10 @@
-"""The runs of the last minute that this judicator saw, for the activity timeline.
+"""The runs of the last minute that this judicator (scheduler process) saw, for the website's
+activity timeline.
 
 Short runs are merged, so that a thousand runs per second become a few bars on the page.
+
+The timeline has one row per *slot*, an executor's capacity for one run at a time. A *fault* is a
+run that failed because of the infrastructure.
 """
 
 from __future__ import annotations
@@ -255,7 +259,11 @@ def _run_kind(task: Task, replica: Replica) -> RunCategory:
 
 
 def _run_seconds(replica: Replica, now: float) -> float:
-    """Return how long a replica ran. Prefers the step times, as a prefetched one was sent much earlier."""
+    """Return how many seconds a run took.
+
+    The measured times are preferred to the time since sending, because the run may have waited on
+    its executor.
+    """
     result = replica.result
     if result is None:
         return now - (replica.sent_time or now)

@@ -1,8 +1,8 @@
 """Track the reliability of each executor from the changes of tasks.
 
-A reputation event takes effect at once in this judicator. Events are stored in bulk, negative ones sooner.
-After a conflict they are applied again to what the other judicator wrote. A crash loses the last few
-seconds.
+A *reputation event*, such as a valid result, an error or a timeout, takes effect at once in this
+judicator (scheduler process). Events are stored in bulk, negative ones sooner. After a conflict
+they are applied again to what the other judicator wrote. A crash loses the last few seconds.
 """
 
 from __future__ import annotations
@@ -84,7 +84,7 @@ class _CachedRecord:
 
 
 class _PendingCredit:
-    """Credit that is not stored yet."""
+    """Credit (normalized CPU seconds of valid results) that is not stored yet."""
 
     def __init__(self) -> None:
         self.users: dict[str, float] = {}
@@ -197,7 +197,9 @@ class ReputationTracker:
         self._record_for_all_classes(executor, ReputationEventKind.RELEASED)
 
     def reset(self, executor: ExecutorName) -> None:
-        """Reset the records of a name that a different installation took over. Flushes before it returns."""
+        """Reset an executor's records, because a different machine or installation now uses its
+        name. Flushes before it returns.
+        """
         self._record_for_all_classes(executor, ReputationEventKind.RESET)
 
     def _record_for_all_classes(self, executor: ExecutorName, kind: ReputationEventKind) -> None:

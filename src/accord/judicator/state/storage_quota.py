@@ -2,6 +2,9 @@
 
 A periodic job measures usage, and writes between two measurements are added to it. Usage is measured again
 before a request is rejected.
+
+An upload's *owner* is the part of its name before the last slash: a user, or an executor or
+volunteer that uploads results.
 """
 
 from __future__ import annotations
@@ -64,8 +67,9 @@ class ScanBackoff:
     def record_scan(self, seconds: float) -> float:
         """Record a scan's duration, and return the seconds to wait before the next scan.
 
-        The shorter of the last two counts. Otherwise one scan that waited out a failover would keep freed
-        storage charged to its users for half an hour.
+        The wait is a multiple of the shorter of the last two durations. Otherwise one scan that was
+        stalled by a database failover would delay the next by half an hour, during which users
+        would still be charged for deleted files.
         """
         shorter = min(seconds, self._last_scan_seconds)
         self._last_scan_seconds = seconds
@@ -283,7 +287,11 @@ class StorageQuota(StorageCalls):
         return self._hold_reasons.get(NO_USER) or self._hold_reasons.get(user, "")
 
     def filter_sendable(self, queues: Mapping[str, TaskId]) -> Mapping[str, TaskId]:
-        """Drop the queues of users who are on hold, because their results could fill the disk."""
+        """Return the task queues without those of users who are far over their quota, or none if
+        the disk is full.
+
+        More results could otherwise fill the disk.
+        """
         if not self._hold_reasons:
             return queues
         return {
@@ -328,7 +336,9 @@ class StorageQuota(StorageCalls):
         return now - self._settings.blob_grace + PURGED_BLOB_TTL_SECONDS
 
     def release_blobs(self, tasks: Sequence[Task]) -> None:
-        """Release the blobs of tasks that are about to be purged. Blobs that are still referenced stay."""
+        """Let garbage collection soon delete the blobs of tasks that are about to be purged. Blobs
+        that are still referenced stay.
+        """
         now = self._store.now()
         timestamp = self.backdated_release_time(now)
         for task in tasks:
@@ -540,7 +550,9 @@ class UploadSpool(UploadCalls, BlobCalls):
             return upload
 
     def _uploads_in_same_pool(self, owner: str) -> list[_Upload]:
-        """Return the uploads that share limits with this owner's. Users cannot take the space for results."""
+        """Return the uploads that share limits with this owner's. Users' uploads and executors'
+        uploads have separate limits, so that users cannot block results.
+        """
         is_user = owner.startswith(_USER_OWNER_PREFIX)
         return [
             upload

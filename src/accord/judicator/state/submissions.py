@@ -1,7 +1,8 @@
-"""The one gate through which submissions to problems are added, cancelled, retried and purged.
+"""The permission check for adding, cancelling, retrying and purging submissions: the tasks that run
+a problem's stored test cases.
 
-The judicator itself knows only which tasks are submissions. An app (an extension of it) supplies the
-rules: deadlines, attempts and visibility.
+The judicator (the scheduler) itself knows only which tasks are submissions. An app (an extension of
+it) supplies the rules: deadlines, attempts and visibility.
 """
 
 from __future__ import annotations
@@ -38,7 +39,8 @@ class SubmissionRules(Protocol):
     ) -> None:
         """Raise Forbidden unless the change is allowed.
 
-        ``problem`` is one of ``problems_of``. ``task`` is None for a whole batch.
+        ``problem`` names the problem or assignment that was submitted to. ``task`` is None for a
+        whole batch.
         """
 
     def check_test_run(self, task: Task, problem: str, actor: UserName) -> None:

@@ -162,7 +162,8 @@ class TaskUpdater:
     def _grant_result_blobs(self, before: Task, after: Task) -> None:
         """Give the task's user access to the blobs of new results, except those of hidden test cases.
 
-        They count toward the user's quota, so a volunteer's are granted only once they are confirmed.
+        These blobs count toward the user's quota. So those from a volunteer's untrusted machine are
+        granted only once another machine has confirmed them.
         """
         contents = (c for r in after.replicas if r.result for c in r.result.contents())
         if all(content.inline is not None for content in contents):
@@ -185,7 +186,11 @@ class TaskUpdater:
     def decide(
         self, task: Task, events: Sequence[Event], now: float
     ) -> tuple[Task, tuple[str, ...]]:
-        """Return the task after these events, with credit granted, and the refusals. Stores nothing."""
+        """Return the task after these events, and the reasons for any that were refused. Stores
+        nothing.
+
+        Valid results also get their credit (normalized CPU seconds).
+        """
         refusals: list[str] = []
         before = task
         for event in events:
@@ -223,7 +228,9 @@ class TaskUpdater:
 
 
 def _log_replica_changes(before: Task, after: Task) -> None:
-    """Log each claim and each accepted result, so that a task's history can be traced."""
+    """Log each assignment to an executor and each accepted result, so that a task's history can be
+    traced.
+    """
     previous_replicas = {replica.number: replica for replica in before.replicas}
     for replica in after.replicas:
         previous = previous_replicas.get(replica.number)

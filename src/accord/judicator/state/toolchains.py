@@ -1,4 +1,8 @@
-"""The installed toolchains, and the toolchains that problems have pinned.
+"""Store the installed toolchains (exact versions of compilers and interpreters), and choose those
+of new tasks.
+
+A problem or batch *pins* the toolchain that it first gets for a language, so that all its later
+tasks use the same one.
 
 The installations are one key-value entry that references blobs. Tasks reference those blobs too, so removing
 a toolchain does not affect the tasks that already have it. ``core.scheduling.toolchains`` has the rules.
@@ -33,7 +37,7 @@ _PINS_KEY_PREFIX = "toolchain-pins/"
 _MAX_INSTALLATIONS_BYTES = 512 << 10
 """The record of all installations has room for about 200 toolchains."""
 _CACHE_TTL_SECONDS = 1.0
-"""The other judicators of a cluster use a new toolchain after this time."""
+"""How long the installations are cached, and so how long other nodes may take to notice a new toolchain."""
 
 _decode_installations = functools.lru_cache(1)(Decoder(Installations))
 _decode_pins = Decoder(dict[str, ToolchainInfo])
@@ -109,12 +113,16 @@ class ToolchainRegistry:
         return bound
 
     def read_pins(self, problem: str) -> dict[str, ToolchainInfo]:
-        """Return the toolchains that a problem has pinned, by ``pin_key``."""
+        """Return the toolchains that a problem has pinned, keyed by ``LANGUAGE`` or
+        ``LANGUAGE@VERSION``.
+        """
         stored = self._store.get_value(_PINS_KEY_PREFIX + problem)
         return _decode_pins(stored) if stored else {}
 
     def delete_pins(self, problem: str, keys: Collection[str]) -> None:
-        """Make a problem choose again for these values of ``pin_key``."""
+        """Delete a problem's pins with these keys, so that its next submission chooses those
+        toolchains again.
+        """
 
         def delete(stored: bytes | None) -> tuple[bytes | None, None]:
             pins = _decode_pins(stored) if stored else {}
@@ -130,6 +138,6 @@ def _parse(stored: bytes | None) -> Installations:
 
 
 def toolchain_blobs(store: KeyValueStore) -> Iterator[BlobUser]:
-    """Yield each installed toolchain with its blobs, which the file deleter must keep."""
+    """Yield each installed toolchain with its blobs, which garbage collection must keep."""
     for toolchain in _parse(store.get_value(_INSTALLATIONS_KEY)).toolchains:
         yield BlobUser(f"toolchain {toolchain.name}", [layer.digest for layer in toolchain.layers])
