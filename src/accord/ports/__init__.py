@@ -1,4 +1,5 @@
-"""Protocols for the infrastructure, and for the calls between judicator, executor and gateway.
+"""The ports: Python Protocols for the infrastructure, and for the calls between judicator, executor
+and gateway.
 
 Each docstring is a contract, tested by the conformance suites in ``tests/support/suites``.
 """

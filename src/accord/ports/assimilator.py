@@ -22,7 +22,9 @@ is called.
 """
 
 AUDIT_ASSIMILATOR = "audit"
-"""The handler that is reserved for Accord's own audit tasks."""
+"""The handler that is reserved for Accord's own audit tasks, which rerun a task to check an
+executor's result.
+"""
 
 
 class TaskCompletion(msgspec.Struct, frozen=True, kw_only=True):
@@ -34,13 +36,15 @@ class TaskCompletion(msgspec.Struct, frozen=True, kw_only=True):
     options: Mapping[str, str]
     """The options that the task gave for its handler."""
     result: Mapping[str, Any]
-    """The fields of one line of batch results; see docs/reference/batches.md."""
+    """The task's status, verdict, measurements and output, as in one line of batch results
+    (docs/reference/batches.md).
+    """
     read: Callable[[Content], Iterator[bytes]]
     """Yields the bytes of any of the task's contents, in chunks."""
 
 
 class Assimilator(Protocol):
-    """A handler for done tasks. All handlers share one thread of the leader, so they must be fast."""
+    """A handler for done tasks. All handlers share one thread of the scheduler, so they must be fast."""
 
     def check(self, options: Mapping[str, str]) -> None:
         """Validate the options when a task is added. Raises ``core.model.errors.Invalid``."""

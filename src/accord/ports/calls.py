@@ -3,10 +3,11 @@
 A remote call is a method of a Protocol. ``@rpc`` on the method says who may call it, whether it may be
 retried, and whether students may see its result. ``@remote`` on the Protocol names its Thrift service.
 
-* A *handler* in the judicator inherits the Protocol and does the work.
+* A *handler* in the judicator (the scheduler, which serves all calls) inherits the Protocol and
+  does the work.
 * A *stub* inherits it too. Its generated methods pass each call to a ``Channel``.
-* A channel ends at the handlers (``HandlerChannel``) or at a socket (``rpc.client.ThriftChannel``), or
-  wraps another channel to authorize, time or redact its calls.
+* A channel ends at the handlers (``HandlerChannel``) or at a socket (``rpc.client.ThriftChannel``),
+  or wraps another channel to authorize, time or redact its calls.
 
 A new call needs a declaration, a handler method and a line in the Thrift service.
 """
@@ -56,7 +57,7 @@ class Visibility(enum.Enum):
 
     VISIBLE = enum.auto()
     REDACTED = enum.auto()
-    """The result passes through its redactor in ``gateway.http.restricted_view``."""
+    """The gateway removes information about machines from the result (``gateway.http.restricted_view``)."""
     HIDDEN = enum.auto()
     """The call raises Forbidden."""
 
@@ -92,8 +93,10 @@ class ThriftService(msgspec.Struct, frozen=True, kw_only=True, eq=False):
     different revisions refuse each other's calls.
     """
     request_documents: Mapping[type, int] = {}
-    """Argument types that travel as msgpack, each with the values it may hold beyond
-    ``rpc.codec.BASE_VALUE_ALLOWANCE``.
+    """The argument types that are sent as msgpack.
+
+    The number of values in a request is limited (``rpc.codec.BASE_VALUE_ALLOWANCE``). Each type
+    maps to how many more it may contain.
     """
     response_documents: Sequence[type] = ()
     """Result types that travel as msgpack."""
@@ -117,7 +120,9 @@ class RemoteCall(msgspec.Struct, frozen=True, kw_only=True, eq=False):
     retry: RetryPolicy
     visibility: Visibility
     waits: bool
-    """True if the last argument, ``wait``, is the seconds for which the judicator may hold the call."""
+    """True if the last argument, ``wait``, is the seconds for which the judicator may delay its
+    response, as in a long poll.
+    """
     names_caller: bool
     """True if the first argument, ``executor``, must be the caller's own name if that is an executor."""
 

@@ -1,8 +1,12 @@
-"""The remote calls of the judicator itself, as opposed to its apps (extensions), grouped by handler.
-The calls of executors are in ``ports.reports``.
+"""The remote calls that the judicator (the scheduler) serves, mainly to gateways, grouped by
+handler.
 
-``ports.calls`` explains the declarations. One conformance suite runs in the judicator's process and over
-Thrift, so the wire cannot change a meaning. All methods raise errors from ``core.model.errors``.
+The calls of executors are in ``ports.reports``, and apps declare their own. A *replica* is one run
+of a task on one executor.
+
+``@rpc`` declares which nodes may make a call, whether it may be retried, and whether students may
+see its result. One conformance suite runs in the judicator's process and over Thrift, so the wire
+cannot change a meaning. All methods raise errors from ``core.model.errors``.
 """
 
 from __future__ import annotations
@@ -56,7 +60,7 @@ class JudicatorStatus(msgspec.Struct, frozen=True, kw_only=True):
     address: str = ""
     """The judicator's advertised ``host:port``; empty if it has none."""
     term: int | None = None
-    """The leadership term, if the judicator is the leader."""
+    """The sequence number of the judicator's period as leader, or None if it is not the leader."""
     clock_offset: float = 0.0
     """Seconds by which the clock of the judicator's machine is ahead of the store's time."""
     error: str = ""
@@ -105,7 +109,7 @@ class ClusterStats(msgspec.Struct, frozen=True, kw_only=True):
     executors: Mapping[str, int] = {}
     """The number of executors by state."""
     slots: int = 0
-    """The total slots of online executors."""
+    """The number of tasks that the online executors can run at once."""
 
 
 class TaskView(msgspec.Struct, frozen=True, kw_only=True):
@@ -115,7 +119,7 @@ class TaskView(msgspec.Struct, frozen=True, kw_only=True):
     status: Status
     phases: dict[int, Phase] = {}
     unschedulable: str = ""
-    """Why no known executor or pool can run the task, or empty."""
+    """Why no known executor or autoscaled pool can run the task, or empty."""
 
 
 class TaskUpdates(msgspec.Struct, frozen=True, kw_only=True):
@@ -315,8 +319,8 @@ class BatchCalls(Protocol):
     def replace_tasks(self, batch_id: BatchId, tasks: Sequence[NewTask]) -> BatchView:
         """Durably add at most 100 tasks, each replacing the done task that it names in ``retry_of``.
 
-        The batch is running again, as after ``retry_batch``. Idempotent: tasks that were already replaced
-        are skipped. Raises NotFound, NotDone or Invalid.
+        A batch that was done returns to running. Idempotent: tasks that were already replaced are
+        skipped. Raises NotFound, NotDone or Invalid.
         """
 
     @rpc(callers=GATEWAYS, retry=never, visibility=VISIBLE)
@@ -333,7 +337,9 @@ class BatchCalls(Protocol):
 
 @remote(KERNEL_SERVICE)
 class EnvironmentCalls(Protocol):
-    """Calls that manage the environments of each user, and the toolchains that all users share."""
+    """Calls that manage each user's environments (images or Python packages), and the toolchains
+    (compilers and interpreters) that all users share.
+    """
 
     @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
     def put_environment(self, user: UserName, environment: Environment) -> None:
@@ -404,7 +410,9 @@ class AccountCalls(Protocol):
 
     @rpc(callers=TRUSTED_NODES, retry=always, visibility=VISIBLE)
     def authenticate(self, token_hash: str) -> Token | None:
-        """Return the valid token whose secret, or one of whose logins, has this SHA-256 (hexadecimal)."""
+        """Return the valid token for the SHA-256 (hexadecimal) of a secret, or None. The secret is
+        the token's own, or that of a login session that was started with it.
+        """
 
     @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
     def start_login(self, token_hash: str, login_hash: str) -> bool:
@@ -433,7 +441,9 @@ class AccountCalls(Protocol):
 
     @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
     def set_quotas(self, user: User) -> None:
-        """Set a user's weight and storage quota, creating the user if necessary. Raises Invalid."""
+        """Set a user's fair-share weight and storage quota, creating the user if necessary. Raises
+        Invalid.
+        """
 
     @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
     def revoke_token(self, token_id: TokenId) -> None:
@@ -467,7 +477,8 @@ class ExecutorAdminCalls(Protocol):
 
     @rpc(callers=GATEWAYS, retry=always, visibility=HIDDEN)
     def release_executor(self, name: ExecutorName) -> Executor:
-        """Send an executor tasks of every class again, regardless of past failures.
+        """End an executor's drain or quarantine, so that it gets tasks again regardless of past
+        failures.
 
         Raises NotFound, or Invalid if it is lost and was not quarantined by an administrator.
         """

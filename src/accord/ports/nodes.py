@@ -36,7 +36,7 @@ class RenewalRequest(CertificateRequest, frozen=True, kw_only=True):
     serial: str
     """The serial number of the current certificate."""
     owner: str = ""
-    """The owner named in the current certificate."""
+    """The volunteer who owns the executor, as named in the current certificate. Empty for other nodes."""
 
 
 class NodeCredentials(msgspec.Struct, frozen=True, kw_only=True):

@@ -1,4 +1,7 @@
-"""Judicator discovery and leader election."""
+"""The registry: the list of live judicators (scheduler nodes), and the election of their leader.
+
+A *term* is one numbered period of leadership, which expires unless it is renewed.
+"""
 
 from __future__ import annotations
 

@@ -1,6 +1,8 @@
-"""The calls that an executor makes to a judicator, and the messages of the report loop.
+"""The calls that an executor makes to a judicator (a scheduler node) to get work and deliver
+results, and their messages.
 
-A *registration* identifies one run of an executor process, from its start until it exits.
+A *replica* is one run of a task on one executor. A *registration* identifies one run of an executor
+process, from its start until it exits.
 """
 
 from __future__ import annotations
@@ -49,7 +51,9 @@ class FinishedReplica(msgspec.Struct, frozen=True, kw_only=True):
     """
     killed: bool = False
     started: bool = True
-    """Whether a program ran. For a killed submission, only its confidential test cases count."""
+    """Whether a program ran. For a submission that was killed, this is true only if it had reached
+    a hidden test case.
+    """
 
 
 class HeldReplica(msgspec.Struct, frozen=True, kw_only=True):
@@ -87,17 +91,19 @@ class Report(msgspec.Struct, frozen=True, kw_only=True):
     held_replicas: tuple[HeldReplica, ...] = ()
     """On a poll: the complete list of replicas that the executor holds."""
     vacant: int = 0
-    """How many more replicas the executor accepts: free slots plus prefetch."""
-    memory: int | None = None
-    """The bytes of memory available to new replicas. None means an amount proportional to the free
-    slots.
+    """How many more replicas the executor accepts: those that it can start now, plus those that it
+    wants to queue.
     """
+    memory: int | None = None
+    """The bytes of memory available to new replicas. None means an amount proportional to ``vacant``."""
     reserved_disk: int = 0
     """The bytes of ``ExecutorInfo.disk`` that the held replicas have reserved."""
     wait: float = 0.0
     draining: bool = False
     load: int = 0
-    """On a poll: the machine's runnable threads per CPU, rounded up. It extends report deadlines."""
+    """On a poll: the machine's runnable threads per CPU, rounded up. Under a higher load, the
+    executor gets more time to report its results.
+    """
     disk_full: bool = False
     """On a poll: the executor's disk is too full to start tasks."""
 
@@ -110,7 +116,11 @@ class AssignedReplica(msgspec.Struct, frozen=True, kw_only=True):
     """The replica's number within the task."""
     registration: RegistrationId
     may_repeat: bool = False
-    """True if a run that fails after an interruption is reported as ``interrupted``, not with its verdict."""
+    """True if the task has a retry left for a run that fails after a signal, a pause or a clock
+    change.
+
+    The executor then reports such a run as ``interrupted``. Otherwise it reports the verdict.
+    """
 
 
 class ReportResponse(msgspec.Struct, frozen=True, kw_only=True):
@@ -156,9 +166,10 @@ class ParkablePoll(Report, frozen=True, kw_only=True):
 class ConnectionListener(Protocol):
     """Receives events about executors' connections from the RPC server, in the judicator's process.
 
-    An executor whose connections have all closed is declared lost before its lease expires. A connection
-    is identified by its first report; ``kind`` is ``poll`` or ``push``. If it switches to another
-    registration, it counts as closed and reopened. Neither method raises or blocks.
+    An executor whose connections have all closed is declared lost sooner than the usual timeout for
+    reports. A connection is identified by its first report; ``kind`` is ``poll`` or ``push``. If it
+    switches to another registration, it counts as closed and reopened. Neither method raises or
+    blocks.
     """
 
     def connection_opened(
@@ -233,7 +244,8 @@ class ReportCalls(Protocol):
 
     @rpc(callers=EXECUTORS, retry=always, visibility=HIDDEN)
     def report(self, report: Report) -> ReportResponse:
-        """Handle an executor's push or poll; see docs/explanation/report-loop.md.
+        """Store the results and progress in an executor's report. For a poll, also return the
+        replicas to run and to kill.
 
         Raises NotRegistered if ``hello`` must be sent, NameTaken if another instance with this name is
         alive, or Superseded if a later call has arrived, which means that this connection is stale.

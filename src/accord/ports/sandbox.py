@@ -55,7 +55,8 @@ class Command(msgspec.Struct, frozen=True, kw_only=True):
     pipes: tuple[int, int] | None = None
     """Pipe descriptors that the program gets directly as stdin and stdout. The caller closes them.
 
-    If another command has their other ends, neither is charged while the other waits for a CPU.
+    If another command has their other ends, the time that either command waits for a CPU does not
+    count toward the other's wall limit.
     """
     on_start: Callable[[], None] | None = None
     """Called once the sandbox has been asked to start the program."""
@@ -66,7 +67,9 @@ class Command(msgspec.Struct, frozen=True, kw_only=True):
     new lap: a part of the run with its own limits and measurements.
     """
     overtime: float = 1.0
-    """The program is killed only at this multiple of its time limits. ``limit`` is reported as usual."""
+    """The program is killed only at this multiple of its time limits. ``CommandResult.limit`` still
+    reports whether it exceeded the limits themselves.
+    """
     processors: int = 0
     """The number of CPUs that the command may use; 0 for all."""
     record_crash: bool = False
@@ -107,9 +110,11 @@ class CommandResult(msgspec.Struct, frozen=True, kw_only=True):
     killed: bool = False
     """True if the command ended because ``stop`` was set."""
     disturbed_seconds: float = 0.0
-    """For how long the machine was paused during the command, plus how far its clock was set."""
+    """For how long the machine was paused during the command, plus the size of any jump of its clock."""
     was_stopped: bool = False
-    """True if one of the command's processes was seen stopped by a signal, from outside or its own."""
+    """True if one of the command's processes was seen stopped by a signal, whether the program or
+    something outside sent it.
+    """
     saw_oom_kill: bool = False
     """True if the kernel's OOM killer struck during the command, and no cgroup records which
     process it killed.
@@ -226,8 +231,8 @@ class SandboxProvider(Protocol):
     def recorder_dir(self) -> str:
         """The directory in every sandbox with the hooks that record uncaught exceptions; empty if none.
 
-        It is first on PYTHONPATH for a Python program with ``Command.record_crash``. Its ``output.*`` files
-        are for Node.js and Ruby.
+        It is first on PYTHONPATH for a Python program with ``Command.record_crash``. Its
+        ``output.*`` files are the hooks for Node.js and Ruby.
         """
 
     def isolation(self) -> Isolation:
@@ -257,9 +262,10 @@ class SandboxProvider(Protocol):
     ) -> Sandbox:
         """Return a clean sandbox for one task.
 
-        ``slot`` counts from 0, and has one sandbox at a time. ``disk`` is the size of the working
-        directory in bytes. ``network`` shares the host's network. A wiped sandbox may be reused for the
-        same ``user`` only, and never if ``user`` is empty.
+        ``slot`` numbers the executor's concurrent runs from 0. Each slot has one sandbox at a time.
+        ``disk`` is the size of the working directory in bytes. ``network`` shares the host's
+        network. A wiped sandbox may be reused for the same ``user`` only, and never if ``user`` is
+        empty.
 
         ``snapshot_fd`` fills the working directory with a snapshot from ``Sandbox.save``. The copy is skipped
         if the slot's previous sandbox had that snapshot and no program modified it.

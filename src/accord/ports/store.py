@@ -1,8 +1,13 @@
-"""The store: one Protocol for each subject, and ``Store``, which composes them.
+"""The interface of the database, which SQLite and MongoDB implement: one Protocol for each subject,
+and ``Store``, which composes them.
 
 Take the narrowest Protocol that has the methods you need. Every method may be called from any
 thread, and may raise Unavailable or Corrupt. A write is durable when it returns, unless its
 docstring says "best effort".
+
+The judicators (scheduler nodes) of a cluster share one store. A *replica* is one run of a task on
+one executor. A *queue* holds the pending tasks with the same requirements, user and priority. A
+task's ``transition_time`` is when its next deadline or other timer is due.
 """
 
 from __future__ import annotations
@@ -65,8 +70,10 @@ class ChangeNotice(msgspec.Struct, frozen=True, kw_only=True):
     ready: str | None = None
     """The task's queue, if it has a replica ready to be sent."""
     held_by: tuple[ExecutorName, ...] = ()
-    """The executors (and made-up executor names that stand for dependencies) under which the task is
-    indexed, including executors with a replica that they may have to stop.
+    """The executors that may be running the task, including those whose replica has timed out.
+
+    This also holds markers such as ``after:ID``, under which tasks are indexed by their
+    dependencies.
     """
     is_open: bool = False
     """True if the task is known not to be done, so that clients that wait for its end need not wake."""
@@ -109,8 +116,8 @@ class TaskScore(NamedTuple):
     """The version of the problem that the submission is graded against."""
     status: str
     points: float | None
-    """The task's score, or None if there is no verdict. It is 0 if the task failed or was cancelled
-    after it had started.
+    """The task's score, or None if there is no verdict. It is 0 if the task ended without a
+    verdict, but still counts toward its user's limit of attempts.
     """
     retry_of: TaskId | None
     add_time: float
@@ -130,9 +137,10 @@ must not use the store or a lock that is held during a store call.
 class TaskStore(Protocol):
     """Tasks by id. Every change is a compare-and-swap on the task's version.
 
-    With each task a store saves the result of ``core.lifecycle.status.index_of``. It derives nothing
-    itself, so that all policy stays in the core. The submitter's fields (user, key, name, labels,
-    add_time) are immutable, and may be indexed once, when the task is added.
+    With each task a store saves the fields to search by, which ``core.lifecycle.status.index_of``
+    computes. The store derives nothing itself, so that all policy stays in the core. The
+    submitter's fields (user, key, name, labels, add_time) are immutable, and may be indexed once,
+    when the task is added.
     """
 
     def add(self, tasks: Sequence[Task]) -> list[Task]:
@@ -201,9 +209,10 @@ class QueueStore(Protocol):
     ) -> list[Task]:
         """Return the ready tasks of these queues: highest priority first, then oldest.
 
-        To claim one, ``apply`` the core's decision on it. The cost does not depend on the number of
-        pending tasks. A shared store may leave out, for up to a second, tasks that it has just returned to
-        another judicator. Its feed then reports the queue again.
+        This reserves nothing. A task is assigned by writing it with ``apply``. The cost does not
+        depend on the number of pending tasks. A shared store may leave out, for up to a second,
+        tasks that it has just returned to another judicator. Its change feed then reports the queue
+        again.
         """
 
     def count_queued(
@@ -228,8 +237,9 @@ class QueueStore(Protocol):
     def tasks_held_by(self, holder: ExecutorName, limit: int = 0) -> list[Task]:
         """Return at most ``limit`` tasks (0 for all) that list ``holder`` in ``TaskIndex.held_by``.
 
-        The holder is an executor with a replica in progress, or a dependency as named by
-        ``core.model.dependencies.dependency_holder``.
+        The holder is an executor with a replica in progress, or a marker: ``after:ID`` for the
+        tasks that wait for that task or batch, or ``after:`` for done tasks that have yet to notify
+        their dependents.
         """
 
 
@@ -267,8 +277,11 @@ class BatchStore(Protocol):
     def due_batches(
         self, limit: int, after: BatchId | None = None
     ) -> list[tuple[Batch, BatchCounters]]:
-        """Return batches that need their next step (see ``core.lifecycle.batch.due_thresholds``),
-        including done ones.
+        """Return the batches that need work, such as generating more tasks or sending a final
+        notification.
+
+        These are the batches whose count of open or pending tasks is at or below their
+        ``core.lifecycle.batch.due_thresholds``.
 
         They are sorted by id, starting after ``after``.
         """
@@ -276,8 +289,9 @@ class BatchStore(Protocol):
     def stale_batches(self, before: float, limit: int) -> list[Batch]:
         """Return batches that are neither closed nor meant to stay open, and unchanged since ``before``.
 
-        A batch with an ``idle_timeout`` is included if that ends before ``SUBMISSION_IDLE_TIMEOUT_SECONDS``
-        after ``before``.
+        Callers pass the current time minus the default timeout,
+        ``SUBMISSION_IDLE_TIMEOUT_SECONDS``. A batch with its own ``idle_timeout`` is included if
+        that timeout has expired at the current time.
         """
 
     def batch_tasks(
