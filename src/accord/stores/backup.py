@@ -155,8 +155,8 @@ def write_backup(
 def _is_portable(record: Record) -> bool:
     """Return whether a record belongs in a backup.
 
-    A restored server must not share the index of this server's S3 bucket, or it would delete this
-    server's objects.
+    The records that list the objects in this server's S3 bucket are left out. With them, a restored
+    server would treat those objects as its own, and delete some that this server still needs.
     """
     is_pair = record.kind is RecordKind.KEY_VALUE
     return not (is_pair and _read_key_value(record.document).name.startswith(s3.KEY_PREFIX))

@@ -1,10 +1,12 @@
-"""Decides whether a server may delete objects from its bucket. A copy of the server must not.
+"""Decides whether a server may delete objects from its S3 bucket. A copy of the server must not.
 
 A copied database names the same objects as the original. Two checks tell the servers apart:
 
-* The database records where each judicator's data is. A copy of the files is somewhere else.
-* The owner keeps advancing a timestamp, first in its database and then in the bucket. An exact image of its
-  machine has an older one than the bucket, and so has a former owner.
+* The database records where the data directory of each judicator (scheduler node) is. A copy of the
+  files has another machine id, inode or path.
+* The owner keeps advancing a timestamp, first in its database and then in the bucket. If a server's
+  database has an older timestamp than the bucket, the server is a disk image of the owner or a
+  former owner.
 """
 
 from __future__ import annotations
@@ -36,7 +38,9 @@ class Place(msgspec.Struct, frozen=True, kw_only=True):
 
 
 def identify_place(node: str, directory: Path) -> Place:
-    """Return a place that survives reboots and new containers, but not a copy of the directory."""
+    """Return an identity of the directory that stays the same across reboots and new containers,
+    but differs for a copy.
+    """
     machine_id = ""
     with suppress(OSError):  # most containers have none
         machine_id = Path("/etc/machine-id").read_text(encoding="utf-8").strip()
@@ -111,8 +115,8 @@ class BucketOwnership:
         if renewed.renewed_at >= owner.renewed_at + RENEW_OWNER_SECONDS and self._swap(
             renewed, owner
         ):
-            with suppress(
-                Unavailable
-            ):  # a full bucket refuses writes, and needs the deletions most
+            with suppress(Unavailable):
+                # A full bucket refuses this write. The server must stay the owner, so that it can
+                # free space.
                 self._write_timestamp(renewed)
         return ""

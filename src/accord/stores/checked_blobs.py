@@ -1,4 +1,4 @@
-"""What the blob stores share: reads that never return a damaged byte.
+"""The base class of the blob stores, which ensures that a read never returns a damaged byte.
 
 A digest vouches only for a whole blob, but reads ask for ranges. So a blob has a checksum per block, which
 every read checks. The checksums are only a shortcut: if they are absent or disagree, the digest decides. A
@@ -62,7 +62,9 @@ class CheckedBlobStore(BlobStore):
     def __init__(self, checksum: Callable[[bytes], bytes] = compute_crc) -> None:
         self._checksum = checksum
         self._unsaved: dict[Digest, BlobInfo] = {}
-        """Checksums that could not be stored. Otherwise each range would cost a read of the whole blob."""
+        """Checksums that could not be written to the store. Without this cache, each read of a
+        range would have to verify the whole blob.
+        """
 
     @abstractmethod
     def _load_info(self, digest: Digest) -> BlobInfo | None:

@@ -1,4 +1,7 @@
-"""Helpers shared by the SQLite and MongoDB stores."""
+"""Helpers shared by the SQLite and MongoDB stores.
+
+A *replica* is one run of a task on one executor.
+"""
 
 from __future__ import annotations
 
@@ -90,7 +93,8 @@ def task_notices(task: Task, index: TaskIndex) -> tuple[ChangeNotice, ...]:
 class FeedPublisher:
     """Delivers change notices to the subscribers of one store. Thread-safe.
 
-    It calls them directly: passing each commit on to another thread would delay a short task three times.
+    It calls the subscribers in the publishing thread. A switch to another thread would add latency
+    to each of a task's three commits: submission, assignment and result.
     """
 
     def __init__(self) -> None:

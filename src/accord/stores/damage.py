@@ -1,4 +1,6 @@
-"""Find what is damaged or missing in a store, and what that affects."""
+"""Find what is damaged or missing in a store, and which tasks and other objects need it. Backups
+and ``accord verify-store`` use this.
+"""
 
 from __future__ import annotations
 

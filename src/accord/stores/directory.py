@@ -1,4 +1,8 @@
-"""The files beside a single machine's database. Boot needs them too, so this imports no driver."""
+"""Manage the files beside a single machine's SQLite database: detect a lost database, and reserve
+disk space.
+
+The process supervisor (``accord.boot``) uses this module too, so it imports no database driver.
+"""
 
 from __future__ import annotations
 
@@ -12,7 +16,9 @@ from accord.core.model.errors import Corrupt
 from accord.core.model.user import RESERVE_INODES
 
 TERM_FILE_NAME = "term"
-"""The file that stores the last leadership term. It exists once a judicator has run in the directory."""
+"""The file in which the scheduler counts its periods as leader. If it exists, a server has run in
+this directory.
+"""
 MAX_BALLAST_BYTES = 8 << 20
 START_BYTES = 1 << 20
 START_INODES = 40
@@ -37,8 +43,8 @@ def check_not_lost(path: Path) -> None:
 class Ballast:
     """Placeholder files that reserve space, to be freed when the disk is full.
 
-    The space is released in small steps, because whatever has filled the disk takes all that is not
-    used at once.
+    The space is released in small steps, because the program that filled the disk would take any
+    freed space that Accord does not use at once.
     """
 
     def __init__(self, directory: Path) -> None:
@@ -67,7 +73,8 @@ class Ballast:
     def release(self, size: int) -> bool:
         """Free up to ``size`` bytes. Return False if there were none."""
         if remaining := self.size:
-            # Root may run this in the judicator's directory.
+            # Do not follow symlinks or block on a FIFO: root may run this in a directory that an
+            # unprivileged user owns.
             descriptor = os.open(self._path, os.O_WRONLY | os.O_NOFOLLOW | os.O_NONBLOCK)
             try:
                 os.ftruncate(descriptor, max(0, remaining - size))

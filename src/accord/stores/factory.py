@@ -1,4 +1,6 @@
-"""Open the stores and the registry selected by a node's settings. Drivers are imported lazily."""
+"""Open the database, the blob store and the registry of judicators (scheduler nodes) selected by a
+node's settings. Drivers are imported lazily.
+"""
 
 from __future__ import annotations
 
@@ -148,7 +150,8 @@ def _local_restore_target(settings: Settings, *, force: bool) -> Iterator[Restor
         with closing(open_store(settings)) as existing:
             _check_empty(existing)
     if os.geteuid() == 0 and path.parent.exists():
-        # The next start then hands the new files to the judicator's user.
+        # If root owns the directory, the next start changes the owner of all its files to the
+        # judicator's user.
         os.chown(path.parent, 0, 0)
     replacement = ReplacementDatabase(path)
     replacement.discard()
@@ -193,7 +196,7 @@ def _cluster_restore_target(settings: Settings, *, force: bool) -> Iterator[Rest
             with closing(MongoStore(client, SystemClock(), restoring=True)) as existing:
                 _check_empty(existing)
 
-        was_in_progress = marker.is_in_progress()  # then the data is a partial restore
+        was_in_progress = marker.is_in_progress()  # if so, the data is from an unfinished restore
         overwrite = force or was_in_progress
         if not overwrite:
             check()

@@ -1,4 +1,4 @@
-"""Health of the etcd and MongoDB members, for the judicators page."""
+"""Health of the etcd and MongoDB members, for the cluster's status page and health checks."""
 
 from __future__ import annotations
 

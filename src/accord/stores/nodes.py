@@ -58,7 +58,9 @@ class CertifiedNode(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def owner(self) -> str:
-        """The owner named by the node's join token, or an empty string."""
+        """The volunteer who owns the node, according to its join token. Empty for the operator's
+        own nodes.
+        """
         token = self.certificates[-1].token
         return token.owner if token else ""
 
@@ -235,7 +237,8 @@ class NodeRecords:
                 token_key, key.encode(), None, token.expires + _CLOCK_SKEW_MARGIN_SECONDS
             ):
                 return
-            used_by = self._entries.get(token_key)  # another node, or this one's earlier attempt
+            # Lost a race, either to another node or to this node's earlier attempt.
+            used_by = self._entries.get(token_key)
         if used_by == _TOKEN_REVOKED:
             raise Forbidden(f"The join token {token.name} was revoked.")
         if token.reusable or used_by == key.encode():

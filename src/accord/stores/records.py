@@ -1,4 +1,5 @@
-"""Executors, reliability, credit, users, tokens and key-value pairs, for both databases.
+"""Store the small records of both databases: executors with their reliability and credit (CPU work
+done), users, tokens and key-value pairs.
 
 These small records are read and written whole. ``RecordStore`` encodes them and implements every
 compare-and-swap; each database supplies a few row operations.
@@ -235,7 +236,7 @@ class RecordStore(ExecutorStore, AccountStore, KeyValueStore, Generic[Transactio
 
 
 def take_page(rows: Iterable[Row]) -> list[Row]:
-    """Read key-value rows until their values fill a page, so that no scan's memory depends on their size."""
+    """Read key-value rows until their values fill a page, which bounds the memory of a scan."""
     page = []
     size = 0
     for row in rows:

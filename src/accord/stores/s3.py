@@ -1,6 +1,7 @@
 """A blob store whose bytes are in an S3 bucket, and whose index is in the store's key-value table.
 
-S3 has no transactions, so the index decides. Each blob has one entry, changed by compare-and-swap:
+S3 has no transactions, so the index is the source of truth. Each blob has one entry, changed by
+compare-and-swap:
 
     uploading -> stored -> deleting -> (absent)
 
@@ -60,7 +61,7 @@ waiting call holds a thread.
 """
 _OUTAGE_MEMORY_SECONDS = 60.0
 """How long a failed request counts as an outage. This is longer than an executor waits between two
-attempts.
+attempts to transfer a blob, so a lasting outage is reported without gaps.
 """
 
 _log = logs.get_logger("store")
@@ -276,7 +277,8 @@ class S3BlobStore(CheckedBlobStore):
 
     def check_service(self) -> None:
         self._bucket.read(_PROBE_NAME, 0, 1)
-        if self.has_outage():  # a bucket that is full, or that refuses writes, can still be read
+        # Test writing too, because reads still succeed on a bucket that is full or read-only.
+        if self.has_outage():
             self._bucket.upload(_PROBE_NAME, BytesIO(b"probe"))
             self._bucket.delete(_PROBE_NAME)
 
@@ -333,7 +335,9 @@ class S3BlobStore(CheckedBlobStore):
         return (digest for digest, entry in self._entries() if entry.state == "stored")
 
     def sweep(self, marked: Iterable[Digest], now: float, grace: float) -> int:
-        """Delete blobs that are not in ``marked`` and abandoned uploads older than ``grace`` seconds."""
+        """Delete the blobs that are not in ``marked`` (the blobs in use), and abandoned uploads,
+        once they are older than ``grace`` seconds.
+        """
         cutoff = now - grace
         states = {
             digest: entry.state

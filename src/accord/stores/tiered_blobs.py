@@ -45,7 +45,9 @@ class TieredBlobStore(BlobStore):
     def _find_remote(self) -> S3BlobStore | None:
         if self._remote is None and (document := self._store.get_value(LOCATION_KEY)):
             bucket = Bucket(_read_location(document))
-            bucket.load_client()  # or the first status check would mistake the delay for an outage
+            # Creating the client is slow, and the first health check would mistake that delay for
+            # an outage.
+            bucket.load_client()
             self._ownership = BucketOwnership(bucket, self._store, self._place)
             self._ownership.register()
             self._remote = S3BlobStore(bucket, self._store, self._store.now)
@@ -57,13 +59,17 @@ class TieredBlobStore(BlobStore):
             yield remote
 
     def use_bucket(self, location: BucketLocation) -> None:
-        """Test the bucket, then use it for new blobs. Raises Unavailable, or Invalid if there is another."""
+        """Test the bucket, then use it for new blobs. Raises Unavailable, or Invalid if the server
+        already uses another bucket.
+        """
         bucket = Bucket(location)
         name = f"probe.{SystemIds().random_string()}"
         bucket.upload(name, BytesIO(b"probe"))
         content = bucket.read(name, 1, 3)
         bucket.delete(name)
-        # Without the right to list the bucket, this read raises, and a lost object looks like an outage.
+        # Also read the deleted object. Without permission to list the bucket, S3 denies such a read
+        # instead of reporting a missing object, so every lost object would later look like an
+        # outage.
         if (content, bucket.read(name, 1, 3)) != (b"ro", b""):
             raise Unavailable(f"{location} does not return what was written. Use another server.")
         if self._store.get_value(LOCATION_KEY) is None:

@@ -1,4 +1,9 @@
-"""A cluster's judicator registry and leader election, as etcd keys with leases."""
+"""The registry of a cluster's live judicators (scheduler nodes) and their leader election, as etcd
+keys with leases.
+
+An *announcement* is a judicator's entry in the registry. A *term* is one numbered period of
+leadership.
+"""
 
 from __future__ import annotations
 
@@ -98,7 +103,7 @@ class EtcdRegistry(Registry):
         self._etcd.revoke_lease(lease)
         return None
 
-    def renew(self, name: str, term: int, ttl: float) -> bool:  # noqa: ARG002  # the lease has it
+    def renew(self, name: str, term: int, ttl: float) -> bool:  # noqa: ARG002 # the lease has a TTL
         lease = self._lease_of(name, term)
         return lease is not None and self._etcd.renew_lease(lease)
 

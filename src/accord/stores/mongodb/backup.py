@@ -83,9 +83,10 @@ def _read_page(
 class RestoreMarker:
     """A document that marks a restore in progress.
 
-    Judicators do not run while it exists, so an interrupted restore never exposes partial data. The marker
-    identifies its owner: a new restore takes over from an earlier one, which may still be running. All
-    methods are idempotent and may raise Unavailable; ``acquire`` also raises Corrupt.
+    The judicators (scheduler nodes) do not run while it exists, so an interrupted restore never
+    exposes partial data. The marker identifies its owner: a new restore takes over from an earlier
+    one, which may still be running. All methods are idempotent and may raise Unavailable;
+    ``acquire`` also raises Corrupt.
     """
 
     def __init__(self, client: Client, database: str = DATABASE_NAME) -> None:
@@ -110,8 +111,8 @@ class RestoreMarker:
             raise Unavailable("Another 'accord restore' has started and taken over from this one.")
 
     def clear_database(self) -> None:
-        """Drop everything except blobs and their index, which are garbage-collected once they are
-        unreferenced.
+        """Drop everything except blobs and the index of the S3 bucket, which are garbage-collected
+        once they are unreferenced.
         """
         for name in COLLECTIONS.keys() - {KEY_VALUES.name}:
             self._database.write(self._database[name].drop)

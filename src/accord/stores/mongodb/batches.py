@@ -1,4 +1,5 @@
-"""Batch documents. Their counters and due flags are stored separately (see ``commits``).
+"""The batch methods of the MongoDB store. A batch's task counts and due flag are in the
+``counters`` collection, apart from its document.
 
 A batch is *due* when it needs its next step, such as generating more tasks.
 """
@@ -164,8 +165,9 @@ class MongoBatchStore(BatchStore):
     def recount(self, batch: BatchId) -> bool:
         """Recount a batch's tasks and return whether its counters were wrong.
 
-        The drift is the same in every snapshot, regardless of concurrent writes. It is applied as a delta,
-        and the ``recounts`` field ensures that this happens only once.
+        The difference between the counters and the true counts is the same in every snapshot,
+        regardless of concurrent writes. It is applied as a delta, and the ``recounts`` field
+        ensures that this happens only once.
         """
 
         def query(session: ClientSession) -> tuple[BatchCounters, Document, dict[Status, int]]:

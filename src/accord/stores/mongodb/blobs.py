@@ -206,7 +206,9 @@ class GridFsBlobStore(CheckedBlobStore):
         return (Digest(file["_id"]) for file in self._scan(self._files, {}))
 
     def sweep(self, marked: Iterable[Digest], now: float, grace: float) -> int:
-        """Delete blobs that are not in ``marked`` and abandoned uploads older than ``grace`` seconds."""
+        """Delete the blobs that are not in ``marked`` (the blobs in use), and abandoned uploads,
+        once they are older than ``grace`` seconds.
+        """
         expired = {"touched_at": {"$lt": now - grace}}
         for upload in self._scan(self._uploads, expired):
             self._remove_abandoned_upload({"_id": upload["_id"], **expired})

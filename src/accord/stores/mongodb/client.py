@@ -1,6 +1,8 @@
-"""Connections to the cluster's MongoDB replica set, in which every judicator runs a member.
+"""Connections to the cluster's MongoDB replica set, in which every judicator (scheduler) node runs
+a member.
 
-An acknowledged write is journaled on a majority. All timeouts are well below an executor's lease.
+An acknowledged write is journaled on a majority. All timeouts are well below the time after which a
+silent executor is declared lost.
 """
 
 from __future__ import annotations
@@ -203,7 +205,8 @@ def member_statuses(
 ) -> Sequence[MongoMember]:
     """Return the status of every replica set member. Raises Unavailable if none responds.
 
-    ``key`` is as for ``connect``. Since MongoDB 8.1, a member reports its version only after a login.
+    ``key`` is the content of the members' key file. It is needed because, since MongoDB 8.1, a
+    member reports its version only after a login.
     """
     try:
         admin = client.admin
@@ -233,7 +236,8 @@ def member_statuses(
 
 
 def raise_feature_version(client: Client, members: Sequence[MongoMember]) -> str:
-    """Let the data use the features of the members' release series, such as ``8.2``, and return that.
+    """Set MongoDB's feature compatibility version to the members' release series, such as ``8.2``,
+    and return that series.
 
     Idempotent. Raises Unavailable.
     """

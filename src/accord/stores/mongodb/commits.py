@@ -1,9 +1,13 @@
-"""Counters and change notices, written in the same transaction as their tasks and batches.
+"""Write task counters and change notices in the same MongoDB transaction as their tasks and
+batches.
 
-Transactions that write the same document conflict, so counters are sharded: each transaction increments
-one shard, and readers sum them. Whether a batch is due (needs its next step) depends on the sum, so
-each writer checks after its commit. If it dies first, the leader's next full scan finds the batch (see
-``batches``).
+A *notice* tells subscribers, in this and other judicator (scheduler) processes, that a task or
+batch was written. An empty notice tells them to *rescan*: to assume that anything may have changed.
+
+Transactions that write the same document conflict, so counters are sharded: each transaction
+increments one shard, and readers sum them. Whether a batch is due (needs its next step) depends on
+the sum, so each writer checks after its commit. If the writer dies before that check, a periodic
+scan of all batches finds the due one.
 """
 
 from __future__ import annotations

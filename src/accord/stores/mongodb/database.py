@@ -50,7 +50,9 @@ socket timeout.
 UNLIMITED_BATCH_SIZE: Final = 1 << 20
 """A cursor batch size that returns all that fits. The default of 101 costs an extra round trip."""
 
-_LOCAL_READ_CONCERN = ReadConcern("local")  # a majority commit validates what was read
+# The local read concern suffices, because a transaction's majority commit also confirms what it has
+# read.
+_LOCAL_READ_CONCERN = ReadConcern("local")
 _MAJORITY_WRITE_CONCERN = WriteConcern("majority", j=True)
 _WRITE_CONFLICT_CODE = 112
 _DUPLICATE_KEY_CODE = 11000
@@ -66,7 +68,8 @@ ExceededTimeLimit, an expired transaction and TemporarilyUnavailable (MongoDB's
 _TRANSIENT_LABEL = "TransientTransactionError"
 _UNKNOWN_COMMIT_LABEL = "UnknownTransactionCommitResult"
 
-_system_clock = SystemClock()  # the servers are real, whatever clock the store was given
+# Retries wait for real servers, so they use real time even if a test gives the store a fake clock.
+_system_clock = SystemClock()
 _random = SystemIds()
 
 
@@ -91,8 +94,8 @@ class Database:
         return self._collections[name]
 
     def set_transaction_timeout(self) -> None:
-        """Make the primary abort a dead judicator's transactions soon. The setting lasts until it
-        restarts.
+        """Make the primary abort a crashed client's transactions soon. The setting lasts until the
+        primary restarts.
         """
         admin = self._client.admin
         self.read(
@@ -219,8 +222,9 @@ def bulk_write(
 def _lacks_sessions(error: PyMongoError) -> bool:
     """Return whether PyMongo refused to send a command on a connection without sessions.
 
-    It decides that once per connection. One that was opened while its member was starting or rolling
-    back stays in the pool, and would fail every transaction after that member becomes the primary.
+    PyMongo checks for session support once per connection. A connection that was opened while its
+    member was starting or rolling back stays in the pool, and would fail every transaction after
+    that member becomes the primary.
     """
     return isinstance(error, ConfigurationError) and "Sessions are not supported" in str(error)
 
@@ -308,9 +312,10 @@ class _PendingCall(Generic[A, R]):
 class GroupCommit(Generic[A, R]):
     """Batches calls of one kind: those that arrive during a commit go into the next.
 
-    There is no dedicated thread; the first waiter commits for the group, so a call on an idle store does
-    not wait. If a commit is rejected, or conflicts with another judicator's transaction (a dead one's
-    lingers for seconds), each call is retried alone in its own thread while later groups proceed.
+    There is no dedicated thread; the first waiter commits for the group, so a call on an idle store
+    does not wait. If a commit is rejected, or conflicts with another process's transaction (which
+    stays open for seconds if that process has crashed), each call is retried alone in its own
+    thread while later groups proceed.
 
     ``size`` measures a call. A group is full once its total reaches ``max_group_size``.
     """

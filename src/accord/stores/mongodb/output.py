@@ -1,4 +1,5 @@
-"""Replica progress and live output. Output is stored in the chunks in which it arrived.
+"""Store the progress and live output of replicas (runs of tasks) in MongoDB. Output is stored in
+the chunks in which it arrived.
 
 A chunk's ID is ``task/replica/stream/offset``, so a task's or replica's output is an ID range. Progress is
 buffered in memory and written shortly afterwards, if it is still current.
@@ -181,7 +182,10 @@ class ProgressBuffer:
         return {progress.number: progress for progress in entries if progress.task == task}
 
     def overriding_phases(self) -> dict[TaskId, dict[int, Phase]]:
-        """Return replica phases of the tasks whose displayed status may differ from the stored one."""
+        """Return replica phases of the tasks whose displayed status may differ from the stored one.
+
+        The stored status is ``running`` even while a replica compiles or checks its output.
+        """
         phases: dict[TaskId, dict[int, Phase]] = {}
         for progress in self._find({"compiling": True}):
             if progress.phase not in STATUS_NEUTRAL_PHASES:

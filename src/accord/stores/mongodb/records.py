@@ -1,4 +1,6 @@
-"""The row operations of ``stores.records`` on MongoDB's collections."""
+"""Store small records, such as users, tokens and executors, in MongoDB. ``stores.records`` has the
+logic that it shares with SQLite.
+"""
 
 from __future__ import annotations
 
@@ -97,7 +99,9 @@ class MongoRecordStore(RecordStore[ClientSession]):
 
 
 def to_row(table: Table, document: Document) -> Row:
-    """Return a document as a row. Older records of reliability lack the field ``class``; nobody reads it."""
+    """Return a document's values in the order of the table's columns. A field that an older
+    document lacks is None.
+    """
     return tuple(map(document.get, _field_names(table)))
 
 

@@ -1,8 +1,9 @@
 """MongoDB collections, indexes and schema versioning.
 
-Judicators of adjacent versions share a database. A migration must therefore be idempotent and only add
-what the previous version tolerates; any other change must raise ``MIN_COMPATIBLE_VERSION``. A partial
-index is selected by a flag field, which is true or absent and comes first in the index.
+During a rolling upgrade, two adjacent versions of Accord share a database. A migration must
+therefore be idempotent and only add what the previous version tolerates; any other change must
+raise ``MIN_COMPATIBLE_VERSION``. A partial index is selected by a flag field, which is true or
+absent and comes first in the index.
 """
 
 from __future__ import annotations

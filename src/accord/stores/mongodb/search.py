@@ -137,7 +137,9 @@ def read_page(database: Database, query: TaskQuery, overrides: StatusOverrides) 
 
 
 def page_query(scan: IndexScan, query: TaskQuery) -> IndexQuery:
-    """Return the query for one scan's share of a page, plus one extra document."""
+    """Return the query for one scan's share of a page, plus one extra document that shows whether
+    another page follows.
+    """
     direction = 1 if query.oldest_first else -1
     if query.cursor is not None:
         scan = scan.filter({"_id": {"$gt" if query.oldest_first else "$lt": query.cursor}})
@@ -154,7 +156,7 @@ def page_query(scan: IndexScan, query: TaskQuery) -> IndexQuery:
 
 
 def count_matches(database: Database, scan: IndexScan) -> int:
-    """Count a scan's documents, stopping one past the cap."""
+    """Count a scan's documents, stopping at ``MAX_EXACT_TOTAL`` + 1."""
     return database["tasks"].count_documents(
         _combined_filter(scan),
         hint=scan.index,

@@ -1,4 +1,4 @@
-"""The store on MongoDB, shared by any number of judicators.
+"""The store on MongoDB, shared by any number of judicators (scheduler nodes).
 
 A task is one document, and each update is a compare-and-swap on its version. Concurrent calls share a
 transaction (``GroupCommit``). Calls wait during a primary election.
@@ -41,7 +41,9 @@ from accord.stores.mongodb.tasks import (
 MAX_TASKS_PER_COMMIT = 500
 """The most tasks in one group commit. This limits the latency of the first caller in a group."""
 PROGRESS_FLUSH_DELAY_SECONDS = 0.2
-"""Progress that is superseded within this time is never written."""
+"""How long the progress of a run is buffered. Progress that is superseded within this time is never
+written.
+"""
 MAINTENANCE_INTERVAL_SECONDS = 10.0
 """How often the clock is synchronized when there is no progress to flush."""
 

@@ -50,7 +50,11 @@ more round trip but half as much per task: for a replace in a transaction, Mongo
 twice per index.
 """
 TASK_SHAPE = f"{schema_fingerprint(Task)}-3"
-"""Identifies this version's task fields. Increment the suffix when the query fields change."""
+"""A fingerprint of this version's task fields. A document with another one may have unknown fields,
+which an update must preserve.
+
+Increment the suffix when the query fields change.
+"""
 
 _STATE_FIELDS = ("version", "shape", "user", "status", "batch", "size")
 """The projection of ``_read_states``: a task's metadata without its encoded body."""

@@ -1,9 +1,10 @@
 """A content-addressed blob store on the file system.
 
 A blob is stored at ``ab/cd/DIGEST``. An empty grant file ``DIGEST.USER`` beside it lets that user
-reference it, and a blob of several blocks also has ``checksums/DIGEST``. Blobs are written to ``tmp/``,
-fsynced and then renamed. A put locks its temporary file, so that garbage collection can tell it from
-one left by a crash. Renaming, renewing and deleting a blob require the file ``lock``.
+reference it, and a blob over 512 KiB has a checksum for each block of that size in
+``checksums/DIGEST``. Blobs are written to ``tmp/``, fsynced and then renamed. A put locks its
+temporary file, so that garbage collection can tell it from one left by a crash. Renaming, renewing
+and deleting a blob require the file ``lock``.
 """
 
 from __future__ import annotations
@@ -190,8 +191,8 @@ class FileBlobStore(CheckedBlobStore):
         return (Digest(path.name) for path in self._blob_paths())
 
     def sweep(self, marked: Iterable[Digest], now: float, grace: float) -> int:
-        """Delete blobs that are not in ``marked`` and abandoned temporary files older than ``grace``
-        seconds.
+        """Delete the blobs that are not in ``marked`` (the blobs in use), and abandoned temporary
+        files, once they are older than ``grace`` seconds.
         """
         cutoff_ns = _nanoseconds(now - grace)
         for path in list(self._temp_dir.iterdir()):

@@ -44,7 +44,9 @@ after use.
 TASK_DOCUMENT = (
     "coalesce((SELECT CAST(t.document || spec AS BLOB) FROM specs WHERE seq = t.seq), t.document)"
 )
-"""The SQL expression for the whole document of the task in row ``t``. See ``rows.encode_document``."""
+"""The SQL expression for the whole document of the task in row ``t``. A large spec is stored in the
+table ``specs``, and is appended to the rest of the document.
+"""
 
 
 def is_disk_full(error: Exception | None) -> bool:
@@ -88,7 +90,9 @@ def check_format(path: Path) -> None:
         with closing(sqlite3.connect(uri, uri=True)) as db:
             (pages,) = db.execute("PRAGMA page_count").fetchone()
             (application_id,) = db.execute("PRAGMA application_id").fetchone()
-    except sqlite3.Error:  # missing, damaged or being checkpointed: the real connection decides
+    except sqlite3.Error:
+        # The file is missing, damaged or being checkpointed. Opening it normally will report any
+        # real error.
         return
     if pages and application_id != APPLICATION_ID:
         raise Corrupt(

@@ -1,4 +1,6 @@
-"""Replica progress and live output. Output is stored in the chunks in which it arrived."""
+"""Store the progress and live output of replicas (runs of tasks) in SQLite. Output is stored in the
+chunks in which it arrived.
+"""
 
 from __future__ import annotations
 
@@ -138,7 +140,10 @@ class ProgressCache:
             return dict(self._by_task.get(task, {}))
 
     def overriding_phases(self) -> dict[TaskId, dict[int, Phase]]:
-        """Return replica phases of the tasks whose displayed status may differ from the stored one."""
+        """Return replica phases of the tasks whose displayed status may differ from the stored one.
+
+        The stored status is ``running`` even while a replica compiles or checks its output.
+        """
         with self._lock:
             return {
                 task: {number: progress.phase for number, progress in self._by_task[task].items()}

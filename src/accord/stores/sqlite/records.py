@@ -1,4 +1,6 @@
-"""The row operations of ``stores.records`` in SQL."""
+"""Store small records, such as users, tokens and executors, in SQLite. ``stores.records`` has the
+logic that it shares with MongoDB.
+"""
 
 from __future__ import annotations
 

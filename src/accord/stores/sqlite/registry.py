@@ -1,6 +1,8 @@
-"""The single-machine registry, whose judicator wins every election.
+"""The registry of judicators (schedulers) for a single machine, whose only judicator is always
+elected leader.
 
-The last term is persisted in a small file, so terms keep increasing across restarts.
+Each election starts a numbered *term*. The last number is persisted in a small file, so terms keep
+increasing across restarts.
 """
 
 from __future__ import annotations

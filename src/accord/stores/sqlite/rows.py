@@ -77,7 +77,8 @@ def encode_document(task: Task) -> tuple[bytes, Spec | None]:
     """Return a task's encoded document, and its spec if that is large enough to be stored
     separately (otherwise None).
 
-    Without its spec, the document is a MessagePack map that lacks only its last value.
+    Without its spec, the document is a MessagePack map that ends with the key ``spec`` but lacks
+    its value. Appending the encoded spec completes it.
     """
     if _inline_bytes(task.spec) <= _LARGE_SPEC_BYTES:
         return encode(task), None

@@ -102,7 +102,9 @@ def read_page(db: sqlite3.Connection, query: TaskQuery, overrides: StatusOverrid
 
 
 def page_sql(scan: SqlScan, query: TaskQuery) -> tuple[str, tuple[object, ...]]:
-    """Return the SQL and parameters for one scan's share of a page, plus one extra row."""
+    """Return the SQL and parameters for one scan's share of a page, plus one extra row that shows
+    whether another page follows.
+    """
     direction = "ASC" if query.oldest_first else "DESC"
     if query.cursor is not None:
         scan = scan.filter(f"{scan.order} {'>' if query.oldest_first else '<'} ?", query.cursor)
@@ -117,7 +119,7 @@ def page_sql(scan: SqlScan, query: TaskQuery) -> tuple[str, tuple[object, ...]]:
 
 
 def count_sql(scan: SqlScan) -> tuple[str, tuple[object, ...]]:
-    """Return the SQL and parameters that count a scan's rows, stopping one past the cap."""
+    """Return the SQL and parameters that count a scan's rows, stopping at ``MAX_EXACT_TOTAL`` + 1."""
     rows = f"SELECT 1 FROM {scan.from_clause} WHERE {scan.condition} LIMIT {MAX_EXACT_TOTAL + 1}"
     return f"SELECT count(*) FROM ({rows})", scan.values
 

@@ -1,7 +1,8 @@
 """The store, in one SQLite file.
 
-Writes share one connection (see ``writer``); reads use a pool. Other processes, such as the CLI, may write
-to the file, but only the judicator changes tasks, because the change feed covers only its own process.
+Writes share one connection (see ``writer``); reads use a pool. Other processes, such as the CLI,
+may write to the file, but only the judicator (the scheduler) changes tasks, because subscribers are
+notified only of writes in their own process.
 """
 
 from __future__ import annotations
@@ -93,7 +94,10 @@ class SqliteStore(SqliteSearchStore, SqliteQueueStore, SqliteOutputStore, Sqlite
         self._resume_time()
 
     def _resume_time(self) -> None:
-        """If the clock was set back, continue from the unfinished tasks' time, or they would wait for it.
+        """Advance the store's clock to the latest timestamp of the newest unfinished tasks.
+
+        If the system clock was set back, their deadlines and retries would otherwise wait until it
+        has caught up.
 
         Without unfinished tasks, the store returns to the machine's time.
         """

@@ -220,7 +220,8 @@ class GroupCommitWriter:
 
         Return whether the log can be reused.
 
-        The log is not truncated, or whatever fills the disk would take its blocks.
+        The log is not truncated, because the program that filled the disk would take the freed
+        blocks.
         """
         pages, page_size, path = self._db.execute(
             "SELECT page_count, page_size, file "
@@ -232,7 +233,7 @@ class GroupCommitWriter:
         self._ballast.release(max(0, growth))
         try:
             return not self._db.execute("PRAGMA wal_checkpoint(RESTART)").fetchone()[0]
-        except sqlite3.OperationalError:  # another program was faster, or the disk fails
+        except sqlite3.OperationalError:  # another program took the freed space, or the disk fails
             return False
 
     def _transact(self, jobs: list[_Job[Any]]) -> None:
