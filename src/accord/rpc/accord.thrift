@@ -1,5 +1,10 @@
 // The RPC interface that judicators serve to executors, gateways and other judicators.
 //
+// A judicator is a scheduler node. A replica is one run of a task on one executor. A registration
+// identifies one run of an executor process. A toolchain is an exact version of a compiler or interpreter.
+// A case pack is one blob with all test cases of a task. A dead letter is a failed task that will not be
+// retried. A function test is Python code that calls the program's functions.
+//
 // Protocol: strict binary over a framed transport. Limits: 8 MiB per frame; per request, 65,536 elements
 // (fields, list elements, map entries), 64 KiB per string and 1 MiB per binary. A response echoes the
 // request's sequence number, which the client checks. A connection carries one call at a time, and may
@@ -100,7 +105,7 @@ struct ClusterStats {
   4: optional i64 slots
 }
 
-/** Something that affects users now. */
+/** A fault of the cluster that affects users now. */
 struct HealthProblem {
   /** The kind of problem, such as no_majority, disk_full or no_executor. */
   1: required string code
@@ -204,7 +209,7 @@ struct TestIsolation {
   /** Why the test was not isolated. */
   2: optional string reason
   // Field 3 was used by version 0.2.
-  /** The number of test cases in which the program left the boundary. */
+  /** The number of test cases that needed something that cannot pass between the two sandboxes. */
   4: optional i32 unsupported
   /** The remaining fields say what the test needs of a reference solution. */
   5: optional bool write_back
@@ -212,7 +217,7 @@ struct TestIsolation {
   7: optional list<string> entry_points
 }
 
-/** The identity of a toolchain. A host toolchain has no digest. */
+/** The identity of a toolchain. One from the executor's own machine has no digest. */
 struct ToolchainInfo {
   1: required string name
   2: optional string version
@@ -337,7 +342,7 @@ struct ExecutorInfo {
   51: optional i64 disk
 }
 
-/** An executor's reputation for one task class. */
+/** An executor's reputation for one task class, which is usually a language. */
 struct Reputation {
   1: required string task_class
   2: optional i64 consecutive_valid
@@ -359,7 +364,7 @@ struct Reputation {
   14: optional string note
 }
 
-/** Granted credit, by user and by owner. */
+/** Credit (normalized CPU seconds) that users have consumed and executors' owners have earned. */
 struct Credit {
   1: required map<string, double> users
   2: required map<string, double> owners
@@ -380,7 +385,7 @@ struct Executor {
   11: optional bool disk_full
 }
 
-/** An executor's report. A push has no `wait` or `vacant`; a poll lists all held replicas. */
+/** An executor's report. A push only delivers results. A poll asks for work, and lists all held replicas. */
 struct Report {
   1: required string executor
   2: required string registration

@@ -1,4 +1,4 @@
-"""The Thrift client of a remote judicator.
+"""The Thrift client with which gateways and executors call the judicators (scheduler nodes).
 
 If a connection fails, the call fails over to the next judicator if its retry policy allows, and otherwise
 raises Unavailable. A listing over 8 MiB is cut short, with a cursor for the rest. More than 100 tasks in a
@@ -28,15 +28,15 @@ from accord.rpc.pool import PLAINTEXT_DIALER, ConnectFailed, ConnectionPool, Dia
 
 CONNECT_TIMEOUT_SECONDS = 2.0
 RESPONSE_TIMEOUT_SECONDS = 10.0
-"""The timeout for a response, in addition to the time for which a long poll asks to be held."""
+"""The timeout for a response, in addition to the time for which a long poll may wait on the server."""
 MAX_IDLE_CONNECTIONS = 8
 """The most idle connections that are kept to each judicator."""
 _MAX_TRACKED_UPLOADS = 10_000
-"""The most uploads whose judicator is remembered. A limit is needed because abandoned uploads are
-never reported.
+"""The most uploads whose judicator is remembered. A limit is needed because the client is not told
+when an upload is abandoned.
 """
 _MAX_HOLD_SECONDS = 60.0
-"""No judicator holds a call longer than this."""
+"""The longest time for which a judicator lets a long poll wait."""
 _replace = msgspec.structs.replace
 
 _REPORT = remote_call_of(ReportCalls.report)
@@ -55,7 +55,7 @@ class ThriftChannel(Channel):
         addresses: returns the judicators' current ``host:port``; called for every RPC.
         max_idle: idle connections to keep per judicator.
         connect_timeout: seconds to open a connection.
-        response_timeout: seconds to wait for a response, beyond the call's hold time.
+        response_timeout: seconds to wait for a response, beyond a long poll's own wait.
         dial: opens connections; plain text by default.
         on_failure: called with each address that fails. If given, ``addresses`` sets the order
             of attempts; otherwise the judicator that responded last is tried first.
@@ -138,7 +138,8 @@ class ThriftChannel(Channel):
             (a for a in concurrent.futures.as_completed(answers) if not a.exception()), answers[0]
         )
         address, result = first.result()
-        # Prefer the judicator that responded, so that its health report holds for later calls.
+        # Make later calls prefer the judicator that responded, because the health report describes
+        # that one.
         if call is _PROBLEMS and address != addresses[0]:
             self._record_failure(addresses[0])
         return result
@@ -243,7 +244,7 @@ class ThriftChannel(Channel):
 
 
 class RemoteJudicator(JudicatorStub):
-    """A judicator client over its own ThriftChannel, which receives the arguments."""
+    """A judicator client that creates its own ``ThriftChannel`` from the constructor's arguments."""
 
     def __init__(self, addresses: Callable[[], Sequence[str]], **options: Any) -> None:
         self._thrift = ThriftChannel(addresses, **options)

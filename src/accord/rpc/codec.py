@@ -142,8 +142,8 @@ _RESPONSE_DOCUMENTS = (
 )
 """The document types in responses. They are limited only by the frame size."""
 _EMBEDDED_DOCUMENTS = (EncodedCases, SpilledCases, ExceptionInfo)
-"""The types that are sent as one document each, because their many fields would count against a
-report's element limit.
+"""The types inside an executor's report that are sent as MessagePack documents. As Thrift structs,
+their many fields could exceed the limit on elements per request.
 """
 _THRIFT_FIELD_NAMES = {
     "exception": "exception_info",
@@ -189,7 +189,8 @@ def load_service(service: ThriftService) -> Any:
     """Register a service's documents, and return its class, with ``NAME_args`` and ``NAME_result`` per
     call.
 
-    Call it first before other threads start: see ``serialization.Decoder``.
+    Make the first call before other threads start, because msgspec can crash if decoders are
+    created concurrently.
     """
     for type_, extra_values in service.request_documents.items():
         _codecs[type_] = _document_codec(type_, BASE_VALUE_ALLOWANCE + extra_values)
@@ -245,7 +246,8 @@ def record_codec(
     """Return the codec of a Thrift struct, given an annotation for each field. Unset fields decode as
     None.
 
-    See ``binary.struct_codec`` for ``from_fields`` and ``to_fields``.
+    ``from_fields`` builds a value from one argument per field, and ``to_fields`` does the reverse.
+    Without them, the value is a list of the fields.
     """
     fields = [
         WireField(field_id, name, codec_for(hint, type_id, *element_spec), required or all_required)
@@ -410,7 +412,8 @@ _codecs: dict[Any, TypeCodec] = {
     UserName: _validated_string_codec(ids.validate_name),
     ids.RegistrationId: _validated_string_codec(_check_id_length),
     TokenId: _validated_string_codec(_check_id_length),
-    # A line can hold a task's output.
+    # This is the type of the JSON lines of batch results. They include tasks' output, so they may
+    # be large.
     tuple[bytes, ...]: binary.list_codec(FRAME_SIZED_BINARY_CODEC, tuple),
     **{type_: _document_codec(type_, free) for type_, free in _REQUEST_DOCUMENTS.items()},
     **{

@@ -1,4 +1,6 @@
-"""Turns request bytes into response bytes. Every handler error is caught here."""
+"""The RPC server's dispatcher: parses a request, calls its handler, and encodes the result or any
+error as the response.
+"""
 
 from __future__ import annotations
 
@@ -93,7 +95,7 @@ def _invoke_observed(
     channel: Channel, request: RpcRequest, on_error: Callable[[BaseException], None]
 ) -> bytes:
     response = _invoke(channel, request, on_error)
-    assert isinstance(response, bytes)  # noqa: S101  # a wrapped poll is never made parkable
+    assert isinstance(response, bytes)  # noqa: S101 # an observed call never returns a ParkedPoll
     return response
 
 

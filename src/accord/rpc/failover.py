@@ -1,8 +1,8 @@
-"""Chooses the judicator that an executor or gateway uses.
+"""Chooses which judicator (scheduler node) an executor or gateway uses.
 
-Each client ranks the judicators by a hash of both names (rendezvous hashing) and uses the first that
-responds. A new or failed judicator takes its rank after a random delay. While the registry is unreadable,
-the last list stays in use.
+Each client ranks the judicators by a hash of both names (rendezvous hashing) and uses the first
+that responds. A new or failed judicator is tried last until a random delay has passed. While the
+registry (the list of live judicators) is unreadable, the last list stays in use.
 """
 
 from __future__ import annotations

@@ -23,7 +23,7 @@ from accord.rpc.sockets import dial, set_tcp_options, shut_down
 
 
 class CallCodec(Protocol):
-    """The client side of a MethodCodec."""
+    """Encodes the request and decodes the response of one remote call."""
 
     name: str
 
@@ -173,7 +173,7 @@ class ConnectionPool:
         self._state = _PoolState()
 
     def call(self, address: str, method: CallCodec, arguments: tuple[Any, ...], wait: float) -> Any:
-        """Call a judicator, which may hold the call for ``wait`` seconds.
+        """Call a judicator, which may delay its response by ``wait`` seconds.
 
         Raises the judicator's error, ConnectFailed, ResponseLost, or Invalid or TooLarge for bad
         arguments.

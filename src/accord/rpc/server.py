@@ -1,4 +1,5 @@
-"""The judicator's Thrift server. Each active call has a thread, so no client can block another.
+"""The Thrift server of the judicator (the scheduler), which gateways and executors call. Each
+active call has a thread, so no client can block another.
 
 A client that stays silent after connecting, or stalls within a frame, is dropped. Frame size, element
 count, frame memory and the number of connections are limited. A node that has made one call may stay idle
@@ -317,9 +318,10 @@ class RpcServer:
             self._clock.wait(self._changed, 1.0)
 
     def _evict_anonymous(self) -> bool:
-        """Shut down the oldest connection without a certificate of the host that has the most.
+        """Make room by closing a connection without a certificate. Return False if there is none.
 
-        Otherwise anyone could keep the nodes out by filling the port. Return False if there is none.
+        The oldest such connection of the host that has the most is closed. Without eviction, anyone
+        could lock out the cluster's nodes by using up all connections.
         """
         by_host: defaultdict[str, list[_Connection]] = defaultdict(list)
         with self._lock:
@@ -490,7 +492,8 @@ class RpcServer:
     def _dispatch(self, connection: _Connection, request: RpcRequest) -> bytes:
         """Return the encoded response, or empty bytes if the call is parked."""
         assert connection.channel is not None  # noqa: S101  # see _read_requests
-        # Tracebacks are for the debug service, not for volunteers or clients without a certificate.
+        # Tracebacks are meant for the gateway's debugger. Executors and clients without a
+        # certificate get none.
         node = connection.node
         is_trusted = self._security is None or (node is not None and node.role != EXECUTOR)
         observer = self._observer if is_trusted else self._untrusted_observer

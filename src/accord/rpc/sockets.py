@@ -1,7 +1,7 @@
 """Socket helpers. An address is ``host:port``, or the path of a Unix socket, which starts with ``/``.
 
-On a single host, the judicator listens on a Unix socket that only its user and root can open, and no
-sandbox.
+On a single host, the judicator listens on a Unix socket that only its user and root can open.
+Sandboxes cannot reach it.
 """
 
 from __future__ import annotations
