@@ -1,4 +1,8 @@
-"""Run etcd or mongod as a child that dies with its service, and log its output."""
+"""Run etcd or mongod as a child process, and log its output.
+
+The parent is the *service*: the Accord process that manages this server. The child is killed if the
+service dies.
+"""
 
 from __future__ import annotations
 
@@ -270,9 +274,9 @@ class MongodLogForwarder(ServerLogForwarder):
     _routine_warning_ids = frozenset(
         {
             23236,  # a client uses mongod's own certificate, but a node has only one
-            23799,  # an aggregation failed, which its client is told
-            20478,  # a getMore failed, which its client is told
-            7267501,  # a query plan failed, which its client is told
+            23799,  # an aggregation failed; the client gets the error
+            20478,  # a getMore failed; the client gets the error
+            7267501,  # a query plan failed; the client gets the error
             2658100,  # a query scans a whole index, as its hint asks
             21533,  # no rollback ID before the initial sync
             6100702,  # no recovery timestamp during the initial sync

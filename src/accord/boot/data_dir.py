@@ -1,4 +1,8 @@
-"""The layout and locks of the data directory."""
+"""The layout and locks of the data directory.
+
+*Boot* is the supervisor process that owns the directory. A *service* is one of its children, such
+as the gateway or the executor.
+"""
 
 from __future__ import annotations
 
@@ -84,8 +88,8 @@ class DataLayout(msgspec.Struct, frozen=True):
     def create_dirs(self) -> None:
         """Create the directories and make existing ones private: they hold programs, secrets and keys.
 
-        Every command calls this before it opens the store or starts a service. Raises Corrupt like
-        ``check_format``.
+        Every command calls this before it opens the store or starts a service. Raises Corrupt if
+        the directory is in the pre-release format.
         """
         self.check_format()
         existing = [
@@ -105,8 +109,9 @@ class DataLayout(msgspec.Struct, frozen=True):
     def claim(self) -> Iterator[None]:
         """Create the directories, and make this process their only owner within the context.
 
-        Enter it before changing anything that a running server uses: certificates, logs, configuration, the
-        store's schema. Raises AlreadyRunning, and Corrupt like ``check_format``.
+        Enter it before changing anything that a running server uses: certificates, logs,
+        configuration, the store's schema. Raises AlreadyRunning, or Corrupt if the directory is in
+        the pre-release format.
         """
         self.create_dirs()
         lock = self.lock("boot")
@@ -134,7 +139,9 @@ class DataLayout(msgspec.Struct, frozen=True):
             return
         fd = os.open(self.root, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
         try:
-            os.fsync(fd)  # data that outlived its marker in a power failure would be refused
+            # If a power failure lost the marker but kept later data, the directory would be refused
+            # as pre-release.
+            os.fsync(fd)
         finally:
             os.close(fd)
 
@@ -171,7 +178,8 @@ class DataLayout(msgspec.Struct, frozen=True):
     def config_file(self, service: str) -> Path:
         """Return the file that Boot writes a service's settings to.
 
-        Version 0.2 used another name, and must not find newer settings there: it could not restore a backup.
+        The name differs from that of version 0.2 on purpose. After a downgrade, version 0.2 would
+        fail to read the newer settings, and so could not restore a backup.
         """
         return self.run_dir / f"{service}.settings.json"
 

@@ -1,6 +1,9 @@
 """Remove a node from its cluster permanently, or recover the cluster from one surviving node.
 
 Any local process may call these functions, and may retry them after an interruption.
+
+Only judicator (scheduler) nodes need these steps, because each runs a member of etcd and of
+MongoDB. *Boot* is the node's supervisor, which restarts any service that exits.
 """
 
 from __future__ import annotations

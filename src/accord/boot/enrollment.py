@@ -1,4 +1,9 @@
-"""Obtain a node's certificate and renew it before it expires (see ``docs/explanation/nodes.md``)."""
+"""Obtain a node's certificate and renew it before it expires (see ``docs/explanation/nodes.md``).
+
+A new node presents a join token to a judicator (a scheduler node), which signs its certificate with
+the key of the cluster's certificate authority (CA). The token of a volunteer's executor also names
+its *owner*.
+"""
 
 from __future__ import annotations
 
@@ -166,8 +171,9 @@ class NodeCertificateManager:
     def _rejoin(self, peer: Peer, credentials: Credentials) -> None:
         """Join again if the token is new to this node, whose certificate may have been revoked.
 
-        If the token is refused, the node continues with its certificate. Raises the refusal instead if the
-        token is for another cluster or owner, because the node would not do what it was started for.
+        If the token is refused, the node continues with its certificate. Raises the refusal instead
+        if the token is for another cluster or owner, because the node would otherwise silently keep
+        working for the old one.
         """
         last_token_file = credentials.directory / _USED_TOKEN_FILE
         try:

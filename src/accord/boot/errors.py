@@ -1,4 +1,6 @@
-"""Boot's errors. The CLI reports them on every platform, so this module imports nothing."""
+"""The errors of Boot, the process supervisor. The CLI reports them on every platform, so this
+module imports nothing.
+"""
 
 
 class BootError(Exception):

@@ -23,8 +23,8 @@ from accord.rpc.discovery import connect_local, connect_to
 T = TypeVar("T")
 
 CHECK_TIMEOUT_SECONDS = 3.0
-"""The timeout of a health check. It is longer than a judicator needs to report an outage, and short
-enough for a command to end in 5 s.
+"""The timeout of a health check. It is longer than a judicator (the scheduler) needs to report an
+outage, and short enough for a command to end in 5 s.
 """
 MAX_HEARTBEAT_AGE_SECONDS = 10.0
 _SUSPICION_SECONDS = 0.2
@@ -79,7 +79,11 @@ def _find_fault(settings: Settings, layout: DataLayout, service: ServiceSpec) ->
 
 
 def _find_outage(settings: Settings, service: str) -> str:
-    """Return what a running service waits for. Its readiness check then hangs, but it is not at fault."""
+    """Return a description of the outage elsewhere that blocks a running service, or an empty
+    string.
+
+    During such an outage, the service's readiness check hangs although the service itself works.
+    """
     if service == "etcd":
         from accord.boot import etcd  # imported lazily, because ``accord up`` does not need it
 

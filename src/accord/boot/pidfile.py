@@ -90,7 +90,7 @@ def _open_pidfd(identity: ProcessIdentity) -> int | None:
 
 
 class PidFile:
-    """A file that records the process of a service, or of Boot itself."""
+    """A file that records the process of a service, or of the supervisor (Boot) itself."""
 
     def __init__(self, path: Path) -> None:
         self._path = path

@@ -1,7 +1,8 @@
 """When root runs ``accord up``, the judicator, gateway and proxy run as an unprivileged user.
 
-Boot stays root, because it restarts the executor. Each of the three services calls ``drop_root`` on itself
-before it opens a socket or the store. It then sees only its own part of the data directory.
+Boot, the process supervisor, stays root because it must be able to restart the executor as root.
+Each of the three services calls ``drop_root`` on itself before it opens a socket or the store. It
+then sees only its own part of the data directory.
 """
 
 from __future__ import annotations
@@ -105,7 +106,8 @@ def drop_root(service: str, settings: Settings) -> None:
         mount_view.expose_paths(
             hidden=layout.root,
             read_only=[path for path in needs.read_only if path.exists()],
-            # The code is writable only as far as its permissions allow. Its paths may include /tmp.
+            # The code paths are not mounted read-only, because they may include /tmp. Their file
+            # permissions still apply.
             writable=[*needs.owned, *code],
             copied=needs.copied,
         )

@@ -8,7 +8,9 @@ from accord.boot.data_dir import LocalNode
 
 
 def list_processes(node: LocalNode, service: str = "boot") -> list[psutil.Process]:
-    """Return the process of a service (Boot by default), followed by its descendants."""
+    """Return the process of a service (by default the supervisor, ``boot``), followed by its
+    descendants.
+    """
     identity = node.layout.pid_file(service).read_if_alive()
     if identity is None:
         return []

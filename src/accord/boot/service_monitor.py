@@ -161,7 +161,10 @@ class ServiceMonitor:
             return None
 
     def _start(self) -> ServiceProcess | None:
-        """Start the service once its maintenance lock is free. Return None if a stop was requested."""
+        """Start the service once its lock is free. Return None if a stop was requested.
+
+        A maintenance command, such as ``accord leave``, holds the lock to keep the service stopped.
+        """
         lock = self._layout.lock(self.service.name)
         reported = False
         while not lock.acquire():
@@ -217,7 +220,8 @@ class ServiceMonitor:
         progress = ProgressMonitor(process.identity.pid, self._clock)
         last_notice = ""
         repeat_notice_at = started_at
-        # Nothing is ready at once, and a check would compete with the threads that start other services.
+        # Delay the first check: it would fail anyway, and would compete with the threads that start
+        # other services.
         self._sleep(MIN_READY_POLL_SECONDS, process)
         while not (self._is_stopping() or process.has_exited):
             if self.service.ready():

@@ -1,4 +1,6 @@
-"""The services of a node, in start order."""
+"""Define the services that Boot, the process supervisor, runs on a node: their commands, health
+checks and start order.
+"""
 
 from __future__ import annotations
 
@@ -40,8 +42,9 @@ POOL_SHUTDOWN_GRACE_SECONDS = 20.0
 UIDS_PER_EXECUTOR = SETUP_SLOT + MAX_SLOTS
 """The distance between the ``first_uid`` of executors on one machine, which must not share any uid.
 
-Commands without a server start at one of the executor's last slots, so their uids extend up to this
-distance.
+Each of an executor's sandbox slots has its own uid. A command that runs tasks without a server
+takes its first uid from the executor's last slots, and needs a range of its own above that. This
+distance covers both ranges.
 """
 HEARTBEAT_TIMEOUT_SECONDS = 15.0
 """An executor without a heartbeat for this long is considered hung."""
@@ -133,7 +136,7 @@ def _responds_to_ping(judicator: Judicator) -> bool:
 def responds_without_store(judicator: Judicator) -> bool:
     """Return whether the judicator responds to a call that needs no store. Others may block on a failover."""
     try:
-        judicator.blob_size(Digest(""))  # an invalid digest is rejected immediately
+        judicator.blob_size(Digest(""))  # an invalid digest is rejected without reading the store
     except Unavailable as error:
         return "tried" not in error.fields
     except AccordError:

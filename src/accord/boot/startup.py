@@ -67,9 +67,10 @@ def _sample_process_tree(pid: int) -> tuple[float, bool]:
 def find_failure_cause(log_lines: Iterable[bytes], *, has_exited: bool = True) -> str:
     """Return one line that explains why a service fails, or an empty string if its output has no hint.
 
-    ``log_lines`` are the last lines of its log, oldest first. The cause is the last error or uncaught
-    exception. If there is none, it is the last warnings and, if the service has exited, the last
-    unstructured lines. Those of a running service are usually just a banner.
+    ``log_lines`` are the last lines of its log, oldest first. The cause is the last error or
+    uncaught exception. If there is none, it is the last warnings and, if the service has exited,
+    the last unstructured lines. The unstructured lines of a running service are usually just a
+    banner.
     """
     error = ""
     hints: list[str] = []

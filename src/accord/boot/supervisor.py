@@ -1,4 +1,6 @@
-"""Boot: starts a node's services in order, keeps them running, and stops them in reverse order."""
+"""Boot, the process supervisor: starts a node's services in order, keeps them running, and stops
+them in reverse order.
+"""
 
 from __future__ import annotations
 
@@ -72,7 +74,7 @@ MAX_FAILED_STARTS = 3
 
 
 class Supervisor:
-    """Runs all services of one data directory, which the caller has claimed (``DataLayout.claim``).
+    """Runs all services of one data directory, whose lock the caller holds (``DataLayout.claim``).
 
     ``before_start`` is called after orphans have been stopped.
     """
@@ -125,7 +127,8 @@ class Supervisor:
             self._wait_ready(monitor)
 
     def _wait_ready(self, monitor: ServiceMonitor) -> None:
-        # This service's failures so far may be due to an earlier service that was not ready.
+        # Allow at least one more attempt, because the failures so far may be due to another service
+        # that was not ready.
         max_failures = max(MAX_FAILED_STARTS, monitor.failed_starts + 1)
 
         def give_up() -> bool:

@@ -1,4 +1,6 @@
-"""A node's etcd: the service's entry point, ``run``, and helpers for the rest of the system."""
+"""Manage a node's etcd member: run it, check its health, and remove it or a dead member from the
+cluster.
+"""
 
 from __future__ import annotations
 

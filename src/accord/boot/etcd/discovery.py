@@ -423,7 +423,8 @@ class Discovery:
 
     def _decide(self) -> BootstrapDecision:
         peers = self._peers
-        # This node was in a cluster: bootstrapping would cause a split brain.
+        # This node has been in a cluster, so it may only join: bootstrapping would cause a split
+        # brain.
         if peers.saved_urls():
             return etcd_bootstrap.decide_by_join(peers.probe_all())
         if self._settings.members:

@@ -1,8 +1,8 @@
 """Route etcd to members whose addresses have changed.
 
-etcd stores its members' addresses in its data and can change them only with a quorum. So a member that has
-moved connects through this proxy, which identifies nodes by their certificates, until each has stored its
-new address.
+etcd stores its members' addresses in its data and can change them only with a quorum. So a member
+that has moved connects through this proxy, which finds each member's current address by its TLS
+certificate. That restores the quorum, so the members can store their new addresses.
 """
 
 from __future__ import annotations

@@ -53,7 +53,7 @@ time, so a dead one blocks all joins.
 STARTUP_STALL_TIMEOUT_SECONDS = 120.0
 """Until etcd first responds, it is killed only after this long without progress. Loading data is slow."""
 FAILED_START_RETRY_SECONDS = 1.0
-"""Delay before discovery is repeated after etcd rejected its result."""
+"""The delay before looking for a cluster again, after etcd failed to start with the one that was found."""
 STOP_TIMEOUT_SECONDS = 8.0
 
 _log = logs.get_logger("etcd")
@@ -216,9 +216,9 @@ class MemberService:
     def _is_removed(self, *, learner_only: bool) -> bool:
         """Return whether a voter confirms that this node is no longer a member.
 
-        etcd does not always tell. A learner restarted with an empty log knows no member to ask, and waits
-        forever. Any member that is asked for its status just after its removal panics
-        (``IsLocalMemberLearner`` in 3.4).
+        etcd does not always report its own removal. A learner restarted with an empty log knows no
+        member to ask, and waits forever. Any member that is asked for its status just after its
+        removal panics (``IsLocalMemberLearner`` in 3.4).
         """
         saved = self._location.load_members()
         own = next((m for m in saved if self._location.peer_url in m.peers), None)
@@ -229,7 +229,8 @@ class MemberService:
             with suppress(Unavailable):
                 voter.get(ESTABLISHED_KEY)  # linearizable, so the voter's list is current after it
                 ids = {member.id for member in voter.members()}
-                # Another cluster at that address does not list this node either.
+                # An unrelated cluster at that address would not list this node either, so check
+                # that it is ours.
                 is_same_cluster = any(member.id in ids for member in others)
                 return own.id not in ids and (own.learner or is_same_cluster)
         return False
@@ -261,9 +262,11 @@ class MemberService:
             return False
         self._has_served_clients = True
         self._program.record_version()
-        if self._is_forcing_new_cluster:  # a marker created since is meant for the next process
+        # Delete the marker only if this etcd process was started with it. A newer marker is meant
+        # for the next one.
+        if self._is_forcing_new_cluster:
             self._is_forcing_new_cluster = False
-            # Otherwise a restart would evict new members.
+            # If the marker stayed, a restart would evict the members that have joined since.
             self._location.force_new_cluster_marker.unlink(missing_ok=True)
         self._record_response()
         self._log_membership(status, output.active_peers)

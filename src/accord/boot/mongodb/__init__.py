@@ -1,4 +1,8 @@
-"""The MongoDB service of a judicator node. This module avoids importing pymongo, to keep Boot small."""
+"""The service that runs MongoDB on a judicator (scheduler) node.
+
+The process supervisor imports this module, so it does not import pymongo, which would increase the
+supervisor's memory.
+"""
 
 from __future__ import annotations
 

@@ -241,7 +241,8 @@ class MembershipReconciler:
         return peer is not None and peer.name == self._location.name
 
     def _is_in_cluster_set(self, entries: Mapping[str, bytes], status: MongodStatus) -> bool:
-        """Return whether this member's replica set is the cluster's. The first primary claims that status.
+        """Return whether this member's replica set is the cluster's. If etcd names no set yet, a
+        primary records its own.
 
         For a different set, raises ForeignReplicaSet if it is empty and Invalid if it holds data.
         """
@@ -278,8 +279,9 @@ class MembershipReconciler:
     def _repair_addresses(self, registered: Mapping[str, str]) -> None:
         """Force new addresses into the configuration after a majority of the members has moved.
 
-        The members then cannot find each other or vote on a change, so the one whose name sorts first
-        forces it. The voters stay the same, so this cannot create a second replica set.
+        The members then cannot find each other or vote on a change, so the one whose name sorts
+        first forces the change. The voters stay the same, so this cannot create a second replica
+        set.
         """
         configured = self._mongod.members()
         updated = update_addresses(configured, registered)

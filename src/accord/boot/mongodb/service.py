@@ -1,4 +1,6 @@
-"""Run a judicator node's mongod. If it exits or hangs, the service exits too and Boot restarts it."""
+"""Run the mongod of a judicator (scheduler) node. If it exits or hangs, this process exits too, and
+the supervisor restarts it.
+"""
 
 from __future__ import annotations
 
