@@ -22,7 +22,9 @@ GATEWAY_SOCKET_NAME = "gateway.d/socket"
 PROXY_PEER_PREFIX = b"\0accord/"
 """The prefix of the socket name of each proxy connection to the gateway. The client's address follows it."""
 PROXY_KEY_PREFIX = "accord_proxy_"
-"""The prefix of the idempotency keys that the proxy adds, which no client can send again."""
+"""The prefix of the idempotency keys that the proxy adds to requests, so that it can retry them. A
+client's own retry gets a new key.
+"""
 PROXY_LOAD_HEADER = "Accord-Proxy-Load"
 PROXY_USER_HEADER = "Accord-User"
 """The header in which the gateway names the calling user, in its response to a health check that the
@@ -39,7 +41,9 @@ class Credentials:
         self.node_pem = directory / "node.pem"
         """The node's private key and its certificate."""
         self.ca_pem = directory / "ca.pem"
-        """Both CA certificates of the cluster."""
+        """The cluster's two CA certificates: the issuer for judicators (scheduler nodes), then the
+        issuer for all other nodes.
+        """
         self.nodes_ca_pem = directory / "nodes.pem"
         """Only the first CA certificate, which issues for judicators."""
         self.ca_key = directory / "ca.key"
@@ -66,8 +70,8 @@ class Credentials:
         return self._cached_context("client", self._build_client_context)
 
     def server_context(self) -> ssl.SSLContext:
-        """Return the context for accepting connections. A client without a certificate may only request
-        one.
+        """Return the context for accepting connections. Client certificates are optional, because a
+        joining node connects without one to request its first.
         """
         return self._cached_context("server", self._build_server_context)
 
