@@ -1,4 +1,5 @@
-"""The instrumentation of judicators and executors.
+"""Collect the Prometheus metrics of judicators (scheduler nodes) and executors. A *replica* is one
+run of a task on one executor.
 
 Each service instance has its own registry, so that several can run in one process.
 """
@@ -93,7 +94,9 @@ class ReplicaMetrics:
 
     def _observe_replica(self, old: Replica, new: Replica, now: float) -> None:
         if new.state is ReplicaState.IN_PROGRESS:
-            if old.state is ReplicaState.UNSENT:  # otherwise it was reopened to be cancelled
+            # A replica that had timed out also returns to this state when its task is cancelled.
+            # That is no new assignment.
+            if old.state is ReplicaState.UNSENT:
                 self._claims.inc()
                 self._wait_seconds.observe(now - old.ready_time)
         elif new.outcome is not None:
@@ -123,7 +126,7 @@ class SlotMetrics:
     def observe_run(
         self, outcome: Result | Failure | None, seconds: float, *, is_submission: bool = False
     ) -> None:
-        """Count a run that occupied a slot for ``seconds``. ``outcome`` is None if it was cancelled."""
+        """Count a run that took ``seconds``. ``outcome`` is None if it was cancelled."""
         self._run_seconds.observe(seconds)
         if isinstance(outcome, Result):
             self._verdicts.labels("hidden" if is_submission else outcome.verdict).inc()

@@ -55,7 +55,7 @@ def serve_metrics(
 
 
 class TokenChecker:
-    """Checks bearer tokens. While no judicator responds, those that were valid before stay valid."""
+    """Checks bearer tokens. While tokens cannot be looked up, those that were valid before stay valid."""
 
     def __init__(self, find_token: FindToken, clock: Clock) -> None:
         self._find_token = find_token
