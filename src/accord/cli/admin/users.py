@@ -34,7 +34,9 @@ users_app = Typer(no_args_is_help=True, help="Manage users and their share of th
 @tokens_app.command()
 def create(
     user: Annotated[str | None, Option(help="The user who gets the token.")] = None,
-    role: Annotated[Role, Option(help="The role: what the token allows.")] = Role.SUBMITTER,
+    role: Annotated[
+        Role | None, Option(help="The role: what the token allows. Default: submitter.")
+    ] = None,
     note: Annotated[str, Option(help="A note for yourself.")] = "",
     expires: Annotated[
         float | None,
@@ -76,6 +78,10 @@ def create(
     if node is not None or public is not None:
         from accord.cli.admin.join_tokens import print_join_token
 
+        if user is not None or role is not None or note:
+            raise CliError(
+                "A join token has no user. Leave out --user, --role and --note.", EXIT_USAGE
+            )
         node_role = node or EXECUTOR
         owner = public or ""
         print_join_token(
@@ -87,6 +93,9 @@ def create(
             "The user is missing. Specify one with --user, or a kind of node with --node.",
             EXIT_USAGE,
         )
+    if reusable:
+        raise CliError("A user's token is always reusable. Leave out --reusable.", EXIT_USAGE)
+    role = role or Role.SUBMITTER
     name = ids.UserName(ids.validate_name(user, "user"))
     with open_server_store(config, data, create=True) as store:
         token_id, secret = create_token(store, name, role, expires, note)
@@ -152,10 +161,7 @@ def _describe_validity(token: Token, now: float) -> str:
 def revoke(
     token_id: Annotated[
         str,
-        Argument(
-            help="The id of the token, as in accord token list. For a join token, the whole "
-            "token works too."
-        ),
+        Argument(help="The id of a user's token, as in accord token list, or a whole join token."),
     ],
     data: Data = None,
     config: Config = None,
