@@ -16,6 +16,7 @@ from accord.cli import progress
 from accord.cli.errors import CliError
 from accord.cli.progress import PlainProgress, ProgressState
 from accord.cli.task_options import TaskOptions
+from accord.cli.user.batch import default_batch_name
 from accord.cli.user.batch_params import (
     build_template,
     check_parameters_used,
@@ -384,3 +385,9 @@ def test_placeholder_without_a_parameter_is_reported(capsys):
     check_parameters_used({"execute": {"command": "echo {n} {k} ${HOME}"}}, ["n"])
     [line] = capsys.readouterr().err.splitlines()
     assert "{k} has no parameter" in line
+
+
+def test_a_command_may_be_longer_than_any_file_name():
+    command = f"echo {'x' * 300} > out.py"
+    assert build_template(command, TaskOptions()) == {"execute": {"command": command}}
+    assert command.startswith(default_batch_name(command))

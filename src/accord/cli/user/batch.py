@@ -192,8 +192,9 @@ def default_batch_name(file_or_command: str) -> str:
     """Derive a batch name from the file name or the command."""
     if file_or_command == "-":
         return ""
-    path = Path(file_or_command)
-    name = path.name if path.is_file() else file_or_command
+    name = (
+        Path(file_or_command).name if batch_params.names_file(file_or_command) else file_or_command
+    )
     return "".join(c if c.isprintable() else " " for c in name)[:_MAX_NAME_CHARS]
 
 

@@ -73,7 +73,7 @@ def _load_program(file_or_command: str, options: TaskOptions) -> dict[str, Any]:
     ):
         fields = with_files(program_fields(file_or_command, language, stdin, args, commands), files)
         return spec(**{**fields, "name": ""})
-    if _is_file(file_or_command):
+    if names_file(file_or_command):
         raise CliError(f"The language of {file_or_command} is unknown. Specify it with --language.")
     inputs = {
         **_stdin_field(stdin),
@@ -99,7 +99,7 @@ def _files_in_command(command: str, attached: Sequence[Path]) -> Iterator[Path]:
             path in attached
             or path == Path()
             or not is_user_path
-            or not (path.is_dir() or _is_file(str(path)))
+            or not (os.path.isdir(path) or names_file(str(path)))  # noqa: PTH112  # may be too long
         ):
             continue
         if path.is_absolute() or ".." in path.parts:
@@ -114,14 +114,12 @@ def _files_in_command(command: str, attached: Sequence[Path]) -> Iterator[Path]:
 
 def _is_command(text: str) -> bool:
     """Return whether the string contains whitespace and is not the name of an existing file."""
-    return bool(re.search(r"\s", text)) and not Path(text).is_file()
+    return bool(re.search(r"\s", text)) and not names_file(text)
 
 
-def _is_file(text: str) -> bool:
-    try:
-        return Path(text).is_file()
-    except OSError:  # too long for a file name
-        return False
+def names_file(text: str) -> bool:
+    """Return whether the text, which may be a command of any length, is the path of a file."""
+    return os.path.isfile(text)  # noqa: PTH113  # Path.is_file raises if the text is too long
 
 
 def _check_not_set(

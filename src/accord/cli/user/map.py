@@ -27,7 +27,7 @@ from accord.cli.options import DEFAULT_RECONNECT_SECONDS, Quiet, Reconnect, Toke
 from accord.cli.progress import ProgressDisplay, ProgressState, create_progress_display
 from accord.cli.task_options import TaskOptions, with_task_options
 from accord.cli.user.batch import default_batch_name
-from accord.cli.user.batch_params import batch_level_fields, build_template
+from accord.cli.user.batch_params import batch_level_fields, build_template, names_file
 from accord.cli.user.download import (
     Force,
     OutputDirectory,
@@ -275,19 +275,12 @@ def argument_in_sandbox(argument: str) -> str:
     """
     path = Path(argument)
     is_outside_cwd = path.is_absolute() or ".." in path.parts
-    return path.name if is_outside_cwd and is_file(argument) else argument
-
-
-def is_file(argument: str) -> bool:
-    try:
-        return Path(argument).is_file()
-    except (OSError, ValueError):  # The text is too long for a path, or contains a NUL.
-        return False
+    return path.name if is_outside_cwd and names_file(argument) else argument
 
 
 def attach_argument_file(client: Client, task: dict[str, Any], argument: str) -> dict[str, Any]:
     """If the argument names a local file, return the task with that file attached."""
-    if not is_file(argument):
+    if not names_file(argument):
         return task
     attachment = {
         argument_in_sandbox(argument): to_json_value(
