@@ -179,8 +179,12 @@ def _check_sequence(options: Mapping[str, Any], output: bytes) -> None:
         raise ValueError("The pattern needs a group for the number, such as page(\\d+).")
     expected = options.get("start", 1)
     end = options.get("end")
+    line_number = 1
+    previous_start = 0
     for match in pattern.finditer(text):
-        location = f"line {text.count(chr(10), 0, match.start()) + 1}"
+        line_number += text.count("\n", previous_start, match.start())
+        previous_start = match.start()
+        location = f"line {line_number}"
         number = _parse_number(match.group(1), location)
         if number != expected or (end is not None and number > end):
             expected_text = None if end is not None and expected > end else str(expected)

@@ -328,3 +328,9 @@ def test_cases_run_in_isolation_and_are_scored(cluster):
 def test_stop_at_failure_skips_remaining_cases(cluster):
     _, result = run_task(cluster, addition_spec(stop_at_failure=True))
     assert [case.verdict for case in result.cases] == ["ok", "wrong_answer"]
+
+
+def test_a_long_sequence_is_checked_within_the_limit(cluster):
+    check = make_check("sequence", pattern=r"(\d+)")
+    spec = make_spec(execute=make_step(command=("seq", "300000")), check=(check,))
+    assert status_of(run_task(cluster, spec)[0]) is Status.SUCCESS
