@@ -26,13 +26,13 @@ class ReusedFiles:
     def __init__(self, root_fd: int, snapshot_fd: int) -> None:
         self.inodes: set[int] = set()
         self._top_level_names = {os.fsencode(name) for name in os.listdir(root_fd)}
-        # While the snapshot is open, its inode number cannot be reused.
-        self._snapshot_fd = os.dup(snapshot_fd)
         self._inotify = Inotify()
         try:
             self._root_watch = self._watch_tree(root_fd)
+            # While the snapshot is open, its inode number cannot be reused.
+            self._snapshot_fd = os.dup(snapshot_fd)
         except BaseException:
-            self.close()
+            self._inotify.close()
             raise
 
     def _watch_tree(self, dir_fd: int) -> int:
