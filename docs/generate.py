@@ -228,7 +228,10 @@ def _describe_type(schema: dict[str, Any]) -> str:
         return " or ".join(f"`{option}`" for option in enum_values if option != "")
     kind = schema.get("type", "any")
     if kind == "array":
-        return f"list of {_describe_type(schema['items'])}" if schema.get("items") else "list"
+        if not schema.get("items"):
+            return "list"
+        item_type = _describe_type(schema["items"])
+        return f"list of ({item_type})" if " or " in item_type else f"list of {item_type}"
     if kind == "object":
         value_schema = schema.get("additionalProperties")
         return (

@@ -150,7 +150,10 @@ _CUSTOM_OPTIONS: Mapping[str, Any] = {
     ],
     "environment": Annotated[
         str | None,
-        Option(metavar="NAME", help="Python packages for the program; see accord env create."),
+        Option(
+            metavar="NAME",
+            help="Python packages or an image for the program; see accord env create.",
+        ),
     ],
     "after": Annotated[
         list[str] | None,

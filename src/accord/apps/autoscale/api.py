@@ -32,7 +32,9 @@ class PoolPath(BaseModel):
 class PinPath(PoolPath):
     """The path parameters for pinning a pool's size."""
 
-    number: int = Field(ge=0, le=1 << 20, description="At most the pool's maximum.")
+    number: int = Field(
+        ge=0, le=1 << 20, description="The number of executors, at most the pool's maximum."
+    )
 
 
 class DecisionOut(ApiDocument):
@@ -78,7 +80,9 @@ class PoolOut(ApiDocument):
         description="The removal phase of each departing executor."
     )
     error: str = Field(description="The scaler's current error, if any.")
-    decisions: list[DecisionOut] = Field(description="At most 50, the latest first.")
+    decisions: list[DecisionOut] = Field(
+        description="The last 50 scaling decisions, the latest first."
+    )
 
 
 class PoolsOut(BaseModel):

@@ -48,7 +48,12 @@ def eval_(
     ],
     k: Annotated[
         str | None,
-        Option("--k", "-k", metavar="K,…", help="Which pass@k to report. Default: 1,10,100."),
+        Option(
+            "--k",
+            "-k",
+            metavar="K,…",
+            help="The values of k for which to report pass@k. Default: 1,10,100.",
+        ),
     ] = None,
     timeout: Annotated[
         float | None,

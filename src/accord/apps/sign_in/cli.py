@@ -14,7 +14,10 @@ from accord.cli.options import Config, Data
 def confirm_address(
     addresses: Annotated[list[str], Argument(help="The email addresses.")],
     reassigned: Annotated[
-        bool, Option("--reassigned", help="The newcomer is somebody else, who gets a new account.")
+        bool,
+        Option(
+            "--reassigned", help="The address now belongs to somebody else, who gets a new account."
+        ),
     ] = False,
     data: Data = None,
     config: Config = None,

@@ -63,12 +63,15 @@ class WorkspaceIn(_Body):
     """A workspace to create."""
 
     template: str = Field(
-        "base", description="A snapshot or an environment. base: the executors' toolchains."
+        "base",
+        description="The snapshot or environment to start from. 'base' has the executor's own programs.",
     )
-    timeout: Timeout = Field(DEFAULT_TIMEOUT_SECONDS, description="The seconds for which it lives.")
+    timeout: Timeout = Field(
+        DEFAULT_TIMEOUT_SECONDS, description="The workspace's lifetime, in seconds."
+    )
     on_timeout: Literal["kill", "pause"] = "kill"
     memory: int | None = Field(
-        None, ge=1, le=1 << 50, description="In bytes. Default: the template's."
+        None, ge=1, le=1 << 50, description="The memory limit in bytes. Default: the template's."
     )
     env: dict[str, str] = {}
     metadata: dict[str, str] = {}
@@ -107,7 +110,7 @@ class WorkspaceOut(BaseModel):
     memory: int
     metadata: dict[str, str]
     executor: str | None = Field(
-        description="Null without a sandbox, and for teachers and students."
+        description="The executor that runs it. Null if it is not running, and for teachers and students."
     )
     single_user: bool = Field(description="Whether root is its only user.")
     checkpoint: str | None = Field(description="When its files were last stored.")
@@ -116,7 +119,7 @@ class WorkspaceOut(BaseModel):
     )
     restart_count: int = Field(description="How often it has been lost.")
     restarts: list[LossOut] = Field(description="The latest losses.")
-    commands: list[CommandOut] = Field(description="The latest ones.")
+    commands: list[CommandOut] = Field(description="The latest commands.")
 
 
 class WorkspacesOut(BaseModel):
@@ -128,21 +131,27 @@ class WorkspacesOut(BaseModel):
 class PauseIn(_Body):
     """How to pause."""
 
-    keep_processes: bool = Field(False, description="Suspend them for workspaces.idle_seconds.")
+    keep_processes: bool = Field(
+        False,
+        description="Suspend the processes instead of ending them, for at most workspaces.idle_seconds.",
+    )
 
 
 class TimeoutIn(_Body):
     """A new timeout."""
 
     timeout: Timeout | None = Field(
-        None, description="Seconds from now. Default: as at its creation."
+        None,
+        description="The new lifetime, in seconds from now. Default: the one given at creation.",
     )
 
 
 class SnapshotIn(_Body):
     """A snapshot to take."""
 
-    name: str = Field(description="NAME or NAME:TAG. It can then be a template.")
+    name: str = Field(
+        description="The snapshot's name, as NAME or NAME:TAG. New workspaces can start from it."
+    )
 
 
 class SnapshotOut(BaseModel):
@@ -162,7 +171,10 @@ class SnapshotsOut(BaseModel):
 class ProcessIn(_Body):
     """A command to start."""
 
-    command: str = Field(max_length=100_000, description="For bash, or for sh if there is no bash.")
+    command: str = Field(
+        max_length=100_000,
+        description="The command line, which runs in bash, or in sh if there is no bash.",
+    )
     user: str = Field(
         "", description="USER or USER:GROUP, as names or numbers. Default: the template's."
     )
@@ -191,7 +203,7 @@ class ChunkOut(BaseModel):
     """A piece of output."""
 
     stream: Literal["stdout", "stderr", "terminal"]
-    data: str = Field(description="In base64.")
+    data: str = Field(description="The bytes, in base64.")
 
 
 class OutputOut(BaseModel):

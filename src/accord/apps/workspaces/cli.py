@@ -38,10 +38,15 @@ def _connect(url: str | None, token: str | None) -> Iterator[WorkspaceClient]:
 @app.command()
 def create(
     template: Annotated[
-        str, Argument(help="A snapshot or an environment. Default: the executors' toolchains.")
+        str,
+        Argument(
+            help="The snapshot or environment to start from. Default: the executor's own programs."
+        ),
     ] = "base",
     timeout: Timeout = "1h",
-    memory: Annotated[str | None, Option(metavar="SIZE", help="Default: 512M.")] = None,
+    memory: Annotated[
+        str | None, Option(metavar="SIZE", help="The memory limit. Default: 512M.")
+    ] = None,
     network: Annotated[
         bool, Option("--network", help="Reach the hosts that the server allows.")
     ] = False,

@@ -90,7 +90,9 @@ def up(
     ] = None,
     compat: Annotated[
         bool,
-        Option("--compat", help="Serve the SandboxFusion, Piston, Judge0 and MCP compatible APIs."),
+        Option(
+            "--compat", help="Serve the SandboxFusion, Piston, Judge0, E2B and MCP compatible APIs."
+        ),
     ] = False,
     data: Data = None,
     config: Config = None,

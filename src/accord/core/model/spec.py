@@ -351,7 +351,7 @@ class Case(msgspec.Struct, frozen=True, kw_only=True):
     expected: Content | None = None
     """The expected output. It is compared as the task's ``expected`` specifies, by default line by line."""
     test: Content | None = None
-    """Instead of stdin and expected: Python code that calls the program's functions from another sandbox,
+    """Instead of stdin and expected: Python code that calls the program's functions,
     such as ``assert triple(2) == 6``. The test case passes if it raises nothing.
     """
     points: Annotated[float, constraint(minimum=0, maximum=1_000_000)] = 1.0

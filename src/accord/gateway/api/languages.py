@@ -51,7 +51,10 @@ class OfferedToolchainOut(BaseModel):
 
     name: str = Field(description="The language, or LANGUAGE@VARIANT.")
     version: str
-    digest: str = Field(default="", description="Empty for an executor's own toolchain.")
+    digest: str = Field(
+        default="",
+        description="The SHA-256 of the toolchain's files. Empty for an executor's own toolchain.",
+    )
     size: int = Field(default=0, description="The size of its archives, in bytes.")
     packages: list[str] = Field(
         default=[], description="The exact packages that it was built from."
@@ -69,7 +72,9 @@ class LanguageOut(BaseModel):
     executors: dict[str, str] = Field(
         description="The language's versions on each online executor."
     )
-    architecture: str = Field(description="That of most of them, such as x86_64. Empty if none.")
+    architecture: str = Field(
+        description="The CPU architecture of most executors, such as x86_64. Empty if there is no executor."
+    )
     toolchains: list[OfferedToolchainOut]
 
 
@@ -85,13 +90,16 @@ class LanguagesOut(BaseModel):
 class ToolchainPath(BaseModel):
     """Identifies installed toolchains."""
 
-    name: str = Field(max_length=100, description="Such as cpp or java@21.")
+    name: str = Field(max_length=100, description="The toolchain's name, such as cpp or java@21.")
 
 
 class InstallationIn(BaseModel):
     """A toolchain as accord language install builds it."""
 
-    version: str = Field(max_length=MAX_VERSION_CHARS, description="The output of its probe.")
+    version: str = Field(
+        max_length=MAX_VERSION_CHARS,
+        description="The line that the language's version command prints.",
+    )
     architecture: Literal["amd64", "arm64"]
     layers: list[str] = Field(
         min_length=1, max_length=MAX_LAYERS, description="The SHA-256 of each uploaded tar archive."

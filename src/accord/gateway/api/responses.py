@@ -235,11 +235,13 @@ class TestIsolationOut(ApiDocument):
     SOURCES = (TestIsolation,)
 
     isolated: bool
-    reason: str = Field(description="Why it did not.")
+    reason: str = Field(description="Why the test was not isolated.")
     unsupported: int = Field(
-        description="The number of test cases in which the program left the isolated test's boundary."
+        description="The number of test cases in which an isolated test could not judge the program."
     )
-    write_back: bool = Field(description="With interactor.reference: the value for submissions.")
+    write_back: bool = Field(
+        description="With interactor.reference: the write_back that the test case needs for submissions."
+    )
     used_interface: list[str] | None = Field(
         description="With interactor.reference: the attributes and operators that the test used."
     )
@@ -299,7 +301,7 @@ class CaseOut(ApiDocument):
         description="The first error that a check found in the output."
     )
     test_isolation: TestIsolationOut | None = Field(
-        description="Null unless it is a function test."
+        description="Whether the test ran apart from the program. Null unless it is a function test."
     )
     stdout: str | None = Field(
         description="The first 1 KiB of the output. Null if it is missing or damaged."
@@ -402,7 +404,7 @@ class TaskOut(ApiDocument):
         description="The first error that a check found in the output."
     )
     test_isolation: TestIsolationOut | None = Field(
-        description="With function tests: that of the first one that was not isolated, if any was not."
+        description="Whether all function tests were isolated. If not, it describes the first that was not."
     )
     toolchain: ToolchainOut | None = Field(
         description="What compiled and ran the program. Null without a result or a language."

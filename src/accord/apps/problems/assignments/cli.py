@@ -38,18 +38,29 @@ def set_assignment(
     problem: Annotated[
         str | None, Option(help="The problem of a new assignment. Default: NAME.")
     ] = None,
-    title: Annotated[str | None, Option(help="Default: the title of the problem.")] = None,
+    title: Annotated[
+        str | None, Option(help="The title that students see. Default: the problem's.")
+    ] = None,
     opens: Annotated[str | None, Option(metavar="TIME", help="When students first see it.")] = None,
     closes: Annotated[str | None, Option(metavar="TIME", help=f"The deadline. {TIME_HELP}")] = None,
     late_days: Annotated[
         float | None,
-        Option(parser=parse_days, metavar="DAYS", help="Accept late submissions for so long."),
+        Option(
+            parser=parse_days,
+            metavar="DAYS",
+            help="Accept submissions for this many days after the deadline.",
+        ),
     ] = None,
     late_penalty: Annotated[
-        float | None, Option(metavar="PERCENT", help="What a late submission loses per day.")
+        float | None,
+        Option(
+            metavar="PERCENT",
+            help="The percentage of its points that a late submission loses per day.",
+        ),
     ] = None,
     max_attempts: Annotated[
-        str | None, Option(metavar="NUMBER", help="Per student. 'none' is unlimited.")
+        str | None,
+        Option(metavar="NUMBER", help="The number of attempts per student. 'none' is unlimited."),
     ] = None,
     max_manual_points: Annotated[
         float | None,
@@ -72,12 +83,15 @@ def set_assignment(
         bool | None,
         Option(
             "--publish-grades/--unpublish-grades",
-            help="Show the scores and tests that an autograder hides until then.",
+            help="Show the scores and tests that an autograder hides until grades are published.",
         ),
     ] = None,
     problem_version: Annotated[
         str | None,
-        Option(metavar="NUMBER", help="Keep this version. 'none' follows the active one."),
+        Option(
+            metavar="NUMBER",
+            help="Always judge with this version of the problem. 'none' follows the active version.",
+        ),
     ] = None,
     json: Json = False,
     url: Url = None,
@@ -154,7 +168,9 @@ def _describe_opening(assignment: Assignment) -> str:
 
 @app.command(name="list")
 def list_assignments(
-    course: Annotated[str | None, Argument(help="Default: all of your courses.")] = None,
+    course: Annotated[
+        str | None, Argument(help="The course's name. Default: all of your courses.")
+    ] = None,
     json: Json = False,
     url: Url = None,
     token: Token = None,
@@ -185,7 +201,7 @@ def adjust(
         str | None, Option(metavar="TIME", help=f"Their own deadline. {TIME_HELP}")
     ] = None,
     extra_attempts: Annotated[
-        int | None, Option(min=0, help="Their attempts beyond the assignment's, in total.")
+        int | None, Option(min=0, help="The total number of extra attempts for this student.")
     ] = None,
     points: Annotated[
         float | None, Option(help="Points to add to the score. May be negative.")

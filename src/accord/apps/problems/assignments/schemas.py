@@ -19,13 +19,16 @@ class AssignmentIn(BaseModel):
 
     problem: str = Field(
         default="",
-        description="One of your problems; by default that of the same name. It is final.",
+        description="One of your problems, by default the one of the same name. It cannot be changed.",
     )
     version: int | None = Field(
-        default=None, description="The version that judges it. Null follows the active version."
+        default=None,
+        description="The version of the problem that judges submissions. Null follows the active version.",
     )
     title: str = Field(default="", description="The title. It defaults to the problem's title.")
-    hidden: bool = Field(default=False, description="Students cannot see it, whatever opens says.")
+    hidden: bool = Field(
+        default=False, description="Hide the assignment from students, even after it has opened."
+    )
     opens: str | float | None = Field(
         default=None, description=f"When students first see it. {TIME_FORMAT}"
     )
@@ -47,7 +50,7 @@ class AssignmentIn(BaseModel):
     )
     grades_published: bool = Field(
         default=False,
-        description="Whether students see the scores and tests that an autograder hides until then.",
+        description="Whether students see the scores and tests that an autograder hides until publication.",
     )
     scoring_submission: Literal["best", "last"] = Field(
         default="best", description="The submission whose score counts."
@@ -71,10 +74,12 @@ class AssignmentOut(ApiDocument):
         description="The pinned version of the problem. Null follows its active version."
     )
     max_score: float
-    timezone: str = Field(description="That of the course.")
+    timezone: str = Field(description="The course's time zone.")
     hidden: bool
     opens: OptionalTime
-    closes: OptionalTime = Field(description="The deadline; in a contest, at the latest its end.")
+    closes: OptionalTime = Field(
+        description="The deadline. In a contest, it is no later than the contest's end."
+    )
     late_until: OptionalTime = Field(description="When submissions end, late ones included.")
     late_days: float
     late_penalty: float

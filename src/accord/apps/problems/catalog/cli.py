@@ -80,7 +80,8 @@ def toolchain(
     changes: Annotated[
         list[str] | None,
         Argument(
-            metavar="[LANGUAGE=VERSION]...", help="A version, a variant, a digest, or default."
+            metavar="[LANGUAGE=VERSION]...",
+            help="A language's toolchain: a version, a variant such as pypy, a digest, or 'default'.",
         ),
     ] = None,
     url: Url = None,

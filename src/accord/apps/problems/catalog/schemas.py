@@ -46,7 +46,7 @@ class GroupOut(ApiDocument):
         description="The name of the group that contains it; empty if there is none."
     )
     sample: bool = Field(description="Whether submitters can see these test cases.")
-    points: float = Field(description="The group's total.")
+    points: float = Field(description="The group's total points.")
     case_count: int = Field(description="The number of its own test cases.")
 
 
@@ -56,7 +56,7 @@ class ToolchainsIn(BaseModel, extra="forbid"):
     toolchains: dict[str, str] = Field(
         min_length=1,
         max_length=64,
-        description="A version, a variant, a digest or default, by language.",
+        description="Each language's toolchain: a version, a variant such as pypy, a digest, or 'default'.",
     )
 
 
@@ -67,7 +67,9 @@ class LanguageChoiceOut(ApiDocument):
 
     language: str = Field(description="The value for a submission, such as python@pypy.")
     toolchain: ToolchainOut
-    selector: str = Field(description="The version with which other tasks get this toolchain.")
+    selector: str = Field(
+        description="The value of requires.language_version that selects this toolchain for any task."
+    )
     pinned: bool = Field(description="False until the owner or the first submission has fixed it.")
     available: bool = Field(description="False if the toolchain is gone.")
 
@@ -97,7 +99,9 @@ class ProblemOut(ApiDocument):
         }
     )
 
-    name: str = Field(description="NAME@OWNER if another teacher had the name first.")
+    name: str = Field(
+        description="The problem's name. It is NAME@OWNER if another teacher had the name first."
+    )
     title: str
     owner: str
     version: int

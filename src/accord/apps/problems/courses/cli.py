@@ -45,7 +45,7 @@ def add(
     ] = None,
     title: Annotated[str | None, Option(help="The title of the course.")] = None,
     timezone: Annotated[
-        str | None, Option(help="For deadlines, such as Europe/Berlin. Default: UTC.")
+        str | None, Option(help="The time zone of deadlines, such as Europe/Berlin. Default: UTC.")
     ] = None,
     assistants: Annotated[
         bool, Option("--assistants", help="Add these users as assistants, not as students.")
@@ -142,7 +142,9 @@ def _write_tokens(rows: Sequence[Mapping[str, str | None]], output: Path | None)
 def members(
     name: CourseName,
     user: Annotated[str | None, Argument(help="A member's user name. Default: list all.")] = None,
-    full_name: Annotated[str | None, Option("--name", help="Such as 'Ada Lovelace'.")] = None,
+    full_name: Annotated[
+        str | None, Option("--name", help="The member's name, such as 'Ada Lovelace'.")
+    ] = None,
     section: Annotated[str | None, Option(help="Their section or tutorial group.")] = None,
     role: Annotated[str | None, Option(metavar="student|assistant", help="Their role.")] = None,
     remove: Annotated[bool, Option("--remove", help="Remove them from the course.")] = False,
@@ -204,7 +206,9 @@ def contest(
     name: CourseName,
     starts: Annotated[
         str | None,
-        Option(metavar="TIME", help="Such as '2026-12-24 18:00', in the course's time zone."),
+        Option(
+            metavar="TIME", help="The start, such as '2026-12-24 18:00', in the course's time zone."
+        ),
     ] = None,
     ends: Annotated[str | None, Option(metavar="TIME", help="When submissions end.")] = None,
     ranking: Annotated[
@@ -215,7 +219,7 @@ def contest(
         Option(
             parser=parse_whole_minutes,
             metavar="MINUTES",
-            help="The ICPC cost of a rejection. Default: 20.",
+            help="The ICPC penalty in minutes for a rejected submission. Default: 20.",
         ),
     ] = None,
     freeze: Annotated[

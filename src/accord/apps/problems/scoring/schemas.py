@@ -34,7 +34,9 @@ class ScoreOut(ApiDocument):
     attempts: int = Field(
         description="The number of attempts used. Rejudging does not increase it."
     )
-    versions: dict[str, float] = Field(description="The unadjusted points under each version.")
+    versions: dict[str, float] = Field(
+        description="The points under each version of the problem, before penalties and manual points."
+    )
 
 
 class ScoresOut(BaseModel):
@@ -99,4 +101,4 @@ class ScoresParameters(QueryModel):
 class ExportParameters(QueryModel):
     """Selects the submissions to export."""
 
-    problem: str = Field(default="", description="Only those to this assignment.")
+    problem: str = Field(default="", description="Only submissions to this assignment.")

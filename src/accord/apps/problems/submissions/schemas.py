@@ -10,7 +10,9 @@ from accord.gateway.http.parsing import QueryModel
 class SubmissionsQuery(QueryModel):
     """The filters of a list of submissions."""
 
-    user: str | None = Field(default=None, description="Only for teachers and assistants.")
+    user: str | None = Field(
+        default=None, description="For teachers and assistants: list only this user's submissions."
+    )
     limit: int = Field(default=50, ge=1, le=1000)
     cursor: str | None = Field(default=None, description="The previous page's 'next' value.")
 
