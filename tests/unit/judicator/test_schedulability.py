@@ -118,6 +118,19 @@ def test_a_task_waits_for_a_language_that_an_executor_has_lost(world):
     assert read_reason(world, world.add(language="lua"))
 
 
+def test_an_executor_gets_tasks_in_the_languages_that_it_has_now(world):
+    world.add(language="ruby")
+    world.add(language="ruby")
+    machine = world.machine(languages={})
+    assert not machine.poll(vacant=1).assign
+    machine.info = update_languages(machine.info, RUBY)
+    machine.hello()
+    machine.finish(*machine.take())
+    machine.info = update_languages(machine.info, {})
+    machine.hello()
+    assert not machine.poll(vacant=1).assign
+
+
 def test_a_task_has_the_reason_of_its_dependencies(world):
     world.machine()
     first = world.add(language="ruby")

@@ -21,10 +21,10 @@ import msgspec
 from cachetools import LRUCache
 
 from accord.core.lifecycle.status import index_of
-from accord.core.model.ids import ExecutorName, RegistrationId, TaskId, UserName, id_prefix_at
+from accord.core.model.ids import ExecutorName, TaskId, UserName, id_prefix_at
 from accord.core.model.policy import Policy
 from accord.core.model.task import Task
-from accord.core.scheduling.executor import Executor
+from accord.core.scheduling.executor import Executor, ExecutorInfo
 from accord.core.scheduling.matching import (
     MAX_USERS_PER_CLAIM,
     CandidateQueue,
@@ -46,7 +46,7 @@ from accord.ports.store import QueueStore
 
 ANTI_STARVATION_INTERVAL = 20
 """At most one task in this many is sent out of priority order."""
-_MAX_CACHED_REGISTRATIONS = 20_000
+_MAX_CACHED_EXECUTORS = 20_000
 _MAX_CACHED_CLASSES = 5_000
 """The limits on the cache of matches between executors and requirement classes. Beyond either, it
 is cleared.
@@ -156,12 +156,10 @@ class Evaluator:
         self._lock = threading.Lock()
         self._match_lock = threading.Lock()
         self._class_lock = threading.Lock()
-        self._class_by_registration: LRUCache[
-            tuple[ExecutorName, RegistrationId], ExecutorClass
-        ] = LRUCache(_MAX_CACHED_REGISTRATIONS)
-        self._class_by_fingerprint: LRUCache[bytes, ExecutorClass] = LRUCache(
-            _MAX_CACHED_REGISTRATIONS
+        self._class_by_executor: LRUCache[ExecutorName, tuple[ExecutorInfo, ExecutorClass]] = (
+            LRUCache(_MAX_CACHED_EXECUTORS)
         )
+        self._class_by_fingerprint: LRUCache[bytes, ExecutorClass] = LRUCache(_MAX_CACHED_EXECUTORS)
         self._queues: Mapping[str, TaskId] = {}
         """The non-empty queues, oldest head first, as of the last time that one appeared or disappeared."""
         self._reservations: dict[ExecutorName, Reservation] = {}
@@ -179,15 +177,15 @@ class Evaluator:
         return self._cached_task_size(executor, self._executor_class(executor), queue)
 
     def _executor_class(self, executor: Executor) -> ExecutorClass:
-        registration = (executor.name, executor.info.registration)
         with self._class_lock:
-            executor_class = self._class_by_registration.get(registration)
-            if executor_class is None:
+            known_info, executor_class = self._class_by_executor.get(executor.name, (None, None))
+            # A running executor changes its class when a language is installed or removed there.
+            if executor_class is None or known_info != executor.info:
                 neutral = msgspec.structs.replace(executor.info, **_NEUTRAL_IDENTITY_FIELDS)
                 executor_class = self._class_by_fingerprint.setdefault(
                     msgspec.json.encode(neutral, order="deterministic"), ExecutorClass()
                 )
-                self._class_by_registration[registration] = executor_class
+                self._class_by_executor[executor.name] = (executor.info, executor_class)
         return executor_class
 
     def _cached_task_size(
