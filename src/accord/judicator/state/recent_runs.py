@@ -113,11 +113,12 @@ class RecentRunTracker:
 
     def observe_change(self, before: Task, after: Task, now: float) -> None:
         if after.replicas is not before.replicas:
-            for previous, replica in zip(before.replicas, after.replicas, strict=False):
-                if (
-                    _is_in_progress(previous) != _is_in_progress(replica)
-                    and replica.executor is not None
-                ):
+            # Positions can shift, because a replica that was handed back is dropped from the list.
+            were_running = {old.number for old in before.replicas if _is_in_progress(old)}
+            for replica in after.replicas:
+                if (replica.number in were_running) != _is_in_progress(
+                    replica
+                ) and replica.executor is not None:
                     self._record_run(after, replica, now)
         self._next_observer(before, after, now)
 

@@ -67,3 +67,13 @@ def test_too_many_bars_become_sums_that_keep_their_number_and_time() -> None:
     assert len(activity.runs) + len(activity.aggregates) <= 60
     assert sum(bar.count for bar in activity.aggregates) == 1500
     assert sum(bar.seconds for bar in activity.aggregates) == pytest.approx(1500)
+
+
+def test_a_run_ends_although_an_earlier_replica_is_dropped() -> None:
+    ended: list[RunCategory] = []
+    recent = RecentRunTracker(lambda _: None, lambda *_: None, lambda kind, _: ended.append(kind))
+    dropped = replace(make_sent_replica(), state=ReplicaState.OVER, outcome=Outcome.DIDNT_NEED)
+    running = replace(make_sent_replica(), number=1)
+    over = replace(running, state=ReplicaState.OVER, outcome=Outcome.SUCCESS, result=make_result())
+    recent.observe_change(make_task(replicas=(dropped, running)), make_task(replicas=(over,)), NOW)
+    assert ended == [RunCategory.SUCCESS]
