@@ -586,3 +586,10 @@ def test_node_waits_for_a_judicator_until_stopped(cluster: JudicatorServer) -> N
     assert not ended.wait(0.3)
     certificate_manager.stop()
     assert ended.wait(20)
+
+
+def test_an_entry_that_was_expected_to_be_absent_is_not_deleted(with_etcd):
+    entries = EtcdExpiringMap(with_etcd.etcd, with_etcd.clock)
+    entries.put("unexpected", b"value", with_etcd.clock.now() + 60)
+    assert not entries.compare_and_swap("unexpected", None, None)
+    assert entries.get("unexpected") == b"value"

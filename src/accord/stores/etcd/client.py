@@ -339,6 +339,8 @@ class EtcdExpiringMap:
     def compare_and_swap(
         self, key: str, value: bytes | None, expected: bytes | None, expires_at: float = 0.0
     ) -> bool:
+        if value is None and expected is None:
+            return self._etcd.get(key) is None
         if value is None:
             return self._etcd.delete(key, expected)
         lease = self._grant_lease(expires_at)
