@@ -228,7 +228,12 @@ class ServiceProcess:
         code = self._popen.returncode
         if code is None:
             return "still running"
-        return f"exit code {code}" if code >= 0 else f"signal {signal.Signals(-code).name}"
+        if code >= 0:
+            return f"exit code {code}"
+        try:
+            return f"signal {signal.Signals(-code).name}"
+        except ValueError:  # real-time signals have no name
+            return f"signal {-code}"
 
     def terminate(self) -> None:
         self._send_signal(signal.SIGTERM)
