@@ -38,7 +38,7 @@ from accord.core.scheduling.executor import ExecutorInfo, Isolation
 from accord.core.scheduling.matching import ExecutorResources
 from accord.executor.job_table import JobTable
 from accord.executor.report_loop import Outbox, Poller, Pusher, RegistrationState, Watchdog
-from accord.executor.slots.dispatcher import Dispatcher
+from accord.executor.slots.dispatcher import SlotDispatcher
 from accord.executor.spool import Spool
 from accord.ports.reports import FinishedReplica
 from accord.rpc.client import RemoteJudicator
@@ -64,7 +64,7 @@ def make_result() -> Result:
     return replace(result, points=float(CASE_COUNT))
 
 
-def run_slot(dispatcher: Dispatcher, result: Result) -> None:
+def run_slot(dispatcher: SlotDispatcher, result: Result) -> None:
     while (activity := dispatcher.take()) is not None:
         time.sleep(RUN_SECONDS)
         (task, number), registration = activity.job.key, activity.job.registration
@@ -87,7 +87,7 @@ def waiting_executor(address: str, slots: int) -> Iterator[None]:
         isolation=Isolation(level="bwrap+cgv2"),
     )
     jobs = JobTable(clock, ExecutorResources(slots, slots, MEMORY_BYTES))
-    dispatcher, result = Dispatcher(jobs, clock), make_result()
+    dispatcher, result = SlotDispatcher(jobs, clock), make_result()
     watchdog = Watchdog(clock, settings.lease, lambda: None, print)
     state = RegistrationState(info, jobs, clock, SystemIds(), print, watchdog)
     with (

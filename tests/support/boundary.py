@@ -11,7 +11,7 @@ from collections.abc import Iterator, Sequence
 from typing import Any
 
 from accord.sandbox.guest.runtime.accord_isolation.connection import (
-    Connection,
+    ProgramConnection,
     ProgramEnded,
     is_program_error,
 )
@@ -53,7 +53,7 @@ class _ScriptedChannel:
 def connect(reply: bytes = b"", *, write_back: bool = False) -> Any:
     """Return a tester's connection, each of whose requests gets this reply."""
     channel: Any = _ScriptedChannel(reply)
-    return Connection(channel, _ThisModule(), (), write_back=write_back)
+    return ProgramConnection(channel, _ThisModule(), (), write_back=write_back)
 
 
 def create_program(*, write_back: bool = False) -> ProgramCodec:

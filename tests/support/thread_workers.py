@@ -7,7 +7,7 @@ import socket
 import threading
 from contextlib import suppress
 
-from accord.executor.workers.messages import Connections, WorkerSetup
+from accord.executor.workers.messages import WorkerSetup, WorkerSockets
 from accord.executor.workers.worker import Worker
 from accord.ports.clock import Clock, IdGenerator
 from accord.ports.sandbox import SandboxProvider
@@ -16,7 +16,7 @@ from accord.ports.sandbox import SandboxProvider
 class ThreadWorker:
     """A worker in a thread. Killing it breaks its connections, as the death of a process does."""
 
-    def __init__(self, launcher: ThreadLauncher, slot: int, connections: Connections) -> None:
+    def __init__(self, launcher: ThreadLauncher, slot: int, connections: WorkerSockets) -> None:
         self.slot = slot
         self._connections = connections
         self._lock = threading.Lock()
@@ -62,7 +62,7 @@ class ThreadLauncher:
     def configure(self, setup: WorkerSetup) -> None:
         self.setup = setup
 
-    def launch(self, slot: int, connections: Connections) -> ThreadWorker:
+    def launch(self, slot: int, connections: WorkerSockets) -> ThreadWorker:
         if self.launch_fails is not None:
             raise self.launch_fails
         worker = ThreadWorker(self, slot, connections)

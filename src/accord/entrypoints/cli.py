@@ -21,7 +21,7 @@ from accord.cli.short_help import with_short_help
 from accord.entrypoints import settings as app_settings
 
 
-class Command(NamedTuple):
+class CliCommand(NamedTuple):
     """A command, or a group of commands."""
 
     panel: str
@@ -54,55 +54,55 @@ APP_BLOB_ROOTS = {
 """
 
 KERNEL_COMMANDS = (
-    Command(_PROGRAMS, "run", "accord.cli.user.run:run"),
-    Command(_PROGRAMS, "map", "accord.cli.user.map:map_"),
-    Command(_PROGRAMS, "submit", "accord.cli.user.tasks:submit"),
-    Command(_PROGRAMS, "list", "accord.cli.user.tasks:list_tasks"),
-    Command(_PROGRAMS, "show", "accord.cli.user.tasks:show"),
-    Command(_PROGRAMS, "logs", "accord.cli.user.tasks:logs"),
-    Command(_PROGRAMS, "get", "accord.cli.user.download:get"),
-    Command(_PROGRAMS, "cancel", "accord.cli.user.control:cancel"),
-    Command(_PROGRAMS, "retry", "accord.cli.user.control:retry"),
-    Command(_PROGRAMS, "purge", "accord.cli.user.storage:purge"),
-    Command(_PROGRAMS, "storage", "accord.cli.user.storage:storage"),
-    Command(_PROGRAMS, "batch", "accord.cli.user.batch:app"),
-    Command(_PROGRAMS, "dead-letters", "accord.cli.user.tasks:list_dead_letters"),
-    Command(_PROGRAMS, "env", "accord.cli.user.environments:app"),
-    Command(_PROGRAMS, "language", "accord.cli.user.languages:app"),
-    Command(_SERVER, "up", "accord.cli.admin.up:up", ALLOW_EXTRA_OPTIONS),
-    Command(_SERVER, "join", "accord.cli.admin.node:join", ALLOW_EXTRA_OPTIONS_NO_HELP),
-    Command(_SERVER, "doctor", "accord.cli.admin.doctor:doctor", {"obj": APP_DOCTOR_CHECKS}),
-    Command(_SERVER, "install", "accord.cli.admin.install:install"),
-    Command(_SERVER, "health", "accord.cli.admin.health:health"),
-    Command(_SERVER, "executors", "accord.cli.admin.executors:executors"),
-    Command(_SERVER, "judicators", "accord.cli.admin.executors:judicators"),
-    Command(_SERVER, "backup", "accord.cli.admin.backup:backup", {"obj": APP_BLOB_ROOTS}),
-    Command(_SERVER, "restore", "accord.cli.admin.backup:restore"),
-    Command(
+    CliCommand(_PROGRAMS, "run", "accord.cli.user.run:run"),
+    CliCommand(_PROGRAMS, "map", "accord.cli.user.map:map_"),
+    CliCommand(_PROGRAMS, "submit", "accord.cli.user.tasks:submit"),
+    CliCommand(_PROGRAMS, "list", "accord.cli.user.tasks:list_tasks"),
+    CliCommand(_PROGRAMS, "show", "accord.cli.user.tasks:show"),
+    CliCommand(_PROGRAMS, "logs", "accord.cli.user.tasks:logs"),
+    CliCommand(_PROGRAMS, "get", "accord.cli.user.download:get"),
+    CliCommand(_PROGRAMS, "cancel", "accord.cli.user.control:cancel"),
+    CliCommand(_PROGRAMS, "retry", "accord.cli.user.control:retry"),
+    CliCommand(_PROGRAMS, "purge", "accord.cli.user.storage:purge"),
+    CliCommand(_PROGRAMS, "storage", "accord.cli.user.storage:storage"),
+    CliCommand(_PROGRAMS, "batch", "accord.cli.user.batch:app"),
+    CliCommand(_PROGRAMS, "dead-letters", "accord.cli.user.tasks:list_dead_letters"),
+    CliCommand(_PROGRAMS, "env", "accord.cli.user.environments:app"),
+    CliCommand(_PROGRAMS, "language", "accord.cli.user.languages:app"),
+    CliCommand(_SERVER, "up", "accord.cli.admin.up:up", ALLOW_EXTRA_OPTIONS),
+    CliCommand(_SERVER, "join", "accord.cli.admin.node:join", ALLOW_EXTRA_OPTIONS_NO_HELP),
+    CliCommand(_SERVER, "doctor", "accord.cli.admin.doctor:doctor", {"obj": APP_DOCTOR_CHECKS}),
+    CliCommand(_SERVER, "install", "accord.cli.admin.install:install"),
+    CliCommand(_SERVER, "health", "accord.cli.admin.health:health"),
+    CliCommand(_SERVER, "executors", "accord.cli.admin.executors:executors"),
+    CliCommand(_SERVER, "judicators", "accord.cli.admin.executors:judicators"),
+    CliCommand(_SERVER, "backup", "accord.cli.admin.backup:backup", {"obj": APP_BLOB_ROOTS}),
+    CliCommand(_SERVER, "restore", "accord.cli.admin.backup:restore"),
+    CliCommand(
         _SERVER, "verify-store", "accord.cli.admin.backup:verify_store", {"obj": APP_BLOB_ROOTS}
     ),
-    Command(_SERVER, "move-blobs", "accord.cli.admin.backup:move_blobs"),
-    Command(_SERVER, "claim-bucket", "accord.cli.admin.backup:claim_bucket"),
-    Command(_SERVER, "maintain", "accord.cli.admin.up:maintain"),
-    Command(_SERVER, "token", "accord.cli.admin.users:tokens_app"),
-    Command(_SERVER, "user", "accord.cli.admin.users:users_app"),
-    Command(_SERVER, "confirm-address", "accord.apps.sign_in.cli:confirm_address"),
-    Command(_CLUSTERS, "leave", "accord.cli.admin.node:leave"),
-    Command(_CLUSTERS, "recover", "accord.cli.admin.node:recover"),
-    Command(_CLUSTERS, "finish-mongodb-upgrade", "accord.cli.admin.node:finish_mongodb_upgrade"),
-    Command(_CLUSTERS, "cluster", "accord.cli.admin.cluster:app"),
-    Command(_CLUSTERS, "node", "accord.cli.admin.node:app"),
+    CliCommand(_SERVER, "move-blobs", "accord.cli.admin.backup:move_blobs"),
+    CliCommand(_SERVER, "claim-bucket", "accord.cli.admin.backup:claim_bucket"),
+    CliCommand(_SERVER, "maintain", "accord.cli.admin.up:maintain"),
+    CliCommand(_SERVER, "token", "accord.cli.admin.users:tokens_app"),
+    CliCommand(_SERVER, "user", "accord.cli.admin.users:users_app"),
+    CliCommand(_SERVER, "confirm-address", "accord.apps.sign_in.cli:confirm_address"),
+    CliCommand(_CLUSTERS, "leave", "accord.cli.admin.node:leave"),
+    CliCommand(_CLUSTERS, "recover", "accord.cli.admin.node:recover"),
+    CliCommand(_CLUSTERS, "finish-mongodb-upgrade", "accord.cli.admin.node:finish_mongodb_upgrade"),
+    CliCommand(_CLUSTERS, "cluster", "accord.cli.admin.cluster:app"),
+    CliCommand(_CLUSTERS, "node", "accord.cli.admin.node:app"),
 )
-APP_COMMANDS: tuple[Command, ...] = (
-    Command(_PROGRAMS, "eval", "accord.apps.evaluation.cli:eval_"),
-    Command(_PROGRAMS, "workspace", "accord.apps.workspaces.cli:app"),
-    Command(_PROGRAMS, "mcp", "accord.apps.compat.cli:mcp"),
-    Command(_PROGRAMS, "problem", "accord.apps.problems.commands:app"),
-    Command(_PROGRAMS, "course", "accord.apps.problems.courses.cli:app"),
-    Command(_PROGRAMS, "assignment", "accord.apps.problems.assignments.cli:app"),
-    Command(_PROGRAMS, "login", "accord.apps.oidc.cli:login"),
-    Command(_PROGRAMS, "logout", "accord.apps.oidc.cli:logout"),
-    Command(_CLUSTERS, "scaling", "accord.apps.autoscale.cli:app"),
+APP_COMMANDS: tuple[CliCommand, ...] = (
+    CliCommand(_PROGRAMS, "eval", "accord.apps.evaluation.cli:eval_"),
+    CliCommand(_PROGRAMS, "workspace", "accord.apps.workspaces.cli:app"),
+    CliCommand(_PROGRAMS, "mcp", "accord.apps.compat.cli:mcp"),
+    CliCommand(_PROGRAMS, "problem", "accord.apps.problems.commands:app"),
+    CliCommand(_PROGRAMS, "course", "accord.apps.problems.courses.cli:app"),
+    CliCommand(_PROGRAMS, "assignment", "accord.apps.problems.assignments.cli:app"),
+    CliCommand(_PROGRAMS, "login", "accord.apps.oidc.cli:login"),
+    CliCommand(_PROGRAMS, "logout", "accord.apps.oidc.cli:logout"),
+    CliCommand(_CLUSTERS, "scaling", "accord.apps.autoscale.cli:app"),
 )
 
 _SHORT_HELP = {

@@ -50,7 +50,7 @@ from accord.executor.report_loop import (
     Watchdog,
 )
 from accord.executor.run.failures import internal_failure
-from accord.executor.slots.dispatcher import Dispatcher
+from accord.executor.slots.dispatcher import SlotDispatcher
 from accord.executor.slots.slot import Slot, SlotParts
 from accord.executor.spool import Spool, read_file_chunks
 from accord.executor.toolchains import SETTLE_SECONDS, Toolchains, merge_presets
@@ -58,7 +58,7 @@ from accord.executor.workers.launcher import WorkerLauncher
 from accord.executor.workers.messages import WorkerSetup
 from accord.executor.workers.shared import SharedParts
 from accord.metrics import catalog
-from accord.metrics.catalog import Sample
+from accord.metrics.catalog import MetricSample
 from accord.metrics.counters import SampleCollector
 from accord.ports.clock import Clock, IdGenerator
 from accord.ports.reports import ExecutorCalls, FinishedReplica
@@ -244,7 +244,7 @@ class ExecutorService:
         self._spool = Spool(data / "spool")
         resources = ExecutorResources(self._slots, host_info.core_count(), host_info.memory_bytes())
         self._jobs = JobTable(clock, resources, lambda: self._spool.is_full)
-        self._dispatcher = Dispatcher(self._jobs, clock)
+        self._dispatcher = SlotDispatcher(self._jobs, clock)
         self.metrics_registry = self._dispatcher.metrics_registry
         self.metrics_registry.register(SampleCollector(self._read_samples))
         self._directory_lock = host_info.DirectoryLock(data)
@@ -310,13 +310,13 @@ class ExecutorService:
                 self._clock.wait(self._jobs.changed, 1.0)
         return not self._terminated.is_set()
 
-    def _read_samples(self) -> list[Sample]:
+    def _read_samples(self) -> list[MetricSample]:
         registered = self._state is not None and self._state.is_registered
         size, _, free = shutil.disk_usage(self._data)
         return [
-            Sample(catalog.EXECUTOR_CONNECTED, registered),
-            Sample(catalog.EXECUTOR_DISK_FREE, free),
-            Sample(catalog.EXECUTOR_DISK_SIZE, size),
+            MetricSample(catalog.EXECUTOR_CONNECTED, registered),
+            MetricSample(catalog.EXECUTOR_DISK_FREE, free),
+            MetricSample(catalog.EXECUTOR_DISK_SIZE, size),
             *self._dispatcher.samples(),
         ]
 

@@ -60,7 +60,7 @@ _MAX_FILES_PER_ROOT = 300
 """The most files per directory tree in a fingerprint. Every failed test case costs one ``stat`` of each."""
 
 
-class Fingerprint(NamedTuple):
+class ToolchainFingerprint(NamedTuple):
     """The state of a toolchain's files."""
 
     digest: str
@@ -68,7 +68,7 @@ class Fingerprint(NamedTuple):
     """When one of them last changed, in seconds since the epoch."""
 
 
-def take_fingerprint(paths: Iterable[str]) -> Fingerprint:
+def take_fingerprint(paths: Iterable[str]) -> ToolchainFingerprint:
     """Return a digest of these paths' metadata, and the time of their latest change.
 
     A directory changes when an entry is added, removed or replaced, which is how package managers
@@ -82,7 +82,7 @@ def take_fingerprint(paths: Iterable[str]) -> Fingerprint:
             # A removed file shows as a change of its directory.
             continue
         states.append((info.st_ctime, info.st_ino, info.st_size))
-    return Fingerprint(
+    return ToolchainFingerprint(
         hashlib.sha256(repr(states).encode()).hexdigest(), max(states)[0] if states else 0.0
     )
 

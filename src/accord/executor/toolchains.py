@@ -34,7 +34,7 @@ from accord.core.scheduling.executor import required_host_version, toolchain_for
 from accord.executor.toolchain_health import (
     CANARY_LIMITS,
     PACKAGE_DATABASES,
-    Fingerprint,
+    ToolchainFingerprint,
     list_installed_files,
     list_toolchain_files,
     run_canary,
@@ -131,9 +131,9 @@ class Toolchains:
         self._probe_failures: dict[str, str] = {}
         self._probed_files: dict[str, object] = {}
         """By language, the state of the files that its last probe depended on."""
-        self._fingerprints: dict[str, tuple[list[str], Fingerprint, float]] = {}
+        self._fingerprints: dict[str, tuple[list[str], ToolchainFingerprint, float]] = {}
         """By language: its files, their last fingerprint, and when (monotonic) that was taken."""
-        self._working: dict[str, Fingerprint] = {}
+        self._working: dict[str, ToolchainFingerprint] = {}
         """By language, the fingerprint with which its canary last succeeded."""
 
     @property
@@ -291,7 +291,7 @@ class Toolchains:
             if program in words and (program != "bash" or toolchain_language(name) == "bash")
         ]
 
-    def _fingerprint(self, name: str, max_age: float = 0.0) -> Fingerprint:
+    def _fingerprint(self, name: str, max_age: float = 0.0) -> ToolchainFingerprint:
         now = self._clock.monotonic()
         paths, last, taken_at = self._fingerprints.get(name, ([], None, 0.0))
         if last is not None and now - taken_at < max_age:
@@ -318,7 +318,7 @@ class Toolchains:
     def _run_canary(
         self,
         name: str,
-        fingerprint: Fingerprint,
+        fingerprint: ToolchainFingerprint,
         provider: SandboxProvider,
         slot: int,
         stop: threading.Event,

@@ -18,7 +18,7 @@ from typing import Any
 from accord.client import Client, NotFound
 from accord.client.function_calls import FUNCTIONS_LABEL, fetch_call_summaries
 from accord.client.model import UNFINISHED_STATUSES
-from accord.futures.calls import Call
+from accord.futures.calls import PickledCall
 from accord.futures.fingerprint import hash_parts
 from accord.futures.outcomes import fetch_records, print_notice
 from accord.futures.project import to_local
@@ -79,7 +79,7 @@ class ResultCache:
         """
         self._occurrences: Counter[str] = Counter()
         self._changes: dict[tuple[str, TaskTemplate], _Changes] = {}
-        self._records: dict[str, dict[int, wire.Record]] = {}
+        self._records: dict[str, dict[int, wire.CallRecord]] = {}
         self._has_explained_miss = False
         user = client.storage().get("user")  # administrators would see everybody's batches
         tasks = [
@@ -118,7 +118,7 @@ class ResultCache:
         self._occurrences[key] += 1
         return hash_parts(key, self._occurrences[key])
 
-    def find(self, call: Call) -> EarlierCall | None:
+    def find(self, call: PickledCall) -> EarlierCall | None:
         """Return the newest earlier run of a call whose code and files are unchanged.
 
         A finished run is preferred.
@@ -141,7 +141,7 @@ class ResultCache:
                 )
         return max(valid, key=lambda c: c.task.is_done, default=None)
 
-    def _describe_edits(self, earlier: EarlierCall, call: Call) -> str:
+    def _describe_edits(self, earlier: EarlierCall, call: PickledCall) -> str:
         """Return what differs between the two runs of a call; empty if nothing does."""
         if changed := self._compare_projects(earlier.task, call.template).edits:
             names = ", ".join(
@@ -163,7 +163,7 @@ class ResultCache:
             )
         return self._changes[key]
 
-    def fetch(self, earlier: EarlierCall, call: Call) -> wire.Record | None:
+    def fetch(self, earlier: EarlierCall, call: PickledCall) -> wire.CallRecord | None:
         """Return the record of a finished call, or None if it is gone or has read a file that calls
         have rewritten since.
         """

@@ -81,7 +81,7 @@ class RemoteFuture(futures.Future[T]):
 
 
 @dataclass(eq=False)
-class Call:
+class PickledCall:
     """A pickled call."""
 
     future: RemoteFuture[Any]

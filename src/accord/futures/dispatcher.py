@@ -32,7 +32,7 @@ from accord.client import (
 from accord.client.batch_watcher import BatchWatcher
 from accord.client.model import UNFINISHED_STATUSES
 from accord.futures.cache import CACHE_LABEL, EarlierCall
-from accord.futures.calls import Call, RemoteTraceback, TaskFailed
+from accord.futures.calls import PickledCall, RemoteTraceback, TaskFailed
 from accord.futures.grouping import Grouper
 from accord.futures.outcomes import Deliverer, OutputForwarder, print_notice
 from accord.futures.pickling import BlobUploader
@@ -65,7 +65,7 @@ _RESULT_THREADS = 4
 class _Group:
     """The calls of one task, by their position in it."""
 
-    calls: dict[int, Call]
+    calls: dict[int, PickledCall]
     is_attached: bool = False
     """True if an earlier run of the script submitted the task. Of its calls, only those that this run
     has made too are known.
@@ -138,7 +138,7 @@ class Dispatcher:
         if self._is_shut_down:
             raise RuntimeError("cannot schedule new futures after shutdown")
 
-    def add(self, calls: Iterable[Call]) -> None:
+    def add(self, calls: Iterable[PickledCall]) -> None:
         with self._changed:
             self.check_open()
             if not self._groups:
@@ -147,7 +147,7 @@ class Dispatcher:
                 self._grouper.add(call)
             self._form_groups()
 
-    def attach(self, call: Call, earlier: EarlierCall) -> None:
+    def attach(self, call: PickledCall, earlier: EarlierCall) -> None:
         """Complete a call when a task of an earlier run ends."""
         task = earlier.task
         with self._changed:
@@ -191,7 +191,7 @@ class Dispatcher:
         if self.has_calls:
             self._fail(CancelledError("The executor was aborted."))
 
-    def _list_calls(self) -> list[Call]:
+    def _list_calls(self) -> list[PickledCall]:
         return [*self._grouper.list_calls(), *(c for g in self._groups for c in g.calls.values())]
 
     def _fail(self, error: BaseException) -> None:
@@ -337,7 +337,7 @@ class Dispatcher:
     def _build_task(self, group: _Group) -> dict[str, Any]:
         calls = list(group.calls.values())
         functions: dict[wire.Payload, wire.Payload] = {}  # equal ones are pickled once
-        content = wire.Group(
+        content = wire.TaskCallList(
             calls=[(functions.setdefault(c.function, c.function), c.arguments) for c in calls],
             main_names=sorted({name for call in calls for name in call.needs.main_names}),
             max_seconds=2 * self._grouper.group_seconds,
@@ -406,7 +406,9 @@ class Dispatcher:
             self._followers.append(threading.Thread(target=output.follow, daemon=True))
             self._followers[-1].start()
 
-    def _sync_futures(self, group: _Group, calls: list[Call], result: Mapping[str, Any]) -> None:
+    def _sync_futures(
+        self, group: _Group, calls: list[PickledCall], result: Mapping[str, Any]
+    ) -> None:
         """Mark the futures of a started task as running, or withdraw a task that has a cancelled call."""
         has_started = result["status"] != "pending"
         has_cancelled = False
@@ -456,8 +458,8 @@ class Dispatcher:
         self._release(group, [call for call in group.calls.values() if call not in settled])
 
     def _drop_outdated(
-        self, group: _Group, ran: dict[Call, wire.Record]
-    ) -> dict[Call, wire.Record]:
+        self, group: _Group, ran: dict[PickledCall, wire.CallRecord]
+    ) -> dict[PickledCall, wire.CallRecord]:
         """Return the calls' outcomes, except for calls that must run again with a newer copy of the
         caller's files.
         """
@@ -475,7 +477,7 @@ class Dispatcher:
         self,
         group: _Group,
         result: Mapping[str, Any],
-        records: list[wire.Record],
+        records: list[wire.CallRecord],
         *,
         has_died: bool,
     ) -> None:
@@ -489,7 +491,7 @@ class Dispatcher:
                 seconds = sum(record.get("seconds", wall / len(records)) for record in records)
                 self._grouper.record(name, len(records), seconds, wall - seconds)
 
-    def _release(self, group: _Group, unrun: list[Call]) -> None:
+    def _release(self, group: _Group, unrun: list[PickledCall]) -> None:
         with self._changed:
             if self.error is None:
                 self._groups.remove(group)
@@ -500,7 +502,9 @@ class Dispatcher:
             self._changed.notify_all()
 
 
-def _find_failed_calls(group: _Group, result: Mapping[str, Any], finished: int) -> list[Call]:
+def _find_failed_calls(
+    group: _Group, result: Mapping[str, Any], finished: int
+) -> list[PickledCall]:
     """Return the calls to blame for a task whose worker died after ``finished`` calls."""
     if result["verdict"] is None:
         is_expected = group.is_withdrawn or group.is_attached

@@ -28,13 +28,13 @@ from typing import Any, Literal, TypeVar
 from accord.client import Client, new_idempotency_key
 from accord.client.specs import EnvValue
 from accord.futures.cache import CACHE_LABEL, ResultCache
-from accord.futures.calls import Call, RemoteFuture
+from accord.futures.calls import PickledCall, RemoteFuture
 from accord.futures.dispatcher import Dispatcher
 from accord.futures.fingerprint import fingerprint, hash_parts
 from accord.futures.grouping import Grouper
 from accord.futures.outcomes import Deliverer, is_reusable, print_notice
 from accord.futures.pickling import BlobUploader, wrap_large_bytes
-from accord.futures.progress import ProgressBar
+from accord.futures.progress import CallProgressBar
 from accord.futures.refresh import ProjectRefresher
 from accord.futures.task_template import Content, TemplateBuilder, TemplateOptions
 from accord.futures.untrusted import UntrustedDeliverer
@@ -169,7 +169,7 @@ class Executor(futures.Executor):
             raise
         self._max_workers = max_workers or max(self._templates.slots, _MIN_DEFAULT_WORKERS)
         """Dask and others read the number of workers under this name, which the standard executors use."""
-        self._progress_bar = ProgressBar(name) if progress else None
+        self._progress_bar = CallProgressBar(name) if progress else None
         self._refresher = ProjectRefresher(self._templates)
         self._grouper = Grouper(
             self._max_workers, is_capped=max_workers is not None, may_group=not untrusted
@@ -233,7 +233,7 @@ class Executor(futures.Executor):
         args: Sequence[Any],
         kwargs: Mapping[str, Any],
         chunksize: int,
-    ) -> Call:
+    ) -> PickledCall:
         future: RemoteFuture[Any] = RemoteFuture()
         now_ns = time.time_ns()  # noqa: TID251  # it is compared with the times of files
         with self._templates.lock:
@@ -255,11 +255,11 @@ class Executor(futures.Executor):
                 packages = self._templates.environment_name if has_packages else ""
                 summary["key"] = self._cache.number(hash_parts(data, template.setup.data))
                 summary["code"] = hash_parts(code, template.setup.code, packages)
-        return Call(
+        return PickledCall(
             future, name, summary, template, payload, arguments, pickler.needs, chunksize, now_ns
         )
 
-    def _take_from_cache(self, call: Call) -> bool:
+    def _take_from_cache(self, call: PickledCall) -> bool:
         """Complete a call from an earlier run, or attach it to one. Return False if it must run."""
         with self._templates.lock:
             if self._cache is None or (earlier := self._cache.find(call)) is None:

@@ -11,7 +11,7 @@ import math
 from collections import deque
 from dataclasses import dataclass, field
 
-from accord.futures.calls import Call
+from accord.futures.calls import PickledCall
 
 _MIN_GROUP_SECONDS = 0.5
 _MAX_GROUP_SECONDS = 10.0
@@ -44,7 +44,7 @@ _MAX_TASKS_IN_FLIGHT = 10_000
 class _Function:
     """The unsent calls of one function, and what is known about its duration."""
 
-    calls: deque[Call] = field(default_factory=deque)
+    calls: deque[PickledCall] = field(default_factory=deque)
     measured_calls: int = 0
     seconds_per_call: float = math.inf
 
@@ -66,14 +66,14 @@ class Grouper:
     def __bool__(self) -> bool:
         return bool(self._waiting)
 
-    def add(self, call: Call, *, is_retry: bool = False) -> None:
+    def add(self, call: PickledCall, *, is_retry: bool = False) -> None:
         function = self._waiting[call.name] = self._functions.setdefault(call.name, _Function())
         if is_retry:
             function.calls.appendleft(call)
         else:
             function.calls.append(call)
 
-    def list_calls(self) -> list[Call]:
+    def list_calls(self) -> list[PickledCall]:
         return [call for function in self._waiting.values() for call in function.calls]
 
     def clear(self) -> None:
@@ -102,7 +102,7 @@ class Grouper:
         function.measured_calls = 0
         function.seconds_per_call = math.inf
 
-    def take(self, in_flight: int, *, is_slow: bool) -> list[Call]:
+    def take(self, in_flight: int, *, is_slow: bool) -> list[PickledCall]:
         """Return the next group, or nothing if the calls should wait until more is known.
 
         If all workers are busy, only groups that have reached their final size are sent. They queue on
@@ -129,7 +129,7 @@ class Grouper:
         return []
 
 
-def _take_fitting(calls: deque[Call], size: int) -> list[Call]:
+def _take_fitting(calls: deque[PickledCall], size: int) -> list[PickledCall]:
     """Remove and return up to ``size`` leading calls that fit into one task."""
     group = [calls.popleft()]
     blobs = set(group[0].needs.blobs)

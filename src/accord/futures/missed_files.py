@@ -12,7 +12,7 @@ from contextlib import suppress
 from fnmatch import fnmatchcase
 from pathlib import Path
 
-from accord.futures.calls import Call
+from accord.futures.calls import PickledCall
 from accord.futures.project import to_local
 from accord.futures.worker import wire
 
@@ -20,7 +20,7 @@ _TOOL_NAMES = frozenset({".git", ".gitignore", ".hg", "__pycache__"})
 """The names whose absence is never reported, because libraries look for them but work without them."""
 
 
-def explain_missed_files(call: Call, record: wire.Record) -> str:
+def explain_missed_files(call: PickledCall, record: wire.CallRecord) -> str:
     """Return which of the caller's files a call did not see, and what to do. Empty if it saw all."""
     for path, is_mirrored in _list_missed_paths(call, record):
         with suppress(OSError):  # the caller does not have the path either
@@ -35,7 +35,7 @@ def explain_missed_files(call: Call, record: wire.Record) -> str:
     return ""
 
 
-def _list_missed_paths(call: Call, record: wire.Record) -> Iterator[tuple[Path, bool]]:
+def _list_missed_paths(call: PickledCall, record: wire.CallRecord) -> Iterator[tuple[Path, bool]]:
     """Yield each path that the sandbox lacked, and whether the call looked for it in the mirror."""
     for name, is_mirrored in record.get("missed", ()):
         yield _locate(name), is_mirrored
@@ -59,7 +59,7 @@ def _matches(path: Path, patterns: list[str]) -> bool:
     return any(fnmatchcase(name, pattern) for name in names for pattern in patterns)
 
 
-def _explain_missed_path(call: Call, path: Path, *, is_mirrored: bool) -> str:
+def _explain_missed_path(call: PickledCall, path: Path, *, is_mirrored: bool) -> str:
     project = call.template.project
     if not _TOOL_NAMES.isdisjoint(path.parts):
         return ""
@@ -75,5 +75,5 @@ def _explain_missed_path(call: Call, path: Path, *, is_mirrored: bool) -> str:
     return project.explain_missing(path)
 
 
-def _predates(path: Path, call: Call) -> bool:
+def _predates(path: Path, call: PickledCall) -> bool:
     return path.stat().st_mtime_ns <= call.submitted_ns

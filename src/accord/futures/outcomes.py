@@ -23,7 +23,13 @@ from pathlib import Path
 from typing import Any
 
 from accord.client import AccordClientError, Client, NotFound
-from accord.futures.calls import Call, FileNotShared, RemoteError, RemoteTraceback, TaskFailed
+from accord.futures.calls import (
+    FileNotShared,
+    PickledCall,
+    RemoteError,
+    RemoteTraceback,
+    TaskFailed,
+)
 from accord.futures.missed_files import explain_missed_files
 from accord.futures.project import Project, to_local
 from accord.futures.worker import wire
@@ -49,9 +55,9 @@ def split_records(client: Client, task_id: str) -> Iterator[memoryview]:
         data = data[end:]
 
 
-def fetch_records(client: Client, task_id: str) -> tuple[list[wire.Record], wire.Footer | None]:
+def fetch_records(client: Client, task_id: str) -> tuple[list[wire.CallRecord], wire.Footer | None]:
     """Return the records of a task's calls that ran, and its footer unless the worker died."""
-    records: list[wire.Record] = []
+    records: list[wire.CallRecord] = []
     for record in map(pickle.loads, split_records(client, task_id)):  # the code is trusted
         if "initializer_error" in record:
             return records, record
@@ -128,18 +134,22 @@ class Deliverer:
 
     def fetch_records(
         self, client: Client, task_id: str
-    ) -> tuple[list[wire.Record], wire.Footer | None]:
+    ) -> tuple[list[wire.CallRecord], wire.Footer | None]:
         return fetch_records(client, task_id)
 
     def deliver(
-        self, records: Mapping[Call, wire.Record], task_id: str, *, is_cached: bool = False
+        self,
+        records: Mapping[PickledCall, wire.CallRecord],
+        task_id: str,
+        *,
+        is_cached: bool = False,
     ) -> None:
         """Save the files of a task's calls, which are in the order of their runs, and complete the futures.
 
         The files of a cached call are only restored if they are missing.
         """
         problems = {call: explain_missed_files(call, record) for call, record in records.items()}
-        writers: list[Call] = []
+        writers: list[PickledCall] = []
         for call, record in records.items():
             # Files written by C code are found only at the worker's next scan, so a conflict is blamed
             # on every call since the previous scan.
@@ -152,7 +162,9 @@ class Deliverer:
             call.future.task = task_id
             call.future.resolve(partial(self._choose_outcome, call, record, problems[call]))
 
-    def _save_files(self, call: Call, record: wire.Record, task_id: str, *, is_cached: bool) -> str:
+    def _save_files(
+        self, call: PickledCall, record: wire.CallRecord, task_id: str, *, is_cached: bool
+    ) -> str:
         """Write the files that a call wrote. Return a description of their conflicts, if there are any."""
         conflicts = []
         with self._lock:
@@ -199,7 +211,7 @@ class Deliverer:
         return wire.read_checksum(path) != base_checksum
 
     def _choose_outcome(
-        self, call: Call, record: wire.Record, file_problem: str
+        self, call: PickledCall, record: wire.CallRecord, file_problem: str
     ) -> tuple[Any, BaseException | None]:
         """Return a call's result or exception. A problem with its files replaces the result."""
         result, error = self._load_outcome(record, call.template.project)
@@ -212,7 +224,7 @@ class Deliverer:
         return None, error
 
     def _load_outcome(
-        self, record: wire.Record, project: Project
+        self, record: wire.CallRecord, project: Project
     ) -> tuple[Any, BaseException | None]:
         try:
             for warning in record.get("warnings", ()):
@@ -235,7 +247,7 @@ class Deliverer:
         )
 
 
-def is_reusable(call: Call, record: wire.Record) -> bool:
+def is_reusable(call: PickledCall, record: wire.CallRecord) -> bool:
     """Return whether a cached call found every file that it needed, and has lost no write to a conflict."""
     for portable, how, data in record.get("files", ()):
         path = Path(to_local(portable))
@@ -262,7 +274,7 @@ def _write_file(path: Path, how: str, data: bytes) -> None:
         file.write(data)
 
 
-def _decode(record: wire.Record, project: Project) -> tuple[Any, BaseException | None]:
+def _decode(record: wire.CallRecord, project: Project) -> tuple[Any, BaseException | None]:
     if "error" not in record:
         return _load(record["value"]), None
     if "traceback" not in record:

@@ -6,7 +6,7 @@ from concurrent.futures import Future
 from typing import Any
 
 
-class ProgressBar:
+class CallProgressBar:
     """A bar that shows how many calls are done, in a terminal or a notebook."""
 
     def __init__(self, name: str) -> None:

@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from pathlib import Path
 
-from accord.futures.calls import Call
+from accord.futures.calls import PickledCall
 from accord.futures.outcomes import print_notice
 from accord.futures.project import ProjectTooLarge, to_local
 from accord.futures.task_template import TaskTemplate, TemplateBuilder
@@ -39,7 +39,9 @@ class ProjectRefresher:
         with self._templates.lock:
             return self._refresh(template, self._watched, submitted_ns) or template
 
-    def find_outdated(self, records: Mapping[Call, wire.Record]) -> dict[Call, TaskTemplate]:
+    def find_outdated(
+        self, records: Mapping[PickledCall, wire.CallRecord]
+    ) -> dict[PickledCall, TaskTemplate]:
         """Return a newer template for each call that has failed to find a file or read its old content."""
         outdated = {}
         for call, record in records.items():
@@ -59,7 +61,7 @@ class ProjectRefresher:
                     self._report_rerun(call)
         return outdated
 
-    def _report_rerun(self, call: Call) -> None:
+    def _report_rerun(self, call: PickledCall) -> None:
         if not self._has_reported_rerun:
             self._has_reported_rerun = True
             print_notice(

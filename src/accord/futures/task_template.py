@@ -230,7 +230,7 @@ class TemplateBuilder:
             project.cwd / name: self._share(content) for name, content in options.files.items()
         }
         archive = project.pack([*given, *_find_redirected_output(project)], self._list_secrets())
-        setup = wire.Setup(
+        setup = wire.ProcessSetup(
             cwd=to_portable(project.cwd),
             sys_path=[
                 to_portable(path) for path in dict.fromkeys([*project.sys_path, project.cwd])

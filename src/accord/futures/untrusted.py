@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any
 
 from accord.client import Client
-from accord.futures.calls import Call, RemoteError, RemoteTraceback, TaskFailed
+from accord.futures.calls import PickledCall, RemoteError, RemoteTraceback, TaskFailed
 from accord.futures.outcomes import Deliverer, print_notice, split_records
 from accord.futures.project import Project, to_portable
 from accord.futures.worker import plain, wire
@@ -40,7 +40,7 @@ class UntrustedDeliverer(Deliverer):
 
     def fetch_records(
         self, client: Client, task_id: str
-    ) -> tuple[list[wire.Record], wire.Footer | None]:
+    ) -> tuple[list[wire.CallRecord], wire.Footer | None]:
         data = next(split_records(client, task_id), None)
         return (
             ([], None)
@@ -50,8 +50,8 @@ class UntrustedDeliverer(Deliverer):
 
     def _save_files(
         self,
-        call: Call,
-        record: wire.Record,
+        call: PickledCall,
+        record: wire.CallRecord,
         task_id: str,
         *,
         is_cached: bool,  # noqa: ARG002  # there is no cache
@@ -91,7 +91,7 @@ class UntrustedDeliverer(Deliverer):
 
     def _load_outcome(
         self,
-        record: wire.Record,
+        record: wire.CallRecord,
         project: Project,  # noqa: ARG002  # its files are not consulted
     ) -> tuple[Any, BaseException | None]:
         if "error" not in record:
@@ -108,7 +108,7 @@ class UntrustedDeliverer(Deliverer):
         return None, described
 
 
-def _parse_record(data: bytes) -> wire.Record:
+def _parse_record(data: bytes) -> wire.CallRecord:
     """Return the fields that are safe to act on, with their declared types, or else an error."""
     with suppress(ValueError, TypeError, AttributeError):
         document = dict(plain.decode(data).items())

@@ -14,7 +14,7 @@ from flask_openapi3.blueprint import APIBlueprint
 
 from accord.config import Settings
 from accord.gateway.http.auth import Caller, Services, TaskPolicy
-from accord.metrics.catalog import Sample
+from accord.metrics.catalog import MetricSample
 
 EXTENSIONS_KEY = "accord.extensions"
 """The key of the apps' extensions in ``Flask.extensions``."""
@@ -75,7 +75,7 @@ class GatewayExtension(msgspec.Struct, frozen=True, kw_only=True):
     menu: Sequence[MenuItem] = ()
     includes: Mapping[str, str] = {}
     """Maps the name of one of the gateway's own templates to the app's template that it includes."""
-    metrics: Callable[[], Iterable[Sample]] = tuple
+    metrics: Callable[[], Iterable[MetricSample]] = tuple
     """Returns the app's samples during a request for ``/metrics``. May raise AccordError."""
     task_policy: TaskPolicy | None = None
     mcp_tools: Mapping[str, McpTool] = {}

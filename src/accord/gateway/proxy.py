@@ -48,8 +48,8 @@ from accord.gateway.fair_slots import FairSlots
 from accord.gateway.proxy_messages import (
     END_OF_HEAD,
     LAST_CHUNK,
-    Request,
-    Response,
+    ProxyRequest,
+    ProxyResponse,
     encode_chunk,
     parse_request,
     parse_response,
@@ -274,7 +274,7 @@ class Proxy:
                 with self._slow_clients.wait_for_client(host, _TLS_SHUTDOWN_TIMEOUT_SECONDS):
                     connection.unwrap()
 
-    def _is_retried(self, request: Request) -> bool:
+    def _is_retried(self, request: ProxyRequest) -> bool:
         length = request.header("Content-Length")
         return (
             bool(self._settings.compat_apis)
@@ -312,7 +312,7 @@ class Proxy:
         client.sendall(_https_redirect(_read_headers(client)))
         return None
 
-    def _serve_with_retries(self, client: socket.socket, host: str, request: Request) -> None:
+    def _serve_with_retries(self, client: socket.socket, host: str, request: ProxyRequest) -> None:
         """Buffer a request, and respond once there is a result. If it cannot be buffered, forward it."""
         length = int(request.header("Content-Length") or 0)
         size = len(replace(request, body=b"").encode()) + length
@@ -359,13 +359,13 @@ class Proxy:
             self._buffered_bytes -= charged_bytes
             self._buffered_requests -= charged_requests
 
-    def _add_load_header(self, request: Request) -> Request:
+    def _add_load_header(self, request: ProxyRequest) -> ProxyRequest:
         """Tell the gateway's health check how many requests are running and pending, and the capacity."""
         slots = self._in_flight
         load = f"{slots.taken_count} {slots.waiting_count} {slots.capacity}"
         return request.with_header(PROXY_LOAD_HEADER, load)
 
-    def _identify(self, request: Request, host: str) -> str:
+    def _identify(self, request: ProxyRequest, host: str) -> str:
         """Return the user of a request, or "" if the gateway rejects its headers.
 
         Blocks while the gateway cannot tell. The result is remembered without a time limit: it grants
@@ -381,7 +381,7 @@ class Proxy:
         return user
 
     def fetch_response(
-        self, request: Request, timeout: float, client: socket.socket, host: str
+        self, request: ProxyRequest, timeout: float, client: socket.socket, host: str
     ) -> bytes:
         """Wait for the gateway's response, however long it takes, and return what is left to send.
 
@@ -406,14 +406,14 @@ class Proxy:
         finally:
             gevent.killall([retrier, watcher])
 
-    def _start_late_response(self, request: Request) -> bytes:
+    def _start_late_response(self, request: ProxyRequest) -> bytes:
         head = b"HTTP/1.1 200 OK\r\nContent-Type: application/json\r\nTransfer-Encoding: chunked"
         origin = request.header("Origin")
         if origin and origin.decode("latin-1") in self._settings.origins:
             head += b"\r\nAccess-Control-Allow-Origin: " + origin
         return head + b"\r\nConnection: close" + END_OF_HEAD
 
-    def _retry_until_result(self, request: Request, key: str, host: str) -> bytes:
+    def _retry_until_result(self, request: ProxyRequest, key: str, host: str) -> bytes:
         probe_digest = _digest(_probe_for(request))
         user = self._users.get(probe_digest)
         if user is None:  # the request arrived during an outage
@@ -453,7 +453,7 @@ def _retry_delays() -> Iterator[float]:
         delay = min(1.2 * delay, _MAX_RETRY_DELAY_SECONDS)
 
 
-def _digest(request: Request) -> bytes:
+def _digest(request: ProxyRequest) -> bytes:
     return hashlib.sha256(request.encode()).digest()
 
 
@@ -469,15 +469,17 @@ def _finish_late_response(received: bytes) -> bytes:
     return encode_chunk(response.body) + (LAST_CHUNK if response.status == HTTPStatus.OK else b"")
 
 
-def _probe_for(request: Request) -> Request:
+def _probe_for(request: ProxyRequest) -> ProxyRequest:
     """Return a health check with a request's headers. The response names the user."""
     headers = tuple(
         h for h in request.headers if h[0].lower() not in (b"content-length", b"expect")
     )
-    return Request(method=b"GET", target=_HEALTH_PATH, version=request.version, headers=headers)
+    return ProxyRequest(
+        method=b"GET", target=_HEALTH_PATH, version=request.version, headers=headers
+    )
 
 
-def _probe_user(probe: Request, host: str) -> str:
+def _probe_user(probe: ProxyRequest, host: str) -> str:
     """Send the probe until the gateway decides. Return the user, or "" if there is none."""
     dropped_count = 0
     delays = _retry_delays()
@@ -505,7 +507,7 @@ def _open_upstream(host: str) -> socket.socket:
 
 
 def _exchange(
-    request: Request, host: str, max_bytes: int = _MAX_ANONYMOUS_RESPONSE_BYTES
+    request: ProxyRequest, host: str, max_bytes: int = _MAX_ANONYMOUS_RESPONSE_BYTES
 ) -> bytes | None:
     """Return what the gateway sends before it closes the connection, or None if it does not listen."""
     received = None
@@ -520,7 +522,7 @@ def _exchange(
     return None if received is None else bytes(received)
 
 
-def _parse_result(received: bytes) -> Response | None:
+def _parse_result(received: bytes) -> ProxyResponse | None:
     """Return the response, unless it is incomplete or its status is retryable."""
     response = parse_response(received)
     return None if response is None or response.status in _RETRYABLE_STATUSES else response

@@ -12,7 +12,7 @@ LAST_CHUNK = b"0\r\n\r\n"
 Headers = tuple[tuple[bytes, bytes], ...]
 
 
-class Request(msgspec.Struct, frozen=True, kw_only=True):
+class ProxyRequest(msgspec.Struct, frozen=True, kw_only=True):
     """A request, with as much of its body as has arrived."""
 
     method: bytes
@@ -27,7 +27,7 @@ class Request(msgspec.Struct, frozen=True, kw_only=True):
     def header(self, name: str) -> bytes | None:
         return _find_header(self.headers, name)
 
-    def with_header(self, name: str, value: str) -> Request:
+    def with_header(self, name: str, value: str) -> ProxyRequest:
         return replace(self, headers=((name.encode(), value.encode()), *self.headers))
 
     def encode(self) -> bytes:
@@ -36,7 +36,7 @@ class Request(msgspec.Struct, frozen=True, kw_only=True):
         return b"\r\n".join(lines) + END_OF_HEAD + self.body
 
 
-class Response(msgspec.Struct, frozen=True, kw_only=True):
+class ProxyResponse(msgspec.Struct, frozen=True, kw_only=True):
     """A complete response."""
 
     status: int
@@ -47,7 +47,7 @@ class Response(msgspec.Struct, frozen=True, kw_only=True):
         return _find_header(self.headers, name)
 
 
-def parse_request(received: bytes) -> Request | None:
+def parse_request(received: bytes) -> ProxyRequest | None:
     r"""Return the request that starts these bytes, or None if its head is malformed or incomplete.
 
     >>> parse_request(b"GET / HTTP/1.1\r\nhost:  lab \r\n\r\n").header("Host")
@@ -57,7 +57,7 @@ def parse_request(received: bytes) -> Request | None:
     head, body = _parse_head(h11.Connection(h11.SERVER), received)
     if not isinstance(head, h11.Request):
         return None
-    return Request(
+    return ProxyRequest(
         method=head.method,
         target=head.target,
         version=head.http_version,
@@ -66,14 +66,14 @@ def parse_request(received: bytes) -> Request | None:
     )
 
 
-def parse_response(received: bytes) -> Response | None:
+def parse_response(received: bytes) -> ProxyResponse | None:
     """Return the response, or None unless its ``Content-Length`` shows that it is complete."""
     parser = h11.Connection(h11.CLIENT)
     parser.send(h11.Request(method="POST", target="/", headers=[("Host", "gateway")]))
     head, body = _parse_head(parser, received)
     if not isinstance(head, h11.Response):
         return None
-    response = Response(status=head.status_code, headers=tuple(head.headers), body=body)
+    response = ProxyResponse(status=head.status_code, headers=tuple(head.headers), body=body)
     length = response.header("Content-Length")
     return response if length is not None and len(body) >= int(length) else None
 

@@ -47,7 +47,7 @@ from accord.judicator.state.dependencies import DependencyTracker
 from accord.judicator.state.long_poll import ChangeFeedListener
 from accord.judicator.state.storage_quota import UploadSpool
 from accord.metrics import catalog
-from accord.metrics.catalog import Sample
+from accord.metrics.catalog import MetricSample
 from accord.metrics.counters import SampleCollector
 from accord.ports.assimilator import AUDIT_ASSIMILATOR, Assimilator
 from accord.ports.blobs import BlobStore
@@ -338,17 +338,17 @@ class JudicatorService(JudicatorStub):
         runners = (*self.leader.runners, self.housekeeping)
         return {name: error for runner in runners for name, error in runner.failing_jobs().items()}
 
-    def _read_samples(self) -> list[Sample]:
+    def _read_samples(self) -> list[MetricSample]:
         """Return the metrics that are computed at scrape time."""
         clock = self.context.clock
         store = self.context.store
         loops = (*self.leader.runners, self.housekeeping)
         jobs = [job for runner in loops for job in runner.counters.items()]
         return [
-            Sample(catalog.IS_LEADER, self.leader.elector.is_leader),
-            Sample(catalog.CLOCK_OFFSET, clock.now() - store.now()),
+            MetricSample(catalog.IS_LEADER, self.leader.elector.is_leader),
+            MetricSample(catalog.CLOCK_OFFSET, clock.now() - store.now()),
             *(
-                Sample(catalog.PERIODIC_JOB_FAILURES, counters.failures, (name,))
+                MetricSample(catalog.PERIODIC_JOB_FAILURES, counters.failures, (name,))
                 for name, counters in jobs
             ),
         ]

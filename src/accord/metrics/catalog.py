@@ -66,7 +66,7 @@ def _metric_factory(source: MetricSource) -> Callable[..., Metric]:
 _gateway_metric, _judicator_metric, _executor_metric = map(_metric_factory, MetricSource)
 
 
-class Sample(NamedTuple):
+class MetricSample(NamedTuple):
     """A value of a gauge or counter, for one set of labels."""
 
     metric: Metric

@@ -18,7 +18,7 @@ from accord.core.model.replica import Outcome, Replica, ReplicaState
 from accord.core.model.result import ErrorClass, Failure, Result, Verdict
 from accord.core.model.task import Task
 from accord.metrics import catalog
-from accord.metrics.catalog import Metric, MetricKind, Sample
+from accord.metrics.catalog import Metric, MetricKind, MetricSample
 from accord.ports import method_names
 from accord.ports.calls import Channel, RemoteCall
 from accord.ports.clock import Clock
@@ -57,7 +57,7 @@ def create_histogram(metric: Metric, registry: CollectorRegistry) -> Histogram:
 class SampleCollector(Collector):
     """Exports values that are computed at scrape time, by calling ``read``."""
 
-    def __init__(self, read: Callable[[], Iterable[Sample]]) -> None:
+    def __init__(self, read: Callable[[], Iterable[MetricSample]]) -> None:
         self._read = read
 
     def collect(self) -> Iterator[CounterMetricFamily | GaugeMetricFamily]:

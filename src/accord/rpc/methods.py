@@ -29,7 +29,7 @@ and may list thousands of executors.
 _APPLICATION_ERROR_CODEC = codec.record_codec(TApplicationException, (str, int))
 
 
-class RemoteError(Exception):
+class JudicatorError(Exception):
     """The judicator responded with an application error. The connection remains usable."""
 
     def __init__(self, error: AccordError) -> None:
@@ -102,7 +102,10 @@ class MethodCodec:
         )
 
     def decode_response(self, data: Frame, sequence: int) -> Any:
-        """Return the call's result. Raises RemoteError, or MalformedMessage if the connection is unusable."""
+        """Return the call's result.
+
+        Raises JudicatorError, or MalformedMessage if the connection is unusable.
+        """
         values = decode_response_fields(self.wire_name, sequence, self._result_codec, data)
         if self._returns_value and values[0] is None:
             raise MalformedMessage("a response without a result")
@@ -112,7 +115,7 @@ class MethodCodec:
 def decode_response_fields(
     name: str, sequence: int, result_codec: binary.TypeCodec, data: Frame
 ) -> list[Any]:
-    """Return the fields of a response; the last, the fault, is None. Raises RemoteError or
+    """Return the fields of a response; the last, the fault, is None. Raises JudicatorError or
     MalformedMessage.
     """
     reader = ThriftReader(data, _MAX_RESPONSE_ELEMENTS, MAX_FRAME_BYTES)
@@ -128,7 +131,7 @@ def decode_response_fields(
     except (Invalid, TooLarge) as error:
         raise MalformedMessage(error.message) from error
     if values[-1] is not None:
-        raise RemoteError(values[-1])
+        raise JudicatorError(values[-1])
     return values
 
 
@@ -153,7 +156,7 @@ def check_frame_size(data: bytes) -> bytes:
 def _application_error(name: str, kind: int | None) -> Exception:
     """Return the error to raise if the other side did not understand the call."""
     if kind == binary.UNKNOWN_METHOD:
-        return RemoteError(
+        return JudicatorError(
             NotSupported(
                 f"The judicator is of a version without {name}. Upgrade all nodes.",
                 field=name,

@@ -18,7 +18,7 @@ import msgspec
 
 from accord.rpc.binary import Frame, MalformedMessage
 from accord.rpc.frames import BadFrameLength, ConnectionClosed, FramedSocket
-from accord.rpc.methods import RemoteError
+from accord.rpc.methods import JudicatorError
 from accord.rpc.sockets import dial, set_tcp_options, shut_down
 
 
@@ -31,7 +31,7 @@ class CallCodec(Protocol):
         """Return the request message. Raises Invalid or TooLarge."""
 
     def decode_response(self, data: Frame, sequence: int) -> Any:
-        """Return the result. Raises RemoteError or MalformedMessage."""
+        """Return the result. Raises JudicatorError or MalformedMessage."""
 
 
 class ConnectFailed(Exception):
@@ -97,7 +97,7 @@ def describe_certificate_error(error: BaseException) -> str:
     return ""
 
 
-class Connection:
+class RpcConnection:
     """One connection, for one caller at a time."""
 
     def __init__(self, sock: socket.socket, response_timeout: float, version: object) -> None:
@@ -109,7 +109,7 @@ class Connection:
         sock.settimeout(response_timeout)
 
     def call(self, method: CallCodec, message: bytes, sequence: int, wait: float) -> Any:
-        """Return the call's result. Raises ResponseLost, or RemoteError, after which the connection is
+        """Return the call's result. Raises ResponseLost, or JudicatorError, after which the connection is
         reusable.
         """
         try:
@@ -151,8 +151,8 @@ class _PoolState:
     def __init__(self) -> None:
         self.pid = os.getpid()
         self.lock = threading.Lock()
-        self.idle: dict[str, list[Connection]] = {}
-        self.busy: dict[Connection, str] = {}
+        self.idle: dict[str, list[RpcConnection]] = {}
+        self.busy: dict[RpcConnection, str] = {}
         self.sequences = itertools.count(1)
 
 
@@ -188,7 +188,7 @@ class ConnectionPool:
         try:
             result = connection.call(method, message, sequence, wait)
             reusable = True
-        except RemoteError as remote:
+        except JudicatorError as remote:
             reusable = True
             raise remote.error from None
         finally:  # also if a greenlet is killed or a signal handler raises
@@ -221,7 +221,7 @@ class ConnectionPool:
             self._state = _PoolState()
         return self._state
 
-    def _acquire(self, state: _PoolState, address: str) -> Connection:
+    def _acquire(self, state: _PoolState, address: str) -> RpcConnection:
         version = self._dialer.version()
         while True:
             with state.lock:
@@ -233,7 +233,7 @@ class ConnectionPool:
                 return connection
             connection.close()
 
-    def _open(self, address: str, version: object) -> Connection:
+    def _open(self, address: str, version: object) -> RpcConnection:
         try:
             sock = self._dialer.open(address, self._connect_timeout)
         except (OSError, ValueError) as error:  # ValueError: a non-numeric port
@@ -242,10 +242,10 @@ class ConnectionPool:
             failure.certificate_rejected = bool(certificate_error)
             raise failure from error
         set_tcp_options(sock)
-        return Connection(sock, self._response_timeout, version)
+        return RpcConnection(sock, self._response_timeout, version)
 
     def _release(
-        self, state: _PoolState, address: str, connection: Connection, *, reusable: bool
+        self, state: _PoolState, address: str, connection: RpcConnection, *, reusable: bool
     ) -> None:
         with state.lock:
             state.busy.pop(connection, None)

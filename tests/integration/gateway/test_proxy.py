@@ -18,11 +18,11 @@ from accord.apps.compat.proxy_paths import SANDBOXFUSION_PATHS
 from accord.config import GatewaySettings, Settings
 from accord.gateway import proxy
 from accord.gateway.fair_slots import FairSlots
-from accord.gateway.proxy_messages import Request, parse_request
+from accord.gateway.proxy_messages import ProxyRequest, parse_request
 from accord.tls.credentials import GATEWAY_SOCKET_NAME
 
 RAW_REQUEST = b"POST /run_code HTTP/1.1\r\nHost: lab\r\nContent-Length: 2\r\n\r\n{}"
-REQUEST = Request(
+REQUEST = ProxyRequest(
     method=b"POST",
     target=b"/run_code",
     version=b"1.1",

@@ -17,7 +17,7 @@ from accord.core.model.errors import Unavailable
 from accord.core.model.ids import TokenId, UserName
 from accord.core.model.user import Role, Token, hash_token
 from accord.metrics import endpoint as endpoint_module
-from accord.metrics.catalog import CLAIMS, REPLICA_RUN_SECONDS, Sample
+from accord.metrics.catalog import CLAIMS, REPLICA_RUN_SECONDS, MetricSample
 from accord.metrics.counters import SampleCollector, create_histogram
 from accord.metrics.endpoint import TOKEN_CACHE_TTL_SECONDS, MetricsEndpoint, TokenChecker
 from tests.support.clock import FakeClock
@@ -38,7 +38,7 @@ def serving(host: str = "127.0.0.1", port: int = 0, clock: Any = None) -> Iterat
     histogram = create_histogram(REPLICA_RUN_SECONDS, registry)
     for seconds in (0.0, 0.5, 1.0, 4000.0):
         histogram.observe(seconds)
-    collectors = [registry, SampleCollector(lambda: [Sample(CLAIMS, 3)])]
+    collectors = [registry, SampleCollector(lambda: [MetricSample(CLAIMS, 3)])]
     endpoint = MetricsEndpoint(collectors, host, port, find_token, clock or SystemClock())
     endpoint.start()
     try:

@@ -16,7 +16,7 @@ from accord.core.model.errors import Forbidden, Superseded
 from accord.core.model.ids import ExecutorName
 from accord.judicator.state import long_poll
 from accord.ports.reports import ReportResponse
-from accord.rpc.methods import RemoteError
+from accord.rpc.methods import JudicatorError
 from accord.rpc.pool import tls_dialer
 from accord.rpc.workers import WOKEN, WorkerPool
 from accord.tls.authority import CertificateAuthority, serial_of
@@ -147,7 +147,7 @@ def test_pipelined_call_is_served_after_the_parked_poll(parking_harness: Parking
 def test_newer_poll_supersedes_a_parked_poll(parking_harness: ParkingHarness) -> None:
     older = parking_harness.park("e1")
     parking_harness.park("e1")
-    with pytest.raises(RemoteError) as raised:
+    with pytest.raises(JudicatorError) as raised:
         read_response(older)
     assert isinstance(raised.value.error, Superseded)
 
@@ -165,7 +165,7 @@ def test_work_skips_an_executor_revoked_while_parked(parking_harness: ParkingHar
     first, second = parking_harness.park("e1"), parking_harness.park("e2")
     parking_harness.served.revoked.add(parking_harness.serials["e1"])
     parking_harness.service.add([make_task_request()])
-    with pytest.raises(RemoteError) as raised:
+    with pytest.raises(JudicatorError) as raised:
         read_response(first)
     assert isinstance(raised.value.error, Forbidden)
     assert read_response(second).assign

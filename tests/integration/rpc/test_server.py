@@ -16,7 +16,7 @@ from accord.core.model.ids import TaskId
 from accord.rpc import frames
 from accord.rpc.binary import CALL, EXCEPTION
 from accord.rpc.codec import THRIFT_MODULE
-from accord.rpc.methods import RemoteError
+from accord.rpc.methods import JudicatorError
 from tests.support.rpc_helpers import (
     PING_RESPONSE,
     TIMEOUT_SECONDS,
@@ -141,7 +141,7 @@ def test_malformed_message_is_dropped_and_others_are_served(data):
 def test_millions_of_empty_elements_are_rejected_and_connection_survives(kind):
     with serving() as server, raw_connection(server.address) as sock:
         sock.sendall(encode_list(kind, 4_000_000, b"\0" * 4_000_000))
-        with pytest.raises(RemoteError) as raised:
+        with pytest.raises(JudicatorError) as raised:
             METHODS["report"].decode_response(receive(sock), 1)
         assert isinstance(raised.value.error, TooLarge)
         assert responds_to_ping(sock)
@@ -152,7 +152,7 @@ def test_deeply_nested_document_is_rejected_and_connection_survives(depth):
     payload = THRIFT_MODULE.Judicator.add_args(tasks=[b"\x81\xa1z" + b"\x91" * depth + b"\xc0"])
     with serving() as server, raw_connection(server.address) as sock:
         sock.sendall(frame(write("add", CALL, 1, payload)))
-        with pytest.raises(RemoteError) as raised:
+        with pytest.raises(JudicatorError) as raised:
             METHODS["add"].decode_response(receive(sock), 1)
         assert isinstance(raised.value.error, (Invalid, TooLarge))
         assert responds_to_ping(sock)
@@ -206,7 +206,7 @@ def test_accord_error_keeps_its_code_and_is_not_logged(caplog):
 def test_any_other_failure_is_internal_and_logged_once(service, caplog):
     with serving(service) as server, raw_connection(server.address) as sock:
         sock.sendall(frame(METHODS["explain"].encode_request(1, [ID])))
-        with pytest.raises(RemoteError) as raised:
+        with pytest.raises(JudicatorError) as raised:
             METHODS["explain"].decode_response(receive(sock), 1)
         assert responds_to_ping(sock)
     assert type(raised.value.error) is AccordError

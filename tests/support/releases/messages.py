@@ -37,7 +37,7 @@ from accord.executor.spool import SpoolEntry
 from accord.ports.registry import RegisteredJudicator
 from accord.ports.store import ChangeNotice, KeyValue, ReplicaProgress
 from accord.rpc.binary import ThriftReader
-from accord.rpc.methods import RemoteError
+from accord.rpc.methods import JudicatorError
 from accord.stores.nodes import CertifiedNode
 from tests.support.wire import METHODS
 
@@ -70,7 +70,7 @@ def decode(kind: str, name: str, data: bytes) -> Any:
         return to_json(dict(enumerate(METHODS[name].decode_arguments(ThriftReader(data)))))
     try:
         return to_json(METHODS[name].decode_response(data, _SEQUENCE))
-    except RemoteError as raised:
+    except JudicatorError as raised:
         return [raised.error.code, raised.error.message, raised.error.fields]
 
 

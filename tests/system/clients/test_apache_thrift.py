@@ -31,7 +31,7 @@ from accord.core.cluster.join_token import JoinToken
 from accord.core.model.errors import NameTaken
 from accord.judicator.service import JudicatorService
 from accord.ports.calls import Channel, RemoteCall
-from accord.rpc.methods import RemoteError
+from accord.rpc.methods import JudicatorError
 from accord.stores.nodes import CertificateIssuer, NodeRecords, StoreExpiringMap
 from accord.tls.authority import (
     CertificateAuthority,
@@ -843,7 +843,7 @@ def test_older_version_with_only_required_fields_is_compatible(older, sent):
 def test_an_error_of_a_newer_version_is_understood(newer):
     message = METHODS["ping"].encode_error(7, NameTaken("Take another.", executor="e1"))
     theirs = reencode(message, newer.service.ping_result())
-    with pytest.raises(RemoteError) as raised:
+    with pytest.raises(JudicatorError) as raised:
         METHODS["ping"].decode_response(theirs, 7)
     assert raised.value.error.fields == {"executor": "e1"}
     assert len(theirs) > len(message)

@@ -11,7 +11,7 @@ from accord.core.model.replica import Phase
 from accord.core.scheduling.matching import ExecutorResources
 from accord.executor.job import SlotActivity
 from accord.executor.job_table import JobTable
-from accord.executor.slots.dispatcher import Dispatcher
+from accord.executor.slots.dispatcher import SlotDispatcher
 from accord.ports.reports import AssignedReplica, FinishedReplica
 from tests.support.builders import make_result, make_task, make_task_id
 from tests.support.clock import FakeClock
@@ -23,7 +23,7 @@ def make_table(clock: FakeClock, slots: int = 2, spool_full=lambda: False) -> Jo
     return JobTable(clock, ExecutorResources(slots, slots, 0), spool_full)
 
 
-def take(dispatcher: Dispatcher) -> SlotActivity:
+def take(dispatcher: SlotDispatcher) -> SlotActivity:
     activity = dispatcher.take()
     assert activity is not None
     return activity
@@ -36,7 +36,7 @@ def jobs():
 
 @pytest.fixture
 def dispatcher(jobs):
-    return Dispatcher(jobs, FakeClock())
+    return SlotDispatcher(jobs, FakeClock())
 
 
 def make_assignment(number: int = 1) -> AssignedReplica:

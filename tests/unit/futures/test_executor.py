@@ -7,11 +7,11 @@ from concurrent.futures import Future
 import pytest
 
 from accord.futures import Executor
-from accord.futures.progress import ProgressBar
+from accord.futures.progress import CallProgressBar
 
 
 def test_the_bar_counts_finished_calls(capsys: pytest.CaptureFixture[str]) -> None:
-    bar, futures = ProgressBar("sweep"), [Future[int]() for _ in range(3)]
+    bar, futures = CallProgressBar("sweep"), [Future[int]() for _ in range(3)]
     for future in futures:
         bar.add(future)
     futures[0].set_result(1)

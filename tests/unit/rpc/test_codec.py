@@ -75,7 +75,7 @@ from accord.rpc.binary import (
 )
 from accord.rpc.codec import THRIFT_MODULE
 from accord.rpc.frames import MAX_FRAME_BYTES
-from accord.rpc.methods import RemoteError
+from accord.rpc.methods import JudicatorError
 from tests.support.builders import make_task
 from tests.support.port_values import STRINGS, values
 from tests.support.thrift_library import read, write
@@ -227,7 +227,7 @@ FACTS = st.none() | st.integers() | st.floats(allow_nan=False) | STRINGS
 def test_errors_round_trip(cls, message, facts):
     original = cls(message)
     original.fields = facts
-    with pytest.raises(RemoteError) as raised:
+    with pytest.raises(JudicatorError) as raised:
         METHODS["purge"].decode_response(METHODS["purge"].encode_error(3, original), 3)
     decoded = raised.value.error
     assert type(decoded) is cls
@@ -242,7 +242,7 @@ def test_errors_round_trip(cls, message, facts):
 
 def test_an_error_that_a_newer_judicator_knows_keeps_its_code_and_message():
     fault = THRIFT_MODULE.Fault(code="too_sunny", message="Wait for clouds.")
-    with pytest.raises(RemoteError) as raised:
+    with pytest.raises(JudicatorError) as raised:
         METHODS["purge"].decode_response(
             write("purge", 2, 3, THRIFT_MODULE.Judicator.purge_result(fault=fault)), 3
         )
@@ -281,7 +281,7 @@ def error_for_message(message: bytes) -> AccordError | None:
     if not request.error_response:
         return None
     assert request.method
-    with pytest.raises(RemoteError) as raised:
+    with pytest.raises(JudicatorError) as raised:
         request.method.decode_response(request.error_response, request.header.sequence)
     return raised.value.error
 

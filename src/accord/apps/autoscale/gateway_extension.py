@@ -5,17 +5,20 @@ from __future__ import annotations
 from accord.apps.autoscale import api, pages
 from accord.apps.autoscale.client import pool_client
 from accord.gateway.extension import GatewayExtension, MenuItem
-from accord.metrics.catalog import POOL_DESIRED_EXECUTORS, POOL_FAILING, Sample
+from accord.metrics.catalog import POOL_DESIRED_EXECUTORS, POOL_FAILING, MetricSample
 
 
-def _collect_pool_metrics() -> list[Sample]:
+def _collect_pool_metrics() -> list[MetricSample]:
     records = pool_client().list_pools().items
     return [
         *(
-            Sample(POOL_DESIRED_EXECUTORS, record.desired_size, (record.pool.name,))
+            MetricSample(POOL_DESIRED_EXECUTORS, record.desired_size, (record.pool.name,))
             for record in records
         ),
-        *(Sample(POOL_FAILING, bool(record.error), (record.pool.name,)) for record in records),
+        *(
+            MetricSample(POOL_FAILING, bool(record.error), (record.pool.name,))
+            for record in records
+        ),
     ]
 
 

@@ -82,7 +82,7 @@ _OTHER_READINGS: dict[str, Callable[..., Any]] = {
 """Ambiguous MBPP problems, with the other result that is accepted."""
 
 
-class Suite:
+class EvalPlusSuite:
     """The problem in ``problem.json``."""
 
     def __init__(self, problem: dict[str, Any]) -> None:
@@ -164,6 +164,6 @@ def _is_close(actual: Any, expected: Any, tolerance: float) -> bool:
     return bool(actual == expected or abs(actual - expected) <= margin < math.inf)
 
 
-def load() -> Suite:
+def load() -> EvalPlusSuite:
     with open("problem.json", "rb") as file:  # noqa: PTH123 - pathlib is slow to import
-        return Suite(json.load(file))
+        return EvalPlusSuite(json.load(file))

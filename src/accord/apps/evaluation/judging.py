@@ -24,10 +24,10 @@ from accord.apps.evaluation.outcomes import (
     BATCH_LABELS,
     FOLLOWS_LABEL,
     NOT_SUBMITTED,
-    Outcome,
+    SampleResult,
     read_outcome,
 )
-from accord.apps.evaluation.tasks import Job, TaskBuilder
+from accord.apps.evaluation.tasks import ProgramToJudge, TaskBuilder
 from accord.cli.progress import ProgressDisplay, ProgressState, batch_progress
 from accord.client import Batch, Client
 from accord.core.model.result import MAX_REASON_CHARS, TestIsolation
@@ -49,15 +49,15 @@ class Evaluation(msgspec.Struct, frozen=True, kw_only=True):
     """The results of all samples."""
 
     batch_id: str
-    outcomes: list[Outcome]
+    outcomes: list[SampleResult]
     """The outcome of each sample, in the order of the samples."""
-    obstacles: dict[str, Outcome] = {}
+    obstacles: dict[str, SampleResult] = {}
     """The problems whose samples cannot be judged. If there are any, no sample has run."""
     broken: dict[str, str] = {}
     """The problems whose own solution fails, with the reason."""
 
 
-def _find_obstacle(reference: Outcome, *, requires_isolation: bool) -> Outcome | None:
+def _find_obstacle(reference: SampleResult, *, requires_isolation: bool) -> SampleResult | None:
     """Return why a problem's samples cannot be judged, given its reference's outcome, or None if they can.
 
     The reason is returned as an outcome without a verdict.
@@ -111,7 +111,7 @@ class Judge:
             return Evaluation(batch_id=self.batch_ids[0], outcomes=[], obstacles=obstacles)
         default = _ISOLATION_BY_OPTION[isolated]
         jobs = [
-            Job(
+            ProgramToJudge(
                 sample.problem,
                 sample.program,
                 str(sample.number),
@@ -125,10 +125,10 @@ class Judge:
 
     def _run_references(
         self, problems: Mapping[str, Problem]
-    ) -> tuple[dict[str, Outcome], dict[str, str]]:
+    ) -> tuple[dict[str, SampleResult], dict[str, str]]:
         """Return the outcomes of the problems' own solutions, and why some fail even without isolation."""
         jobs = {
-            name: Job(problem, program, _REFERENCE, is_reference=True)
+            name: ProgramToJudge(problem, program, _REFERENCE, is_reference=True)
             for name, problem in problems.items()
             if (program := reference_program(problem)) is not None
         }
@@ -146,7 +146,9 @@ class Judge:
         outcomes.update(zip(retries, results, strict=True))
         return outcomes, {name: o.reason for name, o in outcomes.items() if not o.passed}
 
-    def _run(self, step: str, jobs: Sequence[Job], labels: Mapping[str, str]) -> list[Outcome]:
+    def _run(
+        self, step: str, jobs: Sequence[ProgramToJudge], labels: Mapping[str, str]
+    ) -> list[SampleResult]:
         """Run the jobs, or resume them. Return their outcomes in the same order.
 
         Jobs that an earlier run of the command left without a verdict go into a further batch.
@@ -168,7 +170,7 @@ class Judge:
             labels = labels and {FOLLOWS_LABEL: batch.id, **labels}
         return outcomes
 
-    def _complete(self, batch: Batch, step: str, jobs: Sequence[Job]) -> None:
+    def _complete(self, batch: Batch, step: str, jobs: Sequence[ProgramToJudge]) -> None:
         """Submit the jobs that the batch lacks, and wait until it is done."""
         progress = self._create_progress()
 

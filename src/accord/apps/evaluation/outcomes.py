@@ -19,7 +19,7 @@ SAMPLE_LABEL = "sample"
 CALL_TIMEOUT_ERROR = "CallTimeout"
 
 
-class Outcome(msgspec.Struct, frozen=True, kw_only=True):
+class SampleResult(msgspec.Struct, frozen=True, kw_only=True):
     """The result of one sample."""
 
     has_verdict: bool
@@ -50,12 +50,12 @@ class Outcome(msgspec.Struct, frozen=True, kw_only=True):
         return "timed out" if self.timed_out else f"failed: {self.reason}"
 
 
-NOT_SUBMITTED = Outcome(
+NOT_SUBMITTED = SampleResult(
     has_verdict=False, passed=False, passed_first_case=False, timed_out=False, reason="cancelled"
 )
 
 
-def read_outcome(line: Mapping[str, Any]) -> Outcome:
+def read_outcome(line: Mapping[str, Any]) -> SampleResult:
     """Convert a line of a batch's results."""
     reason = line["feedback"] or line["error"] or line["status"]
     if line["verdict"] and line["verdict"].endswith("_limit"):
@@ -65,7 +65,7 @@ def read_outcome(line: Mapping[str, Any]) -> Outcome:
     isolation = msgspec.convert(line.get("test_isolation") or {"isolated": True}, TestIsolation)
     if isolation.unsupported:
         reason = f"unsupported: {reason}"
-    return Outcome(
+    return SampleResult(
         has_verdict=line["verdict"] is not None,
         passed=line["verdict"] == "ok",
         passed_first_case=bool(line["score"]),

@@ -86,7 +86,7 @@ _BIGCODEBENCH_MEMORY_BYTES = 2 << 30
 """The default memory limit for BigCodeBench, whose problems import pandas, scikit-learn and the like."""
 
 
-class Job(NamedTuple):
+class ProgramToJudge(NamedTuple):
     """A program to judge, and how its tests run."""
 
     problem: Problem
@@ -127,7 +127,7 @@ class TaskBuilder:
         self._environment = environment
         self._tests: dict[str, tuple[dict[str, Any], dict[str, Any]]] = {}
 
-    def build(self, job: Job) -> dict[str, Any]:
+    def build(self, job: ProgramToJudge) -> dict[str, Any]:
         """Return the task that judges a program."""
         problem, program, sample, isolation, is_reference = job
         name = problem_name(problem.task_id)

@@ -19,7 +19,7 @@ from accord.apps.workspaces import access, services
 from accord.apps.workspaces.model import (
     DEFAULT_TIMEOUT_SECONDS,
     MAX_TIMEOUT_SECONDS,
-    Deadline,
+    DeadlineChange,
     Expiry,
     Workspace,
 )
@@ -229,7 +229,7 @@ class InputIn(_Body):
     terminal: TerminalSize | None = Field(None, description="The new rows and columns.")
 
 
-class FileQuery(NoQuery):
+class WorkspaceFileQuery(NoQuery):
     """Names a file."""
 
     path: str = Field(min_length=1, max_length=4096)
@@ -339,7 +339,7 @@ def resume(path: WorkspacePath, body: TimeoutIn) -> Response:
     """Set a new timeout, which also resumes a paused workspace."""
     session = services.open_session(path.workspace_id)
     session.move_deadline(
-        Deadline(seconds=session.workspace.timeout if body.timeout is None else body.timeout)
+        DeadlineChange(seconds=session.workspace.timeout if body.timeout is None else body.timeout)
     )
     return json_response(workspace_out(session.workspace))
 
@@ -468,7 +468,7 @@ def write_process(path: ProcessPath, body: InputIn) -> Response:
 @api.get(
     "/workspaces/<workspace_id>/files", responses={200: None}, operation_id="read_workspace_file"
 )
-def read_file(path: WorkspacePath, query: FileQuery) -> Response:
+def read_file(path: WorkspacePath, query: WorkspaceFileQuery) -> Response:
     """Return a file's content."""
     session = services.open_session(path.workspace_id)
     with contextlib.ExitStack() as stack:
@@ -487,7 +487,7 @@ def read_file(path: WorkspacePath, query: FileQuery) -> Response:
 @api.put(
     "/workspaces/<workspace_id>/files", responses={204: None}, operation_id="write_workspace_file"
 )
-def write_file(path: WorkspacePath, query: FileQuery) -> Response:
+def write_file(path: WorkspacePath, query: WorkspaceFileQuery) -> Response:
     """Write the request's body to a file, creating its directory."""
     session = services.open_session(path.workspace_id)
     body = iter(lambda: request.stream.read(64 << 10), b"")

@@ -24,7 +24,7 @@ from accord.apps.workspaces import access
 from accord.apps.workspaces.build_cache import BuildCache, derive_key
 from accord.apps.workspaces.guest.accounts import DEFAULT_USER
 from accord.apps.workspaces.interface import WorkspaceCalls
-from accord.apps.workspaces.model import Deadline, Setup, Snapshot
+from accord.apps.workspaces.model import DeadlineChange, Setup, Snapshot
 from accord.apps.workspaces.protocol import End
 from accord.apps.workspaces.pulls import Pull, Reference, parse_reference
 from accord.apps.workspaces.services import (
@@ -195,7 +195,7 @@ class Build:
     def _renew(self) -> float:
         self._store(expires_at=self._clock.now() + LEASE_SECONDS)
         if (session := self._session) is not None:
-            deadline = Deadline(seconds=LEASE_SECONDS)
+            deadline = DeadlineChange(seconds=LEASE_SECONDS)
             self._channel.call(
                 WorkspaceCalls.move_workspace_deadline, session.workspace.id, deadline
             )

@@ -11,19 +11,21 @@ from accord.apps.workspaces.services import describe_state
 from accord.gateway.extension import GatewayExtension, MenuItem
 from accord.gateway.http.auth import current_services
 from accord.metrics import catalog
-from accord.metrics.catalog import Sample
+from accord.metrics.catalog import MetricSample
 
 
-def _collect_metrics() -> list[Sample]:
+def _collect_metrics() -> list[MetricSample]:
     found = current_services().judicator.channel.call(WorkspaceCalls.list_all_workspaces)
     counts = Counter(describe_state(workspace, found.now) for workspace in found.items)
     return [
         *(
-            Sample(catalog.WORKSPACES, counts[state], (state,))
+            MetricSample(catalog.WORKSPACES, counts[state], (state,))
             for state in ("running", "idle", "paused", "lost")
         ),
-        Sample(catalog.WORKSPACE_MEMORY, sum(w.setup.memory for w in found.items if w.executor)),
-        Sample(catalog.WORKSPACES_RESTARTED, sum(bool(w.loss_count) for w in found.items)),
+        MetricSample(
+            catalog.WORKSPACE_MEMORY, sum(w.setup.memory for w in found.items if w.executor)
+        ),
+        MetricSample(catalog.WORKSPACES_RESTARTED, sum(bool(w.loss_count) for w in found.items)),
     ]
 
 

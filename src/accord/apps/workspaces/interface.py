@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Protocol
 
 from accord.apps.workspaces.grants import Grant, Grants, SignedAddress
-from accord.apps.workspaces.model import Deadline, Snapshot, Snapshots, Workspace, Workspaces
+from accord.apps.workspaces.model import DeadlineChange, Snapshot, Snapshots, Workspace, Workspaces
 from accord.apps.workspaces.protocol import (
     Call,
     Calls,
@@ -43,7 +43,7 @@ SERVICE = ThriftService(
     request_documents=dict.fromkeys(
         (
             Workspace,
-            Deadline,
+            DeadlineChange,
             NetworkRules,
             Grant,
             SignedAddress,
@@ -89,7 +89,7 @@ class WorkspaceCalls(Protocol):
         """Return the workspaces of all users; of more than 2,000, those that expire last."""
 
     @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
-    def move_workspace_deadline(self, workspace_id: str, deadline: Deadline) -> Workspace:
+    def move_workspace_deadline(self, workspace_id: str, deadline: DeadlineChange) -> Workspace:
         """Change a workspace's timeout, which can also pause or resume it. Raises NotFound."""
 
     @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)

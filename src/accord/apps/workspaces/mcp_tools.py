@@ -8,7 +8,7 @@ from typing import Any, TypeVar
 import msgspec
 
 from accord.apps.workspaces import access, services
-from accord.apps.workspaces.model import Deadline, Expiry
+from accord.apps.workspaces.model import DeadlineChange, Expiry
 from accord.apps.workspaces.session import Session
 from accord.core.model.errors import Invalid
 from accord.gateway.extension import McpTool
@@ -40,7 +40,7 @@ class _Write(_Target):
 def _open(target: _Target) -> Session:
     """Return a handle for calls to a workspace, after resuming it or extending its timeout."""
     session = services.open_session(target.workspace)
-    session.move_deadline(Deadline(seconds=_IDLE_TIMEOUT_SECONDS, only_extends=True))
+    session.move_deadline(DeadlineChange(seconds=_IDLE_TIMEOUT_SECONDS, only_extends=True))
     return session
 
 

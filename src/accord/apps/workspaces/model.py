@@ -152,7 +152,7 @@ class Workspace(msgspec.Struct, frozen=True, kw_only=True):
         return replace(released, is_lost=True, losses=losses, loss_count=self.loss_count + 1)
 
 
-class Deadline(msgspec.Struct, frozen=True, kw_only=True):
+class DeadlineChange(msgspec.Struct, frozen=True, kw_only=True):
     """A change of when a workspace's time is up."""
 
     seconds: float
@@ -161,7 +161,7 @@ class Deadline(msgspec.Struct, frozen=True, kw_only=True):
     only_extends: bool = False
 
 
-def move_deadline(workspace: Workspace, deadline: Deadline, now: float) -> Workspace:
+def move_deadline(workspace: Workspace, deadline: DeadlineChange, now: float) -> Workspace:
     """Return the workspace with a new deadline. One in the future resumes it."""
     expires_at = now + deadline.seconds
     if deadline.only_extends:

@@ -194,7 +194,7 @@ class Call(msgspec.Struct, frozen=True, kw_only=True):
     operation: bytes
 
 
-class Outcome(enum.StrEnum):
+class CallState(enum.StrEnum):
     """What has become of a call."""
 
     DONE = "done"
@@ -212,7 +212,7 @@ class Reply(msgspec.Struct, frozen=True, kw_only=True):
     """The response to a call."""
 
     id: str
-    outcome: Outcome
+    outcome: CallState
     result: bytes = b""
     error_code: str = ""
     message: str = ""

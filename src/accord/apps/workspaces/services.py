@@ -26,7 +26,7 @@ from accord.apps.workspaces.interface import WorkspaceCalls
 from accord.apps.workspaces.model import (
     MAX_TIMEOUT_SECONDS,
     MIN_MEMORY_BYTES,
-    Deadline,
+    DeadlineChange,
     Expiry,
     Setup,
     Snapshot,
@@ -188,7 +188,7 @@ def create_workspace(
         with REQUEST_MEMORY.reserve(user, len(encode(created))):
             session.call(Measure(), Usage)
             _run_start_commands(session)
-        session.move_deadline(Deadline(seconds=workspace.timeout))
+        session.move_deadline(DeadlineChange(seconds=workspace.timeout))
         on_failure.pop_all()
     return session
 
@@ -292,7 +292,7 @@ def pause(session: Session, *, keeps_processes: bool) -> None:
                 "or pause without keeping the memory."
             )
     session.move_deadline(
-        Deadline(seconds=0.0, pause=Expiry.FREEZE if keeps_processes else Expiry.STOP)
+        DeadlineChange(seconds=0.0, pause=Expiry.FREEZE if keeps_processes else Expiry.STOP)
     )
     session.checkpoint()
 
@@ -309,7 +309,7 @@ def restore(session: Session) -> None:
     session.workspace = channel.call(
         WorkspaceCalls.restore_workspace, workspace.id, workspace.loss_count
     )
-    session.move_deadline(Deadline(seconds=workspace.timeout, only_extends=True))
+    session.move_deadline(DeadlineChange(seconds=workspace.timeout, only_extends=True))
     _run_start_commands(session)
 
 

@@ -20,14 +20,14 @@ import msgspec
 
 from accord.apps.workspaces import protocol
 from accord.apps.workspaces.interface import SERVICE, RelayCalls, WorkspaceCalls
-from accord.apps.workspaces.model import Deadline, Workspace
+from accord.apps.workspaces.model import DeadlineChange, Workspace
 from accord.apps.workspaces.protocol import (
     MAX_CHUNK_BYTES,
     Call,
+    CallState,
     Control,
     End,
     FileInfo,
-    Outcome,
     Output,
     ProcessInfo,
     Reply,
@@ -72,11 +72,11 @@ _ERRORS_BY_ERRNO: dict[int, type[AccordError]] = {
 }
 
 
-class Interrupted(Unavailable):
+class ContainerEnded(Unavailable):
     """The sandbox that a request used has ended. What was running is not repeated."""
 
 
-class WorkspaceLost(Interrupted):
+class WorkspaceLost(ContainerEnded):
     """The workspace has lost processes or files. Every call fails until its owner restores it."""
 
 
@@ -95,8 +95,8 @@ class WorkspaceGone(NotFound):
 class Session:
     """One request's use of a workspace, whose owner has been checked.
 
-    Calls raise WorkspaceGone, NotDone if it is paused, NoRoom, Interrupted, or the operation's error. Once a
-    call may have reached a sandbox, all later ones are for that same sandbox.
+    Calls raise WorkspaceGone, NotDone if it is paused, NoRoom, ContainerEnded, or the operation's error.
+    Once a call may have reached a sandbox, all later ones are for that same sandbox.
     """
 
     def __init__(self, services: Services, workspace: Workspace, generation: int = 0) -> None:
@@ -130,16 +130,16 @@ class Session:
                 if not self.generation:
                     unsent = self.workspace
                 reply = self._relay(call_id, encoded)
-            except (Interrupted, StorageFull, _Unplaceable):
+            except (ContainerEnded, StorageFull, _Unplaceable):
                 raise
             except Unavailable as error:
                 failure = error
             else:
-                if reply.outcome is Outcome.DONE:
+                if reply.outcome is CallState.DONE:
                     return msgspec.msgpack.decode(reply.result, type=result_type)
-                if reply.outcome is Outcome.FAILED:
+                if reply.outcome is CallState.FAILED:
                     raise _rebuild_error(reply)
-                if reply.outcome is Outcome.PENDING or reply.is_moving:
+                if reply.outcome is CallState.PENDING or reply.is_moving:
                     deadline = self._clock.monotonic() + _OUTAGE_TIMEOUT_SECONDS
                 failure = Unavailable(reply.message or "The workspace's executor does not respond.")
             is_placed = False
@@ -164,7 +164,9 @@ class Session:
         may_resume = self.workspace.resumes_on_request and not self.generation
         try:
             if is_paused and may_resume and not may_be_paused:
-                self.move_deadline(Deadline(seconds=self.workspace.timeout, only_extends=True))
+                self.move_deadline(
+                    DeadlineChange(seconds=self.workspace.timeout, only_extends=True)
+                )
             self.workspace = self._channel.call(WorkspaceCalls.place_workspace, self.workspace.id)
         except NotFound as error:
             raise WorkspaceGone(error.message) from error
@@ -183,7 +185,7 @@ class Session:
             if not (
                 unsent and unsent.is_checkpoint_current and unsent.sequence == workspace.sequence
             ):
-                raise Interrupted(
+                raise ContainerEnded(
                     "The sandbox that this request used has ended, so its result is unknown. It may or may "
                     "not have had an effect. The workspace can be used again.",
                     restarts=workspace.loss_count,
@@ -212,13 +214,13 @@ class Session:
             if error.fields.get("done") == "unknown":
                 self.generation = call.generation
             raise
-        if reply.outcome is not Outcome.NOT_STARTED:
+        if reply.outcome is not CallState.NOT_STARTED:
             self.generation = call.generation
         return reply
 
     # -- the document ------------------------------------------------------------------------
 
-    def move_deadline(self, deadline: Deadline) -> None:
+    def move_deadline(self, deadline: DeadlineChange) -> None:
         """Change the timeout, pause or resume. A lost workspace raises WorkspaceLost."""
         self.check_not_lost()
         arguments = self.workspace.id, deadline
@@ -242,7 +244,7 @@ class Session:
         if self.workspace.executor or merges_all:
             try:
                 self.call(protocol.Checkpoint(merges_all=merges_all), type(None))
-            except (Interrupted, NotDone):  # the sandbox has ended: its files are stored or lost
+            except (ContainerEnded, NotDone):  # the sandbox has ended: its files are stored or lost
                 if merges_all:
                     raise
         self.workspace = self._channel.call(WorkspaceCalls.get_workspace, self.workspace.id)
@@ -400,7 +402,7 @@ class Session:
         helper = self.start_helper(name, *arguments, has_stdin=stdin is not None)
         try:
             text = self._communicate(helper, stdin)
-        except Interrupted:
+        except ContainerEnded:
             raise
         except BaseException:
             self.abandon(helper)

@@ -183,7 +183,7 @@ def score_limit(groups: Sequence[TestGroup], cases: Sequence[Case]) -> float:
 # -- judging ---------------------------------------------------------------------------------
 
 
-class Grade(NamedTuple):
+class PartResult(NamedTuple):
     """The result of a test case or group."""
 
     verdict: Verdict
@@ -196,7 +196,7 @@ class GraderCall(msgspec.Struct, frozen=True):
     """A request to run the problem's grader on the results of a group's parts."""
 
     args: tuple[str, ...]
-    grades: Sequence[Grade]
+    grades: Sequence[PartResult]
 
 
 def share_of(case: Case, check: CheckResult) -> float:
@@ -226,7 +226,7 @@ class Scorer:
         """Every test case before this index has been judged or skipped."""
         self.group_points: dict[int, float] = {}
         """The score of each group that has been judged, by its position."""
-        self.grade = Grade(Verdict.OK, 0.0)
+        self.grade = PartResult(Verdict.OK, 0.0)
         """The overall result, once ``needs`` is None."""
         self._walk = self._judge_group(_build_tree(groups, len(cases)))
         self.needs: int | GraderCall | None = next(self._walk, None)
@@ -241,13 +241,13 @@ class Scorer:
             self.position = len(self._cases)
             self.needs = None
 
-    def _judge_group(self, node: _Node) -> Generator[int | GraderCall, CheckResult, Grade]:
+    def _judge_group(self, node: _Node) -> Generator[int | GraderCall, CheckResult, PartResult]:
         group = node.group
         earlier_failures = self._failures
         if not self._passed_groups.issuperset(group.require_pass):
             self._failures += 1
-            return self._record(node, Grade(Verdict.WRONG_ANSWER, 0.0))
-        grades: list[Grade] = []
+            return self._record(node, PartResult(Verdict.WRONG_ANSWER, 0.0))
+        grades: list[PartResult] = []
         parts: tuple[int | _Node, ...] = (*node.indexes, *node.children)
         for part in parts:
             if isinstance(part, _Node):
@@ -266,28 +266,28 @@ class Scorer:
             grade = _aggregate(group, grades)
         else:
             graded = yield GraderCall(group.grader_args, grades)
-            grade = Grade(graded.verdict, graded.points or 0.0)
+            grade = PartResult(graded.verdict, graded.points or 0.0)
         if group.points is not None:
             points = group.points * grade.share if grade.verdict is Verdict.OK else 0.0
             grade = grade._replace(points=points)
         return self._record(node, grade)
 
-    def _grade_case(self, group: TestGroup, case: Case, check: CheckResult) -> Grade:
+    def _grade_case(self, group: TestGroup, case: Case, check: CheckResult) -> PartResult:
         if check.verdict is not Verdict.OK:
             self._failures += 1
-            return Grade(check.verdict, group.reject_points)
+            return PartResult(check.verdict, group.reject_points)
         share = share_of(case, check)
         if group.unbounded and check.points is not None:
-            return Grade(Verdict.OK, min(max(check.points, -MAX_POINTS), MAX_POINTS), share)
-        return Grade(Verdict.OK, case.points * share, share)
+            return PartResult(Verdict.OK, min(max(check.points, -MAX_POINTS), MAX_POINTS), share)
+        return PartResult(Verdict.OK, case.points * share, share)
 
-    def _record(self, node: _Node, grade: Grade) -> Grade:
+    def _record(self, node: _Node, grade: PartResult) -> PartResult:
         if 0 <= node.position < self._group_count:
             self.group_points[node.position] = round(grade.points, _SCORE_DECIMALS)
         return grade
 
 
-def _aggregate(group: GroupRules, grades: Sequence[Grade]) -> Grade:
+def _aggregate(group: GroupRules, grades: Sequence[PartResult]) -> PartResult:
     """Combine the results of a group's parts, like Kattis's default grader."""
     grades = grades[-1:] if group.ignore_sample else grades
     errors = [grade.verdict for grade in grades if grade.verdict is not Verdict.OK]
@@ -303,4 +303,4 @@ def _aggregate(group: GroupRules, grades: Sequence[Grade]) -> Grade:
     else:
         verdict = errors[0]
     points = _AGGREGATIONS[group.aggregation]([grade.points for grade in grades] or [0.0])
-    return Grade(verdict, points, min((grade.share for grade in grades), default=1.0))
+    return PartResult(verdict, points, min((grade.share for grade in grades), default=1.0))

@@ -36,7 +36,7 @@ class RunCategory(enum.StrEnum):
     """The infrastructure failed, and the task is retried."""
 
 
-class Run(msgspec.Struct, frozen=True, kw_only=True):
+class RunInterval(msgspec.Struct, frozen=True, kw_only=True):
     """One run, or several consecutive short ones merged."""
 
     executor: ExecutorName
@@ -100,7 +100,7 @@ class Activity(msgspec.Struct, frozen=True, kw_only=True):
 
     now: float
     """The current time by the store's clock."""
-    runs: tuple[Run, ...] = ()
+    runs: tuple[RunInterval, ...] = ()
     aggregates: tuple[RunAggregate, ...] = ()
     """Aggregates, used when there are too many runs to list individually."""
     history: tuple[RunCount, ...] = ()
@@ -109,7 +109,7 @@ class Activity(msgspec.Struct, frozen=True, kw_only=True):
     """
 
 
-def aggregate_runs(runs: Sequence[Run], now: float) -> tuple[RunAggregate, ...]:
+def aggregate_runs(runs: Sequence[RunInterval], now: float) -> tuple[RunAggregate, ...]:
     """Aggregate finished runs into time buckets. The more executors there are, the wider the buckets."""
     executor_count = len({run.executor for run in runs})
     bucket_seconds = next(

@@ -20,7 +20,7 @@ from accord.executor.run.context import StopReason
 from accord.executor.spool import SpoolEntry, StreamMirror
 from accord.executor.workers.messages import Progress
 from accord.metrics import catalog
-from accord.metrics.catalog import Sample
+from accord.metrics.catalog import MetricSample
 from accord.metrics.counters import SlotMetrics
 from accord.ports.clock import Clock
 from accord.ports.reports import FinishedReplica
@@ -33,7 +33,7 @@ cases. A task that arrives later preempts the helper, which loses its test case 
 """
 
 
-class Dispatcher:
+class SlotDispatcher:
     """The slots' side of the job table. Thread-safe."""
 
     def __init__(self, jobs: JobTable, clock: Clock) -> None:
@@ -171,7 +171,7 @@ class Dispatcher:
             self._jobs.push_ready.notify()  # a waiting job may have needed this slot
         self._jobs.job_done.notify_all()
 
-    def samples(self) -> list[Sample]:
+    def samples(self) -> list[MetricSample]:
         """Return the Prometheus samples for slots and jobs."""
         with self._jobs.lock:
             states = {
@@ -181,5 +181,7 @@ class Dispatcher:
                     job.finished is not None for job in self._jobs.outgoing.values()
                 ),
             }
-        replicas = (Sample(catalog.EXECUTOR_REPLICAS, n, (state,)) for state, n in states.items())
-        return [Sample(catalog.EXECUTOR_SLOTS, self._queue.slots), *replicas]
+        replicas = (
+            MetricSample(catalog.EXECUTOR_REPLICAS, n, (state,)) for state, n in states.items()
+        )
+        return [MetricSample(catalog.EXECUTOR_SLOTS, self._queue.slots), *replicas]

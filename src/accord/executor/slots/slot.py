@@ -28,7 +28,7 @@ from accord.executor.run.cases import ChunkReport
 from accord.executor.run.context import CaseChunk, StopReason
 from accord.executor.run.failures import internal_failure
 from accord.executor.run.warm_worker import warm_key
-from accord.executor.slots.dispatcher import Dispatcher
+from accord.executor.slots.dispatcher import SlotDispatcher
 from accord.executor.spool import Spool, SpoolEntry
 from accord.executor.workers.handle import WorkerHandle
 from accord.executor.workers.launcher import WorkerLauncher
@@ -65,7 +65,7 @@ class SlotParts(msgspec.Struct, frozen=True):
     """The components that all slots share."""
 
     jobs: JobTable
-    dispatcher: Dispatcher
+    dispatcher: SlotDispatcher
     launcher: WorkerLauncher
     shared: SharedParts
     spool: Spool

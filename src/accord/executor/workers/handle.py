@@ -18,11 +18,11 @@ from typing import Any
 from accord.executor.workers.launcher import WorkerLauncher
 from accord.executor.workers.messages import (
     Borrow,
-    Connections,
     GiveBack,
     Interrupt,
     Loan,
     StopWarmWorker,
+    WorkerSockets,
 )
 
 STOP_TIMEOUT_SECONDS = 75.0
@@ -42,10 +42,10 @@ class WorkerHandle:
     """Starts a worker. Raises SandboxError or OSError. Only its slot's thread may use ``work``."""
 
     def __init__(self, launcher: WorkerLauncher, slot: int) -> None:
-        ours, theirs = zip(*(Pipe() for _ in Connections._fields), strict=True)
-        self._connections = Connections(*ours)
+        ours, theirs = zip(*(Pipe() for _ in WorkerSockets._fields), strict=True)
+        self._connections = WorkerSockets(*ours)
         try:
-            self._process = launcher.launch(slot, Connections(*theirs))
+            self._process = launcher.launch(slot, WorkerSockets(*theirs))
         except BaseException:
             self._connections.close()
             raise

@@ -16,7 +16,7 @@ from typing import Protocol
 
 from accord import syscalls
 from accord.core.model.errors import SandboxError
-from accord.executor.workers.messages import Connections, WorkerSetup
+from accord.executor.workers.messages import WorkerSetup, WorkerSockets
 from accord.sandbox.linux import LinuxSandboxProvider
 from accord.sandbox.pool import wait_for_exit
 
@@ -60,7 +60,7 @@ class WorkerLauncher(Protocol):
     def configure(self, setup: WorkerSetup) -> None:
         """Provide the settings that all workers share. Call this once, before ``launch``."""
 
-    def launch(self, slot: int, connections: Connections) -> WorkerProcess:
+    def launch(self, slot: int, connections: WorkerSockets) -> WorkerProcess:
         """Start a worker, and hand it these ends of the socket pairs.
 
         Thread-safe. Raises SandboxError or OSError.
@@ -90,14 +90,14 @@ class ProcessLauncher:
             with suppress(ConnectionError):  # the first launch starts it again
                 self._template[1].send((setup, self._provider.export_setup()))
 
-    def launch(self, slot: int, connections: Connections) -> WorkerProcess:
+    def launch(self, slot: int, connections: WorkerSockets) -> WorkerProcess:
         try:
             with self._lock:
                 return _ForkedWorker(self._fork(slot, connections), self._provider)
         finally:
             connections.close()
 
-    def _fork(self, slot: int, connections: Connections) -> int:
+    def _fork(self, slot: int, connections: WorkerSockets) -> int:
         """Return the new worker's pidfd."""
         template = self._connect()
         try:

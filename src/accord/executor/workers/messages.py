@@ -1,8 +1,9 @@
 """What a slot's thread and its worker send each other, over three private socket pairs.
 
-- ``work``: the thread sends a ``Work``. The worker sends ``Progress``, ``Call`` and so on until it is done.
-- ``interrupts``: any thread sends an ``Interrupt``. It has its own connection, so that it never waits.
-- ``loans``: the threads of other slots borrow and return test cases, one request at a time.
+- ``work``: the thread sends a ``Work``. The worker sends ``Progress``, ``SharedCallRequest`` and so on
+until it is done. - ``interrupts``: any thread sends an ``Interrupt``. It has its own connection, so that
+it never waits. - ``loans``: the threads of other slots borrow and return test cases, one request at a
+time.
 
 Both ends are the executor's own code, so messages are pickled. Large values are msgpack, which is faster,
 and which the executor passes on without decoding if it can.
@@ -23,7 +24,7 @@ from accord.executor.run.context import CaseChunk, StopReason
 from accord.executor.toolchains import Toolchains
 
 
-class Connections(NamedTuple):
+class WorkerSockets(NamedTuple):
     """One side's ends of the socket pairs."""
 
     work: Connection
@@ -62,7 +63,7 @@ class Work(NamedTuple):
 class StopWarmWorker(NamedTuple):
     """Asks the worker to kill the program that it keeps alive between work items.
 
-    The response is a ``Reply`` with False if the sandbox could not be cleaned up.
+    The response is a ``SharedCallReply`` with False if the sandbox could not be cleaned up.
     """
 
 
@@ -91,18 +92,18 @@ class CaseCutoff(NamedTuple):
     case_index: int
 
 
-class Call(NamedTuple):
+class SharedCallRequest(NamedTuple):
     """A worker's request to the executor, such as for a blob.
 
-    It names a method of ``SharedCalls``. The response is a ``Reply``.
+    It names a method of ``SharedCalls``. The response is a ``SharedCallReply``.
     """
 
     method: str
     args: tuple[Any, ...]
 
 
-class Reply(NamedTuple):
-    """The value or the error of a ``Call``."""
+class SharedCallReply(NamedTuple):
+    """The value or the error of a ``SharedCallRequest``."""
 
     value: Any = None
     error: Exception | None = None

@@ -25,7 +25,7 @@ from accord.executor.cache.disk import CacheLedger, CallGroup, SharedCall
 from accord.executor.cache.environments import EnvironmentSource, UnpackedEnvironment
 from accord.executor.cache.inputs import BlobSource, LiveInputFeeder
 from accord.executor.cache.precompiled import LibraryCache, LibraryRequest
-from accord.executor.workers.messages import Call, Reply
+from accord.executor.workers.messages import SharedCallReply, SharedCallRequest
 
 
 class SharedParts(msgspec.Struct, frozen=True):
@@ -61,13 +61,15 @@ class SharedCalls:
         self._led_calls: dict[str, tuple[ExitStack, SharedCall]] = {}
         self._temp_names: set[str] = set()
 
-    def serve(self, call: Call) -> None:
+    def serve(self, call: SharedCallRequest) -> None:
         """Make a call and send its reply. Raises OSError if the worker is gone."""
         try:
-            reply = Reply(getattr(self, call.method)(*call.args))
+            reply = SharedCallReply(getattr(self, call.method)(*call.args))
         except Exception as error:  # noqa: BLE001 - it is raised in the worker
             cause = error.__cause__
-            reply = Reply(error=error, cause=cause if isinstance(cause, OSError) else None)
+            reply = SharedCallReply(
+                error=error, cause=cause if isinstance(cause, OSError) else None
+            )
         self._connection.send(reply)
         if call.method == "open_live_input" and reply.error is None:
             reduction.send_handle(self._connection, reply.value, os.getpid())
@@ -148,8 +150,8 @@ class ExecutorLink:
 
     def _call(self, method: str, *args: Any) -> Any:
         with self._call_lock:
-            self.send(Call(method, args))
-            reply: Reply = self._connection.recv()
+            self.send(SharedCallRequest(method, args))
+            reply: SharedCallReply = self._connection.recv()
         if reply.error is not None:
             raise reply.error from reply.cause
         return reply.value

@@ -4,7 +4,7 @@ It has no threads, and none of the executor's connections or keys. It exits when
 and the kernel then kills the workers. A worker's sandboxes die with it (see ``sandbox.launch.spawner``).
 
 It receives the setup once, and then for each worker a slot number and the descriptors of its
-``Connections``. It responds with None and the worker's pidfd, or with an error message.
+``WorkerSockets``. It responds with None and the worker's pidfd, or with an error message.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from accord.clock import SystemClock, SystemIds
 from accord.core.grading.case_pack import TestSet
 from accord.core.model.errors import SandboxError
 from accord.core.model.spec import Spec, content_fields
-from accord.executor.workers.messages import Connections, WorkerSetup
+from accord.executor.workers.messages import WorkerSetup, WorkerSockets
 from accord.executor.workers.worker import Worker
 from accord.sandbox.linux import LinuxSandboxProvider
 
@@ -63,7 +63,7 @@ def _serve(executor: Connection) -> None:
     gc.enable()
     while True:
         slot = executor.recv()
-        connections = Connections(*(_receive_connection(executor) for _ in Connections._fields))
+        connections = WorkerSockets(*(_receive_connection(executor) for _ in WorkerSockets._fields))
         if isinstance(provider, SandboxError):
             executor.send(provider.message)
             return
@@ -90,7 +90,7 @@ def _receive_connection(executor: Connection) -> Connection:
 
 def _run_worker(
     slot: int,
-    connections: Connections,
+    connections: WorkerSockets,
     setup: WorkerSetup,
     provider: LinuxSandboxProvider,
     template_pid: int,

@@ -29,15 +29,15 @@ from accord.executor.run.warm_worker import WarmWorkerHolder, warm_key
 from accord.executor.spool import Spool, SpoolEntry
 from accord.executor.workers.messages import (
     Borrow,
-    Connections,
     GiveBack,
     Interrupt,
     Loan,
-    Reply,
+    SharedCallReply,
     StopWarmWorker,
     Work,
     WorkDone,
     WorkerSetup,
+    WorkerSockets,
 )
 from accord.executor.workers.progress import ProgressSender
 from accord.executor.workers.shared import ExecutorLink
@@ -60,7 +60,7 @@ class Worker:
     def __init__(
         self,
         slot: int,
-        connections: Connections,
+        connections: WorkerSockets,
         setup: WorkerSetup,
         provider: SandboxProvider,
         clock: Clock,
@@ -130,7 +130,9 @@ class Worker:
         while True:
             message = self._connections.work.recv()
             is_stop = isinstance(message, StopWarmWorker)
-            self._link.send(Reply(self._warm.stop()) if is_stop else self._run_work(message))
+            self._link.send(
+                SharedCallReply(self._warm.stop()) if is_stop else self._run_work(message)
+            )
 
     def _run_work(self, work: Work) -> WorkDone:
         assignment = _decode_assignment(work.assignment)

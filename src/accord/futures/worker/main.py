@@ -51,7 +51,7 @@ def main() -> None:
         responses.write(b"start\n")
         responses.flush()
         os.environ["ACCORD_TASK"] = request["task"]
-        worker = worker or Worker(work_dir, responses)
+        worker = worker or FunctionWorker(work_dir, responses)
         exit_code = worker.run_group(request["max_output_bytes"])
         worker.flush_output()
         if worker.is_used_up:
@@ -89,14 +89,14 @@ def _read_clock() -> float:
     return time.monotonic()  # noqa: TID251 - no Clock in the sandbox
 
 
-class Worker:
+class FunctionWorker:
     """Sets the process up like the caller's, and runs calls in it."""
 
     def __init__(self, work_dir: Path, responses: IO[bytes]) -> None:
         self._work_dir = work_dir
         self._responses = responses
         self._pid = os.getpid()
-        self._setup: wire.Setup = self._read_pickle(wire.SETUP_FILE)
+        self._setup: wire.ProcessSetup = self._read_pickle(wire.SETUP_FILE)
         self._root = str(work_dir / wire.PROJECT_DIR)
         self._serializer = Serializer(self._root, work_dir / wire.BLOB_DIR)
         for directory in (self._setup["cwd"], *self._setup["directories"]):
@@ -153,7 +153,7 @@ class Worker:
 
         Returns the task's exit code: 1 if a call raised an exception.
         """
-        group: wire.Group = self._read_pickle(wire.GROUP_FILE)
+        group: wire.TaskCallList = self._read_pickle(wire.GROUP_FILE)
         summaries = json.loads((self._work_dir / wire.CALLS_FILE).read_bytes())
         self._serializer.main_names.update(group["main_names"])
         self._output_bytes = 0
@@ -188,9 +188,9 @@ class Worker:
 
     def _run_call(
         self, payload: wire.Payload, arguments: wire.Arguments, summary: wire.CallSummary
-    ) -> wire.Record:
+    ) -> wire.CallRecord:
         started_at = _read_clock()
-        record: wire.Record
+        record: wire.CallRecord
         try:
             function, args, kwargs = self._load_call(payload, arguments)
             self._read_files.keep_for_later_calls()
@@ -233,9 +233,9 @@ class Worker:
         finally:
             main.update(initialized)
 
-    def _describe_error(self, error: BaseException) -> wire.Record:
+    def _describe_error(self, error: BaseException) -> wire.CallRecord:
         description = "".join(traceback.format_exception_only(error)).strip()
-        record: wire.Record = {
+        record: wire.CallRecord = {
             "error": description.replace(self._root, ""),
             "traceback": self._format_traceback(error),
         }
@@ -267,7 +267,12 @@ class Worker:
             )
 
     def _complete(
-        self, record: wire.Record, summary: wire.CallSummary, max_output_bytes: int, *, scan: bool
+        self,
+        record: wire.CallRecord,
+        summary: wire.CallSummary,
+        max_output_bytes: int,
+        *,
+        scan: bool,
     ) -> None:
         """Add the call's warnings and files to its record, and keep that within the executor's limit."""
         bytes_left = max_output_bytes - self._output_bytes - _OUTPUT_RESERVE_BYTES
@@ -290,7 +295,7 @@ class Worker:
             if record["files"]:
                 summary["files"] = [path for path, _, _ in record["files"]]
 
-    def _send_record(self, record: wire.Record | wire.Footer) -> None:
+    def _send_record(self, record: wire.CallRecord | wire.Footer) -> None:
         data = plain.encode(record) if self._setup["is_untrusted"] else pickle.dumps(record)
         self._send(wire.RECORDS_OUTPUT, len(data).to_bytes(wire.LENGTH_BYTES), data)
         self._responses.flush()

@@ -18,7 +18,7 @@ from contextlib import suppress
 from types import FrameType
 from typing import Any
 
-from .wire import Listing, Record, SandboxPath
+from .wire import CallRecord, Listing, SandboxPath
 from .written_files import WrittenFiles
 
 _MAX_PATHS_PER_CALL = 1000
@@ -164,7 +164,7 @@ class ReadFiles:
         missed = {path for path in self._missed.copy() if not self._access(f"{path}/", os.F_OK)}
         return missed | {path for path in self._probed.copy() if not self._access(path, os.F_OK)}
 
-    def collect(self, record: Record) -> None:
+    def collect(self, record: CallRecord) -> None:
         """Move the paths that were read, listed or not found into ``record``, the call's report.
 
         Set ``is_paused`` first, so that this method's own file accesses are not recorded.

@@ -28,7 +28,7 @@ SUMMARY_OUTPUT = "calls.jsonl"
 ``accord batch results`` show them.
 """
 RECORDS_OUTPUT = "records"
-"""The file with an encoded ``Record`` for each call that ran, then a ``Footer``. Each is preceded
+"""The file with an encoded ``CallRecord`` for each call that ran, then a ``Footer``. Each is preceded
 by its length.
 """
 LENGTH_BYTES = 8
@@ -47,7 +47,7 @@ Listing = tuple[SandboxPath, list[str], list[str]]
 """A directory, the patterns that were looked for, and its entries. Patterns of directories end in a slash."""
 
 
-class Setup(TypedDict):
+class ProcessSetup(TypedDict):
     """What is the same for all tasks of a worker. Paths are relative to ``PROJECT_DIR``."""
 
     cwd: str
@@ -65,7 +65,7 @@ class Setup(TypedDict):
     """True if each task runs several times and the outputs are compared, so they must not contain timings."""
 
 
-class Group(TypedDict):
+class TaskCallList(TypedDict):
     """The calls of one task."""
 
     calls: list[tuple[Payload, Arguments]]
@@ -86,7 +86,7 @@ class CallSummary(TypedDict, total=False):
     files: list[str]
 
 
-class Record(TypedDict, total=False):
+class CallRecord(TypedDict, total=False):
     """The outcome of a call."""
 
     value: bytes

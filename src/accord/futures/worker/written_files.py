@@ -13,7 +13,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 from typing import Any
 
-from .wire import Record, read_checksum
+from .wire import CallRecord, read_checksum
 
 _WRITE_FLAGS = os.O_WRONLY | os.O_RDWR
 _MAX_NOTICES = 20
@@ -106,7 +106,7 @@ class WrittenFiles:
                     info = entry.stat()
                     yield entry.path, (info.st_size, info.st_mtime_ns)
 
-    def collect(self, record: Record, max_bytes: int) -> None:
+    def collect(self, record: CallRecord, max_bytes: int) -> None:
         """Add the file changes since the last ``collect`` to a call's outcome, with at most
         ``max_bytes`` of data.
         """

@@ -22,7 +22,7 @@ from accord.gateway.http.auth import current_caller, current_services, is_token_
 from accord.gateway.http.middleware import request_metrics
 from accord.gateway.http.status import current_members, current_problems
 from accord.metrics import catalog
-from accord.metrics.catalog import Sample
+from accord.metrics.catalog import MetricSample
 from accord.metrics.counters import SampleCollector
 from accord.ports.judicator import ClusterStats, Judicator, JudicatorStatus, ServerStatus
 
@@ -35,11 +35,13 @@ def show() -> Response:
     problems = current_problems()
     registry = CollectorRegistry()
     codes = {problem.code for problem in problems}
-    samples = [Sample(catalog.PROBLEM, code in codes, (code,)) for code in HEALTH_PROBLEM_SUMMARIES]
+    samples = [
+        MetricSample(catalog.PROBLEM, code in codes, (code,)) for code in HEALTH_PROBLEM_SUMMARIES
+    ]
     # The health problems need no token, because /api/v1/ready shows them to anyone.
     if request.args.get("only") != "problems":
         if is_outage(problems):  # no token can be checked now
-            samples.append(Sample(catalog.JUDICATOR_REACHABLE, 0))
+            samples.append(MetricSample(catalog.JUDICATOR_REACHABLE, 0))
         else:
             current_caller().require_machine_access()
             samples += cluster_samples(current_services().judicator)
@@ -50,16 +52,16 @@ def show() -> Response:
     return Response(encode(registry), content_type=content_type)
 
 
-def cluster_samples(judicator: Judicator) -> list[Sample]:
+def cluster_samples(judicator: Judicator) -> list[MetricSample]:
     """Return the cluster's samples. If no judicator responds, return only a sample that says so."""
     try:
         stats = judicator.cluster_stats()
         judicators, servers = current_members()
         app_samples = [sample for app in current_extensions() for sample in app.metrics()]
     except AccordError:
-        return [Sample(catalog.JUDICATOR_REACHABLE, 0)]
+        return [MetricSample(catalog.JUDICATOR_REACHABLE, 0)]
     return [
-        Sample(catalog.JUDICATOR_REACHABLE, 1),
+        MetricSample(catalog.JUDICATOR_REACHABLE, 1),
         *_stats_samples(stats),
         *_judicator_samples(judicators),
         *(sample for server in servers for sample in _server_samples(server)),
@@ -67,7 +69,7 @@ def cluster_samples(judicator: Judicator) -> list[Sample]:
     ]
 
 
-def _stats_samples(stats: ClusterStats) -> list[Sample]:
+def _stats_samples(stats: ClusterStats) -> list[MetricSample]:
     tasks = stats.tasks
     executors = stats.executors
     # Only administrators get counts by verdict. Others could watch them change, and so learn each
@@ -76,26 +78,29 @@ def _stats_samples(stats: ClusterStats) -> list[Sample]:
         {*Status} if current_caller().admin else {*OPEN_STATUSES, Status.FAILED, Status.CANCELLED}
     )
     return [
-        *(Sample(catalog.TASKS, tasks.get(s, 0), (s,)) for s in sorted(shown - {Status.COMPILING})),
         *(
-            Sample(catalog.QUEUE_TASKS, count, (needs,))
+            MetricSample(catalog.TASKS, tasks.get(s, 0), (s,))
+            for s in sorted(shown - {Status.COMPILING})
+        ),
+        *(
+            MetricSample(catalog.QUEUE_TASKS, count, (needs,))
             for needs, count in redact_requirements(stats.pending).items()
         ),
-        *(Sample(catalog.EXECUTORS, executors.get(s, 0), (s,)) for s in ExecutorState),
-        Sample(catalog.SLOTS, stats.slots),
+        *(MetricSample(catalog.EXECUTORS, executors.get(s, 0), (s,)) for s in ExecutorState),
+        MetricSample(catalog.SLOTS, stats.slots),
     ]
 
 
-def _judicator_samples(judicators: Sequence[JudicatorStatus]) -> list[Sample]:
+def _judicator_samples(judicators: Sequence[JudicatorStatus]) -> list[MetricSample]:
     states = Multiset("unreachable" if status.error else "healthy" for status in judicators)
     leaders = [status for status in judicators if status.leader and not status.error]
     terms = [status.term for status in leaders if status.term is not None]
     return [
-        *(Sample(catalog.JUDICATORS, states[s], (s,)) for s in ("healthy", "unreachable")),
-        Sample(catalog.LEADERS, len(leaders)),
-        *(Sample(catalog.LEADER_TERM, max(terms)) for _ in terms[:1]),
+        *(MetricSample(catalog.JUDICATORS, states[s], (s,)) for s in ("healthy", "unreachable")),
+        MetricSample(catalog.LEADERS, len(leaders)),
+        *(MetricSample(catalog.LEADER_TERM, max(terms)) for _ in terms[:1]),
         *(
-            Sample(metric, size, (status.name,))
+            MetricSample(metric, size, (status.name,))
             for status in judicators
             for metric, size in (
                 (catalog.JUDICATOR_DISK_FREE, status.disk_free),
@@ -106,10 +111,10 @@ def _judicator_samples(judicators: Sequence[JudicatorStatus]) -> list[Sample]:
     ]
 
 
-def _server_samples(server: ServerStatus) -> list[Sample]:
+def _server_samples(server: ServerStatus) -> list[MetricSample]:
     member = server.name or server.address
-    samples = [Sample(catalog.MEMBER_UP, server.healthy, (server.kind, member))]
+    samples = [MetricSample(catalog.MEMBER_UP, server.healthy, (server.kind, member))]
     if server.lag is not None:
         lag_metric = catalog.MONGODB_LAG if server.kind == "mongodb" else catalog.ETCD_LAG
-        samples.append(Sample(lag_metric, server.lag, (member,)))
+        samples.append(MetricSample(lag_metric, server.lag, (member,)))
     return samples

@@ -24,8 +24,8 @@ from accord.core.model.task import Task
 from accord.core.scheduling.activity import (
     ACTIVITY_WINDOW_SECONDS,
     Activity,
-    Run,
     RunCategory,
+    RunInterval,
     aggregate_runs,
 )
 from accord.core.scheduling.executor import Executor
@@ -64,9 +64,9 @@ class _SlotHistory:
     def __init__(self, number: int) -> None:
         self.end = 0.0
         self._number = number
-        self._runs: dict[RunCategory, deque[Run]] = {}
+        self._runs: dict[RunCategory, deque[RunInterval]] = {}
 
-    def add(self, run: Run) -> None:
+    def add(self, run: RunInterval) -> None:
         runs = self._runs.setdefault(run.outcome, deque(maxlen=_MAX_BARS_PER_SLOT))
         last = runs[-1] if runs else None
         is_short = last is not None and run.end - run.begin < SHORT_RUN_SECONDS
@@ -85,7 +85,7 @@ class _SlotHistory:
         while runs[0].end < run.end - ACTIVITY_WINDOW_SECONDS:
             runs.popleft()
 
-    def all_runs(self) -> list[Run]:
+    def all_runs(self) -> list[RunInterval]:
         return [run for runs in self._runs.values() for run in runs]
 
 
@@ -106,7 +106,7 @@ class RecentRunTracker:
         self._next_observer = next_observer
         self._lock = threading.Lock()
         self._pruned_at = 0.0
-        self._open_runs: dict[ReplicaKey, Run] = {}
+        self._open_runs: dict[ReplicaKey, RunInterval] = {}
         self._slots: dict[ExecutorName, list[_SlotHistory]] = {}
         self._fault_streaks: dict[ExecutorName, tuple[int, float, str]] = {}
         """The number of faults since an executor's last verdict, and the time and cause of the latest."""
@@ -125,7 +125,7 @@ class RecentRunTracker:
     def _record_run(self, task: Task, replica: Replica, now: float) -> None:
         is_running = _is_in_progress(replica)
         seconds = 0.0 if is_running else _run_seconds(replica, now)
-        run = Run(
+        run = RunInterval(
             executor=replica.executor or ExecutorName(""),
             begin=now - seconds,
             seconds=seconds,
@@ -177,7 +177,7 @@ class RecentRunTracker:
             for key in set(old_keys) - running_keys:
                 self._open_runs.pop(key, None)
 
-    def _place_in_slot(self, run: Run) -> None:
+    def _place_in_slot(self, run: RunInterval) -> None:
         """Put an ended run into the slot that was freed most recently before it began."""
         slots = self._slots.setdefault(run.executor, [])
         free_slot = max(
@@ -212,7 +212,9 @@ class RecentRunTracker:
         runs = (*faults[-_MAX_FAULT_BARS:], *self._place_running(running, [], now))
         return Activity(now=now, runs=runs, aggregates=aggregate_runs(others, now))
 
-    def _place_running(self, runs: list[Run], ended: list[Run], now: float) -> Iterator[Run]:
+    def _place_running(
+        self, runs: list[RunInterval], ended: list[RunInterval], now: float
+    ) -> Iterator[RunInterval]:
         """Yield the runs in progress, the oldest in the slot that has been free longest.
 
         At most one run per slot is yielded; the others are still queued on their executor.
@@ -220,7 +222,7 @@ class RecentRunTracker:
         slot_end_times: defaultdict[ExecutorName, dict[int, float]] = defaultdict(dict)
         for run in sorted(ended, key=_end_time):
             slot_end_times[run.executor][run.slot] = run.end
-        runs_by_executor: defaultdict[ExecutorName, list[Run]] = defaultdict(list)
+        runs_by_executor: defaultdict[ExecutorName, list[RunInterval]] = defaultdict(list)
         for run in runs:
             runs_by_executor[run.executor].append(run)
         for name, executor_runs in runs_by_executor.items():

@@ -62,12 +62,12 @@ against the executor.
 """
 
 
-class BadArchive(Exception):
+class BadLayer(Exception):
     """The archive cannot be unpacked. The message is written for the user who uploaded it."""
 
 
 class _Usage:
-    """Counts disk usage, and raises BadArchive above the limits, or OSError above ``free_bytes``."""
+    """Counts disk usage, and raises BadLayer above the limits, or OSError above ``free_bytes``."""
 
     def __init__(self, max_bytes: int, free_bytes: int) -> None:
         self._max_bytes = max_bytes
@@ -79,11 +79,11 @@ class _Usage:
         self.bytes += max(1, -(-size // _BLOCK_BYTES)) * _BLOCK_BYTES
         self.inodes += 1
         if self.bytes > self._max_bytes:
-            raise BadArchive(
+            raise BadLayer(
                 "it is larger than the executor's space for environments (executor.environment_bytes)"
             )
         if self.inodes > MAX_INODES:
-            raise BadArchive(f"it has more than {MAX_INODES:,} files")
+            raise BadLayer(f"it has more than {MAX_INODES:,} files")
         if self.bytes > self._free_bytes:
             raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 
@@ -116,7 +116,7 @@ class _ForwardReader:
 
     def seek(self, position: int) -> None:
         if position < self._position:
-            raise BadArchive("its entries overlap")
+            raise BadLayer("its entries overlap")
         while self._position < position and self.read(min(_CHUNK_BYTES, position - self._position)):
             pass
 
@@ -130,7 +130,7 @@ class _StrictTarInfo(tarfile.TarInfo):
         except tarfile.HeaderError as error:
             if type(error).__name__ in ("EOFHeaderError", "EmptyHeaderError"):
                 raise
-            raise BadArchive(f"it is not a tar archive, or is damaged ({error})") from error
+            raise BadLayer(f"it is not a tar archive, or is damaged ({error})") from error
 
 
 def _read_entries(path: str) -> Iterator[tuple[tarfile.TarInfo, tarfile.TarFile]]:
@@ -145,11 +145,11 @@ def _read_entries(path: str) -> Iterator[tuple[tarfile.TarInfo, tarfile.TarFile]
         while (entry := tar.next()) is not None:
             tar.members.clear()
             if entry.size < 0:
-                raise BadArchive(f"{_quote(entry.name)} has a negative size")
+                raise BadLayer(f"{_quote(entry.name)} has a negative size")
             data_end = entry.offset_data + (entry.size if entry.isreg() and not entry.sparse else 0)
             yield entry, tar
         if reader.real_bytes < data_end:
-            raise BadArchive("it is truncated")
+            raise BadLayer("it is truncated")
 
 
 def _quote(name: str) -> str:
@@ -160,9 +160,9 @@ def _split_name(name: str) -> list[str]:
     """Return the components of an entry's name. A leading slash means the archive's root, as for Docker."""
     parts = [part for part in name.split("/") if part not in ("", ".")]
     if ".." in parts:
-        raise BadArchive(f"the path {_quote(name)} contains '..'")
+        raise BadLayer(f"the path {_quote(name)} contains '..'")
     if len(parts) > MAX_DEPTH:
-        raise BadArchive(f"{_quote(name)} is more than {MAX_DEPTH} directories deep")
+        raise BadLayer(f"{_quote(name)} is more than {MAX_DEPTH} directories deep")
     return parts
 
 
@@ -173,9 +173,9 @@ def _is_device(entry: tarfile.TarInfo) -> bool:
 def _check_type(entry: tarfile.TarInfo, parts: Sequence[str]) -> None:
     """Refuse devices, except in /dev: base images have some there, and a sandbox has its own /dev."""
     if _is_device(entry) and (len(parts) < 2 or parts[0] != "dev"):
-        raise BadArchive(f"{_quote(entry.name)} is a device node")
+        raise BadLayer(f"{_quote(entry.name)} is a device node")
     if entry.type not in tarfile.SUPPORTED_TYPES:
-        raise BadArchive(f"{_quote(entry.name)} has the unknown type {entry.type!r}")
+        raise BadLayer(f"{_quote(entry.name)} has the unknown type {entry.type!r}")
 
 
 def measure(archive: str, usage: _Usage) -> None:
@@ -241,9 +241,9 @@ class _Layer:
         parts = _split_name(entry.name)
         _check_type(entry, parts)
         if not self._is_image and not (entry.isreg() or entry.isdir() or entry.islnk()):
-            raise BadArchive(f"{_quote(entry.name)} is not a regular file or a directory")
+            raise BadLayer(f"{_quote(entry.name)} is not a regular file or a directory")
         if not parts and not entry.isdir():
-            raise BadArchive("its root is not a directory")
+            raise BadLayer("its root is not a directory")
         if not parts or _is_device(entry):
             return
         is_whiteout = self._is_image and parts[-1].startswith(_WHITEOUT_PREFIX)
@@ -289,9 +289,9 @@ class _Layer:
             elif not create:
                 stacks.append(_find_directories(stacks[-1], name))
             elif not stat.S_ISDIR(mode):
-                raise BadArchive(f"{_quote('/'.join(parts))} is not a directory")
+                raise BadLayer(f"{_quote('/'.join(parts))} is not a directory")
             elif len(stacks) > MAX_DEPTH:
-                raise BadArchive(f"{_quote('/'.join(parts))} is over {MAX_DEPTH} directories deep")
+                raise BadLayer(f"{_quote('/'.join(parts))} is over {MAX_DEPTH} directories deep")
             else:
                 stacks.append(self._make_directory(stacks[-1], name, mode))
         return stacks[-1]
@@ -352,7 +352,7 @@ class _Layer:
         self._remove(path)
         if entry.issym():
             if not entry.linkname:
-                raise BadArchive(f"the link {_quote(entry.name)} has no target")
+                raise BadLayer(f"the link {_quote(entry.name)} has no target")
             os.symlink(entry.linkname, path)
         elif entry.isfifo():
             os.mkfifo(path, self._file_mode(entry.mode))
@@ -370,7 +370,7 @@ class _Layer:
         stack = self._open_directory(parts[:-1])
         found = _find(stack, parts[-1]) if parts else []
         if not found or stat.S_ISDIR(found[0][1].st_mode) or f"{stack[0]}/".startswith(f"{path}/"):
-            raise BadArchive(f"the target of the hard link {_quote(entry.name)} is not a file")
+            raise BadLayer(f"the target of the hard link {_quote(entry.name)} is not a file")
         (source, status) = found[0]
         target = f"{stack[0]}/{parts[-1]}"
         if source != target:  # other images share the lower layer, so its file is copied up
@@ -401,7 +401,7 @@ class _Layer:
     def _apply_whiteout(self, stack: Sequence[str], marker: str) -> None:
         name = marker[len(_WHITEOUT_PREFIX) :]
         if name in ("", ".", ".."):
-            raise BadArchive(f"the whiteout {_quote(marker)} names no file")
+            raise BadLayer(f"the whiteout {_quote(marker)} names no file")
         if marker == _OPAQUE_MARKER:
             self._hide_all(stack)
         else:
@@ -428,7 +428,7 @@ class _ContainerLayer(_Layer):
 
     def _set_attributes(self, path: str, entry: tarfile.TarInfo) -> None:
         if not (0 <= entry.uid < ID_COUNT and 0 <= entry.gid < ID_COUNT):
-            raise BadArchive(f"the owner or group of {_quote(entry.name)} is above {ID_COUNT - 1}")
+            raise BadLayer(f"the owner or group of {_quote(entry.name)} is above {ID_COUNT - 1}")
         restore_attributes(path, entry)
 
     def _copy_attributes(self, source: str, target: str) -> None:
@@ -473,7 +473,7 @@ def restore_attributes(path: str, entry: tarfile.TarInfo) -> None:
 
 
 def unpack(archive: str, usage: _Usage, root_stack: Sequence[str], action: str) -> None:
-    """Unpack the archive into ``root_stack[0]``. Raises BadArchive or OSError."""
+    """Unpack the archive into ``root_stack[0]``. Raises BadLayer or OSError."""
     os.umask(0)
     os.makedirs(root_stack[0], 0o755, exist_ok=True)
     layer_type = _ContainerLayer if action == "container" else _Layer
@@ -493,7 +493,7 @@ def main(
             measure(archive, usage)
         else:
             unpack(archive, usage, root_stack, action)
-    except BadArchive as error:
+    except BadLayer as error:
         return EXIT_BAD_ARCHIVE, str(error)
     except OSError as error:
         if error.errno in _MACHINE_ERRNOS:

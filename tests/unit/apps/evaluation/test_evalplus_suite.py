@@ -6,11 +6,11 @@ import math
 
 import pytest
 
-from accord.apps.evaluation.evalplus_suite import Suite
+from accord.apps.evaluation.evalplus_suite import EvalPlusSuite
 
 
-def make_suite(task_id: str = "Own/0", name: str = "f", atol: float = 0, **fields) -> Suite:
-    return Suite({"task_id": task_id, "entry_point": name, "atol": atol, **fields})
+def make_suite(task_id: str = "Own/0", name: str = "f", atol: float = 0, **fields) -> EvalPlusSuite:
+    return EvalPlusSuite({"task_id": task_id, "entry_point": name, "atol": atol, **fields})
 
 
 @pytest.mark.parametrize(

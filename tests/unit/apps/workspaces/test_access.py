@@ -12,7 +12,14 @@ from msgspec.structs import replace
 from accord import config
 from accord.apps.workspaces import access, protocol
 from accord.apps.workspaces.interface import WorkspaceCalls
-from accord.apps.workspaces.model import Deadline, Expiry, Setup, Snapshot, Workspace, owner_key
+from accord.apps.workspaces.model import (
+    DeadlineChange,
+    Expiry,
+    Setup,
+    Snapshot,
+    Workspace,
+    owner_key,
+)
 from accord.apps.workspaces.session import Session, split_lines
 from accord.core.model.errors import Invalid, NotDone
 from accord.core.model.ids import UserName
@@ -167,7 +174,7 @@ def test_network_rules_count_toward_the_quota_of_documents(site):
 
 
 def test_an_open_request_does_not_resume_a_workspace(site):
-    pause = Deadline(seconds=-1.0, pause=Expiry.FREEZE)
+    pause = DeadlineChange(seconds=-1.0, pause=Expiry.FREEZE)
     paused = site.judicator.channel.call(WorkspaceCalls.move_workspace_deadline, BOX, pause)
     session = Session(
         site.app.extensions["accord"], replace(paused, resumes_on_request=True), generation=1

@@ -10,12 +10,12 @@ from accord.apps.workspaces.executor.call_ledger import CallLedger
 from accord.apps.workspaces.executor.fair_semaphore import FairSemaphore
 from accord.apps.workspaces.executor.host import _start_thread
 from accord.apps.workspaces.executor.shares import CorePool, SharedPool
-from accord.apps.workspaces.protocol import Outcome, Reply
+from accord.apps.workspaces.protocol import CallState, Reply
 from accord.clock import call_in_thread
 from accord.core.model.errors import Unavailable
 from tests.support.clock import FakeClock
 
-DONE = Reply(id="c", outcome=Outcome.DONE, result=bytes(1 << 20))
+DONE = Reply(id="c", outcome=CallState.DONE, result=bytes(1 << 20))
 
 
 @pytest.fixture
@@ -35,11 +35,11 @@ def test_a_call_that_is_still_running_is_not_started_again(perform_once):
 def test_a_call_is_not_repeated_after_other_replies_have_displaced_its_own(perform_once):
     for number in range(20):
         perform_once(str(number), lambda: DONE)
-    assert perform_once("0", pytest.fail).outcome is Outcome.FAILED
+    assert perform_once("0", pytest.fail).outcome is CallState.FAILED
 
 
 def test_a_call_that_has_not_started_can_be_sent_again(perform_once):
-    perform_once("c", lambda: Reply(id="c", outcome=Outcome.NOT_STARTED))
+    perform_once("c", lambda: Reply(id="c", outcome=CallState.NOT_STARTED))
     assert perform_once("c", lambda: DONE) is DONE
 
 

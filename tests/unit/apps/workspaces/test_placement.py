@@ -7,8 +7,8 @@ import msgspec
 import pytest
 
 from accord.apps.workspaces.interface import RelayCalls, WorkspaceCalls
-from accord.apps.workspaces.protocol import Outcome, Reply, Start
-from accord.apps.workspaces.session import Interrupted, Session, WorkspaceLost
+from accord.apps.workspaces.protocol import CallState, Reply, Start
+from accord.apps.workspaces.session import ContainerEnded, Session, WorkspaceLost
 from accord.core.model.errors import Invalid, NotFound, Unavailable
 from accord.core.model.user import LOCAL_USER
 from accord.core.scheduling.executor import Isolation
@@ -117,12 +117,12 @@ def send_through_a_loss(world, meanwhile, failure):
         if method is not RelayCalls.relay_call:
             return channel.call(method, *arguments)
         if (generation := arguments[0].generation) > 1:
-            return Reply(id="", outcome=Outcome.DONE, result=msgspec.msgpack.encode(generation))
+            return Reply(id="", outcome=CallState.DONE, result=msgspec.msgpack.encode(generation))
         meanwhile()
         world.add_host(session="next")
         if failure == "connection":
             raise Unavailable(done="unknown")
-        return Reply(id="", outcome=Outcome.PENDING)
+        return Reply(id="", outcome=CallState.PENDING)
 
     clock = SimpleNamespace(
         now=world.clock.now,
@@ -141,7 +141,7 @@ class TestACallWithoutAReply:
         assert send_through_a_loss(world, lambda: None, failure) == 2
 
     def test_is_not_repeated_if_it_may_be_in_the_checkpoint(self, world, failure):
-        with pytest.raises(Interrupted, match="result is unknown"):
+        with pytest.raises(ContainerEnded, match="result is unknown"):
             send_through_a_loss(
                 world, lambda: world.update(sequence=2, is_checkpoint_current=True), failure
             )

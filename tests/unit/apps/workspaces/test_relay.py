@@ -3,7 +3,7 @@
 from functools import partial
 
 from accord.apps.workspaces.judicator.relay import Relay
-from accord.apps.workspaces.protocol import Call, Host, Outcome
+from accord.apps.workspaces.protocol import Call, CallState, Host
 from accord.clock import call_in_thread
 from accord.core.model.errors import Unavailable
 from accord.ports.calls import HandlerChannel
@@ -21,7 +21,7 @@ def test_a_call_stops_waiting_once_its_executor_is_absent():
     clock.wait_for_waiters()
     assert clock.deadlines() == [1.0]
     clock.advance(1.0)
-    assert reply.result().outcome is Outcome.NOT_STARTED
+    assert reply.result().outcome is CallState.NOT_STARTED
 
 
 class FailingRelay(Relay):
@@ -55,4 +55,4 @@ def test_a_call_does_not_follow_an_old_route():
     assert relay.has_session("e", "s")
     peer.is_failing = True
     clock.advance(3.0)
-    assert relay.relay_call(CALL, 0.0).outcome is Outcome.NOT_STARTED
+    assert relay.relay_call(CALL, 0.0).outcome is CallState.NOT_STARTED

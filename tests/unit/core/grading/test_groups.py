@@ -12,8 +12,8 @@ from accord.core.grading.diff import first_difference
 from accord.core.grading.grader import grader_spec, parse_grader_output
 from accord.core.grading.groups import (
     MAX_POINTS,
-    Grade,
     GraderCall,
+    PartResult,
     Scorer,
     full_scores,
     score_limit,
@@ -107,7 +107,7 @@ def parse_grade(stdout: bytes) -> CheckResult:
     output = CheckerOutput(
         verdict=Verdict.OK, step=StepResult(exit_code=0), stdout=stdout, stderr=b""
     )
-    return parse_grader_output(GraderCall((), [Grade(Verdict.MEMORY_LIMIT, 0)]), output)
+    return parse_grader_output(GraderCall((), [PartResult(Verdict.MEMORY_LIMIT, 0)]), output)
 
 
 def test_a_graders_verdict_keeps_the_detail_of_the_part_that_has_it():

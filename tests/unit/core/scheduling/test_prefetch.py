@@ -10,7 +10,7 @@ from accord.core.scheduling.executor import (
     PrefetchController,
 )
 from accord.executor.report_loop import Outbox
-from accord.executor.slots.dispatcher import RESULT_DELAY_SECONDS, Dispatcher
+from accord.executor.slots.dispatcher import RESULT_DELAY_SECONDS, SlotDispatcher
 from accord.executor.spool import Spool
 from accord.executor.workers.messages import Progress
 from accord.ports.reports import ReportResponse
@@ -84,7 +84,7 @@ def table(clock):
 
 @pytest.fixture
 def dispatcher(table, clock):
-    return Dispatcher(table, clock)
+    return SlotDispatcher(table, clock)
 
 
 @pytest.fixture
@@ -166,7 +166,7 @@ def test_stale_prefetched_job_is_handed_back(jobs, dispatcher, clock):
 
 def test_run_without_a_verdict_does_not_affect_the_estimate(clock):
     jobs = make_table(clock, 1)
-    dispatcher = Dispatcher(jobs, clock)
+    dispatcher = SlotDispatcher(jobs, clock)
     jobs.demand.prefetch.record_round_trip(1.0)
     jobs.assign([make_assignment(1)])
     activity = take(dispatcher)
@@ -188,7 +188,7 @@ def test_push_is_due_when_a_prefetched_job_goes_stale(jobs, dispatcher, clock, t
 
 def test_live_output_is_pushed_within_100_ms(clock, tmp_path):
     jobs = make_table(clock, 1)
-    dispatcher = Dispatcher(jobs, clock)
+    dispatcher = SlotDispatcher(jobs, clock)
     outbox = Outbox(jobs, Spool(tmp_path), clock)
     jobs.assign([make_assignment(1)])
     activity = take(dispatcher)

@@ -22,7 +22,7 @@ from accord.core.model.spec import Case, ExpectedLines, Source
 from accord.executor.exposure_gate import MAX_WAIT_SECONDS, ExposureGate
 from accord.executor.job import Job
 from accord.executor.run.case import module_to_preload
-from accord.executor.slots.dispatcher import HELP_DELAY_SECONDS, Dispatcher
+from accord.executor.slots.dispatcher import HELP_DELAY_SECONDS, SlotDispatcher
 from accord.executor.slots.slot import Slot, SlotParts
 from accord.executor.workers.messages import WorkerSetup
 from accord.executor.workers.shared import SharedParts
@@ -58,7 +58,7 @@ class Slots:
             libraries=bench.tools.libraries,
             environments=bench.tools.environments,
         )
-        dispatcher = Dispatcher(self.jobs, bench.clock)
+        dispatcher = SlotDispatcher(self.jobs, bench.clock)
         self.gate = gate = ExposureGate(bench.clock)
         parts = SlotParts(
             self.jobs, dispatcher, self.launcher, shared, bench.spool, gate, lambda: None

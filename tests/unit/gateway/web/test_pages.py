@@ -15,7 +15,7 @@ from markupsafe import Markup
 from accord.core.model.result import CaseResult, ExceptionInfo, StepResult, Verdict, inline_content
 from accord.core.model.spec import NumbersComparator
 from accord.core.model.user import Role, hash_token
-from accord.core.scheduling.activity import Activity, Run, RunAggregate, RunCategory
+from accord.core.scheduling.activity import Activity, RunAggregate, RunCategory, RunInterval
 from accord.gateway.web.pages import task_list
 from tests.support.builders import make_result, make_step_result
 from tests.support.site import Executor, Site
@@ -523,7 +523,7 @@ def test_timeline_draws_aggregates_as_columns_and_links_a_fault_to_its_retry(
 ) -> None:
     site.submit()
     task, name = site.executor.take().task, site.executor.name
-    fault = Run(
+    fault = RunInterval(
         executor=name, begin=0, end=6, outcome=RunCategory.FAULT, task=task.id, user=task.user
     )
     retry = msgspec.structs.replace(fault, begin=30, end=60, outcome=RunCategory.RUNNING)

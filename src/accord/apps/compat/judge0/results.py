@@ -16,7 +16,7 @@ from accord.apps.compat.judge0.languages import (
     get_language,
     language_name,
 )
-from accord.apps.compat.judge0.submissions import API_NAME, KIB, LABELLED_FIELDS, Submission
+from accord.apps.compat.judge0.submissions import API_NAME, KIB, LABELLED_FIELDS, Judge0Submission
 from accord.core.lifecycle.status import Status, result_of, status_of
 from accord.core.model.result import (
     CaseResult,
@@ -68,7 +68,7 @@ DEFAULT_FIELDS = (
     "status",
 )
 _OTHER_FIELDS = "status_id language exit_code exit_signal wall_time created_at finished_at"
-ALL_FIELDS = (*Submission.model_fields, *DEFAULT_FIELDS, *_OTHER_FIELDS.split())
+ALL_FIELDS = (*Judge0Submission.model_fields, *DEFAULT_FIELDS, *_OTHER_FIELDS.split())
 UNLISTED_FIELDS = ("updated_at", "queued_at", "started_at", "queue_host", "execution_host")
 """The fields that are returned only if they are requested by name, because the official client
 fails on them.

@@ -70,7 +70,7 @@ class SubmissionInvalid(Exception):
         self.errors = errors
 
 
-class Submission(BaseModel, coerce_numbers_to_str=True):
+class Judge0Submission(BaseModel, coerce_numbers_to_str=True):
     """A request to run a program. Times are in seconds, sizes in KiB."""
 
     language_id: int
@@ -99,7 +99,7 @@ def submit(body: object) -> Task:
     """Submit a task. Raises SubmissionInvalid."""
     fields = body if isinstance(body, dict) else {}
     try:
-        submission = Submission.model_validate(
+        submission = Judge0Submission.model_validate(
             {name: value for name, value in fields.items() if value not in (None, "")}
         )
     except ValidationError as error:
@@ -120,7 +120,7 @@ def _describe(error: ErrorDetails) -> str:
     return _MESSAGE_BY_ERROR_TYPE.get(error["type"], error["msg"].replace("Input should", "must"))
 
 
-def _find_errors(submission: Submission) -> dict[str, str]:
+def _find_errors(submission: Judge0Submission) -> dict[str, str]:
     settings = current_services().settings
     errors = {}
     language = find_language(submission.language_id)
@@ -151,7 +151,7 @@ def _find_errors(submission: Submission) -> dict[str, str]:
     return errors
 
 
-def _task_document(submission: Submission) -> dict[str, Any]:
+def _task_document(submission: Judge0Submission) -> dict[str, Any]:
     runner = get_language(submission.language_id).runner
     requested = {
         limit: value * unit
@@ -207,14 +207,14 @@ def _prepare_archive(encoded: str) -> str:
     return run_in_thread(prepare)
 
 
-def _split_arguments(submission: Submission, field: str) -> list[str]:
+def _split_arguments(submission: Judge0Submission, field: str) -> list[str]:
     try:
         return shlex.split(getattr(submission, field).translate(_SHELL_CHARACTERS))
     except ValueError as error:
         raise Invalid(f"cannot be read: {error}", field=field) from error
 
 
-def _read_content(submission: Submission, field: str) -> Any:
+def _read_content(submission: Judge0Submission, field: str) -> Any:
     """Return a field as task content. The base64_encoded query parameter gives its encoding."""
     value = getattr(submission, field)
     if request.args.get("base64_encoded") != "true":

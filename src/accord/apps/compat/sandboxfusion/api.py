@@ -29,7 +29,7 @@ from accord.apps.compat.sandboxfusion.responses import (
     error_response,
     run_response,
 )
-from accord.apps.compat.sandboxfusion.runners import Resources, build_program, check_language
+from accord.apps.compat.sandboxfusion.runners import RequestLimits, build_program, check_language
 from accord.core.lifecycle.status import result_of
 from accord.core.model.errors import Invalid, NotSupported, Unschedulable
 from accord.core.model.languages import HELPER_DIR
@@ -134,7 +134,7 @@ def run_code() -> Response:
     runner, fields = build_program(
         check_language(body.language),
         body.code,
-        Resources(body.compile_timeout, body.run_timeout, body.memory or -1),
+        RequestLimits(body.compile_timeout, body.run_timeout, body.memory or -1),
         {_task_path(path): content for path, content in files.items()},
         _copy_script(files, body.fetch_files),
     )

@@ -141,7 +141,7 @@ RUNNERS: Mapping[str, Runner] = {
 """The commands that Accord's language definitions cannot express, by SandboxFusion's language name."""
 
 
-class Resources(msgspec.Struct, frozen=True):
+class RequestLimits(msgspec.Struct, frozen=True):
     """What a request allows a program."""
 
     compile_seconds: float = 10.0
@@ -183,7 +183,7 @@ def _find_runner(name: str, field: str = "language") -> Runner:
 def build_program(
     language: str,
     code: str,
-    resources: Resources,
+    resources: RequestLimits,
     files: Mapping[str, Any] = MappingProxyType({}),
     wrapper: str = "",
 ) -> Program:

@@ -12,7 +12,7 @@ from pydantic import BaseModel, Field
 
 from accord.apps.compat.common import explain_missing_result, read_output_text, run_compat_task
 from accord.apps.compat.sandboxfusion.api import API_NAME, parse_part
-from accord.apps.compat.sandboxfusion.runners import Resources, build_program, check_language
+from accord.apps.compat.sandboxfusion.runners import RequestLimits, build_program, check_language
 from accord.apps.compat.scalebox import extraction
 from accord.apps.compat.scalebox.assertions import AssertTests, IsolationOptions, assert_program
 from accord.apps.compat.scalebox.functions import FunctionTest, function_suite
@@ -87,9 +87,9 @@ class Config(BaseModel):
     provided_data: ProvidedData
     extra: Extra = Extra()
 
-    def resources(self, compile_seconds: float, run_seconds: float) -> Resources:
+    def resources(self, compile_seconds: float, run_seconds: float) -> RequestLimits:
         """Return the limits, with these defaults."""
-        return Resources(
+        return RequestLimits(
             self.compile_timeout or compile_seconds,
             self.run_timeout or run_seconds,
             self.memory_limit_mb or (self.mem_limit or 0) / 1024,
@@ -180,7 +180,7 @@ def _extract_code(completion: str, language: str, config: Config) -> str:
         if len(completion) > _SHORT_COMPLETION_CHARS:
             return run_in_thread(lambda: extraction.extract_code(completion, language))
         return extraction.extract_code(completion, language)
-    fields = build_program("python", _EXTRACTION_PROGRAM, Resources()).fields
+    fields = build_program("python", _EXTRACTION_PROGRAM, RequestLimits()).fields
     stdin = json.dumps([completion, language, config.custom_extract_logic])
     task = run_compat_task(API_NAME, {**fields, "stdin": stdin})
     result = result_of(task)

@@ -14,7 +14,7 @@ from typing import Any, NamedTuple
 
 from pydantic import BaseModel, Field
 
-from accord.apps.compat.sandboxfusion.runners import Resources, build_program
+from accord.apps.compat.sandboxfusion.runners import RequestLimits, build_program
 from accord.apps.compat.scalebox.extraction import extract_code, extract_first_block
 from accord.apps.compat.scalebox.suites import Suite
 from accord.core.grading.function_tests import HELPERS_PATH
@@ -119,7 +119,7 @@ def assert_program(
     language: str,
     completion: str,
     tests: AssertTests,
-    resources: Resources,
+    resources: RequestLimits,
     isolation: IsolationOptions,
 ) -> AssertProgram:
     """Return the program that runs the assertions on a completion. Raises Invalid."""
@@ -153,7 +153,7 @@ def _python_suite(
     code: str,
     test: str,
     entry_point: str,
-    resources: Resources,
+    resources: RequestLimits,
     isolation: IsolationOptions,
 ) -> Suite:
     """Return the suite that runs ``test`` on the code. Both see the names of ScaleBox's prelude."""

@@ -18,7 +18,7 @@ from typing import Any, NamedTuple
 import msgspec
 from werkzeug.exceptions import BadRequest
 
-from accord.apps.compat.sandboxfusion.runners import Resources, build_program
+from accord.apps.compat.sandboxfusion.runners import RequestLimits, build_program
 from accord.apps.compat.scalebox import python_call
 from accord.apps.compat.scalebox.suites import Suite
 from accord.core.model.errors import Invalid
@@ -169,7 +169,7 @@ _HARNESSES: Mapping[str, _Harness] = {
 
 
 def function_suite(
-    language: str, code: str, tests: Sequence[FunctionTest], resources: Resources
+    language: str, code: str, tests: Sequence[FunctionTest], resources: RequestLimits
 ) -> Suite:
     """Return the suite that calls a function of the code. Raises Invalid."""
     infos = [
@@ -240,7 +240,10 @@ def _parse_json(text: Any) -> Any:
 
 
 def _python_suite(
-    code: str, tests: Sequence[FunctionTest], resources: Resources, infos: Sequence[dict[str, Any]]
+    code: str,
+    tests: Sequence[FunctionTest],
+    resources: RequestLimits,
+    infos: Sequence[dict[str, Any]],
 ) -> Suite:
     def build_cases() -> list[dict[str, Any]]:
         return [

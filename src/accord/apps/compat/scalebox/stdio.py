@@ -13,7 +13,7 @@ from accord.apps.compat.common import (
     run_compat_task,
 )
 from accord.apps.compat.sandboxfusion.api import API_NAME
-from accord.apps.compat.sandboxfusion.runners import Program, Resources, build_program
+from accord.apps.compat.sandboxfusion.runners import Program, RequestLimits, build_program
 from accord.apps.compat.scalebox.suites import CaseRun, Suite
 from accord.core.lifecycle.status import result_of
 from accord.core.model.errors import Invalid
@@ -38,7 +38,7 @@ StdioTest = tuple[str, str]
 
 def build_special_judge(code: str, language: str) -> Program:
     """Return the program that is asked about outputs that differ. It accepts one by exiting with 0."""
-    return build_program(language, code, Resources(), wrapper=_JUDGE_FILES_SCRIPT)
+    return build_program(language, code, RequestLimits(), wrapper=_JUDGE_FILES_SCRIPT)
 
 
 def stdio_suite(

@@ -19,7 +19,7 @@ from accord.apps.problems.catalog.schemas import (
     ProblemPath,
     ProblemsOut,
     ProblemsQuery,
-    ReadQuery,
+    ProblemVersionQuery,
     ToolchainsIn,
 )
 from accord.apps.problems.catalog.services import (
@@ -92,13 +92,13 @@ def index(query: ProblemsQuery) -> Response:
 
 
 @api.get("/<problem>", responses={200: ProblemOut}, operation_id="get_problem")
-def get(path: ProblemPath, query: ReadQuery) -> Response:
+def get(path: ProblemPath, query: ProblemVersionQuery) -> Response:
     """Read a problem: its statement, samples and rules."""
     return _problem_response(path.problem, query.version)
 
 
 @assignments_api.get("/problem", responses={200: ProblemOut}, operation_id="get_assigned_problem")
-def get_assigned(path: AssignmentPath, query: ReadQuery) -> Response:
+def get_assigned(path: AssignmentPath, query: ProblemVersionQuery) -> Response:
     """Read the problem of an assignment."""
     return _problem_response(path.reference, query.version)
 
@@ -111,7 +111,7 @@ def _problem_response(reference: str, version: int) -> Response:
 @api.get(
     "/<problem>/files/<path:name>", responses=_FILE_RESPONSES, operation_id="download_problem_file"
 )
-def download_file(path: ProblemFilePath, query: ReadQuery) -> Response:
+def download_file(path: ProblemFilePath, query: ProblemVersionQuery) -> Response:
     """Download a picture of a problem's statement, or an attachment."""
     return _file_response(path.problem, query.version, path.name)
 
@@ -119,7 +119,7 @@ def download_file(path: ProblemFilePath, query: ReadQuery) -> Response:
 @assignments_api.get(
     "/files/<path:name>", responses=_FILE_RESPONSES, operation_id="download_assignment_file"
 )
-def download_assigned_file(path: AssignmentFilePath, query: ReadQuery) -> Response:
+def download_assigned_file(path: AssignmentFilePath, query: ProblemVersionQuery) -> Response:
     """Download a picture or an attachment of an assignment's problem."""
     return _file_response(path.reference, query.version, path.name)
 

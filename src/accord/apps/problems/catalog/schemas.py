@@ -174,7 +174,7 @@ class ProblemsQuery(QueryModel):
     cursor: str = Field(default="", description="The previous page's 'next' value.")
 
 
-class ReadQuery(QueryModel):
+class ProblemVersionQuery(QueryModel):
     """The query parameters for reading a problem."""
 
     version: int = Field(

@@ -36,7 +36,7 @@ from accord.gateway.http.auth import current_services
 from accord.gateway.http.errors import STATUS_BY_CODE
 from accord.gateway.http.fairness import run_in_thread
 from accord.gateway.web.pages.forms import normalize_newlines
-from accord.gateway.web.pages.task import SourceFile
+from accord.gateway.web.pages.task import HighlightedFile
 from accord.gateway.web.widgets import diff
 from accord.gateway.web.widgets.highlight import highlight_lines
 
@@ -232,7 +232,7 @@ def _decode_preview(data: bytes, full_size: int) -> str:
 # -- the source ------------------------------------------------------------------------------
 
 
-def _highlight_sources(task: Task) -> tuple[list[SourceFile], list[str]]:
+def _highlight_sources(task: Task) -> tuple[list[HighlightedFile], list[str]]:
     """Return the submission's text files, and the names of the files that cannot be shown."""
     shown = []
     omitted = []
@@ -241,7 +241,9 @@ def _highlight_sources(task: Task) -> tuple[list[SourceFile], list[str]]:
             omitted.append(name)
         elif text:
             shown.append(
-                SourceFile(name=name, lines=highlight_lines(name, text), error_lines=frozenset())
+                HighlightedFile(
+                    name=name, lines=highlight_lines(name, text), error_lines=frozenset()
+                )
             )
     return shown, omitted
 

@@ -50,7 +50,7 @@ _log = logs.get_logger("upload")
 blueprint = Blueprint("upload", __name__, url_prefix="/upload-problem")
 
 
-class Event(msgspec.Struct, frozen=True):
+class UploadEvent(msgspec.Struct, frozen=True):
     """Something to show: ``kind`` is start, note, result, error or keepalive."""
 
     kind: str
@@ -91,7 +91,7 @@ def upload() -> Response | tuple[str, int]:
             get_editable_course(course)
     except AccordError as error:
         return _render_form(error.message), STATUS_BY_CODE.get(error.code, 500)
-    events: queue.Queue[Event | None] = queue.Queue()
+    events: queue.Queue[UploadEvent | None] = queue.Queue()
     with ExitStack() as stack:
         stack.callback(events.put, None)
         stack.enter_context(services.acquire_request_slot(who.user))
@@ -139,12 +139,12 @@ def _name_packages(files: Sequence[FileStorage], name: str) -> dict[str, FileSto
     }
 
 
-def _follow(events: queue.Queue[Event | None]) -> Iterator[Event]:
+def _follow(events: queue.Queue[UploadEvent | None]) -> Iterator[UploadEvent]:
     while True:
         try:
             event = events.get(timeout=_KEEPALIVE_SECONDS)
         except queue.Empty:
-            event = Event("keepalive")
+            event = UploadEvent("keepalive")
         if event is None:
             return
         yield event
@@ -153,25 +153,25 @@ def _follow(events: queue.Queue[Event | None]) -> Iterator[Event]:
 def _push_all(
     push: Callable[[Path], None],
     archives: Sequence[Path],
-    emit: Callable[[Event], None],
+    emit: Callable[[UploadEvent], None],
     resources: ExitStack,
 ) -> None:
     with resources:
         for archive in archives:
-            emit(Event("start", archive.name))
+            emit(UploadEvent("start", archive.name))
             try:
                 push(archive)
             except (AccordError, AccordClientError) as error:
-                emit(Event("error", error.message))
+                emit(UploadEvent("error", error.message))
             except Exception:  # noqa: BLE001  # nothing above this thread would report it
                 _log.exception("A package could not be pushed", extra={"action": "upload_failed"})
-                emit(Event("error", "The upload failed. The log of the gateway says where."))
+                emit(UploadEvent("error", "The upload failed. The log of the gateway says where."))
 
 
 def _push(
     client: Client,
     settings: Settings,
-    emit: Callable[[Event], None],
+    emit: Callable[[UploadEvent], None],
     course: str,
     options: AutograderOptions,
     force: bool,  # noqa: FBT001  # bound by partial
@@ -180,7 +180,7 @@ def _push(
     """Verify and store one package under the name of its file."""
 
     def report(text: str) -> None:
-        emit(Event("note", text))
+        emit(UploadEvent("note", text))
 
     directory = Path(tempfile.mkdtemp(dir=archive.parent))
     try:
@@ -196,7 +196,7 @@ def _push(
         )
     finally:
         run_in_thread(partial(shutil.rmtree, directory))
-    emit(Event("result", archive.name, trials, problem))
+    emit(UploadEvent("result", archive.name, trials, problem))
 
 
 def _audience_with(client: Client, problem: str, course: str) -> dict[str, object]:

@@ -10,7 +10,7 @@ import msgspec
 from flask import Response, g, request
 from werkzeug.exceptions import HTTPException
 
-from accord.apps.workspaces.session import Interrupted, NoRoom
+from accord.apps.workspaces.session import ContainerEnded, NoRoom
 from accord.core.model.errors import AccordError, Invalid
 from accord.gateway.api.responses import plain_json_response
 from accord.gateway.buffers import REQUEST_MEMORY, Buffer, OverBudget
@@ -89,7 +89,7 @@ def describe_error(error: AccordError | HTTPException) -> tuple[int, str]:
     # Harbor, a client of E2B, waits for capacity if it finds these words.
     if isinstance(error, NoRoom):
         return 429, f"You have reached the maximum number of concurrent sandboxes. {error.message}"
-    if isinstance(error, Interrupted):  # clients would report a 503 as a timeout of the command
+    if isinstance(error, ContainerEnded):  # clients would report a 503 as a timeout of the command
         return 500, error.message
     if isinstance(error, OverBudget):
         return 429, error.message

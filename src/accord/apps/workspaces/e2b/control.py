@@ -29,7 +29,7 @@ from accord.apps.workspaces.model import (
     DEFAULT_MEMORY_BYTES,
     DEFAULT_TIMEOUT_SECONDS,
     PAUSED_TTL_SECONDS,
-    Deadline,
+    DeadlineChange,
     Expiry,
     Setup,
     Snapshot,
@@ -284,11 +284,11 @@ def connect(sandbox_id: str) -> Response:
     body = parse_body(_Timeout)
     was_paused = session.workspace.is_paused(current_services().clock.now())
     if was_paused and body.memory is False:
-        session.move_deadline(Deadline(seconds=0.0, pause=Expiry.STOP))
+        session.move_deadline(DeadlineChange(seconds=0.0, pause=Expiry.STOP))
     seconds = services.check_timeout(
         DEFAULT_TIMEOUT_SECONDS if body.timeout is None else body.timeout
     )
-    session.move_deadline(Deadline(seconds=seconds, only_extends=True))
+    session.move_deadline(DeadlineChange(seconds=seconds, only_extends=True))
     return plain_json_response(_describe(session.workspace), 201 if was_paused else 200)
 
 
@@ -299,7 +299,7 @@ def set_timeout(sandbox_id: str) -> Response:
     seconds = parse_body(_Timeout).timeout
     if seconds is None or session.workspace.is_paused(current_services().clock.now()):
         raise Invalid("Only a running sandbox can get a timeout, and the request must have one.")
-    session.move_deadline(Deadline(seconds=services.check_timeout(seconds)))
+    session.move_deadline(DeadlineChange(seconds=services.check_timeout(seconds)))
     return Response(status=204)
 
 

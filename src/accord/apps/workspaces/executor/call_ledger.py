@@ -8,7 +8,7 @@ from collections.abc import Callable
 
 from cachetools import TTLCache
 
-from accord.apps.workspaces.protocol import Outcome, Reply
+from accord.apps.workspaces.protocol import CallState, Reply
 from accord.core.model.errors import Unavailable
 from accord.ports.clock import Clock
 
@@ -46,7 +46,7 @@ class CallLedger:
         finally:
             with self._lock:
                 self._running.discard(call_id)
-                if reply.outcome is not Outcome.NOT_STARTED and not is_repeatable:
+                if reply.outcome is not CallState.NOT_STARTED and not is_repeatable:
                     self._performed[call_id] = True
                     self._replies[call_id] = reply
         return reply
@@ -58,4 +58,4 @@ def _measure_reply(reply: Reply) -> int:
 
 def _describe_forgotten(call_id: str) -> Reply:
     message = "The request may have been performed, but its result was lost."
-    return Reply(id=call_id, outcome=Outcome.FAILED, error_code=Unavailable.code, message=message)
+    return Reply(id=call_id, outcome=CallState.FAILED, error_code=Unavailable.code, message=message)

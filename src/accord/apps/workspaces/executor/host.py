@@ -30,7 +30,7 @@ from accord.apps.workspaces.executor.runtime import Runtime
 from accord.apps.workspaces.executor.self_test import run_self_test
 from accord.apps.workspaces.executor.shares import CorePool, SharedPool
 from accord.apps.workspaces.executor.tenant import HostParts, Tenant
-from accord.apps.workspaces.protocol import Call, Host, Outcome, Reply
+from accord.apps.workspaces.protocol import Call, CallState, Host, Reply
 from accord.apps.workspaces.settings import WorkspaceSettings
 from accord.clock import BackgroundLoop
 from accord.config import Settings
@@ -224,23 +224,23 @@ class WorkspaceHost:
         reply = partial(Reply, id=call.id)
         # The call was queued before this executor restarted.
         if call.session != self._kernel.info.registration:
-            return reply(outcome=Outcome.NOT_STARTED)
+            return reply(outcome=CallState.NOT_STARTED)
         try:
             if isinstance(operation, protocol.Refresh):
                 if tenant := self._tenants.get(call.workspace):
                     tenant.refresh()
-                return reply(outcome=Outcome.DONE, result=msgspec.msgpack.encode(None))
+                return reply(outcome=CallState.DONE, result=msgspec.msgpack.encode(None))
             tenant = self._find_tenant(call)
             instance = tenant.start()
             if instance.is_paused:  # the notification to resume may have been lost
                 tenant.refresh()
             return self._perform_in(tenant, instance, call.id, operation)
         except NotStarted:
-            return reply(outcome=Outcome.NOT_STARTED, is_moving=True)
+            return reply(outcome=CallState.NOT_STARTED, is_moving=True)
         except (NotFound, Unavailable, Stopped) as error:
-            return reply(outcome=Outcome.NOT_STARTED, message=str(error))
+            return reply(outcome=CallState.NOT_STARTED, message=str(error))
         except AccordError as error:
-            return reply(outcome=Outcome.FAILED, error_code=error.code, message=error.message)
+            return reply(outcome=CallState.FAILED, error_code=error.code, message=error.message)
 
     def _perform_in(
         self, tenant: Tenant, instance: Instance, call_id: str, operation: protocol.Operation
@@ -255,14 +255,14 @@ class WorkspaceHost:
                 if isinstance(error, AccordError)
                 else f"Its executor has failed: {error}."
             )
-            return reply(outcome=Outcome.LOST, is_moving=True)
+            return reply(outcome=CallState.LOST, is_moving=True)
         except AccordError as error:
             if (
                 instance.is_stopping or not instance.container.is_alive
             ):  # the container's end may have caused the error
-                return reply(outcome=Outcome.LOST, is_moving=True)
-            return reply(outcome=Outcome.FAILED, error_code=error.code, message=error.message)
-        return reply(outcome=Outcome.DONE, result=msgspec.msgpack.encode(result))
+                return reply(outcome=CallState.LOST, is_moving=True)
+            return reply(outcome=CallState.FAILED, error_code=error.code, message=error.message)
+        return reply(outcome=CallState.DONE, result=msgspec.msgpack.encode(result))
 
     def _find_tenant(self, call: Call) -> Tenant:
         """Return the tenant for the call's workspace and generation, creating it if necessary.

@@ -22,7 +22,7 @@ DEFAULT_HOME = f"/home/{DEFAULT_USER}"
 _MAX_FILE_BYTES = 4 << 20
 
 
-class Account:
+class UnixAccount:
     """The identity of a process. ``name`` is ``USER`` or ``USER:GROUP``, each a name or a number.
 
     Creating it raises OSError if the container has no such user or group.
@@ -55,14 +55,14 @@ class Account:
         return os.path.normpath(os.path.join(home, path[1:].lstrip("/")))
 
 
-def find_single_account(name: str, *, is_default: bool) -> Account:
+def find_single_account(name: str, *, is_default: bool) -> UnixAccount:
     """Return root, the only account of a container with a single uid. Raises OSError for any other.
 
     Root stands in for the default user, unless a request has named that user.
     """
     if name == DEFAULT_USER and is_default:
         os.makedirs(DEFAULT_HOME, exist_ok=True)
-        account = Account("root")
+        account = UnixAccount("root")
         account.home = DEFAULT_HOME
         return account
     if not set(name.split(":")) <= {"root", "0"}:
@@ -70,7 +70,7 @@ def find_single_account(name: str, *, is_default: bool) -> Account:
             f"Nothing can run as {name}, because this workspace has only the user root. Ask an "
             "administrator to switch off workspaces.single_user"
         )
-    return Account("root")
+    return UnixAccount("root")
 
 
 def _parse_id(text: str, kind: str) -> int:

@@ -23,7 +23,7 @@ import warnings  # noqa: F401 - os.execvpe imports it
 from accord.apps.workspaces.guest.accounts import (
     DEFAULT_HOME,
     DEFAULT_USER_ID,
-    Account,
+    UnixAccount,
     append_line,
     find_single_account,
 )
@@ -143,7 +143,7 @@ class Agent:
         if self._is_single_user:
             account = find_single_account(options["user"], is_default=options["is_default_user"])
         else:
-            account = Account(options["user"])
+            account = UnixAccount(options["user"])
         options["cwd"] = account.expand_home(options["cwd"])
         if options["cwd"].rstrip("/.") == DEFAULT_HOME:  # clients assume that it exists
             os.makedirs(DEFAULT_HOME, exist_ok=True)
@@ -178,7 +178,9 @@ class Agent:
         fcntl.ioctl(master, _TIOCSPTLCK, bytes(4))
         child_fds.append(fcntl.ioctl(master, _TIOCGPTPEER, flags))
 
-    def _run_child(self, options: dict[str, Any], account: Account, streams: list[int]) -> NoReturn:
+    def _run_child(
+        self, options: dict[str, Any], account: UnixAccount, streams: list[int]
+    ) -> NoReturn:
         exit_code = 127
         argv = options["argv"]
         try:

@@ -18,7 +18,7 @@ import shutil
 import stat
 import struct
 
-from accord.apps.workspaces.guest.accounts import Account, read_names
+from accord.apps.workspaces.guest.accounts import UnixAccount, read_names
 from accord.apps.workspaces.guest.layers import remove
 from accord.sandbox.guest.image_init import call_libc
 
@@ -230,7 +230,7 @@ _HELPERS: dict[str, Callable[..., None]] = {
 }
 
 
-def run_helper(name: str, arguments: str, account: Account) -> int:
+def run_helper(name: str, arguments: str, account: UnixAccount) -> int:
     """Run a helper and return its exit code.
 
     ``arguments`` is a JSON list, whose paths may start with ``~``.

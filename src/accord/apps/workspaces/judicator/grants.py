@@ -11,7 +11,7 @@ import contextlib
 from accord.apps.workspaces.grants import Grant, Grants, SignedAddress
 from accord.apps.workspaces.interface import GrantCalls, WorkspaceCalls
 from accord.apps.workspaces.judicator.handler import WORKSPACE_PREFIX, scan_workspaces
-from accord.apps.workspaces.model import Deadline, Expiry
+from accord.apps.workspaces.model import DeadlineChange, Expiry
 from accord.core.model.errors import NotFound
 from accord.core.model.serialization import Decoder, encode
 from accord.core.model.user import LOCAL_USER, Role
@@ -81,7 +81,7 @@ class EndLostAccess:
             is_candidate = token.user in removed and token.role.includes(Role.SUBMITTER)
             if is_candidate and self._accounts.authenticate(token.hash):
                 removed.remove(token.user)
-        pause = Deadline(seconds=0.0, pause=Expiry.FREEZE)
+        pause = DeadlineChange(seconds=0.0, pause=Expiry.FREEZE)
         for workspace_id, user in owners.items():
             if user in removed:
                 with contextlib.suppress(NotFound):  # it has just been deleted

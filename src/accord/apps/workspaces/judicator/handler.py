@@ -20,7 +20,7 @@ from accord.apps.workspaces.judicator import placement
 from accord.apps.workspaces.judicator.relay import Relay
 from accord.apps.workspaces.model import (
     MAX_HISTORY_ENTRIES,
-    Deadline,
+    DeadlineChange,
     Expiry,
     Setup,
     Snapshot,
@@ -77,7 +77,7 @@ class WorkspaceHandler(WorkspaceCalls):
         now = self._store.now()
         created = move_deadline(
             replace(workspace, created_at=now),
-            Deadline(seconds=_START_SECONDS, pause=Expiry.KILL),
+            DeadlineChange(seconds=_START_SECONDS, pause=Expiry.KILL),
             now,
         )
         document = encode(created)
@@ -154,7 +154,7 @@ class WorkspaceHandler(WorkspaceCalls):
         latest = heapq.nlargest(MAX_WORKSPACES_PER_USER, summaries, key=lambda w: w.expires_at)
         return Workspaces(tuple(sorted(latest, key=lambda w: -w.created_at)), now)
 
-    def move_workspace_deadline(self, workspace_id: str, deadline: Deadline) -> Workspace:
+    def move_workspace_deadline(self, workspace_id: str, deadline: DeadlineChange) -> Workspace:
         return self._change(workspace_id, lambda w: move_deadline(w, deadline, self._store.now()))
 
     def set_network_rules(self, workspace_id: str, rules: NetworkRules) -> None:

@@ -16,7 +16,7 @@ from functools import partial
 from cachetools import TTLCache
 
 from accord.apps.workspaces.interface import RelayCalls
-from accord.apps.workspaces.protocol import Call, Calls, Host, Hosts, Outcome, Reply
+from accord.apps.workspaces.protocol import Call, Calls, CallState, Host, Hosts, Reply
 from accord.clock import call_in_thread
 from accord.core.model.errors import Unavailable
 from accord.judicator.state.probe import Probe
@@ -127,7 +127,7 @@ class Relay(RelayCalls):
     def relay_call(self, call: Call, wait: float) -> Reply:
         if self._find_local(call.executor, call.session):
             reply = self.deliver_call(call, wait)
-            if reply.outcome is not Outcome.NOT_STARTED or self._find_local(
+            if reply.outcome is not CallState.NOT_STARTED or self._find_local(
                 call.executor, call.session
             ):
                 return reply
@@ -135,15 +135,15 @@ class Relay(RelayCalls):
         host, peer = self._remote_hosts.get(call.executor) or (None, None)
         if host is None or peer is None or host.session != call.session:
             self._refresh_remote_hosts()
-            return Reply(id=call.id, outcome=Outcome.NOT_STARTED)
+            return Reply(id=call.id, outcome=CallState.NOT_STARTED)
         try:
             reply = peer.call(RelayCalls.deliver_call, call, wait)
         except Unavailable as error:
             is_unknown = error.fields.get("done") == "unknown"
             reply = Reply(
-                id=call.id, outcome=Outcome.PENDING if is_unknown else Outcome.NOT_STARTED
+                id=call.id, outcome=CallState.PENDING if is_unknown else CallState.NOT_STARTED
             )
-        if reply.outcome in (Outcome.PENDING, Outcome.NOT_STARTED):
+        if reply.outcome in (CallState.PENDING, CallState.NOT_STARTED):
             self._refresh_remote_hosts()
         return reply
 
@@ -153,7 +153,7 @@ class Relay(RelayCalls):
         with self._lock:
             mailbox = self._find_local(call.executor, call.session)
             if mailbox is None or self._is_closed:
-                return Reply(id=call.id, outcome=Outcome.NOT_STARTED)
+                return Reply(id=call.id, outcome=CallState.NOT_STARTED)
             self._waiters[key] = waiter
             mailbox.calls.append(call)
             mailbox.has_calls.notify_all()
@@ -167,7 +167,7 @@ class Relay(RelayCalls):
                 del self._waiters[key]
             if is_queued := any(queued is call for queued in mailbox.calls):
                 mailbox.calls.remove(call)
-        outcome = Outcome.NOT_STARTED if is_queued else Outcome.PENDING
+        outcome = CallState.NOT_STARTED if is_queued else CallState.PENDING
         return waiter.reply or Reply(id=call.id, outcome=outcome)
 
     def list_hosts(self) -> Hosts:

@@ -93,7 +93,7 @@ def _live_output(view: TaskView) -> str:
 # -- the source ------------------------------------------------------------------------------
 
 
-class SourceFile(msgspec.Struct, frozen=True, kw_only=True):
+class HighlightedFile(msgspec.Struct, frozen=True, kw_only=True):
     """A syntax-highlighted source file."""
 
     name: str
@@ -102,7 +102,7 @@ class SourceFile(msgspec.Struct, frozen=True, kw_only=True):
     """Line numbers mentioned by an exception or a compiler error."""
 
 
-def _source_files(task: Task, errors: list[Location]) -> list[SourceFile]:
+def _source_files(task: Task, errors: list[Location]) -> list[HighlightedFile]:
     files = task.spec.source.files if task.spec.source else {}
     source_files = []
     for name, content in list(files.items())[:_MAX_SOURCE_FILES]:
@@ -111,7 +111,9 @@ def _source_files(task: Task, errors: list[Location]) -> list[SourceFile]:
         if text and "\0" not in text:
             error_lines = frozenset(error.line for error in errors if error.file == name)
             source_files.append(
-                SourceFile(name=name, lines=highlight_lines(name, text), error_lines=error_lines)
+                HighlightedFile(
+                    name=name, lines=highlight_lines(name, text), error_lines=error_lines
+                )
             )
     return source_files
 

@@ -45,7 +45,7 @@ Different parameter values often fail for different reasons.
 """
 
 
-class Failure(msgspec.Struct, frozen=True):
+class FailedItem(msgspec.Struct, frozen=True):
     """A failed task, or one failed function call of it."""
 
     task: TaskSummary
@@ -63,7 +63,7 @@ class StatusFailures(msgspec.Struct, frozen=True, kw_only=True):
     total: int
     sampled: int
     """How many of these tasks were examined."""
-    groups: Sequence[Sequence[Failure]]
+    groups: Sequence[Sequence[FailedItem]]
     """The failures grouped by cause, with the largest group first."""
 
 
@@ -97,7 +97,7 @@ def _sample_tasks(view: BatchView, status: Status, size: int) -> list[TaskSummar
 
 
 def _group_sample(status: Status, total: int, sample: Sequence[TaskSummary]) -> StatusFailures:
-    groups: dict[tuple[str, str], list[Failure]] = defaultdict(list)
+    groups: dict[tuple[str, str], list[FailedItem]] = defaultdict(list)
     sampled = 0
     for summary in sample:
         if sum(map(len, groups.values())) >= _MAX_SAMPLED_CALLS:
@@ -110,22 +110,22 @@ def _group_sample(status: Status, total: int, sample: Sequence[TaskSummary]) -> 
     return StatusFailures(status=status, total=total, sampled=sampled, groups=largest_first)
 
 
-def _signature_of(failure: Failure) -> str:
+def _signature_of(failure: FailedItem) -> str:
     """Return what failures with the same cause have in common: the message without numbers and strings."""
     if failure.ending.endswith(" limit"):  # the program's last line only says how far it got
         return ""
     return mask_variable_parts(failure.message)
 
 
-def _find_failures(summary: TaskSummary, task: Task) -> Iterator[Failure]:
+def _find_failures(summary: TaskSummary, task: Task) -> Iterator[FailedItem]:
     failed_calls = [row for row in read_calls(task) if row.error]
     for row in failed_calls:
-        yield Failure(summary, "", shorten_line(row.error), shorten_line(row.call))
+        yield FailedItem(summary, "", shorten_line(row.error), shorten_line(row.call))
     ending, message = _describe_ending(summary, task)
     # A task of ``accord.futures`` exits with 1 if a call has raised. Any other ending is a separate
     # failure.
     if not failed_calls or ending != "exit code 1":
-        yield Failure(summary, ending, shorten_line(message))
+        yield FailedItem(summary, ending, shorten_line(message))
 
 
 def _describe_ending(summary: TaskSummary, task: Task) -> tuple[str, str]:

@@ -48,7 +48,7 @@ PERIODS: Mapping[str, Period] = {
 }
 
 
-class Segment(msgspec.Struct, frozen=True, kw_only=True):
+class ColumnSegment(msgspec.Struct, frozen=True, kw_only=True):
     """The runs of one column with one outcome. Positions are in percent, from the top left."""
 
     outcome: RunCategory
@@ -64,7 +64,7 @@ class HistoryChart(msgspec.Struct, frozen=True, kw_only=True):
     """The columns of one period."""
 
     period: Period
-    segments: Sequence[Segment]
+    segments: Sequence[ColumnSegment]
     axis_max: int
     """The number of runs at the top of the vertical axis. It is even, so that the middle has a label."""
     totals: Mapping[RunCategory, int]
@@ -86,7 +86,7 @@ def build_history_chart(activity: Activity, period: Period) -> HistoryChart:
             height = max(_MIN_SEGMENT_PERCENT, 100 * column[outcome] / axis_max)
             top = max(0.0, top - height)
             segments.append(
-                Segment(
+                ColumnSegment(
                     outcome=outcome,
                     count=column[outcome],
                     age_seconds=age * width,

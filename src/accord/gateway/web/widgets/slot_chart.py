@@ -15,9 +15,9 @@ from accord.core.model.ids import ExecutorName, TaskId
 from accord.core.scheduling.activity import (
     ACTIVITY_WINDOW_SECONDS,
     Activity,
-    Run,
     RunAggregate,
     RunCategory,
+    RunInterval,
 )
 from accord.core.scheduling.executor import Executor
 from accord.core.scheduling.matching import accepts_work
@@ -42,7 +42,7 @@ _MIN_BAR_PERCENT = 0.15
 class RunBar(msgspec.Struct, frozen=True, kw_only=True):
     """A run in the chart. ``start`` and ``width`` are in percent; rows count from the top."""
 
-    run: Run
+    run: RunInterval
     can_open: bool
     """True if the user may open the task."""
     row: int
@@ -130,7 +130,7 @@ def utilization_by_executor(
     }
 
 
-def _runs_and_sums(activity: Activity) -> Sequence[Run | RunAggregate]:
+def _runs_and_sums(activity: Activity) -> Sequence[RunInterval | RunAggregate]:
     return [*activity.runs, *activity.aggregates]
 
 
@@ -187,7 +187,7 @@ def _column_paths(
     return {kind: "".join(parts) for kind, parts in paths.items()}
 
 
-def _make_bar(run: Run, row: int, now: float, *, can_open: bool) -> RunBar:
+def _make_bar(run: RunInterval, row: int, now: float, *, can_open: bool) -> RunBar:
     begin = max(0.0, 100 * (1 - (now - run.begin) / ACTIVITY_WINDOW_SECONDS))
     end = min(100.0, 100 * (1 - (now - run.end) / ACTIVITY_WINDOW_SECONDS))
     return RunBar(

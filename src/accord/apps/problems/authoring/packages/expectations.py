@@ -19,7 +19,7 @@ from accord.apps.problems.authoring.packages.model import (
     Expectation,
 )
 from accord.apps.problems.authoring.packages.programs import accord_language
-from accord.apps.problems.authoring.packages.settings import Settings
+from accord.apps.problems.authoring.packages.settings import PackageSettings
 from accord.client.case_directories import list_directory
 from accord.client.programs import list_files
 
@@ -100,15 +100,17 @@ def find_configured_examples(
 
     ``test_paths`` maps each test case's name to its path under ``data``. Warnings are added to ``notes``.
     """
-    file = Settings.load(root / "submissions/submissions.yaml")
-    sections = {name: Settings(rules, file.location) for name, rules in _DEFAULT_RULES.items()}
+    file = PackageSettings.load(root / "submissions/submissions.yaml")
+    sections = {
+        name: PackageSettings(rules, file.location) for name, rules in _DEFAULT_RULES.items()
+    }
     for pattern in file.values:
         section = file.section(pattern)
-        sections[pattern] = Settings(
+        sections[pattern] = PackageSettings(
             {**_DEFAULT_RULES.get(pattern, {}), **section.values}, section.location
         )
     submissions = dict(_list_submissions(root))
-    matching: dict[str, list[Settings]] = {name: [] for name in submissions}
+    matching: dict[str, list[PackageSettings]] = {name: [] for name in submissions}
     expectations: dict[str, list[Expectation]] = {name: [] for name in submissions}
     for pattern, section in sections.items():
         label = (
@@ -138,7 +140,7 @@ def find_configured_examples(
 
 
 def _read_rules(
-    section: Settings, label: str, test_paths: Mapping[str, str], group_names: Sequence[str]
+    section: PackageSettings, label: str, test_paths: Mapping[str, str], group_names: Sequence[str]
 ) -> Iterator[Expectation]:
     """Yield the expectation for all test cases, then those for the patterns of test cases."""
     if any(key in section for key in _RULE_KEYS):
@@ -147,7 +149,9 @@ def _read_rules(
         if key in (*_RULE_KEYS, *_SUBMISSION_KEYS):
             continue
         if not isinstance(value, Mapping):
-            Settings({key: value}, section.location).reject_unknown(_RULE_KEYS + _SUBMISSION_KEYS)
+            PackageSettings({key: value}, section.location).reject_unknown(
+                _RULE_KEYS + _SUBMISSION_KEYS
+            )
         scoped = section.section(key)
         scoped.reject_unknown(_RULE_KEYS)
         scope = [name for name, path in test_paths.items() if matches_glob(key, path)]
@@ -160,7 +164,9 @@ def _read_rules(
         yield _read_rule(scoped, "", key, scope=scope, groups=groups)
 
 
-def _read_rule(section: Settings, label: str, pattern: str = "", **scope: Any) -> Expectation:
+def _read_rule(
+    section: PackageSettings, label: str, pattern: str = "", **scope: Any
+) -> Expectation:
     permitted = section.words("permitted", VERDICT_CODES) or VERDICT_CODES
     required = section.words("required", VERDICT_CODES) or VERDICT_CODES
     usage = section.choice("use_for_time_limit", ("True", "False", "lower", "upper"), "True")

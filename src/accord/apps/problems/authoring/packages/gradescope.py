@@ -7,7 +7,7 @@ import tarfile
 from pathlib import Path
 
 from accord.apps.problems.authoring.packages.model import Autograder, ProblemPackage
-from accord.apps.problems.authoring.packages.settings import Settings
+from accord.apps.problems.authoring.packages.settings import PackageSettings
 from accord.apps.problems.authoring.packages.statements import read_statement
 
 _PROBLEM_KEYS = ("title", "limits", "audience", "requires", "max_source_bytes", "exam")
@@ -41,7 +41,7 @@ def read_autograder(root: Path, scratch: Path) -> ProblemPackage:
         raise ValueError(
             f"{root} has run_autograder, but no setup.sh. Add it, even if it is empty."
         )
-    settings = Settings.load(root / "accord.yaml")
+    settings = PackageSettings.load(root / "accord.yaml")
     settings.reject_unknown((*_PROBLEM_KEYS, *_OWN_KEYS))
     problem = {key: value for key, value in settings.values.items() if key in _PROBLEM_KEYS}
     notes = []

@@ -13,7 +13,7 @@ from typing import Any
 
 from accord.apps.problems.authoring.packages.input_validators import Input
 from accord.apps.problems.authoring.packages.model import ExampleOutput, Interval
-from accord.apps.problems.authoring.packages.settings import Settings
+from accord.apps.problems.authoring.packages.settings import PackageSettings
 from accord.client.case_directories import find_cases, list_directory
 from accord.client.programs import list_files
 
@@ -69,7 +69,7 @@ def uses_legacy_graders(data_dir: Path) -> bool:
 
     Packages in a draft of 2025-09 may have them too, because problemtools expects them there.
     """
-    files = (Settings.load(path) for path in data_dir.rglob("testdata.yaml"))
+    files = (PackageSettings.load(path) for path in data_dir.rglob("testdata.yaml"))
     return any(key in settings for settings in files for key in _LEGACY_GRADING_KEYS)
 
 
@@ -104,7 +104,7 @@ class GroupTree:
         """The path under ``data`` of each test case, by its name."""
         self.score_ranges: dict[str, Interval] = {}
         self.notes: list[str] = []
-        self._case_settings: dict[Path, Settings] = {}
+        self._case_settings: dict[Path, PackageSettings] = {}
         """The settings of each test case, by the input file."""
 
     # -- the legacy format ---------------------------------------------------------------
@@ -129,7 +129,7 @@ class GroupTree:
     ) -> None:
         own = self._load_config(directory)
         own.reject_unknown(_LEGACY_KEYS)
-        settings = Settings({**inherited, **own.values, **overrides}, own.location)
+        settings = PackageSettings({**inherited, **own.values, **overrides}, own.location)
         name = self._name(directory)
         group = self._add_group(name, parent, **self._legacy_rules(settings, name))
         case_rules = {
@@ -154,7 +154,7 @@ class GroupTree:
         if not group["cases"] and len(self.groups) == position:
             self.groups.pop()
 
-    def _legacy_rules(self, settings: Settings, name: str) -> dict[str, Any]:
+    def _legacy_rules(self, settings: PackageSettings, name: str) -> dict[str, Any]:
         on_reject = settings.choice("on_reject", ("break", "continue"), "break")
         rules: dict[str, Any] = {"stop_at_failure": on_reject == "break", "verdict": "worst_error"}
         if settings.choice("grading", ("default", "custom"), "default") == "custom":
@@ -196,7 +196,7 @@ class GroupTree:
         self,
         directory: Path,
         parent: str,
-        settings: Settings,
+        settings: PackageSettings,
         max_score: float | None,
         *,
         draft: bool,
@@ -227,10 +227,10 @@ class GroupTree:
     def _score_group(
         self,
         group: dict[str, Any],
-        settings: Settings,
+        settings: PackageSettings,
         mode: str,
         max_score: float | None,
-        children: Mapping[Path, Settings],
+        children: Mapping[Path, PackageSettings],
         *,
         draft: bool,
     ) -> float | None:
@@ -278,12 +278,12 @@ class GroupTree:
         group["aggregation"] = mode
         return part_score
 
-    def _max_score(self, settings: Settings, default: float | None) -> float | None:
+    def _max_score(self, settings: PackageSettings, default: float | None) -> float | None:
         if "max_score" not in settings:
             return default
         return None if settings.text("max_score") == "unbounded" else settings.number("max_score")
 
-    def _requirements(self, settings: Settings, name: str) -> list[str]:
+    def _requirements(self, settings: PackageSettings, name: str) -> list[str]:
         earlier = [
             group["name"] for group in self.groups if not f"{name}/".startswith(f"{group['name']}/")
         ]
@@ -294,7 +294,7 @@ class GroupTree:
                 raise settings.error("require_pass", message)
         return [word for word in required if word in earlier]
 
-    def _load_current(self, directory: Path, parent: Settings | None) -> Settings:
+    def _load_current(self, directory: Path, parent: PackageSettings | None) -> PackageSettings:
         own = self._load_config(directory)
         scoring = own.section("scoring")
         scoring.reject_unknown(_DRAFT_SCORING_KEYS)
@@ -305,17 +305,17 @@ class GroupTree:
             k: v for k, v in (parent.values if parent else {}).items() if k in _INHERITED_KEYS
         }
         values |= {_DRAFT_SCORING_KEYS[key]: value for key, value in scoring.values.items()}
-        settings = Settings(values | own.values, own.location)
+        settings = PackageSettings(values | own.values, own.location)
         if not self._scoring:
             self._reject_scoring_keys(settings, "needs type: scoring in problem.yaml")
         return settings
 
-    def _reject_scoring_keys(self, settings: Settings, message: str) -> None:
+    def _reject_scoring_keys(self, settings: PackageSettings, message: str) -> None:
         for key in _SCORING_KEYS:
             if key in settings:
                 raise settings.error(key, message)
 
-    def _collect_cases(self, directory: Path, settings: Settings) -> list[dict[str, Any]]:
+    def _collect_cases(self, directory: Path, settings: PackageSettings) -> list[dict[str, Any]]:
         """Return the test cases in and below a directory whose subdirectories are not groups."""
         cases = []
         for part in self._parts(directory):
@@ -348,10 +348,12 @@ class GroupTree:
         directory = self._data_dir / "invalid_input"
         inputs = list[Input]()
         for path in sorted(directory.rglob("*.in")):
-            own = Settings.load(path.with_suffix(".yaml"))
+            own = PackageSettings.load(path.with_suffix(".yaml"))
             parents = (p for p in reversed(path.parents) if p.is_relative_to(self._data_dir))
             configs = (*map(self._load_config, parents), own)
-            settings = Settings({k: v for c in configs for k, v in c.values.items()}, own.location)
+            settings = PackageSettings(
+                {k: v for c in configs for k, v in c.values.items()}, own.location
+            )
             name = path.relative_to(self._data_dir).with_suffix("").as_posix()
             inputs.append(({"name": name, "stdin": path}, settings))
         return inputs
@@ -385,11 +387,11 @@ class GroupTree:
     def _validator_score(self, rule: str) -> dict[str, str]:
         return {"validator_score": rule} if self._has_validator else {}
 
-    def _load_config(self, directory: Path) -> Settings:
+    def _load_config(self, directory: Path) -> PackageSettings:
         paths = [directory / name for name in _CONFIG_FILES if (directory / name).is_file()]
         if len(paths) > 1:
             raise ValueError(f"{directory} has both {' and '.join(_CONFIG_FILES)}. Keep one.")
-        return Settings.load(paths[0]) if paths else Settings({}, str(directory))
+        return PackageSettings.load(paths[0]) if paths else PackageSettings({}, str(directory))
 
     def _parts(self, directory: Path) -> Sequence[Path | dict[str, Any]]:
         """Return a directory's test cases and subdirectories, in the format's lexicographic order."""
@@ -406,12 +408,12 @@ class GroupTree:
             parts[f"{case['name']}.ans"] = case  # problemtools sorts by this name
         return [parts[name] for name in sorted(parts)]
 
-    def _load_case(self, case: Mapping[str, Any], group: Settings) -> dict[str, Any]:
+    def _load_case(self, case: Mapping[str, Any], group: PackageSettings) -> dict[str, Any]:
         """Return a test case with its own settings and those of its group."""
         stdin: Path = case["stdin"]
-        own = Settings.load(stdin.with_suffix(".yaml"))
+        own = PackageSettings.load(stdin.with_suffix(".yaml"))
         own.reject_unknown(_CASE_KEYS)
-        settings = Settings(
+        settings = PackageSettings(
             group.values | own.values, own.location if own.values else group.location
         )
         self._case_settings[stdin] = settings
@@ -430,7 +432,7 @@ class GroupTree:
         return {**case, "name": name, **{key: value for key, value in fields.items() if value}}
 
 
-def _validator_args(settings: Settings) -> tuple[str, ...]:
+def _validator_args(settings: PackageSettings) -> tuple[str, ...]:
     key = (
         "output_validator_args" if "output_validator_args" in settings else "output_validator_flags"
     )

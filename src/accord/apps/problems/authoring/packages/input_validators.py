@@ -9,7 +9,7 @@ from typing import Any
 
 from accord.apps.problems.authoring.packages.expectations import special_language
 from accord.apps.problems.authoring.packages.model import InputValidator
-from accord.apps.problems.authoring.packages.settings import Settings
+from accord.apps.problems.authoring.packages.settings import PackageSettings
 from accord.client.case_directories import list_directory
 from accord.client.programs import list_files, load_program
 
@@ -17,7 +17,7 @@ _DIRECTORY_NAMES = ("input_validators", "input_format_validators")
 _HEADER_SUFFIXES = (".h", ".hpp")
 _IGNORED_SUFFIXES = (*_HEADER_SUFFIXES, ".md", ".txt")
 
-Input = tuple[Mapping[str, Any], Settings]
+Input = tuple[Mapping[str, Any], PackageSettings]
 """A test case, and its settings with those of its group."""
 
 
@@ -61,7 +61,9 @@ def _load_validator(
     return {}
 
 
-def _build_case(case: Mapping[str, Any], settings: Settings, validator: Path) -> dict[str, Any]:
+def _build_case(
+    case: Mapping[str, Any], settings: PackageSettings, validator: Path
+) -> dict[str, Any]:
     args = [*_find_args(settings, validator), *case.get("args", ())]
     return {
         "name": case["name"],
@@ -71,7 +73,7 @@ def _build_case(case: Mapping[str, Any], settings: Settings, validator: Path) ->
     }
 
 
-def _find_args(settings: Settings, validator: Path) -> Sequence[str]:
+def _find_args(settings: PackageSettings, validator: Path) -> Sequence[str]:
     """Return a validator's arguments, which the settings give for all validators or by name."""
     key = "input_validator_args" if "input_validator_args" in settings else "input_validator_flags"
     if not isinstance(settings.values.get(key), Mapping):

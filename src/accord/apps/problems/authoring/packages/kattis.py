@@ -24,7 +24,7 @@ from accord.apps.problems.authoring.packages.programs import (
     find_program,
     load_included_code,
 )
-from accord.apps.problems.authoring.packages.settings import Settings, suggest
+from accord.apps.problems.authoring.packages.settings import PackageSettings, suggest
 from accord.apps.problems.authoring.packages.statements import read_statement
 from accord.client.programs import load_checker, load_program
 
@@ -116,7 +116,7 @@ def read_kattis(root: Path, scratch: Path) -> ProblemPackage:
 
     A package with constants is copied to ``scratch``.
     """
-    meta = Settings.load(root / "problem.yaml")
+    meta = PackageSettings.load(root / "problem.yaml")
     ini = _load_ini(root / "domjudge-problem.ini")
     for key in meta.values.keys() & _LIMIT_KEYS:
         raise meta.error(key, "belongs under limits. Indent it there")
@@ -176,7 +176,7 @@ def read_kattis(root: Path, scratch: Path) -> ProblemPackage:
 
 
 def _check_keys(
-    settings: Settings, judging_keys: Sequence[str], descriptive_keys: Sequence[str]
+    settings: PackageSettings, judging_keys: Sequence[str], descriptive_keys: Sequence[str]
 ) -> Iterator[str]:
     """Yield a warning for each harmless unknown key. Raises ValueError for any that may affect a result."""
     for key in settings.values:
@@ -189,7 +189,7 @@ def _check_keys(
         yield f"{key} in {Path(settings.location).name} has no effect."
 
 
-def _load_ini(path: Path) -> Settings:
+def _load_ini(path: Path) -> PackageSettings:
     """Load ``domjudge-problem.ini``: lines of ``key = value``, whose values may be quoted."""
     values = {}
     text = path.read_text("utf-8-sig", "replace") if path.is_file() else ""
@@ -198,19 +198,19 @@ def _load_ini(path: Path) -> Settings:
             key, _, value = (part.strip() for part in line.partition("="))
             quoted = re.match(r"""(["'])(.*)\1""", value)
             values[key] = (quoted[2] if quoted else value.partition(";")[0].strip()) or None
-    settings = Settings(values, str(path))
+    settings = PackageSettings(values, str(path))
     for key in settings.values:
         if key.startswith("special_"):
             raise settings.error(key, "names a program on a DOMjudge server. Use output_validators")
     return settings
 
 
-def _substitute_constants(root: Path, constants: Settings, scratch: Path) -> Path:
+def _substitute_constants(root: Path, constants: PackageSettings, scratch: Path) -> Path:
     """Return a copy of a package with its constants substituted. Other files, such as tests, are linked."""
     values: dict[str, str] = {}
     for name, constant in constants.values.items():
         variants = constants.section(name) if isinstance(constant, Mapping) else None
-        variants = variants or Settings({"value": constant}, constants.location)
+        variants = variants or PackageSettings({"value": constant}, constants.location)
         values |= {f"{name}.{variant}": variants.text(variant) for variant in variants.values}
         values[name] = variants.text("value")
 
@@ -234,7 +234,7 @@ def _substitute_constants(root: Path, constants: Settings, scratch: Path) -> Pat
     return Path(shutil.copytree(root, target, ignore=skip_hidden, copy_function=copy))
 
 
-def _problem_types(meta: Settings, root: Path) -> set[str]:
+def _problem_types(meta: PackageSettings, root: Path) -> set[str]:
     """Return the words of ``type`` and ``validation``. Raises ValueError for what is not supported."""
     types = {*meta.words("type", _TYPES), *meta.words("validation", _VALIDATION_WORDS)}
     if "submit-answer" in types:
@@ -251,7 +251,7 @@ def _problem_types(meta: Settings, root: Path) -> set[str]:
 # -- how outputs are judged ------------------------------------------------------------------
 
 
-def _checking_fields(root: Path, meta: Settings, types: set[str]) -> dict[str, Any]:
+def _checking_fields(root: Path, meta: PackageSettings, types: set[str]) -> dict[str, Any]:
     """Return the problem's fields that say how a submission is judged.
 
     ``expected`` describes the check of its output, and ``interactor`` the program that talks to it.
@@ -303,7 +303,7 @@ def _has_legacy_groups(root: Path, version: str) -> bool:
 
 
 def _read_groups(
-    root: Path, meta: Settings, version: str, types: set[str], checking: Mapping[str, Any]
+    root: Path, meta: PackageSettings, version: str, types: set[str], checking: Mapping[str, Any]
 ) -> GroupTree:
     validator = checking.get("interactor") or checking["expected"]
     files = validator.get("source", {}).get("files", {}).values()
@@ -326,7 +326,7 @@ def _read_groups(
     return tree
 
 
-def _grading_overrides(meta: Settings) -> dict[str, Any]:
+def _grading_overrides(meta: PackageSettings) -> dict[str, Any]:
     """Return the deprecated keys of ``problem.yaml`` that apply to every group."""
     overrides: dict[str, Any] = {}
     for section in (meta.section("grading"), meta.section("scoring")):
@@ -369,7 +369,7 @@ def _sample_outputs(problem: Mapping[str, Any]) -> Iterator[ExampleOutput]:
 # -- limits ----------------------------------------------------------------------------------
 
 
-def _read_limits(root: Path, limits: Settings, ini: Settings) -> dict[str, float]:
+def _read_limits(root: Path, limits: PackageSettings, ini: PackageSettings) -> dict[str, float]:
     """Return the limits per test case, in seconds and bytes.
 
     The key ``cpu`` is missing if the package states no time limit.
@@ -387,7 +387,7 @@ def _read_limits(root: Path, limits: Settings, ini: Settings) -> dict[str, float
     text = path.read_text("utf-8", "replace").strip() if path.is_file() else None
     for source, key in (
         (limits, "time_limit"),
-        (Settings({"the time limit": text}, str(path)), "the time limit"),
+        (PackageSettings({"the time limit": text}, str(path)), "the time limit"),
         (ini, "timelimit"),
     ):
         if key in source:
@@ -395,7 +395,7 @@ def _read_limits(root: Path, limits: Settings, ini: Settings) -> dict[str, float
     return values
 
 
-def _read_timing(limits: Settings, version: str) -> Timing:
+def _read_timing(limits: PackageSettings, version: str) -> Timing:
     multipliers = limits.section("time_multipliers")
     multipliers.reject_unknown(("ac_to_time_limit", "time_limit_to_tle"))
     multiplier, margin = (5.0, 2.0) if version in _LEGACY_VERSIONS else (2.0, 1.5)

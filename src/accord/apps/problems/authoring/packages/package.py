@@ -95,10 +95,10 @@ def _read_directory(root: Path, scratch: Path) -> ProblemPackage:
 
 def _with_overrides(package: ProblemPackage, root: Path) -> ProblemPackage:
     from accord.apps.problems.authoring.packages.included_tests import isolate_included_tests
-    from accord.apps.problems.authoring.packages.settings import Settings
+    from accord.apps.problems.authoring.packages.settings import PackageSettings
     from accord.apps.problems.authoring.packages.unit_tests import read_isolate
 
-    overrides = Settings.load(root / "accord.yaml")
+    overrides = PackageSettings.load(root / "accord.yaml")
     limits = overrides.section("limits")
     limits.number("cpu")  # Reject a CPU limit that is not a number.
     problem = {

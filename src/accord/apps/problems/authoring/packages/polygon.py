@@ -16,7 +16,7 @@ from accord.apps.problems.authoring.packages.model import (
     Timing,
 )
 from accord.apps.problems.authoring.packages.programs import describe_included_code
-from accord.apps.problems.authoring.packages.settings import Settings
+from accord.apps.problems.authoring.packages.settings import PackageSettings
 from accord.apps.problems.authoring.packages.statements import read_statement
 from accord.client.links import is_hidden
 from accord.client.programs import load_program
@@ -60,7 +60,7 @@ def read_polygon(root: Path) -> ProblemPackage:
     for key, default in (("run-count", "1"), ("treat-points-from-checker-as-percent", "false")):
         if options.text(key, default) != default:
             raise options.error(key, f"must be {default}: Accord supports nothing else")
-    limits = Settings({child.tag: child.text for child in testset}, options.location)
+    limits = PackageSettings({child.tag: child.text for child in testset}, options.location)
     examples = list(_find_solutions(root, document))
     names = {name.get("language"): name.get("value") for name in document.findall("names/name")}
     statement = read_statement(
@@ -99,9 +99,9 @@ def _load_xml(path: Path) -> ET.Element:
         raise ValueError(f"{path} is not valid XML: {error}.") from error
 
 
-def _settings(root: Path, element: ET.Element) -> Settings:
+def _settings(root: Path, element: ET.Element) -> PackageSettings:
     values = {key: value for key, value in element.attrib.items() if value}
-    return Settings(values, f"{root / 'problem.xml'}, {element.tag}")
+    return PackageSettings(values, f"{root / 'problem.xml'}, {element.tag}")
 
 
 def _file(root: Path, name: str | None, advice: str = "Download the package again.") -> Path:
@@ -133,7 +133,7 @@ def _find_solutions(root: Path, document: ET.Element) -> Iterator[ExampleSubmiss
             )
 
 
-def _checking_fields(root: Path, document: ET.Element, options: Settings) -> dict[str, Any]:
+def _checking_fields(root: Path, document: ET.Element, options: PackageSettings) -> dict[str, Any]:
     headers = [
         _file(root, resource.get("path"))
         for resource in document.findall("files/resources/file")
@@ -176,8 +176,8 @@ def _load_graders(
 
 
 def _load_cases(
-    root: Path, testset: ET.Element, options: Settings, *, needs_answers: bool
-) -> Iterator[tuple[Settings, dict[str, Any]]]:
+    root: Path, testset: ET.Element, options: PackageSettings, *, needs_answers: bool
+) -> Iterator[tuple[PackageSettings, dict[str, Any]]]:
     """Yield each test's attributes and its test case."""
     patterns = [testset.findtext(f"{kind}-path-pattern", "") for kind in ("input", "answer")]
     if not all(map(_PATH_PATTERN.fullmatch, patterns)):
@@ -197,7 +197,7 @@ def _load_cases(
 def _build_groups(
     root: Path,
     testset: ET.Element,
-    tests: Sequence[tuple[Settings, dict[str, Any]]],
+    tests: Sequence[tuple[PackageSettings, dict[str, Any]]],
     *,
     show_samples: bool,
 ) -> list[dict[str, Any]]:

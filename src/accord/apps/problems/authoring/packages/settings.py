@@ -43,7 +43,7 @@ def _has_too_many_values(document: object) -> bool:
     return count > _MAX_YAML_VALUES
 
 
-class Settings:
+class PackageSettings:
     """A mapping from a file. A key without a value counts as missing. The getters raise ValueError."""
 
     def __init__(self, values: Mapping[Any, Any], location: str) -> None:
@@ -51,7 +51,7 @@ class Settings:
         self.location = location
 
     @classmethod
-    def load(cls, path: Path) -> Settings:
+    def load(cls, path: Path) -> PackageSettings:
         return cls(load_yaml(path), str(path))
 
     def __contains__(self, key: str) -> bool:
@@ -67,12 +67,12 @@ class Settings:
             if key not in known:
                 raise self.error(key, f"is not a key of this format. {suggest(key, known)}")
 
-    def section(self, key: str) -> Settings:
+    def section(self, key: str) -> PackageSettings:
         """Return a nested mapping."""
         value = self.values.get(key, {})
         if not isinstance(value, Mapping):
             raise self.error(key, "must be a mapping of keys to values")
-        return Settings(value, f"{self.location}, {key}")
+        return PackageSettings(value, f"{self.location}, {key}")
 
     def text(self, key: str, default: str = "") -> str:
         value = self.values.get(key, default)
@@ -88,7 +88,7 @@ class Settings:
     def words(self, key: str, choices: Collection[str] | None = None) -> tuple[str, ...]:
         """Return the items of a list, or the words of a string.
 
-        >>> settings = Settings({"a": "custom score", "b": ["x y", 1]}, "problem.yaml")
+        >>> settings = PackageSettings({"a": "custom score", "b": ["x y", 1]}, "problem.yaml")
         >>> settings.words("a"), settings.words("b"), settings.words("c")
         (('custom', 'score'), ('x y', '1'), ())
         """

@@ -17,7 +17,7 @@ from accord.apps.problems.authoring.packages.model import (
     UnitTests,
 )
 from accord.apps.problems.authoring.packages.programs import describe_included_code
-from accord.apps.problems.authoring.packages.settings import Settings
+from accord.apps.problems.authoring.packages.settings import PackageSettings
 from accord.apps.problems.authoring.packages.statements import read_statement
 from accord.client.programs import SUFFIXES_BY_LANGUAGE, list_files
 
@@ -42,7 +42,7 @@ def read_unit_tests(root: Path) -> ProblemPackage:
     """Load the problem. Raises ValueError, naming the file and the fix."""
     directory = root / DIRECTORY_NAME
     examples = find_examples(root, packaged=False)
-    settings = Settings.load(root / "accord.yaml").section(DIRECTORY_NAME)
+    settings = PackageSettings.load(root / "accord.yaml").section(DIRECTORY_NAME)
     settings.reject_unknown(_KEYS)
     files = {n: p for n, p in list_files(directory).items() if "__pycache__" not in Path(n).parts}
     if not files:
@@ -92,7 +92,7 @@ def read_unit_tests(root: Path) -> ProblemPackage:
     )
 
 
-def read_isolate(settings: Settings) -> bool | None:
+def read_isolate(settings: PackageSettings) -> bool | None:
     """Return the setting ``isolate``, or None if it is not given. Raises ValueError."""
     if "isolate" not in settings:
         return None
@@ -107,7 +107,7 @@ def _detect_language(reference: ExampleSubmission) -> str:
     raise ValueError(f"{reference.path}: the language is unknown.")
 
 
-def _choose_framework(settings: Settings, language: str) -> str:
+def _choose_framework(settings: PackageSettings, language: str) -> str:
     """Return the framework's name, or an empty string for the teacher's own command."""
     if "command" in settings:
         for key in {"framework", "modules"}.intersection(settings.values):

@@ -17,7 +17,7 @@ import msgspec
 
 from accord.apps.problems.authoring.packages.model import UnitTests
 from accord.apps.problems.authoring.unit_tests.programs.check_report import (
-    ReportedTest,
+    JunitTest,
     parse_report,
 )
 from accord.apps.problems.authoring.verification import Verifier
@@ -120,7 +120,7 @@ def _add_pytest_tests(
         listing = msgspec.json.decode(stdout, type=_PytestListing)
     except msgspec.DecodeError:  # the summary says why
         listing = _PytestListing()
-    reported = [ReportedTest("", *test) for test in listing.tests]
+    reported = [JunitTest("", *test) for test in listing.tests]
     helpers = {HELPERS_PATH: listing.helpers} if listing.helpers else {}
     return {
         **problem,
@@ -158,9 +158,7 @@ def _with_files(code: Mapping[str, Any], files: Mapping[str, str]) -> Document:
     return {**code, "files": {**code["files"], **files}, "main": ""}
 
 
-def _list_passed(
-    reported: Sequence[ReportedTest], summary: str, tests: UnitTests
-) -> list[ReportedTest]:
+def _list_passed(reported: Sequence[JunitTest], summary: str, tests: UnitTests) -> list[JunitTest]:
     """Return the tests that the reference passed. Those that it skips are left out."""
     if failed := next((test for test in reported if test.outcome == "failed"), None):
         raise Invalid(
@@ -175,7 +173,7 @@ def _list_passed(
     return list(passed.values())
 
 
-def _build_groups(reported: Sequence[ReportedTest], tests: UnitTests) -> list[Document]:
+def _build_groups(reported: Sequence[JunitTest], tests: UnitTests) -> list[Document]:
     names = [test.name for test in reported]
     if (len(tests.visible) + len(tests.points)) * sum(map(len, names)) > _MAX_MATCHED_CHARS:
         raise Invalid("accord.yaml, unit_tests: there are too many patterns. Combine them with *.")
@@ -186,7 +184,7 @@ def _build_groups(reported: Sequence[ReportedTest], tests: UnitTests) -> list[Do
         for name in _select(names, pattern, "points")
     }
 
-    def build_case(test: ReportedTest) -> Document:
+    def build_case(test: JunitTest) -> Document:
         case = {"name": test.name[-_MAX_NAME_CHARS:], "points": points.get(test.name, 1.0)}
         arguments = [] if tests.framework == "pytest" else [test.class_name, test.own_name]
         return case | {"args": arguments, "checker_args": [test.name]}

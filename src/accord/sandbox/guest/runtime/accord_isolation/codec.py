@@ -74,7 +74,7 @@ _format_json = json.JSONEncoder(
 _parse_json = json.JSONDecoder().raw_decode
 
 
-class Channel:
+class MessagePipes:
     """The pipes to the other side. It takes over descriptors 0 and 1, and leaves /dev/null as the input."""
 
     def __init__(self) -> None:

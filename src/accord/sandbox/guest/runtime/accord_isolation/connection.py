@@ -1,6 +1,6 @@
 """An isolated test's connection to the program under test, which runs in another sandbox.
 
-Every byte that crosses the *boundary* between the two passes through ``Connection``. Plain data is
+Every byte that crosses the *boundary* between the two passes through ``ProgramConnection``. Plain data is
 copied. For any other object of the program, the test gets a *handle*: a proxy that sends requests. A
 *record* is an instance of a class that the test defines, and is sent as its fields.
 """
@@ -15,7 +15,7 @@ import weakref
 from time import process_time
 
 from .codec import FOREIGN_MODULE, MAX_CLASSES, Codec, encode_last_message
-from .handles import ClassInfo, Target, create_handle, get_target, is_handle
+from .handles import ClassInfo, Referent, create_handle, get_target, is_handle
 from .values import RECORD, Unsupported, list_members, require
 
 TYPE_CHECKING = False
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Collection, Iterable, Sequence
     from typing import Any, NoReturn
 
-    from .codec import Channel
+    from .codec import MessagePipes
     from .loader import WorkDir
     from .values import ContainerType
 
@@ -46,14 +46,19 @@ class ProgramEnded(BaseException):
     """The program has ended, or has sent a malformed reply. The argument says which."""
 
 
-class Connection(Codec):
+class ProgramConnection(Codec):
     """Sends a test's requests, and turns the replies into data, handles and exceptions.
 
     ``interface`` has the names of the attributes and operators that the test may use on handles.
     """
 
     def __init__(
-        self, channel: Channel, work_dir: WorkDir, interface: Collection[str], *, write_back: bool
+        self,
+        channel: MessagePipes,
+        work_dir: WorkDir,
+        interface: Collection[str],
+        *,
+        write_back: bool,
     ) -> None:
         super().__init__(is_tester=True, write_back=write_back)
         self._channel = channel
@@ -273,7 +278,7 @@ class Connection(Codec):
         info = self._find_class(class_description)
         handle = self._handles.get(number)
         if handle is None:
-            target = Target(self, number, info, own_class)
+            target = Referent(self, number, info, own_class)
             handle = self._handles[number] = create_handle(target)
             if info.is_library:
                 self.note_obstacle(f"The test gets a {info.name}, which is an object of a library.")

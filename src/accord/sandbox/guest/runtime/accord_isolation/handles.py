@@ -124,7 +124,7 @@ class ClassInfo:
         return "plain data, such as a number, a string or a list"
 
 
-class Target:
+class Referent:
     """The object that a handle stands for. If it is a class, ``own_class`` describes it."""
 
     def __init__(
@@ -219,15 +219,15 @@ class Handle:
         target.connection.dropped_handles.append(target.number)
 
 
-def create_handle(target: Target) -> Any:
+def create_handle(target: Referent) -> Any:
     handle: Any = object.__new__(target.info.handle_class)
     object.__setattr__(handle, "_target", target)
     return handle
 
 
-def get_target(handle: object) -> Target:
+def get_target(handle: object) -> Referent:
     """Return what a handle stands for. An ordinary attribute access would be sent to the program."""
-    target: Target = object.__getattribute__(handle, "_target")
+    target: Referent = object.__getattribute__(handle, "_target")
     return target
 
 

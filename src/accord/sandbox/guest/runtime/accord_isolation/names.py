@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from types import FrameType
     from typing import Any
 
-    from .connection import Connection
+    from .connection import ProgramConnection
 
 _USUAL_CONSTANTS = ("inf", "pi")
 """Constants that a program may define without being refused for shadowing the test's names.
@@ -71,7 +71,7 @@ class ProgramImporter:
 
     def __init__(
         self,
-        connection: Connection,
+        connection: ProgramConnection,
         modules: Sequence[str],
         entry_points: Sequence[str],
         helpers: dict[str, Any],
@@ -89,7 +89,7 @@ class ProgramImporter:
         self.exports: dict[str, Exports] = {}
 
     def load(self, module: str, *, is_script: bool = False) -> Exports:
-        """Import a module in the program's sandbox. Raises what ``Connection.request`` raises."""
+        """Import a module in the program's sandbox. Raises what ``ProgramConnection.request`` raises."""
         if module not in self.exports:
             is_only = list(self._modules) == [module]
             options = is_only, is_script, self._connection.write_back

@@ -18,7 +18,7 @@ import io
 import os
 import sys
 
-from .codec import FOREIGN_MODULE, Channel, Codec, encode_last_message
+from .codec import FOREIGN_MODULE, Codec, MessagePipes, encode_last_message
 from .loader import Loader, WorkDir, flush_streams, print_traceback
 from .values import Unsupported, can_be_record
 
@@ -136,7 +136,7 @@ class _Server:
     """Holds the program's modules and objects, and performs the test's requests on them."""
 
     def __init__(self) -> None:
-        self._channel = Channel()
+        self._channel = MessagePipes()
         self._work_dir = WorkDir()
         self._loader = Loader(self._work_dir)
         self._codec = ProgramCodec(self._work_dir)

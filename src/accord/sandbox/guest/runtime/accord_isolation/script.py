@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from types import CodeType, TracebackType
     from typing import Any
 
-    from .connection import Connection
+    from .connection import ProgramConnection
 
 TEST_FILE_NAME = "<test>"
 OUTPUT_PATH = ".accord-output"
@@ -64,7 +64,7 @@ class Script:
     ``connection`` is None if the test runs in the program's process.
     """
 
-    def __init__(self, source: bytes, connection: Connection | None) -> None:
+    def __init__(self, source: bytes, connection: ProgramConnection | None) -> None:
         self.source = source
         self._connection = connection
         self._assertions: list[Any] = []

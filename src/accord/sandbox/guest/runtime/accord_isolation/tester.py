@@ -17,8 +17,8 @@ import sys
 from json import JSONEncoder, loads
 from posix import _exit, write  # a test may patch those of os
 
-from .codec import Channel
-from .connection import Connection, is_program_error
+from .codec import MessagePipes
+from .connection import ProgramConnection, is_program_error
 from .loader import Loader, WorkDir, flush_streams, print_traceback, read_file
 from .names import ProgramImporter, describe_undeclared_name
 from .script import OUTPUT_PATH, TEST_FILE_NAME, USUAL_IMPORTS, Script, describe_error
@@ -80,8 +80,8 @@ class _IsolatedRun:
     def __init__(self, options: Options) -> None:
         self._options = options
         self._work_dir = WorkDir()
-        self.connection = Connection(
-            Channel(), self._work_dir, options.interface, write_back=options.write_back
+        self.connection = ProgramConnection(
+            MessagePipes(), self._work_dir, options.interface, write_back=options.write_back
         )
         self.report_fd = os.dup(2)
         output_fd = os.open(OUTPUT_PATH, os.O_WRONLY | os.O_CREAT | os.O_APPEND)

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
     from typing import Any
 
-    from .connection import Connection
+    from .connection import ProgramConnection
 
 _REFERENCE_FILE_NAME = "<canonical solution>"
 """A test may run its own copy of a reference solution, compiled under this name."""
@@ -112,7 +112,7 @@ def _is_caused_by(is_source: Callable[[str], bool]) -> bool:
     return False
 
 
-def watch_test(connection: Connection, is_test_file: Callable[[str], bool]) -> None:
+def watch_test(connection: ProgramConnection, is_test_file: Callable[[str], bool]) -> None:
     """From now on, note the test's files, processes, patches and seeds as obstacles to isolation."""
 
     def note(reason: str) -> None:

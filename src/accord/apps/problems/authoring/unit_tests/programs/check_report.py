@@ -19,7 +19,7 @@ _MAX_MESSAGE_CHARS = 1000
 _NO_RESULT_MESSAGE = "The program ended before the test had finished, or the report is too large."
 
 
-class ReportedTest(NamedTuple):
+class JunitTest(NamedTuple):
     """One ``testcase`` element."""
 
     class_name: str
@@ -33,7 +33,7 @@ class ReportedTest(NamedTuple):
         return f"{self.class_name}::{self.own_name}" if self.class_name else self.own_name
 
 
-def parse_report(data: bytes) -> list[ReportedTest]:
+def parse_report(data: bytes) -> list[JunitTest]:
     """Return the tests in any number of concatenated reports; none if they are too large or not XML.
 
     >>> report = b'<?xml version="1.0"?><testcase classname="A" name="b"><error message="no"/></testcase>'
@@ -52,15 +52,15 @@ def parse_report(data: bytes) -> list[ReportedTest]:
     return [_parse_test(element) for element in root.iter("testcase")]
 
 
-def _parse_test(element: ElementTree.Element) -> ReportedTest:
+def _parse_test(element: ElementTree.Element) -> JunitTest:
     names = element.get("classname", ""), element.get("name", "")
     for tag, outcome in (("failure", "failed"), ("error", "failed"), ("skipped", "skipped")):
         if (detail := element.find(tag)) is not None:
             text = detail.get("message") or (detail.text or "").strip().partition("\n")[0]
             message = " ".join(text[:_MAX_MESSAGE_CHARS].split())
-            return ReportedTest(*names, outcome, message or f"The test {outcome}.")
+            return JunitTest(*names, outcome, message or f"The test {outcome}.")
     # GoogleTest marks a disabled test only by this attribute, without a <skipped> element.
-    return ReportedTest(*names, "skipped" if element.get("status") == "notrun" else "passed", "")
+    return JunitTest(*names, "skipped" if element.get("status") == "notrun" else "passed", "")
 
 
 def main() -> int:
