@@ -176,6 +176,8 @@ class EgressProxy:
             port = url.port or 80
         except ValueError as error:
             raise _Refused("The request names no valid host.") from error
+        if not is_tunnel and url.scheme != "http":  # the request would be sent without encryption
+            raise _Refused("The proxy forwards only http:// URLs. For HTTPS, use CONNECT.")
         upstream, destination = self._connect(url.hostname or "", port)
         by_address = msgspec.structs.replace(destination, host=destination.address)
         is_unchecked = is_tunnel and self._allows(by_address)

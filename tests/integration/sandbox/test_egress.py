@@ -108,6 +108,11 @@ def test_a_tunnel_to_a_name_carries_nothing_else(network, data):
     assert network.deliver(network.open_tunnel(), data) == b""
 
 
+def test_a_request_for_an_https_url_is_not_sent_as_plain_text(network):
+    client = network.send(b"GET https://%s/ HTTP/1.1\r\nHost: x\r\n\r\n" % network.authority)
+    assert b"use CONNECT" in client.recv(4096)
+
+
 def test_a_tunnel_to_an_allowed_address_carries_any_protocol():
     with ExitStack() as stack:
         network = Network(stack, "127.0.0.1")
