@@ -31,6 +31,8 @@ def format_value(value: Any) -> str:
 
     >>> format_value([True, 2.0, ("a",), {"b": None, 1: 0.5}]), format_value(range(3))
     ("[1, 2, ('a',), {'b': None, 1: 0.5}]", '<range>')
+    >>> format_value([1j, 2j, 3 + 0j])
+    '[complex(0, 1), complex(0, 2), 3]'
     """
     if value is None or isinstance(value, (str, bytes)):
         return ascii(str(value) if isinstance(value, str) else value)
@@ -50,7 +52,10 @@ def format_value(value: Any) -> str:
 def _format_number(value: Any) -> str:
     if getattr(value, "shape", None) == ():  # a scalar of NumPy
         value = value.item()
-    if not isinstance(value, numbers.Number) or isinstance(value, complex):
+    if isinstance(value, complex):
+        real = _format_number(value.real)
+        return f"complex({real}, {_format_number(value.imag)})" if value.imag else real
+    if not isinstance(value, numbers.Number):
         return ""
     number: Any = value
     if number % 1 == 0:
