@@ -16,8 +16,8 @@ class RegisteredJudicator(msgspec.Struct, frozen=True, kw_only=True):
 
     name: str
     address: str
-    """The ``host:port`` of the judicator's Thrift service. Empty means the address at which it was
-    queried.
+    """The ``host:port`` of the judicator's Thrift service. If it is empty, a caller keeps the
+    address at which it reached that judicator.
     """
     version: str = ""
     """The version of Accord that the judicator runs."""

@@ -22,7 +22,7 @@ def confirm_address(
     data: Data = None,
     config: Config = None,
 ) -> None:
-    """Let an account be opened through another provider or LMS.
+    """Let users sign in to their account through another identity provider or LMS.
 
     This applies to the next person who signs in with the address from a new provider or LMS within
     30 days.

@@ -26,7 +26,9 @@ WorkspaceId = Annotated[str, Argument(metavar="ID", help="The workspace.")]
 User = Annotated[
     str, Option("--user", "-u", help="The account to run as. Default: the template's.")
 ]
-Timeout = Annotated[str, Option(metavar="DURATION", help="When it is paused, such as 30m.")]
+Timeout = Annotated[
+    str, Option(metavar="DURATION", help="Pause the workspace this long from now, such as 30m.")
+]
 
 
 @contextlib.contextmanager

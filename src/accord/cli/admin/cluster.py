@@ -224,7 +224,7 @@ def _print_location(cluster: LocalCluster, *, json: bool) -> None:
 def status(directory: ClusterDirectory = None, json: Json = False) -> None:
     """Show the state of all nodes, and which of them are leaders.
 
-    If users are affected, this names the cause, and the exit code is 1.
+    During an outage, this names the cause, and the exit code is 1.
     """
     cluster = _open_existing_cluster(directory)
     states, leaders, problems = check_cluster(cluster)

@@ -36,7 +36,7 @@ def executors(
 ) -> None:
     """List the executors, or control one of them.
 
-    If users are affected, the table is followed by the cause, and the exit code is 1.
+    During an outage, the table is followed by the cause, and the exit code is 1.
 
     Example: accord executors --drain lab-3
     """
@@ -91,7 +91,7 @@ def _executor_row(executor: Executor) -> tuple[object, ...]:
 def judicators(json: Json = False, url: Url = None, token: Token = None) -> None:
     """List the judicators, and show which one is the leader.
 
-    In a cluster, the etcd and MongoDB members are listed too. If users are affected, this names the
+    In a cluster, the etcd and MongoDB members are listed too. During an outage, this names the
     cause, and the exit code is 1.
     """
     status = ask_status(url, token, Client.status)

@@ -28,8 +28,8 @@ OutputDirectory = Annotated[
         "--output-dir",
         "-o",
         metavar="DIR",
-        help="Where to save output files. Default: the current directory, but accord-ID for hidden "
-        "files and for patterns that match any name.",
+        help="Where to save output files. Default: the current directory. Hidden files, and those that "
+        "match only a catch-all pattern such as '*', go into a new directory accord-TASK_ID instead.",
     ),
 ]
 Force = Annotated[bool, Option("--force", help="Overwrite existing files.")]

@@ -71,7 +71,8 @@ def install(
     """Install languages from conda-forge or Debian. This needs no root and no restart.
 
     Each toolchain is tested in a sandbox, and every executor then gets it from the server.
-    Without --url, it also serves accord run, and the servers that you start later on this machine.
+    Without --url, the toolchain is also kept on this machine, for accord run without a server and for
+    servers that you start later.
 
     Examples:
       accord language install cpp java@21 pypy

@@ -49,7 +49,7 @@ class Reported(msgspec.Struct, frozen=True, kw_only=True, tag=True):
 
 
 class Delayed(msgspec.Struct, frozen=True, kw_only=True, tag=True):
-    """The executor that holds a replica is overloaded, so the replica takes longer than its limits
+    """The executor that holds a replica is overloaded, so it gets more time to report the result
     (rule S1).
     """
 

@@ -1,9 +1,9 @@
 """What a slot's thread and its worker send each other, over three private socket pairs.
 
 - ``work``: the thread sends a ``Work``. The worker sends ``Progress``, ``SharedCallRequest`` and so on
-until it is done. - ``interrupts``: any thread sends an ``Interrupt``. It has its own connection, so that
-it never waits. - ``loans``: the threads of other slots borrow and return test cases, one request at a
-time.
+  until it is done.
+- ``interrupts``: any thread sends an ``Interrupt``. It has its own connection, so that it never waits.
+- ``loans``: the threads of other slots borrow and return test cases, one request at a time.
 
 Both ends are the executor's own code, so messages are pickled. Large values are msgpack, which is faster,
 and which the executor passes on without decoding if it can.

@@ -37,7 +37,7 @@ _OPEN_DIR_FLAGS = os.O_RDONLY | os.O_DIRECTORY | _SAFE_OPEN_FLAGS
 
 
 def save(dir_fd: int, max_files: int, max_bytes: int) -> Iterator[bytes]:
-    """Yield a snapshot of a directory in chunks of at most 64 KiB. Raises BadPath or OSError."""
+    """Yield a snapshot of a directory in chunks of about 64 KiB. Raises BadPath or OSError."""
     yield from _SnapshotWriter(max_files, max_bytes).write_tree(dir_fd)
 
 

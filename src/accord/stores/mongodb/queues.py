@@ -183,7 +183,10 @@ def count_ready(database: Database, key: str, before: TaskId | None, max_count: 
 
 
 def referenced_digests(database: Database, collection: str, prefix: str = "") -> Iterator[Digest]:
-    """Yield the digests that documents reference. One that stays referenced throughout is never missed."""
+    """Yield the digests of the blobs that the collection's documents use, if they start with ``prefix``.
+
+    Documents may change during the scan. A blob that is in use for the whole scan is never missed.
+    """
     query = {"blobs": {"$elemMatch": {"$gte": prefix, "$lt": prefix + "~"}}}
 
     def read_distinct() -> list[str] | None:

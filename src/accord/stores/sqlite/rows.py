@@ -124,8 +124,8 @@ def encode_row(task: Task, index: TaskIndex, queue_id: int | None) -> TaskRow:
 
 
 class CommitResult(msgspec.Struct, frozen=True):
-    """The result for the rows of one call, and the batches that need their next step after the whole
-    commit.
+    """The result for the rows of one call, and the batches of tasks that the scheduler must process
+    after the commit, for example because their last task has ended.
     """
 
     outcomes: list[Any]

@@ -52,7 +52,9 @@ def add(
     ] = False,
     problem: Annotated[
         list[str] | None,
-        Option(help="Repeat it to list all assignments in order. A new name assigns that problem."),
+        Option(
+            help="Replace the list of assignments. Repeat it for each assignment or problem, in order."
+        ),
     ] = None,
     teacher: Annotated[
         list[str] | None, Option(help="Another teacher to invite. Can be repeated.")

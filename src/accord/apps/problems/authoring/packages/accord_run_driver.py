@@ -15,7 +15,8 @@ from pathlib import Path
 _STREAM_PATHS = tuple(Path(f".accord-driver-{name}") for name in ("stdin", "stdout", "stderr"))
 """The files for the driver's standard streams.
 
-Accord ignores files with such names when it decides whether a test can run apart from the submission.
+A test that writes a file normally has to share the submission's sandbox, because the submission might
+need that file. Files with these names are exempt from that rule.
 """
 _PYTEST_ERROR_PATTERN = re.compile(r"^E +(.+)", re.MULTILINE)
 _EXCEPTION_PATTERN = re.compile(r"^\w{0,100}(?:Error|Exception)\b.*", re.MULTILINE)
@@ -53,7 +54,7 @@ def _split_lines(output: bytes) -> list[bytes]:
 
 
 def _find_reason(output: bytes, exit_code: object) -> str:
-    """Return the first error that pytest or unittest printed."""
+    """Return the first error lines that pytest or unittest printed."""
     text = output[:_MAX_SEARCH_BYTES].decode("utf-8", "replace")
     if errors := _PYTEST_ERROR_PATTERN.findall(text)[:2] or _EXCEPTION_PATTERN.findall(text)[:1]:
         return "; ".join(errors)
