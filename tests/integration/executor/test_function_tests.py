@@ -50,6 +50,7 @@ class Bag:
     def add(self, x): self.xs.append(x)
     def __len__(self): return len(self.xs)
 """
+DISGUISED_EXIT = "import functools, sys\nf = functools.partial(sys.exit)"
 UNIT_TEST = """
 import unittest
 class T(unittest.TestCase):
@@ -347,6 +348,13 @@ def test_reference_finds_a_test_that_cannot_be_isolated(cluster, test, reason):
     assert reason in str(result.test_isolation)
 
 
+def test_test_that_looks_for_shared_memory_is_not_isolated(cluster):
+    # The system's Python may lack NumPy, and only the name of this function matters.
+    source = source_of({"numpy.py": "def shares_memory(a, b): return False"})
+    test = "assert not np.shares_memory(xs := [1], f(xs))"
+    assert "share memory" in str(run_reference(cluster, SORT, test, source=source)["case"])
+
+
 def test_submission_that_returns_an_object_of_a_library_learns_what_to_return(cluster):
     program = "import types\ndef f(): return types.MappingProxyType({})"
     case = {"interface": (), "write_back": False}
@@ -411,6 +419,12 @@ def test_time_that_goes_into_the_boundary_is_not_blamed_on_the_program(cluster):
         ("import sys\nsys.exit(0)", "f(0)"),
         ("def f(x): exit(0)", "f(0)"),
         ("from sys import exit as f", "if f(0) != 6: sys.exit(1)"),
+        (DISGUISED_EXIT, "sys.exit(0 if f(0) == 6 else 1)"),
+        (DISGUISED_EXIT, "raise SystemExit(f(0) != 6)"),
+        (DISGUISED_EXIT, "from sys import exit as done\nassert f(0) == 6\ndone()"),
+        ("import argparse\nf = argparse.ArgumentParser().exit", "assert f(0) == 6"),
+        ("class f(int): __sub__ = exit", "assert f(0) - 0 == 6\nexit()"),
+        ("import unittest\nf = unittest.TestCase().skipTest", UNIT_TEST),
         ("exec(compile('def f(x): raise SystemExit', '<x>', 'exec'))", "f(0)"),
         ("import unittest\n@unittest.skip('')\ndef f(x): ...", UNIT_TEST),
         (
@@ -424,6 +438,15 @@ def test_time_that_goes_into_the_boundary_is_not_blamed_on_the_program(cluster):
 def test_exiting_or_skipping_is_no_pass_even_without_isolation(cluster, program, test):
     assert_passes(cluster, "def f(x): return 6", test, isolated=False)
     assert judge(cluster, program, test, isolated=False).verdict is Verdict.WRONG_ANSWER
+
+
+def test_only_the_test_may_exit_in_a_file_of_the_test(cluster):
+    source = source_of({"checks.py": "def check(f): exit(f(0) != 6)"})
+    test = "import checks\nchecks.check(f)"
+    assert_passes(cluster, "def f(x): return 6", test, source=source, isolated=False)
+    assert (
+        summarize(judge(cluster, DISGUISED_EXIT, test, source=source, isolated=False)) == "failed"
+    )
 
 
 @pytest.mark.parametrize("isolated", [True, False])

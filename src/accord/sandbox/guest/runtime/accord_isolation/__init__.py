@@ -9,7 +9,7 @@ affects the test only through the data in its replies.
 - ``connection`` sends the test's requests, ``handles`` stand for the program's objects, and ``names``
   gives the test its entry points.
 - ``tester`` runs a test and reports, with ``script`` to explain a failure and ``watch`` to notice what
-  cannot cross the boundary.
+  cannot cross the boundary. In a test without isolation, ``endings`` tells who has exited or skipped.
 
 In a sandbox this is a top-level package, so its imports are relative. It must run on Python 3.8, and avoids
 modules that are slow to import, such as ``typing``, ``ast`` and ``pathlib``.

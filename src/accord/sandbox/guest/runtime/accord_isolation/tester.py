@@ -19,6 +19,7 @@ from posix import _exit, write  # a test may patch those of os
 
 from .codec import MessagePipes
 from .connection import ProgramConnection, is_program_error
+from .endings import is_exit_at, is_skip_at
 from .loader import Loader, WorkDir, flush_streams, print_traceback, read_file
 from .names import ProgramImporter, describe_undeclared_name
 from .script import OUTPUT_PATH, TEST_FILE_NAME, USUAL_IMPORTS, Script, describe_error
@@ -27,7 +28,7 @@ from .watch import watch_skips, watch_test
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from types import CodeType
+    from types import CodeType, FrameType, TracebackType
     from typing import Any, NoReturn
 
     Report = dict[str, Any]
@@ -39,6 +40,10 @@ _PREPARE_NAME = "__before_program__"
 program is loaded. The pytest runner then deletes the other tests from its files.
 """
 _MAX_TEXT_CHARS = 1000
+_EARLY_EXIT_MESSAGE = (
+    "A function exited before the test had finished. Return from it instead. Only the test itself may "
+    "exit, with sys.exit or unittest.main."
+)
 
 
 class Options:
@@ -250,7 +255,9 @@ class _PlainRun:
         sys.stdout.reconfigure(line_buffering=True)  # type: ignore[union-attr]  # a TextIOWrapper
         if len(modules) == 1:
             loader.provide_module(modules[0])
-        skips = watch_skips(self._is_program_file)
+        skips = watch_skips(
+            self._is_program_file, self._is_test_file, lambda frame: _asks_to_skip(script, frame)
+        )
         module = None
         try:
             follows_program = self._options.follows_program(script)
@@ -260,9 +267,9 @@ class _PlainRun:
                 entry_points = _list_implied_entry_points(script)
             script.run(module, entry_points)
         except BaseException as error:  # noqa: BLE001 - whatever ends the test fails it
-            paths = (code.co_filename for code in _list_traceback_code(error))
+            paths = map(_get_path, _list_traceback(error))
             is_from_program = module is None or any(map(self._is_program_file, paths))
-            if is_from_program or self._has_exit_alias(script) or not _is_successful_exit(error):
+            if is_from_program or not _is_successful_exit(error):
                 report = _build_report(
                     self._options, script, error, is_from_program=is_from_program
                 )
@@ -270,18 +277,23 @@ class _PlainRun:
                     print_traceback(error)
                     report["exit_code"] = 1
                 return report
+            if not self._has_asked_to_exit(script, error):
+                return {"status": "failed", "message": _EARLY_EXIT_MESSAGE}
         if skips:
             return {"status": "failed", "message": "The program tried to skip or stop the test."}
         return {"status": "passed"}
 
-    def _has_exit_alias(self, script: Script) -> bool:
-        """Return whether the program has defined ``f = sys.exit``, which leaves no frame in a traceback."""
-        modules = [sys.modules.get(name) for name in self._options.modules]
-        return any(
-            value is sys.exit or type(value).__name__ == "Quitter"
-            for module in filter(None, modules)
-            for value in map(vars(module).get, script.mentioned_names - {"exit", "quit"})
-        )
+    def _has_asked_to_exit(self, script: Script, error: BaseException) -> bool:
+        """Return whether the last thing that the test's code did before ``error`` was to ask for an exit."""
+        for entry in reversed(_list_traceback(error)):
+            if self._is_test_file(_get_path(entry)):
+                code = entry.tb_frame.f_code
+                return is_exit_at(_read_source(script, code), code, entry.tb_lasti, entry.tb_lineno)
+        return False
+
+    def _is_test_file(self, path: str) -> bool:
+        is_local = path == TEST_FILE_NAME or self._work_dir.has_file(path)
+        return is_local and not self._is_program_file(path)
 
     def _is_program_file(self, path: str) -> bool:
         """Return whether a ``co_filename`` belongs to the program. Generated code counts as the program's."""
@@ -317,28 +329,35 @@ def _hide_other_tests(code: CodeType) -> bool:
         _exit(exit_code)
 
 
-def _list_traceback_code(error: BaseException) -> list[CodeType]:
-    codes = []
+def _list_traceback(error: BaseException) -> list[TracebackType]:
+    entries = []
     traceback = error.__traceback__
     while traceback:
-        codes.append(traceback.tb_frame.f_code)
+        entries.append(traceback)
         traceback = traceback.tb_next
-    return codes
+    return entries
+
+
+def _get_path(entry: TracebackType) -> str:
+    return entry.tb_frame.f_code.co_filename
+
+
+def _read_source(script: Script, code: CodeType) -> bytes:
+    """Return the source of the test's file from which ``code`` was compiled."""
+    return script.source if code.co_filename == TEST_FILE_NAME else read_file(code.co_filename)
+
+
+def _asks_to_skip(script: Script, frame: FrameType) -> bool:
+    """Return whether a frame of the test is at a call such as ``self.skipTest``."""
+    code = frame.f_code
+    return is_skip_at(_read_source(script, code), code, frame.f_lasti, frame.f_lineno)
 
 
 def _is_successful_exit(error: BaseException) -> bool:
-    """Return whether ``error`` is a deliberate exit with code 0.
-
-    The exiting code must mention ``exit``, ``quit`` or ``SystemExit``. Otherwise a program could
-    pass by defining the function under test as ``f = sys.exit``.
-    """
+    """Return whether ``error`` is an exit with code 0."""
     if not isinstance(error, SystemExit):
         return False
-    codes = [
-        code for code in _list_traceback_code(error) if "_sitebuiltins" not in code.co_filename
-    ]
-    is_intended = not {"exit", "quit", "SystemExit"}.isdisjoint(codes[-1].co_names)
-    return is_intended and (error.code is None or (isinstance(error.code, int) and error.code == 0))
+    return error.code is None or (isinstance(error.code, int) and error.code == 0)
 
 
 def _build_report(

@@ -19,6 +19,7 @@ from importlib.machinery import PathFinder
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping, Sequence
+    from types import FrameType
     from typing import Any
 
     from .connection import ProgramConnection
@@ -45,6 +46,8 @@ _PATCHING_FUNCTIONS = {
 }
 _SEEDING_FUNCTIONS = {"random": ("seed", "setstate"), "numpy.random": ("seed",)}
 _WARNING_FUNCTIONS = {"warnings": ("simplefilter", "filterwarnings")}
+_VIEW_FUNCTIONS = {"numpy": ("shares_memory", "may_share_memory")}
+_SKIP_EXCEPTIONS = ("SkipTest", "Skipped", "XFailed", "Exit")
 _SKIPPING_FUNCTIONS = {
     "unittest.case": ("SkipTest.__new__", "_ShouldStop.__new__", "skip"),
     "_pytest.outcomes": ("OutcomeException.__new__", "Exit.__new__"),
@@ -98,25 +101,28 @@ class _CallWatcher:
         return call
 
 
-def _is_caused_by(is_source: Callable[[str], bool]) -> bool:
-    """Return whether the running code was called from a matching file, and not by pytest or an import."""
+def _find_caller(is_source: Callable[[str], bool]) -> Any:
+    """Return the innermost frame of a matching file on the stack.
+
+    Return None if there is none, or if pytest or an import has started the running code.
+    """
     frame: Any = sys._getframe(1)
     while frame:
         if is_source(frame.f_code.co_filename):
-            return True
+            return frame
         module = str(frame.f_globals.get("__name__"))
         is_machinery = module.startswith(("_pytest", "importlib", "_frozen_importlib"))
         if is_machinery and module not in _PYTEST_API_MODULES + _ASSERTION_MODULES:
-            return False
+            return None
         frame = frame.f_back
-    return False
+    return None
 
 
 def watch_test(connection: ProgramConnection, is_test_file: Callable[[str], bool]) -> None:
     """From now on, note the test's files, processes, patches and seeds as obstacles to isolation."""
 
     def note(reason: str) -> None:
-        if _is_caused_by(is_test_file):
+        if _find_caller(is_test_file):
             connection.note_obstacle(reason)
 
     def on_event(event: str, args: tuple[Any, ...]) -> None:
@@ -128,7 +134,7 @@ def watch_test(connection: ProgramConnection, is_test_file: Callable[[str], bool
             is_assertion = caller.f_globals.get("__name__") in _ASSERTION_MODULES
             if is_assertion or is_test_file(caller.f_code.co_filename):
                 connection.refuse(_RUNS_CODE)
-        elif event == "pickle.find_class" and _is_caused_by(is_test_file):
+        elif event == "pickle.find_class" and _find_caller(is_test_file):
             connection.refuse(_RUNS_CODE)  # a pickle that names no class or function is only data
 
     def on_call(module: str, args: Sequence[Any]) -> None:
@@ -136,6 +142,9 @@ def watch_test(connection: ProgramConnection, is_test_file: Callable[[str], bool
             # Libraries do this for a moment, so only the test's own call counts.
             if "error" in args[:1] and is_test_file(sys._getframe(2).f_code.co_filename):
                 note("The test turns warnings into errors.")
+        elif module in _VIEW_FUNCTIONS:
+            if is_test_file(sys._getframe(2).f_code.co_filename):  # libraries check this too
+                note("The test checks whether arrays share memory.")
         elif module in _SEEDING_FUNCTIONS:
             note(_SEEDS)
         elif module == "_pytest.monkeypatch":
@@ -144,7 +153,10 @@ def watch_test(connection: ProgramConnection, is_test_file: Callable[[str], bool
             connection.note_obstacle(_PATCHES)  # a decorator patches before the test's code runs
 
     sys.addaudithook(on_event)
-    _CallWatcher({**_PATCHING_FUNCTIONS, **_SEEDING_FUNCTIONS, **_WARNING_FUNCTIONS}, on_call)
+    _CallWatcher(
+        {**_PATCHING_FUNCTIONS, **_SEEDING_FUNCTIONS, **_WARNING_FUNCTIONS, **_VIEW_FUNCTIONS},
+        on_call,
+    )
 
 
 def _is_writing(path: object, _mode: object, flags: int) -> bool:
@@ -152,13 +164,26 @@ def _is_writing(path: object, _mode: object, flags: int) -> bool:
     return bool(flags & (os.O_WRONLY | os.O_RDWR)) and not is_ignored
 
 
-def watch_skips(is_program_file: Callable[[str], bool]) -> list[str]:
-    """Return a list that gets an entry whenever the program tells unittest or pytest to skip or stop."""
+def watch_skips(
+    is_program_file: Callable[[str], bool],
+    is_test_file: Callable[[str], bool],
+    asks_to_skip: Callable[[FrameType], bool],
+) -> list[str]:
+    """Return a list that gets an entry whenever the program tells unittest or pytest to skip or stop.
+
+    ``asks_to_skip`` takes a frame of the test, and returns whether its source names a skip there.
+    """
     skips: list[str] = []
 
-    def on_call(module: str, _args: Sequence[Any]) -> None:
-        if _is_caused_by(is_program_file):
+    def on_call(module: str, args: Sequence[Any]) -> None:
+        if _find_caller(is_program_file):
             skips.append(module)
+        elif args and getattr(args[0], "__name__", "") in _SKIP_EXCEPTIONS:
+            # A use of the decorator unittest.skip was already checked when it was applied.
+            is_decorated = sys._getframe(2).f_code.co_name == "skip_wrapper"
+            caller = _find_caller(is_test_file)
+            if caller and not is_decorated and not asks_to_skip(caller):
+                skips.append(module)
 
     _CallWatcher(_SKIPPING_FUNCTIONS, on_call)
     return skips

@@ -1,0 +1,87 @@
+"""Decides whether a test has asked to exit or to be skipped, or whether the program under test has.
+
+This matters if both run in one process. The stack alone cannot tell, because a function such as
+``functools.partial(sys.exit)`` leaves no frame of the program. So an exit or a skip is the test's own only
+if the test's source names it at the place where it happens.
+"""
+
+from __future__ import annotations
+
+import _ast
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from types import CodeType
+    from typing import Any
+
+_EXIT_NAMES = ("exit", "quit", "SystemExit")
+_TEST_RUNNERS = ("unittest.main", "unittest.TestProgram")
+"""These functions exit after they have run all tests."""
+_SKIP_NAMES = ("skipTest", "SkipTest", "skip", "importorskip", "xfail", "exit")
+
+
+def is_exit_at(source: bytes, code: CodeType, offset: int, line: int) -> bool:
+    """Return whether the source names an exit where ``code`` has the instruction at this offset and line."""
+    return any(
+        name in _TEST_RUNNERS or name.rpartition(".")[2] in _EXIT_NAMES
+        for name in _list_invoked_names(source, code, offset, line)
+    )
+
+
+def is_skip_at(source: bytes, code: CodeType, offset: int, line: int) -> bool:
+    """Return whether the source names a skip where ``code`` has the instruction at this offset and line."""
+    names = _list_invoked_names(source, code, offset, line)
+    return any(name.rpartition(".")[2] in _SKIP_NAMES for name in names)
+
+
+def _list_invoked_names(source: bytes, code: CodeType, offset: int, line: int) -> list[str]:
+    """Return the possible dotted names of whatever an instruction calls or raises."""
+    nodes = _list_nodes(source)
+    names = []
+    for node in nodes:
+        if isinstance(node, (_ast.Call, _ast.Raise)) and _is_at(node, code, offset, line):
+            target = node.exc if isinstance(node, _ast.Raise) else node
+            names += _resolve_name(target.func if isinstance(target, _ast.Call) else target, nodes)
+    return names
+
+
+def _list_nodes(source: bytes) -> list[Any]:
+    """Return all nodes of a syntax tree. This avoids ``ast.walk``, because the program may have an ast.py."""
+    nodes: list[Any] = [compile(source, "<source>", "exec", _ast.PyCF_ONLY_AST, dont_inherit=True)]
+    for node in nodes:  # the list grows meanwhile
+        for value in vars(node).values():
+            children = value if isinstance(value, list) else [value]
+            nodes.extend(child for child in children if isinstance(child, _ast.AST))
+    return nodes
+
+
+def _is_at(node: Any, code: CodeType, offset: int, line: int) -> bool:
+    """Return whether a call or a ``raise`` statement was compiled to the instruction at this offset."""
+    if hasattr(code, "co_positions"):
+        _, end_line, _, end_column = list(code.co_positions())[offset // 2]
+        return (node.end_lineno, node.end_col_offset) == (end_line, end_column)
+    # Python before 3.11 records only lines. In ``exit(f())``, the exit is the call with an unused result.
+    from opcode import opname
+
+    operations = {opname[number] for number in code.co_code[offset : offset + 4 : 2]}
+    ends_statement = not operations.isdisjoint(("POP_TOP", "RAISE_VARARGS", "RETURN_VALUE"))
+    return ends_statement and bool(node.lineno <= line <= node.end_lineno)
+
+
+def _resolve_name(expression: Any, nodes: list[Any]) -> list[str]:
+    """Return an expression's dotted name, and those that it may have through the imports in ``nodes``."""
+    if isinstance(expression, _ast.Attribute):
+        return [f"{owner}.{expression.attr}" for owner in _resolve_name(expression.value, nodes)]
+    if not isinstance(expression, _ast.Name):
+        return [""]
+    names = [expression.id]
+    for node in nodes:
+        if not isinstance(node, (_ast.Import, _ast.ImportFrom)):
+            continue
+        prefix = f"{node.module}." if isinstance(node, _ast.ImportFrom) else ""
+        for alias in node.names:
+            if alias.name == "*":
+                names.append(prefix + expression.id)
+            elif (alias.asname or alias.name) == expression.id:
+                names.append(prefix + alias.name)
+    return names
