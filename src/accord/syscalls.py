@@ -30,6 +30,10 @@ _AT_FDCWD = -100
 _AT_EMPTY_PATH = 0x1000
 _OPEN_TREE_CLONE = 1
 _MOVE_MOUNT_FROM_FD = 4
+_FS_CLOEXEC = 1
+_FSCONFIG_SET_FLAG = 0
+_FSCONFIG_SET_STRING = 1
+_FSCONFIG_CMD_CREATE = 6
 _MOUNT_ATTR_RDONLY = 1
 _MOUNT_ATTR_IDMAP = 0x10_0000
 _MOUNT_ATTR_NOSUID = 2
@@ -91,13 +95,32 @@ def bind_with_owner(source: bytes, target: bytes, userns_fd: int) -> None:
                 SYSCALL_NUMBERS["mount_setattr"], tree, b"", _AT_EMPTY_PATH, attributes, size
             )
         )
-        _check(
-            _libc.syscall(
-                SYSCALL_NUMBERS["move_mount"], tree, b"", _AT_FDCWD, target, _MOVE_MOUNT_FROM_FD
-            )
-        )
+        attach_mount(tree, target)
     finally:
         os.close(tree)
+
+
+def create_mount(file_system: str, device: str, options: tuple[str, ...]) -> int:
+    """Mount a device without attaching it to a directory, and return a close-on-exec descriptor of it."""
+    context = _check(_libc.syscall(SYSCALL_NUMBERS["fsopen"], file_system.encode(), _FS_CLOEXEC))
+
+    def configure(command: int, key: bytes | None = None, value: bytes | None = None) -> None:
+        _check(_libc.syscall(SYSCALL_NUMBERS["fsconfig"], context, command, key, value, 0))
+
+    try:
+        configure(_FSCONFIG_SET_STRING, b"source", os.fsencode(device))
+        for option in options:
+            configure(_FSCONFIG_SET_FLAG, option.encode())
+        configure(_FSCONFIG_CMD_CREATE)
+        return _syscall(SYSCALL_NUMBERS["fsmount"], context, _FS_CLOEXEC, _MOUNT_ATTR_NODEV)
+    finally:
+        os.close(context)
+
+
+def attach_mount(mount_fd: int, target: bytes) -> None:
+    """Attach a mount, such as one from ``create_mount``, to a directory."""
+    number = SYSCALL_NUMBERS["move_mount"]
+    _check(_libc.syscall(number, mount_fd, b"", _AT_FDCWD, target, _MOVE_MOUNT_FROM_FD))
 
 
 def restrict_mounts(path: str, *, is_read_only: bool) -> None:

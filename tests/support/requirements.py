@@ -46,6 +46,10 @@ def _has_uid_range() -> bool:
 _MACHINE_FEATURES: Mapping[str, tuple[Callable[[], bool], str]] = {
     "root": (lambda: os.geteuid() == 0, "root"),
     "mounts": (can_mount, "root with permission to mount"),
+    "loop devices": (
+        lambda: can_mount() and Path("/dev/loop-control").exists(),
+        "root and loop devices",
+    ),
     "landlock": (lambda: landlock_version() >= MIN_LANDLOCK_VERSION, "Landlock of Linux 6.12"),
     "uid range": (_has_uid_range, "root, or a range in /etc/subuid and newuidmap"),
     "ipv6": (_has_ipv6, "an IPv6 loopback address"),

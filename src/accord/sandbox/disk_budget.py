@@ -1,12 +1,16 @@
 """Bounds the directories that sandboxes write to on an executor's disk: each one, each user's, and all.
 
-File system quotas need root and a prepared disk, so the directories are measured from outside their
-sandboxes instead (``guest.file_trees``). A measurement visits every file. It is therefore rare, unless the
-disk's free space, which is cheap to read, falls by enough that a limit may have been crossed.
+A directory that is a file system of its own (``sandbox.volume``) is *exact*: the kernel counts its bytes, so
+nothing can be hidden in it, and it is never blamed for bytes that it does not have.
+
+Without root there are no such file systems, and a measurement has to visit every file (``guest.file_trees``).
+It is therefore rare, unless the disk's free space, which is cheap to read, falls by enough that a limit may
+have been crossed. A program can hide files from it, so the blame for a full disk is then an estimate.
 """
 
 from __future__ import annotations
 
+import contextlib
 import math
 import threading
 from collections import Counter
@@ -45,6 +49,8 @@ class Measurement(msgspec.Struct, frozen=True):
     used_bytes: int
     is_incomplete: bool = False
     """True if the sandbox may hold deleted files whose size cannot be read."""
+    unwritten_bytes: int = 0
+    """The part of ``used_bytes`` that is still in memory, and has not reduced the free space yet."""
 
 
 class BoundedDirectory(msgspec.Struct, kw_only=True, eq=False):
@@ -58,6 +64,8 @@ class BoundedDirectory(msgspec.Struct, kw_only=True, eq=False):
     """Kills the sandbox, deletes the directory and removes it from the budget. It receives the reason as a
     sentence, in a thread of its own.
     """
+    is_exact: bool = False
+    """True if ``measure`` misses nothing and returns at once. ``enforce`` then calls it each time."""
     max_user_bytes: float = math.inf
     """The limit for all directories of the user together."""
     may_have_changed: bool = False
@@ -116,13 +124,14 @@ class DiskBudget:
     def enforce(self) -> None:
         """Start the measurements that are due, and evict what exceeds a limit. This waits for neither."""
         with self._lock:
+            unwritten_bytes = self._measure_exact_directories()
             space = disk.measure(self._path)
-            is_short = count_spare_bytes(space) < 0
+            is_short = count_spare_bytes(space) < unwritten_bytes
             now = self._clock.monotonic()
             self._short_since = min(self._short_since, now) if is_short else math.inf
             by_user: dict[str, list[BoundedDirectory]] = {}
             for directory in self._directories:
-                if directory.may_have_changed:
+                if directory.may_have_changed and not directory.is_exact:
                     directory.possible_growth_bytes += max(0, self._free_bytes - space.free)
                 if not directory.is_evicted:
                     by_user.setdefault(directory.user, []).append(directory)
@@ -133,6 +142,20 @@ class DiskBudget:
             if is_short:
                 self._relieve_disk(now)
 
+    def _measure_exact_directories(self) -> int:
+        """Update their sizes, and return how many of their bytes have yet to reach the disk."""
+        unwritten_bytes = 0
+        for directory in self._directories:
+            # An evicted directory keeps its size, so that the blame does not move on while it shrinks.
+            if directory.is_exact and not directory.is_evicted:
+                with contextlib.suppress(SandboxError):  # it is being deleted
+                    measurement = directory.measure()
+                    growth = measurement.used_bytes - directory.used_bytes
+                    directory.possible_growth_bytes = max(0, growth)
+                    directory.used_bytes = measurement.used_bytes
+                    unwritten_bytes += measurement.unwritten_bytes
+        return unwritten_bytes
+
     def _start_measurements(
         self, directories: Sequence[BoundedDirectory], now: float, *, is_short: bool
     ) -> None:
@@ -142,6 +165,8 @@ class DiskBudget:
         user_bytes = sum(item.used_bytes for item in directories)
         due = []
         for item in directories:
+            if item.is_exact:
+                continue
             room = min(item.max_bytes - item.used_bytes, item.max_user_bytes - user_bytes)
             is_urgent = item.possible_growth_bytes > (0 if is_short else room)
             if is_urgent or (item.may_have_changed and now >= item.next_routine_at):
@@ -208,6 +233,8 @@ class DiskBudget:
         # If far more has appeared than any user seems to have, a running program may have hidden it.
         threshold = max(2 * max(totals.values(), default=0), disk.measure(self._path).reserve())
         for item in reversed(directories):
+            if item.is_exact:
+                continue
             is_active = item.may_have_changed or item.is_measuring or item.is_evicted
             if is_active and unexplained_bytes - item.initial_unexplained_bytes > threshold:
                 _evict(item, "Its executor's disk filled up while it was running.")

@@ -8,6 +8,7 @@ from accord import disk
 from accord.core.model.limits import MIB
 from accord.core.model.user import DiskSpace
 from accord.sandbox.disk_budget import BoundedDirectory, DiskBudget, Measurement
+from accord.sandbox.guest import file_trees
 from tests.support.clock import FakeClock
 from tests.support.waiting import poll_until
 
@@ -101,3 +102,42 @@ def test_files_that_escape_all_notice_cost_running_sandboxes_before_idle_ones(sh
     evader.may_have_changed = True
     shared.budget.enforce()
     assert (idle.is_evicted, evader.is_evicted) == (False, True)
+
+
+def test_an_exact_directory_is_not_blamed_for_bytes_that_it_does_not_have(shared):
+    honest = shared.write("bob", 0, is_exact=True)
+    shared.free_mib -= 900
+    shared.budget.enforce()
+    assert not honest.is_evicted
+
+
+def test_the_blame_stays_with_a_directory_while_it_is_deleted(shared):
+    honest = shared.write("bob", 480, is_exact=True)
+    greedy = shared.write("ann", 490, is_exact=True)
+    greedy.measure = lambda: Measurement(440 * MIB)
+    shared.free_mib += 50
+    shared.budget.enforce()
+    assert (honest.is_evicted, greedy.is_evicted) == (False, True)
+
+
+def test_bytes_that_have_yet_to_reach_the_disk_count_as_taken(shared):
+    honest = shared.write("bob", 400, is_exact=True)
+    in_memory = Measurement(480 * MIB, unwritten_bytes=480 * MIB)
+    greedy = shared.write("ann", 0, lambda: in_memory, is_exact=True)
+    assert (honest.is_evicted, greedy.is_evicted) == (False, True)
+
+
+def test_a_measurement_notices_a_rename_that_hides_files_from_it(tmp_path, monkeypatch):
+    (tmp_path / "a").mkdir()
+    (tmp_path / "a/file").write_bytes(bytes(MIB))
+    measure_entries = file_trees._measure_entries
+
+    def rename_after_listing(*arguments):
+        size = measure_entries(*arguments)
+        (tmp_path / "a").rename(tmp_path / "b")
+        return size
+
+    monkeypatch.setattr(file_trees, "_measure_entries", rename_after_listing)
+    used_bytes, may_have_missed_files = file_trees.measure_tree(str(tmp_path), 10 * MIB)
+    assert used_bytes < MIB
+    assert may_have_missed_files

@@ -34,6 +34,15 @@ for n in itertools.count():
     open("moving", "a").close()
     time.sleep(float(sys.argv[1]))
 """
+HIDE_FILES = """
+import signal, socket, tempfile
+sender, receiver = socket.socketpair()
+for _ in range(30):
+    with tempfile.TemporaryFile() as file:
+        file.write(bytes(1 << 20))
+        socket.send_fds(sender, [b"x"], [file.fileno()])
+signal.pause()
+"""
 
 
 class Mirror(http.server.BaseHTTPRequestHandler):
@@ -148,6 +157,7 @@ def test_every_kind_of_change_to_an_image_survives_pauses_and_forks(server, crea
     assert (
         workspace.run("stat -c '%u %g %a' /data/owned /data/owned/tool") == "5 6 2770\n7 0 4711\n"
     )
+    assert workspace.run("touch /new; stat -c %d / /new /data/old | uniq | wc -l") == "1\n"
     changes = (
         "rm gone; rm -r replaced emptied; echo file > replaced; mkdir emptied; mv moved elsewhere",
         "echo more >> edited; ln edited twin; ln -s /nowhere link; mkfifo pipe; touch -t 200101010000 old",
@@ -246,6 +256,16 @@ def test_limits_bound_a_workspace(create):
         workspace.run("true")
     with pytest.raises(AccordClientError, match="Ask for less"):
         create(memory=1 << 45)
+
+
+@pytest.mark.requires("loop devices", "mkfs.ext4")
+def test_hidden_files_cost_only_the_workspace_that_holds_them(create):
+    offender = create()
+    honest = create()
+    honest.run("head -c 15M /dev/zero > large; sleep 600 >/dev/null 2>&1 & echo $! > pid")
+    with pytest.raises(Unavailable, match="exceeded the limit of 20"):
+        offender.run(f"timeout 20 python3 -c '{HIDE_FILES}'")
+    honest.run("kill $(cat pid)")
 
 
 @pytest.mark.requires("curl")

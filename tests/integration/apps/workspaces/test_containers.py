@@ -24,7 +24,7 @@ from accord.apps.workspaces.guest.root import HOST_BIN_DIR
 from accord.apps.workspaces.protocol import Read, Start
 from accord.clock import SystemClock, SystemIds
 from accord.config import SandboxSettings
-from accord.core.model.errors import Invalid, SandboxError, Unavailable
+from accord.core.model.errors import AccordError, Invalid, SandboxError, Unavailable
 from accord.core.model.limits import MIB
 from accord.sandbox.accounting.procfs import descendants
 from accord.sandbox.linux import LinuxSandboxProvider
@@ -375,7 +375,12 @@ def test_processes_that_died_with_their_container_have_not_simply_ended(box, wor
 # -- limits ----------------------------------------------------------------------------------
 
 
-def test_killing_measuring_and_saving_need_no_help_from_inside(box):
+@pytest.mark.parametrize("may_use_volume", [True, False])
+def test_killing_measuring_and_saving_need_no_help_from_inside(
+    runtime, create, monkeypatch, may_use_volume
+):
+    monkeypatch.setattr(runtime, "has_volumes", runtime.has_volumes and may_use_volume)
+    box = create()
     box.run(f"exec 3> deleted; head -c 2M /dev/zero >&3; rm deleted; {DAEMON}")
     pids = [*descendants(box.container.pid)]
     os.kill(box.container.pid, signal.SIGSTOP)
@@ -387,16 +392,12 @@ def test_killing_measuring_and_saving_need_no_help_from_inside(box):
     assert not any(Path(f"/proc/{pid}").exists() for pid in pids)
 
 
-@pytest.mark.parametrize(
-    ("hiding", "is_incomplete"),
-    [
-        ("shared = mmap.mmap(-1, 9)", False),
-        ("end = libc.pthread_exit", False),
-        ("libc.mmap(0, 1, 1, 1, fd, 0); os.close(fd)", True),
-        ("pair = socket.socketpair(); socket.send_fds(pair[0], [b'x'], [fd]); os.close(fd)", True),
-    ],
-)
-def test_a_deleted_file_is_counted_or_makes_the_measurement_incomplete(box, hiding, is_incomplete):
+HIDE_IN_MAPPING = "libc.mmap(0, 1, 1, 1, fd, 0); os.close(fd)"
+HIDE_IN_SOCKET = "pair = socket.socketpair(); socket.send_fds(pair[0], [b'x'], [fd]); os.close(fd)"
+
+
+def hold_deleted_file(box, hiding):
+    """Start a process that deletes an open file of 2 MiB, and then runs the code ``hiding``."""
     code = f"""
 import ctypes, mmap, os, signal, socket, threading
 libc = ctypes.CDLL(None); end = int
@@ -406,6 +407,39 @@ threading.Thread(target=signal.pause).start(); os.mkdir('ready'); end(0)
 """
     box.start(python(code))
     box.run("until [ -e ready ]; do :; done")
+
+
+@pytest.mark.requires("loop devices", "mkfs.ext4")
+@pytest.mark.parametrize("hiding", [HIDE_IN_MAPPING, HIDE_IN_SOCKET], ids=["mapping", "socket"])
+def test_no_file_can_be_hidden_in_a_volume(box, hiding):
+    hold_deleted_file(box, hiding)
+    assert 2 * MIB <= box.container.measure_disk().used_bytes < 3 * MIB
+
+
+@pytest.mark.requires("loop devices", "mkfs.ext4")
+def test_a_write_that_the_disk_has_lost_fails_commands_and_checkpoints(box):
+    box.run("touch file")
+    (box.container._volume._counters_dir / "trigger_fs_error").write_text("a test")
+    with pytest.raises(AccordError, match="disk was full"):
+        box.instance.save()
+    reasons: list[str] = []
+    box.instance._fail = reasons.append
+    with pytest.raises(SandboxError):
+        box.run("true")
+    assert reasons == ["Its executor's disk was full or has failed."]
+
+
+@pytest.mark.parametrize(
+    ("hiding", "is_incomplete"),
+    [
+        ("shared = mmap.mmap(-1, 9)", False),
+        ("end = libc.pthread_exit", False),
+        (HIDE_IN_MAPPING, True),
+        (HIDE_IN_SOCKET, True),
+    ],
+)
+def test_a_deleted_file_is_counted_or_makes_the_measurement_incomplete(box, hiding, is_incomplete):
+    hold_deleted_file(box, hiding)
     measurement = box.container.measure_deleted_files()
     assert measurement.is_incomplete == is_incomplete
     assert is_incomplete or measurement.used_bytes >= 2 * MIB

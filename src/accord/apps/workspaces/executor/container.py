@@ -35,6 +35,7 @@ from accord.sandbox.accounting.container_cgroup import ContainerCgroup
 from accord.sandbox.disk_budget import Measurement, count_spare_bytes
 from accord.sandbox.launch import mounts
 from accord.sandbox.pool import wait_for_exit
+from accord.sandbox.volume import Volume
 
 _AGENT_MEMORY_BYTES = 8 * MIB
 _KILL_INTERVAL_SECONDS = 0.05
@@ -84,13 +85,20 @@ class Container:
         self._memfd_bytes = 0
         self._polled_kill_count = 0
         self._cgroup: ContainerCgroup | None = None
+        self._volume: Volume | None = None
         with contextlib.ExitStack() as stack:
             self.group = stack.enter_context(runtime.join_group(spec.user))
             state_dir = Path(tempfile.mkdtemp(dir=runtime.directory))
             stack.callback(runtime.delete, state_dir)
+            self._files_dir = state_dir
+            if runtime.has_volumes:
+                self._volume = Volume(runtime.directory, spec.disk_bytes)
+                stack.callback(self._volume.close)
+                self._files_dir = self._volume.path
+                stack.callback(runtime.delete, self._files_dir / "upper")
             if os.geteuid() == 0:
                 os.chown(
-                    state_dir, self.group.zygote.ids.first_uid, self.group.zygote.ids.first_gid
+                    self._files_dir, self.group.zygote.ids.first_uid, self.group.zygote.ids.first_gid
                 )
             self._state_dir = f"{runtime.stage_directory()}/{state_dir.name}"
             if self.group.cgroup is not None:
@@ -113,6 +121,8 @@ class Container:
                 for allow in (False, True)
             ]
             fds += _open_entry_files(self._cgroup, stack)
+            if self._volume is not None:
+                fds.append(self._volume.mount_fd)
             try:
                 response = send_request(self._connection, "start", fds, self._describe_options())
             except Invalid as error:
@@ -151,6 +161,7 @@ class Container:
             binds.append((spawner.stage_path(mount.source), target, mount.writable))
         return {
             "state_dir": self._state_dir,
+            "has_volume": self.has_volume,
             "layers": layers,
             "mounts": binds,
             "links": links,
@@ -358,6 +369,17 @@ class Container:
 
     # -- files -------------------------------------------------------------------------------
 
+    @property
+    def has_volume(self) -> bool:
+        """True if the files have a file system of their own, so that ``measure_disk`` is exact and fast."""
+        return self._volume is not None
+
+    def check_files(self) -> None:
+        """Raise SandboxError if the kernel has failed to write some of the files to the disk."""
+        with self._while_open():
+            if self._volume is not None and self._volume.is_damaged():
+                raise SandboxError("Its executor's disk was full or has failed.")
+
     def measure_deleted_files(self) -> Measurement:
         """Return the disk usage of deleted files that are still open, and update ``_memfd_bytes``."""
         with self._while_open():
@@ -372,6 +394,9 @@ class Container:
 
     def measure_disk(self) -> Measurement:
         """Return the disk usage of the container's files. Raises SandboxError or OSError."""
+        if self._volume is not None:
+            with self._while_open():
+                return self._volume.measure()
         try:
             used_bytes, has_changed = self.group.zygote.run(
                 "measure", path=f"{self._state_dir}/upper", max_bytes=self.spec.disk_bytes
@@ -409,16 +434,18 @@ class Container:
         fds = [file.fileno() for file in (old_index, new_index, layer) if file is not None]
         with self._runtime.open_filter() as filter_fd, contextlib.ExitStack() as stack:
             cgroup_fds = _open_entry_files(self.group.jobs_cgroup, stack)
-            return bool(
-                self.group.zygote.run(
-                    "save",
-                    [filter_fd, *fds, *cgroup_fds],
-                    cgroup_count=len(cgroup_fds),
-                    verifies=verifies,
-                    upper_dir=f"{self._state_dir}/upper",
-                    max_bytes=max_bytes,
-                )
+            with self._while_open():
+                state_fd = os.open(self._files_dir, os.O_PATH)
+            stack.callback(os.close, state_fd)
+            has_changes = self.group.zygote.run(
+                "save",
+                [filter_fd, state_fd, *fds, *cgroup_fds],
+                cgroup_count=len(cgroup_fds),
+                verifies=verifies,
+                max_bytes=max_bytes,
             )
+        self.check_files()
+        return bool(has_changes)
 
 
 def _open_entry_files(cgroup: ContainerCgroup | None, cleanup: contextlib.ExitStack) -> list[int]:

@@ -339,6 +339,7 @@ class WorkspaceHost:
             tenant.directory.may_have_changed = True
             instance.update_busy()
             instance.record_memory_kills()
+            instance.container.check_files()
         elif action := tenant.choose_idle_action(instance, now):
             self._act((tenant, "idle"), action)
 

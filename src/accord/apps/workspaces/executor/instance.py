@@ -352,6 +352,7 @@ class Instance:
         if self.is_stopping or not self.container.is_alive:
             return None
         try:
+            self.container.check_files()
             kill_count = self._count_memory_kills()
         except SandboxError as error:
             self._fail(error.message)

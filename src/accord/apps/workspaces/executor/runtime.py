@@ -7,6 +7,8 @@ that those uids own.
 from __future__ import annotations
 
 import contextlib
+import errno
+import functools
 import itertools
 import os
 import subprocess
@@ -16,6 +18,7 @@ from pathlib import Path
 
 import msgspec
 
+from accord import logs
 from accord.apps.workspaces.executor.id_ranges import IdRange, reserve_user_range
 from accord.apps.workspaces.executor.zygote import Zygote
 from accord.core.model.errors import AccordError, Invalid, NoSpace
@@ -28,10 +31,13 @@ from accord.sandbox.accounting.procfs import CpuBalancer
 from accord.sandbox.guest.unpack_layer import EXIT_NO_SPACE
 from accord.sandbox.launch import code_bundle, seccomp
 from accord.sandbox.launch.bwrap import BwrapLauncher, host_architecture
+from accord.sandbox.volume import Volume
 
 _MAX_IDLE_USERS = 4
 """This many users without a container keep their zygotes, which saves their next workspace 0.1 s."""
 _MAX_UNPACK_CPU_SECONDS = 900
+
+_log = logs.get_logger("workspaces")
 
 
 class UserGroup(msgspec.Struct, kw_only=True):
@@ -93,6 +99,22 @@ class Runtime(LayerFiles):
         directory.mkdir(exist_ok=True)
         # The workspaces' uids must pass through. Other users cannot enter the parent directory.
         directory.chmod(0o711)
+
+    @functools.cached_property
+    def has_volumes(self) -> bool:
+        """Whether each container gets a file system of its own. Raises OSError if that is not known yet."""
+        try:
+            Volume(self.directory, 0).close()
+        except OSError as error:
+            if error.errno in (errno.ENOSPC, errno.ENOMEM, errno.EMFILE):
+                raise
+            _log.warning(
+                "Workspaces can hide files from their disk limit. To prevent that, run the executor "
+                "as root, with loop devices and mkfs.ext4",
+                extra={"action": "no_volumes", "reason": str(error)},
+            )
+            return False
+        return True
 
     @contextlib.contextmanager
     def open_filter(self, *, allow_inotify: bool = False) -> Iterator[int]:

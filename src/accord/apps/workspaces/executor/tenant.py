@@ -54,7 +54,7 @@ from accord.sandbox import egress
 from accord.sandbox.disk_budget import BoundedDirectory, DiskBudget
 from accord.sandbox.launch.mounts import DEFAULT_PATH
 
-_DESCRIPTORS_PER_CONTAINER = 14
+_DESCRIPTORS_PER_CONTAINER = 16
 _DESCRIPTORS_PER_CONNECTION = 2
 _DRAINING_IDLE_SECONDS = 5.0
 """How long a workspace without processes may go without requests before it leaves an executor that
@@ -206,6 +206,7 @@ class Tenant:
             user=spec.user,
             max_bytes=spec.disk_bytes,
             measure=container.measure_disk,
+            is_exact=container.has_volume,
             evict=self.discard,
         )
         budget.add(self.directory)

@@ -19,7 +19,7 @@ import struct
 from accord.apps.workspaces.guest.accounts import DEFAULT_USER_ID
 from accord.apps.workspaces.guest.agent import set_dumpable
 from accord.sandbox.guest.image_init import MS_RECURSIVE_BIND, call_libc, pivot_root
-from accord.syscalls import restrict_mounts
+from accord.syscalls import attach_mount, restrict_mounts
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -169,12 +169,16 @@ def _bind_with_devices(source: str, target: str) -> None:
     call_libc("mount", os.fsencode(source), os.fsencode(target), None, MS_RECURSIVE_BIND, None)
 
 
-def enter_root(options: Mapping[str, Any], *, has_cgroup: bool) -> bool:
+def enter_root(options: Mapping[str, Any], volume_fd: int | None, *, has_cgroup: bool) -> bool:
     """Move this pid 1 into a new container. Raises OSError.
+
+    ``volume_fd`` is a mount for the container's files. Without one, they are kept in a directory of the host.
 
     Return False if inotify would show which of the host's files other sandboxes use.
     """
     unshare_mounts()
+    if volume_fd is not None:
+        attach_mount(volume_fd, os.fsencode(options["state_dir"]))
     state_dir = open_path(options["state_dir"])
     layers = [open_path(path) for path in reversed(options["layers"])]
     mounts = [
@@ -185,7 +189,6 @@ def enter_root(options: Mapping[str, Any], *, has_cgroup: bool) -> bool:
     unshare("net", "ipc", "uts", "cgroup")
     mount("tmpfs", BUILD_DIR)
     os.mkdir(_EMPTY)
-    # Unless all layers are on one file system, an overlay's device and inode numbers are inconsistent.
     for link in (_SCAFFOLD, _DEFAULTS):
         directory = f"{state_dir}/{os.path.basename(link)}"
         os.mkdir(directory)
@@ -253,6 +256,9 @@ def _mount_overlay(lower_dirs: Sequence[str], state_dir: str) -> None:
     options = (
         f"lowerdir={lower},upperdir={state_dir}/upper,workdir={state_dir}/work,userxattr,volatile"
     )
+    # Without "xino", layers on several file systems make device and inode numbers inconsistent.
+    if len({os.stat(path).st_dev for path in lower_dirs}) > 1:
+        options += ",xino=on"
     mount("overlay", _ROOT, options, _MS_NODEV)
 
 

@@ -98,13 +98,14 @@ def _start_container(connection: FrameSocket, fds: list[int], options: dict[str,
 def _run_init(
     connection: FrameSocket, parent: _socket.socket, fds: list[int], options: dict[str, Any]
 ) -> None:
+    volume_fd = fds.pop() if options["has_volume"] else None
     filter_fd, inotify_filter_fd, *cgroup_fds = fds
     for fd in cgroup_fds:
         os.write(fd, b"0")
     os.sched_setaffinity(0, options["cores"])
     os.setsid()
     _rename_process(b"init")
-    is_inotify_safe = enter_root(options, has_cgroup=bool(cgroup_fds))
+    is_inotify_safe = enter_root(options, volume_fd, has_cgroup=bool(cgroup_fds))
     # The limit that is in force when a user namespace is created caps the processes of all of the
     # zygote's containers together.
     lower_limit(resource.RLIMIT_NPROC, options["max_user_processes"])
@@ -147,11 +148,11 @@ def _confine(root: str, filter_fd: int) -> None:
 
 
 def _save(
-    fds: list[int], upper_dir: str, max_bytes: int, cgroup_count: int, verifies: bool
+    fds: list[int], max_bytes: int, cgroup_count: int, verifies: bool
 ) -> bool:
     """Save the changes to a container's files, and return whether there are any.
 
-    This writes a new index, which describes every entry of ``upper_dir``. If ``fds`` has a file for it,
+    This writes a new index, which describes each of the container's own files. If ``fds`` has a file for it,
     it also writes a layer: a tar archive of the differences from the old index.
 
     With ``verifies``, this fails if a process has added, moved or removed an entry meanwhile.
@@ -159,8 +160,10 @@ def _save(
     for _ in range(cgroup_count):
         with open(fds.pop(), "wb") as cgroup:
             cgroup.write(b"0")
-    filter_fd, old_index_fd, new_index_fd, *layer_fds = fds
-    _confine(upper_dir, filter_fd)
+    filter_fd, state_fd, old_index_fd, new_index_fd, *layer_fds = fds
+    os.fchdir(state_fd)
+    os.close(state_fd)  # it leads out of the directory to which this process is confined
+    _confine("upper", filter_fd)
     lower_limit(resource.RLIMIT_FSIZE, max_bytes)
     with open(old_index_fd, "rb") as file:
         data = file.read()

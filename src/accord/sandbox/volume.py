@@ -1,0 +1,153 @@
+"""Gives a sandbox a file system of its own, so that the kernel counts and bounds what it writes.
+
+A *volume* is an ext4 file system in a sparse file (its *backing file*), mounted through a loop device.
+The backing file has no name, and the mount is not attached to any directory of the host. The kernel
+therefore frees the volume when the last process that uses it ends, even after a crash.
+
+This needs root, loop devices and ``mkfs.ext4``. Sandboxes never get access to the backing file or the device.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import fcntl
+import functools
+import os
+import shutil
+import stat
+import struct
+import subprocess
+import tempfile
+from collections.abc import Iterator
+from pathlib import Path
+
+from accord import syscalls
+from accord.core.model.limits import MIB
+from accord.sandbox.disk_budget import Measurement
+from accord.sandbox.guest.file_trees import MIN_ENTRY_BYTES
+
+_BLOCK_BYTES = 4096
+_STAT_BLOCK_BYTES = 512
+_OVERHEAD_BYTES = 64 * MIB
+_MAX_SIZE_BYTES = 1 << 40
+_FORMAT_OPTIONS = (
+    f"-q -F -T default -m 0 -b {_BLOCK_BYTES} -I 256 -i {2 * MIN_ENTRY_BYTES} "
+    "-O ^has_journal,^resize_inode,sparse_super2 -E num_backup_sb=0,lazy_itable_init=1"
+)
+"""A volume never outlives the machine, so it needs no journal and no spare superblocks."""
+_MOUNT_OPTIONS = ("discard", "nobarrier", "noauto_da_alloc", "noinit_itable")
+"""With ``discard``, the backing file shrinks when files are deleted. The others avoid needless writes."""
+
+# These constants are from linux/loop.h.
+_LOOP_CTL_GET_FREE = 0x4C82
+_LOOP_CONFIGURE = 0x4C0A
+_LO_FLAGS_AUTOCLEAR = 4
+_LO_FLAGS_DIRECT_IO = 16
+_LOOP_CONFIG = struct.Struct("II52xI240x")
+"""The fields fd, block_size and info.lo_flags of struct loop_config."""
+
+
+class Volume:
+    """An empty file system on the disk of ``directory``. Creating it raises OSError.
+
+    It has room for about twice ``max_bytes``, so that a measurement can show that this limit is exceeded.
+    """
+
+    def __init__(self, directory: Path, max_bytes: int) -> None:
+        size = min(2 * max_bytes + _OVERHEAD_BYTES, _MAX_SIZE_BYTES)
+        with contextlib.ExitStack() as stack:
+            self._backing_fd = stack.enter_context(tempfile.TemporaryFile(dir=directory)).fileno()
+            # The kernel may release the file late, and others would be blamed for its space until then.
+            stack.callback(os.ftruncate, self._backing_fd, 0)
+            os.ftruncate(self._backing_fd, size)
+            for offset, data in _format_file_system(size):
+                os.pwrite(self._backing_fd, data, offset)
+            with _attach_loop_device(self._backing_fd) as device:
+                self.mount_fd = syscalls.create_mount("ext4", str(device), _MOUNT_OPTIONS)
+            stack.callback(os.close, self.mount_fd)
+            self._counters_dir = Path("/sys/fs/ext4", device.name)
+            self._empty_backing_bytes = self._count_backing_bytes()
+            self._cleanup = stack.pop_all()
+
+    @property
+    def path(self) -> Path:
+        """The volume's top directory, for processes that run as root on the host."""
+        return Path(f"/proc/{os.getpid()}/fd/{self.mount_fd}")
+
+    def measure(self) -> Measurement:
+        """Return the usage, including deleted files that are still in use. This takes constant time."""
+        status = os.statvfs(self.mount_fd)
+        file_bytes = (status.f_blocks - status.f_bfree) * status.f_frsize
+        inode_bytes = (status.f_files - status.f_ffree) * MIN_ENTRY_BYTES
+        backing_bytes = self._count_backing_bytes() - self._empty_backing_bytes
+        return Measurement(
+            max(file_bytes, inode_bytes, backing_bytes),
+            unwritten_bytes=max(0, file_bytes - backing_bytes),
+        )
+
+    def _count_backing_bytes(self) -> int:
+        return os.fstat(self._backing_fd).st_blocks * _STAT_BLOCK_BYTES
+
+    def is_damaged(self) -> bool:
+        """Return whether data may have been lost, for example because the host's disk was full.
+
+        Programs get no error in that case, because the kernel writes to the backing file later.
+        """
+        names = ("warning_count", "errors_count")
+        return any(int((self._counters_dir / name).read_bytes()) for name in names)
+
+    def close(self) -> None:
+        """Free the volume. Delete its files first, or the kernel writes them out before it does so."""
+        self._cleanup.close()
+
+
+@functools.cache
+def _format_file_system(size: int) -> list[tuple[int, bytes]]:
+    """Return the parts of an empty file system that are not holes, each with its offset."""
+    program = shutil.which("mkfs.ext4") or shutil.which("mkfs.ext4", path="/usr/sbin:/sbin")
+    if program is None:
+        raise OSError("There is no mkfs.ext4. Install the package e2fsprogs")
+    with os.fdopen(syscalls.memfd_create("volume"), "wb") as file:
+        file.truncate(size)
+        fd = file.fileno()
+        argv = [program, *_FORMAT_OPTIONS.split(), f"/proc/self/fd/{fd}"]
+        result = subprocess.run(argv, pass_fds=[fd], capture_output=True, text=True, check=False)
+        if result.returncode:
+            raise OSError(f"mkfs.ext4 failed: {result.stderr.strip()}")
+        parts: list[tuple[int, bytes]] = []
+        end = 0
+        while True:
+            try:
+                start = os.lseek(fd, end, os.SEEK_DATA)
+            except OSError:  # only a hole is left
+                return parts
+            end = os.lseek(fd, start, os.SEEK_HOLE)
+            parts.append((start, os.pread(fd, end - start, start)))
+
+
+@contextlib.contextmanager
+def _attach_loop_device(backing_fd: int) -> Iterator[Path]:
+    """Yield a block device for a file. After the block, the device lasts only while it is mounted."""
+    config = _LOOP_CONFIG.pack(backing_fd, _BLOCK_BYTES, _LO_FLAGS_AUTOCLEAR | _LO_FLAGS_DIRECT_IO)
+    while True:
+        path = _find_free_loop_device()
+        with path.open("r+b", buffering=0) as device:
+            try:
+                fcntl.ioctl(device, _LOOP_CONFIGURE, config)
+            except OSError as error:
+                if error.errno == errno.EBUSY:  # another thread or process has just taken it
+                    continue
+                raise
+            yield path
+            return
+
+
+def _find_free_loop_device() -> Path:
+    with Path("/dev/loop-control").open("rb", buffering=0) as control:
+        path = Path(f"/dev/loop{fcntl.ioctl(control, _LOOP_CTL_GET_FREE)}")
+    # In a container, /dev has only the devices that existed when the container started.
+    major, minor = map(int, Path("/sys/block", path.name, "dev").read_text().split(":"))
+    with contextlib.suppress(FileExistsError):
+        os.mknod(path, stat.S_IFBLK | 0o600, os.makedev(major, minor))
+    return path

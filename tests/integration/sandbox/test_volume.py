@@ -1,0 +1,51 @@
+"""A sandbox's own file system, on a host disk of 16 MiB."""
+
+import os
+import shutil
+import subprocess
+from contextlib import closing, suppress
+
+import pytest
+
+from accord import syscalls
+from accord.core.model.limits import MIB
+from accord.sandbox.volume import Volume
+
+pytestmark = pytest.mark.requires("loop devices", "mkfs.ext4")
+
+
+@pytest.fixture
+def host_disk(tmp_path):
+    subprocess.run(["mount", "-t", "tmpfs", "-o", "size=16m", "none", tmp_path], check=True)
+    yield tmp_path
+    subprocess.run(["umount", "-l", tmp_path], check=True)
+
+
+def test_the_host_gets_its_space_back(host_disk):
+    with closing(Volume(host_disk, 10 << 30)) as volume:
+        (volume.path / "file").write_bytes(bytes(8 * MIB))
+        assert volume.measure().unwritten_bytes + shutil.disk_usage(host_disk).used >= 8 * MIB
+        syscalls.sync_file_system(str(volume.path))
+        assert volume.measure().unwritten_bytes < MIB
+        (volume.path / "file").unlink()
+        assert volume.measure().used_bytes < MIB
+        assert shutil.disk_usage(host_disk).used < MIB
+    assert not shutil.disk_usage(host_disk).used
+
+
+def test_the_kernel_bounds_a_volume_that_nobody_measures(host_disk):
+    with (
+        closing(Volume(host_disk, MIB)) as volume,
+        (volume.path / "file").open("wb") as file,
+        pytest.raises(OSError, match="No space"),
+    ):
+        os.posix_fallocate(file.fileno(), 0, 70 * MIB)
+
+
+def test_data_that_the_host_had_no_room_for_is_noticed(host_disk):
+    with closing(Volume(host_disk, 100 * MIB)) as volume:
+        assert not volume.is_damaged()
+        (volume.path / "file").write_bytes(bytes(20 * MIB))
+        with suppress(OSError):
+            syscalls.sync_file_system(str(volume.path))
+        assert volume.is_damaged()
