@@ -211,6 +211,11 @@ def owner_key(user: UserName) -> str:
     return hashlib.sha256(user.encode()).hexdigest()[:_OWNER_KEY_CHARS]
 
 
+def get_owner_key(workspace_id: str) -> str:
+    """Return the part of a workspace's ID that all workspaces of its owner share."""
+    return workspace_id[:_OWNER_KEY_CHARS]
+
+
 def count_available(
     capacity: int, user_share: float, reserved: Mapping[str, int], user: str
 ) -> int:

@@ -1,6 +1,9 @@
 """Relaying calls to executors."""
 
+from contextlib import closing
 from functools import partial
+
+from msgspec.structs import replace
 
 from accord.apps.workspaces.judicator.relay import Relay
 from accord.apps.workspaces.protocol import Call, CallState, Host
@@ -56,3 +59,28 @@ def test_a_call_does_not_follow_an_old_route():
     peer.is_failing = True
     clock.advance(3.0)
     assert relay.relay_call(CALL, 0.0).outcome is CallState.NOT_STARTED
+
+
+def queue_large_calls(relay, clock, owners):
+    """Send a call of 3 MiB for each owner, and return once all of them wait."""
+    calls = [replace(CALL, id=name, workspace=name, operation=bytes(3 << 20)) for name in owners]
+    relay.poll_calls("e", HOST, 0.0)
+    for call in calls:
+        call_in_thread(partial(relay.relay_call, call, 4.0))
+    clock.wait_for_waiters(len(calls))
+    return calls
+
+
+def test_the_waiting_calls_of_a_user_are_limited_in_bytes():
+    with closing(Relay(clock := FakeClock(), dict, lambda _: None)) as relay:
+        (call,) = queue_large_calls(relay, clock, ["ann"])
+        assert "Send less" in relay.relay_call(replace(call, id="2"), 0.0).message
+        assert not relay.relay_call(replace(call, id="3", operation=b"small"), 0.0).message
+        for _ in range(2):
+            assert not relay.relay_call(replace(call, id="4", workspace="bob"), 0.0).message
+
+
+def test_the_calls_of_one_poll_fit_into_a_message():
+    with closing(Relay(clock := FakeClock(), dict, lambda _: None)) as relay:
+        queue_large_calls(relay, clock, ["ann", "bob", "cy"])
+        assert [len(relay.poll_calls("e", HOST, 0.0).items) for _ in range(3)] == [1, 1, 1]

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import math
 import threading
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Callable, Mapping
 from concurrent import futures
 from functools import partial
@@ -16,6 +16,7 @@ from functools import partial
 from cachetools import TTLCache
 
 from accord.apps.workspaces.interface import RelayCalls
+from accord.apps.workspaces.model import get_owner_key
 from accord.apps.workspaces.protocol import Call, Calls, CallState, Host, Hosts, Reply
 from accord.clock import call_in_thread
 from accord.core.model.errors import Unavailable
@@ -28,6 +29,14 @@ _PRESENCE_SECONDS = POLL_SECONDS + 2.0
 """An executor is present for this long after its poll has begun."""
 _MAX_WAIT_SECONDS = 10.0
 _MAX_CALLS_PER_POLL = 16
+_MAX_POLL_BYTES = 2 << 20
+"""A poll gets no further call once its calls have this size, so that they fit into one message."""
+_SMALL_CALL_BYTES = 32 << 10
+_MAX_WAITING_BYTES_PER_USER = 4 << 20
+"""The limit on a user's larger calls that wait for their replies, unless there is only one.
+
+A workspace decides how long a call waits, and all users share the judicator's memory for large messages.
+"""
 _PEER_TIMEOUT_SECONDS = 1.0
 _PEER_CACHE_TTL_SECONDS = 0.5
 _MAX_ROUTE_AGE_SECONDS = 3.0
@@ -46,6 +55,15 @@ class _Mailbox:
         self.poll_count = 0
         self.calls: deque[Call] = deque()
         self.has_calls = threading.Condition(lock)
+
+    def take_calls(self) -> Calls:
+        """Remove and return the oldest calls, as many as one poll can carry."""
+        taken: list[Call] = []
+        size = 0
+        while self.calls and len(taken) < _MAX_CALLS_PER_POLL and size < _MAX_POLL_BYTES:
+            taken.append(self.calls.popleft())
+            size += len(taken[-1].operation)
+        return Calls(tuple(taken))
 
 
 class _Waiter:
@@ -76,6 +94,7 @@ class Relay(RelayCalls):
         self._mailboxes: dict[str, _Mailbox] = {}
         self._waiters: dict[tuple[str, str], _Waiter] = {}
         """The calls that wait for a reply, by executor name and call ID."""
+        self._waiting_bytes_by_owner: Counter[str] = Counter()
         self._remote_hosts: Mapping[str, tuple[Host, Channel]] = {}
         self._remote_hosts_at = float("-inf")
         self._answers: TTLCache[Channel, Hosts] = TTLCache(
@@ -111,10 +130,7 @@ class Relay(RelayCalls):
             mailbox.has_calls.notify_all()
             if not mailbox.calls:
                 self._clock.wait(mailbox.has_calls, min(wait, POLL_SECONDS))
-            count = (
-                min(len(mailbox.calls), _MAX_CALLS_PER_POLL) if mailbox.poll_count == number else 0
-            )
-            return Calls(tuple(mailbox.calls.popleft() for _ in range(count)))
+            return mailbox.take_calls() if mailbox.poll_count == number else Calls(())
 
     def send_reply(self, executor: str, reply: Reply) -> None:
         with self._lock:
@@ -125,6 +141,25 @@ class Relay(RelayCalls):
     # -- gateways and peers ------------------------------------------------------------------
 
     def relay_call(self, call: Call, wait: float) -> Reply:
+        size = len(call.operation)
+        if size <= _SMALL_CALL_BYTES:
+            return self._route_call(call, wait)
+        owner = get_owner_key(call.workspace)
+        with self._lock:
+            waiting_bytes = self._waiting_bytes_by_owner[owner]
+            if waiting_bytes and waiting_bytes + size > _MAX_WAITING_BYTES_PER_USER:
+                message = (
+                    "Your workspaces have not read their earlier input yet. Send less at once."
+                )
+                return Reply(id=call.id, outcome=CallState.NOT_STARTED, message=message)
+            self._waiting_bytes_by_owner[owner] += size
+        try:
+            return self._route_call(call, wait)
+        finally:
+            with self._lock:
+                self._waiting_bytes_by_owner -= Counter({owner: size})
+
+    def _route_call(self, call: Call, wait: float) -> Reply:
         if self._find_local(call.executor, call.session):
             reply = self.deliver_call(call, wait)
             if reply.outcome is not CallState.NOT_STARTED or self._find_local(
