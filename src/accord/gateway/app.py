@@ -187,6 +187,8 @@ def make_api(
         backlog=auth.TtlCache(lambda _: judicator.backlog(), clock, _OVERVIEW_TTL_SECONDS),
         acquire_request_slot=auth.make_request_limiter(settings.gateway, shared_dir),
         acquire_upload_slot=auth.make_upload_limiter(settings.gateway, shared_dir, clock),
+        request_bodies=auth.make_body_budget(settings.gateway),
+        response_bodies=auth.make_body_budget(settings.gateway),
         task_policies=[extension.task_policy for extension in extensions if extension.task_policy],
     )
     app.extensions[EXTENSIONS_KEY] = extensions

@@ -1,7 +1,8 @@
 """Bounds the memory that one user's long requests hold in a gateway process.
 
-A limit on each request is not enough, because a user can have hundreds open. Code that keeps bytes while it
-waits for a client or a sandbox therefore collects them in a ``Buffer``, or reserves their size.
+A limit on each request is not enough, because a user can have hundreds open. ``gateway.http.middleware``
+charges the bodies of all requests and responses. Code that keeps other bytes while it waits for a client or a
+sandbox collects them in a ``Buffer``, or reserves their size.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ class MemoryBudget:
     """Counts the bytes that each user holds in memory, and limits them. Thread-safe."""
 
     def __init__(self, bytes_per_user: int) -> None:
-        self._bytes_per_user = bytes_per_user
+        self.bytes_per_user = bytes_per_user
         self._used: Counter[str] = Counter()
         self._lock = threading.RLock()  # the garbage collector may close a generator's reservation
 
@@ -36,7 +37,7 @@ class MemoryBudget:
     def charge(self, user: str, size: int) -> None:
         """Add to a user's bytes, or release some if ``size`` is negative. Raises OverBudget."""
         with self._lock:
-            if size > 0 and self._used[user] + size > self._bytes_per_user:
+            if size > 0 and self._used[user] + size > self.bytes_per_user:
                 raise OverBudget
             self._used[user] += size
             if not self._used[user]:

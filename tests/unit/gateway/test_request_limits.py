@@ -19,7 +19,13 @@ from accord.core.model.errors import Invalid
 from accord.core.model.user import Role
 from accord.gateway.api.intake.batch import read_table
 from accord.gateway.api.intake.contents import check_zip
-from accord.gateway.http.parsing import MAX_DOCUMENT_BYTES, Request, needs_upload_slot, parse_json
+from accord.gateway.http.parsing import (
+    MAX_DOCUMENT_BYTES,
+    Request,
+    has_long_body,
+    is_body_streamed,
+    parse_json,
+)
 from accord.gateway.web.widgets.diff import compare
 from tests.support.builders import make_result
 from tests.support.site import BASE_URL, Site, open_site
@@ -124,7 +130,8 @@ def test_bodies_buffered_in_memory_count_as_large(
 ) -> None:
     environ = EnvironBuilder(path, method="POST").get_environ()
     environ |= {"CONTENT_TYPE": kind, "CONTENT_LENGTH": str(size)}
-    assert needs_upload_slot(Request(environ)) is wanted
+    request = Request(environ)
+    assert (has_long_body(request) and not is_body_streamed(request)) is wanted
 
 
 def test_csv_line_with_too_many_values_is_rejected_early() -> None:

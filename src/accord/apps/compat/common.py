@@ -44,19 +44,13 @@ from accord.gateway.http.auth import (
     acquire_upload_slot,
     current_caller,
     current_services,
-    release_upload_slot,
+    trade_upload_slot,
 )
 from accord.ports.judicator import TaskView
 
 MAX_OUTPUT_BYTES = 32 * MIB
 """The output limit of a program. A response can always hold this much."""
 _MAX_RESPONSE_OUTPUT_BYTES = 2 * MAX_OUTPUT_BYTES
-_MAX_WAITING_BODY_BYTES = 512 * MIB
-"""The most bytes of request bodies that may wait for results in one process.
-
-Beyond this, a waiting request keeps its upload slot (one of the gateway's limited permits to receive a
-body), which holds back the next requests.
-"""
 _MAX_POLLS_PER_SECOND = 100
 """The most checks per second that all waiting requests together make for disconnected clients.
 
@@ -64,7 +58,7 @@ Each check also costs a remote call.
 """
 TASK_TTL_SECONDS = 3600.0
 
-_waiting_body_sizes: list[int] = []
+_awaited_task_ids: list[str] = []
 _image_probes: dict[tuple[str, str], list[tuple[str, str]]] = {}
 
 
@@ -129,7 +123,7 @@ def _submit_and_wait(api_name: str, document: Mapping[str, Any]) -> Task:
     if (key := idempotency_key(request)) is None:
         return wait_for_result(submit_compat_task(api_name, document))
     submission = _complete_submission(api_name, document)
-    task = submit_deduplicated(current_caller(), submission, key, len(_waiting_body_sizes))
+    task = submit_deduplicated(current_caller(), submission, key, len(_awaited_task_ids))
     return wait_for_result(task)
 
 
@@ -151,11 +145,9 @@ def wait_with_retries(task: Task) -> TaskView:
     Raises GatewayTimeout once the client has disconnected, which cancels the task.
     """
     judicator = current_services().judicator
-    with _waiting():
+    with _waiting(task):
         while True:
-            seconds = max(
-                DISCONNECT_CHECK_SECONDS, len(_waiting_body_sizes) / _MAX_POLLS_PER_SECOND
-            )
+            seconds = max(DISCONNECT_CHECK_SECONDS, len(_awaited_task_ids) / _MAX_POLLS_PER_SECOND)
             view = judicator.get(task.id, min(seconds, MAX_WAIT_SECONDS))
             if view.status is Status.FAILED and reason_of(view.task) is not Reason.BAD_INPUT:
                 task = _retry(view.task)
@@ -165,16 +157,14 @@ def wait_with_retries(task: Task) -> TaskView:
 
 
 @contextmanager
-def _waiting() -> Iterator[None]:
-    """Release the request's upload slot, unless the bodies of waiting requests take too much memory."""
-    size = len(request.get_data())
-    _waiting_body_sizes.append(size)
-    if sum(_waiting_body_sizes) <= _MAX_WAITING_BODY_BYTES:
-        release_upload_slot()
+def _waiting(task: Task) -> Iterator[None]:
+    """Count the current request as waiting, and let the user's next large request body be read."""
+    trade_upload_slot()
+    _awaited_task_ids.append(task.id)
     try:
         yield
     finally:
-        _waiting_body_sizes.remove(size)
+        _awaited_task_ids.remove(task.id)
 
 
 def _retry(task: Task) -> Task:

@@ -25,7 +25,7 @@ from accord.gateway.api.languages import find_language
 from accord.gateway.api.responses import format_timestamp, plain_json_response, short_form, task_out
 from accord.gateway.api.tasks import explain_task, get_task, get_task_for_update, wait_until_done
 from accord.gateway.extension import McpTool, current_extensions
-from accord.gateway.http.auth import current_caller, current_services, release_upload_slot
+from accord.gateway.http.auth import current_caller, current_services, trade_upload_slot
 from accord.ports.judicator import TaskView
 
 _CURRENT_VERSION = "2026-07-28"
@@ -252,7 +252,7 @@ def _run_program(name: str, arguments: Mapping[str, Any], wait: float) -> TaskVi
     else:
         document["outputs"] = ["**"]
     task = submit_compat_task("mcp", document, idempotency_key(request))
-    release_upload_slot()
+    trade_upload_slot()
     return wait_until_done(TaskView(task=task, status=status_of(task)), wait, is_synchronous=True)
 
 

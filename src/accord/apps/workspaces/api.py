@@ -28,7 +28,7 @@ from accord.apps.workspaces.session import Session, shell_argv
 from accord.core.model.errors import NotFound
 from accord.core.model.user import Role
 from accord.gateway.api.responses import API_PREFIX, format_timestamp, json_response
-from accord.gateway.http.auth import current_caller, current_services, release_upload_slot
+from accord.gateway.http.auth import current_caller, current_services, trade_upload_slot
 from accord.gateway.http.errors import api_blueprint
 from accord.gateway.http.parsing import NoQuery
 
@@ -454,7 +454,7 @@ def read_process(path: ProcessPath, query: OutputQuery) -> Response:
 def write_process(path: ProcessPath, body: InputIn) -> Response:
     """Send input or a signal to a process, or resize its terminal."""
     session, process_id = _open_process(path)
-    release_upload_slot()
+    trade_upload_slot()
     with services.hold_session(session):
         session.control(
             process_id,

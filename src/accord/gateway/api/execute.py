@@ -26,7 +26,7 @@ from accord.gateway.api.tasks import check_schedulable, submit_task, task_respon
 from accord.gateway.http.auth import (
     current_caller,
     current_services,
-    release_upload_slot,
+    trade_upload_slot,
     uses_cookie_auth,
 )
 from accord.gateway.http.errors import api_blueprint, error_response
@@ -193,7 +193,7 @@ def _execute(fields: ExecuteFields) -> Response:
         "retry": parse_json_parameter(fields.retry, "retry") if fields.retry else None,
     }
     task = submit_task(caller, document, idempotency_key(request))
-    release_upload_slot()
+    trade_upload_slot()
     view = wait_until_done(
         TaskView(task=task, status=status_of(task)), fields.wait, is_synchronous=True
     )

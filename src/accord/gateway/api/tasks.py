@@ -49,7 +49,7 @@ from accord.gateway.http.auth import (
     current_caller,
     current_services,
     get_authorized,
-    release_upload_slot,
+    trade_upload_slot,
 )
 from accord.gateway.http.errors import api_blueprint
 from accord.gateway.http.parsing import (
@@ -242,7 +242,7 @@ def _log_new_task(task: Task) -> Task:
 def task_created_response(task: Task, query: ReadQuery = ReadQuery()) -> Response:
     view = TaskView(task=task, status=status_of(task))
     if query.wait:
-        release_upload_slot()
+        trade_upload_slot()
         # A task is cancelled when its client disconnects, unless its result is still needed: for a
         # retry with the same key, for a score or for a webhook.
         is_scored = bool(task.spec.case_pack and task.spec.case_pack.problem)

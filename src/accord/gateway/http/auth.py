@@ -13,7 +13,7 @@ import threading
 from collections import defaultdict
 from collections.abc import Callable, Sequence
 from concurrent.futures import Future
-from contextlib import ExitStack, nullcontext
+from contextlib import ExitStack, nullcontext, suppress
 from pathlib import Path
 from typing import Generic, Protocol, TypeVar
 
@@ -32,8 +32,9 @@ from accord.core.model.ids import UserName
 from accord.core.model.task import Task
 from accord.core.model.user import LOCAL_USER, Role, Token, hash_token
 from accord.core.scheduling.activity import Backlog
+from accord.gateway.buffers import MemoryBudget, OverBudget
 from accord.gateway.http.overview import ClusterOverview
-from accord.gateway.http.parsing import unwrap_proxy
+from accord.gateway.http.parsing import estimate_body_memory, unwrap_proxy
 from accord.gateway.http.restricted_view import restrict_judicator
 from accord.gateway.http.slow_clients import MARK_AUTHENTICATED_KEY
 from accord.gateway.http.user_slots import open_user_slots
@@ -78,6 +79,8 @@ _USER_SHARE_DIVISOR = 5
 processes together.
 """
 _RETRY_AFTER_SECONDS = 2
+_BODY_BYTES_PER_USER = 64 << 20
+_BODY_BYTES_WITHOUT_TOKENS = 512 << 20
 
 # -- services -------------------------------------------------------------------------------
 
@@ -106,6 +109,10 @@ class Services(msgspec.Struct, frozen=True, kw_only=True):
     """
     acquire_upload_slot: Callable[[UserName], ExitStack]
     """Waits for one of the user's slots for large request bodies in memory."""
+    request_bodies: MemoryBudget
+    """The budget for the large bodies of requests that hold no upload slot, because they last long."""
+    response_bodies: MemoryBudget
+    """The budget for the large responses that clients have not read yet."""
     task_policies: Sequence[TaskPolicy]
 
 
@@ -389,10 +396,27 @@ def acquire_upload_slot() -> None:
         g.upload_slot = current_services().acquire_upload_slot(current_caller().user)
 
 
-def release_upload_slot(error: BaseException | None = None) -> None:  # noqa: ARG001  # the signature is Flask's
-    """Release the request's upload slot, if any. Runs at teardown; call it earlier before a long wait."""
-    if slot := unwrap_proxy(g).pop("upload_slot", None):
-        slot.close()
+def trade_upload_slot() -> None:
+    """Release the request's upload slot before a long wait, and charge its body to the user instead.
+
+    If the user's budget has no room, the request keeps the slot, so that their next bodies wait unread.
+    """
+    if "upload_slot" not in g:
+        return
+    with suppress(OverBudget):
+        if "body_reservation" not in g:
+            budget = current_services().request_bodies
+            g.body_reservation = budget.reserve(
+                current_caller().user, estimate_body_memory(request)
+            )
+        g.pop("upload_slot").close()
+
+
+def release_request_body(_error: BaseException | None) -> None:
+    """Stop counting the request's body against its user's limits. Flask calls this at teardown."""
+    for name in ("upload_slot", "body_reservation"):
+        if held := unwrap_proxy(g).pop(name, None):
+            held.close()
 
 
 def uses_cookie_auth() -> bool:
@@ -401,6 +425,12 @@ def uses_cookie_auth() -> bool:
 
 
 # -- per-user limits ------------------------------------------------------------------------
+
+
+def make_body_budget(settings: GatewaySettings) -> MemoryBudget:
+    """Return a budget for bodies in one process. Without tokens there is one user, who gets more."""
+    size = _BODY_BYTES_PER_USER if needs_tokens(settings) else _BODY_BYTES_WITHOUT_TOKENS
+    return MemoryBudget(max(size, settings.max_body_bytes))
 
 
 def make_upload_limiter(

@@ -1,4 +1,4 @@
-"""Hooks that run on every request: access checks, response headers, the access log and metrics."""
+"""Hooks that run on every request: access checks, memory limits, headers, the access log and metrics."""
 
 from __future__ import annotations
 
@@ -13,22 +13,26 @@ from prometheus_client import CollectorRegistry, Histogram, disable_created_metr
 from prometheus_client import Counter as Count
 from prometheus_client.multiprocess import MultiProcessCollector
 from prometheus_client.registry import Collector
+from werkzeug.exceptions import TooManyRequests
 
 from accord import logs
 from accord.config import GatewaySettings
 from accord.core.model.user import Role
 from accord.disk import open_replacement
+from accord.gateway.buffers import MemoryBudget, OverBudget
 from accord.gateway.http.auth import (
     acquire_upload_slot,
     current_caller,
     current_services,
-    release_upload_slot,
+    release_request_body,
+    trade_upload_slot,
 )
 from accord.gateway.http.csrf import SAFE_METHODS, check_csrf
 from accord.gateway.http.parsing import (
     check_query,
+    has_long_body,
+    is_body_streamed,
     limit_body_size,
-    needs_upload_slot,
     unwrap_proxy,
 )
 from accord.gateway.http.status import check_before_status_request
@@ -45,7 +49,13 @@ _METRICS_FILE_BYTES = 1 << 20
 _PUBLIC_ENDPOINTS = frozenset({None, "web.submit_sign_in", "web.sign_out"})
 """Endpoints that accept unsafe methods without a role. None stands for a URL that matched no route."""
 _MAX_PUBLIC_BODY_BYTES = 64 * 1024
-"""The body size limit for ``GatewayExtension.public_pages``, which anonymous clients can post to."""
+"""The body size limit for requests that anonymous clients can send, such as GET requests."""
+_SMALL_RESPONSE_BYTES = 64 * 1024
+"""A response of at most this size does not count against its user's budget."""
+_STREAMED_RESPONSE_BYTES = 256 * 1024
+"""A streamed response counts as this much, which is one chunk of a download."""
+_MIN_CONCURRENT_RESPONSES = 4
+"""A user's budget has room for this many responses, however large they are."""
 _CONTENT_SECURITY_POLICY = (
     "default-src 'none'; script-src 'self'; style-src 'self'{style}; img-src 'self' data:; "
     "font-src 'self'; connect-src 'self'; form-action 'self'; base-uri 'none'; "
@@ -70,7 +80,7 @@ def install(app: Flask) -> None:
     """Register the hooks on ``app``."""
     app.before_request(_before_request)
     app.after_request(_after_request)
-    app.teardown_request(release_upload_slot)
+    app.teardown_request(release_request_body)
 
 
 def _before_request() -> None:
@@ -83,15 +93,35 @@ def _before_request() -> None:
         check_csrf(current_request, services.settings.gateway)
     limit_body_size(current_request)
     check_query(current_request)
-    if is_public:
+    if is_public or current_request.method in SAFE_METHODS:
         current_request.max_content_length = _MAX_PUBLIC_BODY_BYTES
-    elif (
-        current_request.method not in SAFE_METHODS
-        and current_request.endpoint not in _PUBLIC_ENDPOINTS
-    ):
+    elif current_request.endpoint not in _PUBLIC_ENDPOINTS:
         current_caller().require_role(Role.SUBMITTER)  # before anything reads the body
-        if needs_upload_slot(current_request):
+        if has_long_body(current_request):
             acquire_upload_slot()
+            if is_body_streamed(current_request):
+                trade_upload_slot()
+
+
+def _charge_response(response: Response, user: str, budget: MemoryBudget) -> Response:
+    """Charge a large response to its user until it has been sent. Return it, or an error in its place."""
+    size = response.content_length or 0
+    if response.is_streamed:
+        size = min(size or _STREAMED_RESPONSE_BYTES, _STREAMED_RESPONSE_BYTES)
+    if size <= _SMALL_RESPONSE_BYTES or response.direct_passthrough:  # the latter is a static file
+        return response
+    size = min(size, budget.bytes_per_user // _MIN_CONCURRENT_RESPONSES)
+    try:
+        response.call_on_close(budget.reserve(user, size).close)
+    except OverBudget as error:
+        if request.method in SAFE_METHODS:
+            response.close()
+            refusal = TooManyRequests(error.message, retry_after=2)
+            return current_app.make_response(current_app.handle_user_exception(refusal))
+        # The request has had its effect, so it gets its response. The user's next large ones wait.
+        if slot := g.pop("upload_slot", None):
+            response.call_on_close(slot.close)
+    return response
 
 
 def _after_request(response: Response) -> Response:
@@ -99,6 +129,8 @@ def _after_request(response: Response) -> Response:
     services = current_services()
     request_state = vars(unwrap_proxy(g))
     user = request_state["caller"].user if "caller" in request_state else None
+    if user:
+        response = _charge_response(response, user, services.response_bodies)
     status = response.status_code
     # Warn submitters before they reach their storage limit.
     if status == 201 and user and (warning := services.storage_warning(user)):

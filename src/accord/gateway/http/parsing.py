@@ -276,7 +276,7 @@ class Request(flask.Request):
         Raises UnsupportedMediaType for a long NDJSON or multipart body, whose size limits are too high for
         buffering in memory.
         """
-        if self.mimetype in {NDJSON_TYPE, "multipart/form-data"} and _has_long_body(self):
+        if self.mimetype in {NDJSON_TYPE, "multipart/form-data"} and has_long_body(self):
             raise UnsupportedMediaType(f"{self.mimetype} does not work here. Send another type.")
         return super().get_data(*args, **kwargs)
 
@@ -437,12 +437,25 @@ def _wrap_sized_body(environ: Environ) -> _SizedBody | None:
     return body
 
 
-def needs_upload_slot(request: flask.Request) -> bool:
-    """Return whether the body is long and will be parsed in memory: JSON, or a form's fields."""
-    return _has_long_body(request) and math.isfinite(_max_body_bytes(request.environ, 0))
+def is_body_streamed(request: flask.Request) -> bool:
+    """Return whether the body is read in parts. JSON and a form's fields are parsed in memory instead."""
+    return math.isinf(_max_body_bytes(request.environ, 0))
 
 
-def _has_long_body(request: flask.Request) -> bool:
+def estimate_body_memory(request: flask.Request) -> int:
+    """Return how many bytes of the body a view holds at once. This may read a chunked JSON body."""
+    if is_body_streamed(request):
+        return min(request.content_length or MAX_DOCUMENT_BYTES, MAX_DOCUMENT_BYTES)
+    if request.content_length:
+        return request.content_length
+    if request.mimetype == "multipart/form-data":
+        return request.max_content_length or MAX_DOCUMENT_BYTES
+    # Parsing a URL-encoded form consumes the body.
+    return len(request.get_data()) or MAX_DOCUMENT_BYTES
+
+
+def has_long_body(request: flask.Request) -> bool:
+    """Return whether the body is too long to be left out of a user's limits, or of unknown length."""
     return _CHUNKED_KEY in request.environ or (request.content_length or 0) > _SMALL_BODY_BYTES
 
 

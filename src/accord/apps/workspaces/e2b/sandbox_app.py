@@ -12,9 +12,10 @@ import contextlib
 import re
 import threading
 from collections.abc import Iterable, Sequence
-from functools import partial
+from functools import cached_property, partial
+from typing import Any
 
-from flask import Flask, Response, g, request
+from flask import Flask, Request, Response, g, request
 from msgspec.structs import replace
 from werkzeug.exceptions import HTTPException, Unauthorized
 
@@ -28,6 +29,7 @@ from accord.apps.workspaces.e2b.common import (
     UPLOADS_NAME,
     error_response,
     hold_until_request_ends,
+    read_body,
     release_request,
 )
 from accord.apps.workspaces.grants import Grant, SignedAddress, is_same_secret
@@ -88,8 +90,20 @@ def wrap(website: WsgiApp, services: Services) -> WsgiApp:
     return route
 
 
+class _SandboxRequest(Request):
+    """A request whose body, if a view reads it whole, is limited and counts against the user's memory."""
+
+    @cached_property
+    def _body(self) -> bytes:
+        return read_body()
+
+    def get_data(self, *_args: Any, **options: Any) -> Any:
+        return self._body.decode(errors="replace") if options.get("as_text") else self._body
+
+
 def _make_app(services: Services) -> Flask:
     app = Flask(__name__, static_folder=None)
+    app.request_class = _SandboxRequest
     app.config.update(MAX_CONTENT_LENGTH=_MAX_UPLOAD_BYTES)
     app.before_request(partial(_open_session, services))
     app.teardown_request(release_request)

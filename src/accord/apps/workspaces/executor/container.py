@@ -98,7 +98,9 @@ class Container:
                 stack.callback(runtime.delete, self._files_dir / "upper")
             if os.geteuid() == 0:
                 os.chown(
-                    self._files_dir, self.group.zygote.ids.first_uid, self.group.zygote.ids.first_gid
+                    self._files_dir,
+                    self.group.zygote.ids.first_uid,
+                    self.group.zygote.ids.first_gid,
                 )
             self._state_dir = f"{runtime.stage_directory()}/{state_dir.name}"
             if self.group.cgroup is not None:

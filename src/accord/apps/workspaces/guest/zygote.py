@@ -147,9 +147,7 @@ def _confine(root: str, filter_fd: int) -> None:
     drop_capabilities([*_FILE_CAPABILITIES.values()])
 
 
-def _save(
-    fds: list[int], max_bytes: int, cgroup_count: int, verifies: bool
-) -> bool:
+def _save(fds: list[int], max_bytes: int, cgroup_count: int, verifies: bool) -> bool:
     """Save the changes to a container's files, and return whether there are any.
 
     This writes a new index, which describes each of the container's own files. If ``fds`` has a file for it,
