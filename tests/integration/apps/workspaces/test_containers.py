@@ -2,6 +2,7 @@
 
 import contextlib
 import itertools
+import math
 import os
 import shlex
 import signal
@@ -21,10 +22,10 @@ from accord.apps.workspaces.executor.runtime import Runtime
 from accord.apps.workspaces.executor.self_test import run_self_test
 from accord.apps.workspaces.executor.shares import SharedPool
 from accord.apps.workspaces.guest.root import HOST_BIN_DIR
-from accord.apps.workspaces.protocol import Read, Start
+from accord.apps.workspaces.protocol import ListProcesses, Read, Start
 from accord.clock import SystemClock, SystemIds
 from accord.config import SandboxSettings
-from accord.core.model.errors import AccordError, Invalid, SandboxError, Unavailable
+from accord.core.model.errors import AccordError, Invalid, SandboxError, TooLarge, Unavailable
 from accord.core.model.limits import MIB
 from accord.sandbox.accounting.procfs import descendants
 from accord.sandbox.linux import LinuxSandboxProvider
@@ -503,6 +504,57 @@ def test_without_cgroups_a_process_that_ends_when_the_machine_kills_is_a_loss(bo
 def test_timeouts_stand_still_while_the_container_is_frozen(box):
     with box.container.freeze():
         assert box.container.read_running_time() == box.container.read_running_time()
+
+
+def test_code_contexts_are_limited_and_listed_without_their_variables(box, monkeypatch):
+    monkeypatch.setattr("accord.apps.workspaces.executor.instance._MAX_CODE_CONTEXTS", 1)
+    start = Start(argv=("sleep", "600"), cwd="/", env={"A": "large"}, is_internal=True)
+    box.instance.perform("first", start)
+    assert [info.start.env for info in box.instance.perform("", ListProcesses())] == [{}]
+    with pytest.raises(TooLarge, match="code contexts"):
+        box.instance.perform("second", start)
+
+
+def test_a_command_whose_child_keeps_its_output_open_still_counts(box, monkeypatch):
+    monkeypatch.setattr("accord.apps.workspaces.executor.instance._MAX_PROCESSES", 1)
+    monkeypatch.setattr("accord.apps.workspaces.executor.process._OUTPUT_GRACE_SECONDS", 0.1)
+    process = box.instance._processes[box.start("echo unread; sleep 600 &")]
+    poll_until(lambda: process.ended_at < math.inf)
+    with pytest.raises(TooLarge, match="commands already"):
+        box.start("true")
+    assert not process._chunks
+
+
+def test_all_workspaces_of_a_user_take_turns_to_drop_unread_output(box, create, monkeypatch):
+    monkeypatch.setattr("accord.apps.workspaces.executor.process._OUTPUT_GRACE_SECONDS", 0.0)
+    box.run("yes &")
+    poll_until(create().container.group.discard_lock.locked)
+
+
+def test_long_paths_cannot_inflate_the_index_of_a_checkpoint(box):
+    code = """
+import os
+for _ in range(50): os.mkdir('d' * 255); os.chdir('d' * 255)
+for number in range(500): os.mknod(str(number))
+"""
+    box.run(python(code))
+    with pytest.raises(Unavailable, match="on average"):
+        box.instance.save()
+
+
+@pytest.mark.requires("root")
+def test_a_checkpoint_uses_the_cpu_share_of_its_user(box):
+    box.run("touch file")
+    cgroup = box.container.group.jobs_cgroup
+    before = cgroup.read_cpu_seconds()
+    box.instance.save()
+    assert cgroup.read_cpu_seconds() > before
+
+
+def test_shared_memory_counts_as_memory(box):
+    box.run("head -c 40M /dev/zero > /dev/shm/a")
+    assert box.container.read_memory_bytes() >= 40 * MIB
+    assert "No space" in box.run("! head -c 40M /dev/zero > /dev/shm/b")
 
 
 def test_the_descriptors_of_all_commands_are_bounded(box):

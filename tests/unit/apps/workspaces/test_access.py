@@ -4,13 +4,17 @@ import base64
 import hashlib
 import tracemalloc
 from contextlib import ExitStack, closing
+from functools import partial
 from itertools import islice
 
+import h11
 import pytest
+from flask import g, request
 from msgspec.structs import replace
 
 from accord import config
-from accord.apps.workspaces import access, protocol
+from accord.apps.workspaces import access, protocol, services
+from accord.apps.workspaces.e2b import ports, sandbox_app
 from accord.apps.workspaces.interface import WorkspaceCalls
 from accord.apps.workspaces.model import (
     DeadlineChange,
@@ -21,7 +25,7 @@ from accord.apps.workspaces.model import (
     owner_key,
 )
 from accord.apps.workspaces.session import Session, split_lines
-from accord.core.model.errors import Invalid, NotDone
+from accord.core.model.errors import Invalid, NotDone, TooLarge, Unauthenticated
 from accord.core.model.ids import UserName
 from accord.core.model.network import NetworkRules
 from accord.core.model.user import Role, hash_token
@@ -234,3 +238,54 @@ def test_output_waits_on_the_executor_while_a_users_other_streams_are_unread(sit
         assert [bool(next(stream).chunks) for stream in streams] == [True] * 64 + [False]
         streams[0].close()
         assert next(streams[-1]).next_offset == len(session.CHUNK)
+
+
+def test_a_list_of_processes_waits_for_the_users_budget(site, monkeypatch):
+    monkeypatch.setattr("accord.apps.workspaces.session._OUTAGE_TIMEOUT_SECONDS", 0.0)
+    session = EndlessOutput(site)
+    turn = session._try_transfer("lists", 16 * MIB)
+    assert turn is not None
+    with turn, pytest.raises(OverBudget):
+        session.list_processes()
+
+
+@pytest.mark.parametrize(
+    ("method", "path"),
+    [
+        ("POST", f"/api/v1/workspaces/{BOX}/pause"),
+        ("POST", f"/api/v1/workspaces/{BOX}/snapshots"),
+        ("POST", f"/sandboxes/{BOX}/pause"),
+        ("POST", f"/sandboxes/{BOX}/snapshots"),
+        ("GET", f"/sandboxes/{BOX}/metrics"),
+    ],
+)
+def test_a_request_that_a_workspace_can_delay_counts_as_a_stream(site, monkeypatch, method, path):
+    monkeypatch.setattr("accord.apps.workspaces.session._OUTAGE_TIMEOUT_SECONDS", 0.0)
+    monkeypatch.setattr(services, "MAX_STREAMS_PER_PROCESS", 0)
+    body = {"name": "s"} if path.endswith("snapshots") else {}
+    response = site.call(method, path, json=body, token=site.token(ANN, Role.SUBMITTER))
+    assert response.status_code == 429
+
+
+def test_no_view_for_sandboxes_can_read_a_large_body_whole(site):
+    app = sandbox_app._make_app(site.app.extensions["accord"])
+    with app.test_request_context(json="x" * 5 * MIB):
+        g.session = EndlessOutput(site)
+        with pytest.raises(TooLarge):
+            request.get_json()
+
+
+def test_the_response_of_a_port_ends_with_the_token_that_opened_it(site):
+    token = site.token(ANN, Role.SUBMITTER)
+    parser = h11.Connection(h11.CLIENT)
+    parser.send(h11.Request(method="GET", target="/", headers=[("Host", "box")]))
+    chunks = (chunk for chunk in (b"HTTP/1.1 200 OK\r\n\r\n", b"late"))
+    with site.app.test_request_context():
+        g.check_access = partial(
+            sandbox_app._recheck_access, site.app.extensions["accord"], [hash_token(token)]
+        )
+        events = ports._parse(parser, chunks)
+        next(events)
+        revoke(site, token)
+        with pytest.raises(Unauthenticated):
+            next(events)
