@@ -16,7 +16,8 @@ import msgspec
 from flask import Blueprint, Response, g, request, stream_with_context
 
 from accord.apps.workspaces.e2b.common import Body, parse_body
-from accord.apps.workspaces.protocol import ProcessInfo
+from accord.apps.workspaces.e2b.ipython_archive import build_ipython_archive
+from accord.apps.workspaces.protocol import MAX_CHUNK_BYTES, ProcessInfo
 from accord.apps.workspaces.session import Session, decode_line, split_lines
 from accord.core.model.errors import AccordError, Invalid, NotFound, NotSupported
 from accord.gateway.api.responses import plain_json_response
@@ -61,7 +62,7 @@ def _start_kernel(context_id: str, cwd: str = "") -> ProcessInfo:
         "is_internal": True,
     }
     session: Session = g.session
-    return session.start(("python3", "-u", "-c", _KERNEL_SOURCE), cwd=cwd, **options)
+    return session.start(("python3", "-c", _KERNEL_SOURCE), cwd=cwd, **options)
 
 
 def _list_kernels() -> dict[str, ProcessInfo]:
@@ -87,18 +88,16 @@ def _describe_context(context_id: str, kernel: ProcessInfo) -> dict[str, str]:
 def execute() -> Response:
     """Run a cell, and stream its events. A client that disconnects interrupts it."""
     body = _parse_request()
-    request_id = g.services.ids.random_string()
     session: Session = g.session
     kernel = _find_kernel(body.context_id or _DEFAULT_CONTEXT)
-    line = json.dumps({"id": request_id, "code": body.code, "env": body.env_vars or {}})
-    with contextlib.suppress(Invalid):  # the process has ended, and its output says why
-        session.write(kernel.id, [line.encode() + b"\n"])
+    cell = {"id": g.services.ids.random_string(), "code": body.code, "env": body.env_vars or {}}
+    _send_cell(session, kernel, cell)
     is_disconnected = request.environ.get(IS_DISCONNECTED_KEY, lambda: False)
 
     def generate() -> Iterator[bytes]:
         is_running = False
         try:
-            for event in _read_events(session, kernel, request_id):
+            for event in _read_events(session, kernel, cell):
                 is_running = bool(event) or is_running
                 g.check_access()
                 if not event and is_disconnected():
@@ -118,8 +117,22 @@ def execute() -> Response:
     return Response(stream_with_context(generate()), content_type="application/x-ndjson")
 
 
+def _send_cell(session: Session, kernel: ProcessInfo, cell: dict[str, Any]) -> None:
+    with contextlib.suppress(Invalid):  # the process has ended, and its output says why
+        session.write(kernel.id, [json.dumps(cell).encode() + b"\n"])
+
+
+def _upload_ipython(session: Session) -> str:
+    """Write a zip archive of IPython into the workspace, and return its path."""
+    path = f"/tmp/.accord-ipython-{g.services.ids.random_string()}"  # noqa: S108 - the workspace's
+    archive = build_ipython_archive()
+    offsets = range(0, len(archive), MAX_CHUNK_BYTES)
+    session.run_helper("write", path, stdin=(archive[at : at + MAX_CHUNK_BYTES] for at in offsets))
+    return path
+
+
 def _read_events(
-    session: Session, kernel: ProcessInfo, request_id: str
+    session: Session, kernel: ProcessInfo, cell: dict[str, Any]
 ) -> Iterator[dict[str, Any]]:
     """Yield a cell's events as E2B has them, and {} while there are none."""
 
@@ -131,7 +144,7 @@ def _read_events(
 
     last_text = b""
     for line in split_lines(read_chunks(), session.payer):
-        if not line.startswith(b'{"id": "%s"' % request_id.encode()):
+        if not line.startswith(b'{"id": "%s"' % cell["id"].encode()):
             last_text = line[:500] if line and line[:1] != b"{" else last_text
             yield {}
             continue
@@ -140,6 +153,10 @@ def _read_events(
         event = {name: value for name, value in fields.items() if value}
         if fields["type"] == "end":
             break
+        if fields["type"] == "needs_ipython" and "ipython_archive" not in cell:
+            cell = {**cell, "ipython_archive": _upload_ipython(session)}
+            _send_cell(session, kernel, cell)
+            continue
         if fields["type"] in ("stdout", "stderr"):
             event["timestamp"] = int(1e9 * g.services.clock.now())
         if fields["type"] == "count":
