@@ -79,6 +79,8 @@ def build_image(
     *layers: Sequence[Entry],
     env: Mapping[str, str] | None = None,
     architecture: str = "",
+    user: str = "",
+    working_dir: str = "",
 ) -> str:
     """Build an image of ``busybox_layer`` and ``layers`` in a new layout. Return its ``oci:`` reference."""
     umoci = require_program("umoci")
@@ -90,6 +92,7 @@ def build_image(
         (directory / "layer.tar").write_bytes(make_tar(layer))
         _run(umoci, "raw", "add-layer", *image, str(directory / "layer.tar"))
     options = [f"--config.env={name}={value}" for name, value in (env or {}).items()]
+    options += [f"--config.user={user}", f"--config.workingdir={working_dir}"]
     _run(
         umoci, "config", *image, *options, *(["--architecture", architecture] * bool(architecture))
     )

@@ -365,7 +365,7 @@ def fork(path: WorkspacePath, body: TimeoutIn) -> Response:
     session = services.open_session(path.workspace_id)
     with services.hold_session(session):
         copy = services.fork(
-            session, services.capture_setup(session, needs_processes=False), body.timeout
+            session, services.capture_setup(session, needs_memory=False), body.timeout
         )
     return json_response(workspace_out(copy.workspace), 201)
 
@@ -379,7 +379,7 @@ def snapshot(path: WorkspacePath, body: SnapshotIn) -> Response:
     """Store the files under a name."""
     session = services.open_session(path.workspace_id)
     with services.hold_session(session):
-        taken = services.take_snapshot(session, body.name, needs_processes=False)
+        taken = services.take_snapshot(session, body.name, needs_memory=False)
     return json_response(
         SnapshotOut(
             name=taken.name, tags=[*taken.tags], created=format_timestamp(taken.created_at)

@@ -32,6 +32,7 @@ from accord.apps.workspaces.services import (
     find_setup,
     find_snapshot,
     list_snapshots,
+    make_setup,
 )
 from accord.apps.workspaces.session import Session, shell_argv
 from accord.clock import BackgroundLoop
@@ -243,7 +244,8 @@ class Build:
     def _build(self) -> Setup:
         recipe = self._recipe
         if recipe.image:
-            base = Setup(environment=self._find_image(recipe.image), user="root")
+            # E2B's builds do not inherit the image's WORKDIR, and their relative paths rely on that.
+            base = replace(make_setup(self._find_image(recipe.image)), cwd="")
         else:
             base = find_setup(self._services, self._snapshot.user, recipe.template)
         with self._get_lock(derive_key("", (base, recipe.steps))):
@@ -307,6 +309,7 @@ class Build:
             network=True,
             timeout=LEASE_SECONDS,
         )
+        self._session.file_user = "root"
         return self._session
 
     # -- steps -------------------------------------------------------------------------------

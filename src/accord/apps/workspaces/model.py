@@ -51,6 +51,8 @@ class Setup(msgspec.Struct, frozen=True, kw_only=True):
     It is set for an image or a build whose memory limit nobody has chosen. Docker would run those
     without a limit, so the program is not at fault.
     """
+    lacks_memory: bool = False
+    """True for a snapshot or a fork whose original had processes or shared memory, which were not copied."""
     cpus: int = 0
     """The number of cores, or 0 for all of the executor's."""
 

@@ -159,6 +159,8 @@ class Usage(msgspec.Struct, frozen=True, kw_only=True):
     has_processes: bool
     can_freeze: bool
     """True if the executor can suspend the processes."""
+    has_memory_objects: bool = False
+    """True if the workspace has shared memory or other IPC objects, which no checkpoint can store."""
 
 
 class FileInfo(msgspec.Struct, frozen=True, kw_only=True):

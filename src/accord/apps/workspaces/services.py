@@ -22,6 +22,7 @@ from msgspec.structs import replace
 from werkzeug.exceptions import TooManyRequests
 
 from accord.apps.workspaces import access
+from accord.apps.workspaces.guest.accounts import DEFAULT_USER
 from accord.apps.workspaces.interface import WorkspaceCalls
 from accord.apps.workspaces.model import (
     MAX_TIMEOUT_SECONDS,
@@ -40,6 +41,7 @@ from accord.core.model.errors import Invalid, NotDone, NotFound, NotSupported
 from accord.core.model.ids import UserName
 from accord.core.model.network import ALL_ADDRESSES, NetworkRules
 from accord.core.model.serialization import encode
+from accord.core.model.spec import Environment
 from accord.core.model.user import Role
 from accord.gateway.buffers import REQUEST_MEMORY
 from accord.gateway.http.auth import Services, current_caller, current_services
@@ -240,16 +242,29 @@ def find_setup(services: Services, user: UserName, template: str) -> Setup:
     names = [template, *([default_name] if default_name and template in DEFAULT_TEMPLATES else [])]
     for name in filter(NAME_PATTERN.fullmatch, names):
         for environment in services.judicator.find_environments(user, name, "").all:
-            if environment.image and template not in DEFAULT_TEMPLATES:
-                # The user is root, because the image may have no sudo.
-                return Setup(environment=environment, user="root", is_lost_at_memory_limit=True)
-            return Setup(environment=environment)
+            return make_setup(environment, is_default=template in DEFAULT_TEMPLATES)
     if template in DEFAULT_TEMPLATES and not default_name:
         return Setup()
     raise NotFound(
         f"The template {names[-1][:200]} does not exist. Take a snapshot, or create an environment of that "
         "name: accord env create NAME --image REFERENCE",
         field="template",
+    )
+
+
+def make_setup(environment: Environment, *, is_default: bool = False) -> Setup:
+    """Return the setup for an environment. As in Docker, an image's ``USER`` and ``WORKDIR`` apply.
+
+    Without a ``USER``, commands run as root. If the environment replaces a default template
+    (``is_default``), they run as the account that E2B's clients expect instead.
+    """
+    if (image := environment.image) is None:
+        return Setup(environment=environment)
+    return Setup(
+        environment=environment,
+        user=image.user or (DEFAULT_USER if is_default else "root"),
+        cwd=image.working_dir,
+        is_lost_at_memory_limit=not is_default,
     )
 
 
@@ -313,23 +328,31 @@ def restore(session: Session) -> None:
     _run_start_commands(session)
 
 
-def capture_setup(session: Session, *, needs_processes: bool) -> Setup:
+def capture_setup(session: Session, *, needs_memory: bool) -> Setup:
     """Store a workspace's current files, and return a setup from which a copy can start.
 
-    Processes cannot be copied. If ``needs_processes`` is set, a workspace with running processes
-    raises NotSupported, and one that is paused but still in memory raises NotDone.
+    Processes and shared memory cannot be copied. If the workspace has any, the result says that it lacks
+    them. With ``needs_memory``, this raises NotSupported or NotDone instead.
     """
     state = describe_state(session.workspace, current_services().clock.now())
-    if state == "paused" and session.workspace.executor and needs_processes:
-        raise NotDone("The workspace is paused with its processes. Resume it first.")
-    if needs_processes and state == "running" and session.call(Measure(), Usage).has_processes:
+    has_memory = False
+    if state == "running":
+        usage = session.call(Measure(), Usage)
+        has_memory = usage.has_processes or usage.has_memory_objects
+    elif state == "paused" and session.workspace.executor:
+        if needs_memory:
+            raise NotDone("The workspace is paused with its processes. Resume it first.")
+        has_memory = not session.workspace.is_checkpoint_current
+    if has_memory and needs_memory:
         raise NotSupported(
-            "Only files can be copied, and this workspace has running processes or code contexts. End them "
-            "first, or take a snapshot without memory. If your client cannot ask for that, create the "
-            "sandbox with the metadata accord.copies=files."
+            "Only files can be copied, and this workspace has running processes, code contexts or shared "
+            "memory. End them first, or take a snapshot without memory. If your client cannot ask for "
+            "that, create the sandbox with the metadata accord.copies=files, or start the server with "
+            "--workspaces-copy-files-only."
         )
     session.checkpoint()
-    return session.workspace.setup
+    setup = session.workspace.setup
+    return replace(setup, lacks_memory=setup.lacks_memory or has_memory)
 
 
 def fork(session: Session, setup: Setup, timeout: float | None) -> Session:
@@ -348,7 +371,7 @@ def fork(session: Session, setup: Setup, timeout: float | None) -> Session:
     return create_workspace(current_services(), original.user, original.template, setup, **fields)
 
 
-def take_snapshot(session: Session, name: str, *, needs_processes: bool) -> Snapshot:
+def take_snapshot(session: Session, name: str, *, needs_memory: bool) -> Snapshot:
     """Store a workspace's files under ``NAME`` or ``NAME:TAG``, or under a new name if that is empty."""
     services = current_services()
     snapshot_id = services.ids.random_string()[:20]
@@ -358,7 +381,7 @@ def take_snapshot(session: Session, name: str, *, needs_processes: bool) -> Snap
         name=name,
         id=snapshot_id,
         tags=tags or ("default",),
-        setup=capture_setup(session, needs_processes=needs_processes),
+        setup=capture_setup(session, needs_memory=needs_memory),
         source=session.workspace.id,
         created_at=services.clock.now(),
     )

@@ -62,6 +62,8 @@ _TRANSFER_MEMORY = MemoryBudget(16 << 20)
 """The budget for the chunks that larger transfers have in flight. A transfer waits for its turn."""
 _TRANSFER_POLL_SECONDS = 0.05
 _INPUT_TURN_TIMEOUT_SECONDS = 300.0
+_MAX_ARGUMENT_BYTES = 128 << 10
+"""Linux's limit on one argument of a program (MAX_ARG_STRLEN), including the final NUL."""
 _SIZE_DIGITS = 20
 _READING_HELPERS = ("read", "stat", "list")
 _ERRORS_BY_ERRNO: dict[int, type[AccordError]] = {
@@ -266,6 +268,12 @@ class Session:
         check_variables(start.env)
         if any("\0" in argument for argument in start.argv):
             raise Invalid("A command must not contain a NUL byte.", field="command")
+        if any(len(word.encode(errors="replace")) >= _MAX_ARGUMENT_BYTES for word in start.argv):
+            raise Invalid(
+                f"Linux limits a shell command, and any other argument, to {_MAX_ARGUMENT_BYTES >> 10} "
+                "KiB. Write it to a file, and run that.",
+                field="command",
+            )
         return self.call(start, ProcessInfo)
 
     def list_processes(self) -> list[ProcessInfo]:

@@ -24,6 +24,10 @@ class WorkspaceSettings(AppSettings, frozen=True, kw_only=True):
     """Give workspaces only the user root, for an executor that has no range of uids. Changing a file's
     owner then has no effect, and requests for other users are refused.
     """
+    copy_files_only: bool = False
+    """Let snapshots and forks through E2B's API leave out running processes, unless the request explicitly
+    asks for memory. Otherwise they are refused while processes run.
+    """
     disk_bytes: int = 10 << 30
     """The maximum size of the files that one workspace adds to its image, in bytes."""
     checkpoint_seconds: float = 60.0

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Collection, Iterable
-from typing import TypeVar
+from typing import Annotated, TypeVar
 
 import msgspec
 
@@ -46,6 +46,8 @@ class _Manifest(msgspec.Struct):
 
 class _RuntimeConfig(msgspec.Struct, rename="pascal"):
     env: tuple[str, ...] | None = None
+    user: Annotated[str, msgspec.Meta(max_length=200, pattern=r"^[^\x00]*$")] | None = None
+    working_dir: Annotated[str, msgspec.Meta(max_length=4096, pattern=r"^[^\x00]*$")] | None = None
 
 
 class _Config(msgspec.Struct):
@@ -90,12 +92,15 @@ def parse_image(
             f"is for {config.os[:20]}/{config.architecture[:20]}. Build it for linux/amd64 or "
             "linux/arm64"
         )
+    runtime = config.config or _RuntimeConfig()
     return Image(
         reference=reference,
         manifest=manifest,
         architecture=config.architecture,
         layers=tuple(map(resolve, parsed.layers)),
-        env=parse_env((config.config and config.config.env) or ()),
+        env=parse_env(runtime.env or ()),
+        user=runtime.user or "",
+        working_dir=runtime.working_dir or "",
         commands=tuple(sorted(_KNOWN_COMMANDS.intersection(commands))),
     )
 

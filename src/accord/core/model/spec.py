@@ -489,6 +489,10 @@ class Image(msgspec.Struct, frozen=True, kw_only=True):
     """The image's environment variables, which always include PATH."""
     commands: tuple[str, ...] = ()
     """The programs on the image's PATH that language presets use."""
+    user: str = ""
+    """The image's ``USER``, or empty if it has none. Tasks do not use it."""
+    working_dir: str = ""
+    """The image's ``WORKDIR``, or empty if it has none. Tasks do not use it."""
 
 
 class Environment(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):

@@ -29,6 +29,7 @@ from tests.support.running_server import RunningServer
 from tests.support.waiting import poll_until
 
 DOMAIN = "boxes.test"
+BASH = entry("usr/bin/bash", '#!/bin/sh\n[ $1 = -l ] && shift\nexec /bin/sh "$@"\n', mode=0o755)
 JAVASCRIPT = """
 const { Sandbox } = require('@e2b/code-interpreter');
 (async () => {
@@ -164,10 +165,7 @@ def test_memory_is_kept_or_the_request_is_refused():
 
 
 def test_templates_are_built_on_an_image_from_a_registry(registry, tmp_path):
-    shell = entry(
-        "usr/bin/bash", '#!/bin/sh\n[ $1 = -l ] && shift\nexec /bin/sh "$@"\n', mode=0o755
-    )
-    push_image(build_image(tmp_path, [shell]), registry, "library/box:1")
+    push_image(build_image(tmp_path, [BASH]), registry, "library/box:1")
     (tmp_path / "numbers").write_text("42\n")
     dockerfile = "FROM box:1\nWORKDIR /app\nCOPY numbers .\nENV A=b\nRUN echo $A > /etc/mark\n"
     e2b.Template.build(
@@ -177,6 +175,47 @@ def test_templates_are_built_on_an_image_from_a_registry(registry, tmp_path):
         assert box.commands.run(f"cat numbers /etc/mark {MARKER_PATH}").stdout == f"42\nb\n{MARKER}"
     with pytest.raises(e2b.BuildException, match="pulls no images"):
         e2b.Template.build(e2b.Template().from_image("example.org/box"), "refused")
+
+
+def test_commands_run_as_the_user_of_the_image(server, token, registry, tmp_path):
+    image = build_image(tmp_path, [BASH], user="7:8", working_dir="/usr")
+    describe = "echo $(id -u):$(id -g) $PWD"
+    created = accord(server, "env", "create", "own", "--image", image, "--token", token)
+    assert created.returncode == 0, created.stderr
+    with Sandbox.create("own") as box:
+        assert box.commands.run(describe).stdout == "7:8 /usr\n"
+        assert box.commands.run(describe, user="root").stdout == "0:0 /usr\n"
+    push_image(image, registry, "library/unprivileged:1")
+    steps = e2b.Template().from_image("unprivileged:1").run_cmd("[ $(id -u) = 7 ]")
+    e2b.Template.build(steps, "built")
+    with Sandbox.create("built") as box:
+        assert box.commands.run(describe).stdout == "7:8 /\n"
+
+
+def test_a_snapshot_with_memory_is_refused_if_it_would_lack_shared_memory():
+    with Sandbox.create() as box:
+        box.commands.run("echo 42 > /dev/shm/answer")
+        with pytest.raises(e2b.SandboxException, match="Only files can be copied"):
+            box.create_snapshot()
+
+
+def test_a_server_can_copy_only_files_by_default_and_the_copy_says_so(tmp_path, monkeypatch):
+    with ExitStack() as stack:
+        own = RunningServer(tmp_path, ["--compat", "--workspaces-copy-files-only"])
+        own.start()
+        stack.callback(own.stop)
+        monkeypatch.setenv("E2B_API_URL", own.url)
+        monkeypatch.setenv("E2B_SANDBOX_URL", own.url)
+        monkeypatch.setenv("E2B_API_KEY", "none")
+        box = stack.enter_context(Sandbox.create())
+        with Sandbox.create(box.create_snapshot().snapshot_id) as complete:
+            assert complete.get_info().metadata == {}
+        box.commands.run("echo kept > file; sleep 600 >/dev/null 2>&1 &")
+        with Sandbox.create(box.create_snapshot().snapshot_id) as copy:
+            assert copy.files.read("file") == "kept\n"
+            assert copy.get_info().metadata == {"accord.memory": "not copied"}
+        with pytest.raises(e2b.SandboxException, match="Only files can be copied"):
+            box.create_snapshot(mode="full")
 
 
 def test_a_kill_for_memory_is_a_result_only_if_the_build_chose_the_limit():
@@ -312,6 +351,20 @@ def test_pip_installs_on_the_default_template():
         box.files.write("answer-1-py3-none-any.whl", wheel.getvalue())
         assert box.run_code("!pip install --no-index *.whl\nimport answer").error is None
         assert box.commands.run("answer").stdout == "42\n"
+
+
+def test_a_command_that_is_too_long_for_linux_is_refused():
+    longest = "echo ran".ljust((128 << 10) - 1)
+    with Sandbox.create() as box:
+        assert box.commands.run(longest).stdout == "ran\n"
+        with pytest.raises(e2b.InvalidArgumentException, match="Write it to a file"):
+            box.commands.run(f"{longest} ")
+
+
+def test_a_printed_line_arrives_in_one_piece():
+    with Sandbox.create() as box:
+        box.run_code("import os\nclass Slow:\n    def __str__(self): return str(os.system('true'))")
+        assert box.run_code("print('status', Slow())").logs.stdout == ["status 0\n"]
 
 
 def test_a_file_named_like_a_standard_module_does_not_break_code():

@@ -46,7 +46,7 @@ from accord.gateway.http.auth import current_caller, current_services
 
 blueprint = Blueprint("e2b", __name__)
 blueprint.teardown_request(release_request)
-_OWN_METADATA_KEYS = ("accord.lost", "accord.restarts", "accord.users")
+_OWN_METADATA_KEYS = ("accord.lost", "accord.memory", "accord.restarts", "accord.users")
 """The keys that Accord adds to a sandbox's metadata."""
 _UPLOAD_TTL_SECONDS = 86400.0
 _Size = Annotated[int, msgspec.Meta(ge=0, le=1 << 30)]
@@ -111,17 +111,21 @@ class _Timeout(Body):
 
 class _Copy(Body):
     name: str = ""
-    memory: bool = True
+    memory: bool | None = None
     count: Annotated[int, msgspec.Meta(ge=1, le=100)] = 1
     timeout: float | None = None
 
-    def needs_processes(self, session: Session) -> bool:
-        """Return whether the request wants running processes copied, and not only files.
+    def needs_memory(self, session: Session) -> bool:
+        """Return whether the request wants processes and shared memory copied, and not only files.
 
-        Older clients cannot ask for files only, so the sandbox's metadata ``accord.copies`` can say that
-        instead.
+        That is E2B's default, and older clients cannot ask for anything else. The sandbox's metadata or
+        the server's settings can therefore change the default.
         """
-        return self.memory and session.workspace.metadata.get("accord.copies") != "files"
+        if self.memory is not None:
+            return self.memory
+        if session.workspace.metadata.get("accord.copies") == "files":
+            return False
+        return not WorkspaceSettings.of(current_services().settings).copy_files_only
 
 
 def _describe_metadata(workspace: Workspace) -> dict[str, str]:
@@ -130,6 +134,8 @@ def _describe_metadata(workspace: Workspace) -> dict[str, str]:
         metadata["accord.lost"] = workspace.losses[-1].reason
     if workspace.loss_count:
         metadata["accord.restarts"] = str(workspace.loss_count)
+    if workspace.setup.lacks_memory:
+        metadata["accord.memory"] = "not copied"
     if workspace.is_single_user:
         metadata["accord.users"] = "root only"
     return metadata
@@ -336,7 +342,7 @@ def fork(sandbox_id: str) -> Response:
     body = parse_body(_Copy)
     results = []
     with services.hold_session(session):
-        setup = services.capture_setup(session, needs_processes=body.needs_processes(session))
+        setup = services.capture_setup(session, needs_memory=body.needs_memory(session))
         for _ in range(body.count):
             try:
                 results.append(
@@ -388,7 +394,7 @@ def create_snapshot(sandbox_id: str) -> Response:
     body = parse_body(_Copy)
     with services.hold_session(session):
         snapshot = services.take_snapshot(
-            session, body.name, needs_processes=body.needs_processes(session)
+            session, body.name, needs_memory=body.needs_memory(session)
         )
     return plain_json_response(_describe_snapshot(snapshot), 201)
 

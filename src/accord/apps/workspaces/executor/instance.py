@@ -421,4 +421,5 @@ class Instance:
             cpu_load=max(0.0, min(1.0, (cpu - sampled_cpu) / (now - sampled_at) / cpus)),
             has_processes=container.count_process_trees() > helper_count,
             can_freeze=container.can_freeze,
+            has_memory_objects=container.has_memory_objects(),
         )
