@@ -26,7 +26,7 @@ SUFFIXES_BY_LANGUAGE: Mapping[str, tuple[str, ...]] = {
     "perl": (".pm", ".pl"),
     "bash": (".sh",),
 }
-"""The languages of the Kattis package format that Accord has, under Accord's names."""
+"""The suffixes that the Kattis package format gives to common languages, under Accord's names."""
 CHECKER_LANGUAGE_BY_SUFFIX = {
     suffix: language
     for language in ("c", "cpp", "python", "java")

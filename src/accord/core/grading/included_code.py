@@ -13,10 +13,6 @@ from accord.core.model.serialization import constraint
 from accord.core.model.spec import Source, Spec
 
 FILE_NAME_PATTERN = r"^[A-Za-z0-9_][A-Za-z0-9_.+-]{0,127}$"
-_FIXED_ENTRY_LANGUAGES = ("rust", "typescript")
-"""The compilers of these languages start from the language's default file name. A submission must have
-that name unless an included file is the entry point.
-"""
 _JAVA_MAIN_CLASS_ARG = "@main.class.txt"
 
 replace = msgspec.structs.replace
@@ -41,6 +37,8 @@ def include_code(spec: Spec, included: IncludedCode, source_name: str) -> Spec:
     ``source_name`` is the name under which a single source file was submitted, or empty.
     """
     preset = PRESETS[spec.language or ""]
+    if _has_fixed_entry(preset) and spec.execute.command == preset.run:
+        included = _copy_driver(included, preset.file)
     source = spec.source or Source()
     files = dict(source.files)
     entry = preset.file
@@ -57,6 +55,20 @@ def include_code(spec: Spec, included: IncludedCode, source_name: str) -> Spec:
     return replace(spec, source=replace(source, files=files), compile=compile_step, execute=step)
 
 
+def _has_fixed_entry(preset: Preset) -> bool:
+    """Return whether a language's programs can start only from its default file, such as main.hs."""
+    if preset.name == "rust":  # its command for several files also starts from main.rs
+        return True
+    return not preset.compile_all and preset.file not in preset.run
+
+
+def _copy_driver(included: IncludedCode, entry: str) -> IncludedCode:
+    """Return the included code with a copy of its driver named ``entry``, unless it has that name."""
+    if not included.main or included.main.rpartition("/")[2] == entry:
+        return included
+    return replace(included, files={**included.files, entry: included.files[included.main]})
+
+
 def _submission_name(preset: Preset, included: IncludedCode, source_name: str) -> str:
     """Return the file name for a single-file submission: the first candidate that no included file
     has.
@@ -64,7 +76,7 @@ def _submission_name(preset: Preset, included: IncludedCode, source_name: str) -
     The name under which the file was submitted is preferred.
     """
     names = [source_name, included.submission_name, preset.file]
-    if preset.name in _FIXED_ENTRY_LANGUAGES and preset.file not in included.files:
+    if _has_fixed_entry(preset) and preset.file not in included.files:
         names = [preset.file]
     free_names = (name for name in names if name and name not in included.files)
     return next(free_names, f"submission{preset.suffixes[0]}")
