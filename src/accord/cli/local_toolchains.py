@@ -30,11 +30,6 @@ if TYPE_CHECKING:
 
 _RECORD_FILE = "installation.json"
 _STAGING_PREFIX = ".partial-"
-_IMPORT_LOG_FILE = "imported-toolchains"
-"""The file in a server's data directory that lists the toolchains already imported.
-
-It keeps a toolchain that was removed from the server from being imported again.
-"""
 _CHUNK_BYTES = 1 << 20
 
 
@@ -131,15 +126,16 @@ def remove_local(reference: str) -> bool:
     return bool(matches)
 
 
-def import_into_server(judicator: Judicator, data_dir: Path, report: Callable[[str], None]) -> None:
-    """Give a server the toolchains that it has never had. Raises AccordError, CliError or OSError."""
-    log = data_dir / _IMPORT_LOG_FILE
-    imported = log.read_text(encoding="utf-8").split() if log.exists() else []
+def import_into_server(judicator: Judicator, report: Callable[[str], None]) -> None:
+    """Give a server the toolchains that it lacks, except those removed from it since their installation.
+
+    Raises AccordError, CliError or OSError.
+    """
     for local in reversed(list_local()):
-        key = f"{Path(local.directory).name}-{local.installed_at}"
-        if key in imported:
+        on_server = judicator.list_toolchains()
+        if on_server.removed_at.get(local.installation.toolchain.digest, 0.0) > local.installed_at:
             continue
-        if local.installation not in judicator.list_toolchains().all:
+        if local.installation not in on_server.all:
             report(f"Importing the toolchain {local.installation.toolchain.name}")
             for layer in local.installation.toolchain.layers:
                 upload = f"user/{LOCAL_USER}/{SystemIds().random_string()}"
@@ -148,5 +144,3 @@ def import_into_server(judicator: Judicator, data_dir: Path, report: Callable[[s
                     judicator.write_blob(upload, offset, chunk)
                 judicator.commit_blob(upload, LOCAL_USER, layer.digest)
             judicator.put_toolchain(LOCAL_USER, local.installation)
-        with log.open("a", encoding="utf-8") as file:
-            print(key, file=file)

@@ -182,7 +182,7 @@ class Launcher:
 
         try:
             with closing(connect_local(self.settings)) as judicator:
-                import_into_server(judicator, self.layout.root, self._notify)
+                import_into_server(judicator, self._notify)
         except (AccordError, CliError, OSError) as error:  # the server works without them
             self._notify(f"Warning: a toolchain was not imported. {str(error).rstrip('.')}")
 

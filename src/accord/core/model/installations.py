@@ -58,6 +58,11 @@ class Installations(msgspec.Struct, frozen=True, dict=True):
     If several have the same name, new work gets the newest. The older ones remain for the problems
     and batches that already use them.
     """
+    removed_at: Mapping[str, float] = {}
+    """When each removed toolchain was removed, by digest, in seconds since the epoch.
+
+    A server imports its user's toolchains when it starts, and must not bring these back.
+    """
 
     @functools.cached_property
     def offered(self) -> list[Installation]:
@@ -96,7 +101,7 @@ class Installations(msgspec.Struct, frozen=True, dict=True):
                 field="definition",
             )
         others = (entry for entry in self.all if entry.toolchain.info != toolchain.info)
-        return Installations((new, *others))
+        return Installations((new, *others), self.removed_at)
 
     def find(self, reference: str) -> list[Installation]:
         """Return the installations with this name, or that ``LANGUAGE@DIGEST`` identifies."""

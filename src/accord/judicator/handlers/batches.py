@@ -429,6 +429,7 @@ class BatchHandler(BatchCalls):
                     "a new batch instead, or wait.",
                     id=batch_id,
                 )
+            batch = _replace(batch, toolchains={**pins, **batch.toolchains})
             if batch.done is None:
                 return _replace(batch, last_added_at=now), replacements
             _check_reduce_attempts(batch)

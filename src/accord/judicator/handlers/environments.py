@@ -105,7 +105,9 @@ class EnvironmentHandler(EnvironmentCalls):
                 raise NotFound(
                     f"No toolchain {reference[:100]} is installed. See: accord language list"
                 )
-            return Installations(tuple(i for i in installations.all if i not in removed))
+            remaining = tuple(entry for entry in installations.all if entry not in removed)
+            removed_at = {entry.toolchain.digest: self._store.now() for entry in removed}
+            return Installations(remaining, {**installations.removed_at, **removed_at})
 
         self._toolchains.update(remove)
 

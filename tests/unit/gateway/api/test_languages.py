@@ -10,6 +10,7 @@ import pytest
 from accord.apps.compat import piston
 from accord.apps.compat.judge0 import languages as judge0
 from accord.apps.compat.sandboxfusion.runners import RUNNERS
+from accord.cli import local_toolchains
 from accord.core.model.result import ToolchainInfo
 from accord.core.model.user import Role
 from accord.core.scheduling.matching import requirement_class, unmet_requirement
@@ -168,6 +169,51 @@ def test_a_rejudge_skips_and_names_the_submissions_in_a_removed_language(site):
     assert in_awk["id"] in site.post("/api/v1/problems/p/rejudge", json={}).text
     (batch,) = site.get("/api/v1/batches").json["items"]
     assert batch["total"] == 1
+
+
+def test_a_rejudge_uses_the_current_commands_of_an_added_language(site):
+    install(site, "awk", "awk 5.3", definition=AWK)
+    put_problem(site, commands={"awk": ["mistake"]})
+    submit_to_problem(site, "awk")
+    site.call("DELETE", "/api/v1/toolchains/awk")
+    install(site, "awk", "awk 5.3", definition=AWK | {"compile": ["lint"]})
+    put_problem(site, toolchains={"awk": "default"})
+    site.post("/api/v1/problems/p/rejudge", json={})
+    (batch,) = site.get("/api/v1/batches").json["items"]
+    (task,) = site.store.batch_tasks(batch["id"], ())
+    assert list(task.spec.execute.command) == AWK["run"]
+    assert task.spec.compile.command == ("lint",)
+
+
+@pytest.mark.parametrize(("seconds_after_removal", "expected_count"), [(-1, 0), (1, 1)])
+def test_a_restart_imports_a_removed_toolchain_only_if_it_was_installed_again(
+    site, tmp_path, monkeypatch, seconds_after_removal, expected_count
+):
+    monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path / "home"))
+    install(site, "c", "gcc 16.1")
+    (installation,) = site.judicator.list_toolchains().all
+    site.call("DELETE", "/api/v1/toolchains/c")
+    with local_toolchains.open_staging() as staging:
+        local = local_toolchains.LocalToolchain(
+            directory=str(staging / "c"),
+            installation=installation,
+            installed_at=site.store.now() + seconds_after_removal,
+        )
+        blob = local.blob_path(installation.toolchain.layers[0].digest)
+        blob.parent.mkdir(parents=True)
+        blob.write_text("gcc 16.1")
+        local_toolchains.keep_local(local)
+    local_toolchains.import_into_server(site.judicator, print)
+    assert len(site.judicator.list_toolchains().all) == expected_count
+
+
+def test_a_replay_pins_a_toolchain_that_the_batch_lacked(site):
+    batch = site.post("/api/v1/batches", json={"tasks": [C_PROGRAM]}).json["id"]
+    (task,) = site.store.batch_tasks(batch, ())
+    site.judicator.cancel(task.id, task.user)
+    digest = install(site, "c", "gcc 16.1")
+    assert site.post(f"/api/v1/batches/{batch}/replay", json={}).json["tasks"]
+    assert site.get(f"/api/v1/batches/{batch}").json["toolchains"]["c"]["digest"] == digest
 
 
 def test_a_problems_required_version_applies_only_to_languages_that_have_it(site):

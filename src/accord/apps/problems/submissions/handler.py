@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 
 import msgspec
 
@@ -27,8 +27,10 @@ from accord.core.lifecycle.batch import BatchSource, NewBatch
 from accord.core.lifecycle.status import result_of
 from accord.core.model.errors import Invalid
 from accord.core.model.ids import BatchId, TaskId, UserName
+from accord.core.model.languages import PRESETS, Preset
+from accord.core.model.limits import DEFAULT_COMPILE_LIMITS
 from accord.core.model.result import CaseResult, Verdict
-from accord.core.model.spec import MAX_CASES
+from accord.core.model.spec import MAX_CASES, Spec, Step
 from accord.core.model.task import NewTask, Task
 from accord.core.scheduling.toolchains import unbind
 from accord.judicator.context import JudicatorContext
@@ -96,11 +98,12 @@ class SubmissionHandler(SubmissionCalls):
         page = remaining[:PAGE_SIZE]
         has_more = len(remaining) > PAGE_SIZE
         expired: set[TaskId] = set()
+        presets = self._toolchains.read().presets
         for start in range(0, len(page), MAX_TASKS_PER_CALL):
             tasks = self._store.get(page[start : start + MAX_TASKS_PER_CALL]).values()
             new_tasks = []
             for task in tasks:
-                spec = apply_problem(task.spec, version)
+                spec = apply_problem(_reset_commands(task.spec, presets), version)
                 new_task = replace(copy_for_retry(task, task.id), spec=spec)
                 if self._has_files(task) and self._has_toolchains(new_task):
                     new_tasks.append(new_task)
@@ -138,3 +141,19 @@ def _verdicts_by_index(cases: Sequence[CaseResult]) -> tuple[Verdict | None, ...
     """Return the verdicts up to the last test case that ran, with None for those that were skipped."""
     verdicts = {spec_index_of(cases, n): case.verdict for n, case in enumerate(cases)}
     return tuple(map(verdicts.get, range(min(MAX_CASES, max(verdicts, default=-1) + 1))))
+
+
+def _reset_commands(spec: Spec, presets: Mapping[str, Preset]) -> Spec:
+    """Return a submission with its language's current commands, if an administrator added the language.
+
+    The stored commands may come from an earlier version of the problem or of the language's definition.
+    """
+    preset = presets.get(spec.language or "")
+    if preset is None or preset.name in PRESETS:
+        return spec
+    files = spec.source.files if spec.source and not spec.source.zip else None
+    compile_step = None
+    if command := preset.compile_command(files):
+        limits = spec.compile.limits if spec.compile else DEFAULT_COMPILE_LIMITS
+        compile_step = Step(command=command, limits=limits)
+    return replace(spec, compile=compile_step, execute=replace(spec.execute, command=preset.run))
