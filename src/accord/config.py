@@ -786,6 +786,15 @@ def local_connect_host(host: str) -> str:
     return {"0.0.0.0": "127.0.0.1", "::": "::1", "localhost": "127.0.0.1"}.get(host, host)  # noqa: S104  # compared, not bound
 
 
+def choose_wildcard_host(host: str) -> str:
+    """Return the address to listen on so that other machines can connect to ``host``.
+
+    A name may resolve to either kind of address, and ``::`` accepts both.
+    """
+    may_be_ipv6 = bool(host) and not host.replace(".", "").isdecimal()
+    return "::" if may_be_ipv6 and socket.has_dualstack_ipv6() else "0.0.0.0"  # noqa: S104  # for mutual TLS
+
+
 def format_address(host: str, port: int) -> str:
     """Return ``host:port``, with brackets around an IPv6 address.
 
@@ -829,7 +838,9 @@ def local_judicator_address(settings: Settings) -> str:
     """
     judicator = settings.judicator
     if settings.node.role:
-        return format_address(local_connect_host(judicator.host or "127.0.0.1"), judicator.port)
+        # A judicator on :: accepts IPv4 too, and containers often lack the address ::1.
+        host = "127.0.0.1" if judicator.host in ("", "::") else local_connect_host(judicator.host)
+        return format_address(host, judicator.port)
     return judicator.socket or str(Path(settings.data) / "run" / "judicator.d" / "socket")
 
 

@@ -18,7 +18,7 @@ import msgspec
 from accord.boot import pidfile
 from accord.boot.errors import AlreadyRunning
 from accord.boot.pidfile import PidFile
-from accord.config import Settings
+from accord.config import Settings, format_address
 from accord.core.model.errors import Corrupt
 
 _SERVICE_SUBDIRS = ("assimilated", "etcd", "executor", "mongodb", "node", "pools", "store")
@@ -275,7 +275,7 @@ class LocalNode(msgspec.Struct, frozen=True):
     @property
     def etcd_address(self) -> str:
         """The ``host:port`` on which the node's etcd serves clients."""
-        return f"{self.settings.node.host}:{self.settings.etcd.client_port}"
+        return format_address(self.settings.node.host, self.settings.etcd.client_port)
 
 
 class NodePlacement:

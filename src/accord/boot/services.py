@@ -22,6 +22,7 @@ from accord.clock import SystemClock
 from accord.config import (
     Settings,
     check_single_machine,
+    choose_wildcard_host,
     config_error,
     dump,
     is_loopback,
@@ -242,7 +243,7 @@ def with_node_defaults(settings: Settings) -> Settings:
     host = node.host or platform.node()
     judicator = settings.judicator
     # Do not bind to the host name: /etc/hosts often maps it to a loopback address.
-    wildcard = "::" if ":" in host else "0.0.0.0"  # noqa: S104  # the other nodes must reach it
+    wildcard = choose_wildcard_host(node.host)
     default_host = LOOPBACK_HOST if is_loopback(host) else wildcard
     return _replace(
         settings,

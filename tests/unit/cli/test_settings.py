@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import socket
 from typing import Any
 
 import pytest
@@ -82,3 +83,12 @@ def test_explicit_judicator_host_is_used_as_given(tmp_path, given, used):
     assert _apply_join_settings(settings, None, join=True).judicator.host == used
     node = replace(settings, node=NodeSettings(role="judicator", host="10.0.0.1"))
     assert with_node_defaults(node).judicator.host == used
+
+
+@pytest.mark.parametrize("host", ["2001:db8::1", "only-ipv6.example"])
+def test_a_judicator_whose_address_may_be_ipv6_listens_on_it(tmp_path, monkeypatch, host):
+    monkeypatch.setattr(socket, "has_dualstack_ipv6", lambda: True)
+    settings = Settings(data=str(tmp_path))
+    assert _apply_join_settings(settings, host, join=True).judicator.host == "::"
+    node = replace(settings, node=NodeSettings(role="judicator", host=host))
+    assert with_node_defaults(node).judicator.host == "::"

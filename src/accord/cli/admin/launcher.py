@@ -31,7 +31,13 @@ from accord.boot.uwsgi import check_can_bind, is_port_free
 from accord.cli.connection import load_settings, print_progress
 from accord.cli.errors import CliError
 from accord.clock import BackgroundLoop, SystemClock
-from accord.config import JudicatorSettings, Settings, debug_service_settings, is_loopback
+from accord.config import (
+    JudicatorSettings,
+    Settings,
+    debug_service_settings,
+    format_address,
+    is_loopback,
+)
 from accord.core.model.errors import AccordError, Invalid
 from accord.core.model.user import LOCAL_USER, Role
 from accord.stores.directory import Ballast, check_not_lost
@@ -133,7 +139,7 @@ class Launcher:
         """
         settings = self.settings
         if settings.node.role == "judicator":
-            return f"{settings.node.host}:{settings.judicator.port}"
+            return format_address(settings.node.host, settings.judicator.port)
         return services.executor_name(settings) if settings.node.role == "executor" else self.url
 
     def start(self) -> None:

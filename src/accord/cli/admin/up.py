@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json as json_
 import shlex
-import socket
 import subprocess
 import threading
 from pathlib import Path
@@ -20,6 +19,7 @@ from accord.cli.settings import run_with_setting_options
 from accord.config import (
     COMPAT_APIS,
     Settings,
+    choose_wildcard_host,
     debug_service_settings,
     is_loopback,
     network_url,
@@ -155,9 +155,7 @@ def _apply_join_settings(settings: Settings, address: str | None, *, join: bool 
     judicator = replace(settings.judicator, join=allow_join)
     node = replace(settings.node, host=(address or settings.node.host).strip("[]"))
     if allow_join and not judicator.host:
-        may_be_ipv6 = bool(node.host) and not node.host.replace(".", "").isdecimal()
-        wildcard = "::" if may_be_ipv6 and socket.has_dualstack_ipv6() else "0.0.0.0"  # noqa: S104  # protected by mutual TLS
-        judicator = replace(judicator, host=wildcard)
+        judicator = replace(judicator, host=choose_wildcard_host(node.host))
     return replace(settings, judicator=judicator, node=node)
 
 
