@@ -574,7 +574,8 @@ class CommandRun:
         return max_bytes > 0 and may_have_one and self._largest_file_size() == max_bytes + 1
 
     def _largest_file_size(self) -> int:
-        self._sandbox.connection.send(b"largest")
+        """Return the size of the largest file that the program can have written. Inputs may be larger."""
+        self._sandbox.connection.send(b"largest", b"%d" % (self._limits.file + 1))
         response = self._sandbox.connection.recv()
         response.close()
         return _parse_number(response.fields[0]) if response.fields else 0

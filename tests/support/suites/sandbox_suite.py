@@ -997,6 +997,15 @@ def file_size_limit_is_reported(provider: SandboxProvider) -> None:
 
 
 @promise
+def large_input_does_not_affect_the_file_size_limit(provider: SandboxProvider) -> None:
+    with open_sandbox(provider) as sandbox:
+        sandbox.write("input", [bytes(2 * MIB)])
+        failed = bash(sandbox, "exit 1", file=MIB)
+        hidden = bash(sandbox, "cat input > copy; true", file=MIB)
+    assert (failed.ran.limit, hidden.ran.limit) == (None, "file")
+
+
+@promise
 def full_disk_is_reported(provider: SandboxProvider) -> None:
     with open_sandbox(provider) as sandbox:
         result = bash(sandbox, "head -c 60000000 /dev/zero > big")

@@ -15,7 +15,7 @@ Requests and responses (see frames.py):
   once), then ``done status cpu rss wiped started ended active``. Times are in microseconds; ``active``
   is how long the main thread ran or waited for a CPU. The executor enforces the time limits.
 - ``fork``: like ``run``, but the program may be a fork of the init (see fork_server.py)
-- ``largest`` → ``size bytes`` of the largest file
+- ``largest max_bytes`` → ``size bytes`` of the largest file that has at most ``max_bytes``
 - ``list max_entries max_path_bytes`` → ``file``…, ``end``
 - ``save max_files max_bytes`` → ``data``…, ``end | bad``
 - ``open path`` → ``ok size`` with a descriptor, or ``bad``
@@ -122,7 +122,8 @@ def serve(
         elif frame.verb == b"wipe":
             _handle_wipe(connection, wiper, confinement, frame)
         elif frame.verb == b"largest":
-            connection.send(b"size", b"%d" % _largest_file_size([*root_fds[:2], *overlay_fds[:1]]))
+            size = _largest_file_size([*root_fds[:2], *overlay_fds[:1]], int(frame.fields[0]))
+            connection.send(b"size", b"%d" % size)
         elif handler is not None:
             handler(connection, work_dir, frame)
         frame.close()
@@ -447,9 +448,10 @@ class _Reaper:
                 return status
 
 
-def _largest_file_size(root_fds: Sequence[int]) -> int:
+def _largest_file_size(root_fds: Sequence[int], max_bytes: int) -> int:
     sizes = (size for fd in root_fds for _, size, _ in SafeDirectory(fd).walk(2000))
-    return max(0, max(sizes, default=0))  # directories and links have size -1
+    # Directories and links have size -1.
+    return max((size for size in sizes if 0 <= size <= max_bytes), default=0)
 
 
 def _exec_child(
