@@ -116,6 +116,7 @@ class Executor(futures.Executor):
     ) -> None:
         _check_pool_arguments(max_workers, mp_context, initializer, max_tasks_per_child)
         _check_cache_name(cache, ignores_edits=cache_ignores_edits)
+        _check_comparator(redundancy or {})
         if untrusted and cache is not None:
             raise ValueError(
                 "An untrusted call could forge the cached results of others. Remove cache."
@@ -170,12 +171,12 @@ class Executor(futures.Executor):
         self._max_workers = max_workers or max(self._templates.slots, _MIN_DEFAULT_WORKERS)
         """Dask and others read the number of workers under this name, which the standard executors use."""
         self._progress_bar = CallProgressBar(name) if progress else None
-        self._refresher = ProjectRefresher(self._templates)
+        self._refresher = ProjectRefresher(self._templates, is_enabled=not untrusted)
         self._grouper = Grouper(
             self._max_workers, is_capped=max_workers is not None, may_group=not untrusted
         )
         self._is_untrusted = untrusted
-        directory = None if output_dir is None else Path(output_dir).absolute()
+        directory = None if output_dir is None else Path(output_dir).resolve()
         self._dispatcher = Dispatcher(
             self._client,
             self._blobs,
@@ -398,6 +399,17 @@ def _check_pool_arguments(
         raise TypeError("mp_context must be a multiprocessing context, or None")
     if initializer is not None and not callable(initializer):
         raise TypeError("initializer must be a callable")
+
+
+def _check_comparator(redundancy: Mapping[str, Any]) -> None:
+    """Reject the comparators that look only at what calls print, so that wrong results would agree."""
+    comparator = redundancy.get("comparator") or "default"
+    name = comparator.get("type") if isinstance(comparator, Mapping) else comparator
+    if name not in ("default", "program"):
+        raise ValueError(
+            f"The comparator {name} does not compare the results of calls. Remove it. To tolerate "
+            "small differences, round the result in the function."
+        )
 
 
 def _check_cache_name(name: object, *, ignores_edits: bool) -> None:

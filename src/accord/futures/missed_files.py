@@ -11,13 +11,50 @@ from collections.abc import Iterator
 from contextlib import suppress
 from fnmatch import fnmatchcase
 from pathlib import Path
+from typing import Any
 
 from accord.futures.calls import PickledCall
 from accord.futures.project import to_local
-from accord.futures.worker import wire
+from accord.futures.worker import plain, wire
 
 _TOOL_NAMES = frozenset({".git", ".gitignore", ".hg", "__pycache__"})
 """The names whose absence is never reported, because libraries look for them but work without them."""
+_MAX_REPORTED_PATHS = 1000
+_MAX_REPORTED_PATTERNS = 100
+_MAX_PATH_BYTES = 1024
+
+
+def parse_reads(line: bytes) -> wire.CallRecord:
+    """Return the paths in a line of ``wire.READS_OUTPUT``, or none if the line is malformed.
+
+    Untrusted code or a single volunteer's machine can forge the line, so the number of paths is limited.
+    """
+    try:
+        document = plain.decode(line)
+        missed = document.get("missed", [])[:_MAX_REPORTED_PATHS]
+        return {
+            "reads": list(map(_check_path, document.get("reads", [])[:_MAX_REPORTED_PATHS])),
+            "missed": [(_check_path(name), bool(is_mirrored)) for name, is_mirrored in missed],
+            "listings": list(_parse_listings(document.get("listings", []))),
+        }
+    except (ValueError, TypeError, LookupError, AttributeError):
+        return {}
+
+
+def _parse_listings(listings: Any) -> Iterator[wire.Listing]:
+    patterns_left = _MAX_REPORTED_PATTERNS
+    for (name, is_mirrored), patterns, entries in listings:
+        if kept := list(map(_check_path, patterns[:patterns_left])):
+            patterns_left -= len(kept)
+            yield (_check_path(name), bool(is_mirrored)), kept, list(map(_check_path, entries))
+
+
+def _check_path(name: object) -> str:
+    """Return a path that system calls accept. Anything else is replaced by a path that cannot exist."""
+    with suppress(UnicodeError):
+        if isinstance(name, str) and "\0" not in name and len(os.fsencode(name)) <= _MAX_PATH_BYTES:
+            return name
+    return "/dev/null/invalid"
 
 
 def explain_missed_files(call: PickledCall, record: wire.CallRecord) -> str:
@@ -33,6 +70,32 @@ def explain_missed_files(call: PickledCall, record: wire.CallRecord) -> str:
             if path in project.files and project.has_changed(path) and _predates(path, call):
                 return f"The call read an old version of {path}. Create a new Executor to send it."
     return ""
+
+
+def explain_untrusted_reads(
+    call: PickledCall, record: wire.CallRecord, output_dir: Path | None
+) -> str:
+    """Return which path an untrusted call did not see as the caller does. Empty if there is none.
+
+    The message may reach the author of the code, so it names only a path that the call itself has named.
+    The files of other calls, in ``output_dir``, do not count.
+    """
+    searches: list[tuple[str, wire.CallRecord]] = [
+        *((path[0], wire.CallRecord(missed=[path])) for path in record.get("missed", ())),
+        *((item[0][0], wire.CallRecord(listings=[item])) for item in record.get("listings", ())),
+    ]
+    for name, search in searches:
+        for path, is_mirrored in _list_missed_paths(call, search):
+            is_output = output_dir and (
+                path.is_relative_to(output_dir) or (is_mirrored and path in output_dir.parents)
+            )
+            with suppress(OSError):  # the caller does not have the path either
+                if not is_output and _explain_missed_path(call, path, is_mirrored=is_mirrored):
+                    return (
+                        f"The call looked at {name}, where your machine has files that Accord did not "
+                        "send. Pass their content as an argument or with Executor(files=...)."
+                    )
+    return explain_missed_files(call, {"reads": record.get("reads", [])})
 
 
 def _list_missed_paths(call: PickledCall, record: wire.CallRecord) -> Iterator[tuple[Path, bool]]:

@@ -30,7 +30,7 @@ from accord.futures.calls import (
     RemoteTraceback,
     TaskFailed,
 )
-from accord.futures.missed_files import explain_missed_files
+from accord.futures.missed_files import explain_missed_files, parse_reads
 from accord.futures.project import Project, to_local
 from accord.futures.worker import wire
 
@@ -58,11 +58,23 @@ def split_records(client: Client, task_id: str) -> Iterator[memoryview]:
 def fetch_records(client: Client, task_id: str) -> tuple[list[wire.CallRecord], wire.Footer | None]:
     """Return the records of a task's calls that ran, and its footer unless the worker died."""
     records: list[wire.CallRecord] = []
+    footer = None
     for record in map(pickle.loads, split_records(client, task_id)):  # the code is trusted
         if "initializer_error" in record:
-            return records, record
+            footer = record
+            break
         records.append(record)
-    return records, None
+    fetch_separate_reads(client, task_id, records)
+    return records, footer
+
+
+def fetch_separate_reads(client: Client, task_id: str, records: list[wire.CallRecord]) -> None:
+    """Add the paths that a task's calls have read to their records, if the worker sent them separately."""
+    if any(record.get("has_separate_reads") for record in records):
+        with suppress(NotFound):  # only a worker that was tampered with leaves the file out
+            data = client.file(task_id, f"outputs/{wire.READS_OUTPUT}")
+            for record, line in zip(records, io.BytesIO(data), strict=False):
+                record.update(parse_reads(line))
 
 
 class OutputForwarder:
@@ -148,7 +160,9 @@ class Deliverer:
 
         The files of a cached call are only restored if they are missing.
         """
-        problems = {call: explain_missed_files(call, record) for call, record in records.items()}
+        problems = {
+            call: self._explain_missed_files(call, record) for call, record in records.items()
+        }
         writers: list[PickledCall] = []
         for call, record in records.items():
             # Files written by C code are found only at the worker's next scan, so a conflict is blamed
@@ -161,6 +175,9 @@ class Deliverer:
         for call, record in records.items():
             call.future.task = task_id
             call.future.resolve(partial(self._choose_outcome, call, record, problems[call]))
+
+    def _explain_missed_files(self, call: PickledCall, record: wire.CallRecord) -> str:
+        return explain_missed_files(call, record)
 
     def _save_files(
         self, call: PickledCall, record: wire.CallRecord, task_id: str, *, is_cached: bool

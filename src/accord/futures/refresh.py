@@ -27,7 +27,9 @@ class ProjectRefresher:
     something that it reads. Thread-safe.
     """
 
-    def __init__(self, templates: TemplateBuilder) -> None:
+    def __init__(self, templates: TemplateBuilder, *, is_enabled: bool) -> None:
+        self._is_enabled = is_enabled
+        """False for untrusted calls, which must not be able to ask for the files of other calls."""
         self._templates = templates
         self._watched: set[Path] = set()
         """Files that earlier calls have read, so that later ones probably do."""
@@ -50,7 +52,7 @@ class ProjectRefresher:
                 path for path, how, _ in record.get("files", ()) if how in ("create", "initialize")
             ]
             paths = {Path(to_local(path)) for path in (*record.get("reads", ()), *missed)}
-            if call.has_run_again or not paths:
+            if call.has_run_again or not paths or not self._is_enabled:
                 continue
             project = call.template.project
             with self._templates.lock:

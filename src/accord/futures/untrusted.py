@@ -2,7 +2,7 @@
 
 Untrusted code controls the remote process that runs it, so everything that its task returns may be
 forged. That data is therefore never unpickled, affects no other call, and cannot write outside the
-task's own output directory.
+task's own output directory. The paths that a call reports as missing are looked up, but never opened.
 """
 
 from __future__ import annotations
@@ -14,12 +14,20 @@ from typing import Any
 
 from accord.client import Client
 from accord.futures.calls import PickledCall, RemoteError, RemoteTraceback, TaskFailed
-from accord.futures.outcomes import Deliverer, print_notice, split_records
+from accord.futures.missed_files import explain_untrusted_reads
+from accord.futures.outcomes import Deliverer, fetch_separate_reads, print_notice, split_records
 from accord.futures.project import Project, to_portable
 from accord.futures.worker import plain, wire
 
 _CONTROL_PATTERN = re.compile(r"[\x00-\x08\x0b-\x1f\x7f-\x9f\ud800-\udfff]")
-_FIELD_TYPES = {"value": bytes, "error": str, "traceback": str, "files": list, "notices": list}
+_FIELD_TYPES = {
+    "value": bytes,
+    "error": str,
+    "traceback": str,
+    "files": list,
+    "notices": list,
+    "has_separate_reads": bool,
+}
 _MAX_FILES = 1000
 _MAX_PATH_PARTS = 32
 _MAX_NOTICES = 20
@@ -42,11 +50,14 @@ class UntrustedDeliverer(Deliverer):
         self, client: Client, task_id: str
     ) -> tuple[list[wire.CallRecord], wire.Footer | None]:
         data = next(split_records(client, task_id), None)
-        return (
-            ([], None)
-            if data is None
-            else ([_parse_record(bytes(data))], wire.Footer(initializer_error=""))
-        )
+        if data is None:
+            return [], None
+        records = [_parse_record(bytes(data))]
+        fetch_separate_reads(client, task_id, records)
+        return records, wire.Footer(initializer_error="")
+
+    def _explain_missed_files(self, call: PickledCall, record: wire.CallRecord) -> str:
+        return self.escape(explain_untrusted_reads(call, record, self._output_dir))
 
     def _save_files(
         self,

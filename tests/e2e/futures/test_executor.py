@@ -260,3 +260,8 @@ def test_calls_go_on_in_a_new_batch_if_the_server_has_closed_theirs(
 def test_replicas_of_a_group_agree(server: RunningServer) -> None:
     with open_executor(server, redundancy={"min_quorum": 2, "distinct": "none"}) as executor:
         assert list(executor.map(halve, range(0, 20, 2), chunksize=5)) == list(range(10))
+
+
+def test_comparator_that_ignores_results_is_refused(server: RunningServer) -> None:
+    with pytest.raises(ValueError, match="does not compare the results"):
+        open_executor(server, redundancy={"min_quorum": 2, "comparator": "numbers"})

@@ -9,6 +9,7 @@ from pathlib import Path
 import certifi
 import cloudpickle
 import pathspec
+import pytest
 import urllib3
 
 import accord
@@ -205,6 +206,30 @@ def test_call_that_misses_a_file_of_the_caller_fails_also_from_the_cache(lab: La
             print([n for n, f in enumerate(wrong) if "not send" not in str(executor.submit(f).exception())])
     """
     assert [lab.run(script)[0] for _ in range(2)] == ["[]\n", "[]\n"]
+
+
+@pytest.mark.parametrize(
+    "options",
+    ["redundancy={'min_quorum': 2, 'distinct': 'none'}", "untrusted=True, output_dir='out'"],
+)
+def test_replicated_or_untrusted_call_that_misses_a_file_fails(lab: Lab, options: str) -> None:
+    lab.write({".gitignore": "data", "data/secret.csv": "", "../far/a.csv": ""})
+    stdout, _ = lab.run(f"""
+        import glob, os
+        far = os.path.abspath("../far")
+        functions = [
+            lambda: open("written", "wb", 0).write(b"a"),
+            lambda: bool(os.listdir()) and os.path.exists(os.urandom(8).hex()),
+            lambda: glob.glob(far + "/*.csv"),
+            lambda: os.listdir("data"),
+        ]
+        with Executor(1, environment=None, {options}) as executor:
+            for function in functions:
+                print(repr(executor.submit(function).exception()))
+    """)
+    outcomes = [line.partition("(")[0] for line in stdout.splitlines()]
+    assert outcomes == ["None", "None", "FileNotShared", "FileNotShared"]
+    assert ("secret.csv" in stdout) == ("untrusted" not in options)
 
 
 EDITABLE = {

@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 
+from accord.futures.missed_files import parse_reads
 from accord.futures.untrusted import UntrustedDeliverer, _parse_record
 from accord.futures.worker import plain
 
@@ -47,3 +48,16 @@ def test_files_stay_in_the_directory_of_their_task(tmp_path: Path) -> None:
             call, {"files": files}, task_id, is_cached=False
         )
     assert [path for path in tmp_path.rglob("*") if path.is_file()] == [tmp_path / "out/T/d/kept"]
+
+
+@pytest.mark.parametrize("report", [[], {"reads": {}}, {"missed": [1]}, {"listings": [("a",)]}])
+def test_malformed_report_of_reads_names_no_path(report: object) -> None:
+    assert parse_reads(plain.encode(report)) == {}
+
+
+def test_forged_report_of_reads_is_bounded_and_has_only_valid_paths() -> None:
+    listing = (("/", False), 60 * ["*"], ["usr"])
+    report = {"reads": ["\0", "\ud800", 1, "a" * 5000], "listings": 50 * [listing]}
+    reads = parse_reads(plain.encode(report))
+    assert set(reads["reads"]) == {"/dev/null/invalid"}
+    assert [len(patterns) for _, patterns, _ in reads["listings"]] == [60, 40]

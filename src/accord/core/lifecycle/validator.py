@@ -387,6 +387,8 @@ MAX_DISTINCT_OUTPUTS = 16
 MAX_DISTINCT_OUTPUT_BYTES = 8 * MAX_PARSE_BYTES
 """The maximum total size of the distinct outputs that the validator compares itself."""
 
+_UNCOMPARED_FILE = "accord.uncompared"
+"""The output file for diagnostics. Like stderr, it may differ between results that agree."""
 _LIMIT_VERDICTS = (
     Verdict.TIME_LIMIT,
     Verdict.MEMORY_LIMIT,
@@ -474,7 +476,11 @@ def _outputs_key(result: Result) -> tuple[object, ...]:
     """Return the digests of stdout and the output files. Stderr and compiler messages are ignored."""
     return (
         _stdout_key(result),
-        {path: content.digest for path, content in result.output_files.items()},
+        {
+            path: content.digest
+            for path, content in result.output_files.items()
+            if path != _UNCOMPARED_FILE
+        },
     )
 
 

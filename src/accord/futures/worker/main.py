@@ -168,8 +168,7 @@ class FunctionWorker:
             self._calls_left -= 1
             if self._setup["is_replicated"]:
                 del record["seconds"]
-            elif not self._setup["is_untrusted"]:
-                self._read_files.collect(record)
+            self._report_reads(record)
             seconds += record.get("seconds", 0.0)
             is_last = (
                 summary is summaries[-1]
@@ -185,6 +184,16 @@ class FunctionWorker:
                 break
         self._send_record(wire.Footer(initializer_error=self._initializer_error))
         return int(has_error)
+
+    def _report_reads(self, record: wire.CallRecord) -> None:
+        """Tell the caller which paths the last call has read, listed or not found."""
+        if self._setup["is_replicated"] or self._setup["is_untrusted"]:
+            reads = wire.CallRecord()
+            self._read_files.collect(reads)
+            self._send(wire.READS_OUTPUT, plain.encode(reads), b"\n")
+            record["has_separate_reads"] = True
+        else:
+            self._read_files.collect(record)
 
     def _run_call(
         self, payload: wire.Payload, arguments: wire.Arguments, summary: wire.CallSummary

@@ -31,6 +31,11 @@ RECORDS_OUTPUT = "records"
 """The file with an encoded ``CallRecord`` for each call that ran, then a ``Footer``. Each is preceded
 by its length.
 """
+READS_OUTPUT = "accord.uncompared"
+"""The file with a line for each call whose ``CallRecord`` has ``has_separate_reads``. The line holds the
+record's ``missed``, ``listings`` and ``reads`` as plain values. They differ between the replicas of a task,
+and the server does not compare a file of this name.
+"""
 LENGTH_BYTES = 8
 _MAX_SUMMARY_CHARS = 160
 _CHUNK_BYTES = 1 << 20
@@ -110,6 +115,8 @@ class CallRecord(TypedDict, total=False):
     listings: list[Listing]
     reads: list[str]
     """The files that the call has read or failed to find, and the directories that it has listed."""
+    has_separate_reads: bool
+    """True if ``missed``, ``listings`` and ``reads`` are in the file ``READS_OUTPUT`` instead."""
     notices: list[str]
     """Messages about effects of the call that do not reach the caller."""
 
