@@ -463,6 +463,8 @@ class Judicator(_ApiModel):
     """Free bytes on the judicator's data disk."""
     disk_size: int | None = None
     """The size of the judicator's data disk, in bytes."""
+    warning: str = ""
+    """A fault that needs an administrator although users are still served, or empty."""
     disk_low: bool = False
     """True if less than a tenth of the disk is free."""
     error: str = ""

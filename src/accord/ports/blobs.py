@@ -91,6 +91,10 @@ class BlobStore(Protocol):
         """Return whether an external storage service, such as S3, has just failed. Does no I/O."""
         return False
 
+    def warning(self) -> str:
+        """Return why the last sweep could not delete unused blobs, and what to do, or "". Does no I/O."""
+        return ""
+
     def check_service(self) -> None:
         """Raise Unavailable if an external storage service, such as S3, fails now.
 

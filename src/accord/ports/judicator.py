@@ -73,6 +73,8 @@ class JudicatorStatus(msgspec.Struct, frozen=True, kw_only=True):
     """
     disk_size: int | None = None
     """The size of the judicator's data disk in bytes."""
+    warning: str = ""
+    """A fault that needs an administrator although users are still served, or an empty string."""
 
 
 class ServerStatus(msgspec.Struct, frozen=True, kw_only=True):

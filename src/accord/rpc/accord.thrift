@@ -91,6 +91,8 @@ struct JudicatorStatus {
   10: optional i64 disk_free
   /** Total bytes on the judicator's data disk. */
   11: optional i64 disk_size
+  /** A fault that needs an administrator although users are still served. */
+  12: optional string warning
 }
 
 /** Cluster-wide counts. */

@@ -38,6 +38,7 @@ class TieredBlobStore(BlobStore):
         self._place = place
         self._ownership: BucketOwnership | None = None
         self._next_warning_at = -math.inf
+        self._warning = ""
         self._local = local
         self._store = store
         self._remote: S3BlobStore | None = None
@@ -91,15 +92,20 @@ class TieredBlobStore(BlobStore):
 
     def _may_delete_objects(self, now: float) -> bool:
         reason = self._ownership.renew() if self._ownership else ""
-        if reason and now >= self._next_warning_at:
+        if not reason:
+            self._warning = ""
+            return True
+        self._warning = (
+            f"This server deletes nothing from its bucket, because {reason}. If no other server needs "
+            "its files, run: accord claim-bucket"
+        )
+        if now >= self._next_warning_at:
             self._next_warning_at = now + _WARNING_INTERVAL_SECONDS
-            _log.warning(
-                "This server deletes nothing from its bucket, because %s. If no other server needs its "
-                "files, run: accord claim-bucket",
-                reason,
-                extra={"action": "bucket_not_owned"},
-            )
-        return not reason
+            _log.warning("%s", self._warning, extra={"action": "bucket_not_owned"})
+        return False
+
+    def warning(self) -> str:
+        return self._warning
 
     def move_to_bucket(self) -> Iterator[tuple[Digest, int | None]]:
         """Move each local blob, and yield its digest and size. A damaged one stays, and its size is None.

@@ -448,11 +448,13 @@ class TestBucketBlobs(DamageSuite):
             sweep(self.blobs, digest)
         copy.use_bucket(self.location)
         assert sweep(copy) == 0
+        assert "accord claim-bucket" in copy.warning()
         self.blobs.verify(digest)
         copy.claim_bucket()
         if kind != "version 0.2":
             assert sweep(self.blobs) == 0
         assert sweep(copy) == 1
+        assert not copy.warning()
 
     def test_a_second_bucket_is_refused(self):
         with pytest.raises(Invalid, match="already stores"):

@@ -60,5 +60,15 @@ def test_files_are_moved_and_an_outage_only_delays_tasks(s3, tmp_path, kind):
         assert s3.list_objects(f"{kind}/") == objects
         assert "bucket_not_owned" not in log.read_text()
         assert list(data.glob("store/blobs/*/*/*")) == []
+
+        if not is_cluster:
+            server.stop()
+            data = data.rename(tmp_path / "moved")
+            server = RunningServer(data)
+            server.start()
+            with Client(server.url) as client:
+                poll_until(lambda: client.judicators()[0].warning, 60, "the status has a warning")
+                assert client.run(execute="true").verdict == "ok"
+            assert "accord claim-bucket" in accord("health")
     finally:
         server.stop()

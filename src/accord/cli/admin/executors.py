@@ -8,7 +8,7 @@ from typing import Annotated, Any
 from typer import Option
 
 from accord.cli.connection import ask_status, connect
-from accord.cli.errors import EXIT_USAGE, CliError
+from accord.cli.errors import EXIT_USAGE, CliError, print_error
 from accord.cli.options import Json, Token, Url
 from accord.cli.output import escape_unprintable, print_json, print_table
 from accord.client import Client, Executor, Judicator, StoreMember
@@ -127,6 +127,9 @@ def _print_judicators(statuses: Sequence[Judicator], servers: Sequence[StoreMemb
         print_table(
             ("server", "node", "state", "lag", "version", "address"), map(_server_row, servers)
         )
+    for judicator in statuses:
+        if judicator.warning:
+            print_error(judicator.warning)
 
 
 def _judicator_state(judicator: Judicator) -> str:

@@ -65,8 +65,11 @@ def health(
         raise CliError(" ".join(causes))
     print("It works.")
     if not node and settings.node.role != "executor":
-        calls = map(methodcaller, ("executors", "list_toolchains"))
-        executors, installations = _ask(settings, addresses, *calls)
+        calls = map(methodcaller, ("executors", "list_toolchains", "judicators"))
+        executors, installations, judicators = _ask(settings, addresses, *calls)
+        for judicator in judicators or ():
+            if judicator.warning:
+                print(escape_unprintable(judicator.warning))
         installed = installations.toolchains if installations else ()
         for sentence in describe_host_differences(executors or (), installed):
             print(escape_unprintable(sentence))

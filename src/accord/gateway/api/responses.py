@@ -684,6 +684,9 @@ class JudicatorOut(ApiDocument):
         )
     )
     disk_size: int | None = Field(description="The size of that disk, in bytes.")
+    warning: str = Field(
+        description="A fault that needs an administrator although users are still served."
+    )
     disk_low: bool = Field(description="Whether less than a tenth of it is free.")
     error: str = Field(description="Why it is unreachable. Empty if it responds.")
 

@@ -57,6 +57,7 @@ class ClusterHandler(ClusterCalls):
         failing_jobs: FailingJobs,
     ) -> None:
         self._store = context.store
+        self._blobs = context.blobs
         self._recent_runs = context.recent_runs
         self._run_counter = context.run_counter
         self._clock = context.clock
@@ -92,6 +93,7 @@ class ClusterHandler(ClusterCalls):
             clock_offset=self._clock.now() - now,
             disk_free=free,
             disk_size=size,
+            warning="" if term is None else self._blobs.warning(),  # only the leader deletes blobs
         )
 
     def judicators(self) -> list[JudicatorStatus]:
