@@ -184,3 +184,9 @@ def test_events_bring_every_byte_in_order_while_the_program_runs(server, client)
 def test_logs_followed_are_byte_exact(server):
     followed = accord(server, "logs", "-f", server.submit(language="python", source=BINARY_WRITER))
     assert (followed.stdout, followed.stderr) == (EXPECTED_STDOUT, EXPECTED_STDERR)
+
+
+def test_run_cancels_the_task_that_it_no_longer_waits_for(client: Client) -> None:
+    with pytest.raises(TimeoutError):
+        client.run(execute="sleep infinity", name="given up", timeout=0)
+    assert client.wait(next(client.list(search="given up")).id, 20).status == "cancelled"

@@ -5,6 +5,7 @@ from __future__ import annotations
 import io
 import os
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import IO, Any, Self
 from urllib.parse import quote
@@ -17,7 +18,6 @@ from accord.client.events import parse_events
 from accord.client.model import Case, Event, Executor, Judicator, StoreMember, Task
 from accord.client.specs import EnvValue, Source, Step, UploadRef, spec
 from accord.client.transport import (
-    LONG_POLL_SECONDS,
     Transport,
     check_schedulable,
     new_idempotency_key,
@@ -29,6 +29,15 @@ DEFAULT_URL = "http://127.0.0.1:7000"
 _ENVIRONMENTS_PATH = "/api/v1/environments"
 _MAX_INLINE_BYTES = 1 << 20
 """Content larger than this is uploaded separately instead of being embedded in the task."""
+_SUBMIT_WAIT_SECONDS = 1.0
+"""How long the first request of ``Client.run`` waits for a result. The time is short, because the client
+cannot cancel the task before the response brings its ID.
+"""
+_PROXY_KEY_PREFIX = "accord_proxy_"
+"""An idempotency key with this prefix does not keep a task alive after its client has disconnected."""
+_MCP_WAIT_SECONDS = 60.0
+_MCP_COMMAND_SECONDS = 3600.0
+"""The longest time for which an MCP tool runs a command in a workspace."""
 
 
 class Client(CourseMethods):
@@ -183,13 +192,23 @@ class Client(CourseMethods):
 
         Raises Unschedulable if no known executor or pool can run it, and TimeoutError after
         ``timeout`` seconds.
+
+        The timeout, Ctrl-C and asyncio's cancellation also cancel the task, unless you pass a ``key``.
         """
-        first_wait = LONG_POLL_SECONDS if timeout is None else min(timeout, LONG_POLL_SECONDS)
+        first_wait = _SUBMIT_WAIT_SECONDS if timeout is None else min(timeout, _SUBMIT_WAIT_SECONDS)
         task = self.submit(source, wait=first_wait, **options)
         if task.done:
             return task
         check_schedulable(task)
-        return self.wait(task.id, None if timeout is None else timeout - first_wait)
+        try:
+            return self.wait(task.id, None if timeout is None else timeout - first_wait)
+        except (AccordClientError, GeneratorExit):  # no further request can be sent, or is wanted
+            raise
+        except BaseException:
+            if not options.get("key"):
+                with suppress(AccordClientError):  # the task has just ended, or the server is down
+                    self._http.json("DELETE", _task_path(task.id))
+            raise
 
     def get(self, task_id: str, wait: float = 0.0) -> Task:
         """Return a task. With ``wait``, block until it is done, for at most that many seconds.
@@ -469,13 +488,20 @@ class Client(CourseMethods):
         pool: Mapping[str, Any] = self._http.json(method, path, idempotent=True)
         return pool
 
-    def mcp(self, message: str) -> str:
-        """Send a Model Context Protocol message and return the response, empty for a notification."""
-        body: dict[str, Any] = {
-            "content": message.encode(),
-            "headers": {"Idempotency-Key": new_idempotency_key()},
-        }
-        return self._http.request("POST", "/mcp", idempotent=True, extra_time=60.0, **body).text
+    def mcp(self, message: str, *, idempotent: bool = False) -> str:
+        """Send a Model Context Protocol message and return the response, empty for a notification.
+
+        An ``idempotent`` message is sent again if the server fails. If the connection is closed during
+        a tool call, the server stops the call's program.
+        """
+        return self._http.request(
+            "POST",
+            "/mcp",
+            idempotent=idempotent,
+            extra_time=_MCP_WAIT_SECONDS if idempotent else _MCP_COMMAND_SECONDS,
+            content=message.encode(),
+            headers={"Idempotency-Key": _PROXY_KEY_PREFIX + new_idempotency_key()},
+        ).text
 
     def health(self) -> Mapping[str, Any]:
         """Return the health of the gateway and its judicator. The request is not retried."""

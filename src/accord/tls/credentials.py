@@ -22,8 +22,8 @@ GATEWAY_SOCKET_NAME = "gateway.d/socket"
 PROXY_PEER_PREFIX = b"\0accord/"
 """The prefix of the socket name of each proxy connection to the gateway. The client's address follows it."""
 PROXY_KEY_PREFIX = "accord_proxy_"
-"""The prefix of the idempotency keys that the proxy adds to requests, so that it can retry them. A
-client's own retry gets a new key.
+"""The prefix of the idempotency keys that the proxy and ``accord mcp`` add to the requests that they
+forward. The original client does not know such a key, so it cannot send it again.
 """
 PROXY_LOAD_HEADER = "Accord-Proxy-Load"
 PROXY_USER_HEADER = "Accord-User"

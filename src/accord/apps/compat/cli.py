@@ -2,16 +2,22 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import sys
 import threading
-from concurrent.futures import ThreadPoolExecutor
+from collections.abc import AsyncIterator
+from contextlib import suppress
+from typing import Any
 
 from accord.cli.connection import connect
 from accord.cli.options import Token, Url
-from accord.client import AccordClientError, Client, Unauthenticated
+from accord.client import AccordClientError, AsyncClient, Unauthenticated
 
-_MAX_CONCURRENT_CALLS = 16
+_RETRIED_TOOLS = ("run_code", "judge", "wait", "read_file", "explain")
+"""The tools whose calls are safe to send twice. A workspace's command, for example, would run twice."""
+_SERVER_ERROR_CODE = -32000
+_STDIN_ADVICE = "The call was cancelled because stdin was closed. Keep it open until the response."
 _TOKEN_ADVICE = (
     "The Accord server needs a valid token. Set ACCORD_TOKEN for accord mcp, in the env section of this "
     "MCP client's configuration."
@@ -31,30 +37,79 @@ def mcp(url: Url = None, token: Token = None) -> None:
 
       claude mcp add accord --env ACCORD_URL=URL --env ACCORD_TOKEN=TOKEN -- accord mcp
     """
-    lock = threading.Lock()
-
-    def forward(client: Client, line: str) -> None:
-        try:
-            response = client.mcp(line)
-        except AccordClientError as error:
-            response = _error_response(line, error)
-        if response:
-            with lock:
-                print(response, flush=True)
-
-    with connect(url, token) as client, ThreadPoolExecutor(_MAX_CONCURRENT_CALLS) as pool:
-        for line in sys.stdin:
-            if line.strip():
-                pool.submit(forward, client, line)
+    with connect(url, token) as client:
+        asyncio.run(_relay(client.url, token))
 
 
-def _error_response(line: str, error: AccordClientError) -> str:
-    """Return the JSON-RPC error for a message that could not be forwarded."""
+async def _relay(url: str, token: str | None) -> None:
+    """Forward messages until stdin is closed.
+
+    Cancelling a tool call closes its connection, which makes the server stop its program.
+    """
+    tool_calls: dict[asyncio.Task[None], object] = {}  # the values are JSON-RPC request IDs
+    async with AsyncClient(url, token) as client, asyncio.TaskGroup() as group:
+        async for line in _read_lines():
+            method, request_id, params = _parse_message(line)
+            if method == "notifications/cancelled":
+                for call, call_id in tool_calls.items():
+                    if call_id == params.get("requestId"):
+                        call.cancel()
+                continue
+            is_tool_call = method == "tools/call"
+            idempotent = not is_tool_call or params.get("name") in _RETRIED_TOOLS
+            call = group.create_task(_forward(client, line, request_id, idempotent=idempotent))
+            if is_tool_call:
+                tool_calls[call] = request_id
+                call.add_done_callback(tool_calls.pop)
+        for call, call_id in tool_calls.items():
+            if not call.cancelling() and call.cancel():
+                _print_response(_error_response(call_id, _STDIN_ADVICE))
+
+
+async def _read_lines() -> AsyncIterator[str]:
+    """Yield the lines of stdin that are not blank. A thread reads them, as asyncio cannot on Windows."""
+    loop = asyncio.get_running_loop()
+    lines: asyncio.Queue[str] = asyncio.Queue()
+
+    def read() -> None:
+        # Python aborts at exit if a thread still holds the lock of sys.stdin, so open a second reader.
+        with open(sys.stdin.fileno(), encoding="utf-8", errors="replace", closefd=False) as stdin:
+            with suppress(OSError):  # a broken stdin counts as closed
+                for line in stdin:
+                    loop.call_soon_threadsafe(lines.put_nowait, line)
+            loop.call_soon_threadsafe(lines.put_nowait, "")
+
+    threading.Thread(target=read, daemon=True).start()
+    while line := await lines.get():
+        if line.strip():
+            yield line
+
+
+def _parse_message(line: str) -> tuple[object, object, dict[str, Any]]:
+    """Return a message's method, ID and parameters. The server explains a message that is invalid."""
     try:
-        request_id = json.loads(line).get("id")
+        message = json.loads(line)
+        params = message.get("params")
     except (ValueError, AttributeError):
-        request_id = None
-    message = _TOKEN_ADVICE if isinstance(error, Unauthenticated) else str(error)
-    return json.dumps(
-        {"jsonrpc": "2.0", "id": request_id, "error": {"code": -32000, "message": message}}
-    )
+        return None, None, {}
+    return message.get("method"), message.get("id"), params if isinstance(params, dict) else {}
+
+
+async def _forward(client: AsyncClient, line: str, request_id: object, *, idempotent: bool) -> None:
+    try:
+        response = await client.mcp(line, idempotent=idempotent)
+    except AccordClientError as error:
+        response = _error_response(request_id, error)
+    if response:
+        _print_response(response)
+
+
+def _print_response(response: str) -> None:
+    with suppress(BrokenPipeError):  # the MCP client has exited, so stdin is closed too
+        print(response, flush=True)
+
+
+def _error_response(request_id: object, cause: AccordClientError | str) -> str:
+    message = _TOKEN_ADVICE if isinstance(cause, Unauthenticated) else str(cause)
+    error = {"code": _SERVER_ERROR_CODE, "message": message}
+    return json.dumps({"jsonrpc": "2.0", "id": request_id, "error": error})

@@ -7,6 +7,7 @@ Requests are stateless, so any gateway can serve them. For clients that support
 
 from __future__ import annotations
 
+import hashlib
 from collections.abc import Callable, Mapping
 from typing import Any
 
@@ -15,10 +16,11 @@ from werkzeug.exceptions import HTTPException
 
 from accord import __version__
 from accord.apps.compat.common import TASK_TTL_SECONDS, read_output, submit_compat_task
-from accord.core.lifecycle.status import Status, status_of
+from accord.core.lifecycle.status import Status, TaskQuery, status_of
 from accord.core.model.errors import AccordError, Invalid, NotFound
 from accord.core.model.task import Task
 from accord.core.model.user import Role
+from accord.gateway.api.abandoned import cancel_unless_done
 from accord.gateway.api.files import files_of
 from accord.gateway.api.intake.uploads import idempotency_key
 from accord.gateway.api.languages import find_language
@@ -32,6 +34,8 @@ _CURRENT_VERSION = "2026-07-28"
 _LEGACY_VERSIONS = ("2025-11-25", "2025-06-18", "2025-03-26")
 _META_PREFIX = "io.modelcontextprotocol/"
 _TASKS_EXTENSION = f"{_META_PREFIX}tasks"
+_SESSION_HEADER = "Mcp-Session-Id"
+"""The header with a random ID that tells the requests of two clients apart. No session is stored."""
 _CALL_WAIT_SECONDS = 20.0
 """How long a call waits for its result before telling the model to call ``wait``."""
 _TASK_CLIENT_WAIT_SECONDS = 2.0
@@ -125,17 +129,38 @@ def handle_message() -> Response:
     if not isinstance(message, dict) or not isinstance(message.get("method"), str):
         raise Invalid("Send one JSON-RPC request.")
     if "id" not in message:  # a notification
+        if message["method"] == "notifications/cancelled":
+            _cancel_request(message.get("params"))
         return Response(status=202)
     envelope = {"jsonrpc": "2.0", "id": message["id"]}
     try:
-        return plain_json_response(
-            {**envelope, "result": _dispatch(message["method"], message.get("params"))}
-        )
+        result = _dispatch(message["method"], message.get("params"))
     except _JsonRpcError as rpc_error:
         # ``accord mcp``, which forwards messages from stdin, sends no version header. It cannot
         # pass an HTTP status on, so it gets the error with status 200.
         status = rpc_error.status if "MCP-Protocol-Version" in request.headers else 200
         return plain_json_response({**envelope, "error": rpc_error.error}, status)
+    response = plain_json_response({**envelope, "result": result})
+    if message["method"] == "initialize":
+        response.headers[_SESSION_HEADER] = current_services().ids.random_string()
+    return response
+
+
+def _label_request(request_id: object) -> dict[str, str]:
+    """Return the label by which any gateway finds a request's task. Without a session, there is none."""
+    if not (session_id := request.headers.get(_SESSION_HEADER)):
+        return {}
+    return {
+        "mcp_request": hashlib.sha256(ascii((session_id, request_id)).encode()).hexdigest()[:32]
+    }
+
+
+def _cancel_request(params: object) -> None:
+    """Cancel the task of the request that a ``notifications/cancelled`` message names, if it has one."""
+    if isinstance(params, dict) and (labels := _label_request(params.get("requestId"))):
+        query = TaskQuery(user=current_caller().user, labels=labels, limit=1)
+        for summary in current_services().judicator.search(query).items:
+            cancel_unless_done(get_task_for_update(summary.id).task)
 
 
 def _dispatch(method: str, raw_params: object) -> dict[str, Any]:
@@ -242,6 +267,7 @@ def _run_program(name: str, arguments: Mapping[str, Any], wait: float) -> TaskVi
         if files
         else arguments["code"],
         "stdin": arguments.get("stdin"),
+        "labels": _label_request(request.get_json(force=True)["id"]),
     }
     if seconds := arguments.get("timeout"):
         document["limits"] = {"wall": seconds, "cpu": seconds}
@@ -284,7 +310,7 @@ def _tool_result(view: TaskView) -> dict[str, Any]:
     if body.cases:
         passed = sum(case.verdict == "ok" for case in body.cases)
         parts.append(f"{passed} of {body.case_count} tests are right.")
-    if failed := view.status is Status.FAILED:
+    if failed := view.status in (Status.FAILED, Status.CANCELLED):
         parts.append(explain_task(view))
     return _text_result("\n".join(parts), failed=failed, structuredContent=short_form(body))
 

@@ -11,6 +11,7 @@ from accord.apps.workspaces import access, services
 from accord.apps.workspaces.model import DeadlineChange, Expiry
 from accord.apps.workspaces.session import Session
 from accord.core.model.errors import Invalid
+from accord.gateway.api.abandoned import is_client_disconnected
 from accord.gateway.extension import McpTool
 from accord.gateway.http.auth import current_caller, current_services
 
@@ -63,7 +64,9 @@ def _run(arguments: _Run) -> str:
         raise Invalid(f"timeout must be above 0, and at most {_IDLE_TIMEOUT_SECONDS:.0f}.")
     session = _open(arguments)
     with services.hold_session(session):
-        end, output = session.run(arguments.command, _MAX_TEXT_BYTES, timeout=arguments.timeout)
+        end, output = session.run(
+            arguments.command, _MAX_TEXT_BYTES, is_client_disconnected, timeout=arguments.timeout
+        )
     notes = [end.describe()]
     if len(output) == _MAX_TEXT_BYTES:
         notes.append("only the end of the output is shown")

@@ -13,7 +13,7 @@ import json
 import posixpath
 import signal
 import threading
-from collections.abc import Generator, Iterable, Mapping
+from collections.abc import Callable, Generator, Iterable, Mapping
 from typing import Any, TypeVar
 
 import msgspec
@@ -365,11 +365,23 @@ class Session:
             number = int(signal.SIGKILL) if process.start.is_helper else 0
             self.control(process.id, detaches=True, signal=number)
 
-    def run(self, command: str, max_bytes: int, **options: Any) -> tuple[End, bytes]:
-        """Run a shell command. Return its exit status, and the last bytes of its output."""
+    def run(
+        self,
+        command: str,
+        max_bytes: int,
+        is_abandoned: Callable[[], bool] = lambda: False,
+        **options: Any,
+    ) -> tuple[End, bytes]:
+        """Run a shell command. Return its exit status, and the last bytes of its output.
+
+        ``is_abandoned`` is called every few seconds. If it returns True, the command is killed.
+        """
         text = b""
-        for output in self.follow(self.start(shell_argv(command), text=command, **options)):
+        process = self.start(shell_argv(command), text=command, **options)
+        for output in self.follow(process):
             text = b"".join([text, *(data for _, data in output.chunks)])[-max_bytes:]
+            if output.end is None and is_abandoned():
+                self.control(process.id, signal=int(signal.SIGKILL))
         return output.end or End(), text
 
     # -- helpers -----------------------------------------------------------------------------

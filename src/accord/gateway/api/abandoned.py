@@ -27,13 +27,18 @@ def cancel_unless_done(task: Task) -> None:
         current_services().judicator.cancel(task.id, current_caller().user)
 
 
+def is_client_disconnected() -> bool:
+    """Return whether the client of the current request has closed its connection."""
+    return bool(request.environ.get(IS_DISCONNECTED_KEY, lambda: False)())
+
+
 def check_client_connected(task: Task) -> None:
     """Raise GatewayTimeout if the client has disconnected.
 
     The task is then cancelled, unless a retry with the same idempotency key may still ask for its
     result.
     """
-    if not request.environ.get(IS_DISCONNECTED_KEY, lambda: False)():
+    if not is_client_disconnected():
         return
     if not _may_be_retried(task):
         cancel_unless_done(task)

@@ -65,10 +65,11 @@ _MAX_LOGGED_CHARS = 200
 _HTTP_METHODS = frozenset({"GET", "HEAD", "POST", "PUT", "PATCH", "DELETE", "OPTIONS"})
 _CORS_ALLOW_HEADERS = (
     "Authorization, Content-Type, Idempotency-Key, Last-Event-ID, Range, "
-    "X-Auth-Token, MCP-Protocol-Version, Mcp-Method, Mcp-Name"
+    "X-Auth-Token, MCP-Protocol-Version, Mcp-Method, Mcp-Name, Mcp-Session-Id"
 )
 _CORS_EXPOSE_HEADERS = (
-    "Location, Retry-After, Content-Range, Accord-Warning, X-Accord-Task, X-Accord-Status"
+    "Location, Retry-After, Content-Range, Accord-Warning, X-Accord-Task, X-Accord-Status, "
+    "Mcp-Session-Id"
 )
 _log = logs.get_logger("access")
 

@@ -271,3 +271,57 @@ def test_long_mcp_calls_survive_gateway_restart_and_run_once(dedicated_server):
         control_executor("release")
     assert [item["stdout"] for item in results] == ["42\n"] * 2
     assert len({task["id"] for task in items("tasks")} - before) == 2
+
+
+ENDLESS_CALL = {"name": "run_code", "arguments": {"code": "import signal; signal.pause()"}}
+
+
+def send_mcp_message(bridge, **message):
+    print(json.dumps({"jsonrpc": "2.0", **message}), file=bridge.stdin, flush=True)
+
+
+@pytest.fixture
+def bridge(server):
+    """A running ``accord mcp``."""
+    argv = [sys.executable, "-m", "accord", "mcp", "--url", server.url]
+    with subprocess.Popen(
+        argv, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
+    ) as process:
+        yield process
+
+
+@pytest.mark.parametrize("how", ["notification", "closed stdin", "SIGTERM"])
+def test_abandoned_call_of_the_mcp_bridge_is_cancelled(server, bridge, how):
+    send_mcp_message(bridge, id=1, method="tools/call", params=ENDLESS_CALL)
+    running = "/api/v1/tasks?status=running&label=compat_api:mcp"
+    (task,) = poll_until(lambda: server.get(running)[1]["items"], 60, "the program runs")
+    if how == "notification":
+        send_mcp_message(bridge, method="notifications/cancelled", params={"requestId": 1})
+        send_mcp_message(bridge, id=2, method="ping")
+        assert json.loads(bridge.stdout.readline())["id"] == 2
+    elif how == "closed stdin":
+        bridge.stdin.close()
+        assert "stdin was closed" in bridge.stdout.read()
+    else:
+        bridge.terminate()
+        assert bridge.wait() == 130
+    assert server.get(f"/api/v1/tasks/{task['id']}?wait=15")[1]["status"] == "cancelled"
+
+
+@pytest.mark.requires("root")
+def test_cancelled_mcp_command_in_a_workspace_is_killed(server, bridge):
+    send_mcp_message(bridge, id=1, method="tools/call", params={"name": "create_workspace"})
+    workspace = json.loads(bridge.stdout.readline())["result"]["content"][0]["text"]
+    arguments = {"workspace": workspace, "command": "sleep infinity", "timeout": 600}
+    call = {"name": "run_in_workspace", "arguments": arguments}
+    send_mcp_message(bridge, id=2, method="tools/call", params=call)
+
+    def is_running():
+        probe = {"workspace": workspace, "command": "cat /proc/*/comm"}
+        send_mcp_message(bridge, id=3, method="tools/call", params={**call, "arguments": probe})
+        return "sleep" in bridge.stdout.readline()
+
+    poll_until(is_running, 60, "the command runs")
+    send_mcp_message(bridge, method="notifications/cancelled", params={"requestId": 2})
+    poll_until(lambda: not is_running(), 30, "the command has ended")
+    httpx.delete(f"{server.url}/api/v1/workspaces/{workspace}", timeout=60).raise_for_status()

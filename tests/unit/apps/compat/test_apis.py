@@ -123,6 +123,23 @@ def test_abandoned_task_continues_only_if_a_retry_may_join_it(
     assert opened.get("/api/v1/tasks/last", token=token).get_json()["status"] == status
 
 
+def test_mcp_notification_cancels_only_the_request_of_its_own_session(
+    opened: Site, impatient: dict[str, Any]
+) -> None:
+    token = opened.token("ann", Role.SUBMITTER)
+    call = {"id": 1, "method": "tools/call", "params": {"name": "run_code", "arguments": CODE}}
+    sessions = []
+    for key in "ab":  # with a key, the task outlives its request
+        response = opened.post("/mcp", json={"id": 0, "method": "initialize"}, token=token)
+        headers = {"Mcp-Session-Id": response.headers["Mcp-Session-Id"], "Idempotency-Key": key}
+        opened.post("/mcp", json=call, token=token, headers=headers, **impatient)
+        sessions.append(headers)
+    notification = {"method": "notifications/cancelled", "params": {"requestId": 1}}
+    opened.post("/mcp", json=notification, token=token, headers=sessions[0])
+    tasks = opened.get("/api/v1/tasks", token=token).get_json()["items"]
+    assert [task["status"] for task in tasks] == ["pending", "cancelled"]
+
+
 def test_language_that_no_executor_has_is_rejected(opened: Site) -> None:
     token = opened.token("ann", Role.SUBMITTER)
     opened.executor.register()
@@ -342,7 +359,7 @@ def test_dataset_requests_get_advice_as_json(opened: Site, path: str) -> None:
 
 def test_mcp_command_says_where_to_put_the_token() -> None:
     error = Unauthenticated("A token is needed.")
-    assert "ACCORD_TOKEN" in cli._error_response('{"id": 1}', error)
+    assert "ACCORD_TOKEN" in cli._error_response(1, error)
 
 
 @pytest.mark.parametrize(
