@@ -27,6 +27,7 @@ from accord.core.model.user import LOCAL_USER
 
 if TYPE_CHECKING:
     from accord.ports.judicator import Judicator
+    from accord.ports.sandbox import ImageRoot
 
 _RECORD_FILE = "installation.json"
 _STAGING_PREFIX = ".partial-"
@@ -42,6 +43,30 @@ class LocalToolchain(msgspec.Struct, frozen=True, kw_only=True):
     """The unpacked layers in the subdirectory ``layers``, the lowest first."""
     installed_at: float = 0.0
     """The time in seconds since the epoch."""
+
+    @property
+    def unpacked(self) -> ImageRoot:
+        from accord.ports.sandbox import ImageRoot
+
+        return ImageRoot(directory=f"{self.directory}/layers", layers=self.layer_names)
+
+    def has_archives(self) -> bool:
+        layers = self.installation.toolchain.layers
+        return all(self.blob_path(layer.digest).is_file() for layer in layers)
+
+    def is_intact(self) -> bool:
+        """Return whether the archives exist and the unpacked files are unchanged."""
+        from accord.executor.cache.checksums import verify_layers
+
+        return self.has_archives() and verify_layers(self.unpacked)
+
+    def describe_damage(self) -> str:
+        """Return the message for a toolchain that is not intact."""
+        name = self.installation.toolchain.name
+        return (
+            f"Files of the toolchain {name} in {self.directory} were deleted or changed. Install it "
+            f"again, with the same options as before: accord language install {name}"
+        )
 
     def blob_path(self, digest: Digest) -> Path:
         return Path(self.directory, "blobs", digest)
@@ -136,6 +161,9 @@ def import_into_server(judicator: Judicator, report: Callable[[str], None]) -> N
         if on_server.removed_at.get(local.installation.toolchain.digest, 0.0) > local.installed_at:
             continue
         if local.installation not in on_server.all:
+            if not local.has_archives():
+                report(f"Warning: a toolchain was not imported. {local.describe_damage()}")
+                continue
             report(f"Importing the toolchain {local.installation.toolchain.name}")
             for layer in local.installation.toolchain.layers:
                 upload = f"user/{LOCAL_USER}/{SystemIds().random_string()}"

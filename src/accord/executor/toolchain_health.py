@@ -18,8 +18,9 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
-from accord.core.model.languages import HELPER_DIR, Preset
+from accord.core.model.languages import HELPER_DIR
 from accord.core.model.limits import MIB, Limits
+from accord.core.model.spec import Canary
 from accord.ports.sandbox import Command, Sandbox
 from accord.sandbox import guest
 from accord.sandbox.launch.code_bundle import create_memfd
@@ -120,21 +121,27 @@ def _list_top_of_tree(root: str) -> Iterator[str]:
 
 
 def list_installed_files(roots: Sequence[str]) -> list[str]:
-    """Return the paths whose changes show that the directories of an installed toolchain were damaged."""
-    paths = {path for root in roots for path in _list_top_of_tree(root)}
+    """Return the paths whose changes can break an installed toolchain that is unpacked in ``roots``.
+
+    Only the top files are listed, but all directories, which show the deletion or replacement of any file.
+    """
+    paths = {*PACKAGE_DATABASES}  # the toolchain may use the host's C library and shell
+    for root in roots:
+        paths.update(_list_top_of_tree(root))
+        paths.update(directory for directory, _, _ in os.walk(root))
     return sorted(paths.difference(roots))  # the cache touches the roots at every use
 
 
 def run_canary(
-    sandbox: Sandbox, preset: Preset, env: Mapping[str, str], stop: threading.Event
+    sandbox: Sandbox, canary: Canary, env: Mapping[str, str], stop: threading.Event
 ) -> str:
     """Compile and run a correct program. Return why it failed, or an empty string. Raises SandboxError."""
-    sandbox.write(preset.file, [(preset.canary or preset.sample).encode() + b"\n"])
-    if preset.helper_file:
-        sandbox.write(f"{HELPER_DIR}/{preset.helper_file}", [read_support_file(preset.helper_file)])
-    for argv in filter(None, (preset.compile, preset.run)):
+    sandbox.write(canary.file, [canary.source.encode() + b"\n"])
+    if canary.helper_file:
+        sandbox.write(f"{HELPER_DIR}/{canary.helper_file}", [read_support_file(canary.helper_file)])
+    for argv in filter(None, (canary.compile, canary.run)):
         output = bytearray()
-        with os.fdopen(create_memfd(preset.sample_input.encode()), "rb") as stdin:
+        with os.fdopen(create_memfd(canary.stdin.encode()), "rb") as stdin:
             command = Command(
                 argv=argv, env=env, limits=CANARY_LIMITS, processors=1, stdin=stdin.fileno()
             )

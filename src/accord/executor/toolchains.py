@@ -26,11 +26,13 @@ from accord.clock import SystemClock
 from accord.config import ToolchainSettings
 from accord.core.lifecycle.admission import active_preset
 from accord.core.model.errors import SandboxError
+from accord.core.model.installations import create_canary
 from accord.core.model.languages import PRESETS, TOOLCHAINS_DIR, Preset
 from accord.core.model.limits import MIB, Limits
 from accord.core.model.result import MAX_VERSION_CHARS, ToolchainInfo
-from accord.core.model.spec import Spec, Toolchain
+from accord.core.model.spec import Canary, Spec, Toolchain
 from accord.core.scheduling.executor import required_host_version, toolchain_for, toolchain_language
+from accord.executor.cache.checksums import verify_layers
 from accord.executor.toolchain_health import (
     CANARY_LIMITS,
     PACKAGE_DATABASES,
@@ -86,6 +88,11 @@ _PERL_FLUSH_FLAG = (
 SETTLE_SECONDS = 10.0
 """A toolchain that changed this recently may be in the middle of an upgrade."""
 _KEY_FINGERPRINT_TTL_SECONDS = 1.0
+_VERIFY_BACKOFF_FACTOR = 50.0
+_MAX_VERIFY_INTERVAL_SECONDS = 5.0
+"""Verifying all files of an installed toolchain is too slow for each failed test case. Unless the
+fingerprint changes, a success holds for ``_VERIFY_BACKOFF_FACTOR`` times its duration, up to this limit.
+"""
 _PROBE_USER = "language probe"
 """Probes share their sandboxes under this name, which no real user can have."""
 _BINUTILS = ("as", "ld")
@@ -102,6 +109,16 @@ class SandboxSetup(msgspec.Struct, frozen=True, kw_only=True):
     """PATH and the preset's own variables."""
     image: ImageRoot | None = None
     """The sandbox's root, if the toolchain is an image."""
+
+
+class _InstalledToolchain(msgspec.Struct):
+    """An installed toolchain that has been unpacked on this host."""
+
+    setup: SandboxSetup
+    unpacked: ImageRoot
+    verified_fingerprint: ToolchainFingerprint | None = None
+    trusted_until: float = 0.0
+    """The monotonic time at which the files must be verified again, even with the same fingerprint."""
 
 
 class Toolchains:
@@ -126,7 +143,7 @@ class Toolchains:
         self._home = home
         self._presets = presets
         self._versions: dict[str, str] = {}
-        self._installed: dict[str, SandboxSetup] = {}
+        self._installed: dict[str, _InstalledToolchain] = {}
         """The installed toolchains that runs have used, by ``LANGUAGE@DIGEST``."""
         self._probe_failures: dict[str, str] = {}
         self._probed_files: dict[str, object] = {}
@@ -161,7 +178,11 @@ class Toolchains:
             mount = Mount(source=source, target=target)
             env["PATH"] += ":" + _search_path(self._shared_mounts)
             setup = SandboxSetup(mounts=(mount,), env=env)
-        self._installed[_installed_name(toolchain)] = setup
+        name = _installed_name(toolchain)
+        known = self._installed.get(name)
+        if known is None or (known.setup, known.unpacked) != (setup, unpacked):
+            self._installed[name] = _InstalledToolchain(setup, unpacked)
+            self._fingerprints.pop(name, None)
         return setup
 
     def for_task(self, spec: Spec) -> SandboxSetup:
@@ -190,12 +211,9 @@ class Toolchains:
             return _installed_name(spec.toolchain)
         return toolchain_for(self._versions, spec.language or "", required_host_version(spec))
 
-    def _preset_of(self, name: str) -> Preset:
-        return self._presets.get(name) or PRESETS[toolchain_language(name)]
-
     def for_language(self, name: str | None) -> SandboxSetup:
         if name in self._installed:
-            return self._installed[name]
+            return self._installed[name].setup
         preset = self._presets.get(name or "")
         if preset is None:
             return SandboxSetup(env={"PATH": _search_path(self._shared_mounts)})
@@ -257,19 +275,40 @@ class Toolchains:
         """
         for name in self._languages_of(spec):
             fingerprint = self._fingerprint(name)
-            # Files may be from the future if the clock was set back.
-            has_changed = self._created_at < fingerprint.changed_at < self._clock.now() + 1
-            # An installed toolchain appears at once, so it is never in the middle of an upgrade.
-            may_be_upgrading = has_changed and name not in self._installed
-            if may_be_upgrading and fingerprint.changed_at > since - SETTLE_SECONDS:
-                return f"The files of the executor's toolchain for {name} have just changed."
-            # An old compiler may lack the preset's flags, and still work with a task's own.
-            needs_canary = has_changed or active_preset(spec) is not None
-            if needs_canary and (
-                reason := self._run_canary(name, fingerprint, provider, slot, stop)
-            ):
+            if spec.toolchain and name in self._installed:
+                if not self._is_intact(name, fingerprint):
+                    return (
+                        f"The executor's copy of the toolchain {spec.toolchain.name} is damaged. "
+                        "The executor fetches it again for the next run."
+                    )
+                canary = _find_installed_canary(spec.toolchain)
+            else:
+                # Files may be from the future if the clock was set back.
+                has_changed = self._created_at < fingerprint.changed_at < self._clock.now() + 1
+                if has_changed and fingerprint.changed_at > since - SETTLE_SECONDS:
+                    return f"The files of the executor's toolchain for {name} have just changed."
+                # An old compiler may lack the preset's flags, and still work with a task's own.
+                if not has_changed and active_preset(spec) is None:
+                    continue
+                preset = self._presets[name]
+                canary = create_canary(preset, preset.canary or preset.sample)
+            if canary and (reason := self._run_canary(name, canary, provider, slot, stop)):
                 return f"A correct {name} program fails on the executor. Repair its toolchain: {reason}"
         return ""
+
+    def _is_intact(self, name: str, fingerprint: ToolchainFingerprint) -> bool:
+        """Return whether the files of an installed toolchain are still those that were unpacked."""
+        installed = self._installed[name]
+        started_at = self._clock.monotonic()
+        if fingerprint == installed.verified_fingerprint and started_at < installed.trusted_until:
+            return True
+        if not verify_layers(installed.unpacked):
+            return False
+        now = self._clock.monotonic()
+        interval = min(_VERIFY_BACKOFF_FACTOR * (now - started_at), _MAX_VERIFY_INTERVAL_SECONDS)
+        installed.verified_fingerprint = fingerprint
+        installed.trusted_until = now + interval
+        return True
 
     def _languages_of(self, spec: Spec) -> list[str]:
         """Return the task's toolchain. Without a language, return bash and those that its commands name."""
@@ -277,9 +316,7 @@ class Toolchains:
             return []
         if spec.language:
             name = self._name_for(spec) or ""
-            # Executors have no canary for a language that is not built in.
-            has_canary = name in self._installed and spec.language in PRESETS
-            return [name] if has_canary or name in self._versions else []
+            return [name] if name in self._installed or name in self._versions else []
         commands = (step.command for step in (spec.compile, spec.execute) if step)
         text = " ".join(c if isinstance(c, str) else c[0] for c in commands)
         words = {"bash", *_WORD_PATTERN.findall(text)}
@@ -303,12 +340,12 @@ class Toolchains:
         return last
 
     def _list_files(self, name: str) -> list[str]:
+        if name in self._installed:
+            unpacked = self._installed[name].unpacked
+            roots = [f"{unpacked.directory}/{layer}" for layer in unpacked.layers]
+            return list_installed_files(roots)
         setup = self.for_language(name)
         directories = [mount.source for mount in setup.mounts]
-        if setup.image:
-            directories += [f"{setup.image.directory}/{layer}" for layer in setup.image.layers]
-        if name in self._installed:
-            return list_installed_files(directories)
         preset = self._presets[name]
         programs = (preset.probe[0], preset.run[0], *preset.compile[:1], *_BINUTILS)
         return list_toolchain_files(
@@ -316,17 +353,12 @@ class Toolchains:
         )
 
     def _run_canary(
-        self,
-        name: str,
-        fingerprint: ToolchainFingerprint,
-        provider: SandboxProvider,
-        slot: int,
-        stop: threading.Event,
+        self, name: str, canary: Canary, provider: SandboxProvider, slot: int, stop: threading.Event
     ) -> str:
-        """Return why the canary fails. A success holds until the fingerprint changes."""
-        preset = self._preset_of(name)
+        """Return why the canary fails. A success holds until the language's fingerprint changes."""
+        _, fingerprint, _ = self._fingerprints[name]
         toolchain = self.for_language(name)
-        key = (fingerprint, preset, toolchain)
+        key = (fingerprint, canary, toolchain)
         if self._working.get(name) == fingerprint or (
             self._use_cache and user_cache.read("canary", key)
         ):
@@ -335,8 +367,7 @@ class Toolchains:
             with closing(
                 provider.open(slot, CANARY_LIMITS.disk, toolchain.mounts, image=toolchain.image)
             ) as sandbox:
-                env = sandbox_env(toolchain.env)
-                reason = run_canary(sandbox, preset, env, stop)
+                reason = run_canary(sandbox, canary, sandbox_env(toolchain.env), stop)
         except SandboxError as error:
             return error.message
         if not reason:
@@ -414,6 +445,12 @@ class Toolchains:
 
 def _installed_name(toolchain: Toolchain) -> str:
     return f"{toolchain.language}@{toolchain.digest}"
+
+
+def _find_installed_canary(toolchain: Toolchain) -> Canary | None:
+    """Return the sample program with which a toolchain was tested when it was installed."""
+    preset = PRESETS.get(toolchain.language)
+    return create_canary(preset, preset.sample) if preset else toolchain.canary
 
 
 def _portable_env(language: str) -> dict[str, str]:

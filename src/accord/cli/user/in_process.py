@@ -183,16 +183,21 @@ def run_task(
         outcome = _run_and_stream(run, streams, write_output)
         end = outcome.finished.end
         if isinstance(end, Failure):
-            _report_failure(end)
+            _report_failure(end, task, installed)
         yield FinishedTask(task, end, outcome.files) if isinstance(end, Result) else None
 
 
-def _report_failure(failure: Failure) -> None:
+def _report_failure(failure: Failure, task: Task, installed: Sequence[LocalToolchain]) -> None:
     """Say that the task will run again. Raises CliError if it would fail in the same way."""
     reason = failure.message.rstrip(".")
     if failure.error_class is ErrorClass.BAD_INPUT:
         raise CliError(f"Failed: the task has an error and cannot run. {reason}.")
     if failure.error_class is ErrorClass.TOOLCHAIN_FAIL:
+        programs = (task.spec, *auxiliary_programs(task.spec).values())
+        used_layers = [program.toolchain.layers for program in programs if program.toolchain]
+        for local in installed:
+            if local.installation.toolchain.layers in used_layers and not local.is_intact():
+                raise CliError(local.describe_damage(), EXIT_UNAVAILABLE)
         raise CliError(f"{reason}.")
     print_error(f"{reason}. The program starts again, on a temporary server.")
 
@@ -298,11 +303,13 @@ class _UnpackedToolchains(EnvironmentSource):
     """Provides the user's toolchains, which were unpacked when they were installed."""
 
     def __init__(self, installed: Sequence[LocalToolchain]) -> None:
-        self._installed = {local.installation.toolchain.layers: local for local in installed}
+        # If several have the same files, the newest is used, because it may replace a damaged one.
+        self._installed = {
+            local.installation.toolchain.layers: local for local in reversed(installed)
+        }
 
     def acquire(self, requested: Environment, slot: int, stop: threading.Event) -> ImageRoot:  # noqa: ARG002
-        local = self._installed[requested.layers]
-        return ImageRoot(directory=f"{local.directory}/layers", layers=local.layer_names)
+        return self._installed[requested.layers].unpacked
 
     def release(self, unpacked: UnpackedEnvironment) -> None:
         """Do nothing, because nothing is evicted."""

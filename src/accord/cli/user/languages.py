@@ -193,7 +193,8 @@ def _has_definition(definition: object, request: BuildRequest) -> bool:
 def _find_local(request: BuildRequest) -> LocalToolchain | None:
     for local in local_toolchains.list_local():
         if local.installation.toolchain.name == request.name:
-            return local if _has_definition(local.installation.definition, request) else None
+            is_same = _has_definition(local.installation.definition, request)
+            return local if is_same and local.is_intact() else None
     return None
 
 

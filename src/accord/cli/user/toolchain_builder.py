@@ -33,7 +33,7 @@ from accord.clock import SystemClock, SystemIds
 from accord.config import Settings
 from accord.core.model.ids import Digest
 from accord.core.model.images import DEFAULT_IMAGE_PATH, parse_image
-from accord.core.model.installations import MIN_GLIBC_VERSION, Installation, with_digest
+from accord.core.model.installations import MIN_GLIBC_VERSION, Installation, complete_toolchain
 from accord.core.model.languages import PRESETS, TOOLCHAINS_DIR, Preset
 from accord.core.model.limits import MIB, Limits
 from accord.core.model.result import Content, inline_content
@@ -139,7 +139,7 @@ class _Builder:
         )
         local = LocalToolchain(directory=str(self._directory), installation=installation)
         unpacked = self._unpack(local)
-        toolchain = with_digest(self._probe(toolchain, unpacked), definition)
+        toolchain = complete_toolchain(self._probe(toolchain, unpacked), definition)
         return replace(
             local,
             installation=replace(installation, toolchain=toolchain),

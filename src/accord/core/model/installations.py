@@ -19,7 +19,7 @@ import msgspec
 from accord.core.model.errors import Invalid
 from accord.core.model.languages import PRESETS, Preset, check_names_are_free, check_variant
 from accord.core.model.result import SHORT_DIGEST_CHARS
-from accord.core.model.spec import Toolchain
+from accord.core.model.spec import Canary, Toolchain
 
 MIN_GLIBC_VERSION = (2, 28)
 """The oldest glibc on which installed toolchains must run. Debian 10 and RHEL 8 have this version."""
@@ -151,16 +151,34 @@ def check_same_commands(new: Preset, installed: Preset | None) -> None:
         )
 
 
-def with_digest(toolchain: Toolchain, definition: Preset | None) -> Toolchain:
-    """Return the toolchain with its ``digest`` set: a hash of its files, its environment variables
-    and, if there is a definition, the definition's commands.
+def create_canary(preset: Preset, source: str) -> Canary:
+    """Return a correct program with its language's commands, so that it can test a toolchain."""
+    return Canary(
+        file=preset.file,
+        source=source,
+        stdin=preset.sample_input,
+        compile=preset.compile,
+        run=preset.run,
+        helper_file=preset.helper_file,
+    )
+
+
+def complete_toolchain(toolchain: Toolchain, definition: Preset | None) -> Toolchain:
+    """Return an installed toolchain with the digest of its files and variables.
+
+    ``definition`` is given for a language that is not built in. Its commands then count toward the
+    digest, and its sample program becomes the toolchain's ``canary``.
     """
     layers = [layer.digest for layer in toolchain.layers]
     commands = _list_commands(definition) if definition else []
     content = msgspec.json.encode(
         [layers, toolchain.env, toolchain.image_shell, *commands], order="sorted"
     )
-    return msgspec.structs.replace(toolchain, digest=hashlib.sha256(content).hexdigest())
+    return msgspec.structs.replace(
+        toolchain,
+        digest=hashlib.sha256(content).hexdigest(),
+        canary=create_canary(definition, definition.sample) if definition else None,
+    )
 
 
 def describe_installation(installation: Installation) -> dict[str, Any]:

@@ -537,6 +537,18 @@ class Environment(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True)
         return _MIN_FETCH_SECONDS + size / _MIN_FETCH_BYTES_PER_SECOND
 
 
+class Canary(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """A program that is known to be correct. If it fails on an executor, the toolchain is broken there."""
+
+    file: str
+    source: str
+    stdin: str = ""
+    compile: tuple[str, ...] = ()
+    run: tuple[str, ...]
+    helper_file: str = ""
+    """A file in ``sandbox/guest/language_support`` that the compile command needs."""
+
+
 class Toolchain(ToolchainInfo, frozen=True, kw_only=True, omit_defaults=True):
     """The toolchain that a task must use. A host toolchain has only a name and a version."""
 
@@ -554,6 +566,8 @@ class Toolchain(ToolchainInfo, frozen=True, kw_only=True, omit_defaults=True):
     """If the toolchain is a container image, its shell: bash or sh. Otherwise empty, and the
     sandbox sees the toolchain's files in addition to the host's.
     """
+    canary: Canary | None = None
+    """The sample program of a language that is not built in, because executors lack its definition."""
 
     @property
     def is_installed(self) -> bool:

@@ -42,6 +42,12 @@ from accord.core.model.spec import Environment
 from accord.core.model.units import format_size
 from accord.core.scheduling.executor import SETUP_SLOT
 from accord.disk import is_full_error
+from accord.executor.cache.checksums import (
+    CHECKSUMS_DIR_NAME,
+    METADATA_SUFFIX,
+    SUSPECT_SUFFIX,
+    hash_metadata,
+)
 from accord.executor.cache.disk import SingleFlight
 from accord.executor.cache.inputs import InputFetcher
 from accord.executor.cache.unpacking import (
@@ -155,7 +161,7 @@ class EnvironmentCache:
         self._files = files or LayerFiles()
         self._layers_dir = directory / "layers"
         self._staging_dir = directory / "staging"
-        self._checksums_dir = directory / "checksums"
+        self._checksums_dir = directory / CHECKSUMS_DIR_NAME
         self._clock = clock
         self._max_bytes = max_bytes
         self._provider = provider
@@ -225,6 +231,9 @@ class EnvironmentCache:
         with self._lock:
             if (layer := self._layers.get(key)) is None:
                 return None
+            with suppress(OSError):  # the file exists only if a run has found the layer damaged
+                (self._checksums_dir / f"{key}{SUSPECT_SUFFIX}").unlink()
+                layer.trusted_until = -math.inf
             if not unchecked and self._clock.monotonic() >= layer.trusted_until:
                 return None
             if not layer.users and not layer.path.exists():  # someone has cleaned up the disk
@@ -332,10 +341,12 @@ class EnvironmentCache:
             path = self._layers_dir / f"{key}-{size}-{staging.name}"
             (staging / FILES_NAME).rename(path)
             layer = _Layer(path, size, users=1)
+            metadata = hash_metadata(path)
             digest, layer.trusted_until = self._hash_layer(path)
             # Without its checksum, the layer fails its next check and is fetched again.
             with suppress(OSError):
                 (self._checksums_dir / key).write_bytes(digest)
+                (self._checksums_dir / f"{key}{METADATA_SUFFIX}").write_bytes(metadata)
             with self._lock:
                 self._layers[key] = layer
             return layer
@@ -416,7 +427,8 @@ class EnvironmentCache:
             if key is None:
                 return False
             path = self._layers.pop(key).path
-            (self._checksums_dir / key).unlink(missing_ok=True)
+            for suffix in ("", METADATA_SUFFIX, SUSPECT_SUFFIX):
+                (self._checksums_dir / f"{key}{suffix}").unlink(missing_ok=True)
         self._delete_layer(path)
         return True
 

@@ -21,8 +21,8 @@ from accord.core.model.images import MAX_LAYERS, parse_env
 from accord.core.model.installations import (
     Installation,
     Installations,
+    complete_toolchain,
     describe_installation,
-    with_digest,
 )
 from accord.core.model.languages import Preset, convert_definition, parse_language
 from accord.core.model.result import MAX_VERSION_CHARS
@@ -265,7 +265,7 @@ def put(path: ToolchainPath, body: InstallationIn) -> Response:
     if body.definition is not None:
         definition = convert_definition(body.definition, "definition")
     installation = Installation(
-        toolchain=with_digest(toolchain, definition),
+        toolchain=complete_toolchain(toolchain, definition),
         packages=tuple(body.packages),
         definition_json=msgspec.json.encode(definition),
     )
