@@ -56,7 +56,7 @@ class LocalToolchain(msgspec.Struct, frozen=True, kw_only=True):
 
     def is_intact(self) -> bool:
         """Return whether the archives exist and the unpacked files are unchanged."""
-        from accord.executor.cache.checksums import verify_layers
+        from accord.executor.layer_checksums import verify_layers
 
         return self.has_archives() and verify_layers(self.unpacked)
 

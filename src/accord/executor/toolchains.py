@@ -32,7 +32,7 @@ from accord.core.model.limits import MIB, Limits
 from accord.core.model.result import MAX_VERSION_CHARS, ToolchainInfo
 from accord.core.model.spec import Canary, Spec, Toolchain
 from accord.core.scheduling.executor import required_host_version, toolchain_for, toolchain_language
-from accord.executor.cache.checksums import verify_layers
+from accord.executor.layer_checksums import verify_layers
 from accord.executor.toolchain_health import (
     CANARY_LIMITS,
     PACKAGE_DATABASES,

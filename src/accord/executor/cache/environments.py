@@ -42,12 +42,6 @@ from accord.core.model.spec import Environment
 from accord.core.model.units import format_size
 from accord.core.scheduling.executor import SETUP_SLOT
 from accord.disk import is_full_error
-from accord.executor.cache.checksums import (
-    CHECKSUMS_DIR_NAME,
-    METADATA_SUFFIX,
-    SUSPECT_SUFFIX,
-    hash_metadata,
-)
 from accord.executor.cache.disk import SingleFlight
 from accord.executor.cache.inputs import InputFetcher
 from accord.executor.cache.unpacking import (
@@ -57,6 +51,12 @@ from accord.executor.cache.unpacking import (
     DiskNeed,
     Unpacker,
     require_mount,
+)
+from accord.executor.layer_checksums import (
+    CHECKSUMS_DIR_NAME,
+    METADATA_SUFFIX,
+    SUSPECT_SUFFIX,
+    hash_metadata,
 )
 from accord.ports.clock import Clock
 from accord.ports.sandbox import ImageRoot, Mount, SandboxProvider
