@@ -25,8 +25,31 @@ SUFFIXES_BY_LANGUAGE: Mapping[str, tuple[str, ...]] = {
     "lua": (".lua",),
     "perl": (".pm", ".pl"),
     "bash": (".sh",),
+    "d": (".d",),
+    "dart": (".dart",),
+    "dotnet": (".cs",),
+    "elixir": (".exs", ".ex"),
+    "erlang": (".erl",),
+    "fortran": (".f90", ".f95", ".f03", ".f08"),
+    "fsharp": (".fs",),
+    "haskell": (".hs",),
+    "julia": (".jl",),
+    "lisp": (".lisp", ".cl"),
+    "nim": (".nim",),
+    "ocaml": (".ml",),
+    "pascal": (".pas", ".pp"),
+    "r": (".R", ".r"),
+    "racket": (".rkt",),
+    "scala": (".scala",),
+    "sql": (".sql",),
+    "verilog": (".sv", ".v"),
+    "visualbasic": (".vb",),
+    "zig": (".zig",),
 }
-"""The suffixes that the Kattis package format gives to common languages, under Accord's names."""
+"""The suffixes of source files in a problem package, for each built-in language, the common ones first.
+
+Packages are also read in a sandbox, where the languages' definitions are not available.
+"""
 CHECKER_LANGUAGE_BY_SUFFIX = {
     suffix: language
     for language in ("c", "cpp", "python", "java")

@@ -13,9 +13,11 @@ from accord.apps.problems.authoring.packages.package import read_package
 from accord.cli.errors import CliError
 from accord.cli.user.run import program_fields
 from accord.client import load_cases
+from accord.client.programs import SUFFIXES_BY_LANGUAGE
 from accord.core.grading.checks import CheckResult
 from accord.core.grading.groups import Scorer, full_scores
 from accord.core.grading.groups import TestGroup as Group
+from accord.core.model.languages import PRESETS
 from accord.core.model.result import Verdict
 from accord.core.model.spec import Case
 from tests.support.packages import case_files
@@ -590,3 +592,7 @@ def test_included_tests_are_isolated_or_get_a_warning(tmp_path, change, is_isola
     assert ("interactor" in package.problem) == is_isolated
     assert bool(package.problem.get("include")) != is_isolated
     assert note in package.notes[0] if note else not package.notes
+
+
+def test_packages_know_every_built_in_language():
+    assert SUFFIXES_BY_LANGUAGE.keys() == PRESETS.keys()

@@ -15,13 +15,7 @@ from accord.client.programs import (
     find_main_file,
     list_files,
 )
-from accord.core.model.languages import PRESETS
 
-SOURCE_SUFFIXES: Mapping[str, tuple[str, ...]] = {
-    name: SUFFIXES_BY_LANGUAGE.get(name, PRESETS[name].suffixes)
-    for name in (*SUFFIXES_BY_LANGUAGE, *PRESETS)
-}
-"""The suffixes of a package's source files for each built-in language, the common languages first."""
 _RENAMED_LANGUAGES = {"python3": "python"}
 _MAIN_FUNCTION_PATTERN = re.compile(rb"\b(?:int|signed|void|func?|fn)\s+[mM]ain\s*\(")
 _COMPILED_LANGUAGES = ("c", "cpp", "java", "kotlin", "csharp", "go", "rust")
@@ -67,7 +61,7 @@ def load_included_code(
         files = list_files(directory)
         if language == "default":
             fields["files"] = files
-        elif language not in SOURCE_SUFFIXES:
+        elif language not in SUFFIXES_BY_LANGUAGE:
             notes.append(f"include/{directory.name} has no effect: this language is not built in.")
         elif files:
             fields["include"][language] = describe_included_code(language, files, examples)
@@ -81,7 +75,7 @@ def describe_included_code(
 
     The driver is an included file that starts in place of the submission's main file.
     """
-    suffixes = SOURCE_SUFFIXES[language]
+    suffixes = SUFFIXES_BY_LANGUAGE[language]
     texts = {name: path.read_bytes() for name, path in files.items() if path.suffix in suffixes}
     names = [
         example.path.name

@@ -16,10 +16,10 @@ from accord.apps.problems.authoring.packages.model import (
     ProblemPackage,
     UnitTests,
 )
-from accord.apps.problems.authoring.packages.programs import SOURCE_SUFFIXES, describe_included_code
+from accord.apps.problems.authoring.packages.programs import describe_included_code
 from accord.apps.problems.authoring.packages.settings import PackageSettings
 from accord.apps.problems.authoring.packages.statements import read_statement
-from accord.client.programs import list_files
+from accord.client.programs import SUFFIXES_BY_LANGUAGE, list_files
 
 DIRECTORY_NAME = "unit_tests"
 """The directory that holds a package's unit tests, and the key of their settings in ``accord.yaml``."""
@@ -101,7 +101,7 @@ def read_isolate(settings: PackageSettings) -> bool | None:
 
 def _detect_language(reference: ExampleSubmission) -> str:
     suffixes = {Path(name).suffix for name in list_files(reference.path)}
-    for language, known in SOURCE_SUFFIXES.items():
+    for language, known in SUFFIXES_BY_LANGUAGE.items():
         if suffixes.intersection(known):
             return language
     raise ValueError(f"{reference.path}: the language is unknown.")
