@@ -111,7 +111,8 @@ chaos: $(RUN) programs ## Inject random faults into a new cluster, and check its
 lint: $(DEV) ## Check style, types and import layering
 	$(PY) -m ruff check
 	$(PY) -m ruff format --check
-	$(PY) -m mypy --num-workers 2
+	@# On a busy machine, mypy gives up waiting for its workers to start, and exits with 2.
+	$(PY) -m mypy --num-workers 2 || { [ $$? = 2 ] && $(PY) -m mypy; }
 	$(VENV)/bin/lint-imports
 
 format: $(GROUP)lint ## Format the code
