@@ -395,7 +395,8 @@ def _check_unpacked_size(entries: list[zipfile.ZipInfo], caps: SandboxSettings, 
     total = sum(entry.file_size for entry in entries)
     if total > caps.max_archive_bytes:
         raise Invalid(
-            f"The archive unpacks to {total} bytes; {caps.max_archive_bytes} are allowed.",
+            f"The archive unpacks to {total} bytes; {caps.max_archive_bytes} are allowed. Send less, "
+            "or ask the administrator to raise sandbox.max_archive_bytes.",
             field=field,
         )
 
