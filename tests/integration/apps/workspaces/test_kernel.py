@@ -53,6 +53,10 @@ def test_a_cell_that_needs_ipython_does_not_run_without_it(tmp_path):
     ]
 
 
+def test_a_final_semicolon_hides_the_result_without_ipython_too(tmp_path):
+    assert run_cells(tmp_path, "1;", "1") == [{}, {"result": "1"}]
+
+
 def test_ipython_continues_with_the_variables_of_earlier_cells(home):
     expected = {
         "import asyncio; x = 6; loop = await asyncio.sleep(0, asyncio.get_running_loop())": {},

@@ -186,7 +186,8 @@ class CellRunner:
         self._evaluate(_compile(tree, name, "exec"))
         if last is not None:
             value = self._evaluate(_compile(ast.Expression(last), name, "eval"))
-            if value is not None:
+            is_hidden = code.rstrip().endswith(";")  # as in IPython
+            if value is not None and not is_hidden:
                 vars(sys.modules["builtins"])["_"] = value
                 self._display(value, is_main=True)
 
