@@ -1,0 +1,60 @@
+"""The images of workspaces on a server whose disk has 400 MiB."""
+
+import os
+import shutil
+import subprocess
+import tempfile
+
+import pytest
+
+from accord.client import Client, Unavailable
+from accord.client.workspaces import WorkspaceClient
+from accord.core.model.limits import MIB
+from tests.support.command_line import accord
+from tests.support.images import build_image, entry
+from tests.support.requirements import require
+from tests.support.running_server import RunningServer
+from tests.support.waiting import poll_until
+
+
+@pytest.fixture(scope="module")
+def server(tmp_path_factory):
+    require("mounts")
+    disk = tmp_path_factory.mktemp("disk")
+    subprocess.run(["mount", "-t", "tmpfs", "-o", "size=400m,mode=755", "none", disk], check=True)
+    running = RunningServer(disk / "data", ACCORD_WORKSPACES_USER_SHARE="0.2")
+    try:
+        running.start()
+        running.restore()
+        yield running
+    finally:
+        running.stop()
+        subprocess.run(["umount", "-l", disk], check=True)
+
+
+@pytest.fixture
+def client(server):
+    with Client(server.url) as opened:
+        yield opened
+
+
+def start_workspace(server, api, directory, image_mib):
+    """Create a workspace from a new image of this size, and return its ID."""
+    image = build_image(directory, [entry("large", b"x" * image_mib * MIB)])
+    name = f"image{image_mib}"
+    assert accord(server, "env", "create", name, "--image", image).returncode == 0
+    return api.call("POST", "workspaces", template=name, memory=64 * MIB)["id"]
+
+
+def test_a_user_has_only_a_share_of_the_space_for_images(server, client, tmp_path):
+    with pytest.raises(Unavailable, match="space for images"):
+        start_workspace(server, WorkspaceClient(client), tmp_path, 45)
+
+
+def test_an_unused_image_is_deleted_before_any_workspace_is_ended(server, client, tmp_path):
+    api = WorkspaceClient(client)
+    api.call("DELETE", "workspaces", start_workspace(server, api, tmp_path, 30))
+    # Images must leave 80 MiB of this disk free, and workspaces 60 MiB.
+    with tempfile.TemporaryFile(dir=server.data) as filler:
+        os.posix_fallocate(filler.fileno(), 0, shutil.disk_usage(server.data).free - 70 * MIB)
+        poll_until(lambda: shutil.disk_usage(server.data).free > 80 * MIB)
