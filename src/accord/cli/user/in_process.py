@@ -193,8 +193,7 @@ def _report_failure(failure: Failure, task: Task, installed: Sequence[LocalToolc
     if failure.error_class is ErrorClass.BAD_INPUT:
         raise CliError(f"Failed: the task has an error and cannot run. {reason}.")
     if failure.error_class is ErrorClass.TOOLCHAIN_FAIL:
-        programs = (task.spec, *auxiliary_programs(task.spec).values())
-        used_layers = [program.toolchain.layers for program in programs if program.toolchain]
+        used_layers = [toolchain.layers for toolchain in task.spec.installed_toolchains]
         for local in installed:
             if local.installation.toolchain.layers in used_layers and not local.is_intact():
                 raise CliError(local.describe_damage(), EXIT_UNAVAILABLE)
