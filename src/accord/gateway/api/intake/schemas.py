@@ -14,6 +14,7 @@ import msgspec
 from accord.config import field_docs
 from accord.core.model.serialization import constraints_of
 from accord.core.model.spec import (
+    Canary,
     CasePackRef,
     Comparator,
     Environment,
@@ -85,7 +86,8 @@ def request_schemas(extensions: Iterable[GatewayExtension]) -> dict[str, _Schema
             schema["properties"] |= {field: step[field] for field in SHORT_FORM_FIELDS}
     task = by_name[Submission.__name__]["properties"]
     del task["case_pack"], by_name[CasePackRef.__name__]  # Accord sets them itself
-    del task["toolchain"], task["checker_toolchains"], by_name[Toolchain.__name__]
+    del task["toolchain"], task["checker_toolchains"]
+    del by_name[Toolchain.__name__], by_name[Canary.__name__]
     # Users refer to an environment or an image only by its name.
     del by_name[Environment.__name__], by_name[Image.__name__]
     task["environment"] = {**_STRING_SCHEMA, "description": task["environment"]["description"]}
