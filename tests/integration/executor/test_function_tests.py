@@ -440,6 +440,13 @@ def test_exiting_or_skipping_is_no_pass_even_without_isolation(cluster, program,
     assert judge(cluster, program, test, isolated=False).verdict is Verdict.WRONG_ANSWER
 
 
+def test_the_exit_of_a_long_test_does_not_use_up_the_time_limit(cluster):
+    test = "assert f(0) == 6\n" * 2000 + "sys.exit(0)"
+    assert_passes(
+        cluster, "def f(x): return 6", test, isolated=False, limits=Limits(wall=60, cpu=3)
+    )
+
+
 def test_only_the_test_may_exit_in_a_file_of_the_test(cluster):
     source = source_of({"checks.py": "def check(f): exit(f(0) != 6)"})
     test = "import checks\nchecks.check(f)"

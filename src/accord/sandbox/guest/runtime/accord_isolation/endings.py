@@ -38,10 +38,9 @@ def _list_invoked_names(source: bytes, code: CodeType, offset: int, line: int) -
     """Return the possible dotted names of whatever an instruction calls or raises."""
     nodes = _list_nodes(source)
     names = []
-    for node in nodes:
-        if isinstance(node, (_ast.Call, _ast.Raise)) and _is_at(node, code, offset, line):
-            target = node.exc if isinstance(node, _ast.Raise) else node
-            names += _resolve_name(target.func if isinstance(target, _ast.Call) else target, nodes)
+    for node in _find_invocations(nodes, code, offset, line):
+        target = node.exc if isinstance(node, _ast.Raise) else node
+        names += _resolve_name(target.func if isinstance(target, _ast.Call) else target, nodes)
     return names
 
 
@@ -55,17 +54,22 @@ def _list_nodes(source: bytes) -> list[Any]:
     return nodes
 
 
-def _is_at(node: Any, code: CodeType, offset: int, line: int) -> bool:
-    """Return whether a call or a ``raise`` statement was compiled to the instruction at this offset."""
+def _find_invocations(nodes: list[Any], code: CodeType, offset: int, line: int) -> list[Any]:
+    """Return the calls and ``raise`` statements that may have become the instruction at this offset."""
+    found: list[Any] = [node for node in nodes if isinstance(node, (_ast.Call, _ast.Raise))]
     if hasattr(code, "co_positions"):
         _, end_line, _, end_column = list(code.co_positions())[offset // 2]
-        return (node.end_lineno, node.end_col_offset) == (end_line, end_column)
+        return [
+            node
+            for node in found
+            if (node.end_lineno, node.end_col_offset) == (end_line, end_column)
+        ]
     # Python before 3.11 records only lines. In ``exit(f())``, the exit is the call with an unused result.
     from opcode import opname
 
     operations = {opname[number] for number in code.co_code[offset : offset + 4 : 2]}
     ends_statement = not operations.isdisjoint(("POP_TOP", "RAISE_VARARGS", "RETURN_VALUE"))
-    return ends_statement and bool(node.lineno <= line <= node.end_lineno)
+    return [node for node in found if ends_statement and node.lineno <= line <= node.end_lineno]
 
 
 def _resolve_name(expression: Any, nodes: list[Any]) -> list[str]:
