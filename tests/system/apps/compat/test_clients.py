@@ -308,7 +308,7 @@ def test_abandoned_call_of_the_mcp_bridge_is_cancelled(server, bridge, how):
     assert server.get(f"/api/v1/tasks/{task['id']}?wait=15")[1]["status"] == "cancelled"
 
 
-@pytest.mark.requires("root")
+@pytest.mark.requires("uid range")
 def test_cancelled_mcp_command_in_a_workspace_is_killed(server, bridge):
     send_mcp_message(bridge, id=1, method="tools/call", params={"name": "create_workspace"})
     workspace = json.loads(bridge.stdout.readline())["result"]["content"][0]["text"]
