@@ -256,14 +256,15 @@ def make_setup(environment: Environment, *, is_default: bool = False) -> Setup:
     """Return the setup for an environment. As in Docker, an image's ``USER`` and ``WORKDIR`` apply.
 
     Without a ``USER``, commands run as root. If the environment replaces a default template
-    (``is_default``), they run as the account that E2B's clients expect instead.
+    (``is_default``), they run as the account that E2B's clients expect instead. They then start in its
+    home, because it may not be allowed to write to the ``WORKDIR``.
     """
     if (image := environment.image) is None:
         return Setup(environment=environment)
     return Setup(
         environment=environment,
         user=image.user or (DEFAULT_USER if is_default else "root"),
-        cwd=image.working_dir,
+        cwd="" if is_default and not image.user else image.working_dir,
         is_lost_at_memory_limit=not is_default,
     )
 

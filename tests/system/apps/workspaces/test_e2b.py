@@ -178,13 +178,13 @@ def test_templates_are_built_on_an_image_from_a_registry(registry, tmp_path):
 
 
 def test_commands_run_as_the_user_of_the_image(server, token, registry, tmp_path):
-    image = build_image(tmp_path, [BASH], user="7:8", working_dir="/usr")
+    image = build_image(tmp_path, [BASH], user="7:8", working_dir="/not/in/layers")
     describe = "echo $(id -u):$(id -g) $PWD"
     created = accord(server, "env", "create", "own", "--image", image, "--token", token)
     assert created.returncode == 0, created.stderr
     with Sandbox.create("own") as box:
-        assert box.commands.run(describe).stdout == "7:8 /usr\n"
-        assert box.commands.run(describe, user="root").stdout == "0:0 /usr\n"
+        assert box.commands.run(describe).stdout == "7:8 /not/in/layers\n"
+        assert box.commands.run(describe, user="root").stdout == "0:0 /not/in/layers\n"
     push_image(image, registry, "library/unprivileged:1")
     steps = e2b.Template().from_image("unprivileged:1").run_cmd("[ $(id -u) = 7 ]")
     e2b.Template.build(steps, "built")

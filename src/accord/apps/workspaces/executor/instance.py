@@ -306,6 +306,7 @@ class Instance:
             cwd=start.cwd,
             env={} if start.is_helper else {**self._variables, **start.env},
             user=start.user or self.workspace.setup.user,
+            default_cwd=self.workspace.setup.cwd,
             is_default_user=not start.user,
             is_helper=start.is_helper,
             has_terminal=start.terminal is not None,

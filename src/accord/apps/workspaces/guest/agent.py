@@ -145,8 +145,10 @@ class Agent:
         else:
             account = UnixAccount(options["user"])
         options["cwd"] = account.expand_home(options["cwd"])
-        if options["cwd"].rstrip("/.") == DEFAULT_HOME:  # clients assume that it exists
-            os.makedirs(DEFAULT_HOME, exist_ok=True)
+        # Clients assume that the default home exists, and Docker creates a WORKDIR that an image lacks.
+        directory = os.path.normpath(options["cwd"])
+        if directory in (DEFAULT_HOME, os.path.normpath(options.get("default_cwd", ""))):
+            os.makedirs(directory, exist_ok=True)
         if not os.path.isdir(options["cwd"]):
             raise NotADirectoryError(f"The working directory {options['cwd']} does not exist")
         self._add_pipe(child_fds)
