@@ -69,8 +69,9 @@ _SUBMIT_OPENAPI: dict[str, Any] = {
     operation_id="submit_to_problem",
 )
 def submit(path: ProblemPath, query: SubmitQuery) -> Response:
-    """Submit a program to a problem. A JSON array, or NDJSON with one program per line, creates a
-    batch.
+    """Submit a program to a problem.
+
+    A JSON array, or NDJSON with one program per line, creates a batch.
 
     If one of your courses has an assignment with this name or this problem, the submission counts
     for that assignment, unless you own the problem.
