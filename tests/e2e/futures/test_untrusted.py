@@ -16,13 +16,13 @@ SAMPLES = {
         class Escape:
             def __reduce__(self):
                 return open, ("escaped", "w")
-        (worker,) = [o for o in gc.get_objects() if type(o).__name__ == "Worker"]
+        (worker,) = [o for o in gc.get_objects() if type(o).__name__ == "FunctionWorker"]
         data = pickle.dumps(Escape())
         worker._send("records", len(data).to_bytes(8), data)
     """,
     "stays.txt": """
         import builtins, gc
-        (worker,) = [o for o in gc.get_objects() if type(o).__name__ == "Worker"]
+        (worker,) = [o for o in gc.get_objects() if type(o).__name__ == "FunctionWorker"]
         worker._calls_left = builtins.tampered = 99
     """,
     "writes.txt": """
