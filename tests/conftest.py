@@ -18,10 +18,10 @@ pytest.register_assert_rewrite("tests.support")
 _SLOW_TIERS = ("release", "system", "e2e", "integration")
 """Slowest first, so that the short unit tests fill the end of a run and no worker finishes alone."""
 
+# Some images set this variable. Tests start hundreds of processes, and each would compile Accord again.
 os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
 # Servers and accord run would otherwise use the toolchains that the developer has installed.
 os.environ["XDG_DATA_HOME"] = f"{tempfile.gettempdir()}/accord-test-data-{os.getpid()}"
-"""Some images set it. Tests start hundreds of processes, and each would compile all of Accord again."""
 
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
     # A shell's background job ignores Ctrl-C, and so would every program that a test starts and interrupts.

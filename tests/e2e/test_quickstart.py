@@ -8,7 +8,6 @@ import sys
 import pytest
 from examples.run import SKIP_EXIT_CODE
 
-from accord.cli.admin.launcher import find_free_ports
 from tests.support.command_line import run_accord
 from tests.support.paths import ROOT
 from tests.support.running_server import clean_env
@@ -22,28 +21,6 @@ def test_run_needs_no_server_and_cleans_up(tmp_path, options):
     result = run_accord(None, "run", "-", "-l", "python", *options, stdin=b"print(6 * 7)", **env)
     assert (result.returncode, result.stdout, result.stderr) == (0, b"42\n", b"")
     assert list(tmp_path.iterdir()) == []
-
-
-@pytest.mark.timeout(900)
-@pytest.mark.requires("make", "gcc", "g++")
-def test_make_run_starts_a_server_and_all_examples_pass(tmp_path):
-    for name in ("Makefile", "constraints.txt", "examples", "pyproject.toml"):
-        (tmp_path / name).symlink_to(ROOT / name)
-    (tmp_path / ".venv").symlink_to(sys.prefix)  # and it is new enough
-    port = find_free_ports(3)[0]  # on the default one, other tests' commands would find this server
-    result = subprocess.run(
-        ["make", "--old-file=.venv/.run", "run"],
-        cwd=tmp_path,
-        capture_output=True,
-        text=True,
-        env=clean_env(ACCORD_GATEWAY_PORT=str(port), XDG_DATA_HOME=str(tmp_path / "share")),
-    )
-    assert result.returncode == 0, result.stdout + result.stderr
-    passed = {line.split()[1] for line in result.stdout.splitlines() if line.startswith("✓")}
-    assert passed == {path.parent.name for path in EXAMPLES.glob("*/example.toml")}
-    assert f"The website is at http://127.0.0.1:{port}" in result.stdout
-    assert "failed" not in result.stdout + result.stderr
-    assert (tmp_path / "share" / "accord" / "store").is_dir(), "where accord up looks"
 
 
 def test_crawler_reports_that_tasks_have_no_network(server):

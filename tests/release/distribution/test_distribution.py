@@ -28,7 +28,7 @@ TRACKED = subprocess.check_output(["git", "ls-files"], cwd=ROOT, text=True).spli
 SERVER_BLOCK = find_block("accord up")
 MAKE_COMMANDS = (
     "make setup",  # run by test_conda_python.py
-    "make run",  # by tests/e2e/test_quickstart.py
+    "make run",  # by tests/system/test_bare_machine.py
     "make test",  # by .ci/run
     "make docs",  # by the checkout fixture
     "make dist",

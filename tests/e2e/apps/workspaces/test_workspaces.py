@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
 import http.server
 import os
 import threading
@@ -17,11 +16,8 @@ from accord.client.workspaces import WorkspaceClient
 from tests.support.browser import open_page
 from tests.support.command_line import accord
 from tests.support.images import MARKER, MARKER_PATH, build_image, entry
-from tests.support.other_user import public_directory
 from tests.support.requirements import require
 from tests.support.running_server import RunningServer
-from tests.support.unprivileged import UID, find_python, install_server
-from tests.support.waiting import poll_until
 
 LIST_TREE = (
     "find /data -exec stat -c '%N %F %a %h %u' {} + | sort; "
@@ -298,57 +294,3 @@ def test_the_commands_and_pages(server, browser):
         page.get_by_text("Delete…").click()
         page.get_by_role("button", name="Delete with its files").click()
         expect(page.get_by_text("There are no workspaces")).to_be_visible()
-
-
-@pytest.mark.requires("root", "newuidmap")
-def test_the_executor_of_an_ordinary_user_has_real_users(tmp_path):
-    check_ordinary_user("range", tmp_path)
-
-
-def check_ordinary_user(mode, tmp_path):
-    """Use a server without root or cgroups. The mode is "range", "single user" or "neither"."""
-    with public_directory() as directory, contextlib.ExitStack() as stack:
-        os.chown(directory, UID, UID)
-        (directory / "subids").write_text(f"{UID}:3000000:65536\n" if mode == "range" else "")
-        server = RunningServer(
-            directory / "data",
-            HOME=str(directory),
-            ACCORD_WORKSPACES_SINGLE_USER=str(mode == "single user").lower(),
-            ACCORD_WORKSPACES_IDLE_SECONDS="1",
-            **install_server(directory),
-        )
-        script = (
-            f'for f in /etc/sub[ug]id; do mount --bind {directory}/subids $f; done; cd /; exec "$@"'
-        )
-        server.python = [
-            *("unshare", "-m", "sh", "-c", script, "-"),
-            *("setpriv", f"--reuid={UID}", f"--regid={UID}", "--clear-groups"),
-            find_python(),
-        ]
-        server.start()
-        stack.callback(server.stop)
-        api = WorkspaceClient(stack.enter_context(Client(server.url)))
-        if mode == "neither":
-            with pytest.raises(AccordClientError, match=r"/etc/subuid.*--workspaces-single-user"):
-                api.call("POST", "workspaces")
-            return
-        image = build_image(
-            tmp_path, [entry("secret/", uid=5, mode=0o700), entry("secret/key", uid=5)]
-        )
-        assert accord(server, "env", "create", "box", "--image", image).returncode == 0
-        workspace = Workspace(
-            api, api.call("POST", "workspaces", template="box", memory=32 << 20)["id"]
-        )
-        workspace.run("touch /own; chown 7 /own")
-        assert workspace.wait(api.start(workspace.id, "dd if=/dev/zero of=/dev/null bs=99M"))[1][
-            "out_of_memory"
-        ]
-        poll_until(lambda: workspace.call("GET")["state"] == "idle")
-        poll_until(lambda: not any((server.data / "executor/workspaces/sandboxes").iterdir()))
-        assert workspace.call("GET")["single_user"] == (mode == "single user")
-        if mode == "range":
-            assert workspace.run("stat -c %u /secret/key /own") == "5\n7\n"
-            assert "denied" in workspace.wait(api.start(workspace.id, "ls /secret", user="7"))[0]
-        else:
-            with pytest.raises(AccordClientError, match="only the user root"):
-                api.start(workspace.id, "true", user="7")

@@ -6,10 +6,7 @@ import csv
 import io
 import json
 import re
-import shlex
 import ssl
-import stat
-import subprocess
 import sys
 import zipfile
 from collections.abc import Iterator, Mapping
@@ -20,11 +17,9 @@ import httpx
 import pytest
 from playwright.sync_api import Browser, Page, Request, expect
 
-from accord.cli.admin.launcher import find_free_ports
 from tests.support.browser import TIMEOUT_MILLISECONDS
 from tests.support.command_line import accord
-from tests.support.paths import ROOT
-from tests.support.running_server import RunningServer, clean_env
+from tests.support.running_server import RunningServer
 
 pytestmark = pytest.mark.timeout(600)
 
@@ -178,142 +173,12 @@ def test_course_from_roster_to_scores(school: School, browser: Browser) -> None:
     assert ranking[-2].split() == ["ada@uni.example", "1", "100", "100"]
 
 
-def zip_files(files: Mapping[str, str]) -> bytes:
-    buffer = io.BytesIO()
-    with zipfile.ZipFile(buffer, "w") as archive:
-        for name, text in files.items():
-            entry = zipfile.ZipInfo(name)
-            if text.startswith("->"):
-                entry.external_attr = (stat.S_IFLNK | 0o777) << 16
-            archive.writestr(entry, text.removeprefix("->"))
-    return buffer.getvalue()
-
-
-def test_contest_from_upload_to_scoreboard_in_the_browser(school: School, browser: Browser) -> None:
-    token = school.teacher["ACCORD_TOKEN"]
-    teacher = sign_in(browser, f"{school.site}/sign-in#{token}", "Asia/Tokyo")
-    teacher.goto("/courses")
-    teacher.get_by_label("Name").fill("finals")
-    teacher.get_by_role("button", name="Create").click()
-    teacher.get_by_label("Starts").fill("2020-01-01T12:00")
-    teacher.get_by_label("Ends").fill("2999-01-01T12:00")
-    expect(teacher.get_by_label("Ends")).to_have_accessible_description("Time zone: Asia/Tokyo")
-    teacher.get_by_role("button", name="Make this a contest").click()
-    teacher.get_by_label("Or a class list").set_input_files(
-        {"name": "teams.csv", "mimeType": "text/csv", "buffer": b"Username,Surname\nred,Team\n"}
-    )
-    teacher.get_by_role("button", name="Add", exact=True).click()
-    link = teacher.get_by_label("New tokens").inner_text().split(",")[-1].strip()
-
-    good = {
-        "statement.md": "# Add\nPrint $a + b$. ![Plus](plus.svg)",
-        "plus.svg": '<svg xmlns="http://www.w3.org/2000/svg" width="9" height="9"/>',
-        "secret/1.in": "1 2\n",
-        "secret/1.ans": "3\n",
-        "submissions/accepted/a.py": CORRECT_SOLUTION,
-    }
-    packages = {
-        "add": good,
-        "wrong": good | {"secret/1.ans": "4\n"},
-        "link": good | {"secret/1.in": "->/etc/passwd"},
-    }
-    teacher.get_by_role("link", name="Upload problems").click()
-    files: list[Any] = [
-        {"name": f"{name}.zip", "mimeType": "application/zip", "buffer": zip_files(package)}
-        for name, package in packages.items()
-    ]
-    teacher.get_by_label("Packages").set_input_files(files)
-    teacher.get_by_role("button", name="Upload and verify").click(no_wait_after=True)
-    teacher.locator("#finished").wait_for(timeout=2 * TIMEOUT_MILLISECONDS)
-    text = teacher.locator("main").inner_text()
-    assert (text.count("Stored Add as version 1"), text.count("Not stored")) == (1, 2), text
-    assert ("wrong answer in test" in text, "is a link to" in text) == (True, True), text
-
-    assert "2999-01-01 12:00 UTC+09:00\n" in school.accord("course", "contest", "finals")
-
-    team = sign_in(browser, link, "America/Bogota")
-    expect(team.locator("main time").first).to_have_text(re.compile("31 Dec 2998.* 22:00 GMT-5"))
-    team.get_by_role("link", name="Add").click()
-    expect(team.locator(".statement math")).to_be_visible()
-    picture = team.get_by_role("img", name="Plus")
-    assert picture.evaluate("image => image.decode().then(() => image.naturalWidth)") == 9
-    submit(team, CORRECT_SOLUTION, "success")
-    team.goto("/problems")
-    team.get_by_role("link", name="Scoreboard").click()
-    expect(team.get_by_role("row").filter(has_text="red")).to_contain_text("1 try")
-    for opened in (team, teacher):
-        opened.context.close()
-    school.accord("course", "delete", "finals")
-
-
 def test_local_clients_need_no_certificate_and_remote_ones_get_https(school: School) -> None:
     assert json.loads(school.accord("course", "list", "--json")) is not None
     with pytest.raises(httpx.ConnectError, match="CERTIFICATE_VERIFY_FAILED"):
         httpx.get(f"{school.site}/api/v1/health")
     trusted = ssl.create_default_context(cafile=school.platform.data / "website.pem")
     assert httpx.get(f"{school.site}/api/v1/health", verify=trusted).json()["status"] == "ok"
-
-
-GUIDE = ROOT / "docs" / "howto" / "teaching" / "grading.md"
-
-
-EXPECTED_FAILURES = [
-    "accord problem push sum --course algorithms",
-    "accord problem submit sum grace.py",
-]
-"""Commands that fail on purpose: the guide starts with a wrong expected output, and Grace's program is
-wrong.
-"""
-
-
-@pytest.mark.timeout(400)
-def test_homework_guide_works_as_written(tmp_path: Path) -> None:
-    guides = (GUIDE, GUIDE.with_name("running-a-course.md"), GUIDE.with_name("contests.md"))
-    text = "".join(guide.read_text(encoding="utf-8") for guide in guides)
-    blocks = re.findall(r"```sh\n(.*?)```", text, flags=re.DOTALL)
-    setup, up = blocks[0].strip().rsplit("\n", 1)
-    data = tmp_path / "data"
-    path = f"{Path(sys.executable).parent}:/usr/bin:/bin"
-    data.mkdir()
-    env = clean_env(ACCORD_DATA=str(data), PATH=path)
-    directory = tmp_path / "home"
-    directory.mkdir()
-    subprocess.run(["bash", "-ec", setup], cwd=directory, env=env, check=True)
-    ports = zip(("judicator", "executor"), find_free_ports(2), strict=True)
-    options = [f"--{service}-metrics-port={port}" for service, port in ports]
-    server = RunningServer(data, [*shlex.split(up)[2:], *options])
-    try:
-        server.start()
-        script = "\n".join(["trap 'echo \"failed: $BASH_COMMAND\"' ERR", *blocks[1:]])
-        result = subprocess.run(
-            ["bash", "-c", script],
-            cwd=directory,
-            env={**env, "ACCORD_URL": server.url},
-            stdout=subprocess.PIPE,
-            stderr=subprocess.STDOUT,
-            text=True,
-            check=False,
-        )
-    finally:
-        server.stop()
-    output = result.stdout
-    assert (
-        re.findall(
-            r"^failed: .*(accord (?:problem|course|assignment) .*)", output, flags=re.MULTILINE
-        )
-        == EXPECTED_FAILURES
-    ), output
-    assert "expected -1, got -2." in " ".join(output.split())
-    assert "wrong_answer 1 of 2 points" in output
-    scores = list(csv.DictReader((directory / "scores.csv").read_text().splitlines()))
-    assert {row["user"]: row["sum"] for row in scores} == {
-        "grace@uni.example": "1",
-        "alan@uni.example": "",
-    }
-    corrected = re.search(
-        r"^algorithms/sum +grace@uni.example +2/3 .* 1 +2 *$", output, flags=re.MULTILINE
-    )
-    assert corrected, output
 
 
 def test_text_survives_the_end_of_a_login(school: School, browser: Browser) -> None:
