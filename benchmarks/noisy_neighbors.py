@@ -25,6 +25,8 @@ from typing import Any, NamedTuple
 from benchmarks.server import start_server
 
 DURATION_SECONDS = 4.0
+RESPONSE_TIMEOUT_SECONDS = 300.0
+"""Long enough for every response. Otherwise the next scenario would only wait behind this one's requests."""
 CONNECTIONS = 20
 STALLED_CONNECTIONS = 700
 """More than a gateway serves concurrently."""
@@ -123,7 +125,7 @@ def send_until(url: str, token: str, request: Request, deadline: float) -> set[i
     headers = {"Authorization": f"Bearer {token}", "Content-Type": request.content_type}
     statuses = set()
     while time.time() < deadline:
-        connection = http.client.HTTPConnection(_host(url), timeout=deadline + 1 - time.time())
+        connection = http.client.HTTPConnection(_host(url), timeout=RESPONSE_TIMEOUT_SECONDS)
         with suppress(OSError, http.client.HTTPException):
             connection.request(request.method, request.path, request.body, headers)
             statuses.add(connection.getresponse().status)
