@@ -100,7 +100,8 @@ def explain_untrusted_reads(
 
 def _list_missed_paths(call: PickledCall, record: wire.CallRecord) -> Iterator[tuple[Path, bool]]:
     """Yield each path that the sandbox lacked, and whether the call looked for it in the mirror."""
-    for name, is_mirrored in record.get("missed", ()):
+    # A path comes before its parents, which os.makedirs also looks for, but which tell the user less.
+    for name, is_mirrored in sorted(record.get("missed", ()), reverse=True):
         yield _locate(name), is_mirrored
     for (name, is_mirrored), patterns, seen_names in record.get("listings", ()):
         directory = _locate(name)

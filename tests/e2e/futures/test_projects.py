@@ -203,6 +203,8 @@ def test_call_that_misses_a_file_of_the_caller_fails_also_from_the_cache(lab: La
         with Executor(1, cache="missed") as executor:
             for function in harmless:
                 executor.submit(function).result()
+            with_parent = executor.submit(lambda: os.path.exists(far) or os.path.exists(far + "/a.csv"))
+            assert "far/a.csv: it is outside" in str(with_parent.exception())
             print([n for n, f in enumerate(wrong) if "not send" not in str(executor.submit(f).exception())])
     """
     assert [lab.run(script)[0] for _ in range(2)] == ["[]\n", "[]\n"]
