@@ -20,7 +20,9 @@ class TaskFailed(RuntimeError):
 
 
 class FileNotShared(RuntimeError):
-    """The call relied on a shared file system: it missed a file, or changed an outdated version of one."""
+    """The call relied on a shared file system: it missed a file, changed an outdated version of one, or
+    wrote one that cannot come back.
+    """
 
 
 class RemoteError(Exception):

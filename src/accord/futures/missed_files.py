@@ -34,6 +34,7 @@ def parse_reads(line: bytes) -> wire.CallRecord:
         missed = document.get("missed", [])[:_MAX_REPORTED_PATHS]
         return {
             "reads": list(map(_check_path, document.get("reads", [])[:_MAX_REPORTED_PATHS])),
+            "found": list(map(_check_path, document.get("found", [])[:_MAX_REPORTED_PATHS])),
             "missed": [(_check_path(name), bool(is_mirrored)) for name, is_mirrored in missed],
             "listings": list(_parse_listings(document.get("listings", []))),
         }
@@ -63,6 +64,8 @@ def explain_missed_files(call: PickledCall, record: wire.CallRecord) -> str:
         with suppress(OSError):  # the caller does not have the path either
             if explanation := _explain_missed_path(call, path, is_mirrored=is_mirrored):
                 return explanation
+    if deleted := list_deleted_paths(call, record):
+        return f"The call saw {deleted[0]}, which you have deleted. Create a new Executor."
     project = call.template.project
     for portable in record.get("reads", ()):
         path = Path(to_local(portable))
@@ -70,6 +73,17 @@ def explain_missed_files(call: PickledCall, record: wire.CallRecord) -> str:
             if path in project.files and project.has_changed(path) and _predates(path, call):
                 return f"The call read an old version of {path}. Create a new Executor to send it."
     return ""
+
+
+def list_deleted_paths(call: PickledCall, record: wire.CallRecord) -> list[Path]:
+    """Return the paths that a call has read or found, but that the caller no longer has."""
+    project = call.template.project
+    paths = (Path(to_local(name)) for name in (*record.get("reads", ()), *record.get("found", ())))
+    return [
+        path
+        for path in paths
+        if (path in project.files or path in project.directories) and not os.path.lexists(path)
+    ]
 
 
 def explain_untrusted_reads(
@@ -95,7 +109,9 @@ def explain_untrusted_reads(
                         f"The call looked at {name}, where your machine has files that Accord did not "
                         "send. Pass their content as an argument or with Executor(files=...)."
                     )
-    return explain_missed_files(call, {"reads": record.get("reads", [])})
+    return explain_missed_files(
+        call, {"reads": record.get("reads", []), "found": record.get("found", [])}
+    )
 
 
 def _list_missed_paths(call: PickledCall, record: wire.CallRecord) -> Iterator[tuple[Path, bool]]:

@@ -139,6 +139,8 @@ class Deliverer:
         self._printed_notices: set[str] = set()
         self._written: set[Path] = set()
         """The files that calls have sent back."""
+        self._deleted: set[tuple[Path, int]] = set()
+        """The files that calls have deleted in their sandboxes, each with its modification time here."""
 
     def escape(self, text: str) -> str:
         """Return text from a call as it may be shown."""
@@ -182,9 +184,15 @@ class Deliverer:
     def _save_files(
         self, call: PickledCall, record: wire.CallRecord, task_id: str, *, is_cached: bool
     ) -> str:
-        """Write the files that a call wrote. Return a description of their conflicts, if there are any."""
-        conflicts = []
+        """Write the files that a call wrote. Return a description of the conflicts and losses, if any."""
+        losses = [
+            f"The call wrote {to_local(portable)}, which is too large to come back. Write it to /tmp if "
+            "you do not need it, or ask the administrator to raise sandbox.max_output_bytes."
+            for portable in record.get("oversized", ())
+            if _may_come_back(Path(to_local(portable)), call.template.project)
+        ]
         with self._lock:
+            conflicts = [] if is_cached else self._register_deletions(record)
             notices = list(record.get("notices", ()))
             for portable, how, data in record.get("files", ()):
                 path = Path(to_local(portable))
@@ -211,12 +219,30 @@ class Deliverer:
                     _write_file(path, how, data)
                     self._written.add(path)
                 except OSError as error:
-                    notices.append(f"wrote {path}, which cannot be saved here: {error.strerror}")
+                    losses.append(
+                        f"The call wrote {path}, which cannot be saved here: {error.strerror}."
+                    )
             for notice in notices:
                 if notice not in self._printed_notices:
                     self._printed_notices.add(notice)
                     print_notice(f"{call.summary['call']} {notice}.")
-        return " ".join([*conflicts, _CONFLICT_ADVICE]) if conflicts else ""
+        if conflicts:
+            conflicts.append(_CONFLICT_ADVICE)
+        return " ".join([*losses, *conflicts])
+
+    def _register_deletions(self, record: wire.CallRecord) -> list[str]:
+        """Return a conflict for each file that another call has deleted too, as when both claim a job."""
+        conflicts = []
+        for portable in record.get("deleted", ()):
+            path = Path(to_local(portable))
+            with suppress(OSError):  # only the sandbox had the file
+                version = path, path.stat().st_mtime_ns
+                if version in self._deleted:
+                    conflicts.append(
+                        f"The call deleted or renamed {path}, as another call already has."
+                    )
+                self._deleted.add(version)
+        return conflicts
 
     def _has_conflict(self, path: Path, how: str, data: bytes, base_checksum: int | None) -> bool:
         if how not in _DEPENDENT_WRITES or not path.exists():
@@ -265,14 +291,14 @@ class Deliverer:
 
 
 def is_reusable(call: PickledCall, record: wire.CallRecord) -> bool:
-    """Return whether a cached call found every file that it needed, and has lost no write to a conflict."""
+    """Return whether a cached call found every file that it needed, and has lost none of its writes."""
     for portable, how, data in record.get("files", ()):
         path = Path(to_local(portable))
         if how in _DEPENDENT_WRITES and _may_come_back(path, call.template.project):
             with suppress(OSError):  # a missing file is restored
                 if wire.read_checksum(path) != zlib.crc32(data):
                     return False
-    return not explain_missed_files(call, record)
+    return not (record.get("oversized") or explain_missed_files(call, record))
 
 
 def _may_come_back(path: Path, project: Project) -> bool:

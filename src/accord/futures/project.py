@@ -290,7 +290,7 @@ class Project:
         try:
             info = path.stat()
         except OSError:
-            return False
+            return path in self.files or path in self.directories
         is_same = self.files.get(path) == (info.st_size, info.st_mtime_ns) or (
             self.directories.get(path) == info.st_mtime_ns
         )
@@ -299,7 +299,14 @@ class Project:
     def is_newer(self, older: Project, paths: set[Path], before_ns: int) -> bool:
         """Return whether one of ``paths`` changed or gained an entry after the scan ``older``, but no
         later than the time ``before_ns``.
+
+        A deleted path or entry always counts, because the time of a deletion is not recorded.
         """
+        deleted = {*older.files, *older.directories}.difference(
+            self.files, self.directories, self.skipped
+        )
+        if any(path in paths or path.parent in paths for path in deleted):
+            return True
         for path in paths:
             state = self.files.get(path)
             is_new = state and state != older.files.get(path) and path not in older.skipped

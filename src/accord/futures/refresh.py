@@ -13,6 +13,7 @@ from collections.abc import Mapping
 from pathlib import Path
 
 from accord.futures.calls import PickledCall
+from accord.futures.missed_files import list_deleted_paths
 from accord.futures.outcomes import print_notice
 from accord.futures.project import ProjectTooLarge, to_local
 from accord.futures.task_template import TaskTemplate, TemplateBuilder
@@ -52,6 +53,7 @@ class ProjectRefresher:
                 path for path, how, _ in record.get("files", ()) if how in ("create", "initialize")
             ]
             paths = {Path(to_local(path)) for path in (*record.get("reads", ()), *missed)}
+            paths.update(list_deleted_paths(call, record))
             if call.has_run_again or not paths or not self._is_enabled:
                 continue
             project = call.template.project

@@ -160,6 +160,63 @@ def test_write_that_rests_on_an_outdated_version_fails_and_both_are_kept(lab: La
     assert (lab.path / "counter").read_text() == "xxx"
 
 
+def test_calls_that_coordinate_through_a_file_do_not_both_succeed(lab: Lab) -> None:
+    lab.write({"best.py": "#", "state": "", "job": ""})
+    stdout, _ = lab.run("""
+        import os
+        from pathlib import Path
+        def edit_source():
+            Path("best.py").write_text(Path("best.py").read_text() + "x")
+        def rotate():
+            os.replace("state", "backup")
+            Path("state").write_text(Path("backup").read_text() + "x")
+        def lock():
+            open("lock", "x").close()
+        def claim():
+            os.remove("job")
+        functions = 2 * [edit_source, rotate, lock, claim]
+        with Executor(max_tasks_per_child=1) as executor:
+            futures = executor.submit_all([(f, [], {}) for f in functions])
+        errors = [str(future.exception()) for future in futures]
+        print(*sorted(f.__name__ for f, error in zip(functions, errors) if "not share" in error))
+    """)
+    assert stdout == "claim edit_source lock rotate\n"
+
+
+def test_call_sees_that_the_caller_has_deleted_or_resized_a_file(lab: Lab) -> None:
+    lab.write({"read": "", "checked": "", "listed/a": "", "grown": ""})
+    stdout, _ = lab.run("""
+        import os
+        with Executor(1) as executor:
+            executor.submit(int).result()
+            os.remove("read")
+            print(type(executor.submit(lambda: open("read").close()).exception()).__name__)
+            os.remove("checked")
+            print(executor.submit(lambda: os.path.exists("checked")).result())
+            os.remove("listed/a")
+            print(executor.submit(lambda: os.listdir("listed")).result())
+            os.truncate("grown", 9)
+            print(executor.submit(lambda: os.path.getsize("grown")).result())
+    """)
+    assert stdout.split() == ["FileNotFoundError", "False", "[]", "9"]
+
+
+def test_call_fails_if_its_file_cannot_come_back(lab: Lab) -> None:
+    stdout, _ = lab.run("""
+        import os
+        def write(name, size):
+            with open(name, "wb") as file:
+                file.truncate(size)
+        with Executor(1) as executor:
+            executor.submit(int).result()
+            os.mkdir("taken")
+            print(executor.submit(write, "taken", 1).exception())
+            print(executor.submit(write, "large", 300 << 20).exception())
+    """)
+    assert "taken, which cannot be saved here" in stdout
+    assert "large, which is too large to come back" in stdout
+
+
 def test_library_does_not_replace_a_file_that_it_took_for_missing(lab: Lab) -> None:
     lab.write({".gitignore": "*.state", "study.state": "precious"})
     stdout, _ = lab.run("""

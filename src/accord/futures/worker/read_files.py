@@ -32,6 +32,8 @@ _PATH_MODULES = frozenset(
 """These modules access files on behalf of the code that calls them."""
 _OVERWRITING_MODULES = frozenset({"PIL.Image", "shutil"})
 """These modules check whether their output file exists, but write the same content either way."""
+_STAT_FUNCTIONS = frozenset({"getsize", "stat", "__call__"})
+"""These functions tell more about a file than that it exists. The last is the observed ``os.stat``."""
 _IMPORT_MODULES = (
     "importlib._bootstrap",
     "importlib.metadata",
@@ -42,21 +44,17 @@ _IMPORT_MODULES = (
 
 
 class _ObservedCheck:
-    """Wraps a function such as ``os.stat``, which has no audit event, to report the paths that it misses."""
+    """Wraps a function such as ``os.stat``, which has no audit event, to report the paths that it checks."""
 
-    def __init__(self, check: Callable[..., Any], on_miss: Callable[[Any], None]) -> None:
+    def __init__(self, check: Callable[..., Any], on_check: Callable[[Any], None]) -> None:
         functools.update_wrapper(self, check)
         self._check = check
-        self._on_miss = on_miss
+        self._on_check = on_check
 
     def __call__(self, path: Any, *args: Any, **kwargs: Any) -> Any:
-        result = None
-        try:
-            result = self._check(path, *args, **kwargs)
-        finally:
-            if not result and kwargs.get("dir_fd") is None:
-                self._on_miss(path)
-        return result
+        if kwargs.get("dir_fd") is None:
+            self._on_check(path)
+        return self._check(path, *args, **kwargs)
 
 
 class ReadFiles:
@@ -67,6 +65,7 @@ class ReadFiles:
         self._home = os.environ.get("HOME", root)
         self._written_files = written_files
         self._reads: set[str] = set()
+        self._found: set[str] = set()
         self._missed: set[str] = set()
         self._probed: set[str] = set()
         """The missing paths that libraries have checked, which they often do just before a write."""
@@ -84,7 +83,8 @@ class ReadFiles:
 
     def _observe_check(self, module: object, name: str) -> None:
         check = getattr(module, name)
-        observed = _ObservedCheck(check, functools.partial(self._note, access="check"))
+        access = "stat" if name == "stat" else "check"
+        observed = _ObservedCheck(check, functools.partial(self._note, access=access))
         setattr(module, name, observed)
         for functions in (
             os.supports_dir_fd,
@@ -122,11 +122,11 @@ class ReadFiles:
         # The argument is a descriptor or no valid path, or the working directory is gone.
         with suppress(TypeError, ValueError, FileNotFoundError):
             path = os.path.abspath(os.fsdecode(argument))
-            if not (path.endswith((".py", ".pyc")) or _MACHINE_PATH_PATTERN.match(f"{path}/")):
+            if not _MACHINE_PATH_PATTERN.match(f"{path}/"):
                 self._note_path(path, access)
 
     def _note_path(self, path: str, access: str) -> None:
-        frame, is_glob = _find_accessing_frame()
+        frame, function, is_glob = _find_accessing_frame()
         module = frame.f_globals.get("__name__") or ""
         if module.startswith(_IMPORT_MODULES):
             return
@@ -135,12 +135,20 @@ class ReadFiles:
         is_mirrored = path.startswith(self._root + "/")
         if not (is_own_code or is_mirrored) and _SYSTEM_PATH_PATTERN.match(f"{path}/"):
             return
+        if not is_own_code and path.endswith((".py", ".pyc")):  # as for a traceback
+            return
+        if access == "stat":
+            reads_size = is_own_code and function in _STAT_FUNCTIONS
+            access = "read" if reads_size and not self._access(f"{path}/", os.F_OK) else "check"
+        if access == "check" and exists:
+            if is_mirrored:
+                _add_bounded(self._found, path)
+            return
         is_search = access == "list" or not (exists or module in _OVERWRITING_MODULES)
         if is_mirrored and is_search:
             self._written_files.note_search(path)
         if access == "check" and not is_own_code:
-            if not exists:
-                _add_bounded(self._probed, path)
+            _add_bounded(self._probed, path)
             return
         if not exists:
             _add_bounded(self._missed, path)
@@ -171,6 +179,8 @@ class ReadFiles:
         """
         if self._reads:
             record["reads"] = sorted(path.removeprefix(self._root) for path in self._reads.copy())
+        if self._found:
+            record["found"] = sorted(path.removeprefix(self._root) for path in self._found.copy())
         if missed := self._startup_missed | self._list_missed():
             record["missed"] = sorted(map(self._translate, missed))
         for path, patterns in (self._startup_listed | self._listed).items():
@@ -178,6 +188,7 @@ class ReadFiles:
                 listing: Listing = self._translate(path), sorted(patterns), os.listdir(path)
                 record.setdefault("listings", []).append(listing)
         self._reads = set()
+        self._found = set()
         self._missed = set()
         self._probed = set()
         self._glob_patterns = set()
@@ -197,9 +208,12 @@ def _add_bounded(paths: set[str], path: str) -> None:
         paths.add(path)
 
 
-def _find_accessing_frame() -> tuple[FrameType, bool]:
-    """Return the frame of the code that accesses a path right now, and whether it does so by a glob."""
+def _find_accessing_frame() -> tuple[FrameType, str, bool]:
+    """Return the frame of the code that accesses a path right now, the name of the function that it has
+    called, and whether that is a glob.
+    """
     frame = sys._getframe()  # inspect is slow to import
+    called_function = ""
     is_glob = False
     while frame.f_back:
         module = frame.f_globals.get("__name__") or ""
@@ -210,5 +224,6 @@ def _find_accessing_frame() -> tuple[FrameType, bool]:
             break
         if module == "glob" or function in ("glob", "rglob"):
             is_glob = True
+        called_function = function
         frame = frame.f_back
-    return frame, is_glob
+    return frame, called_function, is_glob

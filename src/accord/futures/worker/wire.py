@@ -111,12 +111,18 @@ class CallRecord(TypedDict, total=False):
     """
     base_checksums: dict[str, int]
     """The checksum that each modified file had before the call. A file that did not exist has no entry."""
+    deleted: list[str]
+    """The files that the call has deleted or renamed. The caller keeps them."""
+    oversized: list[str]
+    """The written files that are too large to be sent back."""
     missed: list[SandboxPath]
     listings: list[Listing]
     reads: list[str]
     """The files that the call has read or failed to find, and the directories that it has listed."""
+    found: list[str]
+    """The paths of which the call has only checked that they exist."""
     has_separate_reads: bool
-    """True if ``missed``, ``listings`` and ``reads`` are in the file ``READS_OUTPUT`` instead."""
+    """True if ``missed``, ``listings``, ``reads`` and ``found`` are in the file ``READS_OUTPUT`` instead."""
     notices: list[str]
     """Messages about effects of the call that do not reach the caller."""
 

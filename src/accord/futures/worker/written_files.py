@@ -2,7 +2,7 @@
 that they are lost.
 """
 
-# ruff: noqa: PTH100, PTH110, PTH112, PTH113, PTH116, PTH123  # os.path, because pathlib is too slow for a scan after every call
+# ruff: noqa: PTH100, PTH110, PTH112, PTH113, PTH123  # os.path, because pathlib is too slow for a scan after every call
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ import sys
 import zlib
 from collections.abc import Iterator
 from contextlib import suppress
+from stat import S_ISREG
 from typing import Any
 
 from .wire import CallRecord, read_checksum
@@ -25,6 +26,7 @@ class WrittenFiles:
     def __init__(self, root: str, own_dir: str) -> None:
         self._root = root
         self._own_dir = own_dir
+        self._stat = os.stat  # ReadFiles replaces it with a function that calls this object
         self._known = dict(self._scan(root))
         self._opened: dict[str, str] = {}
         """How each path was written since the last ``collect``."""
@@ -49,6 +51,8 @@ class WrittenFiles:
         if event == "open" and args[2] & _WRITE_FLAGS:
             path = args[0]
             flags = args[2]
+            if flags & os.O_EXCL:  # it succeeds only because the file is missing
+                self._note_argument(path, "read")
             if flags & os.O_TRUNC:
                 how = "replace"
             elif flags & os.O_APPEND:
@@ -56,6 +60,7 @@ class WrittenFiles:
             else:
                 how = "modify"
         elif event == "os.rename":
+            self._note_argument(args[0], "read")
             path = args[1]
             how = "replace"
         elif event == "os.mkdir":
@@ -63,12 +68,18 @@ class WrittenFiles:
             how = "mkdir"
         else:
             return
+        self._note_argument(path, how)
+
+    def _note_argument(self, path: Any, how: str) -> None:
         if not isinstance(path, int):
             with suppress(FileNotFoundError):  # the working directory is gone
                 self._note(os.path.abspath(os.fsdecode(path)), how)
 
     def _note(self, path: str, how: str) -> None:
-        if how == "mkdir":
+        if how == "read":
+            if path.startswith(self._root + "/"):
+                self.note_read(path)
+        elif how == "mkdir":
             if path.startswith(self._root + "/") and not os.path.exists(path):
                 self.note_search(path)
                 self._opened[path] = how
@@ -80,11 +91,9 @@ class WrittenFiles:
                 self._appended.discard(path)
 
     def is_just_written(self, path: str) -> bool:
-        """Return whether a file has changed since the last ``collect``."""
-        if not os.path.isfile(path):
-            return False
-        info = os.stat(path)
-        return self._known.get(path) != (info.st_size, info.st_mtime_ns)
+        """Return whether an existing path is a file that has changed since the last ``collect``."""
+        info = self._stat(path)
+        return S_ISREG(info.st_mode) and self._known.get(path) != (info.st_size, info.st_mtime_ns)
 
     def note_read(self, path: str) -> None:
         """Record that later writes of a file may depend on its content, or on its absence."""
@@ -124,11 +133,9 @@ class WrittenFiles:
             and "/." not in path  # libraries keep caches in hidden directories
             and os.path.isfile(path)
         ]
-        notices += [
-            f"deleted {os.path.relpath(path)}, but only in the sandbox"
-            for path in before
-            if path not in self._known
-        ]
+        for path in sorted(before.keys() - self._known.keys()):
+            notices.append(f"deleted {os.path.relpath(path)}, but only in the sandbox")
+            record.setdefault("deleted", []).append(path.removeprefix(self._root))
         for path, state in sorted(self._known.items()):
             if before.get(path) == state and opened.get(path) != "replace":
                 continue
@@ -141,6 +148,7 @@ class WrittenFiles:
                     f"wrote {os.path.relpath(path)}, which does not come back: its {state[0]:,} bytes "
                     "exceed the executor's limit sandbox.max_output_bytes"
                 )
+                record.setdefault("oversized", []).append(path.removeprefix(self._root))
                 continue
             with open(path, "rb") as file:
                 file.seek(start)
