@@ -21,6 +21,27 @@ def test_a_program_runs_and_its_result_is_typed(client):
     assert isinstance(task.peak_memory, int)
 
 
+KILLED_WHILE_WAITING = """
+import os, sys, urllib3
+from accord.client import Client
+
+def die_after_second_request(connection):
+    urllib3.connection.HTTPConnection.getresponse = lambda _: os.kill(os.getpid(), 9)
+    return getresponse(connection)
+
+client = Client(sys.argv[1])
+assert client.run(execute="echo 42", cancel_on_disconnect=True).stdout == "42\\n"
+getresponse = urllib3.connection.HTTPConnection.getresponse
+urllib3.connection.HTTPConnection.getresponse = die_after_second_request
+client.run(execute="sleep 60", limits={"wall": 60}, cancel_on_disconnect=True)
+"""
+
+
+def test_task_of_a_killed_client_is_cancelled_if_it_asked_for_that(server, client):
+    assert subprocess.run([sys.executable, "-c", KILLED_WHILE_WAITING, server.url]).returncode == -9
+    assert client.wait("last").status == "cancelled"
+
+
 def test_run_accepts_all_task_options(client):
     files = {"main.sh": "cat part; read line; echo $line $1 $NAME", "part": b"\xff\x00"}
     task = client.run(

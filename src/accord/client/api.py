@@ -186,6 +186,7 @@ class Client(CourseMethods):
         source: Source | None = None,
         *,
         timeout: float | None = None,
+        cancel_on_disconnect: bool = False,
         **options: Any,
     ) -> Task:
         """Submit a task and wait until it is done. Takes the arguments of ``submit``.
@@ -194,14 +195,22 @@ class Client(CourseMethods):
         ``timeout`` seconds.
 
         The timeout, Ctrl-C and asyncio's cancellation also cancel the task, unless you pass a ``key``.
+        With ``cancel_on_disconnect``, the server cancels it if this process is killed, but also if the
+        connection breaks.
         """
         first_wait = _SUBMIT_WAIT_SECONDS if timeout is None else min(timeout, _SUBMIT_WAIT_SECONDS)
+        if (
+            cancel_on_disconnect
+        ):  # the submission has an idempotency key, so its wait cancels nothing
+            first_wait = 0.0
         task = self.submit(source, wait=first_wait, **options)
         if task.done:
             return task
         check_schedulable(task)
+        read = self._attach if cancel_on_disconnect else self.get
+        remaining = None if timeout is None else timeout - first_wait
         try:
-            return self.wait(task.id, None if timeout is None else timeout - first_wait)
+            return wait_until_done(self._http, read, task.id, remaining)
         except (AccordClientError, GeneratorExit):  # no further request can be sent, or is wanted
             raise
         except BaseException:
@@ -209,6 +218,10 @@ class Client(CourseMethods):
                 with suppress(AccordClientError):  # the task has just ended, or the server is down
                     self._http.json("DELETE", _task_path(task.id))
             raise
+
+    def _attach(self, task_id: str, wait: float) -> Task:
+        path = f"{_task_path(task_id)}/attach?wait={wait:g}"
+        return Task.from_json(self._http.json("POST", path, idempotent=True, extra_time=wait))
 
     def get(self, task_id: str, wait: float = 0.0) -> Task:
         """Return a task. With ``wait``, block until it is done, for at most that many seconds.

@@ -32,17 +32,23 @@ def is_client_disconnected() -> bool:
     return bool(request.environ.get(IS_DISCONNECTED_KEY, lambda: False)())
 
 
-def check_client_connected(task: Task) -> None:
+def check_client_connected(task: Task, *, ignore_key: bool = False) -> None:
     """Raise GatewayTimeout if the client has disconnected.
 
     The task is then cancelled, unless a retry with the same idempotency key may still ask for its
-    result.
+    result. With ``ignore_key``, it is cancelled unless the gateway itself has closed the connection.
     """
     if not is_client_disconnected():
         return
-    if not _may_be_retried(task):
+    may_be_retried = _is_evicted() if ignore_key else _may_be_retried(task)
+    if not may_be_retried:
         cancel_unless_done(task)
     raise GatewayTimeout("The client disconnected before the program was done.")
+
+
+def _is_evicted() -> bool:
+    """Return whether the gateway itself has closed the connection, so that the client will retry."""
+    return bool(request.environ.get(IS_EVICTED_KEY, lambda: False)())
 
 
 def _may_be_retried(task: Task) -> bool:
@@ -53,5 +59,5 @@ def _may_be_retried(task: Task) -> bool:
     # Accord's reverse proxy made this key. It retries only if the gateway closed the connection,
     # and disconnects by itself only after its own client has left.
     if key.startswith(PROXY_KEY_PREFIX):
-        return bool(request.environ.get(IS_EVICTED_KEY, lambda: False)())
+        return _is_evicted()
     return True

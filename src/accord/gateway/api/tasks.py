@@ -423,6 +423,20 @@ def get(path: TaskPath, query: ReadQuery) -> Response:
     return task_response(view, short=query.short)
 
 
+@api.post("/<task_id>/attach", responses={200: TaskOut}, operation_id="attach_to_task")
+def attach(path: TaskPath, query: ReadQuery) -> Response:
+    """Wait for a task for up to 'wait' seconds, and cancel it if the client disconnects meanwhile."""
+    view = get_task_for_update(path.task_id)
+    services = current_services()
+    deadline = services.clock.monotonic() + query.wait
+    with services.acquire_request_slot(current_caller().user):
+        while not view.status.done and (remaining := deadline - services.clock.monotonic()) > 0:
+            check_schedulable(view)
+            view = services.judicator.get(view.task.id, min(remaining, DISCONNECT_CHECK_SECONDS))
+            check_client_connected(view.task, ignore_key=True)
+    return task_response(view, short=query.short)
+
+
 @api.delete("/<task_id>", responses={200: TaskOut, 202: TaskOut}, operation_id="cancel_task")
 def cancel(path: TaskPath, query: NoQuery) -> Response:  # noqa: ARG001  # refuses parameters
     """Cancel a task. Returns 202 while its replicas are being killed, 200 once that is confirmed."""

@@ -123,6 +123,22 @@ def test_abandoned_task_continues_only_if_a_retry_may_join_it(
     assert opened.get("/api/v1/tasks/last", token=token).get_json()["status"] == status
 
 
+@pytest.mark.parametrize(
+    ("user", "is_evicted", "status"),
+    [("ann", False, "cancelled"), ("ann", True, "pending"), ("bob", False, "pending")],
+)
+def test_task_is_cancelled_if_its_attached_owner_disconnects(
+    opened: Site, impatient: dict[str, Any], user: str, is_evicted: bool, status: str
+) -> None:
+    tokens = {name: opened.token(name, Role.SUBMITTER) for name in ("ann", "bob")}
+    task = {"language": "python", "source": "pass"}
+    headers = {"Idempotency-Key": "own"}
+    path = opened.post("/api/v1/tasks", json=task, token=tokens["ann"], headers=headers).location
+    impatient["environ_overrides"][IS_EVICTED_KEY] = lambda: is_evicted
+    opened.post(f"{path}/attach?wait=30", token=tokens[user], **impatient)
+    assert opened.get(path, token=tokens["ann"]).get_json()["status"] == status
+
+
 def test_mcp_notification_cancels_only_the_request_of_its_own_session(
     opened: Site, impatient: dict[str, Any]
 ) -> None:
