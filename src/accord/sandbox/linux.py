@@ -582,7 +582,8 @@ class LinuxSandbox:
                 remaining_bytes -= len(chunk)
                 if remaining_bytes < 0:
                     raise Invalid(
-                        "The archive is larger than the limit on its unpacked size.", field="data"
+                        "The archive is larger than the setting sandbox.max_archive_bytes allows.",
+                        field="data",
                     )
                 write_all(file.fileno(), chunk)
             yield file.fileno()

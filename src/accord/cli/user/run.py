@@ -537,6 +537,8 @@ def _print_compiler_output(task: Task, files: TaskFiles) -> None:
 def _describe_exceeded_limit(task: Task) -> str:
     step = "the compiler" if task.status == "compile_failed" else "the program"
     limit_suffix = f" ({task.limit})" if task.limit else ""
+    if task.verdict == "disk_limit" and task.status != "compile_failed":
+        limit_suffix += ". For more space, raise limits.disk"
     return f"{step} hit the {(task.verdict or '').replace('_', ' ')}{limit_suffix}"
 
 

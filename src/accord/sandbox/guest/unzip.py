@@ -166,7 +166,8 @@ def unpack(
             remaining_bytes -= entry.size
             if remaining_bytes < 0:
                 raise BadArchive(
-                    f"it unpacks to more than the {limits.max_bytes} bytes that are allowed"
+                    f"it unpacks to more than the {limits.max_bytes} bytes that the setting "
+                    "sandbox.max_archive_bytes allows"
                 )
             _extract(fd, archive_size, entry, into, program)
         except BadPath as error:
