@@ -23,7 +23,7 @@ CHECKS = [
     content_type_conformance,
     response_schema_conformance,
 ]
-OPERATION_COUNT = 105
+OPERATION_COUNT = 106
 """Asserted, because the test below would still pass if the document lost operations."""
 
 
