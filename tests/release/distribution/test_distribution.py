@@ -35,6 +35,7 @@ MAKE_COMMANDS = (
 )
 BENCHMARKS = {
     "python -m benchmarks batch": "--rounds 1",
+    "python -m benchmarks echo run": "--rounds 1",
     "python -m benchmarks.verdicts_under_load": "--programs 1 --busy 0 --slots 1 --limit 2",
 }
 """With options that shorten each. The tests check that they run, not what they measure."""
