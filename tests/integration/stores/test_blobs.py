@@ -339,7 +339,8 @@ class TestBucketBlobs(DamageSuite):
 
     def objects(self):
         names = self.server.list_objects(self.location.prefix)
-        return [name for name in names if not name.startswith("owner.")]
+        # Just after its start, SeaweedFS can list the probe that use_bucket has deleted and found missing.
+        return [name for name in names if not name.startswith(("owner.", "probe."))]
 
     def overwrite_end(self, digest, data):
         (name,) = (name for name in self.objects() if name.startswith(digest))
