@@ -22,6 +22,7 @@ import sys
 import tomllib
 from collections.abc import Mapping, Sequence
 from pathlib import Path
+from types import MappingProxyType
 from typing import Any, ClassVar, Self, get_args, get_origin
 from urllib.parse import urlsplit
 
@@ -147,7 +148,9 @@ class JudicatorSettings(msgspec.Struct, frozen=True, kw_only=True):
     the same one. Required if ``webhooks`` is set.
     """
     min_isolation: str = "bwrap+poll"
-    """The minimum isolation level for tasks that do not specify one."""
+    """The minimum isolation level for tasks that do not specify one. If it is not set, a server for one
+    user accepts ``landlock``, and one with the backend ``unsafe-none`` accepts ``none``.
+    """
     metrics_port: int = 0
     """The port for the metrics of this process. 0 means no metrics."""
     metrics_host: str = "127.0.0.1"
@@ -219,7 +222,7 @@ class SandboxSettings(msgspec.Struct, frozen=True, kw_only=True):
     backend: str = "auto"
     """The sandbox backend: ``bwrap``, ``bwrap-root`` or ``landlock``. ``auto`` picks the first that works
     on this machine. ``unsafe-none`` runs programs without a sandbox, with all the privileges of their
-    user.
+    user, and turns on ``gateway.tokens``.
     """
     bwrap: str = ""
     """The path of bubblewrap. If empty, Accord searches PATH, then the directory of ``accord install``."""
@@ -503,6 +506,25 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
         return any(app.signs_users_in for app in list_app_settings(self))
 
     @property
+    def allows_no_sandbox(self) -> bool:
+        """True if programs may run without a sandbox."""
+        return self.sandbox.backend == "unsafe-none" or self.judicator.min_isolation == "none"
+
+    @property
+    def serves_others(self) -> bool:
+        """True if the settings let other people or machines use the server."""
+        gateway = self.gateway
+        hosts = [site.host for site in (gateway, debug_service_settings(gateway)) if site]
+        return (
+            gateway.tokens
+            or bool(gateway.external_url)
+            or not all(map(is_loopback, hosts))
+            or self.judicator.join
+            or self.has_single_sign_on
+            or self.has_executor_pools
+        )
+
+    @property
     def has_executor_pools(self) -> bool:
         """True if an app starts and stops executors."""
         return any(app.starts_executors for app in list_app_settings(self))
@@ -614,8 +636,16 @@ def _lift_app_tables(layer: Mapping[str, Any]) -> dict[str, Any]:
     return moved
 
 
-def load(path: Path | None, env: Mapping[str, str], overrides: Mapping[str, Any]) -> Settings:
-    """Merge and validate the file, the environment and the overrides. Raises Invalid, naming the setting."""
+def load(
+    path: Path | None,
+    env: Mapping[str, str],
+    overrides: Mapping[str, Any],
+    defaults: Mapping[str, Any] = MappingProxyType({}),
+) -> Settings:
+    """Merge and validate the file, the environment and the overrides. Raises Invalid, naming the setting.
+
+    ``defaults`` replace the built-in values of settings that none of these gives.
+    """
     layers = [("the environment", _from_env(env)), ("the command line", overrides)]
     if path is not None:
         layers.insert(0, (str(path), _read_file(path)))
@@ -632,7 +662,9 @@ def load(path: Path | None, env: Mapping[str, str], overrides: Mapping[str, Any]
         values["caps"] = msgspec.structs.asdict(DEFAULT_MAX_LIMITS) | values["caps"]
     if "policy" in values:  # an unset jitter must default to DEFAULT_POLICY's
         values["policy"] = {"retry_jitter": DEFAULT_POLICY.retry_jitter} | values["policy"]
-    settings = _derive(msgspec.convert(values, Settings, strict=False), values)
+    with_defaults = copy.deepcopy(dict(defaults))
+    _merge(with_defaults, values)
+    settings = _derive(msgspec.convert(with_defaults, Settings, strict=False), values)
     if settings.judicator.min_isolation not in ISOLATION_LEVELS:
         choices = ", ".join(ISOLATION_LEVELS)
         raise config_error(f"judicator.min_isolation must be one of {choices}.")
@@ -691,6 +723,15 @@ def _derive(settings: Settings, given: Mapping[str, Any]) -> Settings:
         judicator = replace(judicator, name=node.name)
     if "network_allowed" not in given.get("policy", {}):
         policy = replace(policy, network_allowed=settings.sandbox.has_network)
+    if settings.allows_no_sandbox:
+        if "tokens" in given.get("gateway", {}) and not settings.gateway.tokens:
+            raise config_error(
+                "Without a sandbox, gateway.tokens cannot be off: every user and web page on this machine "
+                "could run commands as you."
+            )
+        settings = replace(settings, gateway=replace(settings.gateway, tokens=True))
+        if not node.role and "min_isolation" not in given.get("judicator", {}):
+            judicator = replace(judicator, min_isolation="none")
     executor = replace(settings.executor, name=node.name, lease=judicator.lease)
     caps = replace(settings.caps, file=settings.caps.disk)
     return replace(settings, judicator=judicator, executor=executor, caps=caps, policy=policy)

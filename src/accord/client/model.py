@@ -146,6 +146,8 @@ class Task(_ApiModel):
     language: str = ""
     toolchain: Mapping[str, str] | None = None
     """The ``name``, ``version`` and ``digest`` of the toolchain that produced the result."""
+    isolation: str | None = None
+    """The isolation level that the program ran with. ``none`` means without a sandbox."""
     labels: Mapping[str, str] = dataclasses.field(default_factory=dict)
     priority: int = 0
     verdict: str | None = None

@@ -23,6 +23,7 @@ from accord import __version__
 from accord.clock import map_with_timeout
 from accord.config import Settings, config_error
 from accord.core.model.errors import AccordError, NotFound
+from accord.core.model.spec import WEAK_ISOLATION_NOTICES
 from accord.gateway import web
 from accord.gateway.api import (
     batches,
@@ -258,6 +259,8 @@ def _make_base_app(app_class: type[T], settings: Settings) -> T:
     app.url_map.converters["path"] = _AnyPathConverter
     app.url_map.merge_slashes = False  # an id with slashes gets 404, not a redirect
     Bootstrap5(app)
+    warning = WEAK_ISOLATION_NOTICES["none"] if settings.allows_no_sandbox else ""
+    app.jinja_env.globals["sandbox_warning"] = warning
     app.jinja_env.globals["viewer"] = None  # the debug service shows /api/ without the website
     return app
 

@@ -252,6 +252,8 @@ struct Result {
   40: optional ToolchainInfo toolchain
   /** When students may see the score: visible, after_due_date or after_published. */
   60: optional string score_visibility
+  /** The isolation level of the sandboxes. */
+  61: optional string isolation
 }
 
 /** An infrastructure failure that prevented a replica from running. */

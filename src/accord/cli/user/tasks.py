@@ -41,6 +41,7 @@ from accord.cli.user.run import (
 from accord.client import Case, Client, Replica, Task
 from accord.core.model.replica import VALIDITY_LABELS
 from accord.core.model.result import ToolchainInfo
+from accord.core.model.spec import WEAK_ISOLATION_NOTICES
 from accord.core.model.units import format_seconds, format_size
 
 _DIGEST_PREFIX_CHARS = 12
@@ -201,6 +202,7 @@ def _task_fields(task: Task, explanation: str) -> list[tuple[str, object]]:
         ("signal", task.signal),
         ("failed as", _format_error_class(task)),
         ("toolchain", task.toolchain and str(msgspec.convert(task.toolchain, ToolchainInfo))),
+        ("sandbox", WEAK_ISOLATION_NOTICES.get(task.isolation or "")),
         ("compiled", "before (cached)" if task.compile_cached else None),
         ("time", format_seconds(task.wall_time)),
         ("CPU time", format_seconds(task.cpu_time)),

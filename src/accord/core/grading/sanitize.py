@@ -32,6 +32,7 @@ from accord.core.model.result import (
     sanitize_test_isolation,
 )
 from accord.core.model.spec import (
+    ISOLATION_LEVELS,
     MAX_INLINE_CASES,
     CasePackRef,
     Spec,
@@ -73,6 +74,8 @@ def sanitize_result(result: Result, spec: Spec, cores: int, elapsed: float) -> R
     ``Result.cases`` clamps them when they are read.
     """
     result = _limit_toolchain(result)
+    if result.isolation not in (None, *ISOLATION_LEVELS):
+        result = replace(result, isolation=None)
     runs = count_runs_by_limits(spec)
     run_count = sum(runs.values())
     compiled = None

@@ -346,6 +346,8 @@ class Result(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=
     """Whether the function tests were isolated. If any was not, this describes the first such test."""
     toolchain: ToolchainInfo | None = None
     """The toolchain that compiled and ran the program. None if the task has no language."""
+    isolation: str | None = None
+    """The isolation level of the sandboxes. None in results from before version 0.4."""
 
     @functools.cached_property
     def cases(self) -> tuple[CaseResult, ...]:

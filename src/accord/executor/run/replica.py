@@ -71,6 +71,7 @@ def run_replica(run: Run, warm: WarmWorkerHolder | None = None) -> RunOutcome:
             result,
             fetch_time=(run.first_phase_at or start) - start,
             toolchain=run.context.toolchains.describe(spec),
+            isolation=run.context.sandbox_provider.isolation().level,
         )
     except Exception as error:  # noqa: BLE001 - every error becomes the run's outcome
         end = failure_from(run, error)

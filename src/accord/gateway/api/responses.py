@@ -409,6 +409,9 @@ class TaskOut(ApiDocument):
     toolchain: ToolchainOut | None = Field(
         description="What compiled and ran the program. Null without a result or a language."
     )
+    isolation: str | None = Field(
+        description="The isolation level that the program ran with. `none` means without a sandbox."
+    )
     score: float | None = Field(description="The points earned over all test cases.")
     max_score: float | None
     group_points: dict[int, float] | None = Field(

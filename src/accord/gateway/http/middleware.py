@@ -136,6 +136,10 @@ def _after_request(response: Response) -> Response:
     # Warn submitters before they reach their storage limit.
     if status == 201 and user and (warning := services.storage_warning(user)):
         response.headers[WARNING_HEADER] = warning
+    if (
+        services.settings.allows_no_sandbox
+    ):  # for the APIs whose results have no field that could say so
+        response.headers["X-Accord-Isolation"] = "none"
     _add_cors_headers(current_request, response, services.settings.gateway)
     _add_security_headers(current_request, response)
     seconds = services.clock.monotonic() - request_state["started"]

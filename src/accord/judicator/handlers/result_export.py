@@ -82,6 +82,7 @@ def result_record(
         "cpu_time": step.cpu_time if step else None,
         "peak_memory": step.peak_memory if step else None,
         "toolchain": result.toolchain if result else None,
+        "isolation": result.isolation if result else None,
         "executor": replica.executor if replica else None,
         "stdout": stdout,
         "stdout_truncated": is_truncated,
