@@ -15,7 +15,7 @@ import tempfile
 import threading
 import tomllib
 import zipfile
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from functools import partial
 from pathlib import Path
@@ -29,9 +29,11 @@ from accord.apps.problems.authoring.services import push_package
 from accord.boot.signals import ShutdownSignalHandler
 from accord.boot.uwsgi import is_port_free
 from accord.cli.admin.launcher import Launcher, find_free_ports, temporary_server
+from accord.cli.admin.up import choose_isolation
 from accord.cli.connection import load_settings, print_progress
 from accord.cli.errors import CliError, run_with_error_handling
-from accord.cli.options import Data
+from accord.cli.local_sandbox import SandboxRefusal, check_sandbox
+from accord.cli.options import NO_SANDBOX_SETTINGS, Data
 from accord.cli.output import print_table
 from accord.cli.user.run import format_score
 from accord.cli.user.tasks import format_agreement
@@ -39,6 +41,8 @@ from accord.client import Batch, Client, Task, spec
 from accord.clock import SystemClock
 from accord.core.model.languages import PRESETS, install_hint
 from accord.core.model.units import format_seconds
+from accord.sandbox.launch.backends import LANDLOCK, UNSAFE
+from accord.sandbox.linux import ISOLATION_LEVEL_BY_BACKEND
 
 
 class ExpectedTask(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
@@ -100,6 +104,7 @@ class TaskExample(ExampleProgram, frozen=True, kw_only=True, forbid_unknown_fiel
     """An ``example.toml`` of one program; see the README beside the examples."""
 
     title: str
+    harmless: bool = False
     expect: ExpectedTask
 
 
@@ -123,6 +128,7 @@ class BatchExample(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fie
     """An ``example.toml`` of a batch."""
 
     title: str
+    harmless: bool = False
     batch: BatchDefinition
     expect: ExpectedBatch
 
@@ -137,6 +143,7 @@ class ClientExample(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fi
     """An ``example.toml`` of a script that runs locally and calls the API."""
 
     title: str
+    harmless: bool = False
     client: str
     """The file name of a Python script that takes the server's URL as its argument."""
     network: bool = False
@@ -155,6 +162,7 @@ class ProblemExample(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_f
     """An ``example.toml`` in the directory of a problem package."""
 
     title: str
+    harmless: bool = False
     problem: str
     """The name that the problem gets."""
     expect: ExpectedSubmissions
@@ -170,6 +178,7 @@ class EvaluationExample(msgspec.Struct, frozen=True, kw_only=True, forbid_unknow
     """An ``example.toml`` of the two files that ``accord eval`` takes."""
 
     title: str
+    harmless: bool = False
     problems: str
     samples: str
     expect: ExpectedSamples
@@ -242,6 +251,15 @@ class ExampleResult(msgspec.Struct, frozen=True, kw_only=True):
     """Empty if the example ran."""
 
 
+class Server(msgspec.Struct, frozen=True):
+    """The server on which the examples run."""
+
+    url: str
+    token: str
+    backend: str
+    """Its sandbox backend."""
+
+
 def examples(
     folder: Annotated[Path, Argument(help="The directory of the examples.")] = Path(
         __file__
@@ -257,7 +275,15 @@ def examples(
 ) -> None:
     """Start a server, run the examples on it, and show their results."""
     loaded = load_examples(folder)
-    server = Launcher(_server_settings(data, port), print_progress)
+    try:
+        backend = check_sandbox(load_settings(None, data, {}))
+    except SandboxRefusal as refusal:
+        raise Exit(_run_without_sandbox(folder, loaded, refusal.__notes__)) from refusal
+    if backend == UNSAFE:
+        notes = ["Cause: sandbox.backend is unsafe-none."]
+        raise Exit(_run_without_sandbox(folder, loaded, notes))
+    load = partial(load_settings, None, data, {"gateway": {"port": _choose_port(port)}})
+    server = Launcher(load({}), print_progress)
     stop_requested = threading.Event()
 
     def request_stop() -> None:
@@ -270,12 +296,14 @@ def examples(
     ):
         try:
             print_progress(f"Starting Accord in {server.layout.root}")
+            server.settings = choose_isolation(load, backend)
             server.start()
-            exit_code = (
-                1
-                if stop_requested.is_set()
-                else _run_all(server.url, folder, loaded, stop_requested)
-            )
+            if stop_requested.is_set():
+                raise Exit(1)
+            if backend == LANDLOCK:
+                print_progress(server.layout.read_isolation_warning())
+            target = Server(server.url, os.environ.get("ACCORD_TOKEN", ""), backend)
+            exit_code = _run_all(target, folder, loaded, stop_requested)
             if not stop_requested.is_set():
                 print(f"\nThe website is at {server.url}", flush=True)
                 _keep_serving(stop_requested)
@@ -284,26 +312,48 @@ def examples(
     raise Exit(exit_code)
 
 
-def _server_settings(data: Path | None, port: int) -> Any:
-    if not is_port_free("127.0.0.1", port):
-        taken, port = port, find_free_ports(3)[0]  # the debug service takes the last
-        print_progress(f"Port {taken} is in use, so the port is {port}")
-    return load_settings(None, data, {"gateway": {"port": port}})
+def _choose_port(port: int) -> int:
+    if is_port_free("127.0.0.1", port):
+        return port
+    free_port = find_free_ports(3)[0]  # the debug service takes the last
+    print_progress(f"Port {port} is in use, so the port is {free_port}")
+    return free_port
+
+
+def _run_without_sandbox(
+    folder: Path, loaded: Mapping[str, AnyExample], notes: Sequence[str]
+) -> int:
+    """Run the harmless examples, and return the exit code.
+
+    The server is temporary. The user's own could have waiting tasks, which must not run without a sandbox.
+    """
+    first_line = "This machine has no sandbox, so only the harmless examples run, without one."
+    print(first_line, *notes, sep="\n  ", flush=True)
+    with temporary_server(NO_SANDBOX_SETTINGS) as (url, token):
+        exit_code = _run_all(Server(url, token, UNSAFE), folder, loaded, threading.Event())
+    print(
+        "\nFor the website and your own programs, if you trust them: accord up --unsafe-no-sandbox"
+        "\nThese examples ran without a sandbox."
+    )
+    return exit_code
 
 
 def _run_all(
-    url: str, directory: Path, loaded: Mapping[str, AnyExample], stop_requested: threading.Event
+    server: Server,
+    directory: Path,
+    loaded: Mapping[str, AnyExample],
+    stop_requested: threading.Event,
 ) -> int:
-    """Run all examples, print the table and return the exit code."""
-    with Client(url) as client:
+    """Run all examples that can run here, print the table and return the exit code."""
+    with Client(server.url, server.token) as client:
         installed = client.languages()
         print_progress(f"Running {len(loaded)} examples. Languages here: {', '.join(installed)}")
         waiters: list[Callable[[], ExampleResult]] = []
         for name in _submission_order(loaded):
-            if missing := _list_languages(loaded[name]).difference(installed):
-                waiters.append(partial(_skip_example, name, missing))
+            if reason := _find_skip_reason(loaded[name], installed, server.backend):
+                waiters.append(partial(_skip_example, name, reason))
             else:
-                waiters.append(start_example(client, directory / name, name, loaded[name]))
+                waiters.append(start_example(server, client, directory / name, loaded[name]))
         outcomes: list[ExampleResult] = []
         for wait in waiters:
             if stop_requested.is_set():
@@ -312,11 +362,23 @@ def _run_all(
             outcomes.append(outcome)
             suffix = " (skipped)" if outcome.skip_reason else ""
             print_progress(f"{len(outcomes)}/{len(loaded)} {outcome.name}{suffix}")
-    _print_results(url, outcomes)
+    _print_results(outcomes)
+    if server.backend != UNSAFE:  # that server is about to stop
+        _print_pages(server.url, outcomes)
     unexpected = [outcome for outcome in outcomes if not outcome.as_expected]
     for outcome in unexpected:
         print_progress(f"{outcome.name} should have ended as {outcome.expectation}")
     return 1 if unexpected else 0
+
+
+def _find_skip_reason(example: AnyExample, installed: Collection[str], backend: str) -> str:
+    if backend == UNSAFE and not example.harmless:
+        return "Only a sandbox makes this safe to run."
+    isolation = ISOLATION_LEVEL_BY_BACKEND.get(backend, "")
+    return "; ".join(
+        f"{PRESETS[language].title} is not installed. {install_hint(language, isolation)}"
+        for language in sorted(_list_languages(example).difference(installed))
+    )
 
 
 def _list_languages(example: AnyExample) -> set[str]:
@@ -330,11 +392,7 @@ def _list_languages(example: AnyExample) -> set[str]:
     return {language for language in languages if language}
 
 
-def _skip_example(name: str, missing_languages: set[str]) -> ExampleResult:
-    reasons = [
-        f"{PRESETS[language].title} is not installed. {install_hint(language)}"
-        for language in sorted(missing_languages)
-    ]
+def _skip_example(name: str, reason: str) -> ExampleResult:
     return ExampleResult(
         name=name,
         as_expected=True,
@@ -342,7 +400,7 @@ def _skip_example(name: str, missing_languages: set[str]) -> ExampleResult:
         status="skipped",
         verdict="",
         seconds=None,
-        skip_reason="; ".join(reasons),
+        skip_reason=reason,
     )
 
 
@@ -353,20 +411,21 @@ def _submission_order(loaded: Mapping[str, AnyExample]) -> list[str]:
 
 
 def start_example(
-    client: Client, directory: Path, name: str, example: AnyExample
+    server: Server, client: Client, directory: Path, example: AnyExample
 ) -> Callable[[], ExampleResult]:
     """Submit an example, and return a function that waits for its result."""
+    name = directory.name
     if isinstance(example, BatchExample):
         batch = client.create_batch(name=name, **example.batch.submit_arguments(directory))
         return lambda: evaluate_batch(
             client, example, client.wait_batch(batch.id, BATCH_TIMEOUT_SECONDS)
         )
     if isinstance(example, ClientExample):
-        return lambda: run_client_example(client.url, example, directory)
+        return lambda: run_client_example(server, example, directory)
     if isinstance(example, ProblemExample):
         return lambda: run_problem_example(client, example, directory)
     if isinstance(example, EvaluationExample):
-        return lambda: run_evaluation_example(client.url, example, directory)
+        return lambda: run_evaluation_example(server, example, directory)
     task = client.submit(name=name, **example.submit_arguments(directory))
     return lambda: evaluate_task(example, client.wait(task.id, EXAMPLE_TIMEOUT_SECONDS))
 
@@ -450,16 +509,22 @@ def run_problem_example(client: Client, example: ProblemExample, directory: Path
     )
 
 
-def run_evaluation_example(url: str, example: EvaluationExample, directory: Path) -> ExampleResult:
+def run_evaluation_example(
+    server: Server, example: EvaluationExample, directory: Path
+) -> ExampleResult:
     """Run ``accord eval`` and compare the number of samples that pass."""
     clock = SystemClock()
     start = clock.monotonic()
     files = [str(directory / name) for name in (example.problems, example.samples)]
     with tempfile.TemporaryDirectory() as scratch:
-        options = ["--url", url, "--quiet", "--json", "--output", f"{scratch}/results.jsonl"]
+        options = ["--url", server.url, "--quiet", "--json", "--output", f"{scratch}/results.jsonl"]
         argv = [sys.executable, "-m", "accord", "eval", *files, *options]
         process = subprocess.run(
-            argv, stdout=subprocess.PIPE, check=False, timeout=BATCH_TIMEOUT_SECONDS
+            argv,
+            stdout=subprocess.PIPE,
+            check=False,
+            timeout=BATCH_TIMEOUT_SECONDS,
+            env={**os.environ, "ACCORD_TOKEN": server.token},
         )
     summary = json.loads(process.stdout or "{}")
     return ExampleResult(
@@ -470,14 +535,14 @@ def run_evaluation_example(url: str, example: EvaluationExample, directory: Path
         verdict="{passed} of {samples} samples pass".format(**summary) if summary else "",
         seconds=clock.monotonic() - start,
         first_line=f"pass@1 {summary['pass@1']:.4f}" if summary else "",
-        page=summary.get("page", "").removeprefix(url),
+        page=summary.get("page", "").removeprefix(server.url),
     )
 
 
-def run_client_example(url: str, example: ClientExample, directory: Path) -> ExampleResult:
+def run_client_example(server: Server, example: ClientExample, directory: Path) -> ExampleResult:
     """Run a client script and compare its output with the example's expectation."""
     clock = SystemClock()
-    with _server_for(url, example) as (server_url, token):
+    with _server_for(server, example) as (server_url, token):
         start = clock.monotonic()
         argv = [sys.executable, str(directory / example.client), server_url]
         env = {**os.environ, "ACCORD_TOKEN": token}
@@ -503,18 +568,20 @@ def run_client_example(url: str, example: ClientExample, directory: Path) -> Exa
     )
 
 
-def _server_for(url: str, example: ClientExample) -> AbstractContextManager[tuple[str, str]]:
+def _server_for(server: Server, example: ClientExample) -> AbstractContextManager[tuple[str, str]]:
     """Return a context manager for the URL and token that a client script should use.
 
-    The server at ``url`` denies network access, so a script that needs it gets a temporary server. Network
+    The main server denies network access, so a script that needs it gets a temporary server. Network
     settings in the environment take precedence over ours.
     """
     if not example.network:
-        return nullcontext((url, os.environ.get("ACCORD_TOKEN", "")))
+        return nullcontext((server.url, server.token))
     has_network_settings = any(
         name.startswith(("ACCORD_POLICY_NETWORK", "ACCORD_SANDBOX_NETWORK")) for name in os.environ
     )
-    return temporary_server({} if has_network_settings else _NETWORK_SETTINGS)
+    settings = {} if has_network_settings else _NETWORK_SETTINGS
+    sandbox = {**settings.get("sandbox", {}), "backend": server.backend}
+    return temporary_server({**settings, "sandbox": sandbox})
 
 
 def _first_line(task: Task) -> str:
@@ -564,7 +631,7 @@ def _describe(outcome: ExampleResult) -> str:
     return "; ".join(filter(None, (outcome.first_line, details)))
 
 
-def _print_results(url: str, outcomes: Sequence[ExampleResult]) -> None:
+def _print_results(outcomes: Sequence[ExampleResult]) -> None:
     rows = [
         (
             "-" if outcome.skip_reason else "✓" if outcome.as_expected else "✗",
@@ -579,6 +646,9 @@ def _print_results(url: str, outcomes: Sequence[ExampleResult]) -> None:
     for reason in dict.fromkeys(outcome.skip_reason for outcome in outcomes if outcome.skip_reason):
         names = [outcome.name for outcome in outcomes if outcome.skip_reason == reason]
         print(f"\nSkipped {', '.join(names)}:\n  {reason}")
+
+
+def _print_pages(url: str, outcomes: Sequence[ExampleResult]) -> None:
     pages = [outcome for outcome in outcomes if outcome.page]
     if pages:
         print()

@@ -11,8 +11,11 @@ and the calls' numbers.
 from __future__ import annotations
 
 import ctypes
+import errno
 import fcntl
 import os
+import select
+import stat
 import struct
 
 from accord.syscall_numbers import SYSCALL_NUMBERS
@@ -39,6 +42,9 @@ _MOUNT_ATTR_IDMAP = 0x10_0000
 _MOUNT_ATTR_NOSUID = 2
 _MOUNT_ATTR_NODEV = 4
 _AT_RECURSIVE = 0x8000
+_UNAVAILABLE_CALL_ERRORS = (errno.ENOSYS, errno.EPERM)
+"""The seccomp filters of older container engines return EPERM for calls that they do not know."""
+_EXIT_POLL_MS = 5
 
 _libc = ctypes.CDLL(None, use_errno=True)
 
@@ -61,14 +67,75 @@ def is_sealed(fd: int) -> bool:
         return False
 
 
+def has_pidfds() -> bool:
+    """Return whether ``pidfd_open(2)`` works. gVisor and Linux before 5.3 lack it."""
+    pidfd = pidfd_open(os.getpid())
+    try:
+        return not _is_proc_directory(pidfd)
+    finally:
+        os.close(pidfd)
+
+
 def pidfd_open(pid: int) -> int:
-    """Return a close-on-exec descriptor of the process, which becomes readable when it exits."""
-    return _syscall(SYSCALL_NUMBERS["pidfd_open"], pid, 0)
+    """Return a close-on-exec descriptor of the process. Raises ProcessLookupError if there is none.
+
+    Without the system call, this opens the process's directory in /proc, which also stays bound to that
+    process. Such a descriptor cannot be polled, so wait for it with ``wait_for_exit``.
+    """
+    try:
+        return _syscall(SYSCALL_NUMBERS["pidfd_open"], pid, 0)
+    except OSError as error:
+        if error.errno not in _UNAVAILABLE_CALL_ERRORS:
+            raise
+    try:
+        return os.open(f"/proc/{pid}", os.O_RDONLY | os.O_DIRECTORY)
+    except FileNotFoundError as error:
+        raise ProcessLookupError(errno.ESRCH, os.strerror(errno.ESRCH)) from error
 
 
 def pidfd_send_signal(pidfd: int, signum: int) -> None:
     """Signal the process. Raises ProcessLookupError if it has been reaped."""
-    _syscall(SYSCALL_NUMBERS["pidfd_send_signal"], pidfd, signum, 0, 0)
+    try:
+        _syscall(SYSCALL_NUMBERS["pidfd_send_signal"], pidfd, signum, 0, 0)
+    except OSError as error:
+        # The directory names a pid of its own /proc, which must be this process's too.
+        is_host_process = os.fstat(pidfd).st_dev == os.stat("/proc").st_dev  # noqa: PTH116
+        if not (error.errno in _UNAVAILABLE_CALL_ERRORS and is_host_process):
+            raise
+        pid = _read_live_pid(pidfd)
+        if pid is None:
+            raise ProcessLookupError(errno.ESRCH, os.strerror(errno.ESRCH)) from error
+        os.kill(pid, signum)
+
+
+def wait_for_exit(pidfd: int, timeout: float) -> bool:
+    """Return whether the process exits within ``timeout`` seconds."""
+    poll = select.poll()
+    if not _is_proc_directory(pidfd):
+        poll.register(pidfd, select.POLLIN)
+        return bool(poll.poll(timeout * 1000))
+    for _ in range(int(timeout * 1000 / _EXIT_POLL_MS)):
+        if _read_live_pid(pidfd) is None:
+            return True
+        poll.poll(_EXIT_POLL_MS)
+    return _read_live_pid(pidfd) is None
+
+
+def _is_proc_directory(pidfd: int) -> bool:
+    return stat.S_ISDIR(os.fstat(pidfd).st_mode)
+
+
+def _read_live_pid(proc_directory_fd: int) -> int | None:
+    """Return the pid of the process that has this directory in /proc, or None if it has exited."""
+    try:
+        with os.fdopen(os.open("stat", os.O_RDONLY, dir_fd=proc_directory_fd), "rb") as file:
+            text = file.read()
+    except (FileNotFoundError, ProcessLookupError):
+        return None
+    pid = int(text.partition(b" ")[0] or 0)
+    state = text.rpartition(b")")[2].lstrip()[:1]
+    # gVisor shows a reaped process as pid 0.
+    return pid if pid > 0 and state not in b"ZX" else None
 
 
 def sync_file_system(path: str) -> None:

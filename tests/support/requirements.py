@@ -19,8 +19,8 @@ import pytest
 
 from accord.core.model.errors import Unavailable
 from accord.programs.locate import PROGRAMS, find_program
-from accord.sandbox.launch.backends import can_mount
 from accord.sandbox.launch.landlock import MIN_LANDLOCK_VERSION, landlock_version
+from accord.sandbox.uids import can_mount
 from tests.support.paths import ROOT
 
 NODE_MODULES = ROOT / "tests/support/node/node_modules"

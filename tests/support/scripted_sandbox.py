@@ -199,6 +199,10 @@ class ScriptedSandboxProvider:
         """A placeholder directory that is never read."""
         return "/recorder"
 
+    @property
+    def switches_uid(self) -> bool:
+        return False
+
     def isolation(self) -> Isolation:
         return self._isolation
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import os
 
-from accord.boot.services import UIDS_PER_EXECUTOR
+from accord.sandbox.uids import UIDS_PER_EXECUTOR
 
 _WORKER = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw"))
 

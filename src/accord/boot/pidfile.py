@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import select
 import signal
 from pathlib import Path
 
@@ -43,7 +42,10 @@ def identify_process(pid: int) -> ProcessIdentity | None:
 
 
 def _boot_id() -> str:
-    return Path("/proc/sys/kernel/random/boot_id").read_text(encoding="ascii").strip()
+    try:
+        return Path("/proc/sys/kernel/random/boot_id").read_text(encoding="ascii").strip()
+    except FileNotFoundError:  # gVisor has only the time of the boot
+        return Path("/proc/stat").read_text(encoding="ascii").partition("btime")[2].split()[0]
 
 
 def is_alive(identity: ProcessIdentity) -> bool:
@@ -70,9 +72,7 @@ def wait_for_exit(identity: ProcessIdentity, timeout: float) -> bool:
     if pidfd is None:
         return True
     try:
-        poll = select.poll()
-        poll.register(pidfd, select.POLLIN)
-        return bool(poll.poll(timeout * 1000))
+        return syscalls.wait_for_exit(pidfd, timeout)
     finally:
         os.close(pidfd)
 

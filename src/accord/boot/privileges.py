@@ -24,6 +24,7 @@ from accord.boot import mount_view, uwsgi
 from accord.boot.data_dir import DataLayout
 from accord.config import Settings, debug_service_settings, local_judicator_address
 from accord.core.model.errors import Unavailable
+from accord.sandbox.uids import can_switch_uids
 from accord.tls.credentials import Credentials, node_directory, website_files
 
 UNPRIVILEGED_SERVICES = ("judicator", "gateway", "proxy")
@@ -129,6 +130,8 @@ def _prepare(needs: _Needs, own_dir: Path, uid: int) -> str:
     """
     if uid < 1:
         return "executor.first_uid must be at least 2."
+    if not can_switch_uids(uid, 1):
+        return f"Root cannot change to the uid {uid} here."
     for module in (accord, msgspec, ctypes):
         if (file := module.__file__) and not all(
             map(_is_world_readable, (Path(file), Path(file).parent))

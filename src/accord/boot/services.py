@@ -29,7 +29,6 @@ from accord.config import (
 )
 from accord.core.model.errors import AccordError, Unavailable
 from accord.core.model.ids import Digest
-from accord.core.scheduling.executor import MAX_SLOTS, SETUP_SLOT
 from accord.disk import replace_file
 from accord.ports.clock import Clock
 
@@ -40,13 +39,6 @@ SERVICE_NAMES = ("etcd", "mongodb", "judicator", "executor", "gateway")
 """The services that a node can run, as named on the command line."""
 POOL_SHUTDOWN_GRACE_SECONDS = 20.0
 """Time for an autoscaled pool's executors to exit, in addition to the drain time."""
-UIDS_PER_EXECUTOR = SETUP_SLOT + MAX_SLOTS
-"""The distance between the ``first_uid`` of executors on one machine, which must not share any uid.
-
-Each of an executor's sandbox slots has its own uid. A command that runs tasks without a server
-takes its first uid from the executor's last slots, and needs a range of its own above that. This
-distance covers both ranges.
-"""
 HEARTBEAT_TIMEOUT_SECONDS = 15.0
 """An executor without a heartbeat for this long is considered hung."""
 

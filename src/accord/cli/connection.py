@@ -11,6 +11,7 @@ import warnings
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from pathlib import Path
+from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, TypeVar
 from urllib.parse import urlsplit
 
@@ -146,22 +147,30 @@ def data_dir_layout(data: Path | None) -> DataLayout:
     return DataLayout((data or default_data_dir()).absolute())
 
 
-def load_settings(config: Path | None, data: Path | None, overrides: Mapping[str, Any]) -> Settings:
+def load_settings(
+    config: Path | None,
+    data: Path | None,
+    overrides: Mapping[str, Any],
+    defaults: Mapping[str, Any] = MappingProxyType({}),
+) -> Settings:
     """Return the settings from the config file, environment and options, for a command that uses
     the data directory.
 
     Raises Corrupt if the directory is in the pre-release format.
     """
-    settings = merge_settings(config, data, overrides)
+    settings = merge_settings(config, data, overrides, defaults)
     data_dir_layout(Path(settings.data)).check_format()
     return settings
 
 
 def merge_settings(
-    config: Path | None, data: Path | None, overrides: Mapping[str, Any]
+    config: Path | None,
+    data: Path | None,
+    overrides: Mapping[str, Any],
+    defaults: Mapping[str, Any] = MappingProxyType({}),
 ) -> Settings:
     """Merge the config file, environment variables and options. The data directory is made absolute."""
-    settings = load(config, os.environ, overrides)
+    settings = load(config, os.environ, overrides, defaults)
     data_dir = data or (Path(settings.data) if settings.data else default_data_dir())
     return msgspec.structs.replace(settings, data=str(data_dir.absolute()))
 

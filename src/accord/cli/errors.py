@@ -84,7 +84,7 @@ def _discard_stdout() -> None:
 
 
 def report_error(error: Exception) -> int:
-    """Print the error as one line on stderr and return the exit code."""
+    """Print the error as one line on stderr, and a line for each of its notes. Return the exit code."""
     from accord.boot.errors import BootError
     from accord.client import (
         AccordClientError,
@@ -112,6 +112,8 @@ def report_error(error: Exception) -> int:
         return EXIT_UNAVAILABLE if isinstance(error, Unreachable | Unavailable) else EXIT_FAILURE
     if isinstance(error, AccordError | BootError | CliError):
         print_error(error.message if isinstance(error, AccordError) else str(error))
+        for note in getattr(error, "__notes__", ()):
+            print(f"  {escape_unprintable(' '.join(note.split()))}", file=sys.stderr)
         return error.exit_code if isinstance(error, CliError) else EXIT_FAILURE
     if isinstance(error, UnicodeDecodeError | UnicodeEncodeError):
         excerpt = error.object[error.start : error.end]  # the text around it may be secret

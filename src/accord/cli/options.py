@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import os
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Annotated, Any
 
@@ -132,6 +132,15 @@ Data = Annotated[
         show_default=False,
     ),
 ]
+UnsafeNoSandbox = Annotated[
+    bool,
+    Option(
+        "--unsafe-no-sandbox",
+        help="Run programs without a sandbox. They can then do everything that you can.",
+    ),
+]
+NO_SANDBOX_SETTINGS: Mapping[str, Any] = {"sandbox": {"backend": "unsafe-none"}}
+"""What ``--unsafe-no-sandbox`` sets."""
 Config = Annotated[
     Path | None,
     Option(

@@ -25,7 +25,8 @@ from accord.executor.service import ExecutorService
 from accord.executor.workers.launcher import ProcessLauncher
 from accord.metrics.endpoint import serve_metrics
 from accord.rpc.discovery import connect_many, open_judicator_discovery
-from accord.sandbox.diagnose import explain_weak_isolation, inspect_host
+from accord.sandbox.diagnose import explain_weak_isolation
+from accord.sandbox.obstacles import inspect_host
 
 APPS: list[Callable[..., AbstractContextManager[None]]] = [
     workspaces.serve,
@@ -103,7 +104,8 @@ def run(settings: Settings, stop: threading.Event, heartbeat: Path) -> None:
 
 def _record_isolation_warning(settings: Settings, isolation: Isolation) -> None:
     """Log a warning if the sandbox's isolation is weak, and write it to a file for Boot to print."""
-    warning = explain_weak_isolation(isolation, settings.judicator.min_isolation, inspect_host())
+    machine = inspect_host(settings.sandbox, settings.executor.first_uid)
+    warning = explain_weak_isolation(isolation, settings.judicator.min_isolation, machine)
     DataLayout(Path(settings.data)).isolation_warning_file.write_text(warning, encoding="utf-8")
     if warning:
         _log.warning("Isolation is weak", extra={"action": "weak_isolation", "reason": warning})

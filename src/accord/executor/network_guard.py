@@ -5,7 +5,6 @@ Such a sandbox shares the host's network, so only a firewall that matches sandbo
 
 from __future__ import annotations
 
-import os
 import socket
 import threading
 from collections.abc import Sequence
@@ -40,13 +39,13 @@ def check_firewall(provider: SandboxProvider, judicators: Sequence[str], uids: r
         )
         raise SandboxError(
             f"sandbox.network is on, but programs with network can reach {target}. They could take over "
-            f"the cluster. {_firewall_advice(uids)} If you trust all users, set sandbox.network_unguarded "
-            "to start the executor anyway."
+            f"the cluster. {_firewall_advice(provider, uids)} If you trust all users, set "
+            "sandbox.network_unguarded to start the executor anyway."
         )
 
 
-def _firewall_advice(uids: range) -> str:
-    if os.geteuid() != 0:
+def _firewall_advice(provider: SandboxProvider, uids: range) -> str:
+    if not provider.switches_uid:
         return (
             "Run the executor as root. Otherwise, programs have the uid of the executor, and a "
             "firewall cannot tell them apart."

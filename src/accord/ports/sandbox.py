@@ -235,6 +235,10 @@ class SandboxProvider(Protocol):
         ``output.*`` files are the hooks for Node.js and Ruby.
         """
 
+    @property
+    def switches_uid(self) -> bool:
+        """True if each slot has a host uid of its own. Otherwise sandboxes have the executor's."""
+
     def isolation(self) -> Isolation:
         """Return this machine's isolation level and self-test results. Cached."""
 

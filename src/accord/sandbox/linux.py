@@ -63,7 +63,7 @@ from accord.sandbox.launch.backends import (
     UNSAFE,
     BackendSelector,
 )
-from accord.sandbox.launch.bwrap import BwrapLauncher, Spawner, StartedSandbox
+from accord.sandbox.launch.bwrap import BwrapLauncher, Spawner, StartedSandbox, is_world_readable
 from accord.sandbox.launch.mounts import BwrapFeatures
 from accord.sandbox.pool import PoolKey, RunningSandbox, SandboxPool, pool_key
 from accord.sandbox.scratch import ScratchMeter, ScratchSpace, is_usable_disk
@@ -74,6 +74,7 @@ from accord.sandbox.selftest import (
     create_test_image,
     identify_host,
 )
+from accord.sandbox.uids import can_mount, can_switch_uids
 
 _RESPONSE_TIMEOUT_SECONDS = 120.0
 """The timeout for a response from the init. It is enough for the init to write, unpack or list a
@@ -120,7 +121,7 @@ class LinuxSandboxProvider:
     """Creates sandboxes with the strongest backend that works on this machine.
 
     Archives and large working directories are in ``temp_dir``.
-    When running as root, each slot gets its own uid, starting at
+    If this process can change to other uids, each slot gets its own, starting at
     ``first_uid``. With ``reuse_self_test``, a self-test that the same bubblewrap sandbox has passed since
     the machine booted is not repeated.
     """
@@ -145,7 +146,7 @@ class LinuxSandboxProvider:
         self._temp_dir = temp_dir
         self._accounting = choose_accounting(settings.cgroup, clock)
         self._copy_ups = CopyUpMonitor()
-        self._spawner = Spawner()
+        self._spawner = Spawner(switches_uids=can_switch_uids(first_uid))
         self._backends = BackendSelector(settings, self._spawner, has_cgroup=self._has_cgroup)
         self._pool = SandboxPool(self._start_sandbox, clock)
         self._cpu_allocator = CpuAllocator()
@@ -238,6 +239,10 @@ class LinuxSandboxProvider:
         return self._backends.rejected
 
     @property
+    def switches_uid(self) -> bool:
+        return self._backends.launcher.switches_uid
+
+    @property
     def accounting(self) -> Accounting:
         return self._accounting
 
@@ -326,7 +331,7 @@ class LinuxSandboxProvider:
     def _attack_image(self, directory: str) -> dict[str, str]:
         if (launcher := self.namespace_launcher) is None:
             raise SandboxError(_IMAGES_NEED_BWRAP)
-        with create_test_image(directory) as (image, mounts):
+        with create_test_image(directory, self._uid_for_slot(0)) as (image, mounts):
             return self._attack_sandbox((*mounts, *launcher.interpreter_mounts), image)
 
     def _reuse_or_run(self, name: str, test: Callable[[], dict[str, str]]) -> dict[str, str]:
@@ -455,7 +460,7 @@ class LinuxSandboxProvider:
             key.network and bool(self._settings.allowed_hosts) and not self._settings.network
         )
         started = start(
-            self._uid_for_slot(key.slot),
+            self._choose_uid(key),
             key.disk,
             key.mounts,
             network=key.network and not uses_proxy,
@@ -492,7 +497,34 @@ class LinuxSandboxProvider:
         return msgspec.structs.replace(started, disk_meter=meter)
 
     def _uid_for_slot(self, slot: int) -> int:
-        return self._first_uid + slot if os.geteuid() == 0 else os.geteuid()
+        return self._first_uid + slot if self.switches_uid else os.geteuid()
+
+    def _choose_uid(self, key: PoolKey) -> int:
+        """Return the host uid of a new sandbox. Raises SandboxError."""
+        slot_uid = self._uid_for_slot(key.slot)
+        if not self.switches_uid:
+            return slot_uid
+        uid = slot_uid
+        if self.backend in (LANDLOCK, UNSAFE):
+            # No mount can give another uid a way into the executor's private directories. The sandbox
+            # then has the executor's uid, without capabilities, as under an ordinary user.
+            sources = (Path(mount.source).resolve() for mount in key.mounts)
+            if any(path.exists() and not is_world_readable(str(path)) for path in sources):
+                uid = os.geteuid()
+        elif key.image is not None and not can_mount():
+            # No id-mapped mount can give the layers to the slot's uid, so the sandbox gets their owner's.
+            uid = Path(key.image.directory, key.image.layers[0]).stat().st_uid
+            if uid == 0:
+                raise SandboxError(
+                    "The files of this task's image belong to root. Install it again."
+                )
+        has_firewall = self._settings.network and not self._settings.network_unguarded
+        if uid != slot_uid and key.network and has_firewall:
+            raise SandboxError(
+                "This task cannot have its slot's uid, by which the firewall knows it. That needs user "
+                "namespaces, and root with the capability SYS_ADMIN."
+            )
+        return uid
 
     def close(self) -> None:
         with self._lock:

@@ -11,7 +11,6 @@ from __future__ import annotations
 
 import contextlib
 import os
-import select
 import signal
 import threading
 from collections.abc import Callable, Collection, Mapping, Sequence
@@ -233,7 +232,7 @@ class RunningSandbox:
         """Kill the init and wait for it. It is the last process of its pid namespace to exit."""
         self.kill()
         if not all(
-            wait_for_exit(fd, _EXIT_TIMEOUT_SECONDS)
+            syscalls.wait_for_exit(fd, _EXIT_TIMEOUT_SECONDS)
             for fd in (self.started.pidfd, self.started.launcher_pidfd)
         ):
             raise SandboxError(
@@ -256,13 +255,6 @@ class RunningSandbox:
         ):
             os.close(fd)
         self.started.disk_meter.close()
-
-
-def wait_for_exit(pidfd: int, timeout: float) -> bool:
-    """Return whether the process exits within ``timeout`` seconds."""
-    poll = select.poll()
-    poll.register(pidfd, select.POLLIN)
-    return bool(poll.poll(timeout * 1000))
 
 
 IDLE_TTL_SECONDS = 120.0

@@ -189,6 +189,6 @@ def _open_directory(path: Path) -> Iterator[int]:
 def _delete_tree(path: Path) -> None:
     """Delete files that a sandbox has left. Coreutils follow no link, and cope with any depth."""
     remove = ["rm", "-rf", "--", str(path)]
-    if subprocess.run(remove, check=False, stderr=subprocess.DEVNULL).returncode and os.geteuid():
+    if subprocess.run(remove, check=False, stderr=subprocess.DEVNULL).returncode:
         for argv in (["chmod", "-R", "u+rwX", "--", str(path)], remove):
             subprocess.run(argv, check=False)

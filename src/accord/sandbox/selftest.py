@@ -28,6 +28,7 @@ from accord.core.model.limits import MIB, Limits
 from accord.ports.sandbox import Command, CommandResult, ImageRoot, Mount, OutputSink, Sandbox
 from accord.sandbox.guest.attacks import (
     ATTACKS,
+    BECOME_ROOT_ATTACK,
     KILL_ATTACK,
     PACKET_ATTACK,
     ROOT_ATTACKS,
@@ -91,7 +92,7 @@ class SelfTest:
                 sandbox,
                 targets._replace(victim_pid=attack_pid, init_pid=self.init_pid, link_prefix="link"),
             )
-            if attack_victim is not None and _wait_readable(attack_victim.pidfd, 0):
+            if attack_victim is not None and syscalls.wait_for_exit(attack_victim.pidfd, 0):
                 # The victim is dead, so the attack succeeded, whatever the sandbox reported.
                 inside[KILL_ATTACK] = ""
             inside[PACKET_ATTACK] = _check_packet(udp, targets, 0.0)
@@ -100,6 +101,10 @@ class SelfTest:
             )
             if outside.get(PACKET_ATTACK) == "":
                 outside[PACKET_ATTACK] = _check_packet(udp, targets, _TIMEOUT_SECONDS)
+        if self.uid == 0 and inside[BECOME_ROOT_ATTACK] == "":
+            # Root could not change to another uid, so its programs have uid 0, without capabilities.
+            del inside[BECOME_ROOT_ATTACK]
+            outside[BECOME_ROOT_ATTACK] = "there is no other uid"
         return _evaluate_attacks({n: e for n, e in inside.items() if n not in harmless}, outside)
 
     def _run_inside(self, sandbox: TestedSandbox, targets: AttackTargets) -> dict[str, str]:
@@ -169,8 +174,8 @@ outlive a killed executor.
 
 
 @contextlib.contextmanager
-def create_test_image(parent: str) -> Iterator[tuple[ImageRoot, list[Mount]]]:
-    """Yield an image under ``parent``, and the mounts with which the attacks can run in it."""
+def create_test_image(parent: str, owner: int) -> Iterator[tuple[ImageRoot, list[Mount]]]:
+    """Yield an image of ``owner`` under ``parent``, and the mounts with which the attacks can run in it."""
     with tempfile.TemporaryDirectory(prefix="self-test-", dir=parent) as directory:
         layer = Path(directory, "layer")
         (layer / "test").mkdir(parents=True)
@@ -180,6 +185,9 @@ def create_test_image(parent: str) -> Iterator[tuple[ImageRoot, list[Mount]]]:
         system_dirs = [path for name in ("usr", *SYSTEM_DIRS) if (path := Path("/", name)).exists()]
         for path in filter(Path.is_symlink, system_dirs):
             (layer / path.name).symlink_to(path.readlink())
+        if owner != os.geteuid():
+            for path in (layer, layer / "test"):
+                os.chown(path, owner, owner)
         mounts = [Mount(source=str(path)) for path in system_dirs if not path.is_symlink()]
         if Path("/etc/alternatives").exists():
             mounts.append(Mount(source="/etc/alternatives"))
@@ -215,7 +223,7 @@ def identify_host() -> tuple[object, ...]:
 def _kill_and_close(pidfd: int) -> None:
     with contextlib.suppress(ProcessLookupError):
         syscalls.pidfd_send_signal(pidfd, signal.SIGKILL)
-    _wait_readable(pidfd)
+    syscalls.wait_for_exit(pidfd, _TIMEOUT_SECONDS)
     os.close(pidfd)
 
 

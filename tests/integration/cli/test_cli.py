@@ -9,7 +9,7 @@ import sys
 from pathlib import Path
 
 import pytest
-from examples.run import ClientExample, ExpectedLines, run_client_example
+from examples.run import ClientExample, ExpectedLines, Server, run_client_example
 
 from accord.cli import errors
 from accord.cli.admin.launcher import find_free_ports
@@ -48,7 +48,7 @@ def test_client_example_is_checked_or_skipped_with_a_reason(
     (tmp_path / "client.py").write_text(f"import sys\n{program}\n")
     expect = ExpectedLines(lines=("http://127.0.0.1:1",))
     example = ClientExample(title="x", client="client.py", expect=expect)
-    outcome = run_client_example("http://127.0.0.1:1", example, tmp_path)
+    outcome = run_client_example(Server("http://127.0.0.1:1", "", "auto"), example, tmp_path)
     assert (outcome.as_expected, outcome.status, outcome.skip_reason) == (fine, status, skipped)
 
 

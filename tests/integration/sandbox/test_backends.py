@@ -1,4 +1,4 @@
-"""Backend selection, the isolation that each backend reports, and advice for improving it."""
+"""Backend selection, and the isolation that each backend reports."""
 
 from __future__ import annotations
 
@@ -15,21 +15,13 @@ from accord.clock import SystemClock
 from accord.config import SandboxSettings
 from accord.core.model.errors import SandboxError
 from accord.core.model.limits import MIB
-from accord.core.scheduling.executor import Isolation
 from accord.ports.sandbox import Mount
-from accord.sandbox.accounting.procfs import descendants, fair_niceness
-from accord.sandbox.diagnose import (
-    HostFacts,
-    accounting_advice,
-    backend_advice,
-    diagnose,
-    explain_weak_isolation,
-    inspect_host,
-)
+from accord.sandbox.accounting.procfs import fair_niceness
+from accord.sandbox.guest.process_tree import descendants
 from accord.sandbox.launch import backends, landlock
 from accord.sandbox.launch.bwrap import BwrapLauncher
 from accord.sandbox.linux import LinuxSandboxProvider
-from accord.sandbox.pool import wait_for_exit
+from accord.syscalls import wait_for_exit
 from tests.support.suites.sandbox_suite import DISK_BYTES, bash, open_sandbox, python
 from tests.support.uids import FIRST_UID
 
@@ -93,11 +85,11 @@ def test_mounts_are_reachable_without_a_user_namespace():
 
 def test_nothing_runs_if_no_backend_is_available(no_user_namespaces, monkeypatch):
     monkeypatch.setattr(backends, "can_mount", lambda: False)
-    monkeypatch.setattr(landlock, "landlock_version", lambda: 3)
+    monkeypatch.setattr(landlock, "landlock_version", lambda: 1)
     provider = make_provider()
     try:
         with pytest.raises(
-            SandboxError, match=r"cannot run programs.*uid map.*SYS_ADMIN.*Linux 6\.12"
+            SandboxError, match=r"No sandbox works.*uid map.*SYS_ADMIN.*Landlock is older"
         ):
             provider.open(0, MIB)
     finally:
@@ -182,8 +174,6 @@ from accord.sandbox.linux import LinuxSandboxProvider
 from accord.clock import SystemClock
 from accord.config import SandboxSettings
 from accord.core.model.limits import Limits
-from accord.core.scheduling.executor import Isolation
-from accord.sandbox.diagnose import explain_weak_isolation
 from accord.ports.sandbox import Command
 settings = SandboxSettings(backend="landlock", scratch=sys.argv[1])
 box = LinuxSandboxProvider(settings, SystemClock(), int(sys.argv[2])).open(0, 1 << 20)
@@ -303,125 +293,3 @@ for number in range(1000000): os.close(os.open(str(number), os.O_CREAT))
             assert ran.limit == "disk", ran
     finally:
         provider.close()
-
-
-# -- advice ----------------------------------------------------------------------------------
-
-UBUNTU = HostFacts(
-    sysctls={"kernel.apparmor_restrict_unprivileged_userns": "1"},
-    landlock_version=7,
-    has_systemd=True,
-    has_cgroup_v2=True,
-)
-DOCKER = HostFacts(container="Docker", is_root=True, landlock_version=7)
-
-
-@pytest.mark.parametrize(
-    ("machine", "backend", "commands"),
-    [
-        (UBUNTU, "landlock", ["sudo sysctl -w kernel.apparmor_restrict_unprivileged_userns=0"]),
-        (
-            HostFacts(sysctls={"kernel.unprivileged_userns_clone": "0"}),
-            "",
-            [
-                "sudo sysctl -w kernel.unprivileged_userns_clone=1",
-                "Linux 6.12 or later with 'landlock'",
-            ],
-        ),
-        (
-            HostFacts(sysctls={"user.max_user_namespaces": "0"}, landlock_version=4),
-            "unsafe-none",
-            ["sudo sysctl -w user.max_user_namespaces=15000", "Use Linux 6.12"],
-        ),
-        (DOCKER, "landlock", ["docker run --security-opt seccomp=unconfined", "min_isolation"]),
-        (
-            HostFacts(container="Podman", landlock_version=7),
-            "landlock",
-            ["unmask=ALL", "min_isolation"],
-        ),
-        (HostFacts(container="Kubernetes", landlock_version=7), "", ["procMount: Unmasked"]),
-        (UBUNTU, "bwrap", []),
-        (DOCKER, "bwrap-root", []),
-    ],
-)
-def test_isolation_advice_includes_the_commands(machine, backend, commands):
-    advice = list(backend_advice(machine, backend))
-    assert len(advice) >= len(commands)
-    assert bool(advice) == bool(commands)
-    for command in commands:
-        assert any(command in remedy for _, remedy in advice), advice
-
-
-@pytest.mark.parametrize(
-    ("machine", "command"),
-    [
-        (UBUNTU, "systemd-run --user --scope -p Delegate=yes"),
-        (DOCKER, "-v /sys/fs/cgroup:/sys/fs/cgroup:rw"),
-        (HostFacts(is_root=True), "mount -t cgroup2"),
-        (HostFacts(), "as root"),
-    ],
-)
-def test_accounting_advice_includes_the_command(machine, command):
-    assert command in accounting_advice(machine)
-
-
-@pytest.mark.parametrize(
-    ("machine", "level", "min_isolation", "phrases"),
-    [
-        (UBUNTU, "landlock", "bwrap+poll", ["pending", "install bubblewrap", "AppArmor profile"]),
-        (DOCKER, "landlock", "bwrap+poll", ["pending", "docker run --security-opt"]),
-        (UBUNTU, "bwrap+poll", "bwrap+cgv2", ["pending", "Delegate=yes"]),
-        (UBUNTU, "bwrap+cgv1", "bwrap+cgv2", ["pending", "unified_cgroup_hierarchy"]),
-        (UBUNTU, "landlock", "landlock", []),
-        (UBUNTU, "bwrap+cgv1", "bwrap+poll", []),
-    ],
-)
-def test_weak_isolation_is_explained_for_the_system(machine, level, min_isolation, phrases):
-    text = explain_weak_isolation(Isolation(level=level, reason="why"), min_isolation, machine)
-    assert ("Cause: why." in text) == bool(text) == bool(phrases)
-    assert [phrase for phrase in phrases if phrase not in text] == []
-
-
-def test_a_start_without_cgroups_names_the_risk_and_does_not_advise_root():
-    text = explain_weak_isolation(Isolation(level="bwrap+poll"), "bwrap+poll", DOCKER)
-    assert "page cache" in text
-    assert text.endswith("accord doctor")
-    assert "root" not in text
-
-
-def test_a_slurm_job_gets_no_advice_that_it_cannot_follow(monkeypatch):
-    monkeypatch.setenv("SLURM_JOB_ID", "1")
-    text = explain_weak_isolation(Isolation(level="bwrap+poll"), "bwrap+poll", inspect_host())
-    assert "approximate" in text
-    assert "Slurm job" in text
-    assert "Fix:" not in text
-
-
-@pytest.mark.requires("landlock")
-def test_doctor_diagnoses_ubuntu_userns_restriction(no_user_namespaces, monkeypatch):
-    monkeypatch.setattr(backends, "can_mount", lambda: False)
-    monkeypatch.setattr("accord.sandbox.diagnose.inspect_host", lambda: UBUNTU)
-    checks = diagnose(SandboxSettings(), SystemClock(), FIRST_UID)
-    text = "\n".join(f"{check.topic} {check.detail} {check.remedy}" for check in checks)
-    assert all(check.ok for check in checks), text
-    assert "landlock by landlock" in text
-    assert "apparmor_restrict_unprivileged_userns=0" in text
-
-
-def test_doctor_gives_advice_if_no_backend_works(no_user_namespaces, monkeypatch):
-    monkeypatch.setattr(backends, "can_mount", lambda: False)
-    monkeypatch.setattr(landlock, "landlock_version", lambda: 0)
-    monkeypatch.setattr(
-        "accord.sandbox.diagnose.inspect_host", lambda: HostFacts(container="Docker")
-    )
-    checks = diagnose(SandboxSettings(), SystemClock(), FIRST_UID)
-    assert [check.topic for check in checks if not check.ok] == ["sandbox"]
-    advice = [check.remedy for check in checks if check.topic == "stronger backend"]
-    assert any("docker run" in remedy for remedy in advice)
-    assert any("landlock" in remedy for remedy in advice)
-
-
-def test_host_facts_match_this_machine():
-    facts = inspect_host()
-    assert facts.is_root == (os.geteuid() == 0)
-    assert facts.landlock_version == landlock.landlock_version()

@@ -28,12 +28,11 @@ from accord.ports.sandbox import Command, Mount
 from accord.programs import locate
 from accord.sandbox.accounting import hierarchy
 from accord.sandbox.accounting.cgroup import CgroupManager
-from accord.sandbox.accounting.procfs import descendants
 from accord.sandbox.diagnose import diagnose
+from accord.sandbox.guest.process_tree import descendants
 from accord.sandbox.launch import bwrap
 from accord.sandbox.linux import LinuxSandboxProvider
-from accord.sandbox.pool import wait_for_exit
-from accord.syscalls import pidfd_open
+from accord.syscalls import pidfd_open, wait_for_exit
 from tests.support.leaks import open_descriptors
 from tests.support.requirements import skip_missing_dependency
 from tests.support.suites.sandbox_suite import (
@@ -303,7 +302,7 @@ from accord.sandbox.launch.bwrap import Spawner, find_bwrap
 # Bubblewrap describes its child or an error on standard output, and does not release the child.
 pause = "--unshare-user", "--info-fd", "@1", "--userns-block-fd", "@2"
 argv = find_bwrap(""), "--die-with-parent", *pause, "--bind", "/", "/", "true"
-spawner = Spawner()
+spawner = Spawner(switches_uids=False)
 spawner.spawn(os.getuid(), os.getgid(), argv, [1, 1, 0])
 sys.stdin.read()
 """
@@ -399,13 +398,12 @@ def test_unknown_cgroup_mode_is_rejected():
 
 def test_the_diagnosis_names_every_step():
     checks = diagnose(SETTINGS, SystemClock(), FIRST_UID)
-    assert [check.topic for check in checks if not check.topic.startswith("attack")] == [
-        *("init", "accounting", "backend", "sandbox", "users")
-    ]
-    assert all(check.ok for check in checks)
+    subjects = [check.subject for check in checks if check.subject != "attack"]
+    assert subjects == ["sandbox", "accounting", "users"]
+    assert "error" not in {check.state for check in checks}
     broken = msgspec.structs.replace(SETTINGS, bwrap="/no/such")
-    *_, check = diagnose(broken, SystemClock(), FIRST_UID)
-    assert (check.topic, check.ok) == ("sandbox", False)
+    (check,) = diagnose(broken, SystemClock(), FIRST_UID)
+    assert (check.subject, check.state) == ("sandbox", "error")
     assert "sandbox.bwrap" in check.remedy
 
 

@@ -16,7 +16,7 @@ import psutil
 
 from accord.boot.process import BOOT_PID_ENV_VAR
 from accord.config import ExecutorSettings, JudicatorSettings, NodeSettings, Settings, dump
-from accord.sandbox.accounting.procfs import descendants
+from accord.sandbox.guest.process_tree import descendants
 from tests.support.waiting import poll_until
 
 TIMEOUT_SECONDS = 120.0

@@ -10,7 +10,7 @@ import pytest
 
 from accord.core.model.errors import SandboxError
 from accord.core.model.limits import MIB
-from accord.sandbox.launch.backends import can_mount
+from accord.sandbox.uids import can_mount
 from tests.integration.sandbox import test_reused_sandboxes
 from tests.integration.sandbox.test_sandbox import make_provider
 from tests.support import unprivileged

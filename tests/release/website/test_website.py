@@ -8,7 +8,7 @@ from typing import Any, Literal
 
 import pytest
 from axe_playwright_python.sync_playwright import Axe
-from examples.run import BatchExample, evaluate_batch, load_examples, start_example
+from examples.run import BatchExample, Server, evaluate_batch, load_examples, start_example
 from msgspec.structs import replace
 from playwright.sync_api import Browser, Page, Route, expect
 
@@ -104,7 +104,9 @@ def test_the_mandelbrot_example_is_seen_to_grow_and_ends_as_an_image(
     example = load_examples(EXAMPLES)["mandelbrot"]
     assert isinstance(example, BatchExample)
     with Client(server.url) as client:
-        wait = start_example(client, EXAMPLES / "mandelbrot", "mandelbrot", example)
+        wait = start_example(
+            Server(client.url, "", "auto"), client, EXAMPLES / "mandelbrot", example
+        )
         (batch,) = client.batches(search="mandelbrot")
         page.goto(f"/batches/{batch.id}")
         page.evaluate("window.neverLoadedAnew = true")

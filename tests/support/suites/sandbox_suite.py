@@ -83,6 +83,10 @@ class SingleUserProvider:
     def recorder_dir(self) -> str:
         return self._provider.recorder_dir
 
+    @property
+    def switches_uid(self) -> bool:
+        return self._provider.switches_uid
+
     def isolation(self) -> Isolation:
         return self._provider.isolation()
 

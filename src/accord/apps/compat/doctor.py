@@ -13,7 +13,6 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from accord.apps.compat.runner import read_script
-from accord.cli.admin.doctor import MachineCheck
 from accord.client.errors import AccordClientError
 from accord.client.transport import Transport
 from accord.config import Settings
@@ -22,13 +21,14 @@ from accord.core.model.limits import MIB, Limits
 from accord.executor.probe import create_sandbox_provider
 from accord.executor.toolchains import Toolchains, sandbox_env
 from accord.ports.sandbox import Command
+from accord.sandbox.diagnose import Diagnosis
 
 _SUBJECT = "benchmarks"
 _SCRIPT = "libraries.sh"
 _TIMEOUT_SECONDS = 60.0
 
 
-def check_benchmark_libraries(settings: Settings) -> Iterator[MachineCheck]:
+def check_benchmark_libraries(settings: Settings) -> Iterator[Diagnosis]:
     """Yield the result of checking for the libraries.
 
     The check runs through the server's SandboxFusion API, so that it sees the packages configured for
@@ -44,7 +44,7 @@ def check_benchmark_libraries(settings: Settings) -> Iterator[MachineCheck]:
                 "Start the server, create the environment, and set ACCORD_URL and ACCORD_TOKEN."
             )
             detail = f"the environment {name} could not be checked: {error}"
-            yield MachineCheck(_SUBJECT, "warning", detail, remedy)
+            yield Diagnosis(_SUBJECT, "warning", detail, remedy)
             return
         place = "on this machine"
         output = _run_locally(settings)
@@ -53,9 +53,9 @@ def check_benchmark_libraries(settings: Settings) -> Iterator[MachineCheck]:
             "Only code benchmarks need them. As root, run deploy/benchmark-libraries.sh. "
             "Without root, use an environment: see docs/howto/training/sandboxfusion.md"
         )
-        yield MachineCheck(_SUBJECT, "warning", f"missing {place}: {', '.join(missing)}", remedy)
+        yield Diagnosis(_SUBJECT, "warning", f"missing {place}: {', '.join(missing)}", remedy)
     else:
-        yield MachineCheck(_SUBJECT, "ok", f"all libraries that they assume are {place}")
+        yield Diagnosis(_SUBJECT, "ok", f"all libraries that they assume are {place}")
 
 
 def _run_on_server(url: str) -> str:

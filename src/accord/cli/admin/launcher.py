@@ -12,7 +12,14 @@ import sys
 import tempfile
 import threading
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import ExitStack, closing, contextmanager, suppress
+from contextlib import (
+    AbstractContextManager,
+    ExitStack,
+    closing,
+    contextmanager,
+    nullcontext,
+    suppress,
+)
 from functools import partial
 from pathlib import Path
 from types import MappingProxyType
@@ -28,8 +35,9 @@ from accord.boot.services import SERVICES_BY_ROLE, embedded_services, node_servi
 from accord.boot.signals import ShutdownSignalHandler
 from accord.boot.supervisor import Supervisor
 from accord.boot.uwsgi import check_can_bind, is_port_free
-from accord.cli.connection import load_settings, print_progress
+from accord.cli.connection import load_settings, merge_settings, print_progress
 from accord.cli.errors import CliError
+from accord.cli.local_sandbox import ACCEPT_LANDLOCK, check_sandbox
 from accord.clock import BackgroundLoop, SystemClock
 from accord.config import (
     JudicatorSettings,
@@ -193,15 +201,21 @@ class Launcher:
             self._notify(f"Warning: a toolchain was not imported. {str(error).rstrip('.')}")
 
     def _warn_about_root(self) -> None:
-        for name in privileges.UNPRIVILEGED_SERVICES if os.geteuid() == 0 else ():
-            process = self.layout.pid_file(name).read_if_alive()
-            if process and privileges.runs_as_root(process.pid):
-                advice = (
-                    "Only executors need it. Start this node as an ordinary user"
-                    if self.settings.node.role
-                    else f"The entry stays_root in {self.layout.log_file(name)} says what to do"
-                )
-                self._notify(f"Warning: the {name} runs as root. {advice}")
+        names = [
+            name
+            for name in privileges.UNPRIVILEGED_SERVICES
+            if (process := self.layout.pid_file(name).read_if_alive())
+            and privileges.runs_as_root(process.pid)
+        ]
+        if not names:
+            return
+        advice = (
+            "Only executors need it. Start this node as an ordinary user"
+            if self.settings.node.role
+            else f"The entry stays_root in {self.layout.log_file(names[0])} says what to do"
+        )
+        verb = "runs" if len(names) == 1 else "run"
+        self._notify(f"Warning: the {' and the '.join(names)} {verb} as root. {advice}")
 
     def _obtain_certificate(self) -> None:
         """Obtain the node's TLS certificate. This may wait for another node."""
@@ -319,11 +333,12 @@ def _required_ports(settings: Settings) -> list[tuple[str, int, str]]:
 def run_until_stopped(
     settings: Settings,
     on_ready: Callable[[Launcher], None],
-    prepare: Callable[[Settings], Settings] = lambda settings: settings,
+    prepare: Callable[[Settings], AbstractContextManager[Settings]] = nullcontext,
 ) -> None:
     """Run a server or node until SIGTERM or Ctrl-C. Call ``on_ready`` once it has started.
 
-    ``prepare`` may change the data directory, which is claimed by then. It returns the final settings.
+    ``prepare`` may change the data directory, which is claimed by then. It yields the final settings,
+    and its context ends after the services have stopped.
     """
     os.umask(0o077)  # for Boot's own log and files
     launcher = Launcher(settings, print_progress)
@@ -336,9 +351,9 @@ def run_until_stopped(
     with (
         launcher.claim_data_dir(),
         ShutdownSignalHandler(on_first=request_stop, on_repeat=launcher.force_stop),
+        prepare(settings) as launcher.settings,
     ):
         try:
-            launcher.settings = prepare(settings)
             launcher.start()
             if not stop_requested.is_set():
                 if warning := launcher.layout.read_isolation_warning():
@@ -360,6 +375,8 @@ def run_node(settings: Settings) -> int:
         if launcher.debug_url:
             print_progress(f"Its debug service is at {launcher.debug_url}")
 
+    if node.role == "executor":
+        check_sandbox(settings)
     run_until_stopped(settings, on_ready)
     return 0
 
@@ -371,13 +388,14 @@ def temporary_server(
     """Run a server in a temporary directory on a free port. Yield its URL and an admin token.
 
     The token keeps other local users out. The directory is deleted afterwards, except after a failed
-    start, when its logs are needed.
+    start, when its logs are needed. Raises SandboxRefusal, and like ``Launcher.start``.
     """
     from accord.cli.admin.users import create_token
     from accord.executor.host_info import slot_count
     from accord.sandbox.uids import reserve_uids
     from accord.stores.factory import open_store
 
+    check_sandbox(merge_settings(None, None, overrides))
     directory = Path(tempfile.mkdtemp(prefix="accord-"))
     (port,) = find_free_ports(1)
     merged_overrides: dict[str, Mapping[str, Any]] = {
@@ -386,7 +404,7 @@ def temporary_server(
         # If this process is killed, no client is waiting for the running tasks.
         "executor": {"drain": 1.0, **overrides.get("executor", {})},
     }
-    settings = load_settings(None, directory / "data", merged_overrides)
+    settings = load_settings(None, directory / "data", merged_overrides, ACCEPT_LANDLOCK)
     try:
         with ExitStack() as stack:
             # Reserve one uid for each concurrent sandbox (slot), and one below those for the

@@ -33,6 +33,7 @@ from accord.boot.services import SERVICES_BY_ROLE, with_node_defaults
 from accord.cli.admin.launcher import check_port_available, find_free_ports
 from accord.cli.admin.log_viewer import LogReader
 from accord.cli.errors import CliError
+from accord.cli.local_sandbox import ACCEPT_LANDLOCK, check_sandbox
 from accord.clock import SystemClock, SystemIds
 from accord.config import Settings, debug_service_settings, dump, load
 from accord.core.cluster.join_token import JoinToken
@@ -40,6 +41,8 @@ from accord.core.model.errors import NotFound
 from accord.disk import replace_file
 from accord.ports.judicator import JudicatorStatus, ServerStatus
 from accord.programs.locate import BWRAP, ETCD, MONGOD, PROGRAMS, ensure_program
+from accord.sandbox.launch.backends import LANDLOCK
+from accord.sandbox.uids import UIDS_PER_EXECUTOR
 from accord.tls.authority import create_authority, load_authority
 
 NODE_STOP_TIMEOUT_SECONDS = 120.0
@@ -69,6 +72,7 @@ class LocalCluster:
         self._notify = notify
         self._placement = placement
         self._clock = SystemClock()
+        self._defaults: Mapping[str, Any] = {}
         self._boot_processes: list[subprocess.Popen[bytes]] = []
 
     def nodes(self, role: str = "") -> list[LocalNode]:
@@ -143,6 +147,8 @@ class LocalCluster:
 
     def create_nodes(self, counts: Mapping[str, int], port: int, config: Path | None) -> None:
         """Create the initial nodes, ``counts[role]`` of each role, without starting them. Raises CliError."""
+        if counts["executor"]:
+            self._choose_isolation(load(config, os.environ, {}))
         self.create_authority()
         names = [f"judicator-{n + 1}" for n in range(counts["judicator"])]
         # Four ports per judicator: etcd client, etcd peer, MongoDB and Thrift.
@@ -155,10 +161,22 @@ class LocalCluster:
             for n in range(counts[role]):
                 self._create_executor_or_gateway(role, f"{role}-{n + 1}", 0 if n else port, config)
 
+    def _choose_isolation(self, settings: Settings) -> None:
+        """Accept Landlock if there is nothing stronger, and only this user has the cluster.
+
+        Raises SandboxRefusal.
+        """
+        if settings.sandbox.backend in _BWRAP_BACKENDS:
+            ensure_program(BWRAP, settings.sandbox.bwrap, self._notify)
+        if check_sandbox(settings) == LANDLOCK and not settings.serves_others:
+            self._defaults = ACCEPT_LANDLOCK
+
     def add(self, role: str, port: int, config: Path | None) -> LocalNode:
         """Create another node. It joins the cluster when it is started."""
         taken = {int(node.name.rpartition("-")[2]) for node in self.nodes(role)}
         name = f"{role}-{max(taken, default=0) + 1}"
+        if any(node.settings.judicator.min_isolation == LANDLOCK for node in self.nodes()):
+            self._defaults = ACCEPT_LANDLOCK
         if role == "judicator":
             return self._create_judicator(
                 name, self._allocate_ports(4), {"join": self._etcd_endpoints()}, config
@@ -232,9 +250,7 @@ class LocalCluster:
         if role == "executor":
             number = int(name.rpartition("-")[2])
             first_uid = load(config, os.environ, {}).executor.first_uid
-            overrides["executor"] = {
-                "first_uid": first_uid + (number - 1) * services.UIDS_PER_EXECUTOR
-            }
+            overrides["executor"] = {"first_uid": first_uid + (number - 1) * UIDS_PER_EXECUTOR}
         else:
             if port:
                 check_port_available(LOOPBACK_HOST, port, "--port")
@@ -258,7 +274,7 @@ class LocalCluster:
         }
         overrides = {**overrides, "data": str(directory), "node": node}
         settings = _with_unique_metrics_port(
-            with_node_defaults(load(config, os.environ, overrides))
+            with_node_defaults(load(config, os.environ, overrides, self._defaults))
         )
         DataLayout(directory).create_dirs()
         # Other commands read the file without the lock.

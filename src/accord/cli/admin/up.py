@@ -6,6 +6,8 @@ import json as json_
 import shlex
 import subprocess
 import threading
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
 
@@ -14,7 +16,7 @@ from typer import Argument, Context, Exit, Option
 
 from accord.cli.connection import data_dir_layout, load_settings, print_progress
 from accord.cli.errors import CliError
-from accord.cli.options import Config, Data, without_none
+from accord.cli.options import NO_SANDBOX_SETTINGS, Config, Data, UnsafeNoSandbox, without_none
 from accord.cli.settings import run_with_setting_options
 from accord.config import (
     COMPAT_APIS,
@@ -27,7 +29,9 @@ from accord.config import (
 
 if TYPE_CHECKING:
     from accord.cli.admin.launcher import Launcher
+    from accord.ports.store import Store
 
+_SESSION_TOKEN_NOTE = "accord up without a sandbox"
 JUDICATOR_SETTING_GROUPS = (
     "judicator",
     "caps",
@@ -94,6 +98,7 @@ def up(
             "--compat", help="Serve the SandboxFusion, Piston, Judge0, E2B and MCP compatible APIs."
         ),
     ] = False,
+    unsafe_no_sandbox: UnsafeNoSandbox = False,
     data: Data = None,
     config: Config = None,
     json: Annotated[bool, Option("--json", help="Print the URLs as JSON.")] = False,
@@ -112,6 +117,7 @@ def up(
       accord up --port 7100 --data ./data --slots 4 --executor-tags lab,gpu
     """
     from accord.cli.admin.launcher import run_until_stopped
+    from accord.cli.local_sandbox import check_sandbox, offer_unsafe_option
 
     overrides = _settings_overrides(host, port, slots)
     overrides["gateway"] |= without_none(
@@ -123,6 +129,8 @@ def up(
     )
     if no_executor:
         overrides["executor"]["embedded"] = False
+    if unsafe_no_sandbox:
+        overrides |= NO_SANDBOX_SETTINGS
     if context.args:
         extra = run_with_setting_options(
             context.args,
@@ -134,14 +142,65 @@ def up(
             group: {**extra.get(group, {}), **overrides.get(group, {})}
             for group in {*extra, *overrides}
         }
-    settings = load_settings(config, data, overrides)
-    settings = _apply_join_settings(settings, address, join=join)
+
+    def load(defaults: Mapping[str, Any]) -> Settings:
+        settings = load_settings(config, data, overrides, defaults)
+        return _apply_join_settings(settings, address, join=join)
+
+    secret = ""
+
+    # This runs once the data directory is locked, because opening the store may migrate it.
+    @contextmanager
+    def prepare(settings: Settings) -> Iterator[Settings]:
+        nonlocal secret
+        with ExitStack() as stack:
+            if settings.allows_no_sandbox:
+                secret = stack.enter_context(_issue_session_token(settings))
+            _require_token(settings)
+            with offer_unsafe_option():
+                backend = check_sandbox(settings) if settings.executor.embedded else ""
+            yield choose_isolation(load, backend)
+
     run_until_stopped(
-        settings,
-        lambda launcher: _print_startup_info(launcher, settings.data, json=json),
-        # This runs once the data directory is locked, because opening the store may migrate it.
-        _require_token,
+        load({}), lambda launcher: _print_startup_info(launcher, secret, json=json), prepare
     )
+
+
+def choose_isolation(load: Callable[[Mapping[str, Any]], Settings], backend: str) -> Settings:
+    """Return the settings of a standalone server, which accepts Landlock if only its owner uses it.
+
+    ``load`` returns the settings with given defaults, and ``backend`` is the sandbox that works here. The
+    caller must have claimed the data directory.
+    """
+    from accord.cli.local_sandbox import ACCEPT_LANDLOCK
+
+    settings = load({})
+    # Whoever has a token can come through a reverse proxy, even if the server listens on loopback.
+    if backend != "landlock" or settings.serves_others or _has_valid_token(settings):
+        return settings
+    return load(ACCEPT_LANDLOCK)
+
+
+@contextmanager
+def _issue_session_token(settings: Settings) -> Iterator[str]:
+    """Yield the secret of an administrator's token that is valid only during the block."""
+    from accord.cli.admin.users import create_token
+    from accord.core.model.user import LOCAL_USER, Role, User
+    from accord.stores.factory import open_store
+
+    def revoke_session_tokens(store: Store) -> None:
+        for token in store.tokens():
+            if token.note == _SESSION_TOKEN_NOTE and token.revoked is None:
+                store.put_token(replace(token, revoked=store.now()), User(name=token.user))
+
+    with closing(open_store(settings)) as store:
+        revoke_session_tokens(store)  # of a server that was killed
+        _, secret = create_token(store, LOCAL_USER, Role.ADMIN, note=_SESSION_TOKEN_NOTE)
+    try:
+        yield secret
+    finally:
+        with closing(open_store(settings)) as store:
+            revoke_session_tokens(store)
 
 
 def _apply_join_settings(settings: Settings, address: str | None, *, join: bool | None) -> Settings:
@@ -159,7 +218,8 @@ def _apply_join_settings(settings: Settings, address: str | None, *, join: bool 
     return replace(settings, judicator=judicator, node=node)
 
 
-def _print_startup_info(launcher: Launcher, data: str, *, json: bool) -> None:
+def _print_startup_info(launcher: Launcher, secret: str, *, json: bool) -> None:
+    data = launcher.settings.data
     url = launcher.url
     debug = launcher.debug_url
     external_url = network_url(launcher.settings.gateway)
@@ -175,10 +235,18 @@ def _print_startup_info(launcher: Launcher, data: str, *, json: bool) -> None:
             "debug_url": debug or None,
             "data": data,
             **({"join": token} if token else {}),
+            **({"token": secret} if secret else {}),
         }
         print(json_.dumps(info), flush=True)
         return
     print(f"Accord is at {url}", flush=True)
+    if secret:
+        print(
+            "Without a sandbox, every request needs a token. This one is valid until the server stops.\n"
+            f"  In a browser: {url}/sign-in#{secret}\n"
+            f"  For other clients: export ACCORD_TOKEN={secret}",
+            flush=True,
+        )
     if external_url:
         print(f"For other machines: {external_url}", flush=True)
     if launcher.settings.gateway.tls and not launcher.settings.gateway.certificate:
@@ -210,26 +278,26 @@ def _settings_overrides(
     return {"gateway": without_none(host=host, port=port), "executor": without_none(slots=slots)}
 
 
-def _require_token(settings: Settings) -> Settings:
-    """Return the settings. Raises CliError if the server would require tokens but no valid token exists."""
+def _has_valid_token(settings: Settings) -> bool:
+    if not Path(settings.data, "store").exists():
+        return False
+    from accord.stores.factory import open_store
+
+    with closing(open_store(settings)) as store:
+        return any(token.is_valid(store.now()) for token in store.tokens())
+
+
+def _require_token(settings: Settings) -> None:
+    """Raise CliError if the server would require tokens but no valid token exists."""
     site = settings.gateway
     debug = debug_service_settings(settings.gateway)
     public_hosts = [
         service.host for service in (site, debug) if service and not is_loopback(service.host)
     ]
     public_hosts += filter(None, [site.external_url])
-    if settings.has_single_sign_on or (not public_hosts and not site.tokens):
-        return settings
-    database = Path(settings.data) / "store"
-    if database.exists():
-        from accord.stores.factory import open_store
-
-        store = open_store(settings)
-        try:
-            if any(token.is_valid(store.now()) for token in store.tokens()):
-                return settings
-        finally:
-            store.close()
+    needs_token = (public_hosts or site.tokens) and not settings.has_single_sign_on
+    if not needs_token or _has_valid_token(settings):
+        return
     reason = (
         f"Listening on {public_hosts[0]} allows access from other machines"
         if public_hosts

@@ -16,6 +16,7 @@ import threading
 from collections import defaultdict
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from pathlib import Path
+from types import MappingProxyType
 from typing import Any, NoReturn
 
 from msgspec.structs import replace
@@ -23,6 +24,7 @@ from msgspec.structs import replace
 from accord import client
 from accord.cli.connection import merge_settings
 from accord.cli.errors import EXIT_UNAVAILABLE, CliError, print_error
+from accord.cli.local_sandbox import ACCEPT_LANDLOCK, open_provider
 from accord.cli.local_toolchains import LocalToolchain, list_local, to_installations
 from accord.clock import SystemClock, SystemIds
 from accord.config import Settings
@@ -48,7 +50,6 @@ from accord.executor.cache.environments import (
 )
 from accord.executor.cache.inputs import InputFetcher
 from accord.executor.cache.precompiled import LibraryCache
-from accord.executor.probe import create_sandbox_provider
 from accord.executor.run.context import Run, RunContext, RunObserver, StopReason
 from accord.executor.run.replica import RunOutcome, run_replica
 from accord.executor.spool import OutputCapture
@@ -57,7 +58,6 @@ from accord.gateway.api.intake.contents import PendingBlobs, ThreadSharing
 from accord.gateway.api.intake.task import TaskParser
 from accord.ports.reports import AssignedReplica
 from accord.ports.sandbox import ImageRoot, SandboxProvider
-from accord.sandbox.uids import reserve_uids
 
 SUPPORTED_FIELDS = frozenset(
     {
@@ -108,6 +108,7 @@ class FinishedTask:
             feedback=client.Feedback(message=result.feedback.message) if result.feedback else None,
             score=score[0] if score else None,
             max_score=score[1] if score else None,
+            isolation=result.isolation,
             case_count=number_of_cases(task.spec),
             outputs=[{"name": name} for name in self._files],
         )
@@ -125,24 +126,19 @@ class FinishedTask:
 
 
 @contextlib.contextmanager
-def open_provider() -> Iterator[tuple[Settings, SandboxProvider]]:
-    """Yield a sandbox provider for one program at a time, and its settings, whose data directory is
-    temporary.
-    """
+def open_temporary_provider(
+    overrides: Mapping[str, Any] = MappingProxyType({}),
+) -> Iterator[tuple[Settings, SandboxProvider]]:
+    """Like ``open_provider``, with the settings of the environment and a temporary data directory."""
     with tempfile.TemporaryDirectory(prefix="accord-", ignore_cleanup_errors=True) as name:
         Path(name, "executor").mkdir()
-        settings = merge_settings(None, Path(name), {})
-        with reserve_uids(settings.executor.first_uid, 1) as uid:
-            settings = replace(settings, executor=replace(settings.executor, first_uid=uid))
-            with contextlib.closing(
-                create_sandbox_provider(settings, reuse_self_test=True)
-            ) as provider:
-                yield settings, provider
+        with open_provider(merge_settings(None, Path(name), overrides, ACCEPT_LANDLOCK)) as opened:
+            yield opened
 
 
 def describe_local_executor() -> Executor:
-    """Return this machine as an executor with all of its own languages. Raises SandboxError."""
-    with open_provider() as (settings, provider):
+    """Return this machine as an executor with all of its own languages. Raises CliError."""
+    with open_temporary_provider() as (settings, provider):
         return _describe_machine(settings, provider, _probe_languages(PRESETS, settings, provider))
 
 
@@ -151,10 +147,11 @@ def run_task(
     fields: Mapping[str, Any],
     write_output: WriteOutput,
     installed: Sequence[LocalToolchain] | None = None,
+    overrides: Mapping[str, Any] = MappingProxyType({}),
 ) -> Iterator[FinishedTask | None]:
     """Run a task, and keep its files during the block. Yield None if a server should try again.
 
-    ``installed`` are the toolchains to choose from, by default the user's.
+    ``installed`` are the toolchains to choose from, by default the user's. ``overrides`` are settings.
 
     Raises Invalid for a bad task or setting, SandboxError if there is no safe sandbox, and CliError if this
     machine lacks what the task needs or the task's checker or files are unusable. On any exception, such as
@@ -163,7 +160,7 @@ def run_task(
     installed = list_local() if installed is None else installed
     blobs = _MemoryBlobs(to_installations(installed))
     task = _admit(fields, merge_settings(None, None, {}), blobs)
-    with open_provider() as (settings, provider):
+    with open_temporary_provider(overrides) as (settings, provider):
         directory = Path(settings.data, "executor")
         languages = languages_of(task.spec, *auxiliary_programs(task.spec).values())
         toolchains = _probe_languages(languages, settings, provider)
@@ -214,7 +211,6 @@ def _probe_languages(
     needed: Collection[str], settings: Settings, provider: SandboxProvider
 ) -> Toolchains:
     """Probe this machine's own toolchains for some languages. Raises SandboxError."""
-    provider.isolation()  # a probe would report this failure as a missing language
     presets = {
         name: preset
         for name, preset in merge_presets(settings.executor.languages).items()
@@ -249,17 +245,24 @@ def _check_requirements(
     if not unmet:
         return
     from accord.core.lifecycle.explain import suggest_remedies
-    from accord.sandbox.diagnose import explain_weak_isolation, inspect_host
+    from accord.sandbox.diagnose import find_level_obstacle
+    from accord.sandbox.obstacles import inspect_host
 
-    details = [
-        *(f"{reason.rstrip('.')}." for reason in toolchains.probe_failures.values()),
-        suggest_remedies(unmet),
-        "To see what this machine has, run: accord doctor",
-    ]
-    if f"isolation {min_isolation}" in unmet:
-        details = [explain_weak_isolation(executor.info.isolation, min_isolation, inspect_host())]
-    message = f"This machine cannot run the program, which needs {' and '.join(unmet)}."
-    raise CliError(" ".join([message, *details]), EXIT_UNAVAILABLE)
+    error = CliError(
+        f"This machine cannot run the program, which needs {' and '.join(unmet)}.", EXIT_UNAVAILABLE
+    )
+    if any(requirement.startswith("isolation ") for requirement in unmet):
+        machine = inspect_host(settings.sandbox, settings.executor.first_uid)
+        notes = find_level_obstacle(executor.info.isolation, machine).describe()
+    else:
+        notes = [
+            *(f"{reason.rstrip('.')}." for reason in toolchains.probe_failures.values()),
+            suggest_remedies(unmet, [executor]),
+            "To see what this machine has, run: accord doctor",
+        ]
+    for note in notes:
+        error.add_note(note)
+    raise error
 
 
 def _create_context(

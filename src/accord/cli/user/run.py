@@ -21,9 +21,16 @@ from accord.cli.connection import (
     resolve_dependency_ids,
     wait_through_outages,
 )
-from accord.cli.errors import EXIT_INTERRUPTED, EXIT_UNAVAILABLE, CliError, print_error
+from accord.cli.errors import EXIT_INTERRUPTED, EXIT_UNAVAILABLE, EXIT_USAGE, CliError, print_error
 from accord.cli.local_toolchains import list_local_presets
-from accord.cli.options import DEFAULT_RECONNECT_SECONDS, Reconnect, Token, Url
+from accord.cli.options import (
+    DEFAULT_RECONNECT_SECONDS,
+    NO_SANDBOX_SETTINGS,
+    Reconnect,
+    Token,
+    UnsafeNoSandbox,
+    Url,
+)
 from accord.cli.server_extra import has_server_extra, server_extra_hint
 from accord.cli.task_fields import merge_fields
 from accord.cli.task_options import TaskOptions, with_task_options
@@ -54,6 +61,7 @@ from accord.core.model.languages import (
     parse_language,
     strip_top_directory,
 )
+from accord.core.model.spec import WEAK_ISOLATION_NOTICES
 
 if TYPE_CHECKING:
     from accord.cli.user.in_process import FinishedTask
@@ -91,6 +99,7 @@ def run(
     output_dir: OutputDirectory = None,
     force: Force = False,
     reconnect: Reconnect = DEFAULT_RECONNECT_SECONDS,
+    unsafe_no_sandbox: UnsafeNoSandbox = False,
     url: Url = None,
     token: Token = None,
 ) -> None:
@@ -122,6 +131,12 @@ def run(
 
       accord run main.cpp --quorum 2 --comparator lines --set redundancy.distinct=none
     """
+    if unsafe_no_sandbox and url is not None:
+        message = (
+            "--unsafe-no-sandbox runs the program here. Leave out --url, and unset ACCORD_URL."
+        )
+        raise CliError(message, EXIT_USAGE)
+    overrides = NO_SANDBOX_SETTINGS if unsafe_no_sandbox else {}
     patterns = options.fields.get("outputs")
     check_download_options(patterns, output_dir, force=force)
     piped = options.stdin is None and file != "-" and _has_piped_stdin()
@@ -135,13 +150,13 @@ def run(
                 print_error("the program wrote no file that matches --output-files")
         return Exit(exit_code)
 
-    has_server = url is not None or has_local_server(token)
+    has_server = url is not None or (not unsafe_no_sandbox and has_local_server(token))
     if not has_server:
-        with _run_in_process(fields) as finished:
+        with _run_in_process(fields, overrides) as finished:
             if finished is not None:
                 task = finished.task
                 raise finish(task, finished, _report(task, finished, describe_verdict(task)))
-    with connect(url, token) if has_server else _start_temporary_server() as client:
+    with connect(url, token) if has_server else _start_temporary_server(overrides) as client:
         task = client.submit(**resolve_dependency_ids(client, fields))
         wait_through_outages(client, reconnect if has_server else 0)
         try:
@@ -200,7 +215,9 @@ def wait_for_input(fd: int, timeout: float) -> bool:
 
 
 @contextmanager
-def _run_in_process(fields: Mapping[str, Any]) -> Iterator[FinishedTask | None]:
+def _run_in_process(
+    fields: Mapping[str, Any], overrides: Mapping[str, Any]
+) -> Iterator[FinishedTask | None]:
     """Run a task here and copy its output. Yield None if it needs a server, which also retries failures."""
     if not has_server_extra():
         raise CliError(
@@ -208,15 +225,17 @@ def _run_in_process(fields: Mapping[str, Any]) -> Iterator[FinishedTask | None]:
             f"without a server needs the server extra. {server_extra_hint()}",
             EXIT_UNAVAILABLE,
         )
+    from accord.cli.local_sandbox import offer_unsafe_option
     from accord.cli.user import in_process
 
     if not in_process.can_run(fields):
         yield None
         return
     writer = OutputWriter()
-    with ExitStack() as stack:
+    with offer_unsafe_option(), ExitStack() as stack:
         try:
-            finished = stack.enter_context(in_process.run_task(fields, writer.write))
+            running = in_process.run_task(fields, writer.write, overrides=overrides)
+            finished = stack.enter_context(running)
         except KeyboardInterrupt:
             print_error("cancelled")
             raise
@@ -226,10 +245,15 @@ def _run_in_process(fields: Mapping[str, Any]) -> Iterator[FinishedTask | None]:
 
 
 @contextmanager
-def _start_temporary_server() -> Iterator[Client]:
+def _start_temporary_server(overrides: Mapping[str, Any]) -> Iterator[Client]:
     from accord.cli.admin.launcher import temporary_server
+    from accord.cli.local_sandbox import offer_unsafe_option
 
-    with temporary_server() as (url, secret), Client(url, secret) as client:
+    with (
+        offer_unsafe_option(),
+        temporary_server(overrides) as (url, secret),
+        Client(url, secret) as client,
+    ):
         yield client
 
 
@@ -469,6 +493,8 @@ def _cancel_and_wait(client: Client, task_id: str) -> None:
 
 def _report(task: Task, files: TaskFiles, description: str) -> int:
     """Return the exit code for a done task. Print its compile error and description, if it has them."""
+    if notice := WEAK_ISOLATION_NOTICES.get(task.isolation or ""):
+        print_error(notice)
     if _has_compile_error(task):
         _print_compiler_output(task, files)
     if description:

@@ -37,7 +37,7 @@ from accord.core.model.installations import MIN_GLIBC_VERSION, Installation, com
 from accord.core.model.languages import PRESETS, TOOLCHAINS_DIR, Preset
 from accord.core.model.limits import MIB, Limits
 from accord.core.model.result import Content, inline_content
-from accord.core.model.spec import Toolchain
+from accord.core.model.spec import WEAK_ISOLATION_NOTICES, Toolchain
 from accord.core.scheduling.executor import matches_version
 from accord.executor.cache.disk import DiskCache, SingleFlight
 from accord.executor.cache.environments import EnvironmentCache
@@ -46,6 +46,8 @@ from accord.executor.host_info import find_toolchain_architecture
 from accord.executor.toolchains import DEFAULT_PATH, Toolchains, run_probe, sandbox_env
 from accord.ports.sandbox import Command, ImageRoot, Mount, SandboxProvider
 from accord.programs import conda_forge, debian
+from accord.sandbox.diagnose import find_level_obstacle
+from accord.sandbox.obstacles import inspect_host
 
 _SETUP_LIMITS = Limits(wall=1800.0, cpu=1800.0, memory=4096 * MIB, file=2048 * MIB)
 _UNUSED_CONDA_DIRS = ("conda-meta", "share/man", "*-conda-linux-gnu/sysroot/usr/lib*/locale")
@@ -95,11 +97,24 @@ class BuildRequest(msgspec.Struct, frozen=True, kw_only=True):
 
 def build_toolchain(request: BuildRequest, staging: Path) -> LocalToolchain:
     """Build and test a toolchain under ``staging``. Raises CliError, AccordError or OSError."""
-    with in_process.open_provider() as (settings, provider):
+    with in_process.open_temporary_provider() as (settings, provider):
+        _require_namespaces(settings, provider)
         built = _Builder(request, staging, settings, provider).build()
     print_progress(f"{request.name}: running the sample program")
     _check_sample(request, built)
     return built
+
+
+def _require_namespaces(settings: Settings, provider: SandboxProvider) -> None:
+    isolation = provider.isolation()
+    if isolation.level not in WEAK_ISOLATION_NOTICES:
+        return
+    error = CliError("Installed toolchains need a sandbox with namespaces.", EXIT_UNAVAILABLE)
+    machine = inspect_host(settings.sandbox, settings.executor.first_uid)
+    for note in find_level_obstacle(isolation, machine).describe():
+        error.add_note(note)
+    error.add_note("Or install the language with the machine's package manager, such as apt-get.")
+    raise error
 
 
 class _Builder:
@@ -120,8 +135,8 @@ class _Builder:
     def build(self) -> LocalToolchain:
         if not self._architecture:
             raise CliError(
-                "This machine cannot run installed toolchains. They need a sandbox with bubblewrap, and "
-                "glibc 2.28 or later. To see what is missing, run: accord doctor",
+                "This machine cannot run installed toolchains. They need glibc 2.28 or later. Install "
+                "the language with the machine's package manager instead.",
                 EXIT_UNAVAILABLE,
             )
         (self._directory / "blobs").mkdir(parents=True)
@@ -217,7 +232,7 @@ class _Builder:
         if not script:
             return
         self._report("setting up the files")
-        if os.geteuid() == 0:  # the sandbox then has a user of its own
+        if self._provider.switches_uid:
             uid = self._settings.executor.first_uid
             for path in (self._files, *_list_tree(self._files)):
                 os.lchown(path, uid, uid)

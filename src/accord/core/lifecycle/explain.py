@@ -46,6 +46,7 @@ from accord.core.model.replica import (
     Validity,
 )
 from accord.core.model.result import Result, StepResult, Verdict
+from accord.core.model.spec import ISOLATION_LEVELS
 from accord.core.model.task import Task, quorum_of
 from accord.core.model.units import format_rough_duration, format_short
 from accord.core.scheduling.executor import (
@@ -145,7 +146,9 @@ def explain_unschedulable(
         )
     is_common = all(set(closest) <= set(requirements) for requirements in unmet)
     qualifier = "" if is_common else " together with the other requirements"
-    return f"No executor has {', '.join(closest)}{qualifier}. {suggest_remedies(closest)}"
+    return (
+        f"No executor has {', '.join(closest)}{qualifier}. {suggest_remedies(closest, executors)}"
+    )
 
 
 _PINNED_VERSION_REMEDY = (
@@ -156,17 +159,21 @@ _PINNED_VERSION_REMEDY = (
 )
 
 
-def suggest_remedies(unmet: Sequence[str]) -> str:
-    """Say how to provide the given requirements, which executors lack."""
-    return " ".join(dict.fromkeys(map(_suggest_remedy, unmet)))
+def suggest_remedies(unmet: Sequence[str], executors: Sequence[Executor]) -> str:
+    """Say how to provide the given requirements, which the executors lack."""
+    levels = [executor.info.isolation.level for executor in executors]
+    level = max(levels, key=ISOLATION_LEVELS.index)
+    return " ".join(dict.fromkeys(_suggest_remedy(requirement, level) for requirement in unmet))
 
 
-def _suggest_remedy(requirement: str) -> str:
+def _suggest_remedy(requirement: str, isolation: str) -> str:
     match requirement.split(" "):
         case ["language", language]:
-            return f"{install_hint(language)}."
+            return f"{install_hint(language, isolation)}."
         case ["language", language, version]:
-            return f"{install_hint(f'{language}@{version}')}. Or ask for another version."
+            return (
+                f"{install_hint(f'{language}@{version}', isolation)}. Or ask for another version."
+            )
         case ["installed", *_]:
             return (
                 "They need an executor of that architecture with bubblewrap and glibc 2.28 or later. "
@@ -425,7 +432,9 @@ def _explain_unmet_requirements(
         )
         return f"No executor has everything that it requires: {per_executor}."
     alternatives = _alternatives_note(common[0], executors)
-    return f"No executor has {', '.join(common)}.{alternatives} {suggest_remedies(common)}"
+    return (
+        f"No executor has {', '.join(common)}.{alternatives} {suggest_remedies(common, executors)}"
+    )
 
 
 def _alternatives_note(requirement: str, executors: Sequence[Executor]) -> str:

@@ -387,10 +387,12 @@ def get_preset(language: str) -> Preset:
     return parse_language(language)[0]
 
 
-def install_hint(toolchain: str) -> str:
-    """Return how to install a language, or one version of it.
+def install_hint(toolchain: str, isolation: str = "") -> str:
+    """Return how to install a language, or one version of it, on a machine with this isolation level.
 
     >>> install_hint("ruby")
     'To install it: accord language install ruby'
     """
+    if isolation in ("none", "landlock"):  # installed toolchains are mounts, which need namespaces
+        return "Install it with the machine's package manager, such as apt-get, and restart Accord"
     return f"To install it: accord language install {toolchain}"

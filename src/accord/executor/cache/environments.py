@@ -44,13 +44,13 @@ from accord.core.scheduling.executor import SETUP_SLOT
 from accord.disk import is_full_error
 from accord.executor.cache.disk import SingleFlight
 from accord.executor.cache.inputs import InputFetcher
+from accord.executor.cache.precompiled import mount_for
 from accord.executor.cache.unpacking import (
     ARCHIVE_NAME,
     FILES_NAME,
     PACKAGES_MOUNT_POINT,
     DiskNeed,
     Unpacker,
-    require_mount,
 )
 from accord.executor.layer_checksums import (
     CHECKSUMS_DIR_NAME,
@@ -198,7 +198,7 @@ class EnvironmentCache:
         Raises Invalid if it cannot be unpacked, NoSpace if the disk is too full, and the errors of
         ``Unpacker`` and ``InputFetcher.chunks``.
         """
-        mount = require_mount(self._provider, self._layers_dir, PACKAGES_MOUNT_POINT)
+        mount = mount_for(self._provider, self._layers_dir, PACKAGES_MOUNT_POINT)
         cpu_seconds = requested.max_fetch_seconds / 2  # the rest is for the download
         unpacker = Unpacker(requested.name, self._provider, cpu_seconds, stop)
         layers: list[_Layer] = []

@@ -26,6 +26,7 @@ from accord.clock import call_in_thread
 from accord.core.model.errors import SandboxError
 from accord.core.model.languages import HELPER_DIR, CommandLine, Preset
 from accord.core.model.limits import MIB, Limits
+from accord.core.model.spec import WEAK_ISOLATION_NOTICES
 from accord.core.scheduling.executor import SETUP_SLOT
 from accord.executor.cache.disk import SingleFlight
 from accord.executor.toolchain_health import read_support_file
@@ -101,9 +102,9 @@ class LibraryCache:
 
     @functools.cached_property
     def mounts(self) -> tuple[Mount, ...]:
-        """The library mount for every sandbox; empty if programs could not read it."""
+        """The library mount for every sandbox; empty if programs could not read it with their uid."""
         mount = mount_for(self._provider, self._directory, MOUNT_POINT)
-        if mount is None:
+        if not mount.target and self._provider.switches_uid:
             return ()
         self._directory.mkdir(parents=True, exist_ok=True)
         self._directory.chmod(0o755)
@@ -251,14 +252,10 @@ def _log_build_error(build: Future[None]) -> None:
         _log.warning("A library's build failed", extra={"action": "library_failed"}, exc_info=error)
 
 
-def mount_for(provider: SandboxProvider, directory: Path, target: str) -> Mount | None:
-    """Return a mount of an executor directory at ``target``, or at its own path without namespaces.
-
-    Return None if only root could read it there.
-    """
-    if provider.isolation().level not in ("none", "landlock"):
-        return Mount(source=str(directory), target=target)
-    return None if os.geteuid() == 0 else Mount(source=str(directory))
+def mount_for(provider: SandboxProvider, directory: Path, target: str) -> Mount:
+    """Return a mount of an executor directory at ``target``, or at its own path without namespaces."""
+    has_namespaces = provider.isolation().level not in WEAK_ISOLATION_NOTICES
+    return Mount(source=str(directory), target=target if has_namespaces else "")
 
 
 def _is_up_to_date(directory: Path) -> bool:

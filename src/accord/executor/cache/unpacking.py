@@ -187,22 +187,8 @@ class Unpacker:
         return result
 
     def _mount(self, directory: Path, target: str, *, writable: bool = False) -> Mount:
-        mount = require_mount(self._provider, directory, target)
+        mount = mount_for(self._provider, directory, target)
         return Mount(source=mount.source, target=mount.target, writable=writable)
-
-
-def require_mount(provider: SandboxProvider, directory: Path, target: str) -> Mount:
-    """Return a mount of an executor directory for a sandbox.
-
-    Raises SandboxError if programs could not read it.
-    """
-    mount = mount_for(provider, directory, target)
-    if mount is None:
-        raise SandboxError(
-            "This executor cannot provide environments, because it cannot mount. Run it as an "
-            "ordinary user, or see 'accord doctor'."
-        )
-    return mount
 
 
 def package_variables(mount: Mount, path: str) -> dict[str, str]:

@@ -18,7 +18,7 @@ from accord import syscalls
 from accord.core.model.errors import SandboxError
 from accord.executor.workers.messages import WorkerSetup, WorkerSockets
 from accord.sandbox.linux import LinuxSandboxProvider
-from accord.sandbox.pool import wait_for_exit
+from accord.syscalls import wait_for_exit
 
 _EXIT_TIMEOUT_SECONDS = 10.0
 """How long to wait for a worker to destroy its pooled sandboxes, and again for it to die if it has

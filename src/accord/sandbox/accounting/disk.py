@@ -11,7 +11,9 @@ from pathlib import Path
 
 import msgspec
 
-from accord.sandbox.accounting.procfs import descendants, pause_descendants
+from accord.sandbox.accounting.procfs import pause_descendants
+from accord.sandbox.guest.process_tree import descendants
+from accord.sandbox.uids import Capability, act_as_owner, has_capabilities
 
 INODE_OVERHEAD_BYTES = 1024
 """The bytes that are charged per file in addition to its content. On a tmpfs, this is kernel memory."""
@@ -165,7 +167,8 @@ def _walk(dir_fd: int, depth: int, *, unlock: bool) -> Iterator[os.stat_result]:
 def _temporarily_readable(dir_fd: int) -> Iterator[None]:
     """Make a directory readable within the block. A program with our uid may have removed the permission."""
     mode = stat.S_IMODE(os.fstat(dir_fd).st_mode)
-    if os.geteuid() == 0 or mode & _OWNER_READ_EXECUTE == _OWNER_READ_EXECUTE:
+    is_readable = mode & _OWNER_READ_EXECUTE == _OWNER_READ_EXECUTE
+    if is_readable or has_capabilities(Capability.DAC_OVERRIDE):
         yield
         return
     os.fchmod(dir_fd, mode | _OWNER_READ_EXECUTE)
@@ -199,12 +202,12 @@ def _unlinked_open_files(init_pid: int, device: int) -> dict[int, int]:
     size_by_inode: dict[int, int] = {}
     for pid in descendants(init_pid):
         try:
-            for link in Path(f"/proc/{pid}/fd").iterdir():
-                file_stat = link.stat()
-                if (file_stat.st_dev, file_stat.st_nlink) == (device, 0) and stat.S_ISREG(
-                    file_stat.st_mode
-                ):
-                    size_by_inode[file_stat.st_ino] = file_stat.st_blocks * _STAT_BLOCK_BYTES
+            with act_as_owner(pid):
+                for link in Path(f"/proc/{pid}/fd").iterdir():
+                    file_stat = link.stat()
+                    is_unlinked = (file_stat.st_dev, file_stat.st_nlink) == (device, 0)
+                    if is_unlinked and stat.S_ISREG(file_stat.st_mode):
+                        size_by_inode[file_stat.st_ino] = file_stat.st_blocks * _STAT_BLOCK_BYTES
         except OSError:  # the process has exited, or is not dumpable before its exec
             continue
     return size_by_inode

@@ -23,6 +23,8 @@ import msgspec
 from accord import syscalls
 from accord.core.model.limits import Limits
 from accord.sandbox.accounting.base import Account, Meter, UsageSample, UsageTotal, WriteCounter
+from accord.sandbox.guest.process_tree import descendants
+from accord.sandbox.uids import act_as_owner
 
 _TICKS_PER_SECOND = os.sysconf("SC_CLK_TCK")
 _PRIVATE_MEMORY_FIELDS = ("RssAnon", "VmSwap", "VmPTE")
@@ -140,20 +142,6 @@ def count_oom_kills() -> int:
     return int(text.partition(b"\noom_kill ")[2].partition(b"\n")[0] or 0)
 
 
-def descendants(pid: int) -> Iterator[int]:
-    """Yield the pids of all descendants. For an init, this includes the orphans that it has adopted."""
-    pending = [pid]
-    while pending:
-        parent = pending.pop()
-        try:
-            for task in Path(f"/proc/{parent}/task").iterdir():
-                children = [int(word) for word in (task / "children").read_text().split()]
-                pending.extend(children)
-                yield from children
-        except OSError:  # the process has exited
-            continue
-
-
 @contextlib.contextmanager
 def pause_descendants(init_pid: int) -> Iterator[None]:
     """Stop all descendants of the init within the block. Those that were already stopped stay stopped."""
@@ -269,6 +257,8 @@ def _total_memory(
 def _read_rss(pid: int) -> tuple[int, int]:
     """Return a process's (private, mapped shared) memory in bytes."""
     sizes = _read_memory_fields(f"/proc/{pid}/status")
+    if "RssAnon" not in sizes:  # gVisor reports only the total
+        return sizes.get("VmRSS", 0), 0
     return sum(sizes.get(name, 0) for name in _PRIVATE_MEMORY_FIELDS), sizes.get("RssShmem", 0)
 
 
@@ -276,7 +266,8 @@ def _read_pss(pid: int) -> tuple[int, int]:
     """Return a process's (private, shared) memory in bytes, with shared pages divided among the
     processes that map them.
     """
-    rollup = _read_memory_fields(f"/proc/{pid}/smaps_rollup")
+    with act_as_owner(pid):
+        rollup = _read_memory_fields(f"/proc/{pid}/smaps_rollup")
     if "Pss_Anon" not in rollup:  # the process is not dumpable, or has exited
         return _read_rss(pid)
     status = _read_memory_fields(f"/proc/{pid}/status")
@@ -328,7 +319,8 @@ class CpuBalancer:
         for key, tid in tid_by_key.items():
             if self._applied_nice.get((set_nice, key), 0) < nice:
                 try:
-                    set_nice(tid, nice)
+                    with act_as_owner(tid):
+                        set_nice(tid, nice)
                 except OSError:
                     # The process has exited, or the kernel rate-limited us; retry next time.
                     continue
@@ -421,9 +413,10 @@ class CpuAllocator:
 
 
 def _set_affinity(init_pid: int, cpus: list[int]) -> None:
-    try:
-        os.sched_setaffinity(init_pid, cpus)
-    except ProcessLookupError:  # the next request to the init reports it
-        return
-    except OSError:  # the executor has lost these CPUs since it started
-        os.sched_setaffinity(init_pid, os.sched_getaffinity(0))
+    # If the init has exited, the next request to it reports that. If the machine forbids pinning, programs
+    # use all CPUs, and their limits still hold.
+    with act_as_owner(init_pid), contextlib.suppress(OSError):
+        try:
+            os.sched_setaffinity(init_pid, cpus)
+        except OSError:  # the executor may have lost these CPUs since it started
+            os.sched_setaffinity(init_pid, os.sched_getaffinity(0))

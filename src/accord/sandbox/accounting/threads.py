@@ -12,6 +12,7 @@ import time
 
 import msgspec
 
+from accord.sandbox.uids import act_as_owner
 from accord.syscall_numbers import SYSCALL_NUMBERS
 
 _TICKS_PER_SECOND = os.sysconf("SC_CLK_TCK")
@@ -162,10 +163,12 @@ def read_timeout(thread: ThreadSample) -> Timeout | None:
     """
     if thread.state != b"S":
         return None
-    number, *words = (_read(f"/proc/{thread.pid}/task/{thread.tid}/syscall") or b"running").split()
-    if number not in _CALLS_BY_NUMBER:
-        return None
-    timeout = _decode_timeout(thread.pid, _CALLS_BY_NUMBER[number], [int(w, 16) for w in words])
+    with act_as_owner(thread.pid):
+        call = _read(f"/proc/{thread.pid}/task/{thread.tid}/syscall") or b"running"
+        number, *words = call.split()
+        if number not in _CALLS_BY_NUMBER:
+            return None
+        timeout = _decode_timeout(thread.pid, _CALLS_BY_NUMBER[number], [int(w, 16) for w in words])
     again = timeout and read_thread(thread.pid, thread.tid)
     return timeout if again and again.slice_count == thread.slice_count else None
 

@@ -59,6 +59,7 @@ ATTACKS: dict[str, Callable[[AttackTargets], None]] = {}
 """All attacks by name, in the order in which they are tried."""
 ROOT_ATTACKS: set[str] = set()
 """The attacks whose control run needs root."""
+BECOME_ROOT_ATTACK = "become root"
 KILL_ATTACK = "kill a host process"
 """The attack that kills a process.
 
@@ -228,7 +229,7 @@ def _new_user_namespace(_: AttackTargets) -> None:
         raise OSError(code, os.strerror(code))
 
 
-@attack("become root", root=True)
+@attack(BECOME_ROOT_ATTACK, root=True)
 def _become_root(_: AttackTargets) -> None:
     os.setresuid(0, 0, 0)
 

@@ -348,6 +348,8 @@ class _ProgramRunner:
         frame.close()
         # Python 3.8 has no os.pidfd_open.
         pidfd = _ctypes.call_function(self._syscall, (SYSCALL_NUMBERS["pidfd_open"], pid, 0))
+        if pidfd < 0:  # see accord.syscalls.pidfd_open
+            pidfd = os.open(f"/proc/{pid}", os.O_RDONLY | os.O_DIRECTORY)
         self._connection.send(b"ready", fds=[pidfd])
         os.close(pidfd)
         # The child reports when it execs, so that its setup does not count as wall time.

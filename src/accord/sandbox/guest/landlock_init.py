@@ -18,14 +18,16 @@ import select
 
 from accord.sandbox.guest.frames import ConnectionBroken, FrameSocket
 from accord.sandbox.guest.init import serve
-from accord.sandbox.guest.privileges import RLIMIT_NPROC, Confinement
+from accord.sandbox.guest.privileges import RLIMIT_NPROC, Confinement, drop_capabilities
+from accord.sandbox.guest.process_tree import descendants
 from accord.sandbox.guest.seccomp_supervisor import RLIMIT_SANDBOX_PROCESSES, CallSupervisor
 from accord.syscall_numbers import SYSCALL_NUMBERS
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Sequence
+    from collections.abc import Sequence
 
+_PARENT_CHECK_INTERVAL_MS = 500
 _PR_SET_SUBREAPER = 36
 _PR_NO_NEW_PRIVS = 38
 _LANDLOCK_RULE_PATH_BENEATH = 1
@@ -260,23 +262,9 @@ def _can_fork(threads: int) -> bool:
 # -- the monitor -----------------------------------------------------------------------------
 
 
-def _descendants(pid: int) -> Iterator[int]:
-    pending = [pid]
-    while pending:
-        parent = pending.pop()
-        try:
-            for task in os.listdir(f"/proc/{parent}/task"):  # noqa: PTH208
-                with open(f"/proc/{parent}/task/{task}/children", "rb") as file:  # noqa: PTH123
-                    children = [int(word) for word in file.read().split()]
-                pending.extend(children)
-                yield from children
-        except OSError:  # the process has exited
-            continue
-
-
 def _count_descendant_threads(pid: int) -> int:
     count = 0
-    for descendant in _descendants(pid):
+    for descendant in descendants(pid):
         try:
             count += len(os.listdir(f"/proc/{descendant}/task"))  # noqa: PTH208
         except OSError:  # the process has exited
@@ -287,7 +275,7 @@ def _count_descendant_threads(pid: int) -> int:
 def _kill_descendants() -> None:
     """Kill descendants repeatedly until none is left, since they may fork meanwhile."""
     while True:
-        pids = list(_descendants(os.getpid()))
+        pids = list(descendants(os.getpid()))
         alive = [pid for pid in pids if _is_alive(pid)]
         if not alive:
             return
@@ -307,22 +295,16 @@ def _is_alive(pid: int) -> bool:
         return False
 
 
-def _monitor(
-    syscalls: _Syscalls, init_pid: int, parent_pid: int, supervisor: CallSupervisor | None
-) -> None:
-    """Handle supervised system calls until the init or the executor exits."""
+def _monitor(init_socket: int, parent_pid: int, supervisor: CallSupervisor | None) -> None:
+    """Handle supervised system calls until the init, the spawner or the executor exits."""
     poll = select.poll()
-    # stderr is a pipe to the executor, so it reports an error once that has closed it.
+    # The executor has the other end of stderr, and the init that of its socket. Both hang up at an exit.
     poll.register(2, 0)
-    for pid in (init_pid, parent_pid):
-        try:
-            poll.register(syscalls.syscall(SYSCALL_NUMBERS["pidfd_open"], pid, 0), select.POLLIN)
-        except ProcessLookupError:
-            return
+    poll.register(init_socket, select.POLLIN)
     if supervisor is not None:
         poll.register(supervisor.listener, select.POLLIN)
     while os.getppid() == parent_pid:
-        for fd, _ in poll.poll():
+        for fd, _ in poll.poll(_PARENT_CHECK_INTERVAL_MS):
             if supervisor is None or fd != supervisor.listener:
                 return
             supervisor.handle_notification()
@@ -382,6 +364,7 @@ def main(
     parent_pid = os.getppid()
     syscalls = _Syscalls()
     syscalls.prctl(_PR_NO_NEW_PRIVS, 1)
+    drop_capabilities()  # root has some left if it could not change to another uid
     syscalls.prctl(_PR_SET_SUBREAPER, 1)
     if filter_fd:
         syscalls.enter_scoped_domain()
@@ -403,7 +386,7 @@ def main(
             lambda: _count_descendant_threads(init_pid),
         )
     try:
-        _monitor(syscalls, init_pid, parent_pid, supervisor)
+        _monitor(monitor_end.socket.fileno(), parent_pid, supervisor)
     finally:
         _kill_and_reap_all(unconfined=not filter_fd)
         _remove_tree(sandbox_dir)
@@ -431,7 +414,6 @@ def _run_init(
             listener = syscalls.install_filter(notify_filter, listen=True)
             monitor.send(b"listener", fds=[listener])
             os.close(listener)
-        monitor.socket.close()
         serve(
             socket_fd, [sandbox_dir + b"/" + subdir for subdir in WRITABLE_SUBDIRS], -1, confinement
         )

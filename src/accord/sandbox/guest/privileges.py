@@ -24,6 +24,13 @@ _CAPSET_HEADER = (0x2008_0522).to_bytes(4, "little") + bytes(4)
 RLIMIT_NPROC = 6
 
 
+def drop_capabilities() -> None:
+    """Give up all capabilities. With no_new_privs, not even uid 0 regains them at an exec."""
+    libc = _ctypes.dlopen(None, 0)  # type: ignore[arg-type]  # the process itself
+    if _ctypes.call_function(_ctypes.dlsym(libc, "capset"), (_CAPSET_HEADER, bytes(24))) != 0:
+        raise SystemExit("the init cannot drop its capabilities")
+
+
 class Confinement:
     """Backend-specific hooks of the init. The defaults suit bubblewrap with a user namespace.
 
@@ -72,8 +79,7 @@ class RootConfinement(Confinement):
         for capability in range(_MAX_CAPABILITIES):
             _ctypes.call_function(prctl, (_PR_CAPBSET_DROP, capability, 0, 0, 0))
         os.setresuid(0, self._uid, 0)  # so programs cannot signal, trace or limit the init
-        if _ctypes.call_function(_ctypes.dlsym(libc, "capset"), (_CAPSET_HEADER, bytes(24))) != 0:
-            raise SystemExit("the init cannot drop its capabilities")
+        drop_capabilities()
 
     def adjust_rlimits(self, rlimits: list[tuple[int, ...]]) -> list[tuple[int, ...]]:
         """Subtract the init from the process limit, because it does not count against the slot's uid."""

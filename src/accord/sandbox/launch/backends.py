@@ -6,17 +6,17 @@ error, never a reason to fall back to a weaker one.
 
 from __future__ import annotations
 
-import os
-from collections.abc import Sequence
-from pathlib import Path
+from collections.abc import Mapping, Sequence
 from typing import Protocol
 
+from accord import syscalls
 from accord.config import SandboxSettings
 from accord.core.model.errors import SandboxError
 from accord.ports.sandbox import Mount
 from accord.sandbox.launch.bwrap import BwrapLauncher, Spawner, StartedSandbox, find_bwrap
 from accord.sandbox.launch.landlock import LandlockLauncher
 from accord.sandbox.launch.mounts import BwrapFeatures
+from accord.sandbox.uids import can_mount, is_host_root
 
 BWRAP_USERNS = "bwrap"
 BWRAP_ROOT = "bwrap-root"
@@ -24,11 +24,13 @@ LANDLOCK = "landlock"
 UNSAFE = "unsafe-none"
 AUTO_BACKENDS = (BWRAP_USERNS, BWRAP_ROOT, LANDLOCK)
 """The backends that ``auto`` tries, in order. ``unsafe-none`` must be requested explicitly."""
-_CAP_SYS_ADMIN_MASK = 1 << 21
 
 
-class NoBox(SandboxError):
+class NoSandbox(SandboxError):
     """None of the permitted backends works on this machine."""
+
+    rejected: Mapping[str, str]
+    """The reason for each backend that was tried."""
 
 
 class SandboxLauncher(Protocol):
@@ -37,6 +39,8 @@ class SandboxLauncher(Protocol):
     interpreter: str
     runtime_dir: str
     """Where programs find the files of guest/runtime; empty if they cannot."""
+    switches_uid: bool
+    """True if each slot has a uid of its own. Otherwise all sandboxes have the executor's."""
 
     def start(
         self,
@@ -90,10 +94,10 @@ class BackendSelector:
                 return self._create_launcher(self.backend)
             except SandboxError as error:
                 self.rejected[self.backend] = error.message
-        if len(self.rejected) == 1:
-            raise NoBox(*self.rejected.values())
-        tried = " ".join(f"[{backend}] {reason}" for backend, reason in self.rejected.items())
-        raise NoBox(f"This machine cannot create sandboxes, so it cannot run programs. {tried}")
+        reasons = (f"{backend}: {reason}" for backend, reason in self.rejected.items())
+        failure = NoSandbox(" ".join(("No sandbox works on this machine.", *reasons)))
+        failure.rejected = self.rejected
+        raise failure
 
     def _create_launcher(self, backend: str) -> SandboxLauncher:
         if backend in (LANDLOCK, UNSAFE):
@@ -103,12 +107,13 @@ class BackendSelector:
                 allow_unmapped_memory=self._has_cgroup,
                 unconfined=backend == UNSAFE,
             )
-        if backend == BWRAP_ROOT and not can_mount():
-            raise SandboxError(
-                "Sandboxes without user namespaces need root with the capability SYS_ADMIN. In "
-                "Docker: run the container with '--user 0:0 --cap-add SYS_ADMIN --cap-add NET_ADMIN "
-                "--security-opt seccomp=unconfined --security-opt apparmor=unconfined'."
-            )
+        if not syscalls.has_pidfds():
+            raise SandboxError("The kernel lacks pidfd_open.")
+        if backend == BWRAP_ROOT and not (can_mount() and self._spawner.switches_uids):
+            raise SandboxError("It needs root with the capability SYS_ADMIN, and other uids.")
+        if is_host_root() and not self._spawner.switches_uids:
+            # The kernel would not limit the processes of such a sandbox.
+            raise SandboxError("Root cannot change to another uid here.")
         launcher = BwrapLauncher(
             find_bwrap(self._settings.bwrap),
             self._spawner,
@@ -117,13 +122,3 @@ class BackendSelector:
         )
         launcher.features = BwrapFeatures(user_namespace=backend == BWRAP_USERNS)
         return launcher
-
-
-def can_mount() -> bool:
-    """Return whether this process is root and has CAP_SYS_ADMIN."""
-    if os.geteuid() != 0:
-        return False
-    lines = Path("/proc/self/status").read_text().splitlines()
-    return any(
-        line.startswith("CapEff:") and int(line[7:], 16) & _CAP_SYS_ADMIN_MASK for line in lines
-    )

@@ -34,6 +34,7 @@ from accord.sandbox.guest.frames import ConnectionBroken, FrameSocket, SandboxFr
 from accord.sandbox.guest.image_init import OVERLAY_INODES
 from accord.sandbox.launch import code_bundle, mounts, seccomp, spawner, toolchain_python
 from accord.sandbox.launch.code_bundle import open_native_library
+from accord.sandbox.uids import can_mount
 
 SYSTEM_PYTHON = "/usr/bin/python3"
 """The interpreter for the sandbox's init. It is preferred because every sandbox mounts /usr."""
@@ -49,7 +50,7 @@ class SpawnedProcess(msgspec.Struct, frozen=True, kw_only=True):
 
     pid: int
     pidfd: int
-    """A descriptor that becomes readable once the process has exited. The caller closes it."""
+    """The caller closes it."""
 
 
 class _ForkedSpawner:
@@ -83,9 +84,13 @@ class _ForkedSpawner:
 
 
 class Spawner:
-    """The client of the helper process in spawner.py, which it restarts as needed. Thread-safe."""
+    """The client of the helper process in spawner.py, which it restarts as needed. Thread-safe.
 
-    def __init__(self) -> None:
+    ``switches_uids`` is True if sandboxes get other uids than this process's.
+    """
+
+    def __init__(self, *, switches_uids: bool) -> None:
+        self.switches_uids = switches_uids
         # Raise the limit, so that a program's in-flight descriptors (SCM_RIGHTS) cannot block ours.
         _, hard_limit = resource.getrlimit(resource.RLIMIT_NOFILE)
         with contextlib.suppress(ValueError):  # the hard limit may exceed the kernel's maximum
@@ -124,26 +129,26 @@ class Spawner:
     def stage_path(self, path: str) -> str:
         """Return a path at which a sandbox's uid can access ``path``: the path itself, or a bind mount."""
         real = os.path.realpath(path)
-        if os.geteuid() != 0 or is_world_readable(real):
+        if not self.switches_uids or is_world_readable(real):
             return real
         return self._stage(real, b"bind", {real: real})
 
     def stage_program(self, path: str) -> str:
         """Return a path at which a sandbox's uid can execute a program: the path itself, or a copy."""
         real = os.path.realpath(path)
-        if os.geteuid() != 0 or is_world_readable(real):
+        if not self.switches_uids or is_world_readable(real):
             return real
         return self._stage(real, b"copy", _program_files(Path(real)))
 
     def stage_image(self, image: ImageRoot, uid: int) -> str:
         """Return an id-mapped view of the image's directory, in which the layers belong to ``uid``.
 
-        Without root, return the directory itself.
+        If they already do, return a path to the directory itself.
         """
         real = os.path.realpath(image.directory)
-        if os.geteuid() != 0:
-            return real
         layer = Path(real, image.layers[0]).stat()
+        if not self.switches_uids or (layer.st_uid == uid and not can_mount()):
+            return self.stage_path(real)
         return self._stage(real, b"map", {real: real}, (layer.st_uid, layer.st_gid, uid, 1))
 
     def stage_shifted(self, directory: str, first_owner: int, first_uid: int, count: int) -> str:
@@ -155,6 +160,11 @@ class Spawner:
         """
         real = os.path.realpath(directory)
         return self._stage(real, b"map", {real: real}, (first_owner, first_owner, first_uid, count))
+
+    def map_ids(self, pid: int, uid_map: str, gid_map: str) -> None:
+        """Write the id maps of a spawned process's new user namespace, which only its parent's may do."""
+        with self._lock:
+            self._request(b"ids", b"%d" % pid, uid_map.encode(), gid_map.encode())
 
     def _stage(
         self, real: str, verb: bytes, targets: Mapping[str, str], ids: tuple[int, ...] = ()
@@ -253,11 +263,11 @@ class StartedSandbox(msgspec.Struct, frozen=True, kw_only=True):
 
     connection: FrameSocket
     pidfd: int
-    """A descriptor that becomes readable once the init, and with it its whole pid namespace, is dead."""
+    """Refers to the init. Once that has exited, so has its whole pid namespace."""
     pid: int
     """The init's pid on the host."""
     launcher_pidfd: int
-    """A descriptor that becomes readable once bubblewrap (or the Landlock monitor) has exited."""
+    """Refers to bubblewrap, or to the Landlock monitor."""
     stderr: int
     """The standard error of bubblewrap and the init."""
     root_fds: tuple[int, ...]
@@ -289,6 +299,7 @@ class BwrapLauncher:
         use_fork_server: bool = False,
     ) -> None:
         self.spawner = spawner
+        self.switches_uid = spawner.switches_uids
         self._bwrap = bwrap
         self.interpreter, self.interpreter_mounts = find_interpreter()
         self._bundle_fd = code_bundle.compile_bundle(
@@ -536,7 +547,7 @@ def wait_for_init(
         output = _read_stderr(stderr)
         os.close(stderr)
         os.close(child.pidfd)
-        raise _startup_error(output or str(error)) from error
+        raise SandboxError(f"The sandbox did not start: {output or error}.") from error
     return StartedSandbox(
         connection=connection,
         pidfd=pidfd,
@@ -568,45 +579,3 @@ def _read_stderr(stderr: int) -> str:
             break
         text += chunk
     return text.decode("utf-8", "replace").strip()
-
-
-APPARMOR_REMEDY = (
-    "Use the distribution's bubblewrap with its AppArmor profile: sudo apt-get install bubblewrap "
-    "apparmor-profiles && sudo cp /usr/share/apparmor/extra-profiles/bwrap-userns-restrict "
-    "/etc/apparmor.d/ && sudo systemctl reload apparmor (Ubuntu 25.04 and later need only the package "
-    "bubblewrap). Or allow user namespaces for all programs: "
-    "sudo sysctl -w kernel.apparmor_restrict_unprivileged_userns=0"
-)
-_RESTRICTED_USERNS_REMEDY = (
-    "This machine forbids user namespaces for ordinary programs, as Ubuntu 24.04 does by default. "
-    f"{APPARMOR_REMEDY}"
-)
-_REMEDIES = (
-    ("setting up uid map", _RESTRICTED_USERNS_REMEDY),
-    ("Failed RTM_NEWADDR", _RESTRICTED_USERNS_REMEDY),
-    (
-        "No permissions to creat",
-        "This machine forbids user namespaces. Set 'sysctl kernel.unprivileged_userns_clone=1' "
-        "(Debian 10 and older) or raise user.max_user_namespaces; in Docker: run the container "
-        "with '--security-opt seccomp=unconfined --security-opt systempaths=unconfined'.",
-    ),
-    (
-        "Unknown option",
-        "This bubblewrap is too old. Install version 0.8 or later, or run 'accord install bwrap'.",
-    ),
-    (
-        "Can't mount proc",
-        "This container hides parts of /proc, so sandboxes cannot mount a new one. Run it with "
-        "'--security-opt systempaths=unconfined' (Docker) or 'unmask=/proc/*' (Podman).",
-    ),
-)
-
-
-def _startup_error(output: str) -> SandboxError:
-    for symptom, remedy in _REMEDIES:
-        if symptom in output:
-            return SandboxError(f"{remedy} (bubblewrap: {output})")
-    return SandboxError(
-        f"The sandbox did not start: {output}. Run 'accord doctor' to see what this machine is "
-        "missing."
-    )

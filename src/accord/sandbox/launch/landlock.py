@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import contextlib
 import ctypes
+import hashlib
 import os
 import shutil
 import socket
@@ -28,6 +30,7 @@ from accord.sandbox.launch.mounts import (
     HOST_RUNTIME_DIR,
     SYSTEM_DIRS,
     exposed_etc_paths,
+    runtime_files,
     validate_mount,
 )
 from accord.syscall_numbers import SYSCALL_NUMBERS
@@ -37,6 +40,7 @@ MIN_LANDLOCK_VERSION = 6
 """The first ABI version that confines signals to a domain (Linux 6.12)."""
 _SANDBOX_DIR_PREFIX = "accord-sandbox-"
 _REMAPPED_PREFIXES = ("/box/", "/tmp/")  # noqa: S108 - paths in the sandbox
+_RUNTIME_COPY_PARENT = "/var/tmp"  # noqa: S108 - the owner of the copy is checked
 _STICKY_WORLD_WRITABLE = stat.S_ISVTX | stat.S_IWOTH
 _ALLOWED_DEVICES = ("null", "zero", "full", "random", "urandom")
 _ALLOWED_PROC_ENTRIES = (
@@ -87,31 +91,23 @@ class LandlockLauncher:
     ) -> None:
         version = landlock_version()
         if not unconfined and version < MIN_LANDLOCK_VERSION:
-            raise SandboxError(
-                f"This kernel has {f'version {version} of Landlock' if version else 'no Landlock'}; "
-                f"sandboxes without namespaces need version {MIN_LANDLOCK_VERSION}, which is in Linux "
-                "6.12."
-            )
+            state = "is older than that of Linux 6.12" if version else "is missing or turned off"
+            raise SandboxError(f"The kernel's Landlock {state}.")
         if not unconfined:
             host_architecture()
         self._spawner = spawner
         self._unconfined = unconfined
-        self._scratch_dir = _find_scratch_dir(scratch)
+        self.interpreter, interpreter_mounts = find_interpreter()
+        # Without mounts, other uids cannot reach a Python in root's home directory.
+        self.switches_uid = spawner.switches_uids and is_world_readable(self.interpreter)
+        self._scratch_dir = _find_scratch_dir(scratch, must_be_shared=self.switches_uid)
         self._in_memory = _is_tmpfs(self._scratch_dir, Path("/proc/self/mountinfo").read_text())
         self._allow_unmapped_memory = allow_unmapped_memory
-        self.interpreter, interpreter_mounts = find_interpreter()
         self._readable_paths = [mount.source for mount in interpreter_mounts]
         self._bundle_fd = code_bundle.compile_bundle(
             self.interpreter, "accord.sandbox.guest.landlock_init"
         )
-        runtime_dir = str(HOST_RUNTIME_DIR)
-        is_readable = os.geteuid() != 0 or is_world_readable(runtime_dir)
-        self.runtime_dir = (
-            runtime_dir if is_readable and not runtime_dir.startswith(_REMAPPED_PREFIXES) else ""
-        )
-        """The directory of the hooks that run inside programs. Programs read these files directly
-        from the host, so this is empty unless their uid has access.
-        """
+        self.runtime_dir = _find_runtime_dir(must_be_shared=self.switches_uid)
         if self.runtime_dir:
             self._readable_paths.append(self.runtime_dir)
 
@@ -195,11 +191,39 @@ class LandlockLauncher:
             self._bundle_fd = -1
 
 
-def _find_scratch_dir(setting: str) -> str:
+def _find_runtime_dir(*, must_be_shared: bool) -> str:
+    """Return a directory from which programs can read guest/runtime, or an empty string.
+
+    That is Accord's own if they can reach it, and otherwise a copy, which all executors of a user share.
+    """
+    path = str(HOST_RUNTIME_DIR)
+    if not path.startswith(_REMAPPED_PREFIXES) and (not must_be_shared or is_world_readable(path)):
+        return path
+    digest = hashlib.sha256(repr(runtime_files()).encode()).hexdigest()
+    copy = Path(_RUNTIME_COPY_PARENT, f"accord-runtime-{os.geteuid()}-{digest[:16]}")
+    try:
+        if not copy.exists():
+            _copy_runtime(copy)
+        # Another user may have taken the name.
+        return str(copy) if copy.lstat().st_uid == os.geteuid() else ""
+    except OSError:  # a read-only file system
+        return ""
+
+
+def _copy_runtime(target: Path) -> None:
+    with tempfile.TemporaryDirectory(dir=target.parent) as staging:
+        files = Path(shutil.copytree(HOST_RUNTIME_DIR, Path(staging, "files")))
+        for path in (files, *files.rglob("*")):
+            path.chmod(0o755 if path.is_dir() else 0o644)
+        with contextlib.suppress(OSError):  # another executor has just created it
+            files.rename(target)
+
+
+def _find_scratch_dir(setting: str, *, must_be_shared: bool) -> str:
     """Return the parent of the sandbox directories: the setting, else a usable temporary directory."""
     candidates = [setting] if setting else [tempfile.gettempdir(), "/var/tmp", "/dev/shm"]  # noqa: S108
     for path in map(os.path.realpath, candidates):
-        if os.access(path, os.W_OK) and (os.geteuid() != 0 or _is_shared_temp_dir(path)):
+        if os.access(path, os.W_OK) and (not must_be_shared or _is_shared_temp_dir(path)):
             return path
     raise SandboxError(
         f"Sandboxes cannot use {' or '.join(candidates)}, because not every user can create "
@@ -245,10 +269,5 @@ def _access_rules(
             raise SandboxError(
                 f"Sandboxes on this machine cannot expose the mount {mount.source!r} at a different "
                 "path. Leave its target empty."
-            )
-        if os.geteuid() == 0 and not is_world_readable(os.path.realpath(mount.source)):
-            raise SandboxError(
-                f"Sandboxed programs cannot read the mount {mount.source!r}, because only its owner "
-                "can enter its parent directories. Move it, or change their mode with chmod."
             )
         yield f"{'write' if mount.writable else 'read'}:{mount.source}"

@@ -53,7 +53,8 @@ _ETC_PATTERNS = (
     "localtime",
     "ssl/certs",
     "ssl/openssl.cnf",
-    "pki",
+    # Not all of /etc/pki, which also holds the host's private keys.
+    *("pki/ca-trust", "pki/java", "pki/trust", "pki/tls/cert*", "pki/tls/*.cnf"),
     "ca-certificates",
     "mime.types",
     "fonts",

@@ -8,6 +8,7 @@ Requests and responses (any request can also get ``fail reason``):
 
 - ``bind name path`` or ``copy name path`` → ``ok staged_path``
 - ``map name path owner group uid count`` → the same, with ``count`` owners shifted to the uid
+- ``ids pid uid_map gid_map`` → ``ok``, once the process's user namespace has these maps
 - ``spawn uid gid argv…`` with descriptors → ``ok pid`` with a pidfd. In argv, ``@N`` is descriptor N.
 """
 
@@ -20,6 +21,7 @@ import os
 import resource
 
 from accord.sandbox.guest.frames import ConnectionBroken, FrameSocket, SandboxFrame
+from accord.sandbox.guest.process_tree import descendants
 from accord.syscalls import bind_with_owner, pidfd_open
 
 _PROCESS_NAME = b"accord-spawner"
@@ -58,6 +60,7 @@ class _SpawnServer:
                     b"bind": self._bind,
                     b"copy": self._copy,
                     b"map": self._map,
+                    b"ids": self._set_ids,
                     b"spawn": self._spawn,
                 }
                 handlers[frame.verb](frame)
@@ -116,10 +119,37 @@ class _SpawnServer:
         child_end.close()
         try:
             parent_end.recv(1)
-            for name, mapping in (("uid_map", uid_map), ("gid_map", gid_map)):
-                with open(f"/proc/{pid}/{name}", "wb", 0) as file:  # noqa: PTH123
-                    file.write(mapping)
+            _write_id_maps(pid, uid_map, gid_map)
             return os.open(f"/proc/{pid}/ns/user", os.O_RDONLY)
+        finally:
+            parent_end.close()
+
+    def _set_ids(self, frame: SandboxFrame) -> None:
+        pid, uid_map, gid_map = frame.fields
+        _write_id_maps(int(pid), uid_map, gid_map)
+        self.connection.send(b"ok")
+
+    def _enter_identity_namespace(self) -> None:
+        """Enter a user namespace in which all ids stay the same. Root has every capability in it.
+
+        A child process writes the maps, because that takes capabilities in the old namespace.
+        """
+        maps = [_read_identity_map(kind) for kind in ("uid", "gid")]
+        os.close(self._create_user_namespace(*maps))  # a trial, since there is no way back
+        pid = os.getpid()
+        parent_end, child_end = _socket.socketpair()
+        if os.fork() == 0:
+            try:
+                parent_end.close()
+                child_end.recv(1)
+                _write_id_maps(pid, *maps)
+            finally:
+                os._exit(0)
+        child_end.close()
+        try:
+            self.libc.unshare(_CLONE_NEWUSER)
+            parent_end.send(b"!")
+            parent_end.recv(1)  # until the child has exited
         finally:
             parent_end.close()
 
@@ -132,8 +162,10 @@ class _SpawnServer:
 
     def _create_staging_dir(self) -> bytes:
         """Enter a private mount namespace, and return an empty directory in it that every uid can enter."""
-        if self.libc.unshare(_CLONE_NEWNS) != 0:
-            raise self._errno_error("unshare")
+        if self.libc.unshare(_CLONE_NEWNS) != 0:  # root in a container lacks CAP_SYS_ADMIN
+            self._enter_identity_namespace()
+            if self.libc.unshare(_CLONE_NEWNS) != 0:
+                raise self._errno_error("unshare")
         self._mount(b"none", b"/", None, _MS_REC | _MS_SLAVE)
         for path in _STAGING_DIR_CANDIDATES:
             if os.path.isdir(path):  # noqa: PTH112
@@ -177,7 +209,7 @@ class _SpawnServer:
         try:
             os.read(waiting_end, 1)
             os.setsid()
-            if os.geteuid() == 0:
+            if uid != os.geteuid():
                 # The uid changes last, because the other two calls need root.
                 os.setgroups([])
                 os.setresgid(gid, gid, gid)
@@ -194,6 +226,19 @@ class _SpawnServer:
             os.write(2, f"{argv[0].decode()}: {error.strerror}\n".encode())
         finally:
             os._exit(127)
+
+
+def _write_id_maps(pid: int, uid_map: bytes, gid_map: bytes) -> None:
+    for name, mapping in (("uid_map", uid_map), ("gid_map", gid_map)):
+        with open(f"/proc/{pid}/{name}", "wb", 0) as file:  # noqa: PTH123
+            file.write(mapping)
+
+
+def _read_identity_map(kind: str) -> bytes:
+    """Return a map from each uid or gid of this user namespace to itself."""
+    with open(f"/proc/self/{kind}_map", "rb") as file:  # noqa: PTH123
+        ranges = [line.split() for line in file]
+    return b"".join(b"%s %s %s\n" % (first, first, count) for first, _, count in ranges)
 
 
 def _set_up_child_fds(fds: list[int]) -> list[int]:
@@ -219,14 +264,12 @@ def _kill_starting_sandboxes() -> None:
 
     A sandbox that bubblewrap is still setting up does not die with its parent, and would wait forever.
     """
-    with open(f"/proc/self/task/{os.getpid()}/children", "rb") as children:  # noqa: PTH123
-        pids = [*map(int, children.read().split())]
-    for pid in pids:
+    for pid in list(descendants(os.getpid())):
         try:
             with open(f"/proc/{pid}/cmdline", "rb") as command:  # noqa: PTH123
                 if b"--die-with-parent" in command.read().split(b"\0"):
                     os.killpg(pid, _signal.SIGKILL)
-        except (FileNotFoundError, ProcessLookupError):  # it has exited
+        except (FileNotFoundError, ProcessLookupError):  # it has exited, or leads no group
             continue
 
 

@@ -27,7 +27,7 @@ from accord.clock import SystemClock, SystemIds
 from accord.config import SandboxSettings
 from accord.core.model.errors import AccordError, Invalid, SandboxError, TooLarge, Unavailable
 from accord.core.model.limits import MIB
-from accord.sandbox.accounting.procfs import descendants
+from accord.sandbox.guest.process_tree import descendants
 from accord.sandbox.linux import LinuxSandboxProvider
 from tests.support.requirements import require
 from tests.support.waiting import poll_until

@@ -32,6 +32,7 @@ from accord.core.model.errors import Unavailable
 from accord.core.model.failures import exponential_delay
 from accord.core.model.ids import ExecutorName
 from accord.ports.clock import Clock, IdGenerator
+from accord.sandbox.uids import UIDS_PER_EXECUTOR
 
 UID_OFFSET = 20_000
 """The host UIDs of pool executors start this far above those of the server's own executor."""
@@ -123,7 +124,7 @@ class LocalScaler:
         }
         uid = base.executor.first_uid + UID_OFFSET
         while uid in used_uids:
-            uid += services.UIDS_PER_EXECUTOR
+            uid += UIDS_PER_EXECUTOR
         executor = _replace(
             base.executor,
             slots=self._pool.slots or base.executor.slots,

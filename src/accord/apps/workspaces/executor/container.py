@@ -33,9 +33,11 @@ from accord.ports.sandbox import ImageRoot, Mount
 from accord.sandbox.accounting import procfs
 from accord.sandbox.accounting.container_cgroup import ContainerCgroup
 from accord.sandbox.disk_budget import Measurement, count_spare_bytes
+from accord.sandbox.guest.process_tree import descendants
 from accord.sandbox.launch import mounts
-from accord.sandbox.pool import wait_for_exit
+from accord.sandbox.uids import can_mount
 from accord.sandbox.volume import Volume
+from accord.syscalls import wait_for_exit
 
 _AGENT_MEMORY_BYTES = 8 * MIB
 _KILL_INTERVAL_SECONDS = 0.05
@@ -96,7 +98,7 @@ class Container:
                 stack.callback(self._volume.close)
                 self._files_dir = self._volume.path
                 stack.callback(runtime.delete, self._files_dir / "upper")
-            if os.geteuid() == 0:
+            if runtime.launcher.switches_uid:
                 os.chown(
                     self._files_dir,
                     self.group.zygote.ids.first_uid,
@@ -153,10 +155,12 @@ class Container:
             host_mounts = [*self._runtime.launcher.interpreter_mounts, *host_mounts]
         else:
             directory = spec.image.directory
-            if os.geteuid() == 0:
+            if spawner.switches_uids and can_mount():
                 directory = spawner.stage_shifted(
                     directory, self._runtime.ids.first_uid, ids.first_uid, ids.count
                 )
+            else:
+                directory = spawner.stage_path(directory)
             layers = [f"{directory}/{name}" for name in spec.image.layers]
         for mount in host_mounts:
             target = mounts.validate_mount(mount)
@@ -306,7 +310,7 @@ class Container:
         with self._while_open():
             if self._cgroup is not None:
                 return self._cgroup.read_cpu_seconds()
-        return procfs.measure_cpu_seconds([self.pid, *procfs.descendants(self.pid)])
+        return procfs.measure_cpu_seconds([self.pid, *descendants(self.pid)])
 
     def read_memory_bytes(self) -> int:
         """Return the private and shared memory in use, including /dev/shm."""
@@ -319,7 +323,7 @@ class Container:
             shared_bytes += sum(
                 int(size) for line in self._read_ipc_table("shm") for size in line.split()[-2:]
             )
-        pids = list(procfs.descendants(self.pid))
+        pids = list(descendants(self.pid))
         return procfs.measure_memory(pids, self.spec.memory_bytes, 0, shared_bytes)
 
     def enforce_memory_limit(self) -> None:
@@ -333,7 +337,7 @@ class Container:
         if self._memfd_bytes:
             self.measure_deleted_files()
         sizes: dict[psutil.Process, int] = {}
-        for pid in procfs.descendants(self.pid):
+        for pid in descendants(self.pid):
             with contextlib.suppress(psutil.NoSuchProcess):
                 process = psutil.Process(pid)
                 sizes[process] = process.memory_info().rss

@@ -21,6 +21,7 @@ from accord.executor.cache.environments import EnvironmentCache
 from accord.executor.extension import ExecutorKernel
 from accord.rpc.codec import load_service
 from accord.rpc.discovery import connect
+from accord.sandbox.launch.bwrap import BwrapLauncher
 from accord.sandbox.linux import LinuxSandboxProvider
 
 load_service(SERVICE)  # at import, before there are other threads
@@ -47,7 +48,7 @@ def serve(
             raise SandboxError("Its setting workspaces.memory_share is 0.")
         if launcher is None or not kernel.info.image_architecture:
             raise SandboxError("It lacks support for images. Run accord doctor on it to see why.")
-        ids = _choose_ids(settings, launcher.interpreter)
+        ids = _choose_ids(settings, launcher)
         runtime = Runtime(launcher, provider.accounting, ids, directory / "sandboxes", clock)
         max_bytes = settings.executor.environment_bytes
         return runtime, EnvironmentCache(
@@ -70,14 +71,14 @@ def serve(
         host.stop(abort_calls)
 
 
-def _choose_ids(settings: Settings, interpreter: str) -> IdRange:
+def _choose_ids(settings: Settings, launcher: BwrapLauncher) -> IdRange:
     """Return the host's user and group ids that own the images of workspaces. Raises SandboxError."""
     if not WorkspaceSettings.of(settings).single_user:
         return find_id_range()
-    if os.geteuid() == 0:
+    if launcher.switches_uid:
         uid = settings.executor.first_uid + SETUP_SLOT + 1
         return IdRange(uid, uid, 1)
-    if Path(interpreter).stat().st_uid == os.geteuid():
+    if Path(launcher.interpreter).stat().st_uid == os.geteuid():
         # A workspace could reach the interpreter as /proc/self/exe, and change it (CVE-2019-5736).
         raise SandboxError(
             "With workspaces.single_user it needs the system's Python. Install the package python3."

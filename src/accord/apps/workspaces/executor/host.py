@@ -46,8 +46,8 @@ from accord.executor.cache.disk import Stopped
 from accord.executor.cache.environments import EnvironmentCache
 from accord.executor.extension import ExecutorKernel
 from accord.ports.clock import Clock
-from accord.sandbox.accounting.procfs import descendants
 from accord.sandbox.disk_budget import DiskBudget, count_spare_bytes
+from accord.sandbox.guest.process_tree import descendants
 
 _WATCH_INTERVAL_SECONDS = 0.2
 _IDLE_WATCH_INTERVAL_SECONDS = 10.0

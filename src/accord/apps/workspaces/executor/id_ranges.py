@@ -17,7 +17,8 @@ import msgspec
 
 from accord.core.model.errors import SandboxError, Unavailable
 from accord.sandbox.guest.unpack_layer import ID_COUNT
-from accord.sandbox.uids import try_lock_uid
+from accord.sandbox.launch.bwrap import Spawner
+from accord.sandbox.uids import can_mount, can_switch_uids, try_lock_uid
 
 _FIRST_ROOT_ID = 0x7000_0000
 _ROOT_RANGE_COUNT = 4000
@@ -42,7 +43,7 @@ class IdRange(msgspec.Struct, frozen=True):
 def find_id_range() -> IdRange:
     """Return the range that owns this executor's images. Raises SandboxError, which says how to get one."""
     if os.geteuid() == 0:
-        if Path("/proc/self/uid_map").read_text().split()[:2] != ["0", "0"]:
+        if not can_switch_uids(_FIRST_ROOT_ID, _ROOT_RANGE_COUNT * ID_COUNT):
             raise SandboxError(
                 f"It runs in a user namespace, which has no uids to spare. Run it outside. "
                 f"{_SINGLE_USER_HINT}"
@@ -85,7 +86,8 @@ def reserve_user_range(image_range: IdRange, held: ExitStack) -> IdRange:
     The kernel limits pipes, watches and queued descriptors per uid, so separate ranges keep users from
     exhausting each other's. Raises Unavailable if none is free.
     """
-    if os.geteuid() != 0 or image_range.count == 1:
+    # Only an id-mapped mount can give the images to another range.
+    if not can_mount() or image_range.count == 1:
         return image_range
     for number in range(1, _ROOT_RANGE_COUNT):
         first = _FIRST_ROOT_ID + number * ID_COUNT
@@ -96,17 +98,19 @@ def reserve_user_range(image_range: IdRange, held: ExitStack) -> IdRange:
     raise Unavailable("Too many users have workspaces on the executor.")
 
 
-def map_ids(pid: int, ids: IdRange) -> None:
-    """Give a range to the new user namespace of a process. Raises OSError or SandboxError."""
-    is_root = os.geteuid() == 0
-    if not is_root and ids.count == 1:
+def map_ids(spawner: Spawner, pid: int, ids: IdRange) -> None:
+    """Give a range to the new user namespace of a spawned process. Raises OSError or SandboxError."""
+    if spawner.switches_uids:
+        spawner.map_ids(pid, f"0 {ids.first_uid} {ids.count}", f"0 {ids.first_gid} {ids.count}")
+        return
+    if ids.count == 1:
         Path(f"/proc/{pid}/setgroups").write_text("deny")
     for kind, first, own in (
         ("uid", ids.first_uid, os.geteuid()),
         ("gid", ids.first_gid, os.getegid()),
     ):
         mapping = f"0 {first} {ids.count}"
-        if is_root or ids.count == 1:
+        if ids.count == 1:
             Path(f"/proc/{pid}/{kind}_map").write_text(mapping)
             continue
         # The executor's own id is mapped right after the range. Containers get only the range.

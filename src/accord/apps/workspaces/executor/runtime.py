@@ -161,7 +161,7 @@ class Runtime(LayerFiles):
             if jobs_cgroup is not None:
                 stack.callback(jobs_cgroup.remove)
             zygote = Zygote(
-                self.launcher, ids, ids.first_uid if os.geteuid() == 0 else os.geteuid()
+                self.launcher, ids, ids.first_uid if self.launcher.switches_uid else os.geteuid()
             )
             stack.callback(zygote.close)
             return UserGroup(
@@ -224,7 +224,7 @@ class Runtime(LayerFiles):
         if not path.exists():
             return
         with contextlib.suppress(AccordError, OSError):  # the executor's next start tries again
-            if os.geteuid() == 0:
+            if self.launcher.switches_uid:
                 subprocess.run(["rm", "-rf", "--", path], check=False)
             else:
                 self._own_zygote.run("delete", path=str(path))

@@ -31,7 +31,8 @@ def run_self_test(runtime: Runtime, clock: Clock) -> dict[str, str]:
     """Return each attack's outcome. Raises SandboxError if one succeeds, or if no container can start."""
     spec = ContainerSpec(user="", memory_bytes=128 * MIB, disk_bytes=MIB, processes=8)
     with contextlib.closing(Container(runtime, spec, clock)) as container:
-        uid = container.group.zygote.ids.first_uid if os.geteuid() == 0 else os.geteuid()
+        first_uid = container.group.zygote.ids.first_uid
+        uid = first_uid if runtime.launcher.switches_uid else os.geteuid()
         test = SelfTest(runtime.launcher.spawner, runtime.launcher.interpreter, uid)
         return test.run(_TestedContainer(container), _HARMLESS_ATTACKS)
 

@@ -20,7 +20,7 @@ from accord.core.model.errors import Invalid, SandboxError
 from accord.sandbox.guest.frames import ConnectionBroken, FrameSocket, SandboxFrame
 from accord.sandbox.launch import code_bundle
 from accord.sandbox.launch.bwrap import BwrapLauncher
-from accord.sandbox.pool import wait_for_exit
+from accord.syscalls import wait_for_exit
 
 _ZYGOTE_MODULE = "accord.apps.workspaces.guest.zygote"
 
@@ -79,7 +79,7 @@ class Zygote:
         with contextlib.ExitStack() as on_failure:
             on_failure.callback(self._disconnect)
             _check_response(connection.recv())
-            map_ids(child.pid, self.ids)
+            map_ids(self._launcher.spawner, child.pid, self.ids)
             connection.send(b"mapped")
             on_failure.pop_all()
         return connection

@@ -11,7 +11,7 @@ import sys
 from pathlib import Path
 
 import pytest
-from examples.run import load_examples, start_example
+from examples.run import Server, load_examples, start_example
 
 from accord.apps.problems.authoring.packages.package import read_package
 from accord.apps.problems.authoring.services import push_package
@@ -54,7 +54,9 @@ def run_verifyproblem(config_dir: Path, *args: str) -> str:
 def test_example_verdicts_match_its_directories_and_problemtools(server, tmp_path):
     example = load_examples(EXAMPLES)["fewcoins"]
     with Client(server.url) as client:
-        result = start_example(client, EXAMPLES / "fewcoins", "fewcoins", example)()
+        result = start_example(
+            Server(client.url, "", "auto"), client, EXAMPLES / "fewcoins", example
+        )()
     assert result.as_expected, result.expectation
     output = run_verifyproblem(tmp_path, "-t1", "-dsecret/[34]", str(EXAMPLES / "fewcoins"))
     verdicts = re.findall(r"^ +(\w+)/\S+ \(.*?\) OK: (\w+)", output, flags=re.MULTILINE)
