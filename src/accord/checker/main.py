@@ -1,10 +1,10 @@
-"""The built-in checker's entry point: ``main.py CHECKS``, run in a sandbox's work directory.
+"""The built-in checker's entry point: ``main.py CHECKS PACKAGE...``, run in a sandbox's work directory.
 
 CHECKS is a JSON file with a list of ``{"type", "options", "output", "expected"}``. The last two are
 paths; ``expected``, the expected output, is optional. The program prints one JSON object, ``{}`` if
 all checks pass. Otherwise ``check`` is the index of the first that fails, along with the feedback
 fields, or ``invalid`` (why the check can never be run), or ``unsupported`` (why this Python cannot
-run it).
+run it). Each PACKAGE is the path of a package or module that the checker imports.
 """
 
 from __future__ import annotations
@@ -15,7 +15,12 @@ from pathlib import Path
 from typing import Any
 
 if __name__ == "__main__":
-    sys.path.insert(0, str(Path(__file__).parents[2]))
+    # A sandbox without namespaces has the packages at their own paths, and may not list their parents.
+    links = Path("packages").absolute()
+    links.mkdir()
+    for package in map(Path, sys.argv[2:]):
+        (links / package.name).symlink_to(package)
+    sys.path.insert(0, str(links))
 
 from accord.checker.formats import FORMAT_CHECKERS
 from accord.checker.schema import UnsupportedPython

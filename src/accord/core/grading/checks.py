@@ -150,17 +150,20 @@ def output_path(check: FormatCheck | ExpectedOutput) -> str:
 # -- running the built-in checker --------------------------------------------------------
 
 
-def builtin_checker_spec(python: str, checker_path: str, size: int) -> Spec:
-    """Return the spec that runs the built-in checker on ``size`` bytes of files."""
+def builtin_checker_spec(python: str, package_paths: Sequence[str], size: int) -> Spec:
+    """Return the spec that runs the built-in checker on ``size`` bytes of files.
+
+    ``package_paths`` are the packages that it imports, with ``accord`` first.
+    """
     limits = Limits(
         wall=60.0 + 4 * size / MIB,
         cpu=CHECKER_CPU_SECONDS + size / MIB,
         memory=1024 * MIB,
         disk=checker_disk_bytes(size),
     )
-    return Spec(
-        execute=Step(command=(python, "-I", "-S", checker_path, CHECKER_INPUT_PATH), limits=limits)
-    )
+    script = f"{package_paths[0]}/checker/main.py"
+    command = (python, "-I", "-S", script, CHECKER_INPUT_PATH, *package_paths)
+    return Spec(execute=Step(command=command, limits=limits))
 
 
 def encode_checker_input(checks: Sequence[Check]) -> bytes:

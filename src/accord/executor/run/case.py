@@ -246,8 +246,7 @@ def create_checker_runner(
 ) -> CheckerRunner:
     """Return the checker of the program that writes ``outputs``. ``on_error`` decides if a check fails."""
     run_in_sandbox = partial(run_checker, run, keep_prepared=keep_prepared)
-    python = run.context.sandbox_provider.python
-    return CheckerRunner(python, outputs.read, run_in_sandbox, on_error)
+    return CheckerRunner(run.context.sandbox_provider, outputs.read, run_in_sandbox, on_error)
 
 
 def run_case(run: Run, runner: ProgramRunner, plan: CasePlan, index: int) -> CaseOutcome:

@@ -25,8 +25,9 @@ from accord.core.model.result import Content, Feedback, StepResult, Verdict, inl
 from accord.core.model.spec import CheckerProgram, Interactor, Spec
 from accord.core.model.task import MAX_INLINE_STREAM_BYTES
 from accord.core.scheduling.executor import MAX_SLOTS
+from accord.executor.cache.precompiled import mount_for
 from accord.executor.run.interactor import Pipes, run_interaction
-from accord.ports.sandbox import Mount
+from accord.ports.sandbox import Mount, SandboxProvider
 
 FIRST_CHECKER_SLOT = MAX_SLOTS
 """The first sandbox slot number for checkers.
@@ -35,7 +36,6 @@ Submitted programs use lower numbers, so they never share a slot with a checker.
 """
 
 _CHECKER_MOUNT_POINT = "/accord"
-_BUILTIN_CHECKER_PATH = f"{_CHECKER_MOUNT_POINT}/accord/checker/main.py"
 _CHECKER_PACKAGES = ("accord", "jsonschema_rs")
 
 ChunkSource = Callable[[], Iterable[bytes]]
@@ -94,12 +94,12 @@ class CheckerRunner:
 
     def __init__(
         self,
-        python: str,
+        provider: SandboxProvider,
         read: Callable[[Content], Iterable[bytes]],
         run: Callable[[CheckerRequest], CheckerOutput],
         on_checker_error: Callable[[Invalid], CheckResult],
     ) -> None:
-        self._python = python
+        self._provider = provider
         self._read = read
         self._run = run
         self._on_checker_error = on_checker_error
@@ -256,10 +256,16 @@ class CheckerRunner:
                 )
         checker_input = checks.encode_checker_input(group)
         files[checks.CHECKER_INPUT_PATH] = lambda: (checker_input,)
+        mounts = [
+            mount_for(self._provider, path, f"{_CHECKER_MOUNT_POINT}/{path.name}")
+            for path in _list_checker_packages()
+        ]
         spec = checks.builtin_checker_spec(
-            self._python, _BUILTIN_CHECKER_PATH, _checker_input_bytes(group, output)
+            self._provider.python,
+            [mount.target or mount.source for mount in mounts],
+            _checker_input_bytes(group, output),
         )
-        run = self._run(CheckerRequest(spec=spec, files=files, mounts=_builtin_checker_mounts()))
+        run = self._run(CheckerRequest(spec=spec, files=files, mounts=tuple(mounts)))
         return checks.parse_checker_output(group, run.step or StepResult(), run.stdout, run.stderr)
 
     def _run_custom_checker(
@@ -342,10 +348,9 @@ def _checker_input_bytes(group: Sequence[Check], output: RunOutput) -> int:
 
 
 @functools.cache
-def _builtin_checker_mounts() -> tuple[Mount, ...]:
-    """Return mounts for the installed built-in checker and its dependencies."""
-    paths = (path for name in _CHECKER_PACKAGES for path in _installed_paths(name))
-    return tuple(Mount(source=str(p), target=f"{_CHECKER_MOUNT_POINT}/{p.name}") for p in paths)
+def _list_checker_packages() -> tuple[Path, ...]:
+    """Return the paths of the installed built-in checker and its dependencies."""
+    return tuple(path for name in _CHECKER_PACKAGES for path in _installed_paths(name))
 
 
 def _installed_paths(name: str) -> Iterator[Path]:
