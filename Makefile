@@ -37,7 +37,7 @@ WORKERS ?= 3
 coverage: WORKERS = 2
 # Each file or group of tests stays on one worker; tests/conftest.py sets their order.
 # A worker that the watchdog ends is not replaced, because its successor would get the same test.
-PYTEST = $(PY) -m pytest -n $(WORKERS) --dist loadgroup --no-loadscope-reorder --max-worker-restart 0 -ra --durations 15
+PYTEST = $(PY) -m pytest -n $(WORKERS) --dist loadgroup --no-loadscope-reorder --max-worker-restart 0 -rfE --durations 15
 
 .DEFAULT_GOAL := help
 # Concurrent pip runs must not write to the same .venv.

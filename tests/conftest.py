@@ -6,6 +6,7 @@ import gc
 import os
 import signal
 import tempfile
+from collections import Counter
 from collections.abc import Generator, Iterator
 
 import msgspec
@@ -53,6 +54,20 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
 
     for marker in item.iter_markers("requires"):
         require(*marker.args)
+
+
+@pytest.hookimpl(wrapper=True, tryfirst=True)
+def pytest_terminal_summary(
+    terminalreporter: pytest.TerminalReporter,
+) -> Generator[None, None, None]:
+    """End with the number of skipped tests for each reason."""
+    yield
+    reasons = Counter(
+        report.longrepr[2].removeprefix("Skipped: ")
+        for report in terminalreporter.stats.get("skipped", ())
+    )
+    for reason, count in reasons.most_common():
+        terminalreporter.write_line(f"{count:5} skipped: {reason}", yellow=True)
 
 
 def pytest_pycollect_makeitem(obj: object) -> list[pytest.Item] | None:

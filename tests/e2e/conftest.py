@@ -10,6 +10,7 @@ from playwright.sync_api import Browser, Page
 from accord.cli.admin.launcher import find_free_ports
 from accord.client import Client
 from tests.support.browser import launch_browser, open_page
+from tests.support.requirements import require
 from tests.support.running_server import RunningServer
 from tests.support.uids import SHARED_SERVER_UID
 
@@ -17,6 +18,7 @@ from tests.support.uids import SHARED_SERVER_UID
 @pytest.fixture(scope="package")
 def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningServer]:
     """``accord up``, shared by the tests of a worker. A test that stops or kills it needs its own."""
+    require("sandbox")
     ports = zip(("judicator", "executor"), find_free_ports(2), strict=True)
     options = [f"--{service}-metrics-port={port}" for service, port in ports]
     data = tmp_path_factory.mktemp("server") / "data"

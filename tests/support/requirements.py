@@ -6,22 +6,30 @@ A test declares it with ``@pytest.mark.requires("gcc", "root")``. A fixture, whi
 
 from __future__ import annotations
 
+import functools
 import getpass
 import os
 import platform
 import shutil
 import socket
 from collections.abc import Callable, Mapping
+from contextlib import closing
 from pathlib import Path
 from typing import NoReturn
 
 import pytest
 
+from accord.clock import SystemClock
+from accord.config import SandboxSettings
 from accord.core.model.errors import Unavailable
 from accord.programs.locate import PROGRAMS, find_program
+from accord.sandbox.launch.backends import NoSandbox
 from accord.sandbox.launch.landlock import MIN_LANDLOCK_VERSION, landlock_version
-from accord.sandbox.uids import can_mount
+from accord.sandbox.linux import LinuxSandboxProvider
+from accord.sandbox.selftest import NoHold
+from accord.sandbox.uids import can_mount, can_switch_uids
 from tests.support.paths import ROOT
+from tests.support.uids import FIRST_UID
 
 NODE_MODULES = ROOT / "tests/support/node/node_modules"
 _EDITOR = ROOT / "src/accord/gateway/web/static/editor.js"
@@ -37,12 +45,34 @@ def _has_ipv6() -> bool:
 
 def _has_uid_range() -> bool:
     if os.geteuid() == 0:
-        return can_mount()
+        return can_switch_uids(FIRST_UID)
     subuid = Path("/etc/subuid")
     has_range = subuid.exists() and f"{getpass.getuser()}:" in subuid.read_text()
     return has_range and bool(shutil.which("newuidmap"))
 
 
+@functools.cache
+def _has_backend(backend: str) -> bool:
+    """Return whether the backend starts here. If it fails its self-test, the tests should show that."""
+    try:
+        settings = SandboxSettings(backend=backend, cgroup="poll")
+        with closing(LinuxSandboxProvider(settings, SystemClock(), FIRST_UID)) as provider:
+            provider.isolation()
+    except NoSandbox:
+        return False
+    except NoHold:
+        return True
+    return True
+
+
+_SANDBOX_FEATURES: Mapping[str, tuple[Callable[[], bool], str]] = {
+    "sandbox": (lambda: _has_backend("auto"), "a sandbox. To see why none works: accord doctor"),
+    "namespaces": (
+        lambda: _has_backend("bwrap"),
+        "user namespaces and bubblewrap. To see what is missing: accord doctor",
+    ),
+}
+"""Like ``_MACHINE_FEATURES``, but a bug could also make these seem missing, so ``CI`` expects them."""
 _MACHINE_FEATURES: Mapping[str, tuple[Callable[[], bool], str]] = {
     "root": (lambda: os.geteuid() == 0, "root"),
     "mounts": (can_mount, "root with permission to mount"),
@@ -63,7 +93,8 @@ def require(*requirements: str | Path) -> None:
     """Skip the current test, with the reason, unless this machine meets all requirements.
 
     A requirement is the name of a program, the ``Path`` of a file, ``"editor"``, or a key of
-    ``_MACHINE_FEATURES``. Under ``CI``, missing software fails the test instead.
+    ``_MACHINE_FEATURES`` or ``_SANDBOX_FEATURES``. Under ``CI``, missing software or a missing sandbox fails
+    the test instead, unless the variable ``TESTS_MAY_LACK`` lists that requirement.
     """
     __tracebackhide__ = True  # the skip is reported at the caller's line
     for requirement in requirements:
@@ -71,12 +102,17 @@ def require(*requirements: str | Path) -> None:
             is_present, description = feature
             if not is_present():
                 pytest.skip(f"This test needs {description}.")
-        elif reason := _describe_missing_software(requirement):
+        elif reason := _describe_missing(requirement):
+            if str(requirement) in os.environ.get("TESTS_MAY_LACK", "").split(","):
+                pytest.skip(reason)
             skip_missing_dependency(reason)
 
 
-def _describe_missing_software(requirement: str | Path) -> str:
-    """Return how to get the software, or an empty string if it is installed."""
+def _describe_missing(requirement: str | Path) -> str:
+    """Return how to get the software or the sandbox, or an empty string if this machine has it."""
+    if feature := _SANDBOX_FEATURES.get(str(requirement)):
+        is_present, description = feature
+        return "" if is_present() else f"This test needs {description}"
     if requirement == "editor":
         return "" if _EDITOR.exists() else "The editor is not built. Install npm, then: make editor"
     if isinstance(requirement, Path):

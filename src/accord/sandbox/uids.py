@@ -128,11 +128,23 @@ def _find_ids_to_borrow(pid: int) -> tuple[int, int] | None:
     if not can_borrow or has_capabilities(Capability.SYS_NICE, Capability.SYS_PTRACE):
         return None
     try:
+        if _may_control(pid):
+            return None
         status = _read_status(pid)
         uid, gid = (int(status[name][1]) for name in (b"Uid", b"Gid"))
     except (OSError, KeyError):  # the process has exited
         return None
     return (uid, gid) if uid else None
+
+
+def _may_control(pid: int) -> bool:
+    """Try it. Root has every capability over the processes in a user namespace that it has created."""
+    try:
+        Path(f"/proc/{pid}/cwd").readlink()
+        os.sched_setaffinity(pid, os.sched_getaffinity(pid))
+    except PermissionError:
+        return False
+    return True
 
 
 def _set_effective_id(call: str, value: int) -> None:

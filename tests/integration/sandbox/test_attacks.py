@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import ctypes
 import os
+import re
 import subprocess
 import sys
 import tempfile
@@ -29,7 +30,9 @@ from accord.sandbox.guest.attacks import ATTACKS, ROOT_ATTACKS
 from accord.sandbox.launch import code_bundle, mounts, seccomp
 from accord.sandbox.launch.bwrap import find_interpreter
 from accord.sandbox.linux import LinuxSandboxProvider
+from accord.sandbox.uids import can_mount
 from tests.support.paths import ROOT
+from tests.support.requirements import require
 from tests.support.suites.sandbox_suite import (
     LIMITS,
     PATH,
@@ -67,6 +70,7 @@ def make_provider(**settings):
 
 def open_level(level):
     """Yield a provider for one of ``LEVELS``, or skip if this machine cannot run it."""
+    require("namespaces" if level.startswith("bwrap") else "landlock")
     provider = None
     try:
         provider = make_provider(**LEVELS[level])
@@ -74,7 +78,7 @@ def open_level(level):
     except SandboxError as error:
         if provider is not None:
             provider.close()
-        if level in ("bwrap", "bwrap, polling") or "not safe" in error.message:
+        if level != "bwrap as root" or "not safe" in error.message:
             raise
         pytest.skip(error.message)
     yield provider
@@ -107,8 +111,12 @@ def sandbox(provider):
 def test_every_self_test_attack_is_blocked(provider):
     checks = provider.isolation().checks
     assert list(checks) == list(ATTACKS)
-    allowed = set(ATTACKS) if os.geteuid() == 0 else set(ATTACKS) - ROOT_ATTACKS
-    assert {name for name, result in checks.items() if result == "blocked"} >= allowed, checks
+    not_run = {name for name, result in checks.items() if result != "blocked"}
+    # A container already forbids these, so their controls fail too.
+    optional = set() if can_mount() and provider.switches_uid else set(ROOT_ATTACKS)
+    if b"\nSeccomp:\t2" in Path("/proc/self/status").read_bytes():
+        optional |= {name for name in ATTACKS if re.search("user namespace|io_uring|vsock", name)}
+    assert not_run <= optional, checks
 
 
 def with_network(features):
@@ -163,6 +171,7 @@ shipping_source = code_bundle.read_source
     ],
     ids=["network", "filter", "init", "files", "processes"],
 )
+@pytest.mark.requires("namespaces")
 @pytest.mark.usefixtures("temp_dir_in_shared_memory")
 def test_leaky_sandbox_fails_the_self_test(module, name, broken, detected_by, monkeypatch):
     monkeypatch.setattr(module, name, broken)

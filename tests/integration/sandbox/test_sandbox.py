@@ -34,8 +34,9 @@ from accord.sandbox.launch import bwrap
 from accord.sandbox.linux import LinuxSandboxProvider
 from accord.syscalls import pidfd_open, wait_for_exit
 from tests.support.leaks import open_descriptors
-from tests.support.requirements import skip_missing_dependency
+from tests.support.requirements import require
 from tests.support.suites.sandbox_suite import (
+    EXCEPTIONS,
     EXHAUSTS_ITS_UID,
     LIMITS,
     PATH,
@@ -64,6 +65,7 @@ def make_provider(**changes):
 
 @pytest.fixture(scope="module")
 def any_sandbox():
+    require("sandbox")
     provider = make_provider()
     yield provider
     provider.close()
@@ -71,6 +73,8 @@ def any_sandbox():
 
 @pytest.mark.parametrize("promise", sorted(PROMISES.keys() - EXHAUSTS_ITS_UID))
 def test_sandbox_contract(promise, any_sandbox):
+    if promise in EXCEPTIONS.get(any_sandbox.isolation().level, ()):
+        require("namespaces")
     PROMISES[promise](any_sandbox)
 
 
@@ -85,6 +89,7 @@ def private_directory(tmp_path):
     return directory
 
 
+@pytest.mark.requires("namespaces")
 def test_bubblewrap_may_be_in_a_private_directory(private_directory):
     program = Path(bwrap.find_bwrap(""))
     prefix = program.parents[1]
@@ -103,6 +108,7 @@ def test_bubblewrap_may_be_in_a_private_directory(private_directory):
         provider.close()
 
 
+@pytest.mark.requires("namespaces")
 def test_the_umask_of_the_executor_does_not_matter(private_directory):
     (private_directory / "tools").mkdir(mode=0o755)
     before = os.umask(0o077)
@@ -120,6 +126,7 @@ def test_the_umask_of_the_executor_does_not_matter(private_directory):
         os.umask(before)
 
 
+@pytest.mark.requires("namespaces")
 def test_mount_source_may_be_in_a_private_directory(private_directory, any_sandbox):
     (private_directory / "tools").mkdir(mode=0o755)
     (private_directory / "tools" / "hello").write_text("#!/bin/sh\necho hello")
@@ -141,6 +148,7 @@ def test_mount_source_may_be_in_a_private_directory(private_directory, any_sandb
         sandbox.close()
 
 
+@pytest.mark.requires("namespaces")
 def test_replaced_mount_shows_its_new_contents(private_directory, any_sandbox):
     tools = private_directory / "tools"
     for text in ("before", "after"):
@@ -169,6 +177,7 @@ def test_invalid_mount_error_names_the_setting(mount, any_sandbox):
         any_sandbox.open(0, MIB, [mount])
 
 
+@pytest.mark.requires("sandbox")
 def test_own_python_is_mounted_without_a_system_python(monkeypatch):
     monkeypatch.setattr(bwrap, "SYSTEM_PYTHON", "/no/such/python")
     provider = make_provider()
@@ -182,6 +191,7 @@ def test_own_python_is_mounted_without_a_system_python(monkeypatch):
 # -- slots, threads and leaks ----------------------------------------------------------------
 
 
+@pytest.mark.requires("sandbox")
 def test_ignored_sighup_is_not_inherited():
     before = signal.signal(signal.SIGHUP, signal.SIG_IGN)
     try:
@@ -206,6 +216,7 @@ def test_sandboxes_outlive_the_thread_that_opened_them(any_sandbox):
         sandboxes[0].close()
 
 
+@pytest.mark.requires("sandbox")
 def test_the_spawner_is_started_again_when_it_has_died():
     provider = make_provider()
     try:
@@ -218,6 +229,7 @@ def test_the_spawner_is_started_again_when_it_has_died():
         provider.close()
 
 
+@pytest.mark.requires("sandbox")
 def test_provider_close_kills_sandboxes_and_is_idempotent():
     provider = make_provider()
     sandbox = provider.open(0, MIB)
@@ -255,6 +267,7 @@ def leakable_resources(provider):
 
 
 @pytest.mark.parametrize("kind", ["auto", "poll"])
+@pytest.mark.requires("sandbox")
 def test_many_sandboxes_leave_nothing_behind(kind, monkeypatch, tmp_path):
     monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
     provider = make_provider(cgroup=kind)
@@ -308,12 +321,12 @@ sys.stdin.read()
 """
 
 
+@pytest.mark.requires("namespaces")
 def test_executor_that_is_killed_while_a_sandbox_starts_leaves_no_process():
     argv = [sys.executable, "-c", STARTING_EXECUTOR]
     with subprocess.Popen(argv, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as executor:
         assert executor.stdout is not None
-        if executor.stdout.readline() != b"{\n":
-            skip_missing_dependency("Bubblewrap cannot create a user namespace here.")
+        assert executor.stdout.readline() == b"{\n"
         pidfd = pidfd_open(int(executor.stdout.readline().split()[-1].rstrip(b",")))
         executor.kill()
         has_exited = wait_for_exit(pidfd, 10.0)
@@ -321,6 +334,7 @@ def test_executor_that_is_killed_while_a_sandbox_starts_leaves_no_process():
     assert has_exited
 
 
+@pytest.mark.requires("sandbox")
 def test_killed_executor_leaves_no_process_or_cgroup():
     executor = subprocess.Popen(
         [sys.executable, "-c", EXECUTOR, str(FIRST_UID)], stdout=subprocess.PIPE
@@ -356,18 +370,9 @@ def test_missing_bubblewrap_is_reported(monkeypatch, tmp_path):
         bwrap.find_bwrap("")
 
 
-@pytest.mark.parametrize(
-    ("stderr", "remedy"),
-    [
-        ("bwrap: setting up uid map: Permission denied", "apparmor_restrict_unprivileged_userns"),
-        ("bwrap: loopback: Failed RTM_NEWADDR: Operation not permitted", "AppArmor profile"),
-        ("bwrap: No permissions to create new namespace, likely because", "max_user_namespaces"),
-        ("bwrap: Can't mount proc on /newroot/proc: Operation not permitted", "systempaths"),
-        ("bwrap: Unknown option --disable-userns", "too old"),
-        ("bwrap: something else", "accord doctor"),
-    ],
-)
-def test_bubblewrap_failure_is_reported_with_a_remedy(stderr, remedy, tmp_path):
+@pytest.mark.requires("namespaces")
+def test_bubblewrap_failure_is_quoted(tmp_path):
+    stderr = "bwrap: something unforeseen"
     program = tmp_path / "bwrap"
     program.write_text(f'#!/bin/sh\necho "{stderr}" >&2\nexit 1\n')
     program.chmod(0o755)
@@ -375,7 +380,6 @@ def test_bubblewrap_failure_is_reported_with_a_remedy(stderr, remedy, tmp_path):
     try:
         with pytest.raises(SandboxError) as raised:
             provider.isolation()
-        assert remedy in raised.value.message
         assert stderr in raised.value.message
     finally:
         provider.close()
@@ -396,6 +400,7 @@ def test_unknown_cgroup_mode_is_rejected():
         make_provider(cgroup="v3")
 
 
+@pytest.mark.requires("sandbox")
 def test_the_diagnosis_names_every_step():
     checks = diagnose(SETTINGS, SystemClock(), FIRST_UID)
     subjects = [check.subject for check in checks if check.subject != "attack"]

@@ -33,6 +33,7 @@ from accord.ports.sandbox import (
     Sandbox,
     SandboxProvider,
 )
+from accord.sandbox.uids import Capability, has_capabilities
 from tests.support.archives import Unseekable, hostile_archives, make_zip, single_entry_zip
 
 Promise = Callable[[SandboxProvider], None]
@@ -589,7 +590,8 @@ def bytes_written_include_all_processes(provider: SandboxProvider) -> None:
     with open_sandbox(provider) as sandbox:
         before = bash(sandbox, "true").ran.bytes_written
         result = bash(sandbox, program).ran
-    if os.geteuid() == 0 or result.bytes_written:  # only root can read init's I/O counters
+    # Reading the init's I/O counters takes this capability.
+    if has_capabilities(Capability.SYS_PTRACE) or result.bytes_written:
         assert before < 10_000
         assert 600_000 <= result.bytes_written < 610_000, result
 
