@@ -43,8 +43,8 @@ class SqliteRecordStore(RecordStore[sqlite3.Connection]):
 
     def touch(self, last_reports: Mapping[ExecutorName, float]) -> None:
         if last_reports:
-            sql = "UPDATE executors SET last_report = ?1 WHERE name = ?2 AND last_report < ?1"
-            values = [(time, name) for name, time in last_reports.items()]
+            sql = "UPDATE executors SET last_report = ? WHERE name = ? AND last_report < ?"
+            values = [(time, name, time) for name, time in last_reports.items()]
             self._writer.execute(lambda db: db.executemany(sql, values))
 
     def add_credit(self, earned: Credit) -> None:
