@@ -90,9 +90,9 @@ _GUARANTEED_REQUESTS = 16
 whole capacity.
 """
 _HEALTH_PATH = b"/api/v1/health"
-_IDENTIFY_TIMEOUT_SECONDS = 2.0
+_IDENTIFY_TIMEOUT_SECONDS = 1.0
 """The time allowed for the gateway to authenticate a request before its body is read. It takes
-longer only in an outage.
+longer only in an outage. It adds to ``max_silence``, so it must be less than the clients' margin.
 """
 _MAX_DROPPED_PROBES = 3
 """How many authentication probes may fail before the request's headers are blamed. The gateway
@@ -116,19 +116,11 @@ _TOO_LARGE_RESPONSE = b"HTTP/1.1 422 Unprocessable Content\r\nContent-Length: %d
 _SEND_TIMEOUT_SECONDS = 60.0
 """The time allowed for a client to read its response."""
 
-# Training clients give up after a silence of the request's compile timeout, plus its run timeout, plus
-# 10 seconds.
-_TIMEOUT_FIELD_PATTERN = re.compile(rb'"(compile|run)_timeout" *: *(\d+(?:\.\d+)?)')
-_DEFAULT_STEP_TIMEOUT_SECONDS = 10.0
-_DEADLINE_MARGIN_SECONDS = _IDENTIFY_TIMEOUT_SECONDS + 2.0
-"""The margin that is subtracted from a client's timeout. The client has already waited while the
-proxy tried to identify it.
-"""
-_MAX_SILENCE_SECONDS = 50.0
-"""The longest that the proxy stays silent before it starts a response, even if the request states
-no timeout.
-"""
-_KEEPALIVE_INTERVAL_SECONDS = 4.0
+_RUN_TIMEOUT_PATTERN = re.compile(rb'"run_timeout"\s*:\s*(\d+(?:\.\d+)?)')
+_MIN_SILENCE_SECONDS = 1.0
+"""The time that the gateway always gets to refuse a request, so that the refusal keeps its status."""
+_MAX_SILENCE_SECONDS = 5.0
+"""Half of the default ``run_timeout``. Some clients do not send the timeout that they apply."""
 _RETRYABLE_STATUSES = frozenset({429, 500, 502, 503, 504, 507})
 """The HTTP statuses that are retried. They describe the state of the server, never the outcome of
 the program.
@@ -145,17 +137,19 @@ _ids = SystemIds()
 _connection_numbers = itertools.count()
 
 
-def client_timeout(body: bytes | bytearray) -> float:
-    """Return the seconds for which the sender of a run request will wait, minus a safety margin.
+def max_silence(body: bytes | bytearray) -> float:
+    """Return the seconds for which the sender of a run request may be left without a byte.
 
-    >>> client_timeout(b'{"code": "1", "compile_timeout": 5, "run_timeout": 2.5}'), client_timeout(b"{}")
-    (13.5, 26.0)
+    Clients derive their read timeout from ``run_timeout``. The strictest, SkyRL, adds two seconds.
+
+    >>> max_silence(b'{"code": "1", "compile_timeout": 60, "run_timeout": 3}')
+    1.5
+    >>> max_silence(b'{"run_timeout": 0.1}'), max_silence(b'{"run_timeout": 600}'), max_silence(b"{}")
+    (1.0, 5.0, 5.0)
     """
-    timeouts = {name: float(seconds) for name, seconds in _TIMEOUT_FIELD_PATTERN.findall(body)}
-    step_timeouts = (
-        timeouts.get(name, _DEFAULT_STEP_TIMEOUT_SECONDS) for name in (b"compile", b"run")
-    )
-    return min(sum(step_timeouts) + 10.0 - _DEADLINE_MARGIN_SECONDS, _MAX_SILENCE_SECONDS)
+    match = _RUN_TIMEOUT_PATTERN.search(body)
+    seconds = float(match[1]) / 2 if match else _MAX_SILENCE_SECONDS
+    return min(max(seconds, _MIN_SILENCE_SECONDS), _MAX_SILENCE_SECONDS)
 
 
 class SlowClientBudget:
@@ -332,7 +326,7 @@ class Proxy:
                 while len(body) < length:
                     body += _receive(client)
             request = replace(request, body=body)
-            response = self.fetch_response(request, client_timeout(body), client, host)
+            response = self.fetch_response(request, max_silence(body), client, host)
         with self._slow_clients.wait_for_client(host, _SEND_TIMEOUT_SECONDS, len(response)):
             client.sendall(response)
 
@@ -381,33 +375,38 @@ class Proxy:
         return user
 
     def fetch_response(
-        self, request: ProxyRequest, timeout: float, client: socket.socket, host: str
+        self, request: ProxyRequest, silence: float, client: socket.socket, host: str
     ) -> bytes:
         """Wait for the gateway's response, however long it takes, and return what is left to send.
 
-        After ``timeout`` seconds, the response is started. Raises ConnectionError as soon as the client
+        The client gets a space every ``silence`` seconds. Raises ConnectionError as soon as it
         disconnects.
         """
         key = PROXY_KEY_PREFIX + _ids.random_string()
-        # An early start needs a chunked response, which HTTP/1.0 clients do not support.
-        can_start_early = request.version == b"1.1"
+        # HTTP/1.0 has no chunks. nginx uses that version by default.
+        is_chunked = request.version == b"1.1"
         retrier = gevent.spawn(self._retry_until_result, request, key, host)
         watcher = gevent.spawn(_wait_for_disconnect, client)
         try:
-            is_late = not gevent.wait([retrier, watcher], timeout if can_start_early else None, 1)
+            is_late = not gevent.wait([retrier, watcher], silence, 1)
             if is_late:
-                client.sendall(self._start_late_response(request))
-                while not gevent.wait([retrier, watcher], _KEEPALIVE_INTERVAL_SECONDS, 1):
-                    client.sendall(encode_chunk(b" "))
+                client.sendall(self._start_late_response(request, is_chunked=is_chunked))
+                while not gevent.wait([retrier, watcher], silence, 1):
+                    client.sendall(encode_chunk(b" ") if is_chunked else b" ")
             # Either the client disconnected, or the slow-client budget ended the retries.
             if not isinstance(retrier.value, bytes):
                 raise ConnectionError("The client has disconnected.")  # as sendall would
-            return _finish_late_response(retrier.value) if is_late else retrier.value
+            if is_late:
+                return _finish_late_response(retrier.value, is_chunked=is_chunked)
+            return retrier.value
         finally:
             gevent.killall([retrier, watcher])
 
-    def _start_late_response(self, request: ProxyRequest) -> bytes:
-        head = b"HTTP/1.1 200 OK\r\nContent-Type: application/json\r\nTransfer-Encoding: chunked"
+    def _start_late_response(self, request: ProxyRequest, *, is_chunked: bool) -> bytes:
+        # Without X-Accel-Buffering, nginx would keep the spaces until it has a buffer full of them.
+        head = b"HTTP/1.1 200 OK\r\nContent-Type: application/json\r\nX-Accel-Buffering: no"
+        if is_chunked:
+            head += b"\r\nTransfer-Encoding: chunked"
         origin = request.header("Origin")
         if origin and origin.decode("latin-1") in self._settings.origins:
             head += b"\r\nAccess-Control-Allow-Origin: " + origin
@@ -457,7 +456,7 @@ def _digest(request: ProxyRequest) -> bytes:
     return hashlib.sha256(request.encode()).digest()
 
 
-def _finish_late_response(received: bytes) -> bytes:
+def _finish_late_response(received: bytes, *, is_chunked: bool) -> bytes:
     """Return the rest of a response that was started with status 200.
 
     If the gateway has refused the request after all, the body says why, but it is left unfinished, so that no
@@ -466,7 +465,11 @@ def _finish_late_response(received: bytes) -> bytes:
     response = parse_response(received)
     if response is None or not response.body:
         return b""
-    return encode_chunk(response.body) + (LAST_CHUNK if response.status == HTTPStatus.OK else b"")
+    is_result = response.status == HTTPStatus.OK
+    if is_chunked:
+        return encode_chunk(response.body) + (LAST_CHUNK if is_result else b"")
+    # Without chunks, HTTP cannot show that a body is unfinished. The JSON shows it instead.
+    return bytes(response.body) if is_result else bytes(response.body).rstrip()[:-1]
 
 
 def _probe_for(request: ProxyRequest) -> ProxyRequest:

@@ -13,6 +13,7 @@ import pytest
 from gevent import socket
 from gevent.event import Event
 from gevent.queue import Queue
+from msgspec.structs import replace
 
 from accord.apps.compat.proxy_paths import SANDBOXFUSION_PATHS
 from accord.config import GatewaySettings, Settings
@@ -117,12 +118,15 @@ def test_a_large_response_to_an_unknown_caller_is_not_buffered(
     assert b"too large" in compat_proxy.fetch_response(REQUEST, 60.0, ends[0], "lab")[:200]
 
 
-def start_late_response(compat_proxy: proxy.Proxy, ends: Ends) -> http.client.HTTPResponse:
+def start_late_response(
+    compat_proxy: proxy.Proxy, ends: Ends, version: bytes = b"1.1"
+) -> http.client.HTTPResponse:
     """Return the response that a client gets while the gateway is down, once it has begun its body."""
+    request = replace(REQUEST, version=version)
 
     def serve() -> None:
         with ends[0]:
-            ends[0].sendall(compat_proxy.fetch_response(REQUEST, 0.01, ends[0], "lab"))
+            ends[0].sendall(compat_proxy.fetch_response(request, 0.01, ends[0], "lab"))
 
     gevent.spawn(serve)
     response = http.client.HTTPResponse(ends[1])
@@ -131,13 +135,21 @@ def start_late_response(compat_proxy: proxy.Proxy, ends: Ends) -> http.client.HT
     return response
 
 
+@pytest.mark.parametrize(("version", "encoding"), [(b"1.1", "chunked"), (b"1.0", None)])
 def test_waiting_client_is_kept_alive_until_there_is_a_result(
-    gateway: Gateway, compat_proxy: proxy.Proxy, ends: Ends, monkeypatch: pytest.MonkeyPatch
+    gateway: Gateway, compat_proxy: proxy.Proxy, ends: Ends, version: bytes, encoding: str | None
 ) -> None:
-    monkeypatch.setattr(proxy, "_KEEPALIVE_INTERVAL_SECONDS", 0.01)
-    with start_late_response(compat_proxy, ends) as response:
+    with start_late_response(compat_proxy, ends, version) as response:
+        assert response.getheader("Transfer-Encoding") == encoding
+        assert response.getheader("X-Accel-Buffering") == "no"
         gateway.respond_with(make_response(200, b'{"status": "Success"}'))
         assert (response.status, json.load(response)) == (200, {"status": "Success"})
+
+
+@pytest.mark.parametrize("run_timeout", [0.1, 1, 2, 10, 30, 600])
+def test_keepalive_starts_before_the_strictest_client_gives_up(run_timeout: float) -> None:
+    body = json.dumps({"compile_timeout": 600, "run_timeout": run_timeout}).encode()
+    assert proxy._IDENTIFY_TIMEOUT_SECONDS + proxy.max_silence(body) < run_timeout + 2
 
 
 @pytest.mark.timeout(30)
@@ -156,18 +168,21 @@ def test_client_is_kept_alive_while_the_gateway_hangs(
 
 @pytest.mark.parametrize("body", [b'{"detail": "wrong"}', b""])
 def test_late_refusal_cannot_be_taken_for_a_result(
-    gateway: Gateway,
-    compat_proxy: proxy.Proxy,
-    ends: Ends,
-    monkeypatch: pytest.MonkeyPatch,
-    body: bytes,
+    gateway: Gateway, compat_proxy: proxy.Proxy, ends: Ends, body: bytes
 ) -> None:
-    monkeypatch.setattr(proxy, "_KEEPALIVE_INTERVAL_SECONDS", 0.01)
     with start_late_response(compat_proxy, ends) as response:
         gateway.respond_with(make_response(422, body))
         with pytest.raises(http.client.IncompleteRead) as raised:
             response.read()
     assert raised.value.partial.strip() == body
+
+
+def test_late_refusal_without_chunks_is_not_valid_json(
+    gateway: Gateway, compat_proxy: proxy.Proxy, ends: Ends
+) -> None:
+    with start_late_response(compat_proxy, ends, b"1.0") as response:
+        gateway.respond_with(make_response(422, b'{"detail": "wrong"}\n'))
+        assert response.read().strip() == b'{"detail": "wrong"'
 
 
 @pytest.mark.timeout(20)

@@ -77,7 +77,6 @@ def event_stream(events: Iterator[str]) -> Response:
     response = Response(events, content_type=EVENT_STREAM_TYPE)
     response.call_on_close(slot.close)
     response.headers["Cache-Control"] = "no-store"
-    response.headers["X-Accel-Buffering"] = "no"
     return response
 
 

@@ -81,6 +81,7 @@ def install(app: Flask) -> None:
     """Register the hooks on ``app``."""
     app.before_request(_before_request)
     app.after_request(_after_request)
+    app.after_request(disable_proxy_buffering)
     app.teardown_request(release_request_body)
 
 
@@ -158,6 +159,16 @@ def _after_request(response: Response) -> Response:
         response.call_on_close(record_request)
     else:  # a stream may last for hours
         record_request()
+    return response
+
+
+def disable_proxy_buffering(response: Response) -> Response:
+    """Tell a reverse proxy to pass on each part of a stream at once.
+
+    A response of known length stays buffered, so that a slow client does not hold the gateway.
+    """
+    if response.is_streamed and "Content-Length" not in response.headers:
+        response.headers["X-Accel-Buffering"] = "no"
     return response
 
 

@@ -40,6 +40,7 @@ def stream(site: Site, path: str, **headers: str) -> Iterator[str]:
     """The stream, block by block."""
     response = site.app.test_client().get(path, base_url=BASE_URL, headers=headers)
     assert response.content_type.startswith("text/event-stream")
+    assert response.headers["X-Accel-Buffering"] == "no"
     for chunk in response.iter_encoded():
         yield chunk.decode()
 

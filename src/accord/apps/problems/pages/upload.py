@@ -111,7 +111,7 @@ def upload() -> Response | tuple[str, int]:
         arguments = (push, [directory / name for name in files], events.put, stack.pop_all())
         threading.Thread(target=_push_all, args=arguments, name="upload", daemon=True).start()
     page = stream_template("upload_result.html", events=_follow(events), course=course)
-    return Response(page, headers={"X-Accel-Buffering": "no"})
+    return Response(page)
 
 
 def _save_solution(directory: Path) -> Path | None:

@@ -45,7 +45,9 @@ def forward(
     scripts nor accept its cookies. The program sees neither the workspace's credentials (``grants``) nor
     a token of Accord. ``is_visitor`` is true for an anonymous client.
     """
-    if "websocket" in request.headers.get("Upgrade", "").lower():
+    # A reverse proxy removes Upgrade, but passes on the key.
+    upgrade = request.headers.get("Upgrade", "")
+    if "websocket" in upgrade.lower() or "Sec-WebSocket-Key" in request.headers:
         return error_response(501, "Accord does not forward WebSocket connections.")
     # Forwarding to the workspace's outbound proxy would let any client reach the hosts that it
     # allows.

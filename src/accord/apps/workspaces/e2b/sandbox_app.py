@@ -43,6 +43,7 @@ from accord.gateway.api.blobs import BlobUpload
 from accord.gateway.api.responses import plain_json_response
 from accord.gateway.app import WsgiApp, uwsgi_chunk_reader
 from accord.gateway.http.auth import Services, needs_tokens
+from accord.gateway.http.middleware import disable_proxy_buffering
 from accord.gateway.http.parsing import Environ, RequestMiddleware, StartResponse
 
 _TARGET_KEY = "accord.sandbox"
@@ -106,6 +107,7 @@ def _make_app(services: Services) -> Flask:
     app.request_class = _SandboxRequest
     app.config.update(MAX_CONTENT_LENGTH=_MAX_UPLOAD_BYTES)
     app.before_request(partial(_open_session, services))
+    app.after_request(disable_proxy_buffering)
     app.teardown_request(release_request)
     for error_type in (AccordError, HTTPException):
         app.register_error_handler(error_type, _handle_error)
