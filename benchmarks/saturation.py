@@ -32,6 +32,7 @@ from accord.core.model.result import Result, StepResult, Verdict, inline_content
 from accord.core.scheduling.executor import ExecutorInfo, Isolation
 from accord.ports.reports import FinishedReplica, Report
 from accord.rpc.client import RemoteJudicator
+from benchmarks.server import private_env
 
 CLIENTS = SLOTS = 64
 SERVICES = ("judicator", "gateway", "proxy")
@@ -45,7 +46,9 @@ RESULT = Result(
 @contextmanager
 def start_server(data: str) -> Iterator[str]:
     argv = [sys.executable, "-m", "accord", "up", "--json", "--compat", "--port", "0"]
-    with subprocess.Popen([*argv, "--data", data], stdout=subprocess.PIPE) as process:
+    with subprocess.Popen(
+        [*argv, "--data", data], stdout=subprocess.PIPE, env=private_env(data)
+    ) as process:
         try:
             assert process.stdout
             yield json.loads(process.stdout.readline())["url"]

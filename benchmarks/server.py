@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import subprocess
 import sys
 import tempfile
@@ -12,13 +13,20 @@ from contextlib import contextmanager
 import psutil
 
 
+def private_env(directory: str) -> dict[str, str]:
+    """Return the environment for a server that the user's other commands must not find."""
+    return {**os.environ, "XDG_STATE_HOME": directory}
+
+
 @contextmanager
 def start_server(*options: str, data: str | None = None) -> Iterator[str]:
     """Start a temporary server, and yield its URL."""
     with tempfile.TemporaryDirectory() as temp_dir:
         argv = [sys.executable, "-m", "accord", "up", "--json", "--port", "0"]
         argv += ["--data", data or temp_dir, *options]
-        with subprocess.Popen(argv, stdout=subprocess.PIPE, text=True) as process:
+        with subprocess.Popen(
+            argv, stdout=subprocess.PIPE, text=True, env=private_env(temp_dir)
+        ) as process:
             try:
                 assert process.stdout is not None
                 yield json.loads(process.stdout.readline())["url"]

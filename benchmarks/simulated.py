@@ -18,6 +18,7 @@ import psutil
 
 from accord.client import Client
 from accord.config import Settings, local_judicator_address
+from benchmarks.server import private_env
 
 RESPONSE_TIMEOUT_SECONDS = 120.0
 """Long, because repeating a call on an overloaded machine would add to the measured CPU time."""
@@ -52,7 +53,11 @@ def start_drained_server(parent_dir: str | None = None) -> Iterator[BenchmarkSer
         argv = [sys.executable, "-m", "accord", "up", "--json", "--data", data]
         argv += ["--port", str(port)]
         process = subprocess.Popen(
-            argv, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True
+            argv,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.DEVNULL,
+            text=True,
+            env=private_env(data),
         )
         try:
             assert process.stdout is not None

@@ -19,6 +19,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 
 from accord.client import Client, Task, spec
+from benchmarks.server import private_env
 
 MEMORY_BYTES = 96 << 20
 SOURCES = {
@@ -64,7 +65,7 @@ def start_server(slots: int) -> Iterator[str]:
     """Start a temporary server and yield its URL."""
     with tempfile.TemporaryDirectory() as data:
         argv = [sys.executable, "-m", "accord", "up", "--json", "--port", "0", "--data", data]
-        env = {**os.environ, "ACCORD_EXECUTOR_SLOTS": str(slots)}
+        env = {**private_env(data), "ACCORD_EXECUTOR_SLOTS": str(slots)}
         process = subprocess.Popen(argv, stdout=subprocess.PIPE, text=True, env=env)
         try:
             assert process.stdout is not None

@@ -6,6 +6,7 @@ Starts a temporary server and runs some programs. Requires Chromium (make deps-s
 from __future__ import annotations
 
 import json
+import os
 import subprocess
 import sys
 import tempfile
@@ -28,7 +29,10 @@ def main(directory: Path) -> None:
     """Write the screenshots to ``directory``."""
     with tempfile.TemporaryDirectory() as data:
         argv = [sys.executable, "-m", "accord", "up", "--json", "--port", "0", "--data", data]
-        with subprocess.Popen([*argv, "--slots", "8"], stdout=subprocess.PIPE, text=True) as accord:
+        env = {**os.environ, "XDG_STATE_HOME": data}  # hides this server from other commands
+        with subprocess.Popen(
+            [*argv, "--slots", "8"], stdout=subprocess.PIPE, text=True, env=env
+        ) as accord:
             try:
                 url = json.loads(next(iter(accord.stdout or ())))["url"]
                 with sync_playwright() as playwright:

@@ -300,6 +300,7 @@ def examples(
             server.start()
             if stop_requested.is_set():
                 raise Exit(1)
+            server.register()
             if backend == LANDLOCK:
                 print_progress(server.layout.read_isolation_warning())
             target = Server(server.url, os.environ.get("ACCORD_TOKEN", ""), backend)

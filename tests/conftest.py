@@ -23,6 +23,8 @@ _SLOW_TIERS = ("release", "system", "e2e", "integration")
 os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
 # Servers and accord run would otherwise use the toolchains that the developer has installed.
 os.environ["XDG_DATA_HOME"] = f"{tempfile.gettempdir()}/accord-test-data-{os.getpid()}"
+# Clients without a URL would otherwise find the developer's server.
+os.environ["XDG_STATE_HOME"] = f"{os.environ['XDG_DATA_HOME']}/state"
 
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
     # A shell's background job ignores Ctrl-C, and so would every program that a test starts and interrupts.

@@ -86,6 +86,12 @@ def test_a_second_boot_of_the_same_directory_is_refused_in_one_line(server):
     assert server.get("/api/v1/health")[0] == 200
 
 
+def test_commands_find_their_users_server_on_any_port(server):
+    task_id = server.submit(language="bash", source="true")
+    shown = run_accord(None, "show", task_id, "--json", XDG_STATE_HOME=server.state_home)
+    assert json.loads(shown.stdout)["id"] == task_id
+
+
 def test_port_in_use_is_a_one_line_error_with_advice(server, tmp_path):
     port = server.url.rpartition(":")[2]
     second = run_accord(None, "up", "--data", str(tmp_path / "other"), "--port", port)

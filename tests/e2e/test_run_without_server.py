@@ -14,7 +14,7 @@ import psutil
 import pytest
 
 from accord.cli.user.in_process import can_run
-from accord.client.api import DEFAULT_URL
+from accord.client import DEFAULT_URL
 from tests.support.command_line import accord, start_accord
 from tests.support.requirements import require, skip_missing_dependency
 from tests.support.running_server import clean_env

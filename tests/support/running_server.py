@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import http.client
+import itertools
 import json
 import os
 import signal
 import subprocess
 import sys
+import tempfile
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
@@ -23,12 +25,22 @@ from tests.support.waiting import poll_until
 
 SERVICES = ("judicator", "executor", "gateway")
 STOP_TIMEOUT_SECONDS = 60.0
+_env_numbers = itertools.count()
 
 
 def clean_env(**extra: str) -> dict[str, str]:
-    """Return this process's environment without the variables that configure Accord."""
+    """Return this process's environment without the variables that configure Accord.
+
+    Each environment has its own directory of server records, so no test finds another's server.
+    """
+    state = f"{tempfile.gettempdir()}/accord-test-state-{os.getpid()}/{next(_env_numbers)}"
     inherited = {k: v for k, v in os.environ.items() if not k.startswith("ACCORD_")}
-    return {**inherited, "ACCORD_EXECUTOR_FIRST_UID": str(OWN_SERVER_UID), **extra}
+    return {
+        **inherited,
+        "XDG_STATE_HOME": state,
+        "ACCORD_EXECUTOR_FIRST_UID": str(OWN_SERVER_UID),
+        **extra,
+    }
 
 
 class GatewayClient:
@@ -91,6 +103,8 @@ class RunningServer(GatewayClient):
         """The command that starts the interpreter, which may change the user first."""
         self._options = list(options)
         self._env = clean_env(**env)
+        self.state_home = self._env["XDG_STATE_HOME"]
+        """A client with this ``XDG_STATE_HOME`` finds the server without a URL."""
         self._process: subprocess.Popen[str] | None = None
         self._known_processes: set[psutil.Process] = set()
 

@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-import errno
 import os
 import shlex
-import socket
 import sys
 import warnings
 from collections.abc import Callable, Iterator, Mapping
@@ -13,14 +11,14 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from types import MappingProxyType
 from typing import TYPE_CHECKING, Any, TypeVar
-from urllib.parse import urlsplit
 
 import msgspec
 
 from accord.cli.errors import EXIT_UNAVAILABLE, CliError, print_error
 from accord.cli.output import escape_unprintable
-from accord.client import DEFAULT_URL, AccordClientError, Batch, Client, NotFound, Task, Unreachable
+from accord.client import AccordClientError, Batch, Client, NotFound, Task, Unreachable
 from accord.client.errors import hide_password
+from accord.client.local_server import find_local_server
 from accord.clock import poll_until
 from accord.config import Settings, load
 
@@ -34,7 +32,6 @@ _FULL_ID_CHARS = 26
 NODE_START_TIMEOUT_SECONDS = 240.0
 
 
-_CONNECT_TIMEOUT_SECONDS = 1.0
 STATUS_TIMEOUT_SECONDS = 4.0
 """The timeout of a status request. A gateway answers a status request sooner, even during an outage."""
 
@@ -45,22 +42,22 @@ def ask_status(url: str | None, token: str | None, ask: Callable[[Client], _T]) 
         try:
             return ask(client)
         except Unreachable as error:
-            raise _no_server_error(client, url) from error
+            raise _no_server_error(client) from error
 
 
-def _no_server_error(client: Client, url: str | None) -> CliError:
-    hint = "Start one with: accord up. Or specify one" if url is None else "Specify another"
-    message = f"No Accord server responds at {hide_password(client.url)}. {hint} with --url or ACCORD_URL."
+def _no_server_error(client: Client) -> CliError:
+    url = hide_password(client.url)
+    message = f"No Accord server responds at {url}. Specify another with --url or ACCORD_URL."
     return CliError(message, EXIT_UNAVAILABLE)
 
 
 @contextmanager
 def connect(url: str | None, token: str | None) -> Iterator[Client]:
-    """Connect to the server at ``url``, or on the default port. Raises CliError if it is unreachable."""
+    """Connect to the server at ``url``, or the user's own. Raises CliError if it is unreachable."""
     with Client(url, token) as client, warnings.catch_warnings():
         warnings.showwarning = lambda message, *_, **__: print_error(str(message))
         if not is_reachable(client):  # fail fast here; later requests tolerate an outage
-            raise _no_server_error(client, url)
+            raise _no_server_error(client)
         yield client
 
 
@@ -123,15 +120,13 @@ def is_reachable(client: Client) -> bool:
         return error.status != 200
 
 
-def has_local_server(token: str | None) -> bool:
-    """Return whether an Accord server responds at the default address."""
-    address = urlsplit(DEFAULT_URL)
-    with socket.socket() as probe:  # the usual answer is no, and the HTTP library is slow to import
-        probe.settimeout(_CONNECT_TIMEOUT_SECONDS)
-        if probe.connect_ex((address.hostname, address.port)) == errno.ECONNREFUSED:
-            return False
-    with Client(DEFAULT_URL, token) as client:
-        return is_reachable(client)
+def has_local_server() -> bool:
+    """Return whether the user has a server on this machine. Raises AccordClientError if there are several."""
+    try:
+        find_local_server()
+    except Unreachable:
+        return False
+    return True
 
 
 def default_data_dir() -> Path:

@@ -12,7 +12,7 @@ All API and connection errors are subclasses of ``AccordClientError``.
 
 from typing import TYPE_CHECKING, Any
 
-from accord.client.api import DEFAULT_URL, Client
+from accord.client.api import Client
 from accord.client.case_directories import load_cases
 from accord.client.errors import (
     AccordClientError,
@@ -28,6 +28,7 @@ from accord.client.errors import (
     Unreachable,
     Unschedulable,
 )
+from accord.client.local_server import DEFAULT_URL
 from accord.client.model import (
     Assignment,
     Batch,

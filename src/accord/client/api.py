@@ -15,6 +15,7 @@ from accord.client.courses import CourseMethods
 from accord.client.credentials import read_saved_tokens
 from accord.client.errors import AccordClientError, hide_password
 from accord.client.events import parse_events
+from accord.client.local_server import find_local_server, list_registered_servers
 from accord.client.model import Case, Event, Executor, Judicator, StoreMember, Task
 from accord.client.specs import EnvValue, Source, Step, UploadRef, spec
 from accord.client.transport import (
@@ -25,7 +26,6 @@ from accord.client.transport import (
     wait_until_done,
 )
 
-DEFAULT_URL = "http://127.0.0.1:7000"
 _ENVIRONMENTS_PATH = "/api/v1/environments"
 _MAX_INLINE_BYTES = 1 << 20
 """Content larger than this is uploaded separately instead of being embedded in the task."""
@@ -40,10 +40,20 @@ _MCP_COMMAND_SECONDS = 3600.0
 """The longest time for which an MCP tool runs a command in a workspace."""
 
 
+def resolve_server(url: str | None, token: str | None) -> tuple[str, str | None]:
+    """Return the URL and the token to use, with the defaults and the errors of ``Client``."""
+    url = url or os.environ.get("ACCORD_URL") or find_local_server().url
+    url = (url if "://" in url else f"http://{url}").rstrip("/")
+    token = token or os.environ.get("ACCORD_TOKEN") or read_saved_tokens().get(url)
+    recorded_tokens = {server.url: server.token for server in list_registered_servers()}
+    return url, token or recorded_tokens.get(url)
+
+
 class Client(CourseMethods):
     """A client of the gateway's HTTP API. Use it as a context manager, or call ``close``.
 
-    ``url`` defaults to ``ACCORD_URL``, then to a server on this machine; ``HOST:PORT`` is accepted too.
+    ``url`` defaults to ``ACCORD_URL``, then to your own server on this machine, on any port. If there is
+    none, ``Unreachable`` is raised. ``HOST:PORT`` is accepted too.
     ``token`` defaults to ``ACCORD_TOKEN``, then to the one that ``accord login`` saved for this URL.
     ``timeout`` is in seconds per response.
     """
@@ -56,12 +66,8 @@ class Client(CourseMethods):
         timeout: float = 30.0,
         transport: Callable[[str, str | None, float], Transport] = Transport,
     ) -> None:
-        url = url or os.environ.get("ACCORD_URL") or DEFAULT_URL
-        if "://" not in url:
-            url = f"http://{url}"
-        self.url = url.rstrip("/")
-        token = token or os.environ.get("ACCORD_TOKEN") or read_saved_tokens().get(self.url)
-        self._http = transport(url, token, timeout)
+        self.url, token = resolve_server(url, token)
+        self._http = transport(self.url, token, timeout)
 
     def __enter__(self) -> Self:
         return self

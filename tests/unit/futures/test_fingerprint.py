@@ -33,7 +33,7 @@ call = make(4), Model(), lambda v: v + 7, ring
 def fingerprint_script(script: str) -> Fingerprint:
     namespace: dict[str, Any] = {"__name__": "__main__"}
     exec(compile(script, "main.py", "exec", dont_inherit=True), namespace)  # noqa: S102
-    return fingerprint(namespace["call"], BlobUploader(Client()))
+    return fingerprint(namespace["call"], BlobUploader(Client("http://unused")))
 
 
 @pytest.mark.parametrize(
@@ -59,5 +59,5 @@ def test_edit_changes_what_the_documentation_says(old: str, new: str, changed: s
 
 
 def test_order_of_sets_and_identity_of_equal_values_do_not_matter() -> None:
-    blobs, item = BlobUploader(Client()), ["x"]
+    blobs, item = BlobUploader(Client("http://unused")), ["x"]
     assert fingerprint(({0, 8}, item, item), blobs) == fingerprint(({8, 0}, ["x"], ["x"]), blobs)

@@ -7,12 +7,12 @@ silently get wrong rewards.
 from __future__ import annotations
 
 import contextlib
-import os
 import threading
 from collections.abc import Iterator
 from pathlib import Path
 
 from accord.apps.compat.runner import read_script
+from accord.client.api import resolve_server
 from accord.client.errors import AccordClientError
 from accord.client.transport import Transport
 from accord.config import Settings
@@ -34,10 +34,9 @@ def check_benchmark_libraries(settings: Settings) -> Iterator[Diagnosis]:
     The check runs through the server's SandboxFusion API, so that it sees the packages configured for
     that API. If that fails and none are configured, it runs on this machine.
     """
-    url = os.environ.get("ACCORD_URL") or f"http://127.0.0.1:{settings.gateway.port}"
     place = "in the server's SandboxFusion API"
     try:
-        output = _run_on_server(url)
+        output = _run_on_server()
     except (AccordClientError, ValueError) as error:
         if name := settings.gateway.compat_environment("sandboxfusion"):
             remedy = (
@@ -58,13 +57,14 @@ def check_benchmark_libraries(settings: Settings) -> Iterator[Diagnosis]:
         yield Diagnosis(_SUBJECT, "ok", f"all libraries that they assume are {place}")
 
 
-def _run_on_server(url: str) -> str:
+def _run_on_server() -> str:
     """Run the library check script on the server, and return its output.
 
     Raises AccordClientError or ValueError.
     """
     body = {"language": "bash", "code": read_script(_SCRIPT), "run_timeout": _TIMEOUT_SECONDS}
-    transport = Transport(url, os.environ.get("ACCORD_TOKEN"), _TIMEOUT_SECONDS)
+    url, token = resolve_server(None, None)
+    transport = Transport(url, token, _TIMEOUT_SECONDS)
     with contextlib.closing(transport):
         result = transport.json("POST", "/run_code", json=body)
     if result.get("status") != "Success":

@@ -17,7 +17,7 @@ from accord.cli.connection import connect
 from accord.cli.errors import CliError
 from accord.cli.options import Url
 from accord.cli.output import escape_unprintable
-from accord.client import Client, NotFound, Unauthenticated
+from accord.client import AccordClientError, Client, NotFound, Unauthenticated
 from accord.client.credentials import read_saved_tokens, saved_tokens_path
 from accord.client.transport import Transport
 from accord.clock import SystemIds, call_in_thread
@@ -59,11 +59,18 @@ def login(
     if server in saved:
         _revoke(server, saved[server])
     print(escape_unprintable(f"Signed in as {token['user']}, until {token['expires'][:10]}."))
-    with Client() as default:
-        if default.url != server:
-            print(f"To use this server by default: export ACCORD_URL={server}")
+    if not _is_default_server(server):
+        print(f"To use this server by default: export ACCORD_URL={server}")
     if os.environ.get("ACCORD_TOKEN"):
         print("ACCORD_TOKEN takes precedence over the saved token. Unset it.")
+
+
+def _is_default_server(url: str) -> bool:
+    try:
+        with Client() as default:
+            return default.url == url
+    except AccordClientError:  # there is no default
+        return False
 
 
 def logout(url: Url = None) -> None:

@@ -35,9 +35,10 @@ from accord.boot.services import SERVICES_BY_ROLE, embedded_services, node_servi
 from accord.boot.signals import ShutdownSignalHandler
 from accord.boot.supervisor import Supervisor
 from accord.boot.uwsgi import check_can_bind, is_port_free
-from accord.cli.connection import load_settings, merge_settings, print_progress
+from accord.cli.connection import default_data_dir, load_settings, merge_settings, print_progress
 from accord.cli.errors import CliError
 from accord.cli.local_sandbox import ACCEPT_LANDLOCK, check_sandbox
+from accord.client.local_server import LocalServer, register_server
 from accord.clock import BackgroundLoop, SystemClock
 from accord.config import (
     JudicatorSettings,
@@ -119,6 +120,7 @@ class Launcher:
         self._node_certificate: NodeCertificateManager | None = None
         copy_certificate = partial(privileges.copy_website_certificate, settings)
         self._certificate_copier = BackgroundLoop("website", copy_certificate, self._clock)
+        self._registration = ExitStack()
 
     def _notify(self, message: str) -> None:
         with suppress(OSError):  # the terminal is gone, or the output goes to a full disk
@@ -182,6 +184,14 @@ class Launcher:
         if not self._stop_requested.is_set():
             self.layout.url_file.write_text(self.address + "\n", encoding="utf-8")
             self._warn_about_root()
+
+    def register(self, token: str | None = None) -> None:
+        """Let the user's commands find this server without a URL, until ``stop``. They send it ``token``."""
+        server = LocalServer(self.url, token, self.layout.root == default_data_dir().absolute())
+        try:
+            self._registration.enter_context(register_server(server))
+        except OSError as error:  # a service may have no home directory
+            self._notify(f"To use this server, commands may need --url {self.url} ({error})")
 
     def _connect_judicator(self) -> RemoteJudicator:
         """Create the client on first use, so that the services start while its slow imports run."""
@@ -259,6 +269,7 @@ class Launcher:
 
     def stop(self) -> None:
         """Stop all services and wait until they have exited. Idempotent."""
+        self._registration.close()  # before the port is free for others
         self._stop_requested.set()
         if self._supervisor:
             self._supervisor.stop()
@@ -371,6 +382,8 @@ def run_node(settings: Settings) -> int:
     node = settings.node
 
     def on_ready(launcher: Launcher) -> None:
+        if node.role == "gateway":
+            launcher.register()
         print_progress(f"The {node.role} {node.name} works, at {launcher.address}")
         if launcher.debug_url:
             print_progress(f"Its debug service is at {launcher.debug_url}")

@@ -161,9 +161,11 @@ def up(
                 backend = check_sandbox(settings) if settings.executor.embedded else ""
             yield choose_isolation(load, backend)
 
-    run_until_stopped(
-        load({}), lambda launcher: _print_startup_info(launcher, secret, json=json), prepare
-    )
+    def on_ready(launcher: Launcher) -> None:
+        launcher.register(secret or None)
+        _print_startup_info(launcher, secret, json=json)
+
+    run_until_stopped(load({}), on_ready, prepare)
 
 
 def choose_isolation(load: Callable[[Mapping[str, Any]], Settings], backend: str) -> Settings:

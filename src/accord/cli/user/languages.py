@@ -1,7 +1,7 @@
 """``accord language``: install, list and remove toolchains.
 
 With ``--url``, a command acts on that server only. Otherwise it acts on the user's toolchains on this
-machine, and on the server at the default address if one is running.
+machine, and on the user's own server if one is running.
 """
 
 from __future__ import annotations
@@ -118,7 +118,7 @@ def _require_server_extra(action: str) -> None:
 def _connect_if_running(
     url: str | None, token: str | None
 ) -> AbstractContextManager[Client | None]:
-    return connect(url, token) if url is not None or has_local_server(token) else nullcontext()
+    return connect(url, token) if url is not None or has_local_server() else nullcontext()
 
 
 def _parse_name(name: str) -> tuple[Preset, str]:

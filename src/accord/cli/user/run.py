@@ -42,7 +42,6 @@ from accord.cli.user.download import (
     save_requested_files,
 )
 from accord.client import (
-    DEFAULT_URL,
     AccordClientError,
     Client,
     Conflict,
@@ -150,7 +149,7 @@ def run(
                 print_error("the program wrote no file that matches --output-files")
         return Exit(exit_code)
 
-    has_server = url is not None or (not unsafe_no_sandbox and has_local_server(token))
+    has_server = url is not None or (not unsafe_no_sandbox and has_local_server())
     if not has_server:
         with _run_in_process(fields, overrides) as finished:
             if finished is not None:
@@ -221,7 +220,7 @@ def _run_in_process(
     """Run a task here and copy its output. Yield None if it needs a server, which also retries failures."""
     if not has_server_extra():
         raise CliError(
-            f"No server responds at {DEFAULT_URL}. Specify one with --url or ACCORD_URL. Running a program "
+            "No server of yours is running here. Specify one with --url or ACCORD_URL. Running a program "
             f"without a server needs the server extra. {server_extra_hint()}",
             EXIT_UNAVAILABLE,
         )
