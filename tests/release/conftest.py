@@ -55,7 +55,7 @@ def engine() -> docker_engine.Engine:
     Deleting its layers can take minutes. As a teardown, that would count against the timeout of whichever
     test runs last.
     """
-    return _session_resources.enter_context(docker_engine.engine())
+    return _session_resources.enter_context(docker_engine.open_engine_with_accord())
 
 
 @pytest.fixture(scope="module")

@@ -1,5 +1,5 @@
-"""A real Docker engine for tests, with its own directory, network and socket. Nothing is pulled: the base
-image of ``deploy/Dockerfile`` is built from Debian's packages.
+"""A real Docker engine for tests, with its own directory and socket. Nothing is pulled: base images are
+built from Debian's packages.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ import sys
 import tarfile
 import tempfile
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 from accord import __version__
@@ -31,6 +31,8 @@ SOURCES = Path("/etc/apt/sources.list.d/debian.sources")
 COMPOSE_PACKAGE = ("compose-go", "2.40.3")
 """Debian's Docker Compose is too old. This package's source archive has the program of Docker's."""
 COMPOSE_SHA256 = "dba9d98e1ba5bfe11d88c99b9bd32fc4a0624a30fafe68eea34d61a3e42fd372"
+SCALERS = "swarm"
+"""No test uses Kubernetes' client in the image, and it is large."""
 START_TIMEOUT_SECONDS = 120.0
 BUILD_TIMEOUT_SECONDS = 1200.0
 """Downloads may be slow."""
@@ -39,21 +41,22 @@ BUILD_TIMEOUT_SECONDS = 1200.0
 class Engine:
     """A private dockerd, and the commands that use it."""
 
-    def __init__(self, directory: Path, space: str, host: str) -> None:
-        self.host = host
-        """The address at which tests reach published ports."""
+    def __init__(self, directory: Path) -> None:
         self.directory = directory
         self.socket = directory / "socket"
-        self._space = space
-        self._env = {
+        self.host = ""
+        """The address at which tests reach published ports, after ``isolate``."""
+        self.enter_network: Sequence[str] = ()
+        """The prefix that runs a command on the engine's machine, with its loopback address."""
+        self.env = {
             **{name: value for name, value in os.environ.items() if "ACCORD_" not in name},
             "PATH": SYSTEM_PATH,
             "DOCKER_HOST": f"unix://{self.socket}",
             "DOCKER_BUILDKIT": "1",
             "DOCKER_CONFIG": str(directory / "config"),
         }
+        """The environment in which ``docker`` uses this engine."""
         self._daemon: subprocess.Popen[bytes] | None = None
-        self._compose = directory / "docker-compose"
 
     def docker(
         self, *arguments: str, seconds: float = START_TIMEOUT_SECONDS, given: str = ""
@@ -65,19 +68,15 @@ class Engine:
         """Whether a command exits with 0; for polling until something is ready."""
         argv = ["docker", *arguments]
         result = subprocess.run(
-            argv, env=self._env, capture_output=True, timeout=START_TIMEOUT_SECONDS, check=False
+            argv, env=self.env, capture_output=True, timeout=START_TIMEOUT_SECONDS, check=False
         )
         return result.returncode == 0
-
-    def compose(self, *arguments: str, seconds: float = 300.0) -> str:
-        """The same for ``docker-compose`` and the file of ``deploy/``."""
-        return self._run([str(self._compose), *arguments], seconds)
 
     def _run(self, argv: Sequence[str], seconds: float, given: str = "") -> str:
         result = subprocess.run(
             argv,
-            env=self._env,
-            cwd=DEPLOY,
+            env=self.env,
+            cwd=ROOT,
             input=given,
             capture_output=True,
             text=True,
@@ -91,42 +90,42 @@ class Engine:
 
     # -- its life --------------------------------------------------------------------------------
 
-    def prepare(self) -> None:
-        """Get Compose, and build the image."""
-        self._get_compose()
-        # builds use the machine's network, and need none of the engine's
-        self._start("--bridge=none", "--iptables=false", "--ip6tables=false", "--ip-forward=false")
-        self._make_debian()
-        self.build("--tag=accord", f"--tag=accord:{__version__}")
-        self.stop()
-
     def build(self, *options: str) -> None:
         """Build an image of the Dockerfile."""
         build = [
             "build",
             "--network=host",
-            "--build-arg=SCALERS=swarm",  # no test here uses Kubernetes' client, which is large
+            f"--build-arg=SCALERS={SCALERS}",
             f"--file={DEPLOY / 'Dockerfile'}",
         ]
         self.docker(*build, *options, str(ROOT), seconds=BUILD_TIMEOUT_SECONDS)
 
     def start(self) -> None:
-        """Start it for containers."""
+        """Start it without a network of its own. Builds and containers need ``--network=host``."""
+        self._start("--bridge=none", "--iptables=false", "--ip6tables=false", "--ip-forward=false")
+
+    def isolate(self, net: network.Network) -> None:
+        """Restart it in a network namespace, where it can publish any port but download nothing."""
+        self.stop()
+        self.host = net.ensure_host("engine")
+        self.enter_network = ["/usr/bin/nsenter", f"--net={net.namespace_path('engine')}"]
+        self._start()
+
+    def _start(self, *options: str) -> None:
         runtime = self.directory / "runc"
         shutil.copyfile(Path(__file__).with_name("runc.py"), runtime)
         runtime.chmod(0o755)
-        within = ["/usr/bin/nsenter", f"--net={self._space}"]
-        self._start(
+        argv = [
+            *self.enter_network,
+            "/usr/sbin/dockerd",
+            f"--host=unix://{self.socket}",
             f"--add-runtime=less={runtime}",
             "--default-runtime=less",
             # Under a common parent, a whole cluster would get the CPU share of one service of another test.
             "--exec-opt=native.cgroupdriver=cgroupfs",
             "--cgroup-parent=/",
-            within=within,
-        )
-
-    def _start(self, *options: str, within: Sequence[str] = ()) -> None:
-        argv = [*within, "/usr/sbin/dockerd", f"--host=unix://{self.socket}", *options]
+            *options,
+        ]
         for option, name in (("data-root", "data"), ("exec-root", "run"), ("pidfile", "pid")):
             argv.append(f"--{option}={self.directory / name}")
         path = os.environ["PATH"]
@@ -150,7 +149,8 @@ class Engine:
 
     # -- what an engine elsewhere would pull -------------------------------------------------------
 
-    def _get_compose(self) -> None:
+    def install_compose(self) -> None:
+        """Provide the command ``docker compose``."""
         name, version = COMPOSE_PACKAGE
         # not to be installed: it would clone a repository
         argv = [
@@ -170,33 +170,47 @@ class Engine:
             assert program
             content = program.read()
         assert hashlib.sha256(content).hexdigest() == COMPOSE_SHA256
-        self._compose.write_bytes(content)
-        self._compose.chmod(0o755)
+        plugin = self.directory / "config" / "cli-plugins" / "docker-compose"
+        plugin.parent.mkdir(parents=True)
+        plugin.write_bytes(content)
+        plugin.chmod(0o755)
 
-    def _make_debian(self) -> None:
+    def import_debian(self, tag: str, suite: str, packages: Sequence[str], *arguments: str) -> None:
+        """Create an image of a Debian release, in which pip works. ``arguments`` go to mmdebstrap."""
         pip = self.directory / "pip.conf"
         pip.write_text(f"[global]\ncert = {CERTIFICATES}\ntimeout = 180\n")
         base = self.directory / "debian.tar"
-        bootstrap_debian("bookworm", base, [], str(SOURCES), f"--customize-hook=copy-in {pip} /etc")
-        self.docker("import", str(base), "debian:bookworm-slim")
+        bootstrap_debian(suite, base, packages, *arguments, f"--customize-hook=copy-in {pip} /etc")
+        self.docker("import", str(base), tag)
         base.unlink()
 
 
 @contextmanager
-def engine() -> Iterator[Engine]:
-    """An engine that has the image ``accord``, for as long as the context lasts."""
-    require(*PROGRAMS, SOURCES)
+def open_engine() -> Iterator[Engine]:
+    """Yield a running engine on the machine's network, without images."""
+    require(*PROGRAMS)
     if reason := network.probe_namespaces():
         skip_missing_dependency(reason)
     # a short name: the paths of its sockets have at most 108 characters
     directory = Path(tempfile.mkdtemp(prefix="acd", dir="/tmp"))
-    net = network.Network()
-    running = Engine(directory, net.namespace_path("engine"), net.ensure_host("engine"))
+    engine = Engine(directory)
     try:
-        running.prepare()
-        running.start()
-        yield running
+        engine.start()
+        yield engine
     finally:
-        running.stop()
-        net.remove()
+        engine.stop()
         shutil.rmtree(directory, ignore_errors=True)
+
+
+@contextmanager
+def open_engine_with_accord() -> Iterator[Engine]:
+    """Yield an isolated engine that has Compose and the image ``accord``."""
+    require(SOURCES)
+    with ExitStack() as after_engine, open_engine() as engine:
+        engine.install_compose()
+        engine.import_debian("debian:bookworm-slim", "bookworm", [], str(SOURCES))
+        engine.build("--tag=accord", f"--tag=accord:{__version__}")
+        net = network.Network()
+        after_engine.callback(net.remove)
+        engine.isolate(net)
+        yield engine

@@ -1,37 +1,69 @@
-"""The image and the Compose file of ``deploy/``, as they are, on a real engine."""
+"""The image and ``compose.yaml`` on a real engine."""
 
 from __future__ import annotations
 
 import re
+import subprocess
+import sys
 from collections.abc import Iterator
 
 import pytest
 import requests
+import yaml
 
+from accord import __version__
 from accord.client import AccordClientError, Client
-from tests.release.docker_engine import Engine
+from tests.release.docker_engine import SCALERS, Engine
 from tests.support.waiting import poll_until
 
 pytestmark = pytest.mark.timeout(2400)  # the first waits for the image
 TIMEOUT_SECONDS = 240.0
 CPLUSPLUS = "#include <iostream>\nint main() { std::cout << 6 * 7; }"
+TEST_PORT = 7000
+"""An additional port, through which tests reach the gateway from outside the engine's network."""
+
+
+def compose(engine: Engine, *arguments: str) -> str:
+    """Run ``docker compose`` in the repository's root, with the additions that tests need."""
+    override = {
+        # The same options as in Engine.build, so that the build needs only the cache.
+        "authority": {"build": {"network": "host", "args": {"SCALERS": SCALERS}}},
+        "gateway": {"ports": [f"{engine.host}:{TEST_PORT}:7000"]},
+    }
+    file = engine.directory / "compose.override.yaml"
+    file.write_text(yaml.safe_dump({"services": override}))
+    files = ["--file=compose.yaml", f"--file={file}"]
+    return engine.docker("compose", *files, *arguments, seconds=2 * TIMEOUT_SECONDS)
+
+
+def find_printed(pattern: str, output: str) -> str:
+    (match,) = re.findall(pattern, output)
+    return str(match)
+
+
+def run_on_host(engine: Engine, command: str) -> str:
+    """Run a shell command on the engine's machine, and return its output."""
+    argv = [*engine.enter_network, "sh", "-c", command]
+    env = {"PATH": engine.env["PATH"]}
+    return subprocess.run(argv, env=env, capture_output=True, text=True, check=True).stdout
 
 
 @pytest.fixture(scope="module")
-def token(engine: Engine) -> Iterator[str]:
-    """Start all services of the Compose file and yield an admin token, requested right away."""
+def welcome(engine: Engine) -> Iterator[str]:
+    """Start the cluster as the README says, without its image. Yield what it has printed."""
+    engine.docker("image", "rm", f"accord:{__version__}")
     try:
-        engine.compose("up", "--detach", "--no-build")
-        create = ["accord", "token", "create", "--user", "me", "--role", "admin"]
-        yield engine.compose("exec", "-T", "judicator-1", *create)
+        compose(engine, "up", "--detach")
+        yield compose(engine, "logs", "--follow", "welcome")
     finally:
-        engine.compose("down", "--volumes", "--timeout", "20")
+        compose(engine, "down", "--volumes", "--timeout", "20")
 
 
 @pytest.fixture(scope="module")
-def cluster(engine: Engine, token: str) -> Iterator[Client]:
+def cluster(engine: Engine, welcome: str) -> Iterator[Client]:
     """A client, once both executors work."""
-    with Client(f"http://{engine.host}:7000", token, timeout=70) as client:
+    token = find_printed(r"ACCORD_TOKEN=(\S+)", welcome)
+    with Client(f"http://{engine.host}:{TEST_PORT}", token, timeout=70) as client:
         poll_until(lambda: len(online_executors(client)) == 2, TIMEOUT_SECONDS, "two executors")
         yield client
 
@@ -44,19 +76,44 @@ def online_executors(client: Client) -> list[str]:
         return []
 
 
-@pytest.mark.parametrize("port", [80, 5000, 5001, 7000])
-def test_programs_run_behind_every_published_port(engine, cluster, token, port):
-    response = requests.get(
-        f"http://{engine.host}:{port}/execute",
-        {"code": "print(6 * 7)"},
-        headers={"Authorization": f"Bearer {token}"},
-        timeout=70,
+@pytest.mark.parametrize("port", [5000, 5001])
+def test_printed_command_runs_a_program(engine, welcome, port):
+    command = find_printed(r"curl -H .*", welcome).replace(":5000/", f":{port}/")
+    assert run_on_host(engine, command) == "42\n"
+
+
+@pytest.mark.parametrize("port", [5000, 5001])
+def test_ports_need_a_token_and_are_closed_to_other_machines(engine, welcome, port):
+    assert " 401 " in run_on_host(
+        engine, f"curl --include 'http://127.0.0.1:{port}/execute?code=1'"
     )
-    assert (response.status_code, response.text.strip()) == (200, "42")
+    with pytest.raises(requests.ConnectionError):
+        requests.get(f"http://{engine.host}:{port}/api/v1/live", timeout=70)
+
+
+def test_printed_variables_serve_the_command_line(engine, welcome):
+    export = find_printed(r"export .*", welcome)
+    command = f"{export}; echo 'print(6 * 7)' | {sys.executable} -m accord run - -l python"
+    assert run_on_host(engine, command) == "42\n"
+
+
+def test_second_start_on_other_ports_prints_a_command_that_works(engine, welcome, monkeypatch):
+    try:
+        with monkeypatch.context() as patch:
+            patch.setitem(engine.env, "ACCORD_HTTP_PORT", "80")
+            patch.setitem(engine.env, "ACCORD_DEBUG_PORT", "5051")
+            compose(engine, "up", "--detach")
+            output = compose(engine, "logs", "--follow", "welcome")
+        command = find_printed(r"curl -H .*", output)
+        assert run_on_host(engine, command) == "42\n"
+        assert run_on_host(engine, command.replace("127.0.0.1:80/", "localhost/")) == "42\n"
+    finally:
+        compose(engine, "up", "--detach")
+        compose(engine, "logs", "--follow", "welcome")
 
 
 def test_image_serves_the_web_editor(engine, cluster):
-    response = requests.get(f"http://{engine.host}:7000/static/editor.js", timeout=70)
+    response = requests.get(f"http://{engine.host}:{TEST_PORT}/static/editor.js", timeout=70)
     assert response.status_code == 200
     assert "javascript" in response.headers["Content-Type"]
     assert b"CodeMirror" in response.content
@@ -102,13 +159,13 @@ def test_doctor_advice_improves_isolation_in_a_container(engine):
 def test_work_continues_when_the_leader_container_is_killed(engine, cluster):
     slow = cluster.submit("import time; time.sleep(5); print('slow')", language="python")
     leader = next(member.name for member in cluster.judicators() if member.leader)
-    engine.compose("kill", leader)
+    compose(engine, "kill", leader)
     for number in range(5):
         assert cluster.run(f"print({number})", language="python").stdout == f"{number}\n"
     assert cluster.wait(slow.id, 60).stdout == "slow\n"
     # a name that is gone does not keep the others from being listed
     poll_until(lambda: len(cluster.judicators()) >= 2, TIMEOUT_SECONDS, "two judicators")
-    engine.compose("start", leader)
+    compose(engine, "start", leader)
     poll_until(
         lambda: not any(member.error for member in cluster.judicators()),
         TIMEOUT_SECONDS,
@@ -117,7 +174,7 @@ def test_work_continues_when_the_leader_container_is_killed(engine, cluster):
 
 
 def test_executors_that_are_scaled_down_end_their_programs_first(engine, cluster):
-    engine.compose("up", "--detach", "--no-build", "--no-recreate", "--scale", "executor=3")
+    compose(engine, "up", "--detach", "--no-build", "--no-recreate", "--scale", "executor=3")
     poll_until(lambda: len(online_executors(cluster)) == 3, TIMEOUT_SECONDS, "a third executor")
     program = "import time; time.sleep(6); print('done')"
     tasks = [cluster.submit(program, language="python") for _ in range(4)]
@@ -126,7 +183,7 @@ def test_executors_that_are_scaled_down_end_their_programs_first(engine, cluster
         TIMEOUT_SECONDS,
         "they run",
     )
-    engine.compose("up", "--detach", "--no-build", "--no-recreate", "--scale", "executor=1")
+    compose(engine, "up", "--detach", "--no-build", "--no-recreate", "--scale", "executor=1")
     assert [cluster.wait(task.id, 120).stdout for task in tasks] == ["done\n"] * 4
     poll_until(
         lambda: len(cluster.executors()) == 1, TIMEOUT_SECONDS, "the others are not listed any more"

@@ -31,7 +31,7 @@ from tests.support.requirements import require
 DEPLOY = ROOT / "deploy"
 SCALING = DEPLOY.parent / "docs" / "howto" / "administration" / "autoscaling.md"
 DOCKERFILE = (DEPLOY / "Dockerfile").read_text(encoding="utf-8")
-COMPOSE = yaml.safe_load((DEPLOY / "docker-compose.yml").read_text(encoding="utf-8"))
+COMPOSE = yaml.safe_load((ROOT / "compose.yaml").read_text(encoding="utf-8"))
 STACK = yaml.safe_load((DEPLOY / "docker-stack.yml").read_text(encoding="utf-8"))
 MANIFESTS = sorted(
     p for p in (DEPLOY / "kubernetes").glob("*.yaml") if p.name != "kustomization.yaml"
@@ -122,7 +122,7 @@ def test_an_unknown_option_would_be_noticed():
 
 
 def test_compose_starts_the_documented_services_and_ports():
-    roles = [s["command"].split()[1] for s in COMPOSE["services"].values() if s["command"]]
+    roles = [s["command"].split()[1] for s in COMPOSE["services"].values() if "entrypoint" not in s]
     counts = {role: roles.count(role) for role in SERVICES_BY_ROLE}
     assert counts == {"judicator": 3, "executor": 1, "gateway": 1}
     assert COMPOSE["services"]["executor"]["deploy"]["replicas"] == 2
@@ -133,11 +133,25 @@ def test_compose_starts_the_documented_services_and_ports():
     assert not is_loopback(site.host)
     assert not is_loopback(debug.host)
     assert dict(port.rsplit(":", 1) for port in gateway["ports"]) == {
-        "7000": str(site.port),
-        "5000": str(site.port),
-        "5001": str(debug.port),
-        "${ACCORD_HTTP_PORT:-80}": str(site.port),
+        "127.0.0.1:${ACCORD_HTTP_PORT:-5000}": str(site.port),
+        "127.0.0.1:${ACCORD_DEBUG_PORT:-5001}": str(debug.port),
     }
+
+
+@pytest.mark.requires("git")
+def test_a_checkout_on_windows_has_unix_line_endings(tmp_path):
+    checkout = [
+        "git",
+        "-c",
+        "core.autocrlf=true",
+        "checkout-index",
+        "--all",
+        f"--prefix={tmp_path}/",
+    ]
+    subprocess.run(checkout, cwd=ROOT, check=True)
+    scripts = list(tmp_path.glob("src/**/*.sh"))
+    assert scripts
+    assert not any(b"\r" in script.read_bytes() for script in scripts)
 
 
 def test_the_first_judicators_of_compose_name_each_other():
@@ -193,7 +207,7 @@ def test_containers_have_no_more_rights_than_they_need():
         for names, conditions in _seccomp_rules(published)
     ]
     assert others == usual
-    assert "seccomp=seccomp.json" in COMPOSE["services"]["executor"]["security_opt"]
+    assert "seccomp=deploy/seccomp.json" in COMPOSE["services"]["executor"]["security_opt"]
 
 
 def _seccomp_rules(path: Path) -> list[tuple[set[str], list[Any]]]:
@@ -265,7 +279,7 @@ def test_stop_grace_periods_cover_a_drain():
         for path in UNITS
         for seconds in re.findall(r"^TimeoutStopSec=(\d+)$", path.read_text("utf-8"), re.M)
     ]
-    assert len(graces) == 7 + 3 + 3 + 4
+    assert len(graces) == 8 + 3 + 3 + 4
     assert min(graces) > needed
 
 

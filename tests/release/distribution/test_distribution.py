@@ -41,6 +41,7 @@ BENCHMARKS = {
 """With options that shorten each. The tests check that they run, not what they measure."""
 CLIENT_INSTALLATION = "pip install ."
 LANGUAGE_INSTALLATION = "accord language install cpp java"  # run by platforms/test_languages.py
+COMPOSE_COMMAND = "docker compose up"  # run by containers/test_compose.py
 
 
 @pytest.fixture(scope="module")
@@ -115,7 +116,13 @@ def test_the_sdist_contains_everything_that_make_needs(checkout):
 
 def test_every_command_of_the_readme_is_run_by_a_test():
     commands = {*INLINE_COMMANDS, *(b.script.strip() for b in BLOCKS if b.script[:5] == "make ")}
-    assert commands == {*MAKE_COMMANDS, *BENCHMARKS, CLIENT_INSTALLATION, LANGUAGE_INSTALLATION}
+    assert commands == {
+        *MAKE_COMMANDS,
+        *BENCHMARKS,
+        CLIENT_INSTALLATION,
+        LANGUAGE_INSTALLATION,
+        COMPOSE_COMMAND,
+    }
 
 
 @pytest.mark.parametrize("block", JOBS, ids=lambda block: " ".join(block.script.split()[:2]))

@@ -7,8 +7,8 @@ from tests.support.paths import ROOT
 
 
 def test_the_manifests_name_the_image_of_this_version():
-    for name in ("docker-compose.yml", "docker-stack.yml", "kubernetes/kustomization.yaml"):
-        text = (ROOT / "deploy" / name).read_text()
+    for name in ("compose.yaml", "deploy/docker-stack.yml", "deploy/kubernetes/kustomization.yaml"):
+        text = (ROOT / name).read_text()
         assert set(re.findall(r"(?:\baccord:|newTag: )([\w.]+)", text)) == {__version__}, name
 
 

@@ -1,18 +1,15 @@
 # A cluster on one machine: 3 judicators, 2 executors, 1 gateway.
 #
-#   docker-compose up --detach
-#   export ACCORD_TOKEN=$(docker-compose exec -T judicator-1 accord token create --user me --role admin)
-#   curl -H "Authorization: Bearer $ACCORD_TOKEN" 'http://localhost:5000/execute?code=print(42)'
+#   docker compose up
 #
+# This builds the image, and prints a command with a token once the cluster works.
 # See docs/howto/administration/containers.md. Requires Docker Compose 2.15 or newer.
 
 name: accord
 
 x-node: &node
   image: accord:0.3.0
-  build:
-    context: ..
-    dockerfile: deploy/Dockerfile
+  pull_policy: never
   restart: unless-stopped
   # Longer than the shutdown timeout of a node's services and running programs.
   stop_grace_period: 2m
@@ -35,6 +32,10 @@ services:
   # Runs before the first start: creates the certificate authority and the executor and gateway join tokens.
   authority:
     <<: *node
+    # Only this service builds the image. Concurrent builds of one tag can fail.
+    build:
+      context: .
+      dockerfile: deploy/Dockerfile
     command: cluster init --data /srv/authority --tokens /srv/tokens
     restart: "no"
     healthcheck: {disable: true}
@@ -65,7 +66,7 @@ services:
     environment: *first
     volumes: [judicator-3:/var/lib/accord, authority:/srv/authority:ro]
 
-  # To add executors: docker-compose up --detach --scale executor=5
+  # To add executors: docker compose up --detach --scale executor=5
   executor:
     <<: *node
     command: node executor
@@ -82,7 +83,7 @@ services:
     # Programs run under Accord's own, stricter filter.
     security_opt:
       - no-new-privileges
-      - seccomp=seccomp.json
+      - seccomp=deploy/seccomp.json
       - apparmor=unconfined
       - systempaths=unconfined
 
@@ -97,10 +98,34 @@ services:
       ACCORD_GATEWAY_DEBUG_HOST: 0.0.0.0
     volumes: [tokens:/srv/tokens:ro]
     ports:
-      - "7000:7000"
-      - "5000:7000"
-      - "5001:7002" # the debug service, for administrators
-      - "${ACCORD_HTTP_PORT:-80}:7000"
+      - "127.0.0.1:${ACCORD_HTTP_PORT:-5000}:7000"
+      - "127.0.0.1:${ACCORD_DEBUG_PORT:-5001}:7002" # the debug service, for administrators
+
+  # Creates a token, waits until a program can run, and prints how to run one.
+  welcome:
+    <<: *node
+    depends_on: [judicator-1, gateway]
+    restart: "no"
+    healthcheck: {disable: true}
+    # A token is written directly to the store, which takes a judicator's keys and its local address.
+    network_mode: service:judicator-1
+    volumes: [judicator-1:/var/lib/accord, authority:/srv/authority:ro]
+    environment: *first
+    entrypoint: [tini, -g, --, sh, -ec]
+    command:
+      - |
+        echo 'Waiting for the cluster, which takes about a minute.'
+        until python3 -c 'import urllib.request as r; r.build_opener(r.ProxyHandler({})).open("http://gateway:7000/api/v1/ready", timeout=10)' 2>/dev/null
+        do sleep 2; done
+        token=$$(accord token create --user admin --role admin --expires 30d --note 'docker compose up')
+        url=http://127.0.0.1:${ACCORD_HTTP_PORT:-5000}
+        cat <<END
+        Accord is at $$url, and its debug service at http://127.0.0.1:${ACCORD_DEBUG_PORT:-5001}.
+        Run a program (in Windows PowerShell, type curl.exe):
+          curl -H "Authorization: Bearer $$token" "$$url/execute?code=print(6*7)"
+        The token is valid for 30 days, also on the website. For the accord command and the Python client:
+          export ACCORD_URL=$$url ACCORD_TOKEN=$$token
+        END
 
 volumes:
   authority:
