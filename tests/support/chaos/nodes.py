@@ -72,7 +72,8 @@ class IsolatedPlacement(NodePlacement):
             (clock / "offset").write_bytes(struct.pack("q", 0))
             (clock / "sitecustomize.py").write_text(CLOCK_SCRIPT, encoding="ascii")
         path = os.pathsep.join(filter(None, [str(clock), os.environ.get("PYTHONPATH")]))
-        argv = ["env", f"PYTHONPATH={path}", *argv]
+        # The state directory hides the node from the user's other commands.
+        argv = ["env", f"PYTHONPATH={path}", f"XDG_STATE_HOME={clock}", *argv]
         if self.compiler and node.role == "executor":
             argv = _with_private_copy(self.compiler.parent, clock / "overlay", argv)
         if self.network is None or node.role == "gateway":
