@@ -199,6 +199,10 @@ def open_engine() -> Iterator[Engine]:
         yield engine
     finally:
         engine.stop()
+        # Docker leaves this mount behind if a container has used the machine's network.
+        host_network = directory / "run" / "netns" / "default"
+        if host_network.exists():
+            subprocess.run(["umount", host_network], check=False)
         shutil.rmtree(directory, ignore_errors=True)
 
 
