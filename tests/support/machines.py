@@ -16,6 +16,7 @@ import struct
 import sys
 from collections.abc import Mapping
 from dataclasses import dataclass, field
+from pathlib import Path
 
 _DOCKER_CAPABILITIES = 0xA804_25FB
 _LAST_CAPABILITY = 40
@@ -52,7 +53,10 @@ class Machine:
     """The mask of root's capabilities, or None if the user is an ordinary one."""
     refused_calls: Mapping[int, int] = field(default_factory=dict)
     """The error of each system call that fails."""
-    environment: Mapping[str, str] = field(default_factory=dict)
+    landlock_version: int | None = None
+    """The version that Accord sees, if not the kernel's."""
+    python_version: str = ""
+    """The version on the bare machine, if not Debian's."""
 
 
 MACHINES = {
@@ -67,6 +71,12 @@ MACHINES = {
         isolation="landlock", root_capabilities=0, refused_calls=_NO_NAMESPACES
     ),
     "no-user-namespaces": Machine(isolation="landlock", refused_calls=_NO_NAMESPACES),
+    "ubuntu-24.04": Machine(
+        isolation="landlock",
+        refused_calls=_NO_NAMESPACES,
+        landlock_version=4,
+        python_version="3.12.1",
+    ),
     "gvisor": Machine(
         isolation="none",
         root_capabilities=_DOCKER_CAPABILITIES,
@@ -86,7 +96,6 @@ def enter(machine: Machine, uid: int) -> None:
     """Restrict this process, and everything that it starts."""
     _hide_cgroups()
     _refuse_calls(machine.refused_calls)
-    os.environ.update(machine.environment)
     if machine.root_capabilities is None:
         os.setgroups([])
         os.setresgid(uid, uid, uid)
@@ -129,7 +138,14 @@ def _check(result: int) -> None:
         raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
 
 
-if __name__ == "__main__":
-    _, machine_name, user, *command = sys.argv
-    enter(MACHINES[machine_name], int(user))
+def main(name: str, uid: str, *command: str) -> None:
+    machine = MACHINES[name]
+    enter(machine, int(uid))
+    if machine.landlock_version is not None:
+        wrapper = str(Path(__file__).with_name("landlock_abi.py"))
+        command = (sys.executable, wrapper, str(machine.landlock_version), *command)
     os.execvp(command[0], command)  # noqa: S606 - no shell is needed
+
+
+if __name__ == "__main__":
+    main(*sys.argv[1:])

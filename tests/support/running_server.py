@@ -97,7 +97,7 @@ class RunningServer(GatewayClient):
     def __init__(self, data: Path, options: Sequence[str] = (), **env: str) -> None:
         self.data = data
         """The data directory. Look in ``data / "logs"`` after a failure."""
-        self.url = self.debug_url = self.network_url = self.join = ""
+        self.url = self.debug_url = self.network_url = self.join = self.token = ""
         self._stderr_path = data.with_name(f"{data.name}.stderr")
         self.python: Sequence[str] = (sys.executable,)
         """The command that starts the interpreter, which may change the user first."""
@@ -129,6 +129,7 @@ class RunningServer(GatewayClient):
             startup_info[name] for name in ("url", "debug_url", "network_url")
         )
         self.join = startup_info.get("join", "")
+        self.token = startup_info.get("token", "")
         self.record_processes()
 
     def restore(self) -> None:

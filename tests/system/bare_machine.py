@@ -1,12 +1,13 @@
-"""A minimal Debian with only what the README asks for, and a fresh clone that an ordinary user owns.
+"""A minimal Debian with only what the README asks for, and fresh clones of this checkout.
 
 It is entered with ``pivot_root``, because the kernel refuses user namespaces, and so sandboxes, in a chroot.
-It shares the host's kernel and network.
+It shares the host's kernel and network. Scripts run with the restrictions of a row of ``MACHINES``.
 """
 
 from __future__ import annotations
 
 import os
+import re
 import shutil
 import subprocess
 import tempfile
@@ -14,14 +15,17 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
+from accord.core.model.spec import WEAK_ISOLATION_NOTICES
+from tests.support.conda_programs import install_for_tests
+from tests.support.machines import MACHINES
 from tests.support.paths import ROOT
 from tests.support.requirements import require
 from tests.support.uids import FIRST_UID
 from tests.system.debian import CERTIFICATES, bootstrap_debian
 
 _UID = FIRST_UID + 300
-_HOME = "/home/user"
-_CLONE = f"{_HOME}/accord"
+_MISSING_SOFTWARE = ("curl",)
+"""What ``make test`` would use, and a bare machine lacks."""
 _NETWORK_VARIABLES = (
     "http_proxy",
     "https_proxy",
@@ -37,11 +41,29 @@ mount --rbind /sys sys
 mount --rbind /dev dev
 mount -t tmpfs shm dev/shm
 /sbin/pivot_root . mnt
-cd {_CLONE}
+cd "$HOME/$1"
 umount --lazy /mnt
-setpriv --reuid={_UID} --regid={_UID} --clear-groups bash -ec "$1"
+python3 -I tests/support/machines.py "$2" {_UID} bash -ec "$3"
 exit  # keeps this shell as the init process, which reaps orphans
 """
+
+
+def select_network_variables() -> dict[str, str]:
+    """Return the variables with which programs in another file system reach the package indexes."""
+    env = {name: value for name, value in os.environ.items() if name.lower() in _NETWORK_VARIABLES}
+    return env | {"PIP_CERT": str(CERTIFICATES), "SSL_CERT_FILE": str(CERTIFICATES)}
+
+
+def clone_checkout(target: Path) -> None:
+    """Clone this checkout, with its uncommitted changes to tracked files."""
+    subprocess.run(["git", "clone", "--quiet", "--no-hardlinks", ROOT, target], check=True)
+    if changes := subprocess.check_output(["git", "diff", "--binary", "HEAD"], cwd=ROOT):
+        subprocess.run(["git", "apply", "--index"], input=changes, cwd=target, check=True)
+
+
+def install_python(version: str) -> Path:
+    """Return the prefix of a Python from conda-forge."""
+    return install_for_tests(f"bare-python-{version}", f"python {version}.*").parent
 
 
 class BareMachine:
@@ -50,15 +72,28 @@ class BareMachine:
     def __init__(self, root: Path) -> None:
         self.root = root
 
-    def run(self, script: str, **variables: str) -> str:
-        """Run a Bash script in the clone as the user, and return its stdout and stderr. It must succeed."""
-        env = {k: v for k, v in os.environ.items() if k.lower() in _NETWORK_VARIABLES}
-        env |= {"PATH": "/opt/python/bin:/usr/bin:/bin", "HOME": _HOME, "USER": "user"}
-        env |= {"PIP_CERT": str(CERTIFICATES), "SSL_CERT_FILE": str(CERTIFICATES)}
+    def run(self, script: str, row: str = "debian", **variables: str) -> str:
+        """Run a Bash script in a clone, and return its stdout and stderr. It must succeed.
+
+        Rows with the same user and Python share their clone.
+        """
+        machine = MACHINES[row]
+        if machine.refused_calls:
+            require("x86-64")
+        if machine.isolation == "landlock":
+            require("landlock")
+        is_root = machine.root_capabilities is not None
+        home = "/root" if is_root else "/home/user"
+        clone = f"accord{machine.python_version}"
+        self._ensure_clone(f"{home}/{clone}", 0 if is_root else _UID)
+        path = "/opt/python/bin:/usr/bin:/bin"
+        if machine.python_version:
+            path = f"{self._ensure_python(machine.python_version)}/bin:{path}"
+        env = {"PATH": path, "HOME": home, "USER": "root" if is_root else "user"}
         unshare = ["unshare", "--mount", "--pid", "--ipc", "--kill-child"]
         completed = subprocess.run(
-            [*unshare, "sh", "-ec", _ENTER_SCRIPT, self.root, script],
-            env=env | variables,
+            [*unshare, "sh", "-ec", _ENTER_SCRIPT, self.root, clone, row, script],
+            env=select_network_variables() | env | variables,
             stdin=subprocess.DEVNULL,
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,
@@ -69,7 +104,7 @@ class BareMachine:
         return completed.stdout
 
     def install(self, suite: str, python_prefix: Path | None) -> None:
-        """Install the system, the user and the clone. See ``open_bare_machine``."""
+        """Install the system and the user. See ``open_bare_machine``."""
         packages = ["make", "git"] if python_prefix else ["make", "git", "python3-venv"]
         bootstrap_debian(suite, self.root, packages)
         if python_prefix:
@@ -77,15 +112,52 @@ class BareMachine:
         shutil.copy("/etc/hosts", self.root / "etc")
         add_user = ["useradd", "--no-log-init", "--create-home", f"--uid={_UID}", "user"]
         subprocess.run(["chroot", self.root, *add_user], check=True, capture_output=True)
-        self._clone_checkout()
 
-    def _clone_checkout(self) -> None:
-        """Clone this checkout, with its uncommitted changes to tracked files."""
-        clone = f"{self.root}{_CLONE}"
-        subprocess.run(["git", "clone", "--quiet", "--no-hardlinks", ROOT, clone], check=True)
-        if changes := subprocess.check_output(["git", "diff", "--binary", "HEAD"], cwd=ROOT):
-            subprocess.run(["git", "apply", "--index"], input=changes, cwd=clone, check=True)
-        subprocess.run(["chown", "-R", f"{_UID}:{_UID}", clone], check=True)
+    def _ensure_clone(self, path: str, owner: int) -> None:
+        clone = Path(f"{self.root}{path}")
+        if not clone.exists():
+            clone_checkout(clone)
+            subprocess.run(["chown", "-R", f"{owner}:{owner}", clone], check=True)
+
+    def _ensure_python(self, version: str) -> str:
+        """Return the prefix on this machine of a Python beside Debian's."""
+        prefix = f"/opt/python{version}"
+        if not (copy := Path(f"{self.root}{prefix}")).exists():
+            shutil.copytree(install_python(version), copy, symlinks=True)
+        return prefix
+
+
+def check_make_run(output: str, isolation: str) -> None:
+    """Check what ``make run`` has printed on a machine without a compiler."""
+    lines = output.splitlines()
+    assert re.search(r"^✓ +fewcoins .* 5 of 5 programs judged right", output, re.MULTILINE)
+    assert re.search(r"^✓ +comic_crawler ", output, re.MULTILINE)
+    assert re.search(r"^- +sum_cpp .* skipped", output, re.MULTILINE)
+    assert ("accord language install cpp" in output) == (isolation == "bwrap")
+    assert lines.count(WEAK_ISOLATION_NOTICES["landlock"]) == (isolation == "landlock")
+    attacks = re.findall(r"^(.) +(?:loops|writes)_forever ", output, re.MULTILINE)
+    if isolation == "none":
+        assert attacks == ["-", "-"]
+        assert output.index("has no sandbox") < output.index("Running")
+        assert lines[-1] == "These examples ran without a sandbox."
+    else:
+        assert attacks == ["✓", "✓"]
+        assert "The website is at http://127.0.0.1:" in output
+
+
+def describe_expected_skips(isolation: str) -> dict[str, str]:
+    """Return the variables with which ``make test`` fails if it skips more than such a machine must."""
+    missing = {"bwrap": [], "landlock": ["namespaces"], "none": ["namespaces", "sandbox"]}[
+        isolation
+    ]
+    return {"CI": "true", "TESTS_MAY_LACK": ",".join([*_MISSING_SOFTWARE, *missing])}
+
+
+def check_make_test(output: str, isolation: str) -> None:
+    """Check that the last lines of ``make test`` count the skips."""
+    summary = output.partition("slowest")[2]
+    assert ("skipped: This test needs user namespaces" in summary) == (isolation != "bwrap")
+    assert ("skipped: This test needs a sandbox" in summary) == (isolation == "none")
 
 
 @contextmanager

@@ -1,27 +1,45 @@
-"""The README's commands work for an ordinary user on a machine without a compiler."""
+"""The README's commands work on a machine without a compiler, with each Python and each restriction."""
 
 import pytest
 
 from accord.cli.admin.launcher import find_free_ports
-from tests.support.conda_programs import install_for_tests
+from tests.support.machines import MACHINES
 from tests.support.readme import JOBS, find_block
-from tests.system.bare_machine import open_bare_machine
+from tests.system.bare_machine import (
+    check_make_run,
+    check_make_test,
+    describe_expected_skips,
+    install_python,
+    open_bare_machine,
+)
 
 DEBIAN_SUITES = {"3.11": "bookworm", "3.13": "trixie"}
 """By the version of their Python. Other versions come from conda-forge."""
 
 
 @pytest.mark.timeout(3600)
-@pytest.mark.parametrize("version", ["3.11", "3.13", "3.14"])
-def test_make_run_and_make_test_pass(version):
-    prefix = None
-    if version not in DEBIAN_SUITES:
-        prefix = install_for_tests(f"bare-python-{version}", f"python {version}.*").parent
+@pytest.mark.parametrize("version", ["3.11", "3.12", "3.14"])  # the next test has 3.13
+def test_make_run_and_make_test_pass_with_each_python(version):
+    prefix = None if version in DEBIAN_SUITES else install_python(version)
     with open_bare_machine(DEBIAN_SUITES.get(version, "trixie"), prefix) as machine:
         assert machine.run("python3 --version").startswith(f"Python {version}.")
         output = machine.run("make run", ACCORD_GATEWAY_PORT=str(find_free_ports(3)[0]))
-        assert "5 of 5 programs judged right" in output
-        machine.run("make test")
+        check_make_run(output, "bwrap")
+        machine.run("make test", **describe_expected_skips("bwrap"))
+
+
+@pytest.fixture(scope="module")
+def trixie():
+    with open_bare_machine("trixie") as machine:
+        yield machine
+
+
+@pytest.mark.timeout(3600)
+@pytest.mark.parametrize("row", MACHINES)
+def test_make_test_passes_on_each_machine(trixie, row):
+    isolation = MACHINES[row].isolation
+    output = trixie.run("make test", row, **describe_expected_skips(isolation))
+    check_make_test(output, isolation)
 
 
 @pytest.mark.timeout(1200)

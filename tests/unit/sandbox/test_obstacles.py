@@ -1,6 +1,7 @@
 """The cause and the fix that are named for a machine. tests/system/test_machines.py follows the fixes."""
 
 import pytest
+from msgspec.structs import replace
 
 from accord.core.scheduling.executor import Isolation
 from accord.sandbox.diagnose import explain_weak_isolation
@@ -13,8 +14,8 @@ UBUNTU = HostFacts(
 
 
 def make_container(engine, **facts):
-    defaults = {"is_root": True, "has_seccomp_filter": True, "failing_namespace_step": "unshare"}
-    return HostFacts(container_engine=engine, **defaults | facts)
+    default = HostFacts(is_root=True, has_seccomp_filter=True, failing_namespace_step="unshare")
+    return replace(default, container_engine=engine, **facts)
 
 
 @pytest.mark.parametrize(

@@ -187,6 +187,8 @@ def _create_and_start(
     their logs.
     """
     try:
+        if counts["executor"]:
+            cluster.choose_isolation(config)
         cluster.create_nodes(counts, port, config)
         cluster.start(cluster.nodes())
     except KeyboardInterrupt:

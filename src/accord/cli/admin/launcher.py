@@ -364,6 +364,8 @@ def run_until_stopped(
         ShutdownSignalHandler(on_first=request_stop, on_repeat=launcher.force_stop),
         prepare(settings) as launcher.settings,
     ):
+        if launcher.settings.node.role == "executor":
+            check_sandbox(launcher.settings)
         try:
             launcher.start()
             if not stop_requested.is_set():
@@ -388,8 +390,6 @@ def run_node(settings: Settings) -> int:
         if launcher.debug_url:
             print_progress(f"Its debug service is at {launcher.debug_url}")
 
-    if node.role == "executor":
-        check_sandbox(settings)
     run_until_stopped(settings, on_ready)
     return 0
 

@@ -147,8 +147,6 @@ class LocalCluster:
 
     def create_nodes(self, counts: Mapping[str, int], port: int, config: Path | None) -> None:
         """Create the initial nodes, ``counts[role]`` of each role, without starting them. Raises CliError."""
-        if counts["executor"]:
-            self._choose_isolation(load(config, os.environ, {}))
         self.create_authority()
         names = [f"judicator-{n + 1}" for n in range(counts["judicator"])]
         # Four ports per judicator: etcd client, etcd peer, MongoDB and Thrift.
@@ -161,11 +159,12 @@ class LocalCluster:
             for n in range(counts[role]):
                 self._create_executor_or_gateway(role, f"{role}-{n + 1}", 0 if n else port, config)
 
-    def _choose_isolation(self, settings: Settings) -> None:
+    def choose_isolation(self, config: Path | None) -> None:
         """Accept Landlock if there is nothing stronger, and only this user has the cluster.
 
-        Raises SandboxRefusal.
+        Call this before ``create_nodes``. Raises SandboxRefusal.
         """
+        settings = load(config, os.environ, {})
         if settings.sandbox.backend in _BWRAP_BACKENDS:
             ensure_program(BWRAP, settings.sandbox.bwrap, self._notify)
         if check_sandbox(settings) == LANDLOCK and not settings.serves_others:

@@ -165,7 +165,6 @@ def join(context: Context) -> None:
     ) -> int:
         from accord.boot.services import with_node_defaults
         from accord.cli.admin.launcher import run_until_stopped
-        from accord.cli.local_sandbox import check_sandbox
 
         setting_values.setdefault("node", {})["role"] = EXECUTOR
         if token:
@@ -175,7 +174,6 @@ def join(context: Context) -> None:
             settings = replace(settings, data=f"{settings.data}-joined")
         data_dir_layout(Path(settings.data)).check_format()
         _refuse_server_data(settings)
-        check_sandbox(settings)
         # Show the hint only on a terminal, not in the log of a service or a Slurm job.
         hint = ". Ctrl-C stops it, and accord join starts it again" if sys.stderr.isatty() else ""
         run_until_stopped(
