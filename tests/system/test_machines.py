@@ -10,24 +10,33 @@ import re
 import shlex
 import subprocess
 import sys
-import urllib.request
+import tempfile
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from pathlib import Path
 
 import pytest
+import urllib3
 
 from accord.client import Client, Unauthenticated
+from accord.clock import SystemClock
+from accord.config import SandboxSettings
 from accord.core.model.spec import WEAK_ISOLATION_NOTICES
+from accord.ports.sandbox import Mount
+from accord.sandbox.linux import LinuxSandboxProvider
 from tests.support.machines import build_launcher
 from tests.support.paths import ROOT
 from tests.support.running_server import RunningServer, clean_env
+from tests.support.suites.sandbox_suite import DISK_BYTES, PROMISES, bash, open_sandbox, python
+from tests.support.uids import FIRST_UID
 
 pytestmark = pytest.mark.requires("mounts", "x86-64", "landlock")
 
 CONTAINER = build_launcher("default-container")
 ADVISED_CONTAINER = build_launcher("container-with-advised-options")
 NO_SANDBOX = build_launcher("gvisor")
+PRINT_CAPABILITIES = "grep CapEff /proc/$$/status"
+NO_CAPABILITIES = ["CapEff:", "0" * 16]
 LANDLOCK_NOTICE = WEAK_ISOLATION_NOTICES["landlock"]
 NO_SANDBOX_NOTICE = WEAK_ISOLATION_NOTICES["none"]
 
@@ -63,37 +72,37 @@ def find_option(text: str) -> list[str]:
 
 # -- root with few capabilities --------------------------------------------------------------
 
-PROMISES_SCRIPT = """
-import sys, tempfile
-from accord.clock import SystemClock
-from accord.config import SandboxSettings
-from accord.ports.sandbox import Mount
-from accord.sandbox.linux import LinuxSandboxProvider
-from tests.support.suites.sandbox_suite import DISK_BYTES, PROMISES, bash, open_sandbox, python
-from tests.support.uids import FIRST_UID
-
-provider = LinuxSandboxProvider(SandboxSettings(), SystemClock(), FIRST_UID)
-shares_memory = PROMISES["memory that forked processes share counts once"]
-shares_memory(provider)
-with open_sandbox(provider) as sandbox:
-    assert bash(sandbox, "id -u").out != b"0\\n"
-    hidden_file = "import tempfile, time; f = tempfile.TemporaryFile(); f.write(bytes(12 << 20)); f.flush()"
-    hoard = python(sandbox, f"{hidden_file}; g = f; {hidden_file}; time.sleep(10)")
-    assert hoard.ran.limit == "disk", hoard
-with tempfile.TemporaryDirectory() as private, tempfile.TemporaryDirectory(dir=private) as tools:
-    import os; os.chmod(tools, 0o755)
-    open(f"{tools}/file", "w").close()
-    sandbox = provider.open(0, DISK_BYTES, [Mount(source=tools)])
-    assert bash(sandbox, f"ls {tools}; grep CapEff /proc/$$/status").out == b"file\\nCapEff:\\t" + b"0" * 16 + b"\\n"
-    sandbox.close()
-shares_memory(provider)  # again, because that mount has changed how sandboxes are started
-provider.close()
+HIDE_FILES = """
+import tempfile, time
+files = [tempfile.TemporaryFile(buffering=0) for _ in range(2)]
+for file in files:
+    file.write(bytes(12 << 20))
+time.sleep(10)
 """
+
+
+def check_promises_as_root() -> None:
+    """Check what takes capabilities that root may lack. This runs in a process of its own."""
+    shared_memory_counts_once = PROMISES["memory that forked processes share counts once"]
+    with closing(LinuxSandboxProvider(SandboxSettings(), SystemClock(), FIRST_UID)) as provider:
+        shared_memory_counts_once(provider)
+        with open_sandbox(provider) as sandbox:
+            assert bash(sandbox, "id -u").out != b"0\n"
+            assert python(sandbox, HIDE_FILES).ran.limit == "disk"
+        with tempfile.TemporaryDirectory() as private:
+            tools = Path(private, "tools")
+            tools.mkdir()
+            (tools / "file").touch()
+            with closing(provider.open(0, DISK_BYTES, [Mount(source=str(tools))])) as sandbox:
+                output = bash(sandbox, f"ls {tools}; {PRINT_CAPABILITIES}").out
+        assert output.decode().split() == ["file", *NO_CAPABILITIES]
+        shared_memory_counts_once(provider)  # that mount has changed how sandboxes are started
 
 
 @pytest.mark.parametrize("launcher", [CONTAINER, ADVISED_CONTAINER], ids=["landlock", "bwrap"])
 def test_root_in_a_container_measures_programs_and_shows_them_private_paths(launcher):
-    subprocess.run([*launcher, sys.executable, "-c", PROMISES_SCRIPT], cwd=ROOT, check=True)
+    script = f"from {__name__} import check_promises_as_root; check_promises_as_root()"
+    subprocess.run([*launcher, sys.executable, "-c", script], cwd=ROOT, check=True)
 
 
 @pytest.mark.parametrize("launcher", [CONTAINER, ADVISED_CONTAINER], ids=["landlock", "bwrap"])
@@ -108,8 +117,8 @@ def test_root_in_a_container_pins_programs_to_their_cpus(launcher):
     ids=["no capabilities", "no other uids"],
 )
 def test_root_that_cannot_change_its_uid_gives_programs_no_capabilities(launcher):
-    Path("caps.sh").write_text("grep CapEff /proc/$$/status")
-    assert run(launcher, "run caps.sh").stdout.split() == ["CapEff:", "0" * 16]
+    Path("caps.sh").write_text(PRINT_CAPABILITIES)
+    assert run(launcher, "run caps.sh").stdout.split() == NO_CAPABILITIES
 
 
 # -- only Landlock ---------------------------------------------------------------------------
@@ -156,6 +165,13 @@ def test_a_server_for_others_needs_the_explicit_choice(options):
         Client(server.url, token) as client,
     ):
         assert client.run(execute=["true"]).ok
+
+
+def test_images_and_workspaces_are_refused_at_once():
+    with serve(CONTAINER) as server:
+        for command in ("env create gcc --image gcc:14", "workspace create"):
+            result = run([], command, ACCORD_URL=server.url)
+            assert (result.returncode != 0, "user namespaces" in result.stderr) == (True, True)
 
 
 def test_installing_a_language_is_refused_at_once():
@@ -209,10 +225,9 @@ def test_a_server_without_a_sandbox_needs_its_token_and_says_so_everywhere():
         assert (task.ok, task.isolation) == (True, "none")
         for path in ("/", "/submit", "/sign-in", f"/tasks/{task.id}"):
             headers = {"Authorization": f"Bearer {server.token}"}
-            request = urllib.request.Request(server.url + path, headers=headers)
-            with urllib.request.urlopen(request) as response:
-                assert NO_SANDBOX_NOTICE in response.read().decode()
-                assert response.headers["X-Accord-Isolation"] == "none"
+            response = urllib3.request("GET", server.url + path, headers=headers)
+            assert NO_SANDBOX_NOTICE in response.data.decode()
+            assert response.headers["X-Accord-Isolation"] == "none"
         shown = run([], f"show {task.id}", XDG_STATE_HOME=server.state_home)
         assert NO_SANDBOX_NOTICE in shown.stdout  # the user's own commands find the token
     with (
@@ -238,7 +253,7 @@ def test_the_advised_sysctl_gives_a_sandbox_with_namespaces():
         accord() {{ {sys.executable} -m accord "$@"; }}
         sysctl -qw user.max_user_namespaces=0
         export ACCORD_SANDBOX_CGROUP=poll
-        eval "$(accord doctor | sed -n 's/^ *→ \\(sudo sysctl.*\\)/\\1/p')"
+        eval "$(accord doctor | sed -n 's/.*→.*\\(sudo sysctl.*\\)/\\1/p')"
         accord run hello.py
     """
     drop_admin = "setpriv --bounding-set=-sys_admin"  # or the backend bwrap-root would work

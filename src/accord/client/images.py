@@ -93,7 +93,13 @@ def _choose_architectures(client: Client, target: str) -> list[str]:
             )
         return [match[1]]
     try:
-        systems = [str(e.raw.get("os", "")) for e in client.executors() if not e.raw.get("public")]
+        executors = [executor for executor in client.executors() if not executor.raw.get("public")]
+        if executors and all(executor.isolation in ("none", "landlock") for executor in executors):
+            raise AccordClientError(
+                "Images need user namespaces, which no executor has. Run accord doctor on one for a fix. "
+                "To upload the image for other executors, give their platform."
+            )
+        systems = [str(executor.raw.get("os", "")) for executor in executors]
     except Forbidden:  # teachers and students see only a summary
         systems = [language["architecture"] for language in client.language_details().values()]
     machines = Counter(system.rpartition(" ")[2] for system in systems).most_common()

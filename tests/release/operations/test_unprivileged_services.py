@@ -132,5 +132,5 @@ def test_without_mount_namespaces_it_warns(tmp_path: Path) -> None:
         assert boot.stdout
         boot.stdout.readline()
         boot.terminate()
-        assert "the gateway runs as root" in boot.communicate()[1]
+        assert "run as root: judicator, gateway" in boot.communicate()[1]
     assert "CAP_SYS_ADMIN" in (tmp_path / "data" / "logs" / "gateway.log").read_text()

@@ -224,8 +224,7 @@ class Launcher:
             if self.settings.node.role
             else f"The entry stays_root in {self.layout.log_file(names[0])} says what to do"
         )
-        verb = "runs" if len(names) == 1 else "run"
-        self._notify(f"Warning: the {' and the '.join(names)} {verb} as root. {advice}")
+        self._notify(f"Warning: these services run as root: {', '.join(names)}. {advice}")
 
     def _obtain_certificate(self) -> None:
         """Obtain the node's TLS certificate. This may wait for another node."""

@@ -46,7 +46,7 @@ from accord.core.model.replica import (
     Validity,
 )
 from accord.core.model.result import Result, StepResult, Verdict
-from accord.core.model.spec import ISOLATION_LEVELS
+from accord.core.model.spec import ISOLATION_LEVELS, WEAK_ISOLATION_NOTICES
 from accord.core.model.task import Task, quorum_of
 from accord.core.model.units import format_rough_duration, format_short
 from accord.core.scheduling.executor import (
@@ -183,6 +183,8 @@ def _suggest_remedy(requirement: str, isolation: str) -> str:
             return "Start an executor with the tag in executor.tags."
         case ["network"]:
             return "Start an executor with sandbox.network or sandbox.allowed_hosts set."
+        case ["support", *_] if isolation in WEAK_ISOLATION_NOTICES:
+            return "Images need user namespaces. Run accord doctor on an executor for a fix."
         case ["isolation" | "support", *_]:
             return "Run accord doctor on an executor to see what it supports."
         case _:

@@ -46,7 +46,11 @@ def serve(
         launcher = provider.namespace_launcher
         if WorkspaceSettings.of(settings).memory_share <= 0:
             raise SandboxError("Its setting workspaces.memory_share is 0.")
-        if launcher is None or not kernel.info.image_architecture:
+        if launcher is None:
+            raise SandboxError(
+                "It cannot create user namespaces. Run accord doctor on it for a fix."
+            )
+        if not kernel.info.image_architecture:
             raise SandboxError("It lacks support for images. Run accord doctor on it to see why.")
         ids = _choose_ids(settings, launcher)
         runtime = Runtime(launcher, provider.accounting, ids, directory / "sandboxes", clock)
