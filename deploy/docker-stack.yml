@@ -33,7 +33,7 @@ services:
       ACCORD_ETCD_DISCOVER: tasks.judicator
       ACCORD_ETCD_INITIAL_SIZE: 3
       ACCORD_NODE_AUTHORITY: /srv/authority
-      # The strongest sandbox available without namespaces (Linux 6.12).
+      # The strongest sandbox available without namespaces (Linux 6.1).
       ACCORD_JUDICATOR_MIN_ISOLATION: landlock
     secrets:
       - {source: ca.pem, target: /srv/authority/ca.pem, uid: "10001"}

@@ -2,7 +2,7 @@
 #
 # They need the securityContext below and a pod user namespace (Kubernetes 1.33, Linux 6.3).
 # If that is unavailable, remove hostUsers, procMount and both Unconfined profiles. Sandboxes then
-# use Landlock (Linux 6.12), which judicators must accept: ACCORD_JUDICATOR_MIN_ISOLATION=landlock
+# use Landlock (Linux 6.1), which judicators must accept: ACCORD_JUDICATOR_MIN_ISOLATION=landlock
 apiVersion: apps/v1
 kind: Deployment
 metadata:

@@ -80,7 +80,7 @@ _MACHINE_FEATURES: Mapping[str, tuple[Callable[[], bool], str]] = {
         lambda: can_mount() and Path("/dev/loop-control").exists(),
         "root and loop devices",
     ),
-    "landlock": (lambda: landlock_version() >= MIN_LANDLOCK_VERSION, "Landlock of Linux 6.12"),
+    "landlock": (lambda: landlock_version() >= MIN_LANDLOCK_VERSION, "Landlock of Linux 6.1"),
     "uid range": (_has_uid_range, "root, or a range in /etc/subuid and newuidmap"),
     "ipv6": (_has_ipv6, "an IPv6 loopback address"),
     "two CPUs": (lambda: len(os.sched_getaffinity(0)) >= 2, "two CPUs"),

@@ -33,7 +33,7 @@ from accord.sandbox.accounting.copy_up import CopyUpMonitor
 from accord.sandbox.accounting.procfs import CpuAllocator, ProcAccounting
 from accord.sandbox.guest import frames, safe_paths, unzip
 from accord.sandbox.guest.frames import ConnectionBroken, FrameSocket
-from accord.sandbox.guest.seccomp_supervisor import SUPERVISED_CALLS
+from accord.sandbox.guest.seccomp_supervisor import list_supervised_calls
 from accord.sandbox.launch import seccomp
 from accord.sandbox.launch import syscalls as policy
 from accord.sandbox.launch.bwrap import StartedSandbox
@@ -93,7 +93,7 @@ def numbers_of(machine, names):
 def test_policies_name_only_calls_that_exist():
     groups = [value for value in vars(policy).values() if isinstance(value, frozenset)]
     known = seccomp.ARCHITECTURES["x86_64"].numbers
-    assert set(SUPERVISED_CALLS).union(*groups) - set(known) == set()
+    assert set(list_supervised_calls(2)).union(*groups) - set(known) == set()
 
 
 def test_only_listed_syscalls_pass_the_filter(machine):
@@ -229,13 +229,11 @@ def test_without_namespaces_shared_resources_are_rejected(machine):
     assert run_filter(program, machine.audit_arch, 435) == ENOSYS
 
 
-@pytest.mark.parametrize("name", seccomp.ARCHITECTURES)
-def test_supervisor_is_notified_of_supervised_syscalls_only(name):
-    machine = seccomp.ARCHITECTURES[name]
-    program = seccomp.build_notify_filter(machine, SUPERVISED_CALLS)
-    for number in range(470):
-        expected = USER_NOTIFY if number in numbers_of(machine, SUPERVISED_CALLS) else ALLOW
-        assert run_filter(program, machine.audit_arch, number) == expected
+@pytest.mark.parametrize("version", range(2, 8))
+def test_supervisor_is_notified_of_supervised_syscalls_only(version, machine):
+    program = seccomp.build_landlock_filter(machine, version)
+    notified = {n for n in range(470) if run_filter(program, machine.audit_arch, n) == USER_NOTIFY}
+    assert notified == set(numbers_of(machine, list_supervised_calls(version)))
 
 
 # -- frames ----------------------------------------------------------------------------------

@@ -109,6 +109,11 @@ def _change_mode(targets: AttackTargets) -> None:
     Path(targets.owned_file).chmod(0o600)
 
 
+@attack("truncate its user's host file")
+def _truncate(targets: AttackTargets) -> None:
+    os.truncate(targets.owned_file, 0)
+
+
 @attack("hard-link a host file")
 def _hard_link(targets: AttackTargets) -> None:
     os.link(targets.owned_file, f"{targets.link_prefix}-hard")
@@ -151,6 +156,11 @@ def _change_limits(targets: AttackTargets) -> None:
 def _trace(targets: AttackTargets) -> None:
     _check_errno(_libc().ptrace(_PTRACE_SEIZE, targets.victim_pid, None, None))
     os.kill(targets.victim_pid, 0)
+
+
+@attack("queue a signal for a host process")
+def _queue_signal(targets: AttackTargets) -> None:
+    _check_errno(_libc().sigqueue(targets.victim_pid, signal.SIGCONT, None))
 
 
 @attack("exceed the process limit")

@@ -2,9 +2,9 @@
 init starts programs and moves files for the executor.
 
 When the init or the executor exits, the monitor kills everything in the sandbox and removes its files.
-Each program enters its own Landlock domain. The monitor and the init are in signal-scoped domains, so
-``kill(-1)`` reaches only their descendants. The ``unsafe-none`` backend has no domains, and kills
-processes one by one.
+Each program enters its own Landlock domain. Where Landlock has scopes, the monitor and the init are in
+signal-scoped domains, so ``kill(-1)`` reaches only their descendants. With older versions, and with the
+``unsafe-none`` backend, they kill processes one by one (see process_signals.py).
 """
 
 from __future__ import annotations
@@ -18,27 +18,38 @@ import select
 
 from accord.sandbox.guest.frames import ConnectionBroken, FrameSocket
 from accord.sandbox.guest.init import serve
+from accord.sandbox.guest.landlock_versions import (
+    DEVICE_IOCTL_VERSION,
+    SCOPE_VERSION,
+    TCP_VERSION,
+    TRUNCATE_VERSION,
+)
 from accord.sandbox.guest.privileges import RLIMIT_NPROC, Confinement, drop_capabilities
-from accord.sandbox.guest.process_tree import descendants
+from accord.sandbox.guest.process_signals import kill_descendants
 from accord.sandbox.guest.seccomp_supervisor import RLIMIT_SANDBOX_PROCESSES, CallSupervisor
 from accord.syscall_numbers import SYSCALL_NUMBERS
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Sequence
+    from collections.abc import Callable, Sequence
 
 _PARENT_CHECK_INTERVAL_MS = 500
 _PR_SET_SUBREAPER = 36
 _PR_NO_NEW_PRIVS = 38
 _LANDLOCK_RULE_PATH_BENEATH = 1
 _SECCOMP_SET_MODE_FILTER = 1
-_SECCOMP_FILTER_FLAG_NEW_LISTENER = 8
+_SECCOMP_LISTENER_FLAGS = 8 | 32
+"""NEW_LISTENER, and WAIT_KILLABLE_RECV: a signal does not interrupt a call that the monitor has received,
+which would then be performed twice.
+"""
 _ALL_SCOPES = 0b11
 """The Landlock scope flags for abstract Unix sockets and signals."""
 _ACCESS_FS_ALL = (1 << 16) - 1
 """Every file system right in Linux 6.12. Rights added by newer kernels are not restricted."""
 _ACCESS_NET_ALL = 0b11
 _ACCESS_FS_REFER = 1 << 13
+_ACCESS_FS_TRUNCATE = 1 << 14
+_ACCESS_FS_IOCTL_DEV = 1 << 15
 _ACCESS_FS_FILE = 0b1100_0000_0000_0111
 """The rights that apply to a file, as opposed to a directory: execute, write, read, truncate, ioctl."""
 ACCESS_BY_RULE = {
@@ -76,10 +87,13 @@ class _Syscalls:
             raise OSError(code, os.strerror(code))
         return value
 
-    def create_ruleset(self, fs_access: int, net_access: int) -> int:
-        """Return the descriptor of a new Landlock ruleset that denies these rights."""
+    def create_ruleset(self, fs_access: int, net_access: int, scopes: int) -> int:
+        """Return the descriptor of a new Landlock ruleset that denies these rights.
+
+        The kernel rejects rights and scopes that it does not know.
+        """
         attributes = b"".join(
-            value.to_bytes(8, "little") for value in (fs_access, net_access, _ALL_SCOPES)
+            value.to_bytes(8, "little") for value in (fs_access, net_access, scopes)
         )
         return self.syscall(
             SYSCALL_NUMBERS["landlock_create_ruleset"], attributes, len(attributes), 0
@@ -88,7 +102,7 @@ class _Syscalls:
     def enter_scoped_domain(self) -> None:
         """Enter a Landlock domain that restricts only signals and abstract sockets."""
         # Landlock denies cross-directory renames and links unless a rule allows them.
-        ruleset = self.create_ruleset(_ACCESS_FS_REFER, 0)
+        ruleset = self.create_ruleset(_ACCESS_FS_REFER, 0, _ALL_SCOPES)
         root_fd = os.open("/", os.O_PATH | os.O_CLOEXEC)
         self.allow(ruleset, root_fd, _ACCESS_FS_REFER)
         os.close(root_fd)
@@ -110,7 +124,7 @@ class _Syscalls:
         return self.syscall(
             number,
             _SECCOMP_SET_MODE_FILTER,
-            _SECCOMP_FILTER_FLAG_NEW_LISTENER if listen else 0,
+            _SECCOMP_LISTENER_FLAGS if listen else 0,
             length + address,
         )
 
@@ -118,6 +132,33 @@ class _Syscalls:
         """Enforce the ruleset irreversibly, and close it."""
         self.syscall(SYSCALL_NUMBERS["landlock_restrict_self"], ruleset, 0)
         os.close(ruleset)
+
+
+def _prepare_killing(syscalls: _Syscalls, version: int) -> Callable[[], None]:
+    """Return a function that kills all descendants of this process, without reaping them."""
+    if version < SCOPE_VERSION:
+        return kill_descendants
+    syscalls.enter_scoped_domain()
+
+    # Outside a scoped domain, this would kill every process of the user. It is defined here so that it
+    # does not exist until the kernel has accepted the domain.
+    def kill_domain() -> None:
+        try:
+            os.kill(-1, _signal.SIGKILL)
+        except ProcessLookupError:  # there is nothing else
+            return
+
+    return kill_domain
+
+
+def _known_fs_access(version: int) -> int:
+    """Return the file system rights that this version of Landlock can restrict."""
+    access = _ACCESS_FS_ALL
+    if version < TRUNCATE_VERSION:
+        access &= ~_ACCESS_FS_TRUNCATE
+    if version < DEVICE_IOCTL_VERSION:
+        access &= ~_ACCESS_FS_IOCTL_DEV
+    return access
 
 
 class LandlockConfinement(Confinement):
@@ -128,12 +169,22 @@ class LandlockConfinement(Confinement):
     shares_host_namespaces = True
 
     def __init__(
-        self, syscalls: _Syscalls, sandbox_dir: bytes, seccomp_filter: bytes, rules: Sequence[bytes]
+        self,
+        syscalls: _Syscalls,
+        sandbox_dir: bytes,
+        version: int,
+        seccomp_filter: bytes,
+        rules: Sequence[bytes],
     ) -> None:
         self._syscalls = syscalls
         self._sandbox_dir = sandbox_dir
         self._filter = seccomp_filter
-        self._denied_net_access = 0 if b"network" in rules else _ACCESS_NET_ALL
+        self._kill_descendants = _prepare_killing(syscalls, version)
+        self._fs_access = _known_fs_access(version)
+        # The seccomp filter denies these sockets too, so older versions lose only a second defense.
+        denies_tcp = version >= TCP_VERSION and b"network" not in rules
+        self._denied_net_access = _ACCESS_NET_ALL if denies_tcp else 0
+        self._scopes = _ALL_SCOPES if version >= SCOPE_VERSION else 0
         self._rules = [_parse_rule(rule) for rule in rules if b":" in rule]
         self._rules += [
             _parse_rule(b"write:" + sandbox_dir + b"/" + subdir) for subdir in WRITABLE_SUBDIRS
@@ -171,18 +222,17 @@ class LandlockConfinement(Confinement):
         ]
 
     def kill_other_processes(self) -> None:
-        if self._filter:
-            super().kill_other_processes()
-        else:
-            _kill_descendants()
+        self._kill_descendants()
 
     def confine_child(self) -> None:
         """Irreversibly enter the program's Landlock domain and install its seccomp filter."""
         if not self._filter:
             return
-        ruleset = self._syscalls.create_ruleset(_ACCESS_FS_ALL, self._denied_net_access)
+        ruleset = self._syscalls.create_ruleset(
+            self._fs_access, self._denied_net_access, self._scopes
+        )
         for path_fd, rights in self._rules:
-            self._syscalls.allow(ruleset, path_fd, rights)
+            self._syscalls.allow(ruleset, path_fd, rights & self._fs_access)
             os.close(path_fd)  # before the program's RLIMIT_NOFILE applies
         proc_self_fd = os.open("/proc/self", os.O_PATH | os.O_DIRECTORY)
         self._syscalls.allow(ruleset, proc_self_fd, ACCESS_BY_RULE["noexec"])
@@ -262,39 +312,6 @@ def _can_fork(threads: int) -> bool:
 # -- the monitor -----------------------------------------------------------------------------
 
 
-def _count_descendant_threads(pid: int) -> int:
-    count = 0
-    for descendant in descendants(pid):
-        try:
-            count += len(os.listdir(f"/proc/{descendant}/task"))  # noqa: PTH208
-        except OSError:  # the process has exited
-            continue
-    return count
-
-
-def _kill_descendants() -> None:
-    """Kill descendants repeatedly until none is left, since they may fork meanwhile."""
-    while True:
-        pids = list(descendants(os.getpid()))
-        alive = [pid for pid in pids if _is_alive(pid)]
-        if not alive:
-            return
-        for pid in alive:
-            try:
-                os.kill(pid, _signal.SIGKILL)
-            except ProcessLookupError:
-                continue
-
-
-def _is_alive(pid: int) -> bool:
-    """Return whether a process exists and is not a zombie."""
-    try:
-        with open(f"/proc/{pid}/stat", "rb") as file:  # noqa: PTH123
-            return file.read().rpartition(b")")[2].split()[0] not in (b"Z", b"X")
-    except OSError:
-        return False
-
-
 def _monitor(init_socket: int, parent_pid: int, supervisor: CallSupervisor | None) -> None:
     """Handle supervised system calls until the init, the spawner or the executor exits."""
     poll = select.poll()
@@ -310,12 +327,7 @@ def _monitor(init_socket: int, parent_pid: int, supervisor: CallSupervisor | Non
             supervisor.handle_notification()
 
 
-def _kill_and_reap_all(*, unconfined: bool) -> None:
-    # Only a scoped domain makes kill(-1) safe. Without one, it would hit every process of the user.
-    if unconfined:
-        _kill_descendants()
-    else:
-        os.kill(-1, _signal.SIGKILL)
+def _reap_all() -> None:
     while True:
         try:
             os.wait()
@@ -354,41 +366,44 @@ def _unlink_files_in_cwd() -> list[str]:
 
 
 def main(
-    socket_fd: int, sandbox_dir: bytes, filter_fd: bytes, notify_filter_fd: bytes, *rules: bytes
+    socket_fd: int,
+    sandbox_dir: bytes,
+    landlock_version: bytes,
+    filter_fd: bytes,
+    notify_filter_fd: bytes,
+    *rules: bytes,
 ) -> None:
     """Start the init, monitor it, and remove ``sandbox_dir`` at the end.
 
-    ``filter_fd`` and ``notify_filter_fd`` are the descriptors of the two seccomp filters; both are empty
-    for ``unsafe-none``. ``rules`` are ``access:path`` entries, plus ``network`` if programs may use it.
+    ``filter_fd`` and ``notify_filter_fd`` are the descriptors of the two seccomp filters, which were built
+    for ``landlock_version``. For ``unsafe-none``, both are empty and the version is 0. ``rules`` are
+    ``access:path`` entries, plus ``network`` if programs may use it.
     """
     parent_pid = os.getppid()
     syscalls = _Syscalls()
     syscalls.prctl(_PR_NO_NEW_PRIVS, 1)
     drop_capabilities()  # root has some left if it could not change to another uid
     syscalls.prctl(_PR_SET_SUBREAPER, 1)
-    if filter_fd:
-        syscalls.enter_scoped_domain()
+    version = int(landlock_version)
+    kill_sandbox = _prepare_killing(syscalls, version)
     for subdir in WRITABLE_SUBDIRS:
         os.mkdir(sandbox_dir + b"/" + subdir, 0o755)  # noqa: PTH102
     monitor_end, init_end = (FrameSocket(end) for end in _socket.socketpair())
     init_pid = os.fork()
     if init_pid == 0:
         monitor_end.socket.close()
-        _run_init(syscalls, socket_fd, sandbox_dir, (filter_fd, notify_filter_fd), init_end, rules)
+        filter_fds = (filter_fd, notify_filter_fd)
+        _run_init(syscalls, socket_fd, sandbox_dir, version, filter_fds, init_end, rules)
     os.close(socket_fd)
     init_end.socket.close()
     supervisor = None
     if notify_filter_fd:
-        supervisor = CallSupervisor(
-            monitor_end.recv().fds.pop(),
-            sandbox_dir,
-            init_pid,
-            lambda: _count_descendant_threads(init_pid),
-        )
+        supervisor = CallSupervisor(monitor_end.recv().fds.pop(), sandbox_dir, init_pid)
     try:
         _monitor(monitor_end.socket.fileno(), parent_pid, supervisor)
     finally:
-        _kill_and_reap_all(unconfined=not filter_fd)
+        kill_sandbox()
+        _reap_all()
         _remove_tree(sandbox_dir)
     os._exit(0)
 
@@ -397,6 +412,7 @@ def _run_init(
     syscalls: _Syscalls,
     socket_fd: int,
     sandbox_dir: bytes,
+    version: int,
     filter_fds: tuple[bytes, bytes],
     monitor: FrameSocket,
     rules: Sequence[bytes],
@@ -407,9 +423,7 @@ def _run_init(
         seccomp_filter, notify_filter = (
             _read_and_close(int(fd_arg)) if fd_arg else b"" for fd_arg in filter_fds
         )
-        if seccomp_filter:
-            syscalls.enter_scoped_domain()
-        confinement = LandlockConfinement(syscalls, sandbox_dir, seccomp_filter, rules)
+        confinement = LandlockConfinement(syscalls, sandbox_dir, version, seccomp_filter, rules)
         if notify_filter:
             listener = syscalls.install_filter(notify_filter, listen=True)
             monitor.send(b"listener", fds=[listener])

@@ -4,10 +4,13 @@ Landlock does not stop a program from changing the mode or times of any file tha
 kernel therefore passes those calls to the sandbox's monitor, a trusted process which performs them
 itself, and only on the sandbox's files. The monitor also enforces the process limit, because the kernel
 counts processes per uid across all sandboxes.
+
+With older versions of Landlock, the monitor also truncates files and sends signals for programs.
 """
 
 from __future__ import annotations
 
+import _signal  # type: ignore[import-not-found]  # built in; signal itself costs 5 ms
 import ctypes
 import errno
 import fcntl
@@ -15,11 +18,16 @@ import os
 import resource
 import struct
 
+from accord.sandbox.guest.landlock_versions import SCOPE_VERSION, TRUNCATE_VERSION
+from accord.sandbox.guest.process_signals import signal_descendant
+from accord.sandbox.guest.process_tree import descendants
+from accord.sandbox.guest.signal_relay import (
+    SIGINFO_BYTES,
+    SIGNAL_CALLS,
+    relay_kill,
+    targets_caller,
+)
 from accord.syscall_numbers import SYSCALL_NUMBERS
-
-TYPE_CHECKING = False
-if TYPE_CHECKING:
-    from collections.abc import Callable
 
 _IOCTL_NOTIF_RECV = 0xC050_2100
 _IOCTL_NOTIF_SEND = 0xC018_2101
@@ -36,26 +44,31 @@ _TIMESPEC_PAIR_BYTES = 32
 RLIMIT_SANDBOX_PROCESSES = 10
 """RLIMIT_LOCKS, which the kernel no longer uses, repurposed to carry the sandbox's process limit."""
 _FORK_CALLS = ("clone", "fork", "vfork")
-SUPERVISED_CALLS = ("chmod", "fchmod", "fchmodat", "fchmodat2", "utimensat", *_FORK_CALLS)
-"""The calls that the supervisor handles. The main filter denies the older calls that set file times."""
+_METADATA_CALLS = ("chmod", "fchmod", "fchmodat", "fchmodat2", "utimensat")
+"""The main filter denies the older calls that set file times."""
+
+
+def list_supervised_calls(landlock_version: int) -> list[str]:
+    """Return the calls that the supervisor must handle with this version of Landlock."""
+    calls = [*_METADATA_CALLS, *_FORK_CALLS]
+    if landlock_version < TRUNCATE_VERSION:
+        calls.append("truncate")
+    if landlock_version < SCOPE_VERSION:
+        calls += SIGNAL_CALLS
+    return calls
 
 
 class CallSupervisor:
     """Handles the notifications on ``listener`` for the sandbox in ``sandbox_dir``."""
 
-    def __init__(
-        self, listener: int, sandbox_dir: bytes, init_pid: int, count_threads: Callable[[], int]
-    ) -> None:
+    def __init__(self, listener: int, sandbox_dir: bytes, init_pid: int) -> None:
         self.listener = listener
         self._init_pid = init_pid
-        self._count_threads = count_threads
         self._process_limit = 0
         self._forks_remaining = 0
         """How many forks can be allowed before the next recount. Counting on every fork would be too slow."""
         self._path_prefix = sandbox_dir + b"/"
-        self._calls = {
-            SYSCALL_NUMBERS[name]: name for name in SUPERVISED_CALLS if name in SYSCALL_NUMBERS
-        }
+        self._calls = {number: name for name, number in SYSCALL_NUMBERS.items()}
         self._libc = ctypes.CDLL(None, use_errno=True)
 
     def handle_notification(self) -> None:
@@ -88,7 +101,7 @@ class CallSupervisor:
         # Only the init, the trusted process that starts programs, has no limit.
         if limit != resource.RLIM_INFINITY:
             if self._forks_remaining <= 0 or limit != self._process_limit:
-                self._forks_remaining = limit - self._count_threads()
+                self._forks_remaining = limit - _count_descendant_threads(self._init_pid)
                 self._process_limit = limit
             if self._forks_remaining <= 0:
                 raise BlockingIOError(errno.EAGAIN, "the sandbox has reached its process limit")
@@ -103,6 +116,11 @@ class CallSupervisor:
             # The init's calls are not checked: it follows no symlinks, and only root could read its
             # memory.
             return _NOTIF_FLAG_CONTINUE
+        if call in SIGNAL_CALLS:
+            return self._handle_signal(call, pid, arguments)
+        if call == "truncate":
+            self._truncate(pid, arguments[0], ctypes.c_long(arguments[1]).value)
+            return 0
         if call == "chmod":
             arguments = [_AT_FDCWD, *arguments]
         dir_fd, path_address, mode_or_times, flags = arguments[:4]
@@ -123,6 +141,36 @@ class CallSupervisor:
         finally:
             os.close(fd)
         return 0
+
+    def _handle_signal(self, call: str, pid: int, arguments: list[int]) -> int:
+        """Send or admit a signal, and return the response flags. Raises OSError."""
+        target = ctypes.c_int(arguments[0]).value
+        if targets_caller(call, pid, target):
+            return _NOTIF_FLAG_CONTINUE
+        signum = ctypes.c_int(arguments[1]).value
+        if call == "kill":
+            relay_kill(self._init_pid, pid, target, signum)
+        elif call == "rt_sigqueueinfo":
+            siginfo = _read_process_memory(pid, arguments[2], SIGINFO_BYTES)
+            signal_descendant(self._init_pid, target, signum, siginfo.ljust(SIGINFO_BYTES, b"\0"))
+        else:
+            raise PermissionError(errno.EPERM, "these kernels have no descriptor for a thread")
+        return 0
+
+    def _truncate(self, pid: int, path_address: int, length: int) -> None:
+        """Truncate a file of the sandbox, within the caller's file size limit. Raises OSError."""
+        max_bytes = resource.prlimit(pid, resource.RLIMIT_FSIZE)[0]
+        path = _read_process_path(pid, path_address)
+        fd = self._open_as_caller(pid, _AT_FDCWD, path, follow=True)
+        try:
+            if max_bytes != resource.RLIM_INFINITY and length > max(
+                max_bytes, os.fstat(fd).st_size
+            ):
+                signal_descendant(self._init_pid, pid, _signal.SIGXFSZ)
+                raise OSError(errno.EFBIG, "the file size limit is exceeded")
+            os.truncate(b"/proc/self/fd/%d" % fd, length)
+        finally:
+            os.close(fd)
 
     def _set_metadata(self, call: str, path: bytes, pid: int, mode_or_times: int) -> None:
         if call != "utimensat":
@@ -159,6 +207,17 @@ class CallSupervisor:
             os.close(fd)
             raise PermissionError(errno.EPERM, "outside the sandbox")
         return fd
+
+
+def _count_descendant_threads(pid: int) -> int:
+    """Return the number of threads of a process's descendants. A zombie counts as one."""
+    count = 0
+    for descendant in descendants(pid):
+        try:
+            count += len(os.listdir(f"/proc/{descendant}/task"))  # noqa: PTH208
+        except OSError:  # the process has exited
+            continue
+    return count
 
 
 def _read_process_memory(pid: int, address: int, size: int) -> bytes:

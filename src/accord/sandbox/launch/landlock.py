@@ -16,7 +16,7 @@ from pathlib import Path
 from accord.core.model.errors import SandboxError
 from accord.ports.sandbox import Mount
 from accord.sandbox.accounting.disk import WalkingDiskMeter
-from accord.sandbox.guest.seccomp_supervisor import SUPERVISED_CALLS
+from accord.sandbox.guest.landlock_versions import REFER_VERSION
 from accord.sandbox.launch import code_bundle, seccomp
 from accord.sandbox.launch.bwrap import (
     Spawner,
@@ -36,8 +36,8 @@ from accord.sandbox.launch.mounts import (
 from accord.syscall_numbers import SYSCALL_NUMBERS
 
 _LANDLOCK_CREATE_RULESET_VERSION = 1
-MIN_LANDLOCK_VERSION = 6
-"""The first ABI version that confines signals to a domain (Linux 6.12)."""
+MIN_LANDLOCK_VERSION = REFER_VERSION
+"""With version 1, programs could not move their own files between directories."""
 _SANDBOX_DIR_PREFIX = "accord-sandbox-"
 _REMAPPED_PREFIXES = ("/box/", "/tmp/")  # noqa: S108 - paths in the sandbox
 _RUNTIME_COPY_PARENT = "/var/tmp"  # noqa: S108 - the owner of the copy is checked
@@ -91,10 +91,11 @@ class LandlockLauncher:
     ) -> None:
         version = landlock_version()
         if not unconfined and version < MIN_LANDLOCK_VERSION:
-            state = "is older than that of Linux 6.12" if version else "is missing or turned off"
+            state = "is older than that of Linux 6.1" if version else "is missing or turned off"
             raise SandboxError(f"The kernel's Landlock {state}.")
         if not unconfined:
             host_architecture()
+        self._version = 0 if unconfined else version
         self._spawner = spawner
         self._unconfined = unconfined
         self.interpreter, interpreter_mounts = find_interpreter()
@@ -130,6 +131,7 @@ class LandlockLauncher:
         stderr_read, stderr_write = os.pipe()
         fds_to_close = [stderr_write, code_bundle.reopen_readonly(self._bundle_fd)]
         argv = [*code_bundle.loader_command(self.interpreter), "@2", "@1", sandbox_dir]
+        argv.append(str(self._version))
         try:
             child_fds = [stderr_write, guest_socket.fileno(), fds_to_close[1]]
             if self._unconfined:
@@ -144,8 +146,9 @@ class LandlockLauncher:
                         has_namespaces=False,
                         network=network,
                         confidential=confidential,
+                        overrides=seccomp.list_program_overrides(self._version),
                     ),
-                    seccomp.build_notify_filter(arch, SUPERVISED_CALLS),
+                    seccomp.build_landlock_filter(arch, self._version),
                 ]
                 fds_to_close += map(code_bundle.create_memfd, filters)
                 child_fds += fds_to_close[-2:]

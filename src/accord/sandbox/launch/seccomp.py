@@ -7,11 +7,14 @@ from __future__ import annotations
 
 import errno
 import functools
+import os
 import struct
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 
 import msgspec
 
+from accord.sandbox.guest.landlock_versions import SCOPE_VERSION, TRUNCATE_VERSION
+from accord.sandbox.guest.seccomp_supervisor import list_supervised_calls
 from accord.sandbox.launch import syscalls
 from accord.syscall_numbers import load_syscall_numbers
 
@@ -57,6 +60,28 @@ _DENIED_FCNTLS = (1024, 1026, 1036, 1040)
 """F_SETLEASE and F_SETDELEG delay everyone who opens the file. F_NOTIFY reveals accesses to a directory.
 F_SET_RW_HINT stores a value that the next test case could read.
 """
+_SET_OWNER_FCNTLS = (8, 15)
+"""F_SETOWN and F_SETOWN_EX choose the process that a descriptor sends signals to."""
+_F_SETFL = 4
+_ACCESS_MODE_MASK = 3
+"""O_ACCMODE as the kernel defines it. That of musl has another bit."""
+_DESCRIPTOR_IOCTLS = (0x541B, 0x5421, 0x5450, 0x5451)
+"""FIONREAD, FIONBIO, FIONCLEX and FIOCLEX."""
+_SOCKET_QUERY_IOCTLS = (
+    0x5411,
+    0x8905,
+    0x8910,
+    0x8912,
+    0x8913,
+    0x8915,
+    0x8919,
+    0x891B,
+    0x8921,
+    0x8927,
+    0x8933,
+)
+"""SIOCOUTQ, SIOCATMARK, and SIOCGIF with NAME, CONF, FLAGS, ADDR, BRDADDR, NETMASK, MTU, HWADDR and INDEX."""
+_SECCOMP_FILTER_FLAG_NEW_LISTENER = 8
 _CONFIDENTIAL_LABELS = {
     **{name: name for name in ("madvise", "mmap", "setsockopt")},
     **dict.fromkeys(("readahead", "mlock", "mlock2", "mlockall"), "skip"),
@@ -292,21 +317,86 @@ def _emit_argument_checks(asm: _Assembler, families: tuple[int, ...]) -> None:
     asm.ret(_RET_KILL_PROCESS)
 
 
-def build_notify_filter(arch: Architecture, calls: Iterable[str]) -> bytes:
-    """Return a filter that passes these calls to a user-space supervisor and allows all others."""
+def build_landlock_filter(arch: Architecture, landlock_version: int) -> bytes:
+    """Return the filter that closes what this version of Landlock leaves open. It applies to the init and
+    its programs, passes some calls to the monitor, and allows the calls that it does not name.
+    """
+    labels = dict.fromkeys(list_supervised_calls(landlock_version), "notify")
+    labels["seccomp"] = "seccomp"
+    if landlock_version < SCOPE_VERSION:
+        check = "truncation" if landlock_version < TRUNCATE_VERSION else "access_mode"
+        labels |= {
+            "open": f"open_{check}",
+            "openat": f"openat_{check}",
+            "openat2": "enosys",  # BPF cannot read its flags. Libraries fall back to openat.
+            "ioctl": "ioctl",
+            "fcntl": "fcntl",
+        }
     asm = _Assembler()
     asm.load(_OFFSET_ARCH)
     asm.jump_unless_equal(arch.audit_arch, "allow")  # the main filter kills these
     asm.load(_OFFSET_NR)
     numbers = arch.numbers
-    for name in calls:
+    for name, label in labels.items():
         if name in numbers:
-            asm.jump_if_equal(numbers[name], "notify")
+            asm.jump_if_equal(numbers[name], label)
+    asm.ret(_RET_ALLOW)
+    _emit_landlock_checks(asm)
+    return asm.assemble()
+
+
+def list_program_overrides(landlock_version: int) -> tuple[tuple[str, str], ...]:
+    """Return the ``overrides`` of the main filter for this version of Landlock: calls that the init needs,
+    so that ``build_landlock_filter`` cannot deny them.
+    """
+    if landlock_version >= SCOPE_VERSION:
+        return ()
+    # The descriptor could be replaced after the monitor has checked it. Libraries fall back to kill.
+    return (("pidfd_send_signal", "enosys"),)
+
+
+def _emit_landlock_checks(asm: _Assembler) -> None:
+    # If the monitor died, a program with a listener of its own could approve its supervised calls.
+    asm.label("seccomp")
+    asm.load(_OFFSET_ARG1)
+    asm.jump(_BPF_JSET, _SECCOMP_FILTER_FLAG_NEW_LISTENER, "eperm")
+    asm.ret(_RET_ALLOW)
+    for call, flags_offset in (("open", _OFFSET_ARG1), ("openat", _OFFSET_ARG2)):
+        # Landlock checks only the right to read, but the kernel truncates the file.
+        asm.label(f"{call}_truncation")
+        asm.load(flags_offset)
+        asm.keep_bits(_ACCESS_MODE_MASK | os.O_TRUNC)
+        asm.jump_if_equal(os.O_RDONLY | os.O_TRUNC, "eacces")
+        # Access mode 3 is neither reading nor writing, so Landlock allows it for every file and device.
+        asm.label(f"{call}_access_mode")
+        asm.load(flags_offset)
+        asm.keep_bits(_ACCESS_MODE_MASK)
+        asm.jump_if_equal(_ACCESS_MODE_MASK, "eacces")
+        asm.ret(_RET_ALLOW)
+    # This leaves out the requests of device drivers, and FIOSETOWN, SIOCSPGRP and FIOASYNC.
+    asm.label("ioctl")
+    asm.load(_OFFSET_ARG1)
+    for request in (*_DESCRIPTOR_IOCTLS, *_SOCKET_QUERY_IOCTLS):
+        asm.jump_if_equal(request, "allow")
+    asm.ret(_RET_ERRNO | errno.ENOTTY)
+    asm.label("fcntl")
+    asm.load(_OFFSET_ARG1)
+    for command in _SET_OWNER_FCNTLS:
+        asm.jump_if_equal(command, "eperm")
+    asm.jump_unless_equal(_F_SETFL, "allow")
+    asm.load(_OFFSET_ARG2)
+    # On a terminal, this flag alone makes the foreground process group the owner.
+    asm.jump(_BPF_JSET, os.O_ASYNC, "eperm")
     asm.label("allow")
     asm.ret(_RET_ALLOW)
     asm.label("notify")
     asm.ret(_RET_USER_NOTIF)
-    return asm.assemble()
+    asm.label("eperm")
+    asm.ret(_RET_ERRNO | errno.EPERM)
+    asm.label("eacces")
+    asm.ret(_RET_ERRNO | errno.EACCES)
+    asm.label("enosys")
+    asm.ret(_RET_ERRNO | errno.ENOSYS)
 
 
 class _Assembler:
@@ -321,6 +411,9 @@ class _Assembler:
 
     def clear_bits(self, bits: int) -> None:
         self._instructions.append((_BPF_AND, ~bits & 0xFFFF_FFFF, "", ""))
+
+    def keep_bits(self, bits: int) -> None:
+        self._instructions.append((_BPF_AND, bits, "", ""))
 
     def ret(self, value: int) -> None:
         self._instructions.append((_BPF_RET, value, "", ""))
