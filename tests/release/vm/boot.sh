@@ -41,7 +41,10 @@ if [ ! -d "$tools" ]; then
 fi
 busybox=$(find "$tools" -name busybox -type f -path '*bin/*' | head -1)
 
-boot=$cache/$kernel
+# Without vsock, the self-test's attack through it would prove nothing.
+modules="virtio_ring virtio virtio_pci_legacy_dev virtio_pci_modern_dev virtio_pci
+    netfs fscache 9pnet 9pnet_virtio 9p overlay vsock"
+boot=$cache/$kernel-$(cksum <<< "$modules" | cut -d ' ' -f 1)
 if [ ! -d "$boot" ]; then
     image=$(apt-cache depends "$kernel" | awk '/Depends: linux-image-/ && !n++ {print $2}') || exit 126
     mkdir -p "$work/kernel" "$boot.new/modules"
@@ -56,8 +59,7 @@ if image.startswith(b"\xfd7zXZ", at):
 open(sys.argv[2], "wb").write(image)
 END
     number=10
-    for name in virtio_ring virtio virtio_pci_legacy_dev virtio_pci_modern_dev virtio_pci \
-        netfs fscache 9pnet 9pnet_virtio 9p overlay; do
+    for name in $modules; do
         module=$(find "$work/kernel" -name "$name.ko" -o -name "$name.ko.xz")
         number=$((number + 1))
         [ -z "$module" ] || xz -dcf "$module" > "$boot.new/modules/$number-$name.ko"
