@@ -142,15 +142,15 @@ dist: docs ## Build the sdist and the wheel into dist/, with the editor and the 
 bench: $(DEV) programs ## Regenerate the table and the chart of docs/benchmarks.md
 	$(PY) -m benchmarks --write $(PEERS)
 
-# Tools for the full test suite: a browser, the Apache Thrift compiler, bubblewrap, etcd, networking, Docker, Slurm,
-# nginx, and the most common languages. The release tests install the others themselves.
+# Tools for the full test suite: a browser, the Apache Thrift compiler, bubblewrap, etcd, networking, Docker, gVisor,
+# Slurm, nginx, and the most common languages. The release tests install the others themselves.
 TOOLS := chromium:chromium thrift:thrift-compiler make:make curl:curl gcc:gcc g++:g++ /usr/bin/python3:python3 perl:perl \
   node:nodejs npm:npm tsc:node-typescript javac:default-jdk-headless go:golang-go rustc:rustc ruby:ruby php:php-cli php:php-mbstring \
   php:php-bcmath php:php-gmp lua:lua5.4 mcs:mono-mcs Rscript:r-base-core sqlite3:sqlite3 pandoc:pandoc pdftocairo:poppler-utils \
   /usr/bin/pytest-3:python3-pytest /usr/share/java/junit-platform-console.jar:junit5 \
   /usr/bin/bwrap:bubblewrap etcd:etcd-server ip:iproute2 nft:nftables systemd-analyze:systemd \
   /usr/lib/systemd/user/dbus.socket:dbus-user-session \
-  /usr/sbin/dockerd:docker.io /usr/sbin/iptables:iptables mmdebstrap:mmdebstrap \
+  /usr/sbin/dockerd:docker.io runsc:runsc /usr/sbin/iptables:iptables mmdebstrap:mmdebstrap \
   skopeo:skopeo umoci:umoci docker-registry:docker-registry /usr/share/doc/busybox-static/copyright:busybox-static \
   newuidmap:uidmap /usr/sbin/mkfs.ext4:e2fsprogs /usr/sbin/nginx:nginx \
   /usr/sbin/slurmctld:slurmctld /usr/sbin/slurmd:slurmd sbatch:slurm-client /usr/sbin/munged:munge

@@ -11,7 +11,7 @@ import re
 import shutil
 import subprocess
 import tempfile
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 
@@ -54,6 +54,21 @@ def select_network_variables() -> dict[str, str]:
     return env | {"PIP_CERT": str(CERTIFICATES), "SSL_CERT_FILE": str(CERTIFICATES)}
 
 
+def run_script(argv: Sequence[str], env: Mapping[str, str]) -> str:
+    """Run a command that ends with a script, and return its stdout and stderr. It must succeed."""
+    completed = subprocess.run(
+        argv,
+        env=env,
+        stdin=subprocess.DEVNULL,
+        stdout=subprocess.PIPE,
+        stderr=subprocess.STDOUT,
+        text=True,
+    )
+    print(completed.stdout)  # noqa: T201  # pytest shows it in full if the test fails
+    assert completed.returncode == 0, f"{argv[-1]} failed"
+    return completed.stdout
+
+
 def clone_checkout(target: Path) -> None:
     """Clone this checkout, with its uncommitted changes to tracked files."""
     subprocess.run(["git", "clone", "--quiet", "--no-hardlinks", ROOT, target], check=True)
@@ -91,17 +106,16 @@ class BareMachine:
             path = f"{self._ensure_python(machine.python_version)}/bin:{path}"
         env = {"PATH": path, "HOME": home, "USER": "root" if is_root else "user"}
         unshare = ["unshare", "--mount", "--pid", "--ipc", "--kill-child"]
-        completed = subprocess.run(
-            [*unshare, "sh", "-ec", _ENTER_SCRIPT, self.root, clone, row, script],
-            env=select_network_variables() | env | variables,
-            stdin=subprocess.DEVNULL,
-            stdout=subprocess.PIPE,
-            stderr=subprocess.STDOUT,
-            text=True,
-        )
-        print(completed.stdout)  # noqa: T201  # pytest shows it in full if the test fails
-        assert completed.returncode == 0, f"{script} failed"
-        return completed.stdout
+        argv = [*unshare, "sh", "-ec", _ENTER_SCRIPT, str(self.root), clone, row, script]
+        return run_script(argv, select_network_variables() | env | variables)
+
+    def run_in_gvisor(self, script: str, **variables: str) -> str:
+        """Like ``run``, but as root under runsc. Changes to files are lost afterwards."""
+        self._ensure_clone("/root/accord", 0)
+        env = {"PATH": "/usr/bin:/bin", "HOME": "/root", "USER": "root"}
+        runsc = ["runsc", "--network=host", "--ignore-cgroups", "do", "-quiet"]
+        argv = [*runsc, f"-root={self.root}", "-cwd=/root/accord", "/bin/bash", "-ec", script]
+        return run_script(argv, select_network_variables() | env | variables)
 
     def install(self, suite: str, python_prefix: Path | None) -> None:
         """Install the system and the user. See ``open_bare_machine``."""

@@ -25,7 +25,7 @@ from accord.sandbox.guest.landlock_versions import (
     TRUNCATE_VERSION,
 )
 from accord.sandbox.guest.privileges import RLIMIT_NPROC, Confinement, drop_capabilities
-from accord.sandbox.guest.process_signals import kill_descendants
+from accord.sandbox.guest.process_signals import kill_descendants, kill_processes_of
 from accord.sandbox.guest.seccomp_supervisor import RLIMIT_SANDBOX_PROCESSES, CallSupervisor
 from accord.syscall_numbers import SYSCALL_NUMBERS
 
@@ -134,8 +134,14 @@ class _Syscalls:
         os.close(ruleset)
 
 
-def _prepare_killing(syscalls: _Syscalls, version: int) -> Callable[[], None]:
+def _prepare_killing(syscalls: _Syscalls, version: int, sandbox_dir: bytes) -> Callable[[], None]:
     """Return a function that kills all descendants of this process, without reaping them."""
+    try:
+        syscalls.prctl(_PR_SET_SUBREAPER, 1)
+    except OSError:
+        if version:
+            raise
+        return lambda: kill_processes_of(sandbox_dir)  # older gVisor has no subreapers
     if version < SCOPE_VERSION:
         return kill_descendants
     syscalls.enter_scoped_domain()
@@ -179,7 +185,7 @@ class LandlockConfinement(Confinement):
         self._syscalls = syscalls
         self._sandbox_dir = sandbox_dir
         self._filter = seccomp_filter
-        self._kill_descendants = _prepare_killing(syscalls, version)
+        self._kill_descendants = _prepare_killing(syscalls, version, sandbox_dir)
         self._fs_access = _known_fs_access(version)
         # The seccomp filter denies these sockets too, so older versions lose only a second defense.
         denies_tcp = version >= TCP_VERSION and b"network" not in rules
@@ -383,9 +389,8 @@ def main(
     syscalls = _Syscalls()
     syscalls.prctl(_PR_NO_NEW_PRIVS, 1)
     drop_capabilities()  # root has some left if it could not change to another uid
-    syscalls.prctl(_PR_SET_SUBREAPER, 1)
     version = int(landlock_version)
-    kill_sandbox = _prepare_killing(syscalls, version)
+    kill_sandbox = _prepare_killing(syscalls, version, sandbox_dir)
     for subdir in WRITABLE_SUBDIRS:
         os.mkdir(sandbox_dir + b"/" + subdir, 0o755)  # noqa: PTH102
     monitor_end, init_end = (FrameSocket(end) for end in _socket.socketpair())
@@ -419,7 +424,6 @@ def _run_init(
 ) -> None:
     """Run as the sandbox's init. Never returns."""
     try:
-        syscalls.prctl(_PR_SET_SUBREAPER, 1)
         seccomp_filter, notify_filter = (
             _read_and_close(int(fd_arg)) if fd_arg else b"" for fd_arg in filter_fds
         )

@@ -144,6 +144,41 @@ def kill_descendants() -> None:
             time.sleep(EXIT_POLL_SECONDS)  # noqa: TID251 - no Clock in the sandbox
 
 
+def kill_processes_of(sandbox_dir: bytes) -> None:
+    """Kill this process's descendants, and the orphans whose environment names ``sandbox_dir``.
+
+    This is for a machine without subreapers and without a sandbox. An orphan can evade it.
+    """
+    while True:
+        pids = [int(name) for name in os.listdir("/proc") if name.isdigit()]  # noqa: PTH208
+        orphans = {pid for pid in pids if sandbox_dir + b"/" in _read_environment(pid)}
+        alive = [pid for pid in orphans.union(descendants(os.getpid())) if _kill_if_alive(pid)]
+        if not alive:
+            return
+        time.sleep(EXIT_POLL_SECONDS)  # noqa: TID251 - no Clock in the sandbox
+
+
+def _read_environment(pid: int) -> bytes:
+    try:
+        with open(f"/proc/{pid}/environ", "rb") as file:  # noqa: PTH123 - pathlib is slow to import
+            return file.read()
+    except OSError:  # it has exited, or is another user's
+        return b""
+
+
+def _kill_if_alive(pid: int) -> bool:
+    try:
+        process_fd = _open_process(pid)
+        try:
+            is_alive = _read_stat(process_fd)[_STAT_STATE] not in b"ZX"
+        finally:
+            os.close(process_fd)
+        os.kill(pid, _signal.SIGKILL)
+    except OSError:
+        return False
+    return is_alive
+
+
 def _is_exited_child(pid: int) -> bool:
     try:
         return os.waitid(os.P_PID, pid, _PEEK_AT_EXIT) is not None
