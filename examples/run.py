@@ -369,6 +369,8 @@ def _run_all(
     unexpected = [outcome for outcome in outcomes if not outcome.as_expected]
     for outcome in unexpected:
         print_progress(f"{outcome.name} should have ended as {outcome.expectation}")
+    if all(outcome.skip_reason for outcome in outcomes):
+        raise CliError("No example could run. To see what is missing, run: accord doctor")
     return 1 if unexpected else 0
 
 

@@ -735,8 +735,11 @@ class _Pipes:
             stdin_read, self.stdin = os.pipe()
             child_pipes = self.child_fds = [stdin_read, stdout_write, stderr_write]
             os.set_blocking(self.stdin, False)
-        for pipe in child_pipes:
-            os.fchmod(pipe, 0o666)  # opening /dev/stdin etc. reopens the pipe as another user
+        # Opening /dev/stdin etc. reopens the pipe, maybe as another user. A kernel that refuses this mode
+        # gets no other users (see launch/landlock.py).
+        with contextlib.suppress(PermissionError):
+            for pipe in child_pipes:
+                os.fchmod(pipe, 0o666)
         self._record_fd = -1
         if command.record_crash:
             # Non-blocking, because the pipe is read only after the program has exited.

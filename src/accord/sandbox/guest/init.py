@@ -478,7 +478,11 @@ def _exec_child(
             if current_hard != resource.RLIM_INFINITY:
                 soft = min(soft, current_hard)
                 hard = min(hard, current_hard)
-            resource.setrlimit(number, (soft, hard))
+            try:
+                resource.setrlimit(number, (soft, hard))
+            except ValueError:
+                if number != resource.RLIMIT_SIGPENDING:  # gVisor has no such limit
+                    raise
         os.fchdir(work_dir.fd)  # fails if an earlier step made the directory inaccessible
         os.write(start_time_fd, b"%f" % _now())
         if request.recorded:  # this comes last, because descriptor 3 may have been in use until now

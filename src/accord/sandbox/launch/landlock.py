@@ -100,7 +100,9 @@ class LandlockLauncher:
         self._unconfined = unconfined
         self.interpreter, interpreter_mounts = find_interpreter()
         # Without mounts, other uids cannot reach a Python in root's home directory.
-        self.switches_uid = spawner.switches_uids and is_world_readable(self.interpreter)
+        self.switches_uid = (
+            spawner.switches_uids and is_world_readable(self.interpreter) and _can_share_pipes()
+        )
         self._scratch_dir = _find_scratch_dir(scratch, must_be_shared=self.switches_uid)
         self._in_memory = _is_tmpfs(self._scratch_dir, Path("/proc/self/mountinfo").read_text())
         self._allow_unmapped_memory = allow_unmapped_memory
@@ -192,6 +194,19 @@ class LandlockLauncher:
         if self._bundle_fd >= 0:
             os.close(self._bundle_fd)
             self._bundle_fd = -1
+
+
+def _can_share_pipes() -> bool:
+    """Return whether another uid can be allowed to open a pipe by its path. gVisor forbids that."""
+    read_fd, write_fd = os.pipe()
+    try:
+        os.fchmod(read_fd, 0o666)
+    except PermissionError:
+        return False
+    finally:
+        os.close(read_fd)
+        os.close(write_fd)
+    return True
 
 
 def _find_runtime_dir(*, must_be_shared: bool) -> str:
