@@ -59,6 +59,8 @@ _MAX_ETXTBSY_ATTEMPTS = 50
 WRITABLE_DIRS = (b"/box", b"/tmp", b"/dev/shm")
 """The directories that programs may write to. The work directory comes first."""
 _NSIG = 65
+_OPTIONAL_RLIMITS = (resource.RLIMIT_SIGPENDING, resource.RLIMIT_MSGQUEUE)
+"""gVisor refuses to set these."""
 _NEEDS_INTERPRETER, _NEEDS_FORK, _IS_FORK = range(3)
 """Why the native library's ``serve`` has returned."""
 _SIGNALS_TO_RESET = (_signal.SIGPIPE, _signal.SIGXFSZ, _signal.SIGINT)
@@ -481,7 +483,7 @@ def _exec_child(
             try:
                 resource.setrlimit(number, (soft, hard))
             except ValueError:
-                if number != resource.RLIMIT_SIGPENDING:  # gVisor has no such limit
+                if number not in _OPTIONAL_RLIMITS:
                     raise
         os.fchdir(work_dir.fd)  # fails if an earlier step made the directory inaccessible
         os.write(start_time_fd, b"%f" % _now())
