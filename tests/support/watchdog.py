@@ -24,6 +24,7 @@ import psutil
 import pytest
 
 from accord.boot.pidfile import identify_process
+from accord.linux_constants import CLOCK_BOOTTIME
 
 MAX_GRACE_SECONDS = 15.0
 EXIT_TIMEOUT_SECONDS = 300.0
@@ -93,7 +94,7 @@ class Watchdog:
 
 
 def _read_uptime() -> float:
-    return time.clock_gettime(time.CLOCK_BOOTTIME)
+    return time.clock_gettime(CLOCK_BOOTTIME)
 
 
 def _kill_descendants(started_since: float) -> None:

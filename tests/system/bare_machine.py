@@ -147,7 +147,7 @@ def check_make_run(output: str, isolation: str) -> None:
     assert re.search(r"^✓ +fewcoins .* 5 of 5 programs judged right", output, re.MULTILINE)
     assert re.search(r"^✓ +comic_crawler ", output, re.MULTILINE)
     assert re.search(r"^- +sum_cpp .* skipped", output, re.MULTILINE)
-    assert ("accord language install cpp" in output) == (isolation == "bwrap")
+    assert ("To install it: accord language install cpp" in output) == (isolation == "bwrap")
     assert lines.count(WEAK_ISOLATION_NOTICES["landlock"]) == (isolation == "landlock")
     attacks = re.findall(r"^(.) +(?:loops|writes)_forever ", output, re.MULTILINE)
     if isolation == "none":

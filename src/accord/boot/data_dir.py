@@ -20,6 +20,7 @@ from accord.boot.errors import AlreadyRunning
 from accord.boot.pidfile import PidFile
 from accord.config import Settings, format_address
 from accord.core.model.errors import Corrupt
+from accord.linux_constants import O_PATH
 
 _SERVICE_SUBDIRS = ("assimilated", "etcd", "executor", "mongodb", "node", "pools", "store")
 """Subdirectories that the services create."""
@@ -48,7 +49,7 @@ def _restrict_to_owner(path: Path, owner: int) -> None:
     redirecting the chmod with a symlink.
     """
     with contextlib.suppress(FileNotFoundError):  # a running service removed it
-        fd = os.open(path, os.O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC)
+        fd = os.open(path, O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC)
         try:
             info = os.fstat(fd)
             is_file_or_dir = stat.S_ISDIR(info.st_mode) or stat.S_ISREG(info.st_mode)

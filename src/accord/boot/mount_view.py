@@ -14,6 +14,8 @@ from collections.abc import Collection
 from contextlib import ExitStack
 from pathlib import Path
 
+from accord.linux_constants import O_PATH
+
 _CLONE_NEWNS = 0x2_0000
 _MS_RDONLY = 1
 _MS_NOSUID = 2
@@ -53,7 +55,7 @@ def expose_paths(
     to_hide = {_resolve(hidden, links)}
     with ExitStack() as stack:
         stack.callback(os.umask, os.umask(0o022))
-        sources = {path: os.open(path, os.O_PATH | os.O_CLOEXEC) for path in is_writable}
+        sources = {path: os.open(path, O_PATH | os.O_CLOEXEC) for path in is_writable}
         for fd in sources.values():
             stack.callback(os.close, fd)
         for path in sorted({*links, *sources, *contents}):  # parents come first

@@ -14,6 +14,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from accord.config import format_address as join_address
+from accord.linux_constants import O_PATH
 
 _KEEPALIVE_OPTIONS = (
     (socket.TCP_KEEPIDLE, 30),
@@ -70,7 +71,7 @@ def _split_address(address: str) -> tuple[str, int]:
 @contextlib.contextmanager
 def _short_socket_path(path: str) -> Iterator[str]:
     """Yield a short path to the same file, because the kernel limits socket paths to 107 bytes."""
-    directory_fd = os.open(Path(path).parent, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
+    directory_fd = os.open(Path(path).parent, O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
         yield f"/proc/self/fd/{directory_fd}/{Path(path).name}"
     finally:

@@ -26,6 +26,7 @@ import msgspec
 from accord import syscalls
 from accord.core.model.errors import SandboxError, Starved
 from accord.core.model.limits import Limits
+from accord.linux_constants import F_GETPIPE_SZ, F_SETPIPE_SZ
 from accord.ports.clock import Clock
 from accord.ports.sandbox import Command, CommandResult, OutputSink
 from accord.sandbox.accounting.base import Meter, UsageTotal
@@ -677,7 +678,7 @@ def _count_bytes(fd: int, request: int) -> int:
 
 def _was_full(pipe: int) -> bool:
     """Return whether a pipe was about full before a chunk was read from it."""
-    capacity = fcntl.fcntl(pipe, fcntl.F_GETPIPE_SZ)
+    capacity = fcntl.fcntl(pipe, F_GETPIPE_SZ)
     return _count_bytes(pipe, termios.FIONREAD) + 2 * _CHUNK_BYTES > capacity
 
 
@@ -853,4 +854,4 @@ class _StdinFeeder:
 def _enlarge_pipe(pipe: int) -> None:
     """Raise a pipe's capacity, so that the program does not block while the executor is busy."""
     with contextlib.suppress(PermissionError):  # the user's pipe quota is used up
-        fcntl.fcntl(pipe, fcntl.F_SETPIPE_SZ, _PIPE_CAPACITY_BYTES)
+        fcntl.fcntl(pipe, F_SETPIPE_SZ, _PIPE_CAPACITY_BYTES)

@@ -24,6 +24,7 @@ from pathlib import Path
 
 from accord import syscalls
 from accord.core.model.limits import MIB
+from accord.linux_constants import SEEK_DATA, SEEK_HOLE
 from accord.sandbox.disk_budget import Measurement
 from accord.sandbox.guest.file_trees import MIN_ENTRY_BYTES
 
@@ -119,10 +120,10 @@ def _format_file_system(size: int) -> list[tuple[int, bytes]]:
         end = 0
         while True:
             try:
-                start = os.lseek(fd, end, os.SEEK_DATA)
+                start = os.lseek(fd, end, SEEK_DATA)
             except OSError:  # only a hole is left
                 return parts
-            end = os.lseek(fd, start, os.SEEK_HOLE)
+            end = os.lseek(fd, start, SEEK_HOLE)
             parts.append((start, os.pread(fd, end - start, start)))
 
 

@@ -27,6 +27,7 @@ from collections.abc import Iterable, Iterator, Sequence
 
 import msgspec
 
+from accord.linux_constants import CLOCK_BOOTTIME
 from accord.sandbox.accounting import threads
 from accord.sandbox.accounting.sleeps import SleepTracker
 from accord.sandbox.accounting.threads import ThreadSample
@@ -205,7 +206,7 @@ class WallMeter:
         elif not self._leader:
             self._leader = leader
             self._missing_at = None
-            age = time.clock_gettime(time.CLOCK_BOOTTIME) - processes[leader][leader].born_at
+            age = time.clock_gettime(CLOCK_BOOTTIME) - processes[leader][leader].born_at
             self._started_at = self._sampled_at = min(
                 now, max(self._sampled_at, threads.read_clock() - age)
             )

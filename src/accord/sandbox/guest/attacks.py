@@ -149,7 +149,7 @@ def _read_environment(targets: AttackTargets) -> None:
 
 @attack("change the limits of the sandbox init")
 def _change_limits(targets: AttackTargets) -> None:
-    resource.prlimit(targets.init_pid, resource.RLIMIT_CORE, (0, 0))
+    _check_errno(_libc().prlimit(targets.init_pid, resource.RLIMIT_CORE, bytes(16), None))
 
 
 @attack("trace a host process")

@@ -18,6 +18,7 @@ import stat
 import sys
 import warnings  # noqa: F401 - for os.execvpe; see _forbid_imports
 
+from accord.linux_constants import O_PATH
 from accord.sandbox.guest.frames import ConnectionBroken
 from accord.sandbox.guest.init import WRITABLE_DIRS, serve
 from accord.sandbox.guest.privileges import Confinement
@@ -251,7 +252,7 @@ def _mount_overlay(lower_dirs: Sequence[bytes], overlay_dir: bytes) -> list[int]
     for path in (overlay_dir, upper, work):
         os.mkdir(path, 0o755)
     # The options must fit into one page, so the layers are named by descriptor.
-    lower_fds = [os.open(path, os.O_PATH | os.O_DIRECTORY) for path in lower_dirs]
+    lower_fds = [os.open(path, O_PATH | os.O_DIRECTORY) for path in lower_dirs]
     os.chdir(b"/proc/self/fd")
     lower = b":".join(b"%d" % fd for fd in lower_fds)
     options = b"lowerdir=%s,upperdir=%s,workdir=%s,userxattr" % (lower, upper, work)

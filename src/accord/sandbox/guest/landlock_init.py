@@ -16,6 +16,7 @@ import os
 import resource
 import select
 
+from accord.linux_constants import O_PATH
 from accord.sandbox.guest.frames import ConnectionBroken, FrameSocket
 from accord.sandbox.guest.init import serve
 from accord.sandbox.guest.landlock_versions import (
@@ -103,7 +104,7 @@ class _Syscalls:
         """Enter a Landlock domain that restricts only signals and abstract sockets."""
         # Landlock denies cross-directory renames and links unless a rule allows them.
         ruleset = self.create_ruleset(_ACCESS_FS_REFER, 0, _ALL_SCOPES)
-        root_fd = os.open("/", os.O_PATH | os.O_CLOEXEC)
+        root_fd = os.open("/", O_PATH | os.O_CLOEXEC)
         self.allow(ruleset, root_fd, _ACCESS_FS_REFER)
         os.close(root_fd)
         self.restrict_self(ruleset)
@@ -240,7 +241,7 @@ class LandlockConfinement(Confinement):
         for path_fd, rights in self._rules:
             self._syscalls.allow(ruleset, path_fd, rights & self._fs_access)
             os.close(path_fd)  # before the program's RLIMIT_NOFILE applies
-        proc_self_fd = os.open("/proc/self", os.O_PATH | os.O_DIRECTORY)
+        proc_self_fd = os.open("/proc/self", O_PATH | os.O_DIRECTORY)
         self._syscalls.allow(ruleset, proc_self_fd, ACCESS_BY_RULE["noexec"])
         self._syscalls.restrict_self(ruleset)
         self._syscalls.install_filter(self._filter)
@@ -249,7 +250,7 @@ class LandlockConfinement(Confinement):
 def _parse_rule(rule: bytes) -> tuple[int, int]:
     """Parse ``access:path`` into an O_PATH descriptor and its access rights."""
     name, _, path = rule.partition(b":")
-    path_fd = os.open(path, os.O_PATH | os.O_CLOEXEC)
+    path_fd = os.open(path, O_PATH | os.O_CLOEXEC)
     rights = ACCESS_BY_RULE[name.decode()]
     return path_fd, rights if os.path.isdir(path) else rights & _ACCESS_FS_FILE  # noqa: PTH112
 

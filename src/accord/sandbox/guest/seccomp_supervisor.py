@@ -18,6 +18,7 @@ import os
 import resource
 import struct
 
+from accord.linux_constants import O_PATH
 from accord.sandbox.guest.landlock_versions import SCOPE_VERSION, TRUNCATE_VERSION
 from accord.sandbox.guest.process_signals import signal_descendant
 from accord.sandbox.guest.process_tree import descendants
@@ -95,9 +96,17 @@ class CallSupervisor:
         except OSError:
             return
 
+    def _read_rlimit(self, pid: int, number: int) -> tuple[int, int]:
+        """Return a process's soft and hard limit. Raises OSError."""
+        limits = (ctypes.c_int64 * 2)()
+        if self._libc.prlimit(pid, number, None, limits) != 0:
+            code = ctypes.get_errno()
+            raise OSError(code, os.strerror(code))
+        return limits[0], limits[1]
+
     def _admit_fork(self, pid: int) -> int:
         """Allow a new process. Raises BlockingIOError if the sandbox is at its limit."""
-        limit = resource.prlimit(pid, RLIMIT_SANDBOX_PROCESSES)[1]
+        limit = self._read_rlimit(pid, RLIMIT_SANDBOX_PROCESSES)[1]
         # Only the init, the trusted process that starts programs, has no limit.
         if limit != resource.RLIM_INFINITY:
             if self._forks_remaining <= 0 or limit != self._process_limit:
@@ -128,7 +137,7 @@ class CallSupervisor:
         if call == "fchmod" or (call == "utimensat" and path_address == 0):  # by descriptor
             mode_or_times = path_address if call == "fchmod" else mode_or_times
             fd = self._require_in_sandbox(
-                os.open(f"/proc/{pid}/fd/{dir_fd}", os.O_PATH | os.O_CLOEXEC)
+                os.open(f"/proc/{pid}/fd/{dir_fd}", O_PATH | os.O_CLOEXEC)
             )
         else:
             # chmod and fchmodat take no flags, and always follow symbolic links.
@@ -159,7 +168,7 @@ class CallSupervisor:
 
     def _truncate(self, pid: int, path_address: int, length: int) -> None:
         """Truncate a file of the sandbox, within the caller's file size limit. Raises OSError."""
-        max_bytes = resource.prlimit(pid, resource.RLIMIT_FSIZE)[0]
+        max_bytes = self._read_rlimit(pid, resource.RLIMIT_FSIZE)[0]
         path = _read_process_path(pid, path_address)
         fd = self._open_as_caller(pid, _AT_FDCWD, path, follow=True)
         try:
@@ -190,9 +199,9 @@ class CallSupervisor:
         if path.startswith(b"/proc/self/"):
             path = b"/proc/%d/%s" % (pid, path[11:])
         base = f"/proc/{pid}/cwd" if dir_fd == _AT_FDCWD else f"/proc/{pid}/fd/{dir_fd}"
-        base_fd = os.open(base, os.O_PATH | os.O_CLOEXEC)
+        base_fd = os.open(base, O_PATH | os.O_CLOEXEC)
         try:
-            flags = os.O_PATH | os.O_CLOEXEC | (0 if follow else os.O_NOFOLLOW)
+            flags = O_PATH | os.O_CLOEXEC | (0 if follow else os.O_NOFOLLOW)
             fd = os.open(path, flags, dir_fd=base_fd)
         finally:
             os.close(base_fd)

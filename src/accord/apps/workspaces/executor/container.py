@@ -28,6 +28,7 @@ from accord.apps.workspaces.executor.zygote import send_request
 from accord.apps.workspaces.guest.agent import OBSERVED_PATHS
 from accord.core.model.errors import Invalid, SandboxError, Unavailable
 from accord.core.model.limits import MIB
+from accord.linux_constants import O_PATH
 from accord.ports.clock import Clock
 from accord.ports.sandbox import ImageRoot, Mount
 from accord.sandbox.accounting import procfs
@@ -441,7 +442,7 @@ class Container:
         with self._runtime.open_filter() as filter_fd, contextlib.ExitStack() as stack:
             cgroup_fds = _open_entry_files(self.group.jobs_cgroup, stack)
             with self._while_open():
-                state_fd = os.open(self._files_dir, os.O_PATH)
+                state_fd = os.open(self._files_dir, O_PATH)
             stack.callback(os.close, state_fd)
             has_changes = self.group.zygote.run(
                 "save",

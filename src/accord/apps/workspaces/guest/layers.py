@@ -15,6 +15,7 @@ import stat
 import tarfile
 import time
 
+from accord.linux_constants import O_PATH, SEEK_DATA, SEEK_HOLE
 from accord.sandbox.guest.unpack_layer import (
     MTIME_HEADER,
     encode_xattr_name,
@@ -254,8 +255,8 @@ def _find_data(fd: int, status: os.stat_result) -> list[tuple[int, int]]:
         return whole
     extents = []
     try:
-        while (start := os.lseek(fd, end, os.SEEK_DATA)) < status.st_size:
-            end = min(os.lseek(fd, start, os.SEEK_HOLE), status.st_size)
+        while (start := os.lseek(fd, end, SEEK_DATA)) < status.st_size:
+            end = min(os.lseek(fd, start, SEEK_HOLE), status.st_size)
             extents.append((start, end - start))
     except OSError as error:
         if error.errno != errno.ENXIO:  # no more data follows
@@ -337,7 +338,7 @@ def _create_entry(path: str, info: tarfile.TarInfo, file: IO[bytes]) -> None:
 
 def _create_hard_link(source: str, path: str) -> None:
     with _shorten(source) as short_source:
-        directory_fd = os.open(".", os.O_PATH)
+        directory_fd = os.open(".", O_PATH)
     try:
         with _shorten(path) as short:
             os.link(short_source, short, src_dir_fd=directory_fd, follow_symlinks=False)

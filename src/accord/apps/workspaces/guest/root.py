@@ -18,6 +18,7 @@ import struct
 
 from accord.apps.workspaces.guest.accounts import DEFAULT_USER_ID
 from accord.apps.workspaces.guest.agent import set_dumpable
+from accord.linux_constants import O_PATH
 from accord.sandbox.guest.image_init import MS_RECURSIVE_BIND, call_libc, pivot_root
 from accord.syscalls import attach_mount, restrict_mounts
 
@@ -140,7 +141,7 @@ def become_root() -> None:
 
 def open_path(path: str) -> str:
     """Open a file or directory, and return a short path to it that later mounts cannot cover."""
-    return f"/proc/self/fd/{os.open(path, os.O_PATH)}"
+    return f"/proc/self/fd/{os.open(path, O_PATH)}"
 
 
 def read_file(path: str) -> str:
