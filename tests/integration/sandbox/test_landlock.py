@@ -22,8 +22,8 @@ from accord.clock import SystemClock
 from accord.config import SandboxSettings
 from accord.core.model.limits import MIB
 from accord.ports.sandbox import Mount
-from accord.sandbox.accounting.procfs import descendants
 from accord.sandbox.guest.landlock_versions import SCOPE_VERSION
+from accord.sandbox.guest.process_tree import descendants
 from accord.sandbox.launch import landlock
 from accord.sandbox.linux import LinuxSandboxProvider
 from accord.sandbox.uids import can_switch_uids
