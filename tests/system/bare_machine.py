@@ -114,7 +114,7 @@ class BareMachine:
         self._ensure_clone("/root/accord", 0)
         env = {"PATH": "/usr/bin:/bin", "HOME": "/root", "USER": "root"}
         runsc = ["runsc", "--network=host", "--ignore-cgroups", "do", "-quiet"]
-        argv = [*runsc, f"-root={self.root}", "-cwd=/root/accord", "/bin/bash", "-ec", script]
+        argv = [*runsc, f"-root={self.root}", "/bin/bash", "-ec", f"cd ~/accord\n{script}"]
         return run_script(argv, select_network_variables() | env | variables)
 
     def install(self, suite: str, python_prefix: Path | None) -> None:
