@@ -67,8 +67,12 @@ class Watchdog:
             self._stop_watching()
 
     @pytest.hookimpl(trylast=True)
-    def pytest_unconfigure(self) -> None:
+    def pytest_unconfigure(self, config: pytest.Config) -> None:
         """Limit the interpreter's exit, which waits for every thread that a test has left behind."""
+        if hasattr(
+            config, "workerinput"
+        ):  # it idles until the others are done, and is then terminated
+            return
         faulthandler.dump_traceback_later(EXIT_TIMEOUT_SECONDS, file=self._stderr_fd, exit=True)
 
     def pytest_enter_pdb(self) -> None:
