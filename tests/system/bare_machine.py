@@ -110,12 +110,12 @@ class BareMachine:
         return run_script(argv, select_network_variables() | env | variables)
 
     def run_in_gvisor(self, script: str, **variables: str) -> str:
-        """Like ``run``, but as root under runsc. Changes to files are lost afterwards."""
+        """Like ``run``, but as root under runsc, and offline. Changes to files are lost afterwards."""
         self._ensure_clone("/root/accord", 0)
         env = {"PATH": "/usr/bin:/bin", "HOME": "/root", "USER": "root"}
-        runsc = ["runsc", "--network=host", "--ignore-cgroups", "do", "-quiet"]
+        runsc = ["runsc", "--network=none", "--ignore-cgroups", "do", "-quiet"]
         argv = [*runsc, f"-root={self.root}", "/bin/bash", "-ec", f"cd ~/accord\n{script}"]
-        return run_script(argv, select_network_variables() | env | variables)
+        return run_script(argv, env | variables)
 
     def install(self, suite: str, python_prefix: Path | None) -> None:
         """Install the system and the user. See ``open_bare_machine``."""

@@ -71,7 +71,7 @@ def test_the_advised_options_give_namespaces_and_then_cgroups(run_in_docker):
 def gvisor():
     require("runsc")
     with open_bare_machine("trixie") as machine:
-        machine.run("make setup-dev", "gvisor")  # outside, where that is several times faster
+        machine.run("make setup-dev", "gvisor")  # outside, where there is a network
         yield machine
 
 

@@ -9,6 +9,7 @@ import pytest
 from accord.sandbox import guest
 from accord.sandbox.launch.code_bundle import collect_sources
 
+SHARED = ("accord.syscall_numbers", "accord.linux_constants")
 GUEST = "accord.sandbox.guest."
 
 
@@ -31,7 +32,7 @@ def test_a_bundle_has_each_module_after_all_that_it_imports(entry):
         assert {module for module in imports_of(source) if not is_standard(module)} <= set(loaded)
         loaded.append(name)
     assert loaded[-1] == entry
-    assert all(name.startswith((GUEST, "accord.syscall")) for name in loaded[:-1])
+    assert all(name.startswith((GUEST, "accord.syscall", *SHARED)) for name in loaded[:-1])
 
 
 def test_guest_code_imports_only_itself_and_the_standard_library():
@@ -39,7 +40,7 @@ def test_guest_code_imports_only_itself_and_the_standard_library():
         (path.name, module)
         for path in Path(guest.__file__).parent.rglob("*.py")
         for module in imports_of(path.read_text(encoding="utf-8"))
-        if not (is_standard(module) or module.startswith((GUEST, "accord.syscall_numbers")))
+        if not (is_standard(module) or module.startswith((GUEST, *SHARED)))
         # The directory runtime/ is on the program's path.
         and not (module == "." or module.startswith("accord_isolation."))
         and not path.with_name(f"{module}.py").exists()
