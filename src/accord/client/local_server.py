@@ -115,9 +115,9 @@ def _network_id() -> str:
     Machines and containers may share a home directory, and its locks.
     """
     boot_id = namespace = ""
-    with suppress(OSError):  # an emulated kernel may lack either file
-        boot_id = Path("/proc/sys/kernel/random/boot_id").read_text(encoding="ascii").strip()
+    # Older gVisor has no boot id, and shows each process another name for the same namespace.
     with suppress(OSError):
+        boot_id = Path("/proc/sys/kernel/random/boot_id").read_text(encoding="ascii").strip()
         namespace = "".join(filter(str.isdigit, str(Path("/proc/self/ns/net").readlink())))
     return f"{boot_id}-{namespace}"
 

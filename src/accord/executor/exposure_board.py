@@ -57,7 +57,7 @@ class ExposureBoard:
 
     ``server`` identifies a standalone server, which ignores the claims of other standalone servers. It
     is empty for a cluster node, which respects all claims. Raises OSError if the file cannot be opened
-    or is not private.
+    or locked, or is not private.
     """
 
     def __init__(self, path: Path, server: str) -> None:
@@ -70,6 +70,11 @@ class ExposureBoard:
             os.close(self._fd)
             raise PermissionError(f"{path} is not a private file. Delete it.")
         fcntl.flock(self._fd, fcntl.LOCK_SH)  # keeps systemd-tmpfiles from deleting it
+        try:
+            self._lock(_F_OFD_GETLK, fcntl.F_WRLCK, 0)
+        except OSError:  # older gVisor has no such locks
+            self.close()
+            raise
 
     def close(self) -> None:
         os.close(self._fd)
