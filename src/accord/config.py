@@ -148,7 +148,7 @@ class JudicatorSettings(msgspec.Struct, frozen=True, kw_only=True):
     the same one. Required if ``webhooks`` is set.
     """
     min_isolation: str = "bwrap+poll"
-    """The minimum isolation level for tasks that do not specify one. If it is not set, a server for one
+    """The minimum isolation level. A task can only ask for more. If it is not set, a server for one
     user accepts ``landlock``, and one with the backend ``unsafe-none`` accepts ``none``.
     """
     metrics_port: int = 0

@@ -472,7 +472,7 @@ class Requirements(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True
     memory: Annotated[int, constraint(minimum=0, maximum=1 << 50)] = 0
     """The minimum memory of the machine, in bytes. The steps' memory limits always apply as well."""
     isolation: Annotated[str, constraint(enum=("", *ISOLATION_LEVELS))] = ""
-    """The minimum isolation level. If empty, the cluster's default."""
+    """The minimum isolation level. The cluster's own minimum applies too."""
     language_version: Annotated[str, constraint(maxLength=100)] = ""
     """The version of the language: a prefix (3.11 matches 3.11.2), or a toolchain's name (pypy) or
     digest. With host, the executor's own compiler is used. With any, its version may also differ

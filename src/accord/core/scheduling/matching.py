@@ -285,7 +285,7 @@ def unmet_requirement(executor: Executor, needs: RequirementClass, min_isolation
             unmet.append(f"installed toolchains for {architecture}")
     if info.public and not needs.public:
         unmet.append("permission for tasks that are not public")
-    level = needs.isolation or min_isolation
+    level = max(needs.isolation or min_isolation, min_isolation, key=ISOLATION_LEVELS.index)
     if ISOLATION_LEVELS.index(info.isolation.level) < ISOLATION_LEVELS.index(level):
         unmet.append(f"isolation {level}")
     if needs.platform and not _matches_platform(info.os, info.cpu, needs.platform):
