@@ -21,6 +21,7 @@ from accord.client.errors import hide_password
 from accord.client.local_server import find_local_server
 from accord.clock import poll_until
 from accord.config import Settings, load
+from accord.core.model.spec import WEAK_ISOLATION_NOTICES
 
 if TYPE_CHECKING:
     from accord.boot.data_dir import DataLayout
@@ -40,9 +41,11 @@ def ask_status(url: str | None, token: str | None, ask: Callable[[Client], _T]) 
     """Make one request that is not retried. Raises CliError if there is no response within seconds."""
     with Client(url, token, timeout=STATUS_TIMEOUT_SECONDS) as client:
         try:
-            return ask(client)
+            status = ask(client)
         except Unreachable as error:
             raise _no_server_error(client) from error
+        _warn_if_unsandboxed(client)
+        return status
 
 
 def _no_server_error(client: Client) -> CliError:
@@ -58,7 +61,13 @@ def connect(url: str | None, token: str | None) -> Iterator[Client]:
         warnings.showwarning = lambda message, *_, **__: print_error(str(message))
         if not is_reachable(client):  # fail fast here; later requests tolerate an outage
             raise _no_server_error(client)
+        _warn_if_unsandboxed(client)
         yield client
+
+
+def _warn_if_unsandboxed(client: Client) -> None:
+    if client.is_unsandboxed:
+        print_error(WEAK_ISOLATION_NOTICES["none"])
 
 
 def wait_through_outages(client: Client, seconds: float) -> None:

@@ -522,6 +522,11 @@ class Client(CourseMethods):
             headers={"Idempotency-Key": _PROXY_KEY_PREFIX + new_idempotency_key()},
         ).text
 
+    @property
+    def is_unsandboxed(self) -> bool:
+        """True once a response has said that the server runs programs without a sandbox."""
+        return self._http.is_unsandboxed
+
     def health(self) -> Mapping[str, Any]:
         """Return the health of the gateway and its judicator. The request is not retried."""
         response = self._http.json("GET", "/api/v1/health")

@@ -87,6 +87,7 @@ class Transport:
         self.outage_seconds = 0.0
         """How long requests are retried, if that is longer than ``RETRY_DELAYS_SECONDS``."""
         self.on_outage: Callable[[], None] = lambda: None
+        self.is_unsandboxed = False
 
     def _retry_delays(self) -> Iterator[float]:
         """Yield the seconds to wait before each retry of one request."""
@@ -144,6 +145,7 @@ class Transport:
     ) -> Response:
         with self._open(method, path, extra_time, **options) as stream:
             response = Response(stream.status, stream.headers, stream.read())
+        self.is_unsandboxed |= response.headers.get("X-Accord-Isolation") == "none"
         if response.status >= 300 and response.status != expected:
             raise _parse_error_response(response.status, response.content)
         if warning := response.headers.get("Accord-Warning"):

@@ -295,6 +295,8 @@ def _tool_result(view: TaskView) -> dict[str, Any]:
         return _text_result(f"Task {task.id} is still {view.status}. Call wait with this id.")
     body = task_out(current_caller().redact(view), current_services().judicator)
     parts = [f"Task {task.id}: {view.status.replace('_', ' ')}"]
+    if body.isolation == "none":
+        parts.append("ran without a sandbox")
     if body.exit_code:
         parts.append(f"exit code {body.exit_code}")
     if body.limit:

@@ -31,6 +31,7 @@ from accord.cli.output import print_fields, print_json
 from accord.cli.progress import create_progress_display
 from accord.client.transport import new_idempotency_key
 from accord.clock import SystemClock
+from accord.core.model.spec import WEAK_ISOLATION_NOTICES
 
 _DEFAULT_KS = (1, 10, 100)
 _MAX_LISTED_PROBLEMS = 10
@@ -218,7 +219,9 @@ def _write_results(path: Path, samples: Sequence[Sample], evaluation: Evaluation
             if isinstance(sample.problem, EvalPlusProblem):
                 line["base_passed"] = outcome.passed_first_case
             line["toolchain"] = outcome.toolchain
-            line["isolated"] = outcome.isolation.isolated
+            line["isolated"] = outcome.is_isolated
+            if outcome.sandbox in WEAK_ISOLATION_NOTICES:
+                line["isolation"] = outcome.sandbox
             if not outcome.isolation.isolated:
                 line["unisolated_reason"] = outcome.isolation.reason
             if outcome.isolation.unsupported:
@@ -242,7 +245,8 @@ def _summarize(
         "problems": len(by_problem),
         "samples": len(samples),
         "passed": sum(outcome.passed for outcome in evaluation.outcomes),
-        "isolated": sum(outcome.isolation.isolated for outcome in evaluation.outcomes),
+        "isolated": sum(outcome.is_isolated for outcome in evaluation.outcomes),
+        "under_landlock": sum(outcome.sandbox == "landlock" for outcome in evaluation.outcomes),
         "unsupported": sum(outcome.isolation.unsupported > 0 for outcome in evaluation.outcomes),
         "unisolated": {
             name: outcome.isolation.reason
@@ -258,6 +262,8 @@ def _report(summary: dict[str, Any], json: bool) -> None:
     if json:
         print_json(summary)
         return
+    if summary["under_landlock"]:
+        print_error(WEAK_ISOLATION_NOTICES["landlock"])
     _list_problems(summary["unisolated"], "{} is not isolated, so a sample could cheat. {}")
     _list_problems(summary["broken"], "the data set's own solution of {} fails too: {}")
     if summary["unsupported"]:

@@ -36,6 +36,13 @@ class SampleResult(msgspec.Struct, frozen=True, kw_only=True):
     """The name, version and digest of the Python that ran the sample."""
     isolation: TestIsolation = TestIsolation(isolated=True)
     """How the tests ran; for a reference solution, how they are to run for the samples."""
+    sandbox: str | None = None
+    """The isolation level of the sandboxes."""
+
+    @property
+    def is_isolated(self) -> bool:
+        """True if the sample could not reach its tests. Without a sandbox it always can."""
+        return self.isolation.isolated and self.sandbox != "none"
 
     @property
     def is_final(self) -> bool:
@@ -74,6 +81,7 @@ def read_outcome(line: Mapping[str, Any]) -> SampleResult:
         is_bad_input=line["error_class"] == "bad_input",
         isolation=isolation,
         toolchain=line.get("toolchain"),
+        sandbox=line.get("isolation"),
     )
 
 

@@ -251,7 +251,7 @@ def _start_temporary_server(overrides: Mapping[str, Any]) -> Iterator[Client]:
     with (
         offer_unsafe_option(),
         temporary_server(overrides) as (url, secret),
-        Client(url, secret) as client,
+        connect(url, secret) as client,
     ):
         yield client
 
@@ -492,7 +492,8 @@ def _cancel_and_wait(client: Client, task_id: str) -> None:
 
 def _report(task: Task, files: TaskFiles, description: str) -> int:
     """Return the exit code for a done task. Print its compile error and description, if it has them."""
-    if notice := WEAK_ISOLATION_NOTICES.get(task.isolation or ""):
+    was_announced = isinstance(files, Client) and files.is_unsandboxed  # on connecting
+    if (notice := WEAK_ISOLATION_NOTICES.get(task.isolation or "")) and not was_announced:
         print_error(notice)
     if _has_compile_error(task):
         _print_compiler_output(task, files)
