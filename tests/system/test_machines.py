@@ -121,6 +121,11 @@ def test_root_that_cannot_change_its_uid_gives_programs_no_capabilities(launcher
     assert run(launcher, "run caps.sh").stdout.split() == NO_CAPABILITIES
 
 
+def test_root_that_cannot_mount_for_other_uids_gets_landlock():
+    launcher = [*ADVISED_CONTAINER, "setpriv", "--bounding-set=-setfcap"]
+    assert run(launcher, "run hello.py").stdout == "42\n"
+
+
 # -- only Landlock ---------------------------------------------------------------------------
 
 
@@ -128,6 +133,19 @@ def test_root_that_cannot_change_its_uid_gives_programs_no_capabilities(launcher
 def test_run_accepts_landlock_with_one_line(options):
     result = run(CONTAINER, f"run hello.py {options}")
     assert (result.stdout, result.stderr) == ("42\n", f"accord: {LANDLOCK_NOTICE}\n")
+
+
+def test_landlock_avoids_a_temporary_directory_with_noexec():
+    mount = [
+        "unshare",
+        "--mount",
+        "sh",
+        "-ec",
+        'mount -t tmpfs -o noexec none /mnt; exec "$@"',
+        "sh",
+    ]
+    Path("copy.sh").write_text("cp /bin/true . && ./true")
+    assert run([*mount, *CONTAINER], "run copy.sh", TMPDIR="/mnt").returncode == 0
 
 
 def test_doctor_accepts_landlock_and_ticks_no_weakness():
@@ -159,7 +177,8 @@ def test_a_server_for_others_needs_the_explicit_choice(options):
         Path("data").mkdir()
         token = run([], "token create --user ada --role admin --data data").stdout.strip()
     with serve(CONTAINER, *options) as server, Client(server.url, token) as client:
-        assert "isolation bwrap+poll" in client.explain(client.submit(execute=["true"]).id)
+        task = client.submit(execute=["true"], requires={"isolation": "landlock"})
+        assert "isolation bwrap+poll" in client.explain(task.id)
     with (
         serve(CONTAINER, *options, *find_option(server.stderr)) as server,
         Client(server.url, token) as client,
@@ -229,7 +248,11 @@ def test_a_server_without_a_sandbox_needs_its_token_and_says_so_everywhere():
             assert NO_SANDBOX_NOTICE in response.data.decode()
             assert response.headers["X-Accord-Isolation"] == "none"
         shown = run([], f"show {task.id}", XDG_STATE_HOME=server.state_home)
-        assert NO_SANDBOX_NOTICE in shown.stdout  # the user's own commands find the token
+        assert NO_SANDBOX_NOTICE in shown.stderr  # the user's own commands find the token
+        files = ROOT / "examples/tiny_eval"
+        command = f"eval {files}/problems.jsonl {files}/samples.jsonl --output out.jsonl --json"
+        summary = json.loads(run([], command, XDG_STATE_HOME=server.state_home).stdout)
+        assert (summary["passed"], summary["isolated"]) == (4, 0)
     with (
         serve([]) as later,
         Client(later.url, server.token) as client,
@@ -244,6 +267,10 @@ def test_tokens_cannot_be_turned_off_without_a_sandbox():
 
 
 # -- the fixes -------------------------------------------------------------------------------
+
+
+def test_a_data_directory_that_cannot_be_created_names_the_option():
+    assert "Choose another with --data" in run([], "up", XDG_DATA_HOME="/proc/none").stderr
 
 
 def test_the_advised_sysctl_gives_a_sandbox_with_namespaces():

@@ -16,7 +16,7 @@ from pathlib import Path
 import msgspec
 
 from accord.boot import pidfile
-from accord.boot.errors import AlreadyRunning
+from accord.boot.errors import AlreadyRunning, BootError
 from accord.boot.pidfile import PidFile
 from accord.config import Settings, format_address
 from accord.core.model.errors import Corrupt
@@ -96,7 +96,11 @@ class DataLayout(msgspec.Struct, frozen=True):
         existing = [
             directory for name in _SERVICE_SUBDIRS if (directory := self.root / name).is_dir()
         ]
-        make_private_dir(self.root)
+        try:
+            make_private_dir(self.root)
+        except OSError as error:  # a container's user may have no home directory
+            message = f"{self.root} cannot be created: {error.strerror}."
+            raise BootError(f"{message} Choose another with --data or ACCORD_DATA.") from error
         self._mark_format()
         owner = os.geteuid() or self.root.stat().st_uid
         for directory in (self.run_dir, self.log_dir, *existing):

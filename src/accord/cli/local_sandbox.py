@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import traceback
 from collections.abc import Iterator, Mapping
 from typing import Any
 
@@ -48,6 +49,12 @@ def open_provider(settings: Settings) -> Iterator[tuple[Settings, LinuxSandboxPr
                 raise SandboxError(error.rejected[UNSAFE]) from error
             machine = inspect_host(settings.sandbox, uid)
             raise SandboxRefusal(explain_no_sandbox(machine, error)) from error
+        except OSError as error:  # a seccomp filter may deny any call
+            frames = traceback.extract_tb(error.__traceback__)
+            call = [frame.name for frame in frames if not frame.name.startswith("_")][-1]
+            raise SandboxError(
+                f"This machine cannot run programs, because {call} fails: {error}."
+            ) from error
         yield settings, provider
 
 

@@ -61,9 +61,10 @@ def diagnose(
             ]
     except NoSandbox as error:
         obstacle = explain_no_sandbox(machine, error)
-        return [Diagnosis("sandbox", "error", f"none works. {obstacle.cause}", obstacle.fix)]
-    except SandboxError as error:
-        return [Diagnosis("sandbox", "error", "does not work", error.message)]
+        fix = obstacle.fix or "For programs that you trust: accord run --unsafe-no-sandbox"
+        return [Diagnosis("sandbox", "error", f"none works. {obstacle.cause}", fix)]
+    except (SandboxError, OSError) as error:
+        return [Diagnosis("sandbox", "error", "does not work", str(error))]
 
 
 def _describe_backend(

@@ -16,7 +16,7 @@ from accord.core.model.errors import Unavailable
 from accord.programs.locate import BWRAP, describe_defect, find_program, read_version
 from accord.sandbox.launch.backends import BWRAP_USERNS, LANDLOCK, NoSandbox
 from accord.sandbox.launch.code_bundle import read_source
-from accord.sandbox.uids import can_mount, can_switch_uids, is_host_root
+from accord.sandbox.uids import can_mount, can_stage_paths, can_switch_uids, is_host_root
 
 AUTO_BACKEND_FIX = 'Set sandbox.backend = "auto".'
 _PROBE_TIMEOUT_SECONDS = 60.0
@@ -64,7 +64,7 @@ class HostFacts(msgspec.Struct, frozen=True, kw_only=True):
     is_root: bool = False
     can_mount: bool = False
     is_stuck_as_root: bool = False
-    """True for the host's root if it cannot give programs another uid."""
+    """True for root that lacks what it needs to give sandboxes with namespaces another uid."""
     has_pidfds: bool = True
     has_seccomp_filter: bool = False
     has_bwrap: bool = True
@@ -84,7 +84,7 @@ def inspect_host(settings: SandboxSettings, first_uid: int) -> HostFacts:
         container_engine=_detect_container_engine(),
         is_root=os.geteuid() == 0,
         can_mount=can_mount(),
-        is_stuck_as_root=is_host_root() and not can_switch_uids(first_uid),
+        is_stuck_as_root=not can_stage_paths() if can_switch_uids(first_uid) else is_host_root(),
         has_pidfds=syscalls.has_pidfds(),
         has_seccomp_filter=b"\nSeccomp:\t2" in Path("/proc/self/status").read_bytes(),
         has_bwrap=_has_bwrap(settings.bwrap),
@@ -132,9 +132,9 @@ def find_namespace_obstacle(machine: HostFacts, bwrap_error: str) -> Obstacle:
     if not machine.has_pidfds:
         return Obstacle("The kernel lacks pidfd_open, as gVisor and Linux before 5.3 do.")
     if machine.is_stuck_as_root:
-        fix = _FIX_BY_ENGINE["Docker"].replace("…", "--user 1000 …")
+        fix = _FIX_BY_ENGINE["Docker"].replace("…", "--user 1000 -e HOME=/tmp …")
         return Obstacle(
-            "Root cannot give programs another uid here.",
+            "Root lacks the capabilities or the uids to set up sandboxes for other users.",
             fix if machine.container_engine == "Docker" else "Run Accord as an ordinary user.",
         )
     if machine.failing_namespace_step:

@@ -46,6 +46,7 @@ class Capability(enum.IntEnum):
     SYS_PTRACE = 19
     SYS_ADMIN = 21
     SYS_NICE = 23
+    SETFCAP = 31
 
 
 def has_capabilities(*capabilities: Capability) -> bool:
@@ -78,6 +79,14 @@ def can_switch_uids(first_uid: int, count: int = UIDS_PER_EXECUTOR) -> bool:
         Capability.SETGID,
         Capability.SETUID,
     ) and all(_is_mapped(kind, first_uid, count) for kind in ("uid", "gid"))
+
+
+def can_stage_paths() -> bool:
+    """Return whether root can mount private paths for other uids, if need be in a user namespace.
+
+    Mapping uid 0 into a user namespace takes SETFCAP.
+    """
+    return can_mount() or has_capabilities(Capability.SETFCAP)
 
 
 def _is_mapped(kind: str, first_id: int, count: int) -> bool:

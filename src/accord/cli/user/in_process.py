@@ -130,6 +130,11 @@ def open_temporary_provider(
     overrides: Mapping[str, Any] = MappingProxyType({}),
 ) -> Iterator[tuple[Settings, SandboxProvider]]:
     """Like ``open_provider``, with the settings of the environment and a temporary data directory."""
+    try:
+        tempfile.gettempdir()
+    except FileNotFoundError as error:
+        message = "There is no writable directory for temporary files. Set TMPDIR to one."
+        raise CliError(message, EXIT_UNAVAILABLE) from error
     with tempfile.TemporaryDirectory(prefix="accord-", ignore_cleanup_errors=True) as name:
         Path(name, "executor").mkdir()
         with open_provider(merge_settings(None, Path(name), overrides, ACCEPT_LANDLOCK)) as opened:

@@ -16,7 +16,7 @@ from accord.ports.sandbox import Mount
 from accord.sandbox.launch.bwrap import BwrapLauncher, Spawner, StartedSandbox, find_bwrap
 from accord.sandbox.launch.landlock import LandlockLauncher
 from accord.sandbox.launch.mounts import BwrapFeatures
-from accord.sandbox.uids import can_mount, is_host_root
+from accord.sandbox.uids import can_mount, can_stage_paths, is_host_root
 
 BWRAP_USERNS = "bwrap"
 BWRAP_ROOT = "bwrap-root"
@@ -114,6 +114,8 @@ class BackendSelector:
         if is_host_root() and not self._spawner.switches_uids:
             # The kernel would not limit the processes of such a sandbox.
             raise SandboxError("Root cannot change to another uid here.")
+        if self._spawner.switches_uids and not can_stage_paths():
+            raise SandboxError("Root has neither of the capabilities SETFCAP and SYS_ADMIN.")
         launcher = BwrapLauncher(
             find_bwrap(self._settings.bwrap),
             self._spawner,

@@ -547,7 +547,9 @@ def wait_for_init(
         output = _read_stderr(stderr)
         os.close(stderr)
         os.close(child.pidfd)
-        raise SandboxError(f"The sandbox did not start: {output or error}.") from error
+        # Of a traceback, only the last line is the cause.
+        cause = output.rpartition("\n")[2] if "Traceback" in output else output
+        raise SandboxError(f"The sandbox did not start: {cause or error}.") from error
     return StartedSandbox(
         connection=connection,
         pidfd=pidfd,

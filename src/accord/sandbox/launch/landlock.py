@@ -41,6 +41,7 @@ MIN_LANDLOCK_VERSION = REFER_VERSION
 _SANDBOX_DIR_PREFIX = "accord-sandbox-"
 _REMAPPED_PREFIXES = ("/box/", "/tmp/")  # noqa: S108 - paths in the sandbox
 _RUNTIME_COPY_PARENT = "/var/tmp"  # noqa: S108 - the owner of the copy is checked
+_ST_NOEXEC = 8
 _STICKY_WORLD_WRITABLE = stat.S_ISVTX | stat.S_IWOTH
 _ALLOWED_DEVICES = ("null", "zero", "full", "random", "urandom")
 _ALLOWED_PROC_ENTRIES = (
@@ -241,11 +242,13 @@ def _find_scratch_dir(setting: str, *, must_be_shared: bool) -> str:
     """Return the parent of the sandbox directories: the setting, else a usable temporary directory."""
     candidates = [setting] if setting else [tempfile.gettempdir(), "/var/tmp", "/dev/shm"]  # noqa: S108
     for path in map(os.path.realpath, candidates):
-        if os.access(path, os.W_OK) and (not must_be_shared or _is_shared_temp_dir(path)):
+        is_usable = os.access(path, os.W_OK) and not os.statvfs(path).f_flag & _ST_NOEXEC
+        if is_usable and (not must_be_shared or _is_shared_temp_dir(path)):
             return path
+    mode = ", has the mode 1777" if must_be_shared else ""
     raise SandboxError(
-        f"Sandboxes cannot use {' or '.join(candidates)}, because not every user can create "
-        "directories there. Set TMPDIR to another directory, or change its mode: chmod 1777."
+        f"Sandboxes cannot use {' or '.join(candidates)}. Set TMPDIR to a directory that is "
+        f"writable{mode} and is not mounted with noexec."
     )
 
 
