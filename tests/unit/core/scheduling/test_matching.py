@@ -330,7 +330,7 @@ def test_volunteer_executor_gets_only_public_tasks() -> None:
         ("bwrap+poll", "bwrap+cgv1", False),
         ("bwrap+poll", "", True),
         ("none", "", False),
-        ("none", "none", True),
+        ("none", "none", False),  # a task cannot ask for less than the server
     ],
 )
 def test_weaker_isolation_than_required_does_not_match(
