@@ -298,7 +298,6 @@ print(len(received))
 
 
 def test_a_killed_child_does_not_interrupt_the_next_signal(sandbox):
-    """Python's handlers lack SA_RESTART, as do those of dash."""
     program = """
 signal.signal(signal.SIGCHLD, lambda *_: None)
 for _ in range(10):
@@ -317,6 +316,29 @@ sleep 100 & kill $!; wait $!; echo $?
 python3 -c 'import subprocess; p = subprocess.Popen(["sleep", "100"]); p.kill(); print(p.wait())'
 """
     assert bash(sandbox, script).out.split() == [b"124", b"143", b"-9"]
+
+
+def test_the_exit_of_a_child_does_not_interrupt_a_fork(sandbox):
+    """The handler of dash lacks SA_RESTART."""
+    script = "for i in $(seq 100); do echo a | cat | cat | cat >/dev/null; done; echo done"
+    assert bash(sandbox, f"sh -c '{script}'").out == b"done\n"
+
+
+def test_only_handlers_of_sigchld_are_made_to_restart_calls(sandbox):
+    program = """
+def restarts(signum):
+    action = ctypes.create_string_buffer(32)
+    syscall("rt_sigaction", signum, 0, action, 8)
+    return bool(struct.unpack("4Q", action)[1] & 0x10000000)
+for signum in (signal.SIGCHLD, signal.SIGALRM):
+    signal.signal(signum, lambda *_: None)
+    print(restarts(signum))
+for address in (1, -1):
+    attempt(lambda: syscall("rt_sigaction", signal.SIGCHLD, address, 0, 8))
+libc.prctl(4, 0, 0, 0, 0)  # PR_SET_DUMPABLE: the monitor can no longer open our memory
+attempt(lambda: signal.signal(signal.SIGCHLD, lambda *_: None))
+"""
+    assert run(sandbox, program) == ["True", "False", "EFAULT", "EFAULT", "ok"]
 
 
 # -- killing a sandbox -----------------------------------------------------------------------

@@ -9,6 +9,7 @@ import errno
 import fcntl
 import os
 import platform
+import signal
 import socket
 import struct
 import subprocess
@@ -233,7 +234,17 @@ def test_without_namespaces_shared_resources_are_rejected(machine):
 def test_supervisor_is_notified_of_supervised_syscalls_only(version, machine):
     program = seccomp.build_landlock_filter(machine, version)
     notified = {n for n in range(470) if run_filter(program, machine.audit_arch, n) == USER_NOTIFY}
-    assert notified == set(numbers_of(machine, list_supervised_calls(version)))
+    calls = set(list_supervised_calls(version)) - {"rt_sigaction"}
+    assert notified == set(numbers_of(machine, calls))
+
+
+def test_supervisor_is_notified_only_of_new_actions_for_sigchld(machine):
+    program = seccomp.build_landlock_filter(machine, 6)
+    sigaction = (program, machine.audit_arch, machine.numbers["rt_sigaction"])
+    assert run_filter(*sigaction, signal.SIGCHLD, 1) == USER_NOTIFY
+    assert run_filter(*sigaction, signal.SIGCHLD, 1 << 32) == USER_NOTIFY
+    assert run_filter(*sigaction, signal.SIGCHLD, 0) == ALLOW
+    assert run_filter(*sigaction, signal.SIGALRM, 1) == ALLOW
 
 
 # -- frames ----------------------------------------------------------------------------------

@@ -5,6 +5,9 @@ kernel therefore passes those calls to the sandbox's monitor, a trusted process 
 itself, and only on the sandbox's files. The monitor also enforces the process limit, because the kernel
 counts processes per uid across all sandboxes.
 
+A signal interrupts a supervised call until the monitor has received it. The monitor therefore makes
+handlers of SIGCHLD restart such calls.
+
 With older versions of Landlock, the monitor also truncates files and sends signals for programs.
 """
 
@@ -32,6 +35,7 @@ from accord.syscall_numbers import SYSCALL_NUMBERS
 
 _IOCTL_NOTIF_RECV = 0xC050_2100
 _IOCTL_NOTIF_SEND = 0xC018_2101
+_IOCTL_NOTIF_ID_VALID = 0x4008_2102
 _SECCOMP_NOTIF = struct.Struct("=QIIiIQ6Q")
 _SECCOMP_NOTIF_RESP = struct.Struct("=QqiI")
 _NOTIF_FLAG_CONTINUE = 1
@@ -42,6 +46,9 @@ _AT_FDCWD = -100
 _AT_SYMLINK_NOFOLLOW = 0x100
 _PATH_MAX = 4096
 _TIMESPEC_PAIR_BYTES = 32
+_SIGACTION_HEAD = struct.Struct("=QQ")
+"""The handler and the flags in the kernel's struct sigaction."""
+_SA_RESTART = 0x1000_0000
 RLIMIT_SANDBOX_PROCESSES = 10
 """RLIMIT_LOCKS, which the kernel no longer uses, repurposed to carry the sandbox's process limit."""
 _FORK_CALLS = ("clone", "fork", "vfork")
@@ -50,8 +57,11 @@ _METADATA_CALLS = ("chmod", "fchmod", "fchmodat", "fchmodat2", "utimensat")
 
 
 def list_supervised_calls(landlock_version: int) -> list[str]:
-    """Return the calls that the supervisor must handle with this version of Landlock."""
-    calls = [*_METADATA_CALLS, *_FORK_CALLS]
+    """Return the calls that the supervisor must handle with this version of Landlock.
+
+    The filter passes on some of them only with certain arguments.
+    """
+    calls = [*_METADATA_CALLS, *_FORK_CALLS, "rt_sigaction"]
     if landlock_version < TRUNCATE_VERSION:
         calls.append("truncate")
     if landlock_version < SCOPE_VERSION:
@@ -82,7 +92,7 @@ class CallSupervisor:
         error = 0
         flags = 0
         try:
-            flags = self._handle_call(self._calls[call], pid, arguments)
+            flags = self._handle_call(notification_id, self._calls[call], pid, arguments)
         except OSError as failure:
             error = failure.errno or errno.EPERM
         except Exception:  # noqa: BLE001 - e.g. a huge address; a program must not crash us
@@ -117,13 +127,16 @@ class CallSupervisor:
             self._forks_remaining -= 1
         return _NOTIF_FLAG_CONTINUE
 
-    def _handle_call(self, call: str, pid: int, arguments: list[int]) -> int:
+    def _handle_call(self, notification_id: int, call: str, pid: int, arguments: list[int]) -> int:
         """Perform or admit a call, and return the response flags. Raises OSError to make it fail."""
         if call in _FORK_CALLS:
             return self._admit_fork(pid)
         if pid == self._init_pid:
             # The init's calls are not checked: it follows no symlinks, and only root could read its
             # memory.
+            return _NOTIF_FLAG_CONTINUE
+        if call == "rt_sigaction":
+            self._add_restart_flag(notification_id, pid, arguments[1])
             return _NOTIF_FLAG_CONTINUE
         if call in SIGNAL_CALLS:
             return self._handle_signal(call, pid, arguments)
@@ -150,6 +163,26 @@ class CallSupervisor:
         finally:
             os.close(fd)
         return 0
+
+    def _add_restart_flag(self, notification_id: int, pid: int, action_address: int) -> None:
+        """Add SA_RESTART to the action that the caller is about to set for SIGCHLD, if that is possible.
+
+        Otherwise the exit of one child can make the next fork fail with EINTR. Linux itself never does
+        that, so programs such as dash do not retry. C libraries pass a temporary copy of the action.
+        """
+        try:
+            with open(f"/proc/{pid}/mem", "r+b", buffering=0) as memory:  # noqa: PTH123 - pathlib is slow to import
+                # If the caller is still waiting, its pid has not passed to another process.
+                fcntl.ioctl(
+                    self.listener, _IOCTL_NOTIF_ID_VALID, struct.pack("=Q", notification_id)
+                )
+                head = os.pread(memory.fileno(), _SIGACTION_HEAD.size, action_address)
+                handler, flags = _SIGACTION_HEAD.unpack(head)
+                if handler not in (_signal.SIG_DFL, _signal.SIG_IGN) and not flags & _SA_RESTART:
+                    head = _SIGACTION_HEAD.pack(handler, flags | _SA_RESTART)
+                    os.pwrite(memory.fileno(), head, action_address)
+        except (OSError, OverflowError, struct.error):
+            return  # the caller is not dumpable, or the kernel will reject the address
 
     def _handle_signal(self, call: str, pid: int, arguments: list[int]) -> int:
         """Send or admit a signal, and return the response flags. Raises OSError."""

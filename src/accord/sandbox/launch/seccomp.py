@@ -8,6 +8,7 @@ from __future__ import annotations
 import errno
 import functools
 import os
+import signal
 import struct
 from collections.abc import Mapping
 
@@ -32,6 +33,8 @@ _OFFSET_ARG2 = 32
 _OFFSET_ARG3 = 40
 _OFFSET_ARG5 = 56
 """Offsets in struct seccomp_data; the low words of arguments on little-endian machines."""
+_HIGH_WORD = 4
+"""The offset of an argument's high word from its low word."""
 _RET_KILL_PROCESS = 0x8000_0000
 _RET_ERRNO = 0x0005_0000
 _RET_USER_NOTIF = 0x7FC0_0000
@@ -323,6 +326,7 @@ def build_landlock_filter(arch: Architecture, landlock_version: int) -> bytes:
     """
     labels = dict.fromkeys(list_supervised_calls(landlock_version), "notify")
     labels["seccomp"] = "seccomp"
+    labels["rt_sigaction"] = "sigaction"
     if landlock_version < SCOPE_VERSION:
         check = "truncation" if landlock_version < TRUNCATE_VERSION else "access_mode"
         labels |= {
@@ -360,6 +364,14 @@ def _emit_landlock_checks(asm: _Assembler) -> None:
     asm.label("seccomp")
     asm.load(_OFFSET_ARG1)
     asm.jump(_BPF_JSET, _SECCOMP_FILTER_FLAG_NEW_LISTENER, "eperm")
+    asm.ret(_RET_ALLOW)
+    asm.label("sigaction")  # only calls that set the action of SIGCHLD
+    asm.load(_OFFSET_ARG0)
+    asm.jump_unless_equal(signal.SIGCHLD, "allow")
+    asm.load(_OFFSET_ARG1)
+    asm.jump_unless_equal(0, "notify")
+    asm.load(_OFFSET_ARG1 + _HIGH_WORD)
+    asm.jump_unless_equal(0, "notify")
     asm.ret(_RET_ALLOW)
     for call, flags_offset in (("open", _OFFSET_ARG1), ("openat", _OFFSET_ARG2)):
         # Landlock checks only the right to read, but the kernel truncates the file.
