@@ -8,5 +8,7 @@ CLOCK_BOOTTIME = 7
 F_SETPIPE_SZ = 1031
 F_GETPIPE_SZ = 1032
 O_PATH = 0o1000_0000
+O_TMPFILE_BIT = 0o2000_0000
+"""O_TMPFILE is this bit together with O_DIRECTORY, whose value depends on the architecture."""
 SEEK_DATA = 3
 SEEK_HOLE = 4

@@ -57,8 +57,7 @@ SKIP_UNDER_LANDLOCK = {
     "test_host_files_are_not_visible": "Landlock hides the contents of files, not their existence",
     "test_the_network_is_off_but_the_loopback_is_on": "there is no network namespace, so no socket either",
     "test_dangerous_syscalls_are_rejected": "the filter refuses more, see test_sandbox_parts",
-    "test_dev_shm_files_count_as_memory": "there is no /dev/shm",
-    "test_dev_shm_size_is_limited": "there is no /dev/shm",
+    "test_dev_shm_files_count_as_memory": "they may be on a disk, where a cgroup sees only a cache",
     "test_deeply_nested_directories_are_skipped": "directories nested this deep count as a full disk",
 }
 """Tests that do not apply to a sandbox without namespaces, with the reason."""
@@ -479,8 +478,11 @@ def test_dev_shm_files_count_as_memory(provider):
 
 
 def test_dev_shm_size_is_limited(sandbox):
-    ran = bash(sandbox, "head -c 60000000 /dev/zero > /dev/shm/x; echo $?")
-    assert ran.out == b"1\n"
+    write = "dd if=/dev/zero oflag=nofollow bs=1M count=10"  # opens the file as shm_open does
+    script = f"{write} of=/dev/shm/x && {write} of=/dev/shm/y && sleep 5; echo $?"
+    outcome = bash(sandbox, script)
+    # Without a file system of its own, the sandbox is killed instead.
+    assert outcome.out == b"1\n" or outcome.ran.limit == "disk", outcome
 
 
 # -- leftovers for the next command ----------------------------------------------------------

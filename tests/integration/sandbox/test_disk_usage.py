@@ -47,7 +47,8 @@ def work(tmp_path):
 
 
 def measure_usage(program, work):
-    (usage,) = WalkingDiskMeter(program.ppid(), MIB, in_memory=False).measure([work], fresh=True)
+    meter = WalkingDiskMeter(program.ppid(), MIB, in_memory=False)
+    usage, _, _ = meter.measure([work] * 3, fresh=True)
     return usage
 
 

@@ -417,6 +417,7 @@ TRUNCATION_ATTACKS = {
     "open with mode 3": "syscall('open', PATH, 3 | os.O_TRUNC)",
     "openat to read": "syscall('openat', -100, PATH, os.O_RDONLY | os.O_TRUNC)",
     "openat with mode 3": "syscall('openat', -100, PATH, 3 | os.O_TRUNC)",
+    "openat like shm_open": "syscall('openat', -100, PATH, os.O_NOFOLLOW | os.O_TRUNC)",
     "openat2": "syscall('openat2', -100, PATH, struct.pack('QQQ', os.O_TRUNC, 0, 0), 24)",
 }
 
@@ -485,6 +486,117 @@ attempt(lambda: fcntl.fcntl(fd, fcntl.F_SETFL, os.O_NONBLOCK))
     with open_with_mount(provider, host_dir / "terminal") as sandbox:
         assert run(sandbox, program) == [*expected, "ok"]
     assert run_outside(program) == ["ok"] * 4
+
+
+# -- shared memory and temporary files -------------------------------------------------------
+
+SHM_PRELUDE = """
+SHM = os.path.realpath("../shm")
+def shm_open(name, flags=os.O_RDWR | os.O_CREAT, mode=0o600):
+    return os.open("/dev/shm/" + name, flags | os.O_NOFOLLOW, mode)
+"""
+
+
+@pytest.mark.parametrize("method", ["fork", "spawn"])
+def test_multiprocessing_works(method, sandbox):
+    program = f"""
+import concurrent.futures, multiprocessing
+from multiprocessing.shared_memory import SharedMemory
+if __name__ == "__main__":
+    context = multiprocessing.get_context({method!r})
+    with concurrent.futures.ProcessPoolExecutor(1, context) as pool:
+        print(*pool.map(abs, [-1, 2]), context.Value("i", 3).value)
+    first = SharedMemory(create=True, size=1)
+    first.buf[0] = 4
+    second = SharedMemory(first.name)
+    print(second.buf[0])
+    first.unlink()
+    attempt(lambda: SharedMemory(first.name))
+"""
+    assert run(sandbox, program) == ["1", "2", "3", "4", "ENOENT"]
+
+
+def test_tmpfile_returns_a_nameless_file_of_the_sandbox(sandbox):
+    program = """
+libc.tmpfile.restype = ctypes.c_void_p
+fd = libc.fileno(ctypes.c_void_p(libc.tmpfile()))
+tmp = os.path.realpath("../tmp")
+print(os.write(fd, b"abc"), os.readlink(f"/proc/self/fd/{fd}").startswith(tmp), os.listdir(tmp))
+attempt(lambda: os.open("/tmp/x", os.O_RDWR | os.O_CREAT | os.O_EXCL))
+"""
+    assert run(sandbox, program) == ["3", "True", "[]", "EACCES"]
+
+
+def test_shared_memory_behaves_like_a_file_of_the_program(sandbox):
+    program = f"""
+import resource
+os.umask(0o007)
+fd = shm_open("a", mode=0o4666)
+print(oct(os.fstat(fd).st_mode), os.get_blocking(fd), os.get_inheritable(fd), *os.listdir(SHM))
+print(os.get_inheritable(libc.open(b"/dev/shm/a", os.O_NOFOLLOW)))
+attempt(lambda: os.ftruncate(fd, {2 * MIB}))
+attempt(lambda: os.write(shm_open("a", os.O_RDONLY), b"x"))
+attempt(lambda: shm_open("a", os.O_RDWR | os.O_CREAT | os.O_EXCL))
+resource.setrlimit(resource.RLIMIT_NOFILE, (3, 3))
+attempt(lambda: shm_open("a"))
+"""
+    expected = ["0o100660", "True", "False", "a", "True", "EFBIG", "EBADF", "EEXIST", "EMFILE"]
+    assert run(sandbox, SHM_PRELUDE + program, file=MIB) == expected
+
+
+def test_shared_memory_is_wiped(sandbox):
+    run(sandbox, SHM_PRELUDE + "shm_open('a')")
+    assert sandbox._running.wipe()
+    assert run(sandbox, SHM_PRELUDE + "attempt(lambda: shm_open('a', os.O_RDWR))") == ["ENOENT"]
+
+
+def test_the_shared_memory_of_the_host_is_out_of_reach(sandbox):
+    with tempfile.NamedTemporaryFile(dir="/dev/shm") as file:
+        os.chown(file.name, SANDBOX_UID, -1)
+        program = f"""
+attempt(lambda: os.open({file.name!r}, os.O_RDWR | os.O_NOFOLLOW))
+attempt(lambda: os.open({file.name!r}, os.O_RDWR))
+attempt(lambda: os.unlink({file.name!r}))
+"""
+        assert run(sandbox, program) == ["ENOENT", "EACCES", "ENOENT"]
+
+
+SHM_ATTACKS = {
+    "symbolic link": "os.symlink(PATH, SHM + '/a'); os.open('/dev/shm/a', os.O_NOFOLLOW)",
+    "link to a directory": "os.symlink(os.path.dirname(PATH), SHM + '/a'); shm_open('a/file')",
+    "hard link": "os.link(PATH, '/dev/shm/a')",
+    "hard link through a symbolic link": (
+        "os.symlink(PATH, SHM + '/a'); os.link('/dev/shm/a', '/dev/shm/b'); shm_open('b')"
+    ),
+    "absolute name": "shm_open(PATH)",
+    "parent directories": "shm_open('../' * 20 + PATH)",
+    "unlink in parent directories": "os.unlink('/dev/shm/' + '../' * 20 + PATH)",
+    "FIFO": "os.mkfifo(SHM + '/a'); shm_open('a', os.O_RDONLY)",
+    "directory": "os.mkdir(SHM + '/a'); shm_open('a', os.O_RDONLY)",
+    "parent directory": "shm_open('..', os.O_RDONLY)",
+}
+
+
+@pytest.mark.parametrize("name", SHM_ATTACKS)
+def test_the_monitor_opens_only_regular_files_in_shared_memory(name, sandbox, host_dir):
+    file = host_dir / "file"
+    program = f"PATH = {str(file)!r}\ndef attack(): {SHM_ATTACKS[name]}\nattempt(attack)"
+    assert run(sandbox, SHM_PRELUDE + program) in (["EACCES"], ["ELOOP"], ["ENOENT"], ["EXDEV"])
+    assert file.stat().st_nlink == 1
+
+
+def test_other_paths_work_even_if_the_monitor_cannot_read_them(sandbox):
+    program = """
+for address in (1, -1):
+    attempt(lambda: syscall("unlinkat", -100, address, 0))
+for is_dumpable in (1, 0):
+    libc.prctl(4, is_dumpable, 0, 0, 0)  # PR_SET_DUMPABLE
+    os.open("a", os.O_RDWR | os.O_CREAT | os.O_EXCL)
+    os.link("a", "b")
+    os.unlink("a")
+    attempt(lambda: os.unlink("b"))
+"""
+    assert run(sandbox, program) == ["EFAULT", "EFAULT", "ok", "ok"]
 
 
 # -- sockets ---------------------------------------------------------------------------------

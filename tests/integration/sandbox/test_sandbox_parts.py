@@ -28,6 +28,7 @@ from accord.config import SandboxSettings
 from accord.core.model.errors import SandboxError
 from accord.core.model.globs import compile_globs
 from accord.core.model.limits import MIB, Limits
+from accord.linux_constants import O_TMPFILE_BIT
 from accord.ports.sandbox import Command
 from accord.sandbox.accounting import disk as disk_usage
 from accord.sandbox.accounting.copy_up import CopyUpMonitor
@@ -234,8 +235,36 @@ def test_without_namespaces_shared_resources_are_rejected(machine):
 def test_supervisor_is_notified_of_supervised_syscalls_only(version, machine):
     program = seccomp.build_landlock_filter(machine, version)
     notified = {n for n in range(470) if run_filter(program, machine.audit_arch, n) == USER_NOTIFY}
-    calls = set(list_supervised_calls(version)) - {"rt_sigaction"}
+    calls = set(list_supervised_calls(version)) - {
+        "rt_sigaction",
+        "open",
+        "openat",
+        "linkat",
+        "unlinkat",
+    }
     assert notified == set(numbers_of(machine, calls))
+
+
+@pytest.mark.parametrize("version", [2, 4, 6])
+def test_supervisor_is_not_notified_of_ordinary_file_calls(version, machine):
+    program = seccomp.build_landlock_filter(machine, version)
+    cwd = -100
+
+    def notifies(call, *args):
+        return run_filter(program, machine.audit_arch, machine.numbers[call], *args) == USER_NOTIFY
+
+    assert notifies("openat", cwd, 1, machine.o_nofollow)
+    assert notifies("openat", cwd, 1, os.O_RDWR | os.O_CREAT | os.O_EXCL)
+    assert notifies("openat", cwd, 1, os.O_RDWR | O_TMPFILE_BIT | machine.o_directory)
+    assert notifies("linkat", cwd, 1, cwd, 1, 0)
+    assert notifies("unlinkat", cwd, 1, 0)
+    assert not notifies("openat", cwd, 1, os.O_RDONLY)
+    assert not notifies("openat", cwd, 1, os.O_RDWR | os.O_CREAT | os.O_TRUNC)
+    assert not notifies("openat", cwd, 1, os.O_WRONLY | os.O_CREAT | os.O_EXCL)
+    assert not notifies("openat", cwd, 1, machine.o_nofollow | machine.o_directory)
+    assert not notifies("openat", 3, 1, machine.o_nofollow)
+    assert not notifies("unlinkat", 3, 1, 0)
+    assert not notifies("unlinkat", cwd, 1, 0x200)  # AT_REMOVEDIR
 
 
 def test_supervisor_is_notified_only_of_new_actions_for_sigchld(machine):
@@ -618,8 +647,8 @@ def test_directories_locked_during_a_scan_are_rescanned(tmp_path, monkeypatch):
 
     monkeypatch.setattr(disk_usage, "_walk", racing)
     try:
-        assert disk.measure([root], fresh=True)[0].file_count == 1
+        assert disk.measure([root] * 3, fresh=True)[0].file_count == 1
         errors += [PermissionError()] * 1000
-        assert disk.is_over_limit([root]), "nobody hides files by being quick"
+        assert disk.is_over_limit([root] * 3), "nobody hides files by being quick"
     finally:
         os.close(root)

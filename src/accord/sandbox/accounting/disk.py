@@ -92,7 +92,7 @@ class WalkingDiskMeter(DiskMeter):
         started_at = time.monotonic()  # noqa: TID251 - times the walk itself
         if fresh or started_at >= self._next_walk_at or not self._cached_usage:
             try:
-                work, *others = (
+                work, tmp, shm = (
                     _measure_tree(root, self._max_bytes, unlock=False) for root in roots
                 )
             except PermissionError:
@@ -100,14 +100,16 @@ class WalkingDiskMeter(DiskMeter):
                 # which a running program could observe, or overwrite with its own.
                 with pause_descendants(self._init_pid):
                     started_at = time.monotonic()  # noqa: TID251 - stalling must not delay the next count
-                    work, *others = (_measure_locked_tree(root, self._max_bytes) for root in roots)
+                    work, tmp, shm = (_measure_locked_tree(root, self._max_bytes) for root in roots)
             unlinked_bytes = sum(
                 _unlinked_open_files(self._init_pid, os.fstat(roots[0]).st_dev).values()
             )
-            self._cached_usage = [
-                DiskUsage(work.used_bytes + unlinked_bytes, work.file_count, work.full),
-                *others,
-            ]
+            used_bytes = work.used_bytes + unlinked_bytes
+            # /dev/shm may hold as much as the other two. No file system of its own enforces that here.
+            if shm.used_bytes > self._max_bytes:
+                used_bytes += shm.used_bytes
+            work = DiskUsage(used_bytes, work.file_count, work.full or shm.full)
+            self._cached_usage = [work, tmp, shm]
             now = time.monotonic()  # noqa: TID251
             self._next_walk_at = now + (now - started_at) * _WALK_BACKOFF_FACTOR
         return self._cached_usage

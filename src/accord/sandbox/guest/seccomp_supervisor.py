@@ -3,7 +3,8 @@
 Landlock does not stop a program from changing the mode or times of any file that its uid owns. The
 kernel therefore passes those calls to the sandbox's monitor, a trusted process which performs them
 itself, and only on the sandbox's files. The monitor also enforces the process limit, because the kernel
-counts processes per uid across all sandboxes.
+counts processes per uid across all sandboxes. It redirects some calls on /dev/shm and /tmp as well
+(see shared_memory.py).
 
 A signal interrupts a supervised call until the monitor has received it. The monitor therefore makes
 handlers of SIGCHLD restart such calls.
@@ -25,6 +26,7 @@ from accord.linux_constants import O_PATH
 from accord.sandbox.guest.landlock_versions import SCOPE_VERSION, TRUNCATE_VERSION
 from accord.sandbox.guest.process_signals import signal_descendant
 from accord.sandbox.guest.process_tree import descendants
+from accord.sandbox.guest.shared_memory import SharedMemoryFiles, parse_shm_name
 from accord.sandbox.guest.signal_relay import (
     SIGINFO_BYTES,
     SIGNAL_CALLS,
@@ -36,10 +38,12 @@ from accord.syscall_numbers import SYSCALL_NUMBERS
 _IOCTL_NOTIF_RECV = 0xC050_2100
 _IOCTL_NOTIF_SEND = 0xC018_2101
 _IOCTL_NOTIF_ID_VALID = 0x4008_2102
+_IOCTL_NOTIF_ADDFD = 0x4018_2103
 _SECCOMP_NOTIF = struct.Struct("=QIIiIQ6Q")
 _SECCOMP_NOTIF_RESP = struct.Struct("=QqiI")
+_SECCOMP_NOTIF_ADDFD = struct.Struct("=QIIII")
 _NOTIF_FLAG_CONTINUE = 1
-"""Lets the kernel run the call. Safe only if the decision ignores pointer arguments, whose targets a
+"""Lets the kernel run the call. Safe only if no permission depends on pointer arguments, whose targets a
 program can change after the check.
 """
 _AT_FDCWD = -100
@@ -54,6 +58,7 @@ RLIMIT_SANDBOX_PROCESSES = 10
 _FORK_CALLS = ("clone", "fork", "vfork")
 _METADATA_CALLS = ("chmod", "fchmod", "fchmodat", "fchmodat2", "utimensat")
 """The main filter denies the older calls that set file times."""
+_SHARED_MEMORY_CALLS = ("open", "openat", "link", "linkat", "unlink", "unlinkat")
 
 
 def list_supervised_calls(landlock_version: int) -> list[str]:
@@ -61,7 +66,7 @@ def list_supervised_calls(landlock_version: int) -> list[str]:
 
     The filter passes on some of them only with certain arguments.
     """
-    calls = [*_METADATA_CALLS, *_FORK_CALLS, "rt_sigaction"]
+    calls = [*_METADATA_CALLS, *_FORK_CALLS, *_SHARED_MEMORY_CALLS, "rt_sigaction"]
     if landlock_version < TRUNCATE_VERSION:
         calls.append("truncate")
     if landlock_version < SCOPE_VERSION:
@@ -79,6 +84,7 @@ class CallSupervisor:
         self._forks_remaining = 0
         """How many forks can be allowed before the next recount. Counting on every fork would be too slow."""
         self._path_prefix = sandbox_dir + b"/"
+        self._shared_memory = SharedMemoryFiles(sandbox_dir)
         self._calls = {number: name for name, number in SYSCALL_NUMBERS.items()}
         self._libc = ctypes.CDLL(None, use_errno=True)
 
@@ -88,11 +94,18 @@ class CallSupervisor:
             fcntl.ioctl(self.listener, _IOCTL_NOTIF_RECV, notification)
         except OSError:  # the caller has been killed
             return
-        notification_id, pid, _, call, _, _, *arguments = _SECCOMP_NOTIF.unpack(notification)
+        notification_id, pid, _, number, _, _, *arguments = _SECCOMP_NOTIF.unpack(notification)
+        value = 0
         error = 0
         flags = 0
         try:
-            flags = self._handle_call(notification_id, self._calls[call], pid, arguments)
+            call = self._calls[number]
+            if call in _SHARED_MEMORY_CALLS:
+                result = self._redirect_call(notification_id, call, pid, arguments)
+                value = result or 0
+                flags = _NOTIF_FLAG_CONTINUE if result is None else 0
+            else:
+                flags = self._handle_call(notification_id, call, pid, arguments)
         except OSError as failure:
             error = failure.errno or errno.EPERM
         except Exception:  # noqa: BLE001 - e.g. a huge address; a program must not crash us
@@ -101,10 +114,57 @@ class CallSupervisor:
             fcntl.ioctl(
                 self.listener,
                 _IOCTL_NOTIF_SEND,
-                _SECCOMP_NOTIF_RESP.pack(notification_id, 0, -error, flags),
+                _SECCOMP_NOTIF_RESP.pack(notification_id, value, -error, flags),
             )
         except OSError:
             return
+
+    def _require_waiting(self, notification_id: int) -> None:
+        """Raise OSError unless the caller is still waiting, so that its pid cannot have been reused."""
+        fcntl.ioctl(self.listener, _IOCTL_NOTIF_ID_VALID, struct.pack("=Q", notification_id))
+
+    def _redirect_call(
+        self, notification_id: int, call: str, pid: int, arguments: list[int]
+    ) -> int | None:
+        """Perform a call on /dev/shm or /tmp in the sandbox's own directory, and return its result.
+
+        Return None for any other path. The kernel may run such a call even though the program can still
+        change the path, because Landlock checks it. Raises OSError to make the call fail.
+        """
+        if call in ("openat", "unlinkat"):  # the filter passes on only those with AT_FDCWD
+            arguments = arguments[1:]
+        elif call == "linkat":
+            arguments = [arguments[1], arguments[3]]
+        addresses = arguments[:2] if call in ("link", "linkat") else arguments[:1]
+        try:
+            paths = [_read_process_path(pid, address) for address in addresses]
+            self._require_waiting(notification_id)
+        except (OSError, OverflowError):
+            return None  # the caller is not dumpable, or the kernel will reject the address
+        if call in ("open", "openat"):
+            return self._redirect_open(notification_id, pid, paths[0], *arguments[1:3])
+        names = [name for name in map(parse_shm_name, paths) if name is not None]
+        if len(names) != len(paths):
+            return None
+        if call in ("link", "linkat"):
+            self._shared_memory.link(*names)
+        else:
+            self._shared_memory.unlink(*names)
+        return 0
+
+    def _redirect_open(
+        self, notification_id: int, pid: int, path: bytes, flags: int, mode: int
+    ) -> int | None:
+        """Return the number of the caller's new descriptor, or None for an unrelated path. Raises OSError."""
+        fd = self._shared_memory.open(pid, path, flags, mode)
+        if fd is None:
+            return None
+        try:
+            request = _SECCOMP_NOTIF_ADDFD.pack(notification_id, 0, fd, 0, flags & os.O_CLOEXEC)
+            # Only with a mutable buffer does Python return the result of the call.
+            return int(fcntl.ioctl(self.listener, _IOCTL_NOTIF_ADDFD, bytearray(request)))
+        finally:
+            os.close(fd)
 
     def _read_rlimit(self, pid: int, number: int) -> tuple[int, int]:
         """Return a process's soft and hard limit. Raises OSError."""
@@ -172,10 +232,7 @@ class CallSupervisor:
         """
         try:
             with open(f"/proc/{pid}/mem", "r+b", buffering=0) as memory:  # noqa: PTH123 - pathlib is slow to import
-                # If the caller is still waiting, its pid has not passed to another process.
-                fcntl.ioctl(
-                    self.listener, _IOCTL_NOTIF_ID_VALID, struct.pack("=Q", notification_id)
-                )
+                self._require_waiting(notification_id)
                 head = os.pread(memory.fileno(), _SIGACTION_HEAD.size, action_address)
                 handler, flags = _SIGACTION_HEAD.unpack(head)
                 if handler not in (_signal.SIG_DFL, _signal.SIG_IGN) and not flags & _SA_RESTART:

@@ -14,6 +14,7 @@ from collections.abc import Mapping
 
 import msgspec
 
+from accord.linux_constants import O_PATH, O_TMPFILE_BIT
 from accord.sandbox.guest.landlock_versions import SCOPE_VERSION, TRUNCATE_VERSION
 from accord.sandbox.guest.seccomp_supervisor import list_supervised_calls
 from accord.sandbox.launch import syscalls
@@ -31,6 +32,7 @@ _OFFSET_ARG0 = 16
 _OFFSET_ARG1 = 24
 _OFFSET_ARG2 = 32
 _OFFSET_ARG3 = 40
+_OFFSET_ARG4 = 48
 _OFFSET_ARG5 = 56
 """Offsets in struct seccomp_data; the low words of arguments on little-endian machines."""
 _HIGH_WORD = 4
@@ -68,6 +70,9 @@ _SET_OWNER_FCNTLS = (8, 15)
 _F_SETFL = 4
 _ACCESS_MODE_MASK = 3
 """O_ACCMODE as the kernel defines it. That of musl has another bit."""
+_AT_FDCWD = -100 & 0xFFFF_FFFF
+_CREATE_NEW_FLAGS = os.O_RDWR | os.O_CREAT | os.O_EXCL
+"""The flags with which sem_open creates a semaphore."""
 _DESCRIPTOR_IOCTLS = (0x541B, 0x5421, 0x5450, 0x5451)
 """FIONREAD, FIONBIO, FIONCLEX and FIOCLEX."""
 _SOCKET_QUERY_IOCTLS = (
@@ -117,6 +122,9 @@ class Architecture(msgspec.Struct, frozen=True, kw_only=True):
     """The name that ``uname -m`` prints."""
     audit_arch: int
     """The AUDIT_ARCH constant from linux/audit.h."""
+    o_directory: int
+    o_nofollow: int
+    """The values of O_DIRECTORY and O_NOFOLLOW."""
     has_x32_abi: bool = False
 
     @property
@@ -126,8 +134,16 @@ class Architecture(msgspec.Struct, frozen=True, kw_only=True):
 
 
 ARCHITECTURES = {
-    "x86_64": Architecture(machine="x86_64", audit_arch=0xC000_003E, has_x32_abi=True),
-    "aarch64": Architecture(machine="aarch64", audit_arch=0xC000_00B7),
+    "x86_64": Architecture(
+        machine="x86_64",
+        audit_arch=0xC000_003E,
+        o_directory=0o20_0000,
+        o_nofollow=0o40_0000,
+        has_x32_abi=True,
+    ),
+    "aarch64": Architecture(
+        machine="aarch64", audit_arch=0xC000_00B7, o_directory=0o4_0000, o_nofollow=0o10_0000
+    ),
 }
 
 
@@ -325,8 +341,14 @@ def build_landlock_filter(arch: Architecture, landlock_version: int) -> bytes:
     its programs, passes some calls to the monitor, and allows the calls that it does not name.
     """
     labels = dict.fromkeys(list_supervised_calls(landlock_version), "notify")
-    labels["seccomp"] = "seccomp"
-    labels["rt_sigaction"] = "sigaction"
+    labels |= {
+        "seccomp": "seccomp",
+        "rt_sigaction": "sigaction",
+        "open": "open_redirection",
+        "openat": "openat_redirection",
+        "linkat": "linkat",
+        "unlinkat": "unlinkat",
+    }
     if landlock_version < SCOPE_VERSION:
         check = "truncation" if landlock_version < TRUNCATE_VERSION else "access_mode"
         labels |= {
@@ -345,7 +367,7 @@ def build_landlock_filter(arch: Architecture, landlock_version: int) -> bytes:
         if name in numbers:
             asm.jump_if_equal(numbers[name], label)
     asm.ret(_RET_ALLOW)
-    _emit_landlock_checks(asm)
+    _emit_landlock_checks(asm, arch)
     return asm.assemble()
 
 
@@ -359,7 +381,34 @@ def list_program_overrides(landlock_version: int) -> tuple[tuple[str, str], ...]
     return (("pidfd_send_signal", "enosys"),)
 
 
-def _emit_landlock_checks(asm: _Assembler) -> None:
+def _emit_redirection_checks(asm: _Assembler, arch: Architecture) -> None:
+    """Notify the monitor of calls that look like those of shm_open, sem_open, their unlink functions and
+    tmpfile. BPF cannot read paths, and notifying it of every call would be slow.
+    """
+    asm.label("openat_redirection")
+    asm.load(_OFFSET_ARG0)
+    asm.jump_unless_equal(_AT_FDCWD, "allow")
+    asm.load(_OFFSET_ARG2)
+    asm.jump_always("open_flags")
+    asm.label("open_redirection")
+    asm.load(_OFFSET_ARG1)
+    asm.label("open_flags")
+    asm.jump(_BPF_JSET, O_TMPFILE_BIT, "notify")
+    asm.jump(_BPF_JSET, O_PATH | arch.o_directory, "allow")
+    asm.jump(_BPF_JSET, arch.o_nofollow, "notify")
+    asm.keep_bits(_CREATE_NEW_FLAGS)
+    asm.jump_if_equal(_CREATE_NEW_FLAGS, "notify")
+    asm.ret(_RET_ALLOW)
+    for call, flags_offset in (("linkat", _OFFSET_ARG4), ("unlinkat", _OFFSET_ARG2)):
+        asm.label(call)
+        asm.load(_OFFSET_ARG0)
+        asm.jump_unless_equal(_AT_FDCWD, "allow")
+        asm.load(flags_offset)
+        asm.jump_if_equal(0, "notify")
+        asm.ret(_RET_ALLOW)
+
+
+def _emit_landlock_checks(asm: _Assembler, arch: Architecture) -> None:
     # If the monitor died, a program with a listener of its own could approve its supervised calls.
     asm.label("seccomp")
     asm.load(_OFFSET_ARG1)
@@ -384,7 +433,8 @@ def _emit_landlock_checks(asm: _Assembler) -> None:
         asm.load(flags_offset)
         asm.keep_bits(_ACCESS_MODE_MASK)
         asm.jump_if_equal(_ACCESS_MODE_MASK, "eacces")
-        asm.ret(_RET_ALLOW)
+        asm.jump_always(f"{call}_redirection")
+    _emit_redirection_checks(asm, arch)
     # This leaves out the requests of device drivers, and FIOSETOWN, SIOCSPGRP and FIOASYNC.
     asm.label("ioctl")
     asm.load(_OFFSET_ARG1)
@@ -432,6 +482,9 @@ class _Assembler:
 
     def jump(self, operation: int, value: int, target: str) -> None:
         self._instructions.append((operation, value, target, ""))
+
+    def jump_always(self, target: str) -> None:
+        self.jump(_BPF_JGE, 0, target)  # the comparison is unsigned
 
     def jump_if_equal(self, value: int, target: str) -> None:
         self.jump(_BPF_JEQ, value, target)
