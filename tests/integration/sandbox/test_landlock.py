@@ -615,6 +615,37 @@ attempt(lambda: ours.connect({listener.getsockname()!r}))
         assert run(sandbox, program) in (["EISCONN"], ["EPERM"])
 
 
+# -- hidden processes ------------------------------------------------------------------------
+
+CREATE_LAUNCHER = """
+import os, types
+from accord.core.model.errors import SandboxError
+from accord.sandbox.launch.landlock import LandlockLauncher
+os.setgroups([1234])
+try:
+    LandlockLauncher(types.SimpleNamespace(switches_uids=False), "", allow_unmapped_memory=False)
+except SandboxError as error:
+    print(error.message)
+"""
+
+
+@pytest.mark.requires("root", "mounts")
+@pytest.mark.parametrize(
+    ("options", "is_rejected"),
+    [
+        ("hidepid=0", False),
+        ("hidepid=1,gid=99", True),
+        ("hidepid=2,gid=99", True),
+        ("hidepid=2,gid=1234", False),
+        ("hidepid=4,gid=1234", True),
+    ],
+)
+def test_the_backend_is_rejected_if_proc_hides_processes(options, is_rejected):
+    script = f'mount -t proc -o {options} proc /proc && exec "$@"'
+    argv = ["unshare", "--mount", "sh", "-c", script, "sh", sys.executable, "-c", CREATE_LAUNCHER]
+    assert (b"hidepid" in subprocess.check_output(argv)) == is_rejected
+
+
 # -- the simulation of whole process trees ---------------------------------------------------
 
 

@@ -104,8 +104,13 @@ class LandlockLauncher:
         self.switches_uid = (
             spawner.switches_uids and is_world_readable(self.interpreter) and _can_share_pipes()
         )
+        mountinfo = Path("/proc/self/mountinfo").read_text()
+        groups = () if self.switches_uid else (os.getegid(), *os.getgroups())
+        if not unconfined and _proc_hides_processes(mountinfo, groups):
+            # The monitor could neither count nor kill a process that is not dumpable.
+            raise SandboxError("It needs a /proc that is mounted without hidepid.")
         self._scratch_dir = _find_scratch_dir(scratch, must_be_shared=self.switches_uid)
-        self._in_memory = _is_tmpfs(self._scratch_dir, Path("/proc/self/mountinfo").read_text())
+        self._in_memory = _is_tmpfs(self._scratch_dir, mountinfo)
         self._allow_unmapped_memory = allow_unmapped_memory
         self._readable_paths = [mount.source for mount in interpreter_mounts]
         self._bundle_fd = code_bundle.compile_bundle(
@@ -259,11 +264,30 @@ def _is_shared_temp_dir(path: str) -> bool:
     )
 
 
-def _is_tmpfs(path: str, mountinfo: str) -> bool:
+def _describe_file_system(path: str, mountinfo: str) -> tuple[str, list[str]]:
+    """Return the type and the options of a path's file system. Both are empty if it is not listed."""
     st_dev = Path(path).stat().st_dev
     device = f"{os.major(st_dev)}:{os.minor(st_dev)}"
-    lines = (line.split(" - ") for line in mountinfo.splitlines())
-    return any(left.split()[2] == device and right.startswith("tmpfs ") for left, right in lines)
+    for line in mountinfo.splitlines():
+        mount, _, file_system = line.partition(" - ")
+        if mount.split()[2] == device:
+            fields = file_system.split()
+            return fields[0], fields[-1].split(",")
+    return "", []
+
+
+def _is_tmpfs(path: str, mountinfo: str) -> bool:
+    return _describe_file_system(path, mountinfo)[0] == "tmpfs"
+
+
+def _proc_hides_processes(mountinfo: str, groups: Sequence[int]) -> bool:
+    """Return whether /proc hides some processes from a member of these groups."""
+    _, options = _describe_file_system("/proc", mountinfo)
+    values = dict(option.split("=", 1) for option in options if "=" in option)
+    if "hidepid" not in values:  # the kernel omits the default
+        return False
+    # The other modes exempt one group, by default that of root.
+    return values["hidepid"] == "ptraceable" or int(values.get("gid", 0)) not in groups
 
 
 def _access_rules(
