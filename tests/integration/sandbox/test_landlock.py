@@ -29,7 +29,7 @@ from accord.sandbox.linux import LinuxSandboxProvider
 from accord.sandbox.uids import can_switch_uids
 from accord.syscall_numbers import SYSCALL_NUMBERS
 from tests.support.paths import ROOT
-from tests.support.suites.sandbox_suite import DISK_BYTES, bash, open_sandbox, python
+from tests.support.suites.sandbox_suite import DISK_BYTES, bash, execute, open_sandbox, python
 from tests.support.uids import FIRST_UID
 
 pytestmark = pytest.mark.requires("landlock")
@@ -525,6 +525,13 @@ print(os.write(fd, b"abc"), os.readlink(f"/proc/self/fd/{fd}").startswith(tmp), 
 attempt(lambda: os.open("/tmp/x", os.O_RDWR | os.O_CREAT | os.O_EXCL))
 """
     assert run(sandbox, program) == ["3", "True", "[]", "EACCES"]
+
+
+def test_java_is_given_the_temporary_directory(sandbox):
+    bash(sandbox, "ln -s /bin/echo java")
+    option, argument = execute(sandbox, "./java", "Main", env=None).out.decode().split()
+    assert option == "-Djava.io.tmpdir=" + run(sandbox, "print(os.path.realpath('../tmp'))")[0]
+    assert argument == "Main"
 
 
 def test_shared_memory_behaves_like_a_file_of_the_program(sandbox):

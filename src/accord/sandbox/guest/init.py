@@ -473,6 +473,7 @@ def _exec_child(
         _redirect_std_fds(request)
         _reset_process_state()
         rlimits = confinement.adjust_rlimits(request.rlimits)
+        argv = confinement.adjust_argv(request.argv)
         env = confinement.adjust_env(request.env)
         confinement.confine_child()
         for number, soft, hard in rlimits:
@@ -489,7 +490,7 @@ def _exec_child(
         os.write(start_time_fd, b"%f" % _now())
         if request.recorded:  # this comes last, because descriptor 3 may have been in use until now
             os.set_inheritable(os.dup2(request.fds[-1], 3), True)
-        code = _exec_program(request, env)
+        code = _exec_program(argv, env)
     except BaseException as error:  # noqa: BLE001 - a forked child must never return
         os.write(2, f"accord: the program could not be started: {error}\n".encode())
     finally:
@@ -513,14 +514,14 @@ def _reset_process_state() -> None:
     _signal.pthread_sigmask(_signal.SIG_SETMASK, [])
 
 
-def _exec_program(request: _RunRequest, env: dict[bytes, bytes]) -> int:
+def _exec_program(argv: list[bytes], env: dict[bytes, bytes]) -> int:
     """Exec the program. Returns only on failure, with the shell's exit code: 127 if not found, otherwise
     126.
     """
-    name = request.argv[0]
+    name = argv[0]
     for _ in range(_MAX_ETXTBSY_ATTEMPTS):
         try:
-            os.execvpe(name, request.argv, env)  # noqa: S606 - no shell is the point
+            os.execvpe(name, argv, env)  # noqa: S606 - no shell is the point
         except OSError as error:
             failure = error
             if error.errno != errno.ETXTBSY:

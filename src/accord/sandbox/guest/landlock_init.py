@@ -197,6 +197,15 @@ class LandlockConfinement(Confinement):
             _parse_rule(b"write:" + sandbox_dir + b"/" + subdir) for subdir in WRITABLE_SUBDIRS
         ]
 
+    def adjust_argv(self, argv: list[bytes]) -> list[bytes]:
+        """Tell Java which directory stands in for /tmp.
+
+        It ignores TMPDIR, and prints a note to stderr if it finds options in the environment.
+        """
+        if argv[0].rpartition(b"/")[2] != b"java":
+            return argv
+        return [argv[0], b"-Djava.io.tmpdir=" + self._remap_path(b"/tmp"), *argv[1:]]
+
     def adjust_env(self, env: dict[bytes, bytes]) -> dict[bytes, bytes]:
         """Rewrite values that start with /box or /tmp to the directories that stand in for them."""
         return {name: self._remap_path(value) for name, value in env.items()}

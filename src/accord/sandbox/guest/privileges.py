@@ -42,6 +42,9 @@ class Confinement:
     def set_up_init(self, root_fds: Sequence[int]) -> None:
         """Prepare the init, once, before it serves requests. ``root_fds`` are the writable directories."""
 
+    def adjust_argv(self, argv: list[bytes]) -> list[bytes]:
+        return argv
+
     def adjust_env(self, env: dict[bytes, bytes]) -> dict[bytes, bytes]:
         return env
 
