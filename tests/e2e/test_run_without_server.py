@@ -131,8 +131,8 @@ def test_a_missing_language_is_an_error_and_not_a_wait(directory):
 
 
 def test_isolation_is_never_weaker_than_the_settings_require(directory):
-    arguments = "flood.py --unsafe-no-sandbox"
-    result = run_here(directory, arguments, ACCORD_JUDICATOR_MIN_ISOLATION="bwrap+poll")
+    arguments = ("flood.py", "--unsafe-no-sandbox")
+    result = run_here(directory, *arguments, ACCORD_JUDICATOR_MIN_ISOLATION="bwrap+poll")
     assert (result.returncode, result.stdout) == (os.EX_UNAVAILABLE, b"")
     assert b"needs isolation bwrap+poll" in result.stderr
 

@@ -204,6 +204,11 @@ class AsyncClient:
         self._client = Client(url, token, timeout=timeout, transport=self._create_transport)
         self.url = self._client.url
 
+    @property
+    def is_unsandboxed(self) -> bool:
+        """See ``Client.is_unsandboxed``."""
+        return self._client.is_unsandboxed
+
     def _create_transport(self, url: str, token: str | None, timeout: float) -> Transport:
         self._http = _AsyncTransport(url, token, timeout)
         return self._http

@@ -16,6 +16,6 @@ def test_checker_runs_without_site_packages(tmp_path):
     (tmp_path / "o").write_text("b")
     checks = [{"type": "regex", "options": {"pattern": "a"}, "output": "o"}]
     (tmp_path / "asked").write_text(json.dumps(checks))
-    command = [sys.executable, "-I", "-S", str(main), "asked"]
+    command = [sys.executable, "-I", "-S", str(main), "asked", str(main.parents[1])]
     completed = subprocess.run(command, cwd=tmp_path, capture_output=True, check=True)
     assert json.loads(completed.stdout)["location"] == "line 1"

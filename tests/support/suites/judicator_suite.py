@@ -602,9 +602,11 @@ class _Working:
         tagged.hello()
         judicator.add([make_task_request(requires=Requirements(tags=("gpu",)))])
         judicator.add([make_task_request(spec=spec_from_preset("python", inline_content(b"1")))])
-        judicator.add([make_task_request(requires=Requirements(isolation="none"), name="anywhere")])
-        assert [a.task.name for a in weak.poll(vacant=9).assign] == ["anywhere"]
-        assert len(tagged.poll(vacant=9).assign) == 2
+        judicator.add([make_task_request(requires=Requirements(isolation="none"))])
+        assert not weak.poll(
+            vacant=9
+        ).assign  # a task cannot ask for less than the server's minimum
+        assert len(tagged.poll(vacant=9).assign) == 3
 
     def test_language_version_requirement_selects_the_executor(self, judicator: Judicator) -> None:
         old = FakeExecutor(judicator, "old", languages={"python": "Python 3.9.2"})
