@@ -261,6 +261,12 @@ def test_a_server_without_a_sandbox_needs_its_token_and_says_so_everywhere():
         client.get(task.id)
 
 
+def test_the_token_of_a_killed_server_does_not_outlive_it():
+    with serve(NO_SANDBOX, "--unsafe-no-sandbox") as server:
+        server.kill("boot")
+    assert "there is no token yet" in run([], "up --data data --port 0 --host 0.0.0.0").stderr
+
+
 def test_tokens_cannot_be_turned_off_without_a_sandbox():
     result = run(NO_SANDBOX, "up --data data --unsafe-no-sandbox", ACCORD_GATEWAY_TOKENS="false")
     assert "gateway.tokens cannot be off" in result.stderr

@@ -26,10 +26,10 @@ from accord.config import (
     is_loopback,
     network_url,
 )
+from accord.core.model.user import LOCAL_USER, Role, User
 
 if TYPE_CHECKING:
     from accord.cli.admin.launcher import Launcher
-    from accord.ports.store import Store
 
 _SESSION_TOKEN_NOTE = "accord up without a sandbox"
 JUDICATOR_SETTING_GROUPS = (
@@ -154,6 +154,8 @@ def up(
     def prepare(settings: Settings) -> Iterator[Settings]:
         nonlocal secret
         with ExitStack() as stack:
+            if settings.serves_others:
+                _revoke_session_tokens(settings)  # of a server that was killed
             if settings.allows_no_sandbox:
                 secret = stack.enter_context(_issue_session_token(settings))
             _require_token(settings)
@@ -177,32 +179,36 @@ def choose_isolation(load: Callable[[Mapping[str, Any]], Settings], backend: str
     from accord.cli.local_sandbox import ACCEPT_LANDLOCK
 
     settings = load({})
-    # Whoever has a token can come through a reverse proxy, even if the server listens on loopback.
-    if backend != "landlock" or settings.serves_others or _has_valid_token(settings):
+    if backend != "landlock" or settings.serves_others:
         return settings
-    return load(ACCEPT_LANDLOCK)
+    _revoke_session_tokens(settings)
+    # Whoever has a token can come through a reverse proxy, even if the server listens on loopback.
+    return settings if _has_valid_token(settings) else load(ACCEPT_LANDLOCK)
 
 
 @contextmanager
 def _issue_session_token(settings: Settings) -> Iterator[str]:
     """Yield the secret of an administrator's token that is valid only during the block."""
     from accord.cli.admin.users import create_token
-    from accord.core.model.user import LOCAL_USER, Role, User
     from accord.stores.factory import open_store
 
-    def revoke_session_tokens(store: Store) -> None:
-        for token in store.tokens():
-            if token.note == _SESSION_TOKEN_NOTE and token.revoked is None:
-                store.put_token(replace(token, revoked=store.now()), User(name=token.user))
-
     with closing(open_store(settings)) as store:
-        revoke_session_tokens(store)  # of a server that was killed
         _, secret = create_token(store, LOCAL_USER, Role.ADMIN, note=_SESSION_TOKEN_NOTE)
     try:
         yield secret
     finally:
-        with closing(open_store(settings)) as store:
-            revoke_session_tokens(store)
+        _revoke_session_tokens(settings)
+
+
+def _revoke_session_tokens(settings: Settings) -> None:
+    if not Path(settings.data, "store").exists():
+        return
+    from accord.stores.factory import open_store
+
+    with closing(open_store(settings)) as store:
+        for token in store.tokens():
+            if token.note == _SESSION_TOKEN_NOTE and token.revoked is None:
+                store.put_token(replace(token, revoked=store.now()), User(name=token.user))
 
 
 def _apply_join_settings(settings: Settings, address: str | None, *, join: bool | None) -> Settings:
