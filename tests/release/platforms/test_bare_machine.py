@@ -1,5 +1,8 @@
 """The README's commands work on a machine without a compiler, with each Python and each restriction."""
 
+import re
+import shutil
+
 import pytest
 
 from accord.cli.admin.launcher import find_free_ports
@@ -40,6 +43,21 @@ def test_make_test_passes_on_each_machine(trixie, row):
     isolation = MACHINES[row].isolation
     output = trixie.run("make test", row, **describe_expected_skips(isolation))
     check_make_test(output, isolation)
+
+
+@pytest.mark.timeout(1200)
+def test_the_advice_for_a_missing_bubblewrap_works(trixie):
+    trixie.run("make setup")
+    shutil.rmtree(
+        trixie.root / "usr/local/lib/accord", ignore_errors=True
+    )  # root's rows install there
+    output = trixie.run("""
+        . .venv/bin/activate
+        export HOME=$(mktemp -d)
+        eval "$(accord doctor | grep -A1 '^! sandbox' | sed -n 's/.*→//p')"
+        accord doctor
+    """)
+    assert re.search(r"^✓ sandbox +bwrap", output, re.MULTILINE)
 
 
 @pytest.mark.timeout(1200)

@@ -33,6 +33,7 @@ def run_in_docker(tmp_path_factory):
     """Runs a script as root in a new container, in a clone on which ``make setup`` has run."""
     require("landlock")
     home = tmp_path_factory.mktemp("root")
+    home.chmod(0o755)  # for the advice to run as an ordinary user
     clone_checkout(home / "accord")
     programs = tmp_path_factory.mktemp("programs")
     programs.chmod(0o755)
@@ -65,6 +66,11 @@ def test_the_advised_options_give_namespaces_and_then_cgroups(run_in_docker):
     check_make_run(run_in_docker("make run", *options, **choose_port()), "bwrap")
     options += find_docker_options(run_in_docker(DOCTOR, *options), "accounting")
     assert "✓ accounting" in run_in_docker(DOCTOR, *options)
+
+
+def test_the_advice_for_root_without_capabilities_gives_namespaces(run_in_docker):
+    options = find_docker_options(run_in_docker(DOCTOR, "--cap-drop=ALL"), "sandbox")
+    assert "✓ sandbox" in run_in_docker(DOCTOR, "--cap-drop=ALL", *options)
 
 
 @pytest.fixture(scope="module")
