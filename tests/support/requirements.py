@@ -6,12 +6,14 @@ A test declares it with ``@pytest.mark.requires("gcc", "root")``. A fixture, whi
 
 from __future__ import annotations
 
+import errno
 import functools
 import getpass
 import os
 import platform
 import shutil
 import socket
+import tempfile
 from collections.abc import Callable, Mapping
 from contextlib import closing
 from pathlib import Path
@@ -22,6 +24,7 @@ import pytest
 from accord.clock import SystemClock
 from accord.config import SandboxSettings
 from accord.core.model.errors import Unavailable
+from accord.executor.exposure_board import ExposureBoard
 from accord.programs.locate import PROGRAMS, find_program
 from accord.sandbox.launch.backends import NoSandbox
 from accord.sandbox.launch.landlock import MIN_LANDLOCK_VERSION, landlock_version
@@ -40,6 +43,15 @@ def _has_ipv6() -> bool:
         socket.create_server(("::1", 0), family=socket.AF_INET6).close()
     except OSError:
         return False
+    return True
+
+
+def _has_file_locks() -> bool:
+    with tempfile.TemporaryDirectory() as directory:
+        try:
+            ExposureBoard(Path(directory, "board"), "").close()
+        except OSError as error:
+            return error.errno != errno.EINVAL
     return True
 
 
@@ -82,6 +94,7 @@ _MACHINE_FEATURES: Mapping[str, tuple[Callable[[], bool], str]] = {
     ),
     "landlock": (lambda: landlock_version() >= MIN_LANDLOCK_VERSION, "Landlock of Linux 6.1"),
     "uid range": (_has_uid_range, "root, or a range in /etc/subuid and newuidmap"),
+    "file locks": (_has_file_locks, "open file description locks, which older gVisor lacks"),
     "ipv6": (_has_ipv6, "an IPv6 loopback address"),
     "two CPUs": (lambda: len(os.sched_getaffinity(0)) >= 2, "two CPUs"),
     "x86-64": (lambda: platform.machine() == "x86_64", "an x86-64 processor"),

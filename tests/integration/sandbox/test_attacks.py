@@ -547,6 +547,7 @@ def test_freshly_written_program_runs_during_concurrent_starts(provider):
     assert codes == [0] * 20
 
 
+@pytest.mark.requires("sandbox")
 def test_a_victim_of_the_self_test_ends_with_its_executor():
     victim = subprocess.Popen(
         [sys.executable, "-I", "-S", "-c", selftest.VICTIM_SOURCE], stderr=subprocess.PIPE

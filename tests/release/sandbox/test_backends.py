@@ -34,7 +34,7 @@ def test_root_needs_no_user_namespaces(no_user_namespaces):
 @pytest.mark.requires("mounts")
 def test_scratch_directory_must_be_world_writable(scratch):
     scratch.chmod(0o755)
-    with pytest.raises(SandboxError, match="chmod 1777"):
+    with pytest.raises(SandboxError, match="mode 1777"):
         make_provider(backend="unsafe-none", scratch=str(scratch))
 
 

@@ -22,6 +22,7 @@ from accord.executor import exposure_gate
 from accord.executor.exposure_board import ExposureBoard
 from accord.executor.exposure_gate import ExposureGate, GatePass
 from tests.support.builders import make_task
+from tests.support.requirements import require
 from tests.support.waiting import poll_until
 
 
@@ -93,6 +94,7 @@ def test_wait_is_limited(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.fixture
 def make_gate(tmp_path: Path) -> Iterator[Callable[[str], ExposureGate]]:
     """Return a function that creates the gate of one more executor on the machine, for a server."""
+    require("file locks")
     gates: list[ExposureGate] = []
 
     def make(server: str) -> ExposureGate:
