@@ -149,11 +149,10 @@ def test_containers_run_with_least_privilege(engine, cluster):
 
 def test_doctor_advice_improves_isolation_in_a_container(engine):
     doctor = ("accord", "doctor")
-    advised = re.findall(r"'(--[^']+)'", engine.docker("run", "--rm", *doctor))
-    assert advised
-    for options in advised:
-        output = engine.docker("run", "--rm", *options.split(), *doctor)
-        assert re.search(r"backend +bwrap", output), options
+    (options,) = re.findall(
+        r"^! sandbox .*\n +→ docker run (.*) …", engine.docker("run", "--rm", *doctor), re.MULTILINE
+    )
+    assert re.search(r"✓ sandbox +bwrap", engine.docker("run", "--rm", *options.split(), *doctor))
 
 
 def test_work_continues_when_the_leader_container_is_killed(engine, cluster):

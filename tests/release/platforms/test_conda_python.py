@@ -77,7 +77,7 @@ def test_a_file_runs_without_a_server(shell):
 
 def test_the_doctor_finds_a_safe_sandbox(shell):
     output = shell(".venv/bin/accord doctor")
-    assert "attacks were blocked" in output
+    assert "✓ sandbox" in output
     assert "tasks can run in images" in output
 
 
