@@ -86,7 +86,7 @@ _SANDBOX_FEATURES: Mapping[str, tuple[Callable[[], bool], str]] = {
 }
 """Like ``_MACHINE_FEATURES``, but a bug could also make these seem missing, so ``CI`` expects them."""
 _MACHINE_FEATURES: Mapping[str, tuple[Callable[[], bool], str]] = {
-    "root": (lambda: os.geteuid() == 0, "root"),
+    "root": (lambda: can_switch_uids(FIRST_UID), "root with permission to act as other users"),
     "mounts": (can_mount, "root with permission to mount"),
     "loop devices": (
         lambda: can_mount() and Path("/dev/loop-control").exists(),
