@@ -195,7 +195,9 @@ class DiskBudget:
         pause = max(_MIN_ROUTINE_INTERVAL_SECONDS, _ROUTINE_BACKOFF_FACTOR * (now - started_at))
         with self._lock:
             directory.next_routine_at = now + min(pause, _MAX_ROUTINE_INTERVAL_SECONDS)
-            directory.used_bytes = measurement.used_bytes
+            # Killing the program frees its deleted files, which must not erase why it was evicted.
+            min_bytes = directory.used_bytes if directory.is_evicted else 0
+            directory.used_bytes = max(min_bytes, measurement.used_bytes)
             directory.possible_growth_bytes -= growth
             directory.is_incomplete = measurement.is_incomplete
             if not measurement.is_incomplete:

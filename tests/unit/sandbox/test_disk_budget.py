@@ -52,6 +52,18 @@ def test_a_directory_has_a_limit(shared):
     assert [shared.write("ann", mib).is_evicted for mib in (200, 501)] == [False, True]
 
 
+def test_a_measurement_after_the_kill_does_not_erase_the_excess(shared):
+    sizes_mib = [501, 0]
+    greedy = shared.write("ann", 501, lambda: Measurement(sizes_mib.pop(0) * MIB))
+    poll_until(lambda: not greedy.is_measuring)
+    greedy.may_have_changed = True
+    shared.clock.advance(60)
+    shared.budget.enforce()
+    poll_until(lambda: not greedy.is_measuring)
+    assert greedy.is_evicted
+    assert greedy.used_bytes == 501 * MIB
+
+
 def test_the_directories_of_a_user_share_one_quota(shared):
     directories = [
         shared.write(user, mib, max_user_bytes=100 * MIB)
