@@ -135,7 +135,11 @@ class CgroupManager:
     def remove_stale(self) -> None:
         for group in self._stale_groups():
             # The cgroup of a user contains those of the user's containers.
-            for path in (*group.glob("*/"), group):
+            try:
+                children = [path for path in group.iterdir() if path.is_dir()]
+            except FileNotFoundError:  # another slot or executor has just removed it
+                continue
+            for path in (*children, group):
                 _kill_all(path)
                 self.remove_dir(path)
 
