@@ -42,6 +42,7 @@ BENCHMARKS = {
 CLIENT_INSTALLATION = "pip install ."
 LANGUAGE_INSTALLATION = "accord language install cpp java"  # run by platforms/test_languages.py
 COMPOSE_COMMAND = "docker compose up"  # run by containers/test_compose.py
+DOCTOR_COMMAND = "accord doctor"  # run by tests/system/test_machines.py
 
 
 @pytest.fixture(scope="module")
@@ -122,6 +123,7 @@ def test_every_command_of_the_readme_is_run_by_a_test():
         CLIENT_INSTALLATION,
         LANGUAGE_INSTALLATION,
         COMPOSE_COMMAND,
+        DOCTOR_COMMAND,
     }
 
 
