@@ -1005,6 +1005,21 @@ class _Fencing:
             machine.poll()
         restarted.poll()
 
+    def test_late_hello_of_a_replaced_process_is_refused(self, judicator: Judicator) -> None:
+        dead, restarted = FakeExecutor(judicator), FakeExecutor(judicator, registration="s2")
+        dead.hello()
+        restarted.hello()
+        restarted.poll()
+        with pytest.raises(Superseded):
+            dead.hello()
+
+    def test_late_hello_does_not_lock_out_the_live_process(self, judicator: Judicator) -> None:
+        dead, restarted = FakeExecutor(judicator), FakeExecutor(judicator, registration="s2")
+        restarted.hello()
+        dead.hello()
+        restarted.hello()
+        restarted.poll()
+
     def test_out_of_order_report_is_rejected(self, judicator: Judicator) -> None:
         machine = FakeExecutor(judicator)
         machine.hello(sequence=10)

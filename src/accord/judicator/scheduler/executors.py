@@ -76,7 +76,10 @@ class ExecutorTable:
             is_current = report.registration == session.registration
             if is_current and report.sequence < session.last_sequence:
                 raise Superseded(executor=name)
-            if report.hello is not None and report.registration == session.predecessor:
+            # An unconfirmed session may itself come from a late hello, and must not lock out the
+            # process that is alive.
+            is_replaced = report.registration == session.predecessor and session.has_confirmed
+            if report.hello is not None and is_replaced:
                 raise Superseded(executor=name)
         if report.hello is not None:
             self._check_hello(executor, report.hello, now)

@@ -61,6 +61,8 @@ class Session:
         self.registration = registration
         self.predecessor: RegistrationId | None = None
         """The registration that this one replaced."""
+        self.has_confirmed = False
+        """True once a report has confirmed a response. That shows that the process outlived its hello."""
         self.last_report = now
         self.broken_since: float | None = None
         """When the executor's last connection closed, unless it has reported since."""
@@ -85,6 +87,7 @@ class Session:
         if not self._confirmed_number < number <= self._response_number:
             return
         self._confirmed_number = number
+        self.has_confirmed = True
         self.unconfirmed = {
             key: first for key, first in self.unconfirmed.items() if first is None or first > number
         }
