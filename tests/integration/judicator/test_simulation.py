@@ -12,8 +12,11 @@ from tests.support.paths import ROOT
 from tests.support.simulation.history import run_history, run_large_history
 
 SEED_COUNT = 40
-REGRESSION_SEEDS = (3531,)
-"""Seeds that have found a bug: a reservation for a queue that had run empty."""
+REGRESSION_SEEDS = (
+    3531,  # a reservation for a queue that had run empty
+    6370,  # a user was charged for prefetched runs that were handed back
+    9916,  # the late hello of a dead process locked out its successor
+)
 
 
 @pytest.mark.parametrize("seed", [*range(SEED_COUNT), *REGRESSION_SEEDS])

@@ -44,6 +44,7 @@ from accord.judicator.scheduler.messages import (
 from accord.judicator.scheduler.reconciliation import (
     Run,
     detach_event,
+    has_come_back,
     list_runs,
     needs_no_more_results,
     runs_on_executor,
@@ -322,7 +323,7 @@ class Dispatcher:
             session = self._sessions.get(run.executor)
             if session and run not in runs:
                 key = task.id, run.number
-                self._remove_run(session, key, now)
+                self._remove_run(session, key, now, is_handed_back=has_come_back(after, run))
                 session.unconfirmed.pop(key, None)
                 session.strays.add(key)
                 self._check_stray(session, key, after)
@@ -345,10 +346,13 @@ class Dispatcher:
             if task.id in self._followed_until:
                 session.new_followers[task.id] = None
 
-    def _remove_run(self, session: Session, key: ReplicaKey, now: float) -> None:
+    def _remove_run(
+        self, session: Session, key: ReplicaKey, now: float, *, is_handed_back: bool = False
+    ) -> None:
         if session.runs.pop(key, None):
             self.run_count -= 1
-            self._claimer_for(session.name).evaluator.shares.record_ended(key, now)
+            shares = self._claimer_for(session.name).evaluator.shares
+            shares.record_ended(key, now, is_handed_back=is_handed_back)
 
     def _check_stray(self, session: Session, key: ReplicaKey, task: Task | None) -> None:
         if should_cancel_stray(task, key[1], session.name):

@@ -9,6 +9,7 @@ from collections.abc import Collection, Iterable, Mapping
 import msgspec
 
 from accord.core.model.ids import UserName
+from accord.core.scheduling.executor import MIN_PREFETCH_TIMEOUT_SECONDS
 from accord.core.scheduling.matching import UserShare
 from accord.judicator.scheduler.messages import ReplicaKey
 
@@ -49,9 +50,13 @@ class _UserUsage:
         self.typical_run_seconds = typical_run_seconds
         self.last_turn = 0
 
+    def elapsed_usage(self, now: float) -> float:
+        """Return the usage so far of the runs in progress."""
+        return self.slots * now - self.start_time_sum
+
     def total_usage(self, now: float) -> float:
         """Return the past usage plus that of the runs in progress, expected or actual, whichever is more."""
-        return self.past_usage + max(self.expected_usage, self.slots * now - self.start_time_sum)
+        return self.past_usage + max(self.expected_usage, self.elapsed_usage(now))
 
 
 class FairShareTracker:
@@ -107,17 +112,26 @@ class FairShareTracker:
         self._pending_users = users
         if not still_pending:
             return
-        min_rank = min(self._ranks[name] for name in still_pending)[0]
+        min_rank = min(self._settled_rank(name, now) for name in still_pending)
         for name in users - still_pending:
             usage = self._usage_of(name)
             fair_usage = self.weight(name) * min_rank
-            running_usage = usage.total_usage(now) - usage.past_usage
+            running_usage = usage.elapsed_usage(now)
             max_usage = fair_usage + usage.typical_run_seconds
             usage.past_usage = max(
                 0.0,
                 min(max(usage.past_usage, fair_usage - running_usage), max_usage - running_usage),
             )
             self._update_rank(name, usage, now)
+
+    def _settled_rank(self, name: UserName, now: float) -> float:
+        """Return the usage per weight that stays, even if runs end early or are handed back.
+
+        A newcomer who was raised to more would wait for usage that never happened.
+        """
+        user = self._usage_of(name)
+        elapsed_usage = max(0.0, user.elapsed_usage(now - MIN_PREFETCH_TIMEOUT_SECONDS))
+        return (user.past_usage + elapsed_usage) / self.weight(name)
 
     def weight(self, user: UserName) -> float:
         return self.weights.get(user, 1.0)
@@ -144,8 +158,11 @@ class FairShareTracker:
         """Return each user's usage without the runs in progress."""
         return {name: user.past_usage for name, user in self._users.items()}
 
-    def record_ended(self, key: ReplicaKey, now: float) -> None:
-        """Record the end of a run. One whose start was not recorded is ignored."""
+    def record_ended(self, key: ReplicaKey, now: float, *, is_handed_back: bool = False) -> None:
+        """Record the end of a run. One whose start was not recorded is ignored.
+
+        A run that was handed back is not charged for the time that a prefetched task may wait.
+        """
         run = self._runs.pop(key, None)
         if run is None:
             return
@@ -158,13 +175,16 @@ class FairShareTracker:
             # Discard the accumulated rounding errors.
             user.start_time_sum = 0.0
             user.expected_usage = 0.0
-        user.past_usage += run.slots * duration
-        user.typical_run_seconds += RUN_TIME_SMOOTHING_FACTOR * (
-            duration - user.typical_run_seconds
-        )
-        self._typical_run_seconds += RUN_TIME_SMOOTHING_FACTOR * (
-            duration - self._typical_run_seconds
-        )
+        if is_handed_back:
+            user.past_usage += run.slots * max(0.0, duration - MIN_PREFETCH_TIMEOUT_SECONDS)
+        else:
+            user.past_usage += run.slots * duration
+            user.typical_run_seconds += RUN_TIME_SMOOTHING_FACTOR * (
+                duration - user.typical_run_seconds
+            )
+            self._typical_run_seconds += RUN_TIME_SMOOTHING_FACTOR * (
+                duration - self._typical_run_seconds
+            )
         self._update_rank(run.user, user, now)
 
     def _usage_of(self, name: UserName) -> _UserUsage:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from accord.core.lifecycle.events import Lost
+from accord.core.lifecycle.transitioner import was_handed_back
 from accord.core.model.ids import ExecutorName, RegistrationId
 from accord.core.model.replica import (
     ComparisonRun,
@@ -44,6 +45,14 @@ def list_runs(task: Task) -> list[Run]:
 
 def runs_on_executor(task: Task, executor: ExecutorName) -> list[Run]:
     return [run for run in list_runs(task) if run.executor == executor]
+
+
+def has_come_back(task: Task | None, run: Run) -> bool:
+    """Return whether a run that has just ended was handed back."""
+    if task is None or is_comparison_number(run.number):
+        return False
+    replica = task.replica(run.number)
+    return replica is None or was_handed_back(replica)  # its replacement removes it
 
 
 def needs_no_more_results(task: Task) -> bool:

@@ -70,6 +70,17 @@ def test_returning_user_waits_at_most_one_run(shares: FairShareTracker) -> None:
     assert after["alice"] == pytest.approx(after["bob"] + 1.0, abs=0.01)
 
 
+def test_prefetched_runs_that_are_handed_back_delay_nobody(shares: FairShareTracker) -> None:
+    keys = [(TaskId("t"), number) for number in range(300)]
+    shares.set_pending_users(frozenset({ALICE}), 0.0)
+    for key in keys:
+        shares.record_started(key, ALICE, 1, 0.0)
+    shares.set_pending_users(frozenset(BOTH), 0.9)
+    for key in keys:
+        shares.record_ended(key, 1.0, is_handed_back=True)
+    assert usage(shares, 1.0) == {"alice": 0.0, "bob": 0.0}
+
+
 def test_least_usage_goes_first_and_ties_keep_their_order(shares: FairShareTracker) -> None:
     zoe = UserName("zoe")
     run(shares, ALICE, 0.0, 0.5)
