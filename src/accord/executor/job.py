@@ -6,7 +6,7 @@ import math
 import threading
 
 from accord.core.model.ids import RegistrationId
-from accord.core.model.replica import Phase
+from accord.core.model.replica import STATUS_NEUTRAL_PHASES, Phase
 from accord.core.model.result import Failure
 from accord.core.scheduling.matching import Resources
 from accord.executor.run.context import NO_CASE_CUTOFF, StopReason
@@ -18,6 +18,10 @@ from accord.ports.reports import AssignedReplica, FinishedReplica
 UNFOLLOWED_INTERVAL_SECONDS = 1.0
 """The progress and live output of a task that nobody follows are sent at most this often, and not before
 it has run this long.
+"""
+NEUTRAL_PHASE_DELAY_SECONDS = 5.0
+"""If nobody follows a task, a first phase that leaves its status as it is waits this long. With tasks of
+a second or two, storing those phases would take a third of MongoDB's CPU time.
 """
 UNFOLLOWED_SLACK_SECONDS = 0.5
 """How long the progress of a task that nobody follows waits for a report that is sent anyway."""
@@ -89,6 +93,7 @@ class Job:
         self.phase: Phase | None = None
         self.unsent_phase: Phase | None = None
         """The job's latest phase, such as compiling; None once a judicator has received it."""
+        self.has_sent_phase = False
         self.streams: dict[str, StreamMirror] = {}
         self.acknowledged_bytes: dict[str, int] = {}
         """How much live output a judicator has received, by stream."""
@@ -139,11 +144,20 @@ class Job:
         """When (monotonic) the job needs a report, or infinity."""
         if self.finished is not None:
             return self.retry_at if self.is_ready_to_report else math.inf
-        if self.unsent_phase is None and not self.has_unsent_output:
+        output_due_at = self.next_output_at if self.has_unsent_output else math.inf
+        due_at = min(self.phase_due_at, output_due_at)
+        return due_at if self.is_followed else due_at + UNFOLLOWED_SLACK_SECONDS
+
+    @property
+    def phase_due_at(self) -> float:
+        """When (monotonic) a report may carry the job's phase, or infinity."""
+        if self.unsent_phase is None:
             return math.inf
-        if not self.is_followed:
-            return self.next_output_at + UNFOLLOWED_SLACK_SECONDS
-        return self.next_output_at if self.unsent_phase is None else 0.0
+        if self.is_followed:
+            return 0.0
+        if self.unsent_phase in STATUS_NEUTRAL_PHASES and not self.has_sent_phase:
+            return self.since + NEUTRAL_PHASE_DELAY_SECONDS
+        return self.next_output_at
 
     def failed_with(self, failure: Failure) -> FinishedReplica:
         """Return the report that this replica has failed."""

@@ -363,7 +363,7 @@ class Outbox:
                     phase=j.unsent_phase,
                 )
                 for j in running
-                if j.unsent_phase is not None and (j.is_followed or j.next_output_at <= now)
+                if j.phase_due_at <= now
             )
             chunks = (c for j in running if j.next_output_at <= now for c in _unsent_chunks(j))
             return ReportContent(
@@ -392,9 +392,12 @@ class Outbox:
             outgoing = self._jobs.outgoing
             for held in report.progress:
                 job = outgoing.get((held.task, held.number))
-                if job is not None and job.unsent_phase is held.phase:
+                if job is None:
+                    continue
+                job.has_sent_phase = True
+                if job.unsent_phase is held.phase:
                     job.unsent_phase = None
-                if job is not None and not job.is_followed:
+                if not job.is_followed:
                     job.next_output_at = self._clock.monotonic() + UNFOLLOWED_INTERVAL_SECONDS
             self._update_output_offsets(report, stored=response.output_stored)
             updates: tuple[HeldReplica | Chunk, ...] = (*report.progress, *report.output)

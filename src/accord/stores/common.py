@@ -13,13 +13,9 @@ from accord.core.lifecycle.status import (
     Status,
 )
 from accord.core.model.ids import BatchId, Digest, TaskId
-from accord.core.model.replica import Phase
 from accord.ports.clock import Clock
 
 T = TypeVar("T")
-
-STATUS_NEUTRAL_PHASES = (Phase.FETCHING, Phase.RUNNING)
-"""Replica phases that do not change the status derived from the task's document."""
 
 ReplicaSelector = tuple[TaskId, int | None]
 """A task ID and a replica number; None selects all of the task's replicas."""

@@ -88,6 +88,10 @@ class Phase(enum.StrEnum):
     CHECKING = "checking"
 
 
+STATUS_NEUTRAL_PHASES = (Phase.FETCHING, Phase.RUNNING)
+"""The phases that do not change the status derived from the task's document."""
+
+
 class Replica(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """One run of a task on one executor."""
 

@@ -15,10 +15,10 @@ from bson import Regex
 from pymongo import DeleteMany, UpdateOne
 
 from accord.core.model.ids import TaskId
-from accord.core.model.replica import Phase
+from accord.core.model.replica import STATUS_NEUTRAL_PHASES, Phase
 from accord.core.model.serialization import Decoder, encode
 from accord.ports.store import Chunk, OutputStore, ReplicaProgress
-from accord.stores.common import STATUS_NEUTRAL_PHASES, ReplicaSelector, chunk_by_size
+from accord.stores.common import ReplicaSelector, chunk_by_size
 from accord.stores.mongodb.database import Database, Document
 
 _read_progress = Decoder(ReplicaProgress)

@@ -13,10 +13,10 @@ from collections.abc import Sequence
 import msgspec
 
 from accord.core.model.ids import TaskId
-from accord.core.model.replica import Phase
+from accord.core.model.replica import STATUS_NEUTRAL_PHASES, Phase
 from accord.core.model.serialization import Decoder, encode
 from accord.ports.store import Chunk, OutputStore, ReplicaProgress
-from accord.stores.common import STATUS_NEUTRAL_PHASES, ReplicaSelector
+from accord.stores.common import ReplicaSelector
 from accord.stores.sqlite.database import ReaderPool
 from accord.stores.sqlite.writer import GroupCommitWriter
 

@@ -12,7 +12,7 @@ from accord.core.scheduling.executor import (
     MAX_PREFETCH_PER_SLOT,
     PrefetchController,
 )
-from accord.executor.job import UNFOLLOWED_INTERVAL_SECONDS
+from accord.executor.job import NEUTRAL_PHASE_DELAY_SECONDS, UNFOLLOWED_INTERVAL_SECONDS
 from accord.executor.report_loop import Outbox
 from accord.executor.slots.dispatcher import RESULT_DELAY_SECONDS, SlotDispatcher
 from accord.executor.spool import Spool
@@ -220,7 +220,7 @@ def test_progress_waits_a_second_unless_someone_follows(
     outbox = Outbox(table, Spool(tmp_path).remove, clock)
     table.assign([make_assignment(1)])
     job = take(dispatcher).job
-    progress = Progress(Phase.RUNNING, {"stdout": (b"one", 3)}, offers_cases=False)
+    progress = Progress(Phase.COMPILING, {"stdout": (b"one", 3)}, offers_cases=False)
     dispatcher.record_progress(job, progress, tmp_path)
     assert (outbox.collect().progress, outbox.collect().output) == ((), ())
     assert outbox.next_due_at() >= clock.monotonic() + UNFOLLOWED_INTERVAL_SECONDS
@@ -230,4 +230,27 @@ def test_progress_waits_a_second_unless_someone_follows(
     else:
         clock.advance(UNFOLLOWED_INTERVAL_SECONDS)
     content = outbox.collect()
-    assert (content.progress[0].phase, content.output[0].data) == (Phase.RUNNING, b"one")
+    assert (content.progress[0].phase, content.output[0].data) == (Phase.COMPILING, b"one")
+
+
+@pytest.mark.parametrize(
+    ("phases", "delay"),
+    [
+        ([Phase.RUNNING], NEUTRAL_PHASE_DELAY_SECONDS),
+        ([Phase.COMPILING, Phase.RUNNING], UNFOLLOWED_INTERVAL_SECONDS),
+    ],
+)
+def test_phase_waits_longer_unless_it_changes_the_status(
+    table, dispatcher, clock, tmp_path, phases, delay
+):
+    outbox = Outbox(table, Spool(tmp_path).remove, clock)
+    table.assign([make_assignment(1)])
+    job = take(dispatcher).job
+    for phase in phases:
+        dispatcher.record_progress(job, Progress(phase, {}, offers_cases=False), tmp_path)
+        clock.advance(delay * 0.9)
+        assert outbox.collect().progress == ()
+        clock.advance(delay * 0.2)
+        progress = outbox.collect().progress
+        assert [held.phase for held in progress] == [phase]
+        outbox.handle_response(make_report(progress=progress), ReportResponse(sequence=1))
