@@ -79,7 +79,8 @@ def time_fault(target: Target, leader_signal: signal.Signals, *, stops_etcd: boo
 def measure(target: Target, pending: int, rounds: int) -> None:
     line = json.dumps(TASK | {"priority": -1}).encode() + b"\n"
     with Client(target.url, timeout=3600) as client:
-        client.stream_batch(line for _ in range(pending))
+        batch = client.stream_batch(line for _ in range(pending))
+    print(f"{batch.counts['pending']:,} tasks are pending", flush=True)
     fleet = Fleet(RUN_SECONDS)
     for number in range(EXECUTORS):
         fleet.add_executor(target.executor_settings(f"fleet-{number}"), f"fleet-{number}", SLOTS)

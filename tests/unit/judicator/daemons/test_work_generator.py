@@ -32,9 +32,10 @@ from accord.core.model.ids import (
 from accord.core.model.parameters import ListAxis, RangeAxis, TableAxis
 from accord.core.model.replica import Stage
 from accord.core.model.result import Content, Result, StepResult, Verdict, inline_content
+from accord.core.model.serialization import encode
 from accord.core.model.spec import Assimilation, Redundancy
 from accord.core.model.task import Task
-from accord.judicator.daemons import assimilator
+from accord.judicator.daemons import assimilator, work_generator
 from accord.judicator.daemons.assimilator import AppendAssimilator
 from accord.judicator.handlers.result_export import ResultsArchive
 from accord.ports.assimilator import TaskCompletion
@@ -91,6 +92,24 @@ def test_pending_tasks_never_exceed_the_cushion(world: JudicatorHarness) -> None
     world.work()
     assert counts(world, batch)[Status.PENDING] == 100
     assert world.judicator.batch(batch.id).batch.generated == 150
+
+
+def test_large_tasks_are_generated_in_commits_of_bounded_size(
+    world: JudicatorHarness, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    sweep = make_sweep(20)
+    monkeypatch.setattr(work_generator, "MAX_BYTES_PER_TURN", 4 * len(encode(sweep.template)))
+    added_counts = []
+    store_commit = world.store.commit
+
+    def count_added(token: str, writes: Writes) -> list[BatchId]:
+        added_counts.append(len(writes.added))
+        return store_commit(token, writes)
+
+    monkeypatch.setattr(world.store, "commit", count_added)
+    world.judicator.create_batch(sweep)
+    world.work()
+    assert (sum(added_counts), max(added_counts)) == (20, 4)
 
 
 def test_a_sweep_makes_each_task_once_and_in_order(world: JudicatorHarness) -> None:

@@ -284,3 +284,17 @@ def test_damaged_task_does_not_block_the_other_runs_of_its_executor(
     assert [run.task.id for run in machine.poll(vacant=1).assign] == [later.id]
     assert len(machine.finish(*runs).acknowledged) == 2
     assert world.status(intact) is Status.SUCCESS
+
+
+def test_damaged_reliability_record_does_not_stop_scheduling(
+    world: JudicatorHarness, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def read_damaged(*_: object) -> None:
+        raise Corrupt
+
+    machine = world.machine()
+    monkeypatch.setattr(world.store, "reliability", read_damaged)
+    world.reload()
+    task = world.add()
+    machine.finish(*machine.take(1))
+    assert world.status(task) is Status.SUCCESS
