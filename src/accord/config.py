@@ -2,8 +2,6 @@
 
 A TOML file, the environment (``ACCORD_GROUP_FIELD``) and the command line (``--group-field``) can all set
 the same values, in increasing order of precedence. ``load`` merges and validates them.
-
-Each of these sources is a *layer*.
 """
 
 from __future__ import annotations
@@ -388,9 +386,7 @@ class GatewaySettings(msgspec.Struct, frozen=True, kw_only=True):
         return urlsplit(self.external_url).path.rstrip("/")
 
     def compat_environment(self, api_name: str) -> str | None:
-        """Return the name of the environment (packages or image) for an emulated API such as Judge0, if
-        one is configured.
-        """
+        """Return the name of the environment for a compatible API such as Judge0, if one is configured."""
         pairs = (entry.partition("=") for entry in self.compat_environments)
         return next((name for api, _, name in pairs if api == api_name), None)
 

@@ -1,4 +1,4 @@
-"""Optional features, such as courses and workspaces, with one package (an *app*) each.
+"""The apps, such as courses and workspaces, with one package each.
 
-They build on the rest of Accord, the *kernel*, which runs tasks and imports no app.
+They build on the kernel, which imports no app.
 """

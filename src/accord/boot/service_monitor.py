@@ -1,7 +1,7 @@
 """Keep one service running: start it, wait for readiness, monitor it, and restart it with backoff.
 
 The monitor thread must live as long as the service: the kernel sends the parent-death signal when the
-*thread* that started the child exits.
+thread that started the child exits, even if its process lives on.
 """
 
 from __future__ import annotations

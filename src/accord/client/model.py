@@ -124,7 +124,7 @@ class File(TypedDict):
 
 
 class ComparisonRun(TypedDict):
-    """The comparison run: a program that compares the replicas' results, for tasks that need one."""
+    """The comparison run, for tasks that need one."""
 
     state: str
     executor: str | None

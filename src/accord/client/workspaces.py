@@ -39,9 +39,7 @@ class WorkspaceClient:
         return json.loads(response.content) if response.content else None
 
     def build(self, snapshot: str, **fields: Any) -> Any:
-        """Build a snapshot (named files from which workspaces start), and return the build's JSON once
-        it is ready or has failed.
-        """
+        """Build a snapshot, and return the build's JSON once it is ready or has failed."""
         build = self.call("POST", "snapshots", snapshot, "builds", **fields)
         while build["status"] == "building":
             self._http.sleep(_BUILD_POLL_SECONDS)

@@ -1,1 +1,1 @@
-"""The executor: takes tasks from a judicator, runs them in sandboxes and reports the results."""
+"""Takes tasks from a judicator, runs them in sandboxes and reports the results."""

@@ -42,7 +42,7 @@ class SlotActivity:
         self._case_cutoff = NO_CASE_CUTOFF
 
     @property
-    def is_helper(self) -> bool:
+    def is_borrower(self) -> bool:
         return self is not self.job.activity
 
     def bind(self, worker: WorkerHandle | None) -> None:
@@ -88,7 +88,7 @@ class Job:
         """When (monotonic) the job was queued or, once it runs, entered its slot."""
         self.activity: SlotActivity | None = None
         """The slot's activity that is running the job, if any."""
-        self.helpers: list[SlotActivity] = []
+        self.borrowers: list[SlotActivity] = []
         """The other slots that run the job's test cases."""
         self.phase: Phase | None = None
         self.unsent_phase: Phase | None = None

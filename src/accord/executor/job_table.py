@@ -164,9 +164,9 @@ class JobTable:
         """
         with self.lock:
             new_count = sum(self._assign(assignment) for assignment in assignments)
-            preempted = self.queue.helpers_to_preempt()
-            for helper in preempted:
-                helper.cancel(StopReason.HANDED_BACK)
+            preempted = self.queue.borrowers_to_preempt()
+            for borrower in preempted:
+                borrower.cancel(StopReason.HANDED_BACK)
             if self.queue.has_backlog or (
                 self.queue.waiting and (preempted or self._spool_was_full)
             ):
@@ -221,7 +221,7 @@ class JobTable:
 
     def _stop(self, job: Job, reason: StopReason) -> None:
         if job.activity is not None:
-            for activity in (job.activity, *job.helpers):
+            for activity in (job.activity, *job.borrowers):
                 activity.cancel(reason)
             return
         if job.assignment is not None:

@@ -1,7 +1,4 @@
-"""Which jobs wait and which run, and how much more work the executor should ask for. Not thread-safe.
-
-A *helper* is an otherwise idle slot that runs test cases of another slot's job.
-"""
+"""Which jobs wait and which run, and how much more work the executor should ask for. Not thread-safe."""
 
 from __future__ import annotations
 
@@ -35,8 +32,8 @@ class RunQueue:
         them.
         """
         self._in_use = Resources(0, 0)
-        """Resources of running jobs and helpers."""
-        self._helpers: list[SlotActivity] = []
+        """Resources of running jobs and borrowers."""
+        self._borrowers: list[SlotActivity] = []
         """The activities that help other jobs with test cases. They use otherwise idle slots, which
         count as free: a waiting job preempts them.
         """
@@ -69,7 +66,7 @@ class RunQueue:
         if self.waiting[0].resources.disk and needed.disk > (self.machine.disk or 0):
             return False
         # The caller is a free slot, so single-slot jobs need no slot check.
-        all_single_slot = needed.slots == len(self.running) + len(self._helpers) + 1
+        all_single_slot = needed.slots == len(self.running) + len(self._borrowers) + 1
         return needed.memory <= self.memory and (all_single_slot or needed.slots <= self.slots)
 
     def start_next(self) -> SlotActivity:
@@ -79,7 +76,7 @@ class RunQueue:
         job.activity = SlotActivity(job)
         return job.activity
 
-    def can_help(self, job: Job) -> bool:
+    def can_borrow(self, job: Job) -> bool:
         """Return whether a free slot may run test cases of a running job."""
         return not self.waiting and self.has_room_for(job)
 
@@ -87,12 +84,12 @@ class RunQueue:
         """Return whether a job like this one would fit beside the running ones."""
         return self._fits(self._in_use.plus(job.resources))
 
-    def start_helper(self, job: Job) -> SlotActivity:
-        helper = SlotActivity(job)
-        job.helpers.append(helper)
-        self._helpers.append(helper)
+    def start_borrower(self, job: Job) -> SlotActivity:
+        borrower = SlotActivity(job)
+        job.borrowers.append(borrower)
+        self._borrowers.append(borrower)
         self._in_use = self._in_use.plus(job.resources)
-        return helper
+        return borrower
 
     def finish(self, activity: SlotActivity, *, reusable: bool) -> None:
         """Free an activity's resources. Its slot goes out of service unless it is ``reusable``."""
@@ -100,23 +97,23 @@ class RunQueue:
         self._in_use = self._in_use.minus(job.resources)
         if not reusable:
             self.slots -= 1
-        if activity.is_helper:
-            job.helpers.remove(activity)
-            self._helpers.remove(activity)
+        if activity.is_borrower:
+            job.borrowers.remove(activity)
+            self._borrowers.remove(activity)
         else:
             del self.running[job]
             job.activity = None
             self.reserved = self.reserved.minus(job.resources)
 
-    def helpers_to_preempt(self) -> list[SlotActivity]:
-        """Return the helpers that must stop for the waiting jobs to fit."""
+    def borrowers_to_preempt(self) -> list[SlotActivity]:
+        """Return the borrowers that must stop for the waiting jobs to fit."""
         usage = self.reserved
         surplus = []
-        # The oldest helpers are kept, because stopping the newest ones loses the least work.
-        for helper in self._helpers:
-            usage = usage.plus(helper.job.resources)
+        # The oldest borrowers are kept, because stopping the newest ones loses the least work.
+        for borrower in self._borrowers:
+            usage = usage.plus(borrower.job.resources)
             if not self._fits(usage):
-                surplus.append(helper)
+                surplus.append(borrower)
         return surplus
 
     def _fits(self, usage: Resources) -> bool:

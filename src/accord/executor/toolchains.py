@@ -1,8 +1,6 @@
 """Detects this host's own toolchains, and says what those and installed ones need in a sandbox.
 
 A language is advertised only if its probe succeeds in a sandbox, where its tasks will run.
-
-A language's *probe* prints the version, and its *canary* is a program that is known to be correct.
 """
 
 from __future__ import annotations

@@ -1,7 +1,6 @@
 """Finds the function calls that earlier runs of a script have finished or left running.
 
-There is no separate storage: results are read from those runs' batches on the server. The *project* is
-the caller's own code and data files, which are sent with the calls.
+There is no separate storage: results are read from those runs' batches on the server.
 """
 
 from __future__ import annotations

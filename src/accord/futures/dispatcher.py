@@ -1,7 +1,7 @@
 """Turns the calls of an ``accord.futures.Executor`` into the tasks of a batch, and the tasks' outcomes
 into results.
 
-Short calls are packed into *groups*, and each group becomes one task.
+Short calls are packed into groups, and each group becomes one task.
 """
 
 from __future__ import annotations

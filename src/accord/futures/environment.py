@@ -1,7 +1,6 @@
 """Gives functions the caller's packages: one Accord environment for each state of its virtual environment.
 
-An Accord environment is a set of packages stored on the server. The *project*, the caller's own code
-and data files, is sent separately.
+The caller's project is sent separately.
 """
 
 from __future__ import annotations

@@ -1,7 +1,6 @@
 """Detects that a remote function call looked for a file that exists only on the caller's machine.
 
-The result of such a call may be wrong. The *mirror* is the sandbox's copy of the caller's project
-files.
+The result of such a call may be wrong. The *mirror* is the sandbox's copy of the caller's project.
 """
 
 from __future__ import annotations

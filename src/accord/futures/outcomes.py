@@ -1,6 +1,6 @@
 """Delivers the outcome of a remote function call: its result or exception, output, warnings and files.
 
-This runs on the caller's machine. The warm worker returns one *record* for each call.
+This runs on the caller's machine. The warm worker returns one record for each call.
 """
 
 from __future__ import annotations

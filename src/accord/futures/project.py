@@ -1,7 +1,7 @@
-"""Collects the caller's *project*: its own modules and the data files beside them.
+"""Collects the caller's project.
 
-``accord.futures.Executor`` sends them with the function calls, as one zip archive. Hidden files,
-credentials and files that Git ignores are left out.
+``accord.futures.Executor`` sends it with the function calls, as one zip archive. Hidden files, credentials
+and files that Git ignores are left out.
 """
 
 from __future__ import annotations

@@ -24,9 +24,7 @@ _MAX_WATCHED_FILES = 20
 
 
 class ProjectRefresher:
-    """Gives a call a newer task template (the files and settings that it runs with) if its own lacks
-    something that it reads. Thread-safe.
-    """
+    """Gives a call a newer task template if its own lacks something that it reads. Thread-safe."""
 
     def __init__(self, templates: TemplateBuilder, *, is_enabled: bool) -> None:
         self._is_enabled = is_enabled

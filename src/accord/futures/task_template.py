@@ -1,7 +1,4 @@
-"""What all tasks of one ``accord.futures.Executor`` share: limits, files, packages and initializer.
-
-The *project* is the caller's own code and data files.
-"""
+"""What all tasks of one ``accord.futures.Executor`` share: limits, files, packages and initializer."""
 
 from __future__ import annotations
 

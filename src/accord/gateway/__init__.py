@@ -1,4 +1,4 @@
-"""The gateway: the HTTP API and the website.
+"""The HTTP API and the website.
 
 Both translate requests into calls to a judicator.
 """

@@ -16,8 +16,8 @@ Clients also time out if they receive nothing for a while. If a result is late, 
 starts a 200 response, and sends spaces until it can send the JSON. JSON parsers skip leading
 spaces, whereas some clients fail on the alternative, "100 Continue".
 
-To learn who sent a request before buffering it, the proxy sends the gateway a *probe*: a health
-check with the same headers, whose response names the user.
+To learn who sent a request before buffering it, the proxy sends the gateway a health check with the same
+headers, whose response names the user.
 """
 
 from __future__ import annotations

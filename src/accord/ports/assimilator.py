@@ -1,4 +1,4 @@
-"""Assimilators: handlers that are notified when a task is done.
+"""The interface of assimilators.
 
 A package registers one under the entry point group ``accord.assimilators``. The entry point's name is what
 a task gives in ``assimilate``; its object is a class that takes no arguments and implements

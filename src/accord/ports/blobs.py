@@ -1,10 +1,10 @@
-"""Blobs: immutable bytes addressed by their SHA-256, with per-user access.
+"""The interface of blob stores. Blobs are immutable, and access to them is per user.
 
 Knowing a digest grants no access. A user may reference a blob in a task only after uploading it or
 receiving it in a result.
 
-A *sweep* deletes the blobs that are not *marked* as in use. It spares a blob for a *grace period* after
-its last write.
+The blob sweep spares the blobs that are marked as in use, and any blob for a grace period after its last
+write.
 """
 
 from __future__ import annotations

@@ -3,8 +3,8 @@
 A remote call is a method of a Protocol. ``@rpc`` on the method says who may call it, whether it may be
 retried, and whether students may see its result. ``@remote`` on the Protocol names its Thrift service.
 
-* A *handler* in the judicator inherits the Protocol and does the work.
-* A *stub* inherits it too. Its generated methods pass each call to a ``Channel``.
+* A handler in the judicator inherits the Protocol and does the work.
+* A stub inherits it too. Its generated methods pass each call to a ``Channel``.
 * A channel ends at the handlers (``HandlerChannel``) or at a socket (``rpc.client.ThriftChannel``),
   or wraps another channel to authorize, time or redact its calls.
 

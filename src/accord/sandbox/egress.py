@@ -8,11 +8,11 @@ tap device or firewall. A container gets the same rules without a proxy, from ``
 A connection must be allowed by two sets of rules: ``host_rules``, which is the administrator's
 setting ``sandbox.allowed_hosts``, and ``own_rules``, which further restricts one sandbox.
 
-A program sends either a plain HTTP request, or ``CONNECT`` to open a *tunnel*. Many sites can share
-one IP address, so a program could connect to an allowed name and then ask that server for a
-forbidden site. Unless the address itself is allowed, a tunnel must therefore carry either TLS whose
-server name (SNI) is the allowed name, or a single HTTP request. The proxy always overwrites the
-``Host`` header of the HTTP requests that it parses.
+A program sends either a plain HTTP request, or ``CONNECT`` to open a tunnel. Many sites can share one IP
+address, so a program could connect to an allowed name and then ask that server for a forbidden site. Unless
+the address itself is allowed, a tunnel must therefore carry either TLS whose server name (SNI) is the
+allowed name, or a single HTTP request. The proxy always overwrites the ``Host`` header of the HTTP requests
+that it parses.
 """
 
 from __future__ import annotations

@@ -3,9 +3,6 @@
 Start reading here. launch/bwrap.py creates sandboxes with bubblewrap, and launch/landlock.py with Landlock
 alone. pool.py keeps them between tasks, and command/ supervises one command. The code that runs inside
 the sandbox is in guest/.
-
-The *self-test* tries known escapes from inside a sandbox before any untrusted code runs. To *wipe* a
-sandbox is to delete its files so that it can be reused.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """Gives a sandbox a file system of its own, so that the kernel counts and bounds what it writes.
 
-A *volume* is an ext4 file system in a sparse file (its *backing file*), mounted through a loop device.
-The backing file has no name, and the mount is not attached to any directory of the host. The kernel
-therefore frees the volume when the last process that uses it ends, even after a crash.
+Each volume is formatted as ext4 in a sparse backing file, and mounted through a loop device. The backing
+file has no name, and the mount is not attached to any directory of the host. The kernel therefore frees the
+volume when the last process that uses it ends, even after a crash.
 
 This needs root, loop devices and ``mkfs.ext4``. Sandboxes never get access to the backing file or the device.
 """

@@ -17,7 +17,7 @@ from accord.core.model.policy import Policy
 from accord.core.model.result import ErrorClass, inline_content
 from accord.core.model.spec import Case
 from accord.executor.workers import handle
-from accord.executor.workers.template import WORKER_NAME_PREFIX
+from accord.executor.workers.zygote import WORKER_NAME_PREFIX
 from accord.sandbox.accounting.hierarchy import pid_namespace
 from accord.sandbox.linux import LinuxSandboxProvider
 from accord.system.clock import SystemClock
@@ -62,11 +62,11 @@ def wait_until_gone(programs: list[psutil.Process]) -> None:
     poll_until(lambda: not any(p.is_running() for p in programs), 60, "the programs are gone")
 
 
-@pytest.mark.parametrize("victim", ["first worker", "second worker", "template"])
+@pytest.mark.parametrize("victim", ["first worker", "second worker", "zygote"])
 def test_a_killed_worker_fails_only_its_replica_and_leaves_nothing(cluster, victim):
     task_id, programs = start_hanging_task(cluster, 2)
     worker = worker_of(programs[victim == "second worker"])
-    (worker.parents()[0] if victim == "template" else worker).kill()
+    (worker.parents()[0] if victim == "zygote" else worker).kill()
     task = cluster.done(task_id)
     assert status_of(task) is Status.SUCCESS
     assert task.replicas[0].error_class is ErrorClass.INTERNAL_FAIL

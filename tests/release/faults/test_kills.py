@@ -13,7 +13,7 @@ from pathlib import Path
 import psutil
 import pytest
 
-from accord.executor.workers.template import WORKER_NAME_PREFIX
+from accord.executor.workers.zygote import WORKER_NAME_PREFIX
 from tests.support.chaos.invariants import find_violations
 from tests.support.chaos.workload import LedgerWorkload
 from tests.support.running_server import RunningServer
@@ -75,7 +75,7 @@ def gateway_workers(server: RunningServer) -> list[psutil.Process]:
     return psutil.Process(pid).children() if pid else []
 
 
-def worker_templates(server: RunningServer) -> list[psutil.Process]:
+def worker_zygotes(server: RunningServer) -> list[psutil.Process]:
     """Return the process that slot workers are forked from."""
     return [parent for worker in slot_workers(server) if (parent := worker.parent())]
 
@@ -120,7 +120,7 @@ VICTIMS = {
     "gateway": service_killer("gateway"),
     "a worker of the gateway": child_killer(gateway_workers),
     "a slot worker": child_killer(slot_workers),
-    "the template of slot workers": child_killer(worker_templates),
+    "the zygote of slot workers": child_killer(worker_zygotes),
     "a sandbox": child_killer(sandbox_processes),
     "boot": kill_boot,
     "everything": kill_everything,

@@ -24,7 +24,7 @@ from accord.boot.process_tree import list_processes
 from accord.client import AccordClientError, Client
 from accord.core.model.errors import Unavailable
 from accord.executor.toolchains import DEFAULT_PATH
-from accord.executor.workers.template import WORKER_NAME_PREFIX
+from accord.executor.workers.zygote import WORKER_NAME_PREFIX
 from accord.system.clock import poll_until
 from tests.support.chaos.invariants import History
 from tests.support.chaos.network import Network, run_tool

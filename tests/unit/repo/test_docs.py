@@ -65,6 +65,19 @@ def test_every_command_that_is_named_exists():
                 command = command.commands[word]
 
 
+def test_no_glossary_term_is_defined_again():
+    """Italics mark a definition, in docstrings as on pages."""
+    glossary = (ROOT / "docs" / "glossary.md").read_text(encoding="utf-8")
+    terms = "|".join(re.findall(r"\*\*(.+?)\*\*", glossary)).replace(" ", r"\s+")
+    definition = re.compile(rf"(?<![\w*])\*(?:{terms})(?:e?s)?\*(?![\w*])", re.IGNORECASE)
+    found = [
+        f"{path.relative_to(ROOT)}: {term}"
+        for path in [*PAGES, *(ROOT / "src").rglob("*.py")]
+        for term in definition.findall(path.read_text(encoding="utf-8"))
+    ]
+    assert not found, "Use the glossary's meaning without defining it, or choose another word."
+
+
 def test_every_file_that_the_architecture_names_exists():
     for path in re.findall(r"`(\w+/[\w/.]+)`", ARCHITECTURE):
         assert (ROOT / "src" / "accord" / path).exists() or (ROOT / path).exists(), path

@@ -1,6 +1,6 @@
 """The HTTP API for executor pools and their scaling decisions.
 
-An administrator can *pin* a pool, which fixes its size regardless of demand.
+An administrator can fix a pool's size regardless of demand.
 """
 
 from __future__ import annotations

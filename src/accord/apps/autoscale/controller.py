@@ -1,8 +1,7 @@
 """The periodic job that scales the pools of executors: observe, plan, store the plan, then act.
 
 It runs only on the leader. The plan is stored before it is carried out, so the next pass completes an
-interrupted one. A pool's *scaler* is the backend, such as Kubernetes or Slurm, that starts and stops its
-machines.
+interrupted one.
 """
 
 from __future__ import annotations

@@ -1,7 +1,4 @@
-"""What autoscaling adds to the judicator.
-
-Each pool of executors can have a *scaler*: the backend that starts and stops its machines.
-"""
+"""What autoscaling adds to the judicator."""
 
 from __future__ import annotations
 

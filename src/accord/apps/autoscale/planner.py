@@ -1,8 +1,8 @@
 """Decide how many executors each pool needs, and which ones to remove.
 
 ``plan_pool`` derives its plan from the observed and the stored state, so an interrupted step is planned
-again. A machine is first drained, then observed empty for a while, and only then removed. The pool's
-*scaler*, a backend such as Kubernetes or Slurm, starts and stops the machines.
+again. A machine is first drained, then observed empty for a while, and only then removed. The pool's scaler
+carries out the plan.
 """
 
 from __future__ import annotations

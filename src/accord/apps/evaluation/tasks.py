@@ -1,4 +1,4 @@
-"""Turns a sample into the task that judges it. A *reference* is the data set's own solution."""
+"""Turns a sample into the task that judges it."""
 
 from __future__ import annotations
 
@@ -54,7 +54,7 @@ MBPP has none, and one of its solutions can take 10 s.
 """
 _CHUNKED_TEST = "import caller, chunks, {module}\nchunks.check(caller, {module}.{suite})"
 _CHUNKED_ISOLATION = TestIsolation(isolated=True, used_interface=())
-"""How recorded calls are tested. They exchange only data, so no reference has to decide that."""
+"""How recorded calls are tested. They exchange only data, so no reference solution has to decide that."""
 _RUN_SOLUTION = 'exec(compile(open("solution.py", "rb").read(), "solution.py", "exec"))\n'
 """The end of a prelude. The sample stays a file of its own, so it may import from ``__future__``."""
 _MULTIPL_E_MEMORY_BYTES = 1024 * MIB
@@ -78,7 +78,7 @@ class ProgramToJudge(NamedTuple):
     name: str
     """The name that distinguishes this program from the problem's others."""
     isolation: TestIsolation | None = None
-    """How the tests run, or None for the reference's run that is to decide this.
+    """How the tests run, or None for the reference solution's run, which decides this.
 
     If isolated tests have no recorded interface, they may use only the methods that the entry point
     names.
@@ -86,7 +86,7 @@ class ProgramToJudge(NamedTuple):
 
 
 def find_fixed_isolation(problem: Problem) -> TestIsolation | None:
-    """Return how a problem's tests run, or None if that is for its reference or the user to decide."""
+    """Return how a problem's tests run, or None if its reference solution or the user must decide."""
     if isinstance(problem, ContestProblem):
         return _CHUNKED_ISOLATION
     if isinstance(problem, MultiplEProblem):
@@ -296,7 +296,7 @@ def _read_guest_file(name: str) -> str:
 
 
 def _list_entry_points(problem: MbppProblem) -> set[str]:
-    """Return the reference's functions and classes that the test names, because MBPP has no entry point."""
+    """Return the solution's functions and classes that the test names, because MBPP has no entry point."""
     code, test = list_sources(problem)
     tree = helpers.parse(code)
     called_variables = helpers.list_variables(tree) & helpers.list_called_names(helpers.parse(test))

@@ -1,7 +1,4 @@
-"""The page on which teachers see whether the LMS has their grades.
-
-A *connection* joins a course in the learning management system (LMS) to a course in Accord.
-"""
+"""The page on which teachers see whether the LMS has their grades."""
 
 from __future__ import annotations
 

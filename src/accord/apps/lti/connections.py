@@ -1,9 +1,7 @@
-"""Stores the connections to a learning management system (LMS), and the grades sent to it.
+"""Stores the LMS connections, and the grades sent through them.
 
-A *connection* joins a course in the LMS to a course in Accord, and only a teacher of both can
-create it. A link in the LMS names an assignment but no course, so editing a link cannot give access
-to another Accord course. A *launch* is the LTI message that the LMS sends when someone opens a
-link.
+Only a teacher of both courses can create a connection. A link in the LMS names an assignment but no course,
+so editing a link cannot give access to another Accord course.
 """
 
 from __future__ import annotations

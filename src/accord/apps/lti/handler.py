@@ -1,9 +1,4 @@
-"""The judicator's RPC handler for launches, deep linking and the teacher's view of connections.
-
-In a *launch*, a learning management system (LMS) sends a user to Accord with a signed token. In *deep
-linking*, a teacher chooses the assignment that a link opens. A *connection* joins an LMS course to one of
-Accord.
-"""
+"""The judicator's RPC handler for launches, deep linking and the teacher's view of connections."""
 
 from __future__ import annotations
 

@@ -1,8 +1,8 @@
-"""Withdraws the teacher role that a learning management system (LMS) granted, including from tokens.
+"""Withdraws the teacher role that an LMS granted, including from tokens.
 
-An LMS reports a person's role only at a *launch*, when they open Accord from a course, and only for
-that course. A person who was removed from all courses never launches again, so the role also expires
-unless a launch renews it.
+An LMS reports a person's role only at a launch, and only for the course that the launch comes from. A
+person who was removed from all courses never launches again, so the role also expires unless a launch
+renews it.
 """
 
 from __future__ import annotations

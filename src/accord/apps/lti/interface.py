@@ -125,7 +125,7 @@ def derive_nonce(state: str) -> str:
 
 @remote(SERVICE)
 class LtiCalls(Protocol):
-    """Launches, connections and keys. A *connection* joins a course of an LMS to one of Accord."""
+    """Launches, LMS connections and keys."""
 
     @rpc(callers=GATEWAYS, retry=never, visibility=VISIBLE)
     def accept_launch(self, id_token: str, state: str, login_hash: str) -> LaunchResult:

@@ -1,4 +1,4 @@
-"""The pages to which a learning management system (LMS) sends a browser, in an LTI *launch*.
+"""The pages to which an LMS sends a browser in a launch.
 
 No page needs a third-party cookie. A launch that signs someone in happens in a window of its own,
 where Accord's cookies are first-party. Choosing an assignment stays in the LMS's frame, and uses no

@@ -1,11 +1,11 @@
-"""The periodic job that sends grades to the learning management system (LMS).
+"""The periodic job that sends grades to the LMS.
 
 It is level-triggered: each pass compares the current grades with the stored deliveries, so it follows
 submissions, rejudging and adjustments alike. A changed grade is stored with its timestamp before it is sent,
 and marked as sent afterwards. A crash in between repeats the same message.
 
 A *delivery* records the grade that one student should have in one gradebook column, and whether it was
-sent. A *subject* is a user's id in the LMS.
+sent.
 """
 
 from __future__ import annotations

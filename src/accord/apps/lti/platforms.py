@@ -1,6 +1,6 @@
-"""The requests that Accord sends to a learning management system (LMS), and their signing key.
+"""The requests that Accord sends to an LMS, and their signing key.
 
-The library PyLTI1p3 implements the protocol. A *line item* is a column of the LMS's gradebook.
+The library PyLTI1p3 implements the protocol.
 """
 
 from __future__ import annotations

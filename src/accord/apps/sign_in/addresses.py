@@ -1,7 +1,6 @@
 """Decides which account a person gets when they sign in with a verified email address.
 
-An *issuer* is a single sign-on provider or a learning management system, and a *subject* is its ID for
-a person. A *newcomer* arrives from one issuer with an address that is known only from others.
+A *newcomer* arrives from one issuer with an address that is known only from others.
 
 An organization can give an address to somebody else. One issuer reveals that by naming another subject, but
 the subjects of two issuers cannot be compared. So a person from a second issuer joins the address's account

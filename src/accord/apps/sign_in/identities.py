@@ -1,9 +1,8 @@
 """The accounts of people for whom an identity provider or an LMS vouches, and their logins.
 
-A person is identified by the *issuer* (the provider or LMS) and the *subject* (its ID for them), so
-they keep their account if their name or address changes. The account is named after the person's
-verified email address, so class lists can name it in advance. Two issuers that verify the same
-address can share the account; see ``addresses``.
+A person is identified by issuer and subject, so they keep their account if their name or address changes.
+The account is named after the person's verified email address, so class lists can name it in advance. Two
+issuers that verify the same address can share the account; see ``addresses``.
 """
 
 from __future__ import annotations

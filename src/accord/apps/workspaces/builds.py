@@ -1,7 +1,7 @@
 """Builds a snapshot from an image and steps, by running them in a workspace.
 
 A build runs in a thread of the gateway that accepted it. The thread keeps extending the expiry of
-the build's database record (its *document*), so the record expires if the gateway dies.
+the build's document, so the document expires if the gateway dies.
 
 A ``Setup`` is what a workspace starts from: an image, layers of file changes, and defaults for commands.
 """

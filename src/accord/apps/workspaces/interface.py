@@ -150,10 +150,9 @@ class WorkspaceCalls(Protocol):
 
 @remote(SERVICE)
 class GrantCalls(Protocol):
-    """The calls on *grants*, the credentials for one workspace each.
+    """The calls on grants.
 
-    A grant's *source* is the token or login that requested it. The gateway checks whether that is still
-    valid.
+    The gateway checks whether the token or login that requested a grant is still valid.
     """
 
     @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)

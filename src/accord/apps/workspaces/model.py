@@ -1,9 +1,4 @@
-"""The stored state of workspaces and snapshots, and its rules.
-
-A checkpoint consists of *layers*: archives that each hold the changes since the previous one. A workspace
-is *lost* if its container ended unexpectedly with running processes or unsaved files. Each new container
-is a new *generation*.
-"""
+"""The stored state of workspaces and snapshots, and its rules."""
 
 from __future__ import annotations
 

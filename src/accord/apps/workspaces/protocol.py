@@ -2,8 +2,6 @@
 
 All state is on the executor, so a call may be sent again through another judicator. The executor performs
 a call with the same ID only once, and a call names the generation of the sandbox that it is for.
-
-A *helper* is a built-in process in the sandbox that operates on files or connects to a port.
 """
 
 from __future__ import annotations

@@ -118,7 +118,7 @@ def describe_state(
 
 @contextlib.contextmanager
 def hold_stream(user: UserName) -> Iterator[None]:
-    """Count the current request as a long-lived one (a *stream*) during the block.
+    """Count the current request as a long-lived stream during the block.
 
     Streams have their own limit, so that they do not use up the gateway's capacity for short
     requests. Raises TooManyRequests if the user has too many.

@@ -417,8 +417,7 @@ def temporary_server(
     settings = load_settings(None, directory / "data", merged_overrides, ACCEPT_LANDLOCK)
     try:
         with ExitStack() as stack:
-            # Reserve one uid for each concurrent sandbox (slot), and one below those for the
-            # services that drop root.
+            # Reserve one uid for each slot, and one below those for the services that drop root.
             uid_count = slot_count(settings.executor) + 1
             uid = stack.enter_context(reserve_uids(settings.executor.first_uid, uid_count))
             executor = replace(settings.executor, first_uid=uid + 1)

@@ -1,8 +1,4 @@
-"""Parses the templates and reduce tasks given on the command line.
-
-A template is a task with placeholders such as ``{n}``, from which a batch's tasks are generated. A
-reduce task runs last, on the results of all the others.
-"""
+"""Parses the templates and reduce tasks given on the command line."""
 
 from __future__ import annotations
 

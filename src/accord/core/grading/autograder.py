@@ -1,7 +1,7 @@
 """The ``results.json`` of a Gradescope autograder, and the verdict and score that follow from it.
 
-An autograder is a teacher's program that tests a submission in the same sandbox, and reports the score
-itself. The executor reads the file for the score, and ``apps/problems/gradescope`` displays it.
+The autograder shares the submission's sandbox, and reports the score itself. The executor reads the file
+for the score, and ``apps/problems/gradescope`` displays it.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Case packs: many test cases and their checks in one blob that supports random access.
+"""The format of case packs, which supports random access.
 
 A pack starts with a magic string, then the SHA-256 and the length of its header. The header is a
 ``TestSet`` whose contents are only digests and sizes. The bytes of each distinct content follow, in the

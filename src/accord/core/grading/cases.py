@@ -1,6 +1,6 @@
 """Test cases: the spec and limits of each, their points, and their combined result.
 
-The results of test cases are *spilled* to a blob if they are too many for the task's document.
+The results of test cases are spilled to a blob if they are too many for the task's document.
 """
 
 from __future__ import annotations

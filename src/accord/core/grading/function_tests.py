@@ -1,9 +1,9 @@
-"""Function tests: Python code that calls a program's functions.
+"""The rules for function tests.
 
-In a task's spec they appear as ``interactor`` (a program that talks to the submission) with the
-protocol ``python``, and ``sandbox/guest/runtime/accord_isolation`` runs them. This module decides
-how often and in which mode a test runs, and turns the tester's report into a verdict. The mode
-depends only on the test case and the interactor, so a program can never change it.
+In a task's spec they appear as ``interactor`` with the protocol ``python``, and
+``sandbox/guest/runtime/accord_isolation`` runs them. This module decides how often and in which mode a test
+runs, and turns the tester's report into a verdict. The mode depends only on the test case and the
+interactor, so a program can never change it.
 
 With *write-back*, later changes to the values that an isolated test and the program exchange are copied
 too.

@@ -47,7 +47,7 @@ GroupName = Annotated[str, constraint(maxLength=128)]
 
 
 class GroupRules(msgspec.Struct, frozen=True, kw_only=True):
-    """How a group's test cases and subgroups, its *parts*, are judged."""
+    """How a group's test cases and subgroups are judged."""
 
     name: GroupName = ""
     """The display name, such as "small numbers"."""
@@ -56,7 +56,7 @@ class GroupRules(msgspec.Struct, frozen=True, kw_only=True):
     sample: bool = False
     """Show this group's own test cases and their expected outputs to submitters."""
     points: Annotated[float | None, constraint(minimum=0, maximum=1_000_000)] = None
-    """Points for passing the whole group. By default the scores of its parts are aggregated."""
+    """Points for passing the whole group. By default its score is aggregated."""
     aggregation: Annotated[str, constraint(enum=tuple(_AGGREGATIONS))] = "sum"
     """How the scores of the group's test cases and subgroups give the group's score."""
     verdict: Annotated[str, constraint(enum=("first_error", "worst_error", "always_accept"))] = (

@@ -1,4 +1,4 @@
-"""The state machine of a batch: a group of tasks that were submitted together.
+"""The state machine of a batch.
 
 The batch document holds the request and its progress. The store keeps the task counts by status next to it
 (``BatchCounters``) and updates them in the same commits as the tasks. ``next_step`` derives the next action

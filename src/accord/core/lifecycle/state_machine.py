@@ -6,11 +6,6 @@ handler, and then ``_STAGES``: functions that enforce deadlines, validate result
 expire files. Each stage depends only on the task's current state, so after a crash a Tick (the event that
 time has passed) completes whatever was left undone.
 
-This module uses the following terms:
-
-An executor *claims* a replica to run it. A task may require *distinct* replicas: on different executors,
-or on machines of different owners.
-
 Rule numbers such as C1 refer to docs/reference/redundancy.md.
 """
 

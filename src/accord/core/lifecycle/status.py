@@ -237,7 +237,7 @@ def reason_of(task: Task) -> Reason | None:
 
 
 def result_of(task: Task) -> Result | None:
-    """Return the result of the canonical (accepted) replica, or None if there is none yet.
+    """Return the result of the canonical replica, or None if there is none yet.
 
     If the task may run on volunteers' machines, files and messages are left out unless a machine of
     another owner reported the same ones.

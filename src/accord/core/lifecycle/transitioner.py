@@ -1,7 +1,7 @@
 """The transitioner: times out and creates a task's replicas, fails hopeless tasks, and expires
 files.
 
-Each rule is a small *stage*: a pure function of the task's current state. A *pass* runs all stages once.
+Each rule is a small stage, and a pure function of the task's current state.
 
 A task interrupted between stages therefore always reaches the same end. A stage with nothing to do returns
 the same object. ``state_machine.decide`` runs ``PRE_VALIDATION_STAGES``, then validation, then
@@ -11,8 +11,6 @@ The last stages decide how long files are retained. Deleting a file only marks i
 blob is deleted once no document references it. Digests are kept.
 
 Rule numbers such as T15 refer to docs/reference/redundancy.md.
-
-A replica is *handed back* if its executor returns it unstarted.
 """
 
 from __future__ import annotations

@@ -1,9 +1,9 @@
-"""Comparison runs: extra runs that compare the results of a task's replicas in a sandbox.
+"""The state of a task's comparison run.
 
 Large outputs, and results with a custom comparator, are compared on an executor that produced none
-of them. The task document holds the run: its *candidates* (the replicas to compare), its executor
-and finally its result, which ``validator`` uses. While the run is pending, the task still awaits
-validation, and no result is marked valid or invalid.
+of them. The task document holds the run: the replicas to compare, its executor and finally its result,
+which ``validator`` uses. While the run is pending, the task still awaits validation, and no result is
+marked valid or invalid.
 
     unsent → in_progress → over (with a result)
       ↑            │

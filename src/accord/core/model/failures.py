@@ -3,7 +3,7 @@
 One table maps exceptions, signals, limits and exit codes to a failure class and a stable code. By default
 only infrastructure failures are retried, and network errors of tasks that may use the network; anything
 else that a program does is a result. A task's ``retry`` rules override this. Each attempt is a replica.
-While attempts remain, a failed replica gets the outcome *retried*: its result can be read, but does not
+While attempts remain, a failed replica gets the outcome ``retried``: its result can be read, but does not
 become the task's result.
 """
 

@@ -1,7 +1,6 @@
 """The records of installed toolchains, which the server and ``accord language install`` store.
 
-A language that is not built into Accord also needs a *definition*, which gives the commands that compile
-and run its programs.
+A language that is not built into Accord also needs a definition (``languages``).
 """
 
 from __future__ import annotations

@@ -38,7 +38,7 @@ class Policy(msgspec.Struct, frozen=True, kw_only=True):
     Ignored if ``priority_on_over`` is set.
     """
     comparison_timeout: float = 600.0
-    """The time limit for a comparison run: an extra run that compares a task's results in a sandbox."""
+    """The time limit for a comparison run."""
     comparison_attempts: int = 3
     """The maximum attempts at a comparison run. If all fail, the results count as different."""
     network_allowed: bool = False

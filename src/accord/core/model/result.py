@@ -284,7 +284,7 @@ MAX_VERSION_CHARS = 200
 
 
 class ToolchainInfo(msgspec.Struct, frozen=True, kw_only=True):
-    """The identity of a toolchain: one exact installation of a language."""
+    """The identity of a toolchain."""
 
     name: str
     """The language, or ``LANGUAGE@VARIANT``, such as java@21 or python@pypy."""

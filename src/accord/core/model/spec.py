@@ -340,7 +340,7 @@ class Interactor(Runnable, frozen=True, kw_only=True):
 
 
 class Case(msgspec.Struct, frozen=True, kw_only=True):
-    """A test case: one of several runs of the same program."""
+    """The input, expected output and limits of a test case."""
 
     name: Annotated[str, constraint(maxLength=128)] = ""
     """The test case's name in the result."""

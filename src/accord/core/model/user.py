@@ -12,8 +12,8 @@ from accord.core.model.ids import TokenId, UserName
 from accord.core.model.units import format_size
 
 AUDIT_USER = UserName("accord-audits")
-"""The user that owns audit tasks (reruns that check executors' results), so that they count against no
-real user. Their programs come from all users.
+"""The user that owns audit tasks, so that they count against no real user. Their programs come from all
+users.
 """
 LOCAL_USER = UserName("local")
 """The user of loopback requests when no token is required."""

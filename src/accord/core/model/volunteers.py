@@ -1,7 +1,7 @@
 """Rules for results and failures that volunteers' untrusted machines report.
 
-A volunteer's report of a replica counts only once a machine of another owner *confirms* it by reporting
-the same.
+A volunteer's report of a replica counts only once a machine of another owner confirms it by reporting the
+same.
 
 All machines of one owner count as one. Accepting a result does not confirm all of it: the
 comparison may ignore some outputs, and always ignores failure messages. Unconfirmed parts stay in

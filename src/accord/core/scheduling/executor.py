@@ -1,7 +1,6 @@
 """The scheduler's model of an executor: its capabilities, reputation, liveness and prefetching.
 
-An executor polls a judicator for work, and each poll carries a *report* of its state. A toolchain's
-*probe* is the command that prints its version.
+An executor polls a judicator for work, and each poll carries a report of its state.
 
 A registration is lost if it sends no report within its lease, or soon after its connections to the
 judicator have broken. After a judicator outage, every executor gets a full lease to report. If runs are
@@ -144,7 +143,7 @@ class Credit(msgspec.Struct, frozen=True, kw_only=True):
     """Granted credit, in CPU seconds on a core with benchmark 1."""
 
     users: dict[str, float] = {}
-    """The credit granted for each user's tasks, that is, the work consumed."""
+    """The credit granted for each user's tasks."""
     owners: dict[str, float] = {}
     """The credit earned by each owner's executors."""
 

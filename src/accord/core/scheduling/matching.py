@@ -1,9 +1,8 @@
 """Matching of pending tasks to executors.
 
 Few distinct sets of requirements exist, so executors are matched against *requirement classes*.
-Tasks with the same class, user and priority form a *queue*. ``score`` ranks the queues that an
-executor can serve, and the tasks at the head of the best queue are claimed, that is, assigned to
-it.
+``score`` ranks the queues that an executor can serve, and the tasks at the head of the best queue are
+claimed for it.
 
 Rule numbers such as S1 refer to docs/reference/redundancy.md.
 """

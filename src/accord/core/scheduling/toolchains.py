@@ -1,7 +1,7 @@
 """Decide which toolchain compiles and runs a program.
 
-A task names a language and, in ``requires.language_version``, a selector: a version prefix, the name of a
-variant such as pypy, the start of a digest, or ``host`` or ``any`` for the executor's own toolchain.
+A task names a language and, in ``requires.language_version``, a selector. The selectors ``host`` and
+``any`` request the executor's own toolchain.
 
 The pins of a problem or a batch give its later tasks the same toolchains, even if newer toolchains or
 executors have been added since.
@@ -178,8 +178,8 @@ class ToolchainChooser:
         needs = replace(class_from_spec(spec, ""), checker_languages=())
         suitable = [e for e in self._executors if satisfies(e, needs, self._min_isolation)]
         quorum = 1 if spec.redundancy.distinct == "none" else spec.redundancy.min_quorum
-        # A task may need results from several executors (its quorum). If no version is on enough
-        # executors, none is pinned, and results from different versions are compared.
+        # A task's quorum may need several executors. If no version is on enough executors, none is pinned,
+        # and results from different versions are compared.
         return _find_most_common(suitable, language, selector, quorum)
 
     def _load_pinned(self, spec: Spec, pinned: ToolchainInfo) -> Toolchain | None:

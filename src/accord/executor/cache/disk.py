@@ -308,15 +308,13 @@ class Stopped(Exception):
 
 
 class SharedCall:
-    """Work that one run, the leader, performs while others wait."""
+    """Work that the first run to ask performs while others wait."""
 
-    def __init__(self, *, is_leader: bool) -> None:
-        self.is_leader = is_leader
+    def __init__(self, *, is_first: bool) -> None:
+        self.is_first = is_first
         """True if the caller must do the work."""
         self.has_result: bool | None = None
-        """Whether the leader's work produced a result. If it stays None, a waiter becomes the new
-        leader.
-        """
+        """Whether the work produced a result. If it stays None, a waiter takes over."""
         self.finished = threading.Event()
 
 
@@ -324,7 +322,7 @@ class CallGroup(Protocol):
     """Deduplicates concurrent work by name. Thread-safe."""
 
     def join(self, name: str, stop: threading.Event) -> AbstractContextManager[SharedCall]:
-        """Become the leader for ``name``, or wait for the leader. Raises Stopped if ``stop`` is set
+        """Take on the work ``name``, or wait for the run that has it. Raises Stopped if ``stop`` is set
         meanwhile.
         """
 
@@ -340,16 +338,16 @@ class SingleFlight:
     @contextmanager
     def join(self, name: str, stop: threading.Event) -> Iterator[SharedCall]:
         while True:
-            own_call = SharedCall(is_leader=True)
+            own_call = SharedCall(is_first=True)
             with self._lock:
                 call = self._calls.setdefault(name, own_call)
             if call is own_call:
                 break
             self._wait(call, stop)
             if call.has_result is not None:
-                follower_call = SharedCall(is_leader=False)
-                follower_call.has_result = call.has_result
-                yield follower_call
+                waiter_call = SharedCall(is_first=False)
+                waiter_call.has_result = call.has_result
+                yield waiter_call
                 return
         try:
             yield own_call

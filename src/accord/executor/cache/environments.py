@@ -1,7 +1,6 @@
 """Caches unpacked task environments on the executor's disk.
 
-An environment consists of *layers*, each unpacked from one archive. The cache survives restarts, and
-evicts the least recently used layers.
+The cache survives restarts, and evicts the least recently used layers.
 
 Python packages are one layer. A layer of an image may link to or delete files of those below it, so
 it is keyed by its own digest and theirs, like containerd's chain IDs. Images with the same base

@@ -123,7 +123,7 @@ class InputFetcher:
         if (fd := self._cache.open(name)) is not None:
             return fd
         with self._calls.join(name, stop) as call:
-            if not call.is_leader:
+            if not call.is_first:
                 return self._cache.open(name)
             fd = self._cache.open(name)  # another run may have cached it since the first lookup
             if fd is None and self._cache.add(name, self.download(content, stop), content.digest):

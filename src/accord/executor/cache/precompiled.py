@@ -173,7 +173,7 @@ class LibraryCache:
     ) -> None:
         directory = self._directory / request.name
         with self._singleflight.join(request.name, stop) as call:
-            if call.is_leader:
+            if call.is_first:
                 with self._build_lock:
                     if not _is_up_to_date(directory) and (is_required or not self._is_full()):
                         self._build(

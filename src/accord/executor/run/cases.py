@@ -4,8 +4,6 @@ The program is compiled once, and each test case gets a clean sandbox with a cop
 directory. The task's own slot runs them in order (``run_cases``), and lends chunks of them to idle slots
 (``run_chunk``). Results and outputs are merged in test case order, so they do not depend on timing:
 the result of a test case that turns out to be skipped is dropped.
-
-A *grader* is a problem's own program that scores a group of test cases.
 """
 
 from __future__ import annotations

@@ -1,7 +1,4 @@
-"""What a run works with: the slot's components, a way to stop it, and an observer of its progress.
-
-A run can *lend* some of its test cases to idle slots, which run them in parallel.
-"""
+"""What a run works with: the slot's components, a way to stop it, and an observer of its progress."""
 
 from __future__ import annotations
 

@@ -1,9 +1,9 @@
 """Decides whether the machine, and not the program, may have caused a bad verdict.
 
-A broken toolchain can be proven, so a run that fails with one never gets a verdict. An *interruption* is
-a signal or a pause from outside the sandbox. It cannot be proven, because a program can send itself any
-signal. An interrupted run is therefore repeated as often as the judicator allows, and then its verdict
-stands. Neither kind of fault counts against the executor's reliability.
+A broken toolchain can be proven, so a run that fails with one never gets a verdict. An interruption cannot
+be proven, because a program can send itself any signal. An interrupted run is therefore repeated as often
+as the judicator allows, and then its verdict stands. Neither kind of fault counts against the executor's
+reliability.
 """
 
 from __future__ import annotations

@@ -57,7 +57,7 @@ MAX_OUTPUT_NAME_BYTES = 128 << 10
 document stores them. Further files are dropped and listed as ``…``.
 """
 _MAX_SNAPSHOT_FILES = 100_000
-"""The maximum number of files and directories in a snapshot, a saved copy of the work directory."""
+"""The maximum number of files and directories in a snapshot of the work directory."""
 
 StepOutcome = tuple[StepResult, Verdict]
 """A step's result without its streams, which stay in the ``Outputs``, and its verdict."""
@@ -281,7 +281,7 @@ class ProgramRunner:
         if (cached := self._restore_compile(key, outputs, waited=False)) is not None:
             return cached
         with compile_cache.join(key, self._run.control.stop) as call:
-            if call.is_leader:
+            if call.is_first:
                 return self._compile_and_cache(step, outputs, key, call)
         cached = self._restore_compile(key, outputs, waited=True) if call.has_result else None
         return cached or self._compile(step, outputs)

@@ -1,4 +1,4 @@
-"""Warm workers: programs that outlive their task, to serve the next ones with the same ``warm_worker``.
+"""Runs a warm worker, and passes it the tasks that have the same ``warm_worker``.
 
 To the sandbox, a warm worker is one long command, so its limits are enforced between tasks too. A task is
 a request on its stdin and a response on its descriptor 3; docs/reference/warm-workers.md has the

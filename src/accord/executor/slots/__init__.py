@@ -1,1 +1,1 @@
-"""Slots: each is a thread of the executor that takes jobs and feeds them to its worker."""
+"""The executor's threads, one per slot, that take jobs and feed them to the workers."""

@@ -25,7 +25,7 @@ RESULT_DELAY_SECONDS = 0.2
 """While more jobs are queued, a result waits this long to share a report with theirs."""
 HELP_DELAY_SECONDS = 0.1
 """After a task ends, free slots wait this long for the next one before they help with another task's test
-cases. A task that arrives later preempts the helper, which loses its test case and its sandbox.
+cases. A task that arrives later preempts the borrower, which loses its test case and its sandbox.
 """
 
 
@@ -60,8 +60,8 @@ class SlotDispatcher:
                     help_at = self._last_finished_at + HELP_DELAY_SECONDS
                     if help_at > now:
                         wake_at = min(wake_at, help_at)
-                    elif (helper := self._start_helper()) is not None:
-                        return helper
+                    elif (borrower := self._start_borrower()) is not None:
+                        return borrower
                 if now >= deadline:
                     break
                 seconds = None if wake_at == math.inf else wake_at - now
@@ -83,17 +83,17 @@ class SlotDispatcher:
             self._jobs.schedule_report(0.0)
         return activity
 
-    def _start_helper(self) -> SlotActivity | None:
-        job = next(filter(self._queue.can_help, self._offers), None)
+    def _start_borrower(self) -> SlotActivity | None:
+        job = next(filter(self._queue.can_borrow, self._offers), None)
         if job is None:
             return None
         del self._offers[job]
         if self._offers:
             self._jobs.idle_slots.wake()
-        helper = self._queue.start_helper(job)
+        borrower = self._queue.start_borrower(job)
         if job.activity is not None and job.activity.stop_reason is not None:
-            helper.cancel(job.activity.stop_reason)
-        return helper
+            borrower.cancel(job.activity.stop_reason)
+        return borrower
 
     def offer_cases(self, job: Job) -> None:
         """Let an idle slot ask a job for test cases."""
@@ -105,8 +105,8 @@ class SlotDispatcher:
     def cancel_cases_from(self, job: Job, index: int) -> None:
         """Stop the test cases from ``index`` on that other slots have borrowed."""
         with self._jobs.lock:
-            for helper in job.helpers:
-                helper.cancel_cases_from(index)
+            for borrower in job.borrowers:
+                borrower.cancel_cases_from(index)
 
     def record_progress(self, job: Job, progress: Progress, directory: Path) -> None:
         """Queue a job's phase and live output for the next report. Its files are in ``directory``."""
@@ -123,18 +123,18 @@ class SlotDispatcher:
                 self._jobs.outgoing[job.key] = job
                 self._jobs.schedule_report(job.report_due_at)
 
-    def dismiss_helpers(self, job: Job) -> None:
-        """Once a job's own worker is done or dead, stop its helpers and wait for them."""
+    def dismiss_borrowers(self, job: Job) -> None:
+        """Once a job's own worker is done or dead, stop its borrowers and wait for them."""
         with self._jobs.lock:
             self._offers.pop(job, None)
-            for helper in job.helpers:
-                helper.cancel(StopReason.HANDED_BACK)
-            while job.helpers:
+            for borrower in job.borrowers:
+                borrower.cancel(StopReason.HANDED_BACK)
+            while job.borrowers:
                 self._clock.wait(self._jobs.job_done, None)
 
-    def finish_helper(self, helper: SlotActivity, *, reusable: bool) -> None:
+    def finish_borrower(self, borrower: SlotActivity, *, reusable: bool) -> None:
         with self._jobs.lock:
-            self._release(helper, reusable=reusable)
+            self._release(borrower, reusable=reusable)
 
     def finish(
         self,

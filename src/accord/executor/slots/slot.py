@@ -105,7 +105,9 @@ class Slot:
             if activity is None:
                 self._close_worker()
             else:
-                reusable = self._help(activity) if activity.is_helper else self._run_job(activity)
+                reusable = (
+                    self._borrow(activity) if activity.is_borrower else self._run_job(activity)
+                )
         if self._jobs.queue.slots == 0:
             self._parts.on_no_slots()
         self._stop_warm_worker()
@@ -148,7 +150,7 @@ class Slot:
             self._dispatcher.finish(activity, job.ended_unstarted(killed=is_cancelled))
             return True
         done = self._run_work(activity)
-        self._dispatcher.dismiss_helpers(job)
+        self._dispatcher.dismiss_borrowers(job)
         if self._warm_job is None:
             self._parts.gate.leave(self._gate_pass)
         if isinstance(done, Failure):
@@ -184,23 +186,23 @@ class Slot:
         exposure = exposure_of(activity.job.required_assignment.task, confidential=confidential)
         return self._parts.gate.enter(self._gate_pass, exposure, activity.stop)
 
-    def _help(self, helper: SlotActivity) -> bool:
+    def _borrow(self, borrower: SlotActivity) -> bool:
         """Borrow a chunk of test cases, run it and return it. Return whether the slot can be reused."""
-        job = helper.job
+        job = borrower.job
         reusable = True
         with self._jobs.lock:
             lender = job.activity.worker if job.activity else None
             sequence = lender.sequence if lender else 0
-            slots = len(self._jobs.idle_slots) + len(job.helpers) + 1
+            slots = len(self._jobs.idle_slots) + len(job.borrowers) + 1
         if lender and (chunk := self._trade(job, lender, Borrow(sequence, slots))):
-            done = self._run_work(helper, chunk)
+            done = self._run_work(borrower, chunk)
             if isinstance(done, Failure):
                 report = serialization.encode(ChunkReport(failure=done))
             else:
                 report = done.outcome
                 reusable = done.reusable
             self._trade(job, lender, GiveBack(sequence, chunk, report))
-        self._dispatcher.finish_helper(helper, reusable=reusable)
+        self._dispatcher.finish_borrower(borrower, reusable=reusable)
         return reusable
 
     def _trade(

@@ -1,6 +1,4 @@
-"""Starts each slot's worker process by forking the *template*, a process that has already loaded the
-workers' code.
-"""
+"""Starts each slot's worker by forking a zygote that has already loaded the workers' code."""
 
 from __future__ import annotations
 
@@ -24,19 +22,19 @@ _EXIT_TIMEOUT_SECONDS = 10.0
 """How long to wait for a worker to destroy its pooled sandboxes, and again for it to die if it has
 to be killed.
 """
-_TEMPLATE_TIMEOUT_SECONDS = 120.0
-"""The timeout for the template process's first response. The template responds within a second, but
+_ZYGOTE_TIMEOUT_SECONDS = 120.0
+"""The timeout for the zygote's first response. The zygote responds within a second, but
 an overloaded machine takes much longer to start it.
 """
 _FORK_TIMEOUT_SECONDS = 15.0
-"""The timeout for a fork, once the template process has responded before."""
-_TEMPLATE_MAIN = (
+"""The timeout for a fork, once the zygote has responded before."""
+_ZYGOTE_MAIN = (
     "import gc, sys; gc.disable(); sys.path[:] = sys.argv[2:]; "
-    "from accord.executor.workers.template import main; main(int(sys.argv[1]))"
+    "from accord.executor.workers.zygote import main; main(int(sys.argv[1]))"
 )
-"""The template process's startup code.
+"""The zygote's startup code.
 
-It disables garbage collection, which would leave gaps in the template's memory pages. Each worker
+It disables garbage collection, which would leave gaps in the zygote's memory pages. Each worker
 would allocate in those gaps, and so get private copies of pages that could be shared.
 """
 
@@ -77,18 +75,18 @@ class ProcessLauncher:
         self._provider = provider
         self._lock = threading.Lock()
         self._setup: WorkerSetup | None = None
-        self._template: tuple[subprocess.Popen[bytes], Connection] | None = None
+        self._zygote: tuple[subprocess.Popen[bytes], Connection] | None = None
         self._closed = False
-        self._timeout = _TEMPLATE_TIMEOUT_SECONDS
+        self._timeout = _ZYGOTE_TIMEOUT_SECONDS
 
     def warm_up(self) -> None:
         self._connect()
 
     def configure(self, setup: WorkerSetup) -> None:
         self._setup = setup
-        if self._template is not None:
+        if self._zygote is not None:
             with suppress(ConnectionError):  # the first launch starts it again
-                self._template[1].send((setup, self._provider.export_setup()))
+                self._zygote[1].send((setup, self._provider.export_setup()))
 
     def launch(self, slot: int, connections: WorkerSockets) -> WorkerProcess:
         try:
@@ -99,49 +97,49 @@ class ProcessLauncher:
 
     def _fork(self, slot: int, connections: WorkerSockets) -> int:
         """Return the new worker's pidfd."""
-        template = self._connect()
+        zygote = self._connect()
         try:
-            template.send(slot)
+            zygote.send(slot)
             for connection in connections:
-                reduction.send_handle(template, connection.fileno(), os.getpid())
-            if not template.poll(self._timeout):
+                reduction.send_handle(zygote, connection.fileno(), os.getpid())
+            if not zygote.poll(self._timeout):
                 raise TimeoutError("it does not respond")
             self._timeout = _FORK_TIMEOUT_SECONDS
-            if (reason := template.recv()) is None:
-                pidfd = reduction.recv_handle(template)
+            if (reason := zygote.recv()) is None:
+                pidfd = reduction.recv_handle(zygote)
                 os.set_inheritable(pidfd, False)
                 return pidfd
         except (EOFError, OSError) as error:
-            self._stop_template()
-            reason = f"its template process has failed: {str(error) or 'it has exited'}"
+            self._stop_zygote()
+            reason = f"its zygote has failed: {str(error) or 'it has exited'}"
         raise SandboxError(f"{reason.rstrip('.')}.")
 
     def _connect(self) -> Connection:
-        """Return the connection to the template, which is started if it is not running."""
+        """Return the connection to the zygote, which is started if it is not running."""
         if self._closed:
             raise SandboxError("The executor is stopping.")
-        # The template process sends nothing unasked, so a readable connection means that it has exited.
-        if self._template is not None and not self._template[1].poll():
-            return self._template[1]
-        self._stop_template()
+        # The zygote sends nothing unasked, so a readable connection means that it has exited.
+        if self._zygote is not None and not self._zygote[1].poll():
+            return self._zygote[1]
+        self._stop_zygote()
         connection, child_end = Pipe()
         with child_end:
             process = subprocess.Popen(
-                [sys.executable, "-P", "-c", _TEMPLATE_MAIN, str(child_end.fileno()), *sys.path],
+                [sys.executable, "-P", "-c", _ZYGOTE_MAIN, str(child_end.fileno()), *sys.path],
                 stdin=subprocess.DEVNULL,
                 stdout=subprocess.DEVNULL,
                 pass_fds=(child_end.fileno(),),
                 start_new_session=True,  # Ctrl-C drains the executor, and must not reach its workers
             )
-        self._template = (process, connection)
-        self._timeout = _TEMPLATE_TIMEOUT_SECONDS
+        self._zygote = (process, connection)
+        self._timeout = _ZYGOTE_TIMEOUT_SECONDS
         if self._setup is not None:
             self.configure(self._setup)
         return connection
 
-    def _stop_template(self) -> None:
-        if self._template is not None:
-            (process, connection), self._template = self._template, None
+    def _stop_zygote(self) -> None:
+        if self._zygote is not None:
+            (process, connection), self._zygote = self._zygote, None
             connection.close()
             process.kill()
             process.wait()
@@ -149,7 +147,7 @@ class ProcessLauncher:
     def close(self) -> None:
         with self._lock:
             self._closed = True
-            self._stop_template()
+            self._stop_zygote()
 
 
 class _ForkedWorker:

@@ -1,8 +1,4 @@
-"""Sends a run's phases, live output and offers of test cases from its worker to the executor.
-
-A *phase* is a stage such as compiling or running. An *offer* says that idle slots may borrow some
-of the run's test cases.
-"""
+"""Sends a run's phases, live output and offers to lend test cases from its worker to the executor."""
 
 from __future__ import annotations
 

@@ -121,9 +121,9 @@ class SharedCalls:
         """
         with ExitStack() as stack:
             call = stack.enter_context(self._parts.calls.join(name, self._stop))
-            if call.is_leader:
+            if call.is_first:
                 self._led_calls[name] = self._held.enter_context(stack.pop_all()), call
-            return call.is_leader, call.has_result
+            return call.is_first, call.has_result
 
     def leave(self, name: str, has_result: bool | None) -> None:  # noqa: FBT001 - a remote call
         stack, call = self._led_calls.pop(name)
@@ -221,13 +221,13 @@ class ExecutorLink:
 
     @contextmanager
     def join(self, name: str, stop: threading.Event) -> Iterator[SharedCall]:  # noqa: ARG002 - see the class
-        is_leader, has_result = self._call("join", name)
-        call = SharedCall(is_leader=is_leader)
+        is_first, has_result = self._call("join", name)
+        call = SharedCall(is_first=is_first)
         call.has_result = has_result
         try:
             yield call
         finally:
-            if is_leader:
+            if is_first:
                 self._call("leave", name, call.has_result)
 
     def request_library(self, request: LibraryRequest, stop: threading.Event) -> None:  # noqa: ARG002 - see the class

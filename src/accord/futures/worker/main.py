@@ -1,7 +1,7 @@
 """The main loop of a worker, which stays alive to serve many tasks, each a group of function calls.
 
-It returns a *record* with each call's outcome, and a *footer* at the end of each task.
-docs/reference/warm-workers.md has the protocol.
+It returns each call's outcome, and a footer at the end of each task. docs/reference/warm-workers.md has the
+protocol.
 """
 
 from __future__ import annotations

@@ -1,8 +1,7 @@
 """Closes connections that tie up request slots, such as unfinished requests and unread responses.
 
-uWSGI handles a fixed number of requests at once (its request slots), and a connection takes one from its
-first byte. When there are more connections than ``gateway.concurrency``, the oldest one of the client
-that has the most is closed.
+uWSGI has a fixed number of request slots, and a connection takes one from its first byte. When there are
+more connections than ``gateway.concurrency``, the oldest one of the client that has the most is closed.
 """
 
 from __future__ import annotations

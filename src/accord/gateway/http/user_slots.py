@@ -1,7 +1,7 @@
 """Per-user limits on concurrent requests that hold across all processes of a gateway.
 
-A request slot is one byte of a shared file, and a process holds it with a POSIX record lock. The kernel
-releases the locks of a process that dies, so a crash leaks no slot. Nothing is written to the file.
+A process holds a request slot with a POSIX record lock on one byte of a shared file. The kernel releases
+the locks of a process that dies, so a crash leaks no slot. Nothing is written to the file.
 """
 
 from __future__ import annotations

@@ -1,5 +1,4 @@
-"""Audits: when an executor is caught with a wrong result, rerun that task on other executors to
-find those that collude with it.
+"""Runs audits, to find the executors that collude with one that was caught with a wrong result.
 
 An audit runs as a task of a system user, and this module is its assimilator.
 ``core.scheduling.reputation`` evaluates the results, and ``scheduler.reputation`` records the outcome.

@@ -1,7 +1,4 @@
-"""The remote calls with which gateways authenticate tokens, and manage users, quotas and tokens.
-
-A *login* is a session with a secret of its own, which is accepted in place of its token's secret.
-"""
+"""The remote calls with which gateways authenticate tokens, and manage users, quotas and tokens."""
 
 from __future__ import annotations
 

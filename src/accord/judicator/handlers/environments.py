@@ -1,6 +1,6 @@
 """The remote calls for environments and installed toolchains: put, list, delete.
 
-An environment is a key-value entry in the store that references blobs. A task references those blobs
+The store keeps each environment as a key-value entry that references blobs. A task references those blobs
 directly, so replacing an environment does not affect existing tasks.
 """
 

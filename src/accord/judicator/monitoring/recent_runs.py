@@ -2,7 +2,7 @@
 
 Short runs are merged, so that a thousand runs per second become a few bars on the page.
 
-The timeline has one row per slot. A *fault* is a run that failed because of the infrastructure.
+The timeline has one row per slot. It marks the runs that failed because of the infrastructure.
 """
 
 from __future__ import annotations

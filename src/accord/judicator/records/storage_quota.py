@@ -3,8 +3,8 @@
 A periodic job measures usage, and writes between two measurements are added to it. Usage is measured again
 before a request is rejected.
 
-An upload's *owner* is the part of its name before the last slash: a user, or an executor or
-volunteer that uploads results.
+An upload is charged to the part of its name before the last slash: a user, or an executor or volunteer that
+uploads results.
 """
 
 from __future__ import annotations

@@ -9,8 +9,8 @@ for 1 s, sleeps for 2 s and waits 5 s for a CPU is charged 3 s. The other 5 s ar
 A command's threads also compete with each other, which must not extend its limit. So the deduction
 is at most the time that other programs demonstrably took, and never includes a proven sleep.
 
-The *leader* is the program's first thread. The *partner* is the command at the other end of the pipes in
-an interactive test case. Thread states are the letters of /proc: R is running or waiting for a CPU, D is
+``leader`` is Linux's thread group leader. The *partner* is the command at the other end of the pipes in an
+interactive test case. Thread states are the letters of /proc: R is running or waiting for a CPU, D is
 blocked in the kernel, T is stopped, and Z and X have exited.
 """
 

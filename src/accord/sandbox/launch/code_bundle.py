@@ -1,5 +1,5 @@
-"""Packages code for processes that cannot import accord: a sandbox's first process (the init), and the
-helper process that starts sandboxes.
+"""Packages code for processes that cannot import accord: the init, and the helper process that starts
+sandboxes.
 
 A bundle is an entry module plus the accord modules that it imports, compiled by the interpreter that
 will run it. ``guest.loader`` loads it. If a C compiler is available, ``native_init.c`` is sent too: a

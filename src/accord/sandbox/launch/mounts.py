@@ -36,7 +36,7 @@ STDIN_MEMFD_NAME = "/../dev/stdin"
 """
 DEFAULT_PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 FORK_SERVER_ENV = {"PATH": "/usr/local/bin:/usr/bin:/bin", "HOME": WORK_DIR, "LANG": "C.UTF-8"}
-"""The environment of the fork server: an init that starts Python programs by forking its own interpreter."""
+"""The environment of the fork server."""
 GUEST_UID = 1000
 """The uid and gid that the program sees.
 

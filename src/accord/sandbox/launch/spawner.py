@@ -1,8 +1,8 @@
 """A small helper process that starts bubblewrap for the executor.
 
 Forking the executor takes tens of milliseconds, and ``--die-with-parent`` is tied to the parent
-*thread*. As root, the spawner gives each sandbox its own uid, and *stages* (binds or copies into a
-public directory) the paths that this uid could not otherwise reach.
+thread. As root, the spawner gives each sandbox its own uid, and *stages* (binds or copies into a public
+directory) the paths that this uid could not otherwise reach.
 
 Requests and responses (any request can also get ``fail reason``):
 

@@ -1,7 +1,4 @@
-"""The registry of a cluster's live judicators and their leader election, as etcd keys with leases.
-
-An *announcement* is a judicator's entry in the registry.
-"""
+"""The registry of a cluster's live judicators and their leader election, as etcd keys with leases."""
 
 from __future__ import annotations
 

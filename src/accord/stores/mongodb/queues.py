@@ -1,6 +1,5 @@
 """Queries for tasks that need action: those that are ready to be sent, have an expired timer, await
-their result handler or are assigned to an executor. A *queue* holds the ready tasks with the same
-requirements, user and priority.
+their result handler or are assigned to an executor.
 
 Each query scans one index; ``tests/integration/stores/test_mongodb_plans.py`` checks the query plans.
 """

@@ -177,8 +177,8 @@ def start_followers(
 
     def follow() -> None:
         with flights.join("a", threading.Event()) as flight:
-            outcomes.append((flight.is_leader, flight.has_result))
-            if flight.is_leader:
+            outcomes.append((flight.is_first, flight.has_result))
+            if flight.is_first:
                 flight.has_result = True
 
     threads = [threading.Thread(target=follow) for _ in range(count)]
@@ -193,7 +193,7 @@ def test_the_others_wait_for_the_first(done):
     clock = FakeClock()
     flights = SingleFlight(clock)
     with flights.join("a", threading.Event()) as flight:
-        assert flight.is_leader
+        assert flight.is_first
         outcomes, threads = start_followers(flights, clock, 3)
         flight.has_result = done
     for thread in threads:

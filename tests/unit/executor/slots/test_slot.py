@@ -76,7 +76,7 @@ def test_a_worker_that_cannot_start_is_the_machines_failure(
     run_echo(slots, 2)
 
 
-def test_the_death_of_a_helper_fails_the_replica_and_stops_its_other_cases(slots: Slots) -> None:
+def test_the_death_of_a_borrower_fails_the_replica_and_stops_its_other_cases(slots: Slots) -> None:
     never = threading.Event()
     slots.cases({name: ScriptedProgram(until=never) for name in (b"1", b"2", b"3", b"4")})
     slots.running("cat", "cat", "cat")
@@ -85,7 +85,7 @@ def test_the_death_of_a_helper_fails_the_replica_and_stops_its_other_cases(slots
     slots.running()
 
 
-def test_the_death_of_the_tasks_own_worker_stops_its_helpers(slots: Slots) -> None:
+def test_the_death_of_the_tasks_own_worker_stops_its_borrowers(slots: Slots) -> None:
     never = threading.Event()
     slots.cases({name: ScriptedProgram(until=never) for name in (b"1", b"2", b"3", b"4")})
     slots.running("cat", "cat", "cat")

@@ -1,4 +1,4 @@
-"""Run a pool's executors as local processes. Each of them counts as one *machine* of the pool.
+"""Run a pool's executors as local processes. Each of them counts as one machine of the pool.
 
 Each machine has a directory under ``pools/POOL`` and its own supervisor process (Boot), which
 outlives the judicator that started it but exits with the server's Boot. The directories are the

@@ -3,9 +3,8 @@
 
 The two flavors have different languages and language IDs. Judge0's official client defaults to a
 language that only Extra CE has. If it knows only a CE server, it sends such languages to Judge0's
-public cloud. To prevent that, ``/judge0`` serves a *combined* flavor: CE plus the languages of
-Extra CE. The root stays plain CE, because the client's test suite requires that CE lack those
-languages.
+public cloud. To prevent that, ``/judge0`` serves a combined flavor: CE plus the languages of Extra CE. The
+root stays plain CE, because the client's test suite requires that CE lack those languages.
 """
 
 from __future__ import annotations

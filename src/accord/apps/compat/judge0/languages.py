@@ -1,7 +1,7 @@
 """Maps Judge0's language IDs to languages with Judge0's file names and commands.
 
-These follow ``db/languages/active.rb`` in Judge0's repository. Judge0 has two *flavors*, CE and
-Extra CE, each with its own language IDs.
+These follow ``db/languages/active.rb`` in Judge0's repository. Its CE and Extra CE flavors each have their
+own language IDs.
 """
 
 from __future__ import annotations

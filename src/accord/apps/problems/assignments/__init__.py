@@ -1,1 +1,1 @@
-"""Assignments: the problems of a course, with their deadlines, attempts and visibility."""
+"""Manages assignments, with their deadlines, attempts and visibility."""

@@ -4,8 +4,7 @@ Each course is one key-value pair, updated by compare-and-swap. A token issued b
 long as its user belongs to that course. A user's *creator* is the owner of the course that issued
 their first token; no other teacher's course ever issues one for them. The creator can sign in as
 that user. That user must therefore never gain access to another teacher's course. If another
-teacher enrolls the same name, a separate user
-``NAME@TEACHER`` is enrolled instead (``resolve_names``).
+teacher enrolls the same name, a separate user ``NAME@TEACHER`` is enrolled instead (``resolve_names``).
 """
 
 from __future__ import annotations

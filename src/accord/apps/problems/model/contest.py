@@ -4,8 +4,7 @@ The ICPC rules are those of the Contest Control System specification ("Scoring")
 least penalty time, then the earliest last solution. Times are rounded down to minutes, and a program that
 does not compile costs nothing.
 
-During the *freeze*, the last minutes of a contest, new verdicts are hidden from the participants'
-scoreboard.
+During the freeze, new verdicts are hidden from the participants' scoreboard.
 """
 
 from __future__ import annotations

@@ -59,7 +59,7 @@ Command = str | tuple[str, ...]
 
 
 class Group(GroupRules, frozen=True, kw_only=True):
-    """Test cases and subgroups, its *parts*, that are scored together."""
+    """Test cases and subgroups that are scored together."""
 
     cases: tuple[Case, ...] = ()
     """The group's own test cases. They are judged before its subgroups."""
@@ -120,7 +120,7 @@ class ProblemSettings(msgspec.Struct, frozen=True, kw_only=True):
     requires: Requirements = Requirements()
     """The requirements that an executor must meet."""
     redundancy: Redundancy = Redundancy()
-    """How many independent runs (replicas) a submission gets, and how their results are compared."""
+    """How many replicas a submission gets, and how their results are compared."""
 
 
 class Problem(ProblemSettings, frozen=True, kw_only=True):

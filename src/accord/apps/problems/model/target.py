@@ -1,7 +1,7 @@
-"""What a submission is made to: an assignment, or a problem by itself, which has the default rules.
+"""Targets and their names. A problem outside any course has the default rules.
 
-People name a target by its *reference*, ``COURSE/NAME`` or ``PROBLEM``. Submissions name it by its *key*,
-which a later course of the same name does not share.
+People write a target as ``COURSE/NAME`` or ``PROBLEM``. Submissions store its key, which a later course of
+the same name does not share.
 """
 
 from __future__ import annotations

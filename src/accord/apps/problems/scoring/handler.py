@@ -78,7 +78,7 @@ from accord.judicator.records.versioned import update_value
 from accord.ports.store import TaskScore
 
 MAX_ADJUSTMENTS_BYTES = 3 << 20
-"""The size limit of an assignment's adjustments (extensions, extra attempts and manual points).
+"""The size limit of an assignment's adjustments.
 
 They must fit in one RPC response.
 """

@@ -3,7 +3,7 @@ website's application.
 
 They name the sandbox by ``Host: PORT-ID.DOMAIN`` or by two headers, and carry its token instead of a user's.
 
-Such a sandbox token belongs to a *grant*, which works only while the user's token that requested it does.
+Such a sandbox token belongs to a grant, which works only while the user's token that requested it does.
 """
 
 from __future__ import annotations

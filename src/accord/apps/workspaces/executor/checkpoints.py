@@ -1,6 +1,6 @@
 """Saves a container's files as checkpoints, and records them in the workspace's database document.
 
-The document says that its checkpoint is *current* only while the checkpoint holds everything that the
+The document says that its checkpoint is current only while the checkpoint holds everything that the
 container has. That flag is cleared durably before any process starts, so the judicator can tell whether the
 loss of a container matters without hearing from its executor.
 """

@@ -1,7 +1,6 @@
 """Performs the operations of ``protocol`` in a workspace's container, and keeps track of its processes.
 
-The checkpoint is *stale* if the container may have newer files or running processes. A workspace whose
-container ends unexpectedly in that state is lost.
+If the container ends unexpectedly while the checkpoint is stale, the workspace is lost.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Stores the grants of workspaces, and pauses the workspaces of users who have lost all access.
 
-A *grant* is a secret that gives access to one workspace. Grants are stored apart from the workspace, so
-that authenticating a request does not load the workspace, and no executor learns a secret.
+Grants are stored apart from the workspace, so that authenticating a request does not load the workspace,
+and no executor learns a secret.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Decides on which executor a workspace may run.
 
-The executor must meet the same requirements as for a task. Its *offer* (a ``Host``) must also fit: that
-is its report of whether it accepts workspaces, and how much memory it has for them.
+The executor must meet the same requirements as for a task. Its ``Host`` must also accept workspaces, and
+have enough memory for this one.
 """
 
 from __future__ import annotations

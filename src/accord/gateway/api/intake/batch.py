@@ -3,8 +3,7 @@
 Everything is validated before anything is sent to a judicator, including a template's first and last
 tasks.
 
-A template is a task with placeholders. An *axis* is one parameter with its values, or a table of
-parameters that vary together.
+An *axis* is one parameter with its values, or a table of parameters that vary together.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Builds the OpenAPI schemas of the request bodies that submit tasks and batches.
 
-They are generated from the structs, and then extended with the *short forms* that the API also
-accepts, such as a plain string in place of a ``source`` object.
+They are generated from the structs, and then extended with the short forms that the API also accepts, such
+as a plain string in place of a ``source`` object.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The *agent*: the pid 1 of a container, which starts processes for the executor.
+"""The guest agent, which starts a container's processes for the executor.
 
 The executor enforces all limits from outside, without the agent's cooperation. The agent has the
 privileges of the container's root, but processes can neither signal nor trace it.

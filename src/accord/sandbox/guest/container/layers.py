@@ -1,6 +1,6 @@
 """Saves a workspace's file changes as layers, and applies them again.
 
-A layer is a tar archive in the format of an OCI image's. Its deletions come first, as ``.wh.NAME``.
+A layer's deletions come first, as ``.wh.NAME``.
 
 An *index* describes each entry of the overlay's upper directory, and a layer holds the difference between two
 indexes. For saving, that directory must be the root and the working directory of the process.

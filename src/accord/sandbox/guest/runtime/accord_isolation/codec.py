@@ -1,7 +1,7 @@
 """Encodes the messages between a test and the program under test, which run in separate sandboxes.
 
-*Data* is what is sent by value: mainly the standard, NumPy and pandas types in ``_DATA_TYPES``, the table
-of data. A *record* is an instance of a class that the test defines, and is sent as its fields.
+``_DATA_TYPES``, the table of data, lists the standard, NumPy and pandas types that are sent by value.
+Records are sent as their fields.
 
 A message is the JSON list ``[classes, values, contents, released, has_withheld_changes]``. A value is a JSON
 scalar, or one of these lists:

@@ -1,8 +1,7 @@
 """An isolated test's connection to the program under test, which runs in another sandbox.
 
-Every byte that crosses the *boundary* between the two passes through ``ProgramConnection``. Plain data is
-copied. For any other object of the program, the test gets a *handle*: a proxy that sends requests. A
-*record* is an instance of a class that the test defines, and is sent as its fields.
+Every byte that passes between the two goes through ``ProgramConnection``. Plain data is copied. For any
+other object of the program, the test gets a handle.
 """
 
 from __future__ import annotations

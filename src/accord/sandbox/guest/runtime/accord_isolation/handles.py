@@ -1,6 +1,4 @@
-"""Handles: the proxies that a test gets for objects that cannot be copied from the program's sandbox.
-
-A test's *interface* is the list of attributes and operators that it may use on handles.
+"""Creates handles, and restricts them to the test's interface.
 
 A handle's class has the same special methods as the object's class, so Python raises its usual errors for
 all others. Each of these methods either sends a request or is refused. Comparisons are always refused, so

@@ -1,7 +1,7 @@
 """The program's side of an isolated test: it performs each request and sends one reply.
 
 An isolated test calls the program's functions through pipes. It refers to the program's objects by
-number, through proxies called *handles*.
+number, through handles.
 
 Nothing here is trusted. The program can replace all of it, and gains no more than by returning
 other data.

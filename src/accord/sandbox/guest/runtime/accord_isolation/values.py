@@ -1,7 +1,4 @@
-"""The complete table of standard types that can be copied between a test's sandbox and the program's.
-
-Values of these types are called *data*.
-"""
+"""The complete table of standard types that can be copied between a test's sandbox and the program's."""
 
 from __future__ import annotations
 

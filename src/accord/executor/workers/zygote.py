@@ -67,11 +67,11 @@ def _serve(executor: Connection) -> None:
         if isinstance(provider, SandboxError):
             executor.send(provider.message)
             return
-        template_pid = os.getpid()
+        zygote_pid = os.getpid()
         try:
             if (pid := os.fork()) == 0:
                 executor.close()
-                _run_worker(slot, connections, setup, provider, template_pid)
+                _run_worker(slot, connections, setup, provider, zygote_pid)
             pidfd = syscalls.pidfd_open(pid)
         except OSError as error:
             executor.send(error.strerror)
@@ -93,11 +93,11 @@ def _run_worker(
     connections: WorkerSockets,
     setup: WorkerSetup,
     provider: LinuxSandboxProvider,
-    template_pid: int,
+    zygote_pid: int,
 ) -> NoReturn:
     try:
         ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0)
-        if os.getppid() == template_pid:  # the template may have died before prctl took effect
+        if os.getppid() == zygote_pid:  # the zygote may have died before prctl took effect
             signal.signal(signal.SIGCHLD, signal.SIG_DFL)
             # Linux may give a whole session the CPU share of one process. With its own session, the
             # worker can check resource usage on time.
@@ -108,7 +108,7 @@ def _run_worker(
             Worker(slot, connections, setup, provider, SystemClock(), SystemIds(), _crash).run()
             provider.close()
             os._exit(0)
-    except Exception:  # noqa: BLE001 - a fork must never return to the template's loop
+    except Exception:  # noqa: BLE001 - a fork must never return to the zygote's loop
         _log.exception("A slot worker failed", extra={"action": "slot_failed", "slot": slot})
     finally:
         _crash()
