@@ -79,10 +79,10 @@ $(VENV)/.clients: $(GROUP)system
 
 # These do nothing if the programs are there. Without bubblewrap, the server explains what it can still do.
 bwrap: $(RUN)
-	@$(PY) -m accord install bwrap >/dev/null || true
+	@$(PY) -m accord admin install bwrap >/dev/null || true
 
 programs: $(RUN)
-	@$(PY) -m accord install || echo 'Tests that need the missing program will be skipped.'
+	@$(PY) -m accord admin install || echo 'Tests that need the missing program will be skipped.'
 
 run: $(RUN) bwrap $(FRESH_EDITOR) ## Start a server on this machine and run the examples on it
 	@$(PY) examples/run.py

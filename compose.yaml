@@ -20,7 +20,7 @@ x-node: &node
 
 x-judicator: &judicator
   <<: *node
-  command: node judicator
+  command: node run judicator
   depends_on: &founded
     authority: {condition: service_completed_successfully}
 x-first: &first
@@ -69,7 +69,7 @@ services:
   # To add executors: docker compose up --detach --scale executor=5
   executor:
     <<: *node
-    command: node executor
+    command: node run executor
     depends_on:
       executors-token: {condition: service_completed_successfully}
     environment:
@@ -89,7 +89,7 @@ services:
 
   gateway:
     <<: *node
-    command: node gateway
+    command: node run gateway
     depends_on: *founded
     environment:
       ACCORD_NODE_JOIN: /srv/tokens/gateway

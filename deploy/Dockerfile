@@ -1,7 +1,7 @@
 # One image for all roles; the command selects the role:
 #
 #   docker build -f deploy/Dockerfile -t accord:0.3.0 .
-#   docker run accord:0.3.0 node judicator --help
+#   docker run accord:0.3.0 node run judicator --help
 #
 # Judicators and gateways run no programs, so they can use an image without compilers: --target servers
 #
@@ -26,7 +26,7 @@ RUN python3 -m venv /opt/accord \
  && /opt/accord/bin/pip install --no-cache-dir -c /src/constraints.txt "/src[server${SCALERS:+,$SCALERS}]"
 # Debian has no MongoDB, and MongoDB's own image is built for a newer C library. This one is conda-forge's.
 # Neither its sharding router nor the installer is needed later, and they take 230 MB.
-RUN /opt/accord/bin/accord install mongod \
+RUN /opt/accord/bin/accord admin install mongod \
  && rm /usr/local/lib/accord/mongod-*/bin/mongos \
  && /opt/accord/bin/pip uninstall --yes py-rattler
 
@@ -44,7 +44,7 @@ ENV PATH=/opt/accord/bin:/usr/local/bin:/usr/bin:/bin ACCORD_DATA=/var/lib/accor
 # website and API, judicator, debug service; etcd client and peer ports; MongoDB
 EXPOSE 7000 7001 7002 2379 2380 27017
 # A node may wait indefinitely for its peers, so do not restart it for being unhealthy.
-HEALTHCHECK --interval=30s --timeout=20s --start-period=2m CMD ["accord", "health", "--node"]
+HEALTHCHECK --interval=30s --timeout=20s --start-period=2m CMD ["accord", "node", "status", "--local"]
 STOPSIGNAL SIGTERM
 # tini reaps orphaned processes.
 ENTRYPOINT ["tini", "--", "accord"]

@@ -25,7 +25,7 @@ x-unchecked: &unchecked
 services:
   judicator:
     <<: [*node, *unchecked]
-    command: node judicator
+    command: node run judicator
     # A judicator is tied to the machine that holds its data: one per machine, named after it.
     hostname: "{{.Node.Hostname}}"
     environment:
@@ -56,7 +56,7 @@ services:
 
   executor:
     <<: [*node, *unchecked]
-    command: node executor
+    command: node run executor
     environment:
       ACCORD_NODE_JOIN: /srv/tokens/executor
       ACCORD_NODE_JUDICATORS: tasks.judicator:7001
@@ -67,7 +67,7 @@ services:
 
   gateway:
     <<: *node
-    command: node gateway
+    command: node run gateway
     environment:
       ACCORD_NODE_JOIN: /srv/tokens/gateway
       ACCORD_NODE_JUDICATORS: tasks.judicator:7001

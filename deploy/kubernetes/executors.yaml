@@ -30,7 +30,7 @@ spec:
       containers:
         - name: executor
           image: accord
-          args: [node, executor]
+          args: [node, run, executor]
           env:
             - name: ACCORD_NODE_NAME
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
@@ -39,7 +39,7 @@ spec:
             # Match the CPUs below; the default is the machine's CPU count.
             - {name: ACCORD_EXECUTOR_SLOTS, value: "2"}
           readinessProbe:
-            exec: {command: [accord, health, --node]}
+            exec: {command: [accord, node, status, --local]}
             periodSeconds: 30
             timeoutSeconds: 15
           securityContext:

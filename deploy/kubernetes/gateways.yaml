@@ -35,7 +35,7 @@ spec:
       containers:
         - name: gateway
           image: accord
-          args: [node, gateway]
+          args: [node, run, gateway]
           env:
             - name: ACCORD_NODE_NAME
               valueFrom: {fieldRef: {fieldPath: metadata.name}}

@@ -57,7 +57,7 @@ spec:
       containers:
         - name: judicator
           image: accord
-          args: [node, judicator]
+          args: [node, run, judicator]
           env:
             - name: ACCORD_NODE_NAME
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
@@ -73,7 +73,7 @@ spec:
             - {name: mongodb, containerPort: 27017}
           # No livenessProbe: Accord restarts hung services itself, and a judicator without a majority is not at fault.
           readinessProbe:
-            exec: {command: [accord, health, --node]}
+            exec: {command: [accord, node, status, --local]}
             periodSeconds: 15
             timeoutSeconds: 15
           securityContext:

@@ -222,7 +222,9 @@ class SandboxSettings(msgspec.Struct, frozen=True, kw_only=True):
     user, and turns on ``gateway.tokens``.
     """
     bwrap: str = ""
-    """The path of bubblewrap. If empty, Accord searches PATH, then the directory of ``accord install``."""
+    """The path of bubblewrap. If empty, Accord searches PATH, then the directory of
+    ``accord admin install``.
+    """
     scratch: str = ""
     """The directory for ``landlock`` and ``unsafe-none`` sandboxes. It must be writable by all
     users. Empty means the system's temporary directory.
@@ -409,7 +411,7 @@ class NodeSettings(msgspec.Struct, frozen=True, kw_only=True):
     """A node's identity and membership in a cluster."""
 
     role: str = ""
-    """The node's role: ``judicator``, ``executor`` or ``gateway``. ``accord node`` sets it. Empty
+    """The node's role: ``judicator``, ``executor`` or ``gateway``. ``accord node run`` sets it. Empty
     means a single-machine server.
     """
     name: str = ""
@@ -439,7 +441,9 @@ class EtcdSettings(msgspec.Struct, frozen=True, kw_only=True):
     """The etcd member of a judicator node. A judicator with no configured peers starts a new cluster."""
 
     program: str = ""
-    """The path of etcd. If empty, Accord searches PATH, then the directory of ``accord install``."""
+    """The path of etcd. If empty, Accord searches PATH, then the directory of
+    ``accord admin install``.
+    """
     client_port: int = 2379
     """The client port, for judicators only."""
     peer_port: int = 2380
@@ -462,7 +466,9 @@ class MongodbSettings(msgspec.Struct, frozen=True, kw_only=True):
     """Settings of the mongod on a judicator node."""
 
     program: str = ""
-    """The path of mongod. If empty, Accord searches PATH, then the directory of ``accord install``."""
+    """The path of mongod. If empty, Accord searches PATH, then the directory of
+    ``accord admin install``.
+    """
     port: int = 27017
     """The port that MongoDB listens on."""
     cache: float = 0.25

@@ -119,13 +119,11 @@ def test_wait_exits_1_if_a_task_failed_also_after_retry(server, tmp_path):
     assert stderr_lines[-2].startswith(f"accord: batch {batch_id}: ")
     cause = r"2 run failed, exit code 1 \(such as \S+\): no input 2"
     assert re.fullmatch(f"  {cause}", stderr_lines[-1])
-    assert re.search(cause, accord(server, "batch", "status", batch_id).stdout.decode())
+    assert re.search(cause, accord(server, "batch", "show", batch_id).stdout.decode())
     again = accord(server, "retry", batch_id, "--wait", "-q")
     assert (again.returncode, again.stdout.decode()) == (1, f"{batch_id} done\n")
-    assert accord(server, "batch", "status", "--wait", batch_id, "-q").returncode == 1
-    assert b"1 success, 2 run_failed" in normalize_counts(
-        accord(server, "batch", "status", batch_id)
-    )
+    assert accord(server, "batch", "show", "--wait", batch_id, "-q").returncode == 1
+    assert b"1 success, 2 run_failed" in normalize_counts(accord(server, "batch", "show", batch_id))
 
 
 def normalize_counts(result):
@@ -154,7 +152,7 @@ def test_a_repeated_key_is_the_same_batch(server):
     assert first.returncode == again.returncode == 0
     assert first.stdout == again.stdout
     shown = accord(
-        server, "batch", "status", "--wait", first.stdout.decode().strip(), "--json"
+        server, "batch", "show", "--wait", first.stdout.decode().strip(), "--json"
     ).stdout
     assert json.loads(shown)["total"] == 2
 
@@ -168,7 +166,7 @@ def test_tasks_are_added_to_an_open_batch_until_it_is_closed(server, tmp_path):
     last = accord(server, "batch", "add", batch_id, "-", stdin=ndjson_tasks("echo 3"))
     assert last.returncode == 0, last.stderr
     assert accord(server, "batch", "close", batch_id).returncode == 0
-    assert accord(server, "batch", "status", "--wait", batch_id, "-q").returncode == 0
+    assert accord(server, "batch", "show", "--wait", batch_id, "-q").returncode == 0
     lines = accord(server, "batch", "results", batch_id).stdout.splitlines()
     assert [json.loads(line)["stdout"] for line in lines] == ["1\n", "2\n", "3\n"]
     late = accord(server, "batch", "add", batch_id, "-", stdin=ndjson_tasks("echo 4"))
@@ -180,13 +178,13 @@ def test_a_batch_is_cancelled_and_purged(server, client):
     batch_id = accord(
         server, "batch", "submit", "--template", "sleep 300 # {n}", "--param", "n=1..5"
     ).stdout.decode()
-    refused = accord(server, "purge", batch_id.strip())
+    refused = accord(server, "delete", batch_id.strip())
     assert refused.returncode == 1
     result = accord(server, "cancel", batch_id.strip(), "--wait")
     assert result.stdout.decode() == f"{batch_id.strip()} cancelled\n"
     assert {task.status for task in client.list(batch=batch_id.strip())} == {"cancelled"}
-    assert accord(server, "purge", batch_id.strip()).returncode == 0
-    gone = accord(server, "batch", "status", batch_id.strip())
+    assert accord(server, "delete", batch_id.strip()).returncode == 0
+    gone = accord(server, "batch", "show", batch_id.strip())
     assert (gone.returncode, gone.stdout) == (1, b"")
 
 
@@ -223,7 +221,7 @@ def test_interrupted_wait_prints_how_to_cancel(server, client):
         (("batch", "submit", "--template", "echo {n}", "--param", "n=1-3"), b"1..3"),
         (("batch", "submit", "-", "--param", "n=1..2"), b"template"),
         (("batch", "submit", "-", "--wall", "3"), b"file"),
-        (("batch", "status", "nonsense"), b"id"),
+        (("batch", "show", "nonsense"), b"id"),
         (("batch", "results", "01ARZ3NDEKTSV4RRFFQ69G5FAV"), b"no batch"),
         (("batch", "list", "--label", "x"), b"key:value"),
         (("map", "true", "a", "-j", "0"), b"-j"),
@@ -519,6 +517,6 @@ def test_a_batch_is_retried_with_other_cases(server, tmp_path):
     task = {"language": "python", "source": "print(2 * int(input()))"}
     wrong = {**task, "cases": [{"stdin": "2", "expected": "5"}]}
     batch = server.post("/api/v1/batches", {"tasks": [wrong, {**wrong, "name": "b"}]})[1]
-    accord(server, "batch", "status", "--wait", batch["id"])
+    accord(server, "batch", "show", "--wait", batch["id"])
     result = accord(server, "retry", batch["id"], "--cases", str(tmp_path), "--wait")
     assert result.returncode == 0, result.stderr

@@ -208,10 +208,10 @@ def test_dead_letters_are_listed_and_replayed_with_changes(server, tmp_path):
     task = {"language": "python", "source": "import sys\nsys.exit(9)", "retry": retry_policy}
     _, created = server.post("/api/v1/tasks", task)
     accord(server, "show", created["id"], "--wait")
-    groups = json.loads(accord(server, "dead-letters", "--json").stdout)
+    groups = json.loads(accord(server, "list", "--dead-letters", "--json").stdout)
     (group,) = (item["name"] for item in groups if item["latest"]["id"] == created["id"])
-    assert group in accord(server, "dead-letters").stdout.decode()
-    listed = accord(server, "dead-letters", group, "--json").stdout
+    assert group in accord(server, "list", "--dead-letters").stdout.decode()
+    listed = accord(server, "list", "--group", group, "--json").stdout
     assert json.loads(listed)["id"] == created["id"]
     fixed, stdin_file = tmp_path / "mended.py", tmp_path / "given"
     fixed.write_text("import sys; sys.exit(sys.stdin.buffer.read() != b'\\xffx')")
@@ -235,7 +235,7 @@ def test_dead_letters_are_listed_and_replayed_with_changes(server, tmp_path):
         assert shown["spec"]["execute"]["limits"]["memory"] == 600 << 20
         assert shown["spec"]["expected"]["type"] == "exact"
         assert [check["type"] for check in shown["spec"]["check"]] == ["encoding"]
-    assert group not in accord(server, "dead-letters").stdout.decode()
+    assert group not in accord(server, "list", "--dead-letters").stdout.decode()
 
 
 @pytest.mark.parametrize("command", ["submit", "run"])
@@ -315,29 +315,29 @@ def test_a_zip_is_submitted_as_a_project(server, tmp_path):
 
 
 def test_executors_and_judicators_are_listed(server):
-    [executor] = json.loads(accord(server, "executors", "--json").stdout)
+    [executor] = json.loads(accord(server, "executor", "list", "--json").stdout)
     assert executor["state"] == "online"
-    shown = accord(server, "executors").stdout
+    shown = accord(server, "executor", "list").stdout
     assert executor["name"].encode() in shown
     assert b"credit" in shown
     assert executor["benchmark"] > 0
-    listing = json.loads(accord(server, "judicators", "--json").stdout)
+    listing = json.loads(accord(server, "status", "--json").stdout)
     [judicator] = listing["items"]
     assert (judicator["leader"], listing["servers"]) == (True, [])
     assert abs(judicator["clock_offset"]) < 0.5
-    assert b"leader, term" in accord(server, "judicators").stdout
+    assert b"leader, term" in accord(server, "status").stdout
 
 
 def test_tasks_stay_pending_until_drained_executor_is_released(server):
-    [executor] = json.loads(accord(server, "executors", "--json").stdout)
+    [executor] = json.loads(accord(server, "executor", "list", "--json").stdout)
     name = executor["name"]
-    assert accord(server, "executors", "--drain", name).returncode == 0
+    assert accord(server, "executor", "drain", name).returncode == 0
     try:
         task_id = accord(server, "submit", "-", "-l", "python", stdin=b"print(1)").stdout.decode()
         status, task = server.get(f"/api/v1/tasks/{task_id.strip()}?wait=1")
         assert (status, task["status"]) == (200, "pending")
     finally:
-        accord(server, "executors", "--release", name)
+        accord(server, "executor", "release", name)
     poll_until(
         lambda: server.get(f"/api/v1/tasks/{task_id.strip()}?wait=5")[1]["status"] == "success"
     )
@@ -355,7 +355,7 @@ def test_tasks_stay_pending_until_drained_executor_is_released(server):
         (("list", "--status", "sideways"), b"sideways"),
         (("list", "--since", "yesterday"), b"since"),
         (("frobnicate",), b"frobnicate"),
-        (("maintain", "kitchen"), b"judicator"),
+        (("admin", "maintain", "kitchen"), b"judicator"),
         (("submit", "x.zip"), b"x.zip"),
     ],
 )

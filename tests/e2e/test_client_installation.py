@@ -83,7 +83,7 @@ def test_a_client_runs_programs_on_a_server(client_python, server):
 
 
 def test_the_help_marks_the_server_commands(client_python):
-    assert re.search(r"\bup +Needs the server extra", client_python(ACCORD, "--help").stdout)
+    assert re.search(r"\bup +Needs the server extra", client_python(ACCORD, "--help-all").stdout)
 
 
 @pytest.mark.parametrize(

@@ -46,7 +46,7 @@ def test_a_language_works_without_a_server_and_on_one_that_starts_later(install,
             assert task.raw["toolchain"]["digest"][:12] in installed.stdout.decode()
             other = client.run("print(6 * 7)", language="python")
             assert (other.stdout, other.raw["toolchain"]["digest"]) == ("42\n", "")
-        assert accord(server, "language", "remove", "tiny").returncode == 0
+        assert accord(server, "language", "delete", "tiny").returncode == 0
         server.start()
         assert b"tiny" not in accord(server, "language", "list").stdout
     finally:

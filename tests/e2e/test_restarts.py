@@ -82,6 +82,7 @@ def test_maintain_keeps_boot_from_restarting_a_service(dedicated_server):
             sys.executable,
             "-m",
             "accord",
+            "admin",
             "maintain",
             "gateway",
             "--stop",

@@ -100,7 +100,7 @@ def force_single_node_cluster(settings: Settings, layout: DataLayout, clock: Clo
     if etcd.is_ready(settings) and mongodb.has_primary(settings):
         raise Invalid(
             "Most judicators work, so this is not needed. To remove a judicator that has failed, run: accord "
-            "leave --dead NAME"
+            "node leave --dead NAME"
         )
     if not etcd.is_ready(settings):
         etcd.force_single_member(settings)

@@ -1,4 +1,4 @@
-"""Check a running node from outside: for ``accord health`` and ``accord cluster status``."""
+"""Check a running node from outside: for ``accord node status`` and ``accord cluster status``."""
 
 from __future__ import annotations
 

@@ -163,7 +163,7 @@ class ServiceMonitor:
     def _start(self) -> ServiceProcess | None:
         """Start the service once its lock is free. Return None if a stop was requested.
 
-        A maintenance command, such as ``accord leave``, holds the lock to keep the service stopped.
+        A maintenance command, such as ``accord node leave``, holds the lock to keep the service stopped.
         """
         lock = self._layout.lock(self.service.name)
         reported = False

@@ -48,6 +48,12 @@ def ask_status(url: str | None, token: str | None, ask: Callable[[Client], _T]) 
         return status
 
 
+def raise_problems(status: Mapping[str, Any]) -> None:
+    """Raise CliError if the response to a status request has ``problems``."""
+    if problems := status.get("problems"):
+        raise CliError(" ".join(problem["message"] for problem in problems))
+
+
 def _no_server_error(client: Client) -> CliError:
     url = hide_password(client.url)
     message = f"No Accord server responds at {url}. Specify another with --url or ACCORD_URL."

@@ -15,12 +15,6 @@ from accord import config
 from accord.cli.flags import PlainFlagsCommand
 from accord.cli.short_help import with_short_help
 
-ALLOW_EXTRA_OPTIONS: dict[str, object] = {"ignore_unknown_options": True, "allow_extra_args": True}
-"""Click context settings for a command that accepts every setting as an option."""
-ALLOW_EXTRA_OPTIONS_NO_HELP: dict[str, object] = {**ALLOW_EXTRA_OPTIONS, "help_option_names": []}
-"""Click context settings for a command that accepts every setting as an option, and handles
-``--help`` itself.
-"""
 _METAVARS = {int: "INTEGER", float: "NUMBER", str: "TEXT"}
 _COMMENT_WIDTH_CHARS = 96
 
@@ -128,7 +122,7 @@ def run_with_setting_options(
         pretty_exceptions_enable=False,
         context_settings={"help_option_names": ["-h", "--help"]},
     )
-    command_class = with_short_help(PlainFlagsCommand, common) if common else PlainFlagsCommand
+    command_class = with_short_help(common) if common else PlainFlagsCommand
     app.command(cls=command_class)(run)
     return app(list(arguments), prog_name=prog_name, standalone_mode=False)
 

@@ -3,58 +3,38 @@
 from __future__ import annotations
 
 import re
-from collections import defaultdict
 from collections.abc import Sequence
 from typing import Any, ClassVar
 
-from accord.cli.flags import PlainFlagsCommand, PlainFlagsGroup
+from accord.cli.flags import PlainFlagsCommand
 
 _FULL_HELP_OPTION = "--help-all"
 _MAX_EXAMPLES = 2
 
 
-class _ShortHelp:
-    """A mixin for Typer's command classes that limits ``--help`` to the most common options."""
+class _ShortHelpCommand(PlainFlagsCommand):
+    """A command whose ``--help`` is limited to the most common options."""
 
     common: ClassVar[Sequence[str]] = ()
-    """The options, or a group's commands, that the short help describes."""
+    """The options that the short help describes."""
 
     def get_help_option_names(self, ctx: Any) -> list[str]:
         return [*ctx.help_option_names, _FULL_HELP_OPTION] if ctx.help_option_names else []
 
     def parse_args(self, ctx: Any, args: list[str]) -> Any:
         ctx.meta[_FULL_HELP_OPTION] = _FULL_HELP_OPTION in args
-        return super().parse_args(ctx, args)  # type: ignore[misc]  # of the command class
+        return super().parse_args(ctx, args)
 
     def format_help(self, ctx: Any, formatter: Any) -> None:
         if ctx.meta.get(_FULL_HELP_OPTION):
-            super().format_help(ctx, formatter)  # type: ignore[misc]  # of the command class
-        elif isinstance(ctx.command, PlainFlagsGroup):
-            _write_group_help(ctx, formatter, self.common)
+            super().format_help(ctx, formatter)
         else:
             _write_command_help(ctx, formatter, self.common)
 
 
-def with_short_help(base: type[Any], common: Sequence[str]) -> type[Any]:
-    """Return a command class whose ``--help`` describes only these options, or these commands."""
-    return type(base.__name__, (_ShortHelp, base), {"common": common})
-
-
-def _write_group_help(ctx: Any, formatter: Any, common: Sequence[str]) -> None:
-    group = ctx.command
-    formatter.write_usage(ctx.command_path, "COMMAND [ARGUMENTS]")
-    _write_paragraph(formatter, group.help)
-    with formatter.section("Common commands"):
-        formatter.write_dl([(name, _first_sentence(group.commands[name].help)) for name in common])
-    others = defaultdict(list)
-    for name, command in group.commands.items():
-        if name not in common:
-            others[command.rich_help_panel].append(name)
-    with formatter.section("More commands"):
-        formatter.write_dl([(panel, " ".join(names)) for panel, names in others.items()])
-    _write_paragraph(
-        formatter, f"More: {ctx.command_path} COMMAND --help, {_FULL_HELP_OPTION} and --version"
-    )
+def with_short_help(common: Sequence[str]) -> type[PlainFlagsCommand]:
+    """Return a command class whose ``--help`` describes only these options."""
+    return type("ShortHelpCommand", (_ShortHelpCommand,), {"common": common})
 
 
 def _write_command_help(ctx: Any, formatter: Any, common: Sequence[str]) -> None:

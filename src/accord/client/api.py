@@ -54,7 +54,7 @@ class Client(CourseMethods):
 
     ``url`` defaults to ``ACCORD_URL``, then to your own server on this machine, on any port. If there is
     none, ``Unreachable`` is raised. ``HOST:PORT`` is accepted too.
-    ``token`` defaults to ``ACCORD_TOKEN``, then to the one that ``accord login`` saved for this URL.
+    ``token`` defaults to ``ACCORD_TOKEN``, then to the one that ``accord user login`` saved for this URL.
     ``timeout`` is in seconds per response.
     """
 

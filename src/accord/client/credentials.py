@@ -1,4 +1,4 @@
-"""The tokens that ``accord login`` has saved."""
+"""The tokens that ``accord user login`` has saved."""
 
 from __future__ import annotations
 
@@ -23,4 +23,6 @@ def read_saved_tokens() -> dict[str, str]:
     except OSError:  # a service may have no home directory, or another user's
         return {}
     except (ValueError, AttributeError) as error:
-        raise AccordClientError(f"{path} is damaged. Delete it, then run: accord login") from error
+        raise AccordClientError(
+            f"{path} is damaged. Delete it, then run: accord user login"
+        ) from error

@@ -128,7 +128,7 @@ def _fetch_python(target: PythonTarget, directory: Path, tools_dir: Path) -> Non
     ).returncode:
         raise AccordClientError(
             f"Python {target.version} could not be fetched. The reason is above. Try again, or use a "
-            "version that 'accord executors' shows."
+            "version that 'accord executor list' shows."
         )
 
 

@@ -131,7 +131,7 @@ def install_directory() -> Path:
 def install_advice(program: SystemProgram) -> str:
     """Return a sentence that lists the ways to get the program."""
     return (
-        f"Run 'accord install {program.name}', which needs no root, or install "
+        f"Run 'accord admin install {program.name}', which needs no root, or install "
         f"{program.system_package}, or set {program.setting}."
     )
 

@@ -140,7 +140,7 @@ def find_namespace_obstacle(machine: HostFacts, bwrap_error: str) -> Obstacle:
     if machine.failing_namespace_step:
         return _find_kernel_obstacle(machine)
     if not machine.has_bwrap:
-        return Obstacle("bubblewrap is missing or too old.", "accord install bwrap")
+        return Obstacle("bubblewrap is missing or too old.", "accord admin install bwrap")
     return Obstacle(f"{bwrap_error.rstrip('.')}.")
 
 

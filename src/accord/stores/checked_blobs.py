@@ -144,7 +144,7 @@ class CheckedBlobStore(BlobStore):
             _log.error("A blob is damaged", extra={"action": "blob_damaged", "digest": digest})
             raise Corrupt(
                 f"The stored file {digest} is damaged. Uploading it again repairs it. On the server, "
-                "'accord verify-store' lists the affected tasks.",
+                "'accord admin verify-store' lists the affected tasks.",
                 digest=digest,
             )
         return info

@@ -1,5 +1,5 @@
 """Find what is damaged or missing in a store, and which tasks and other objects need it. Backups
-and ``accord verify-store`` use this.
+and ``accord admin verify-store`` use this.
 """
 
 from __future__ import annotations

@@ -36,7 +36,7 @@ def check_not_lost(path: Path) -> None:
     if is_lost:
         raise Corrupt(
             f"The database {path} {state}, so its tasks and users are lost. Restore a backup: accord "
-            f"restore FILE --force. Or move {path.parent} away to start empty."
+            f"admin restore FILE --force. Or move {path.parent} away to start empty."
         )
 
 

@@ -179,7 +179,7 @@ def _read_bucket_index(settings: Settings) -> list[KeyValue]:
             return list(scan_values(store))
     except Corrupt as error:
         logs.get_logger("store").warning(
-            "The old database cannot be read. If it used a bucket, run 'accord move-blobs' again",
+            "The old database cannot be read. If it used a bucket, run 'accord admin move-blobs' again",
             extra={"action": "bucket_unknown", "reason": error.message},
         )
         return []

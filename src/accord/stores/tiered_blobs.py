@@ -1,4 +1,4 @@
-"""A server's blobs: in files or MongoDB at first, and in an S3 bucket once ``accord move-blobs`` has
+"""A server's blobs: in files or MongoDB at first, and in an S3 bucket once ``accord admin move-blobs`` has
 named one.
 
 The bucket's location is in the database, so all judicators agree on it. A blob is copied before it
@@ -87,7 +87,7 @@ class TieredBlobStore(BlobStore):
         """Become the only server that deletes objects. Raises Unavailable, or Invalid without a bucket."""
         self._find_remote()
         if self._ownership is None:
-            raise Invalid("This server uses no bucket. To use one, run: accord move-blobs")
+            raise Invalid("This server uses no bucket. To use one, run: accord admin move-blobs")
         self._ownership.claim()
 
     def _may_delete_objects(self, now: float) -> bool:
@@ -97,7 +97,7 @@ class TieredBlobStore(BlobStore):
             return True
         self._warning = (
             f"This server deletes nothing from its bucket, because {reason}. If no other server needs "
-            "its files, run: accord claim-bucket"
+            "its files, run: accord admin claim-bucket"
         )
         if now >= self._next_warning_at:
             self._next_warning_at = now + _WARNING_INTERVAL_SECONDS

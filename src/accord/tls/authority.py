@@ -94,7 +94,7 @@ class CertificateAuthority:
     def join_token_secret(self) -> bytes:
         """The secret that signs join tokens, derived from the CA key."""
         key_bytes = self._node_issuer.key.private_numbers().private_value.to_bytes(32, "big")
-        return hashlib.sha256(b"accord join tokens\0" + key_bytes).digest()
+        return hashlib.sha256(b"accord node join tokens\0" + key_bytes).digest()
 
     def sign_join_token(self, token: JoinToken) -> str:
         """Return the token as a signed string that includes this CA's fingerprint."""

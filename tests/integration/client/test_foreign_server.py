@@ -13,13 +13,15 @@ def respond_with_json(_environ, start_response):
     return [b"{}"]
 
 
-@pytest.mark.parametrize("command", ["list", "executors", "judicators"])
+@pytest.mark.parametrize("command", ["list", "executor list", "status"])
 def test_another_json_service_is_not_taken_for_accord(command):
     with make_server("127.0.0.1", 0, respond_with_json) as server:
         thread = threading.Thread(target=server.serve_forever, args=(0.01,))
         thread.start()
         try:
-            result = run_accord(None, command, "--url", f"http://127.0.0.1:{server.server_port}")
+            result = run_accord(
+                None, *command.split(), "--url", f"http://127.0.0.1:{server.server_port}"
+            )
         finally:
             server.shutdown()
             thread.join()

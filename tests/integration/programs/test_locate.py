@@ -38,7 +38,7 @@ def write_executable(path: Path, version: str) -> Path:
 
 
 def test_the_order_is_setting_path_and_accords_directories(tmp_path):
-    with pytest.raises(Unavailable, match=r"accord install etcd.*etcd-server.*etcd\.program"):
+    with pytest.raises(Unavailable, match=r"accord admin install etcd.*etcd-server.*etcd\.program"):
         find_program(ETCD)
     for directory in ("system/etcd-3.4/bin", "home/.local/lib/accord/etcd-3.4/bin", "path"):
         path = write_executable(tmp_path / directory / "etcd", "3.4.23")

@@ -366,7 +366,7 @@ def test_missing_bubblewrap_is_reported(monkeypatch, tmp_path):
     monkeypatch.setenv("PATH", str(tmp_path))
     monkeypatch.setenv("HOME", str(tmp_path))
     monkeypatch.setattr(locate, "SYSTEM_DIRECTORY", tmp_path)
-    with pytest.raises(SandboxError, match=r"accord install bwrap.*package 'bubblewrap'"):
+    with pytest.raises(SandboxError, match=r"accord admin install bwrap.*package 'bubblewrap'"):
         bwrap.find_bwrap("")
 
 

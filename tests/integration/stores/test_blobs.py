@@ -449,7 +449,7 @@ class TestBucketBlobs(DamageSuite):
             sweep(self.blobs, digest)
         copy.use_bucket(self.location)
         assert sweep(copy) == 0
-        assert "accord claim-bucket" in copy.warning()
+        assert "accord admin claim-bucket" in copy.warning()
         self.blobs.verify(digest)
         copy.claim_bucket()
         if kind != "version 0.2":

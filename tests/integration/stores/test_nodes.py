@@ -284,9 +284,11 @@ def test_join_fails_and_keeps_the_old_certificate_if_another_cluster_refuses_the
     old_cluster = CertificateAuthority.generate(cluster.clock.now())
     issued = issue_credentials(old_cluster, tmp_path / "issued", "executor", "old")
     shutil.copytree(issued.directory, data / "node", dirs_exist_ok=True)
-    result = accord(None, "join", cluster.token(lasting=-60.0), "--data", str(data), *options)
+    result = accord(
+        None, "node", "join", cluster.token(lasting=-60.0), "--data", str(data), *options
+    )
     assert (bool(result.returncode), b"expired" in result.stderr) == (True, True), result.stderr
-    result = accord(None, "join", cluster.token()[:-9], "--data", str(data), *options)
+    result = accord(None, "node", "join", cluster.token()[:-9], "--data", str(data), *options)
     assert (bool(result.returncode), b"token" in result.stderr) == (True, True), result.stderr
     assert Credentials(data / "node").node_pem.read_bytes() == issued.node_pem.read_bytes()
 

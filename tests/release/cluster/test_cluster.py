@@ -239,7 +239,7 @@ def back_up(cluster: RunningCluster, client: Client, load: LedgerWorkload, file:
         poll_until(lambda: not [*client.list(status="running")], 60.0, "nothing runs")
         poll_until(lambda: load.count_in_flight() >= PENDING_TASKS, 60.0, "tasks wait")
         load.stop()
-        accord("backup", str(file), "--data", str(cluster.directory / "judicator-2"))
+        accord("admin", "backup", str(file), "--data", str(cluster.directory / "judicator-2"))
         for task in client.list(label="scene:backup", status="pending"):
             client.cancel(task.id)
 
@@ -288,7 +288,7 @@ def test_node_joins_with_a_token_and_is_rejected_once_revoked(
     token = accord(
         "token", "create", "--node", "executor", "--reusable", "--data", judicator
     ).strip()
-    argv = [sys.executable, "-m", "accord", "node", "executor", "--node-join", token]
+    argv = [sys.executable, "-m", "accord", "node", "run", "executor", "--node-join", token]
     argv += ["--node-name", "newcomer", "--executor-tags", "new", "--executor-first-uid", "440000"]
     with (
         (tmp_path / "node.log").open("wb") as log,
@@ -374,7 +374,7 @@ def follow_the_guide(running: RunningCluster, directory: Path) -> None:
     """
     blocks = re.findall(r"```sh\n(.*?)```", GUIDE.read_text(encoding="utf-8"), re.DOTALL)
     commands = re.findall(r"^accord (.+)$", "".join(blocks), re.MULTILINE)
-    leave, recover = "leave --dead judicator-3", "recover --yes"
+    leave, recover = "node leave --dead judicator-3", "admin recover --yes"
     assert {leave, recover} <= set(commands)
     env = clean_env(ACCORD_DATA=str(running.directory / "judicator-2"), ACCORD_URL=running.url)
     with Client(running.url) as client:
@@ -386,7 +386,7 @@ def follow_the_guide(running: RunningCluster, directory: Path) -> None:
             elif command == recover:
                 running.accord("kill", "judicator-4")
             arguments = shlex.split(command, comments=True)
-            if arguments[0] == "node":
+            if arguments[:2] == ["node", "run"]:
                 arguments.append("--help")
             argv = [sys.executable, "-m", "accord", *arguments]
             result = subprocess.run(
@@ -417,7 +417,7 @@ def test_backup_is_restored_into_a_cluster_that_grows_and_shrinks(
         back_up(cluster, client, load, file)
         running.start()
         try:
-            accord("restore", str(file), "--data", str(running.directory / "judicator-1"))
+            accord("admin", "restore", str(file), "--data", str(running.directory / "judicator-1"))
             load.switch_server(running.url)
             assert find_violations(load.finish()) == []
             refused = running.try_accord("remove", "judicator-1")

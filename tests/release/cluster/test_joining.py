@@ -36,7 +36,7 @@ class JoinedMachine:
 
     def __init__(self, directory: Path, number: int, space: str = "") -> None:
         self._argv = ["nsenter", f"--net={space}"] if space else []
-        self._argv += [sys.executable, "-m", "accord", "join"]
+        self._argv += [sys.executable, "-m", "accord", "node", "join"]
         self._data = directory
         self.log_path = directory.with_suffix(".log")
         self._uid = str(410_000 + 10_000 * number)
@@ -172,13 +172,13 @@ class GuideRunner:
         host, judicator = address_in(laptop.join)
         self._env = clean_env(XDG_DATA_HOME=str(laptop.data.parent))
         self._ports: dict[str, dict[str, str | int]] = {
-            "node judicator": {
+            "node run judicator": {
                 "ACCORD_JUDICATOR_PORT": judicator,
                 "ACCORD_ETCD_CLIENT_PORT": etcd,
                 "ACCORD_ETCD_PEER_PORT": peer,
                 "ACCORD_MONGODB_PORT": mongodb,
             },
-            "node gateway": {"ACCORD_GATEWAY_PORT": self.port},
+            "node run gateway": {"ACCORD_GATEWAY_PORT": self.port},
         }
         self._words = {
             "~/.local/share": str(laptop.data.parent),
@@ -231,7 +231,7 @@ def test_server_migrates_to_a_cluster_as_the_guide_describes(
     runner = GuideRunner(laptop, tmp_path)
     try:
         for token_variable, command in commands:
-            if not command.startswith("node executor"):  # the joined machine does the work
+            if not command.startswith("node run executor"):  # the joined machine does the work
                 runner.follow(command, token_variable)
         with Client(f"http://127.0.0.1:{runner.port}") as client:
             poll_until(lambda: is_reachable(client), 240, description="the website works")

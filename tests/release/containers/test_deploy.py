@@ -118,11 +118,11 @@ def test_every_command_and_variable_is_known_to_accord(location, arguments, env)
 
 def test_an_unknown_option_would_be_noticed():
     with pytest.raises(Exception, match="No such option"):
-        build_app()(["node", "judicator", "--etcd-membres", "--help"], standalone_mode=False)
+        build_app()(["node", "run", "judicator", "--etcd-membres", "--help"], standalone_mode=False)
 
 
 def test_compose_starts_the_documented_services_and_ports():
-    roles = [s["command"].split()[1] for s in COMPOSE["services"].values() if "entrypoint" not in s]
+    roles = [s["command"].split()[2] for s in COMPOSE["services"].values() if "entrypoint" not in s]
     counts = {role: roles.count(role) for role in SERVICES_BY_ROLE}
     assert counts == {"judicator": 3, "executor": 1, "gateway": 1}
     assert COMPOSE["services"]["executor"]["deploy"]["replicas"] == 2
@@ -175,10 +175,10 @@ def test_every_node_gets_its_join_credentials():
     assert copy.rpartition("/")[0] in DOCKERFILE
     for location, arguments, env in commands():
         node = load(None, env, {}).node
-        if arguments[:2] == ["node", "judicator"] and env:
+        if arguments[:3] == ["node", "run", "judicator"] and env:
             assert node.authority.startswith(directory), location
         elif arguments[0] == "node" and env:
-            own = copy if location == "compose: executor" else f"{tokens}/{arguments[1]}"
+            own = copy if location == "compose: executor" else f"{tokens}/{arguments[2]}"
             assert node.join == own, location
             assert node.judicators, location
 
@@ -265,9 +265,9 @@ def test_probes_use_existing_endpoints_and_commands():
         for name, pod in pods()
         if name != "gateway"
     ]
-    assert probes == [["accord", "health", "--node"]] * 3
+    assert probes == [["accord", "node", "status", "--local"]] * 3
     with contextlib.redirect_stdout(io.StringIO()):
-        build_app()(["health", "--node", "--help"], standalone_mode=False)
+        build_app()(["node", "status", "--local", "--help"], standalone_mode=False)
 
 
 def test_stop_grace_periods_cover_a_drain():

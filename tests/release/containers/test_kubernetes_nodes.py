@@ -66,7 +66,7 @@ class Container:
     def is_healthy(self) -> bool:
         """Run its health check."""
         try:
-            return "works" in self.accord("health", "--node")
+            return "works" in self.accord("node", "status", "--local")
         except subprocess.CalledProcessError:
             return False
 
@@ -145,7 +145,7 @@ def test_judicators_in_pods_find_each_other_after_address_changes(network, resol
 
         def shows_the_loss() -> bool:
             try:
-                output = gateway.accord("judicators", "--url", site.url, "--token", token)
+                output = gateway.accord("status", "--url", site.url, "--token", token)
             except subprocess.CalledProcessError:  # users are affected until the failover ends
                 return False
             return "unreachable" in output and all(name in output for name in NAMES[:2])

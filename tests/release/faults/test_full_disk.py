@@ -78,10 +78,10 @@ def test_full_quota_blocks_only_its_user_and_purging_frees_it(tmp_path):
             ids = fill_storage(client, 3 * MIB)
             assert len(ids) == 2
             assert can_run_task(other)
-            assert "6 MiB" in accord("storage", **env)
+            assert "6 MiB" in accord("user", "storage", **env)
             for task_id in ids:
                 client.cancel(task_id)
-            assert accord("purge", "--done", **env) == "2 tasks and 0 batches deleted"
+            assert accord("delete", "--done", **env) == "2 tasks and 0 batches deleted"
             poll_until(
                 lambda: client.storage()["items"][0]["used"] == 0,
                 90.0,

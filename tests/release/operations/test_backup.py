@@ -39,5 +39,10 @@ def test_a_million_tasks_pass_through_little_memory(tmp_path: Path) -> None:
                 store, [succeeded(n) if n % 2 else task(n) for n in range(first, first + 2000)]
             )
     file = str(tmp_path / "backup")
-    assert peak_memory_kib("backup", file, "--data", str(tmp_path / "old")) < MAX_RESIDENT_KIB
-    assert peak_memory_kib("restore", file, "--data", str(tmp_path / "new")) < MAX_RESIDENT_KIB
+    assert (
+        peak_memory_kib("admin", "backup", file, "--data", str(tmp_path / "old")) < MAX_RESIDENT_KIB
+    )
+    assert (
+        peak_memory_kib("admin", "restore", file, "--data", str(tmp_path / "new"))
+        < MAX_RESIDENT_KIB
+    )

@@ -35,7 +35,7 @@ def test_files_are_moved_and_an_outage_only_delays_tasks(s3, tmp_path, kind):
             content = os.urandom(SIZE)
             stdin = client.upload(io.BytesIO(content))
             assert "Moved 1 files" in accord(
-                "move-blobs", f"s3://accord/{kind}", "--endpoint", s3.url
+                "admin", "move-blobs", f"s3://accord/{kind}", "--endpoint", s3.url
             )
             with s3.outage():
                 reader = client.submit(execute="wc -c", stdin=stdin)
@@ -47,12 +47,12 @@ def test_files_are_moved_and_an_outage_only_delays_tasks(s3, tmp_path, kind):
             assert tasks[0].stdout == f"{SIZE}\n"
         objects = s3.list_objects(f"{kind}/")
         assert len(objects) == 3  # one names the owner
-        assert "2 files" in accord("verify-store")
-        assert "2 files" in accord("backup", backup)
+        assert "2 files" in accord("admin", "verify-store")
+        assert "2 files" in accord("admin", "backup", backup)
 
         if not is_cluster:
             server.stop()
-        accord("restore", backup, "--force")
+        accord("admin", "restore", backup, "--force")
         server.start()
         with Client(server.url) as client:
             client.tolerate_outages(120)
@@ -69,6 +69,6 @@ def test_files_are_moved_and_an_outage_only_delays_tasks(s3, tmp_path, kind):
             with Client(server.url) as client:
                 poll_until(lambda: client.judicators()[0].warning, 60, "the status has a warning")
                 assert client.run(execute="true").verdict == "ok"
-            assert "accord claim-bucket" in accord("health")
+            assert "accord admin claim-bucket" in accord("node", "status")
     finally:
         server.stop()

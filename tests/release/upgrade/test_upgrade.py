@@ -67,8 +67,8 @@ def test_one_machine_is_upgraded_in_place_or_from_its_backup_and_never_downgrade
     # Late, excused, late and half right.
     assert [float(row["double"]) for row in before["scores"]] == [1.5, 2, 0.75]
 
-    assert run_accord(None, "backup", new_backup, "--data", str(data)).returncode == 0
-    assert run_accord(None, "restore", old_backup, "--data", str(restored)).returncode == 0
+    assert run_accord(None, "admin", "backup", new_backup, "--data", str(data)).returncode == 0
+    assert run_accord(None, "admin", "restore", old_backup, "--data", str(restored)).returncode == 0
     for directory in (data, restored):
         server = RunningServer(directory, ["--executor-tags", PENDING_TAG])
         try:
@@ -182,7 +182,7 @@ def test_a_cluster_is_upgraded_as_a_whole_and_refuses_old_nodes(previous, tmp_pa
 def test_mongodb_moves_to_the_next_series_node_by_node_under_load(tmp_path):
     mongod = install_for_tests("mongodb-newest", "mongodb >=8.2") / "mongod"
     cluster = RunningCluster(tmp_path / "cluster", executors=1)
-    finish = ("finish-mongodb-upgrade", "--data", str(cluster.directory / JUDICATORS[0]))
+    finish = ("admin", "finish-mongodb-upgrade", "--data", str(cluster.directory / JUDICATORS[0]))
     try:
         cluster.start()
         with steady_load(cluster.url) as wait_for_progress:

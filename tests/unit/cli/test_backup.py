@@ -49,16 +49,16 @@ def backup(tmp_path: Path) -> Path:
         add_tasks(store, [task(n) if n % 2 else succeeded(n) for n in range(TASK_COUNT)])
         blobs.put([b"x" * 100_000])
     file = tmp_path / "accord.tar.gz"
-    accord("backup", file, "--data", tmp_path / "old")
+    accord("admin", "backup", file, "--data", tmp_path / "old")
     return file
 
 
 def test_a_backup_is_restored_on_another_machine(backup, tmp_path, capsys):
     new = tmp_path / "new"
-    accord("restore", backup, "--check")
+    accord("admin", "restore", backup, "--check")
     assert "is complete and contains 1,200 tasks" in capsys.readouterr().out
     assert not new.exists()
-    accord("restore", backup, "--data", new)
+    accord("admin", "restore", backup, "--data", new)
     assert "is restored: 1,200 tasks, 0 batches and 1 files" in capsys.readouterr().out
     assert stored_task_ids(new) == stored_task_ids(tmp_path / "old")
     DataLayout(new).create_dirs()
@@ -75,16 +75,16 @@ def test_restore_does_not_overwrite_without_force(backup, tmp_path):
     with open_storage(Settings(data=str(tmp_path / "new"))) as (store, _):
         add_tasks(store, [task(TASK_COUNT + 1)])
     with pytest.raises(Invalid, match="--force"):
-        accord("restore", backup, "--data", tmp_path / "new")
+        accord("admin", "restore", backup, "--data", tmp_path / "new")
     assert stored_task_ids(tmp_path / "new") == {task_id(TASK_COUNT + 1)}
-    accord("restore", backup, "--data", tmp_path / "new", "--force")
+    accord("admin", "restore", backup, "--data", tmp_path / "new", "--force")
     assert stored_task_ids(tmp_path / "new") == stored_task_ids(tmp_path / "old")
 
 
 def test_a_broken_file_changes_nothing(backup, tmp_path):
     backup.write_bytes(backup.read_bytes()[:-5000])
     with pytest.raises(Corrupt, match="Use another"):
-        accord("restore", backup, "--data", tmp_path / "old", "--force")
+        accord("admin", "restore", backup, "--data", tmp_path / "old", "--force")
     assert len(stored_task_ids(tmp_path / "old")) == TASK_COUNT
 
 
@@ -94,13 +94,13 @@ def test_interrupted_restore_preserves_existing_data(backup, tmp_path, monkeypat
 
     monkeypatch.setattr("accord.stores.backup.restore_backup", break_off)
     with pytest.raises(Unavailable):
-        accord("restore", backup, "--data", tmp_path / "old", "--force")
+        accord("admin", "restore", backup, "--data", tmp_path / "old", "--force")
     assert len(stored_task_ids(tmp_path / "old")) == TASK_COUNT
 
 
 def test_restore_is_refused_while_the_server_runs(backup, tmp_path):
     with DataLayout(tmp_path / "old").claim(), pytest.raises(AlreadyRunning):
-        accord("restore", backup, "--data", tmp_path / "old", "--force")
+        accord("admin", "restore", backup, "--data", tmp_path / "old", "--force")
 
 
 def test_verification_names_what_uses_a_missing_file(tmp_path, capsys):
@@ -119,6 +119,6 @@ def test_verification_names_what_uses_a_missing_file(tmp_path, capsys):
         for key, document in documents.items():
             store.put_if_absent(key, encode(document))
     with pytest.raises(CliError, match="damaged"):
-        accord("verify-store", "--data", tmp_path)
+        accord("admin", "verify-store", "--data", tmp_path)
     users = "environment numpy of ann, problem sum, workspace w1 of ann, snapshot base of ann"
     assert capsys.readouterr().out == f"File {lost.digest} is missing. Used by: {users}\n"

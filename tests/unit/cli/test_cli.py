@@ -54,11 +54,7 @@ def accord(monkeypatch, capsys, tmp_path):
     return call
 
 
-COMMANDS = [
-    "up", "run", "submit", "list", "show", "logs", "cancel", "retry", "map", "batch", "dead-letters",
-    "executors", "judicators", "maintain", "doctor", "token",
-    "node", "cluster", "leave",
-]  # fmt: skip
+COMMANDS = sorted({entry.words[0] for entry in (*cli.KERNEL_COMMANDS, *cli.APP_COMMANDS)})
 
 
 @pytest.mark.parametrize(
@@ -79,8 +75,63 @@ def test_up_enables_compatible_apis_on_request(accord, monkeypatch, options, ena
     assert started == [enabled]
 
 
-def test_version_is_printed(accord):
-    assert accord("--version") == (0, f"accord {__version__}\n", "")
+@pytest.mark.parametrize("word", ["--version", "version"])
+def test_version_is_printed(accord, word):
+    assert accord(word) == (0, f"accord {__version__}\n", "")
+
+
+@pytest.mark.parametrize("words", [(), ("run",), ("batch",), ("node", "run", "executor")])
+def test_help_is_also_a_command(accord, words):
+    assert accord("help", *words) == accord(*words, "--help")
+
+
+def test_overview_has_each_command_once_with_its_own_summary():
+    commands = all_commands()
+    others = [name for names in cli.OTHER_COMMANDS.values() for name in names]
+    assert sorted([*cli.COMMON_COMMANDS, *others]) == COMMANDS
+    for name, summary in cli.COMMON_COMMANDS.items():
+        assert commands[(name,)].help.startswith(summary)
+
+
+@pytest.mark.parametrize(
+    ("guess", "advice"),
+    [
+        ("assignment set a/b", "accord course assignment set"),
+        ("backup file", "accord admin backup"),
+        ("batch status 01J", "accord batch show"),
+        ("claim-bucket", "accord admin claim-bucket"),
+        ("course add algo", "accord course create, or accord course member add"),
+        ("course members algo", "accord course member list"),
+        ("dead-letters", "accord list --dead-letters"),
+        ("executors --drain a", "accord executor list"),
+        ("health", "accord node status"),
+        ("install java", "accord language install, or accord admin install"),
+        ("join", "accord node join"),
+        ("judicators", "accord status"),
+        ("language remove c", "accord language delete"),
+        ("login", "accord user login"),
+        ("node executor --data x", "accord node run executor"),
+        ("purge 01J", "accord delete"),
+        ("scaling pin lab 4", "accord executor pool pin"),
+        ("storage", "accord user storage"),
+        ("batch cancel 01J", "accord cancel"),
+        ("create workspace", "accord workspace create"),
+        ("hello.py", "accord run hello.py"),
+        ("help languages", "accord language list"),
+        ("list batches", "accord batch list"),
+        ("ps", "accord list"),
+        ("sumbit a.py", "accord submit"),
+        ("task show 01J", "accord show"),
+        ("token delete 1", "accord token revoke"),
+        ("workspace rm 1", "accord workspace delete"),
+        ("env nonsense", "create, show, list, delete"),
+        ("nonsense", "accord --help"),
+    ],
+)
+def test_a_removed_or_guessed_command_gets_one_line_of_advice(accord, guess, advice):
+    code, out, err = accord(*guess.split())
+    assert (code, out, err.count("\n")) == (2, "", 1)
+    assert err.endswith(f": {advice}\n")
 
 
 def test_help_lists_every_command_and_hides_internal_ones(accord):
@@ -121,10 +172,11 @@ def test_commands_that_start_tasks_share_one_option_set():
 @pytest.mark.parametrize(
     "command",
     [
-        *("", "run", "submit", "map", "list", "retry", "batch submit", "up", "join", "eval"),
-        *("env create", "problem push", "course add", "assignment set", "assignment adjust"),
+        *("", "run", "submit", "map", "list", "retry", "batch submit", "up", "node join", "eval"),
+        *("env create", "problem push", "course member add", "course assignment create"),
+        *("course assignment set", "course assignment adjust"),
         *("batch list", "problem submit", "course scores", "token create", "cluster up"),
-        *("node judicator", "node executor", "node gateway", "node logs"),
+        *("node run judicator", "node run executor", "node run gateway", "node logs"),
     ],
 )
 def test_help_of_a_common_command_fits_on_a_screen(accord, monkeypatch, command):
@@ -153,7 +205,7 @@ def test_no_help_shows_a_type_after_a_flag(accord):
         (("map", "echo", "1", "--idempotency-key", "k"), "--idempotency-key"),
         (("map", "echo", "-", "--stdin", "-"), "stdin cannot be both"),
         (("up", "--no-sandbox-fork-server"), "No such option"),
-        (("join", "--executor-name", "a"), "No such option"),
+        (("node", "join", "--executor-name", "a"), "No such option"),
         (("map", "echo", "1", "--force"), "--output-files"),
         (("run", "main.py", "-o", "results"), "--output-files"),
     ],
@@ -251,7 +303,11 @@ def test_the_first_command_makes_the_data_private(accord, tmp_path, exists, firs
 
 @pytest.mark.parametrize(
     ("command", "code"),
-    [(("token", "list"), 0), (("backup", "kept.tar.gz"), 0), (("up", "--host", "192.0.2.1"), 1)],
+    [
+        (("token", "list"), 0),
+        (("admin", "backup", "kept.tar.gz"), 0),
+        (("up", "--host", "192.0.2.1"), 1),
+    ],
 )
 def test_any_command_makes_data_private_that_others_can_read(
     accord, tmp_path, monkeypatch, command, code
@@ -288,7 +344,7 @@ def test_token_secret_is_not_stored(accord, tmp_path):
     ("argv", "message"),
     [
         (("token", "create", "--user", "a b"), "user must be"),
-        (("maintain", "judicator"), "--data"),
+        (("admin", "maintain", "judicator"), "--data"),
         (("up", "--host", "192.0.2.1"), "accord token create"),
     ],
 )
@@ -480,13 +536,13 @@ def test_executor_list_shows_credit_stalls_and_quarantine(accord, monkeypatch):
     }
     monkeypatch.setattr(Client, "health", lambda _: {"status": "ok"})
     monkeypatch.setattr(Client, "executors", lambda _: [Executor.from_json(payload)])
-    code, out, _ = accord("executors", "--url", "http://127.0.0.1:9")
+    code, out, _ = accord("executor", "list", "--url", "http://127.0.0.1:9")
     assert code == 0
     assert "12.3" in out
     assert "lab-3: quarantined for \\x1b[31mseti.\n" in out
-    assert accord("executors", "--json", "--url", "http://127.0.0.1:9")[1].count("note") == 2
+    assert accord("executor", "list", "--json", "--url", "http://127.0.0.1:9")[1].count("note") == 2
     monkeypatch.setattr(Client, "health", lambda _: {"problems": [{"message": "It is full."}]})
-    code, _, err = accord("executors", "--json", "--url", "http://127.0.0.1:9")
+    code, _, err = accord("executor", "list", "--json", "--url", "http://127.0.0.1:9")
     assert (code, "It is full." in err) == (1, True)
 
 
@@ -502,7 +558,7 @@ def test_storage_shows_usage_and_the_warning(accord, monkeypatch):
     }
     monkeypatch.setattr(Client, "health", lambda _: {"status": "ok"})
     monkeypatch.setattr(Client, "storage", lambda _: payload)
-    code, out, _ = accord("storage", "--url", "http://127.0.0.1:9")
+    code, out, _ = accord("user", "storage", "--url", "http://127.0.0.1:9")
     assert code == 0
     assert "900 MiB  1 GiB" in out
     assert "3 GiB of 4 GiB are free on the disk. New tasks need more than 200 MiB." in out
@@ -511,14 +567,8 @@ def test_storage_shows_usage_and_the_warning(accord, monkeypatch):
 
 @pytest.mark.parametrize("arguments", [(), ("01J", "--done"), ("01J", "--older-than", "1d")])
 def test_purge_takes_either_ids_or_done(accord, arguments):
-    code, _, err = accord("purge", *arguments)
+    code, _, err = accord("delete", *arguments)
     assert (code, "--done" in err) == (2, True)
-
-
-def test_executor_actions_are_mutually_exclusive(accord):
-    code, _, err = accord("executors", "--drain", "a", "--release", "a")
-    assert code == 2
-    assert "only one of --drain" in err
 
 
 def test_authentication_error_names_both_ways_to_pass_a_token(capsys):

@@ -1,4 +1,4 @@
-"""``accord join`` never changes the data directory of a server."""
+"""``accord node join`` never changes the data directory of a server."""
 
 from __future__ import annotations
 
@@ -15,4 +15,4 @@ def test_join_refuses_the_data_directory_of_a_server(tmp_path):
     create_authority(tmp_path / "node", 1_700_000_000.0)
 
     with pytest.raises(CliError, match="data directory of a server"):
-        build_app()(["join", "--data", str(tmp_path)], standalone_mode=False)
+        build_app()(["node", "join", "--data", str(tmp_path)], standalone_mode=False)

@@ -31,14 +31,14 @@ def snapshot(directory: Path) -> dict[Path, tuple[int, int, bytes]]:
     "command",
     [
         "up",
-        "join",
-        "node judicator",
-        "node executor",
-        "node gateway",
+        "node join",
+        "node run judicator",
+        "node run executor",
+        "node run gateway",
         "cluster init",
         "token create --user ada",
         "token list",
-        "backup -",
+        "admin backup -",
     ],
 )
 def test_pre_release_data_directory_is_refused_and_left_untouched(tmp_path, command, old_file):

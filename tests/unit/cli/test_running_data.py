@@ -22,10 +22,10 @@ NOW = 1_700_000_000.0
 @pytest.mark.parametrize(
     "command",
     [
-        "join TOKEN",
-        "node executor --node-join TOKEN",
-        "node gateway --node-join TOKEN",
-        "node judicator --node-join TOKEN",
+        "node join TOKEN",
+        "node run executor --node-join TOKEN",
+        "node run gateway --node-join TOKEN",
+        "node run judicator --node-join TOKEN",
         "up --join",
         "up --gateway-tokens",
         "cluster init",

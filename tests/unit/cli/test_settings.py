@@ -22,7 +22,7 @@ SAMPLE = ROOT / "docs" / "reference" / "accord.toml"
 def parse_settings(*arguments: str, groups: tuple[str, ...] = ("node", "etcd", "executor")) -> Any:
     """Return the settings that these arguments set."""
     return settings.run_with_setting_options(
-        arguments, groups, lambda setting_values: setting_values, "accord node executor"
+        arguments, groups, lambda setting_values: setting_values, "accord node run executor"
     )
 
 

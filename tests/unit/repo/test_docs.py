@@ -52,14 +52,21 @@ def test_every_anchor_names_a_heading(page):
 
 def test_every_command_that_is_named_exists():
     top = typer.main.get_command(build_app())
-    for page in [*PAGES, *(ROOT / "src").rglob("*.py"), *(ROOT / "src").rglob("*.html")]:
+    sources = [*(ROOT / "src").rglob("*.py"), *(ROOT / "src").rglob("*.html")]
+    sources += [path for path in (ROOT / "deploy").rglob("*") if path.is_file()]
+    sources += [ROOT / "Makefile", ROOT / "compose.yaml", ROOT / "examples" / "README.md"]
+    for page in [*PAGES, *sources]:
+        if page.name == "CHANGELOG.md":  # it names the commands of earlier versions
+            continue
         text = page.read_text(encoding="utf-8")
         for words in re.findall(
-            r"(?:^|[`'>]|\$ |bin/)accord((?: [a-z][a-z-]*\b)+)", text, re.MULTILINE
+            r"(?:^ *|[`'>]|[$|&:] |\$\(|=TOKEN |bin/|-m )accord((?: [a-z][a-z-]*\b)+)",
+            text,
+            re.MULTILINE,
         ):
             command: Any = top
             for word in words.split():
-                if word == "serve" or not hasattr(command, "commands"):  # cli.main takes that one
+                if word in ("serve", "help", "version") or not hasattr(command, "commands"):
                     break
                 assert word in command.commands, f"{page.name} names accord{words}"
                 command = command.commands[word]

@@ -88,7 +88,7 @@ def test_advice_for_a_limit_above_its_cap_is_real(name: str) -> None:
 def is_real_command(command: Any, words: list[str]) -> bool:
     while words and hasattr(command, "commands") and re.fullmatch(r"[a-z][a-z-]*", words[0]):
         if words[0] not in command.commands:
-            return words[0] == "serve"  # Boot's own command is not listed
+            return words[0] in ("serve", "help", "version")  # these need no parser
         command = command.commands[words.pop(0)]
     options = {name for p in command.params for name in (*p.opts, *p.secondary_opts)}
     if command.context_settings.get("ignore_unknown_options"):

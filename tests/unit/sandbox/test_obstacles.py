@@ -35,7 +35,7 @@ def make_container(engine, **facts):
         (make_container("Podman"), "unmask=ALL"),
         (make_container("Kubernetes"), "procMount: Unmasked"),
         (make_container(""), "In Docker: docker run"),
-        (HostFacts(has_bwrap=False), "accord install bwrap"),
+        (HostFacts(has_bwrap=False), "accord admin install bwrap"),
     ],
 )
 def test_each_obstacle_has_one_fix(machine, fix):

@@ -1,4 +1,4 @@
-"""``accord scaling``: list the pools of executors, fix their size, or let them scale with demand again."""
+"""``accord executor pool``: list the pools, fix their size, or let them scale with demand again."""
 
 from __future__ import annotations
 
@@ -30,21 +30,20 @@ def _pool_row(pool: Mapping[str, Any]) -> tuple[object, ...]:
     return pool["name"], pool["scaler"], pool["desired_size"], bounds, pool["error"] or last
 
 
-@app.command()
-def show(
-    name: Annotated[str | None, Argument(help="The name of a pool. Default: list all.")] = None,
-    json: Json = False,
-    url: Url = None,
-    token: Token = None,
-) -> None:
-    """List the pools of executors, or show the latest decisions about one, with their reasons.
+@app.command(name="list")
+def list_pools(json: Json = False, url: Url = None, token: Token = None) -> None:
+    """List the pools of executors, each with its last decision or its error."""
+    with connect(url, token) as client:
+        _print_pools(client.pools(), json=json)
 
-    Example: accord scaling show lab
+
+@app.command()
+def show(name: PoolName, json: Json = False, url: Url = None, token: Token = None) -> None:
+    """Show the latest decisions about a pool, with their reasons.
+
+    Example: accord executor pool show lab
     """
     with connect(url, token) as client:
-        if name is None:
-            _print_pools(client.pools(), json=json)
-            return
         pool = client.pool(name)
     if pool["error"] and not json:
         print(escape_unprintable(f"It cannot be scaled: {pool['error']}"))
@@ -91,7 +90,7 @@ def pin(
 ) -> None:
     """Keep a pool at a fixed number of executors. Only administrators can do this.
 
-    Example: accord scaling pin lab 4
+    Example: accord executor pool pin lab 4
     """
     if number != "auto" and not number.isdecimal():
         raise CliError(f"{number!r} is not a number of executors, or 'auto'.", EXIT_USAGE)

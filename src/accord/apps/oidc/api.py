@@ -1,4 +1,4 @@
-"""The HTTP API with which ``accord login`` and ``accord logout`` read and revoke their token."""
+"""The HTTP API with which ``accord user login`` and ``accord user logout`` read and revoke their token."""
 
 from __future__ import annotations
 

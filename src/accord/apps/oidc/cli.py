@@ -1,4 +1,4 @@
-"""``accord login`` and ``accord logout``."""
+"""``accord user login`` and ``accord user logout``."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ def login(
 
     Commands and the Python client then use it, unless you give them another one.
 
-    Example: accord login --url https://accord.example.org
+    Example: accord user login --url https://accord.example.org
     """
     _, secret = SystemIds().new_token()
     with connect(url, secret) as client:
@@ -74,7 +74,7 @@ def _is_default_server(url: str) -> bool:
 
 
 def logout(url: Url = None) -> None:
-    """Revoke and delete the token that accord login saved for this server."""
+    """Revoke and delete the token that accord user login saved for this server."""
     with Client(url) as client:
         server = client.url
     saved = read_saved_tokens()

@@ -29,7 +29,7 @@ def derive(purpose: str, secret: str) -> str:
 
 
 def split_token_hash(token_hash: str) -> tuple[str, str]:
-    """Return the part of a hash that ``accord login`` puts in its link, and the code that it shows.
+    """Return the part of a hash that ``accord user login`` puts in its link, and the code that it shows.
 
     Approving a login needs the whole hash, so the link alone is useless. The link ends with check digits
     that catch a typing error, but that leave billions of possible codes.

@@ -56,7 +56,7 @@ class OwnTokenHandler(OwnTokenCalls):
         if self._store.token_by_hash(parse_digest(token_hash)) or self._accounts.authenticate(
             token_hash
         ):
-            raise Invalid("This request has been used before. Run 'accord login' again.")
+            raise Invalid("This request has been used before. Run 'accord user login' again.")
         self._accounts.replace_token(
             Token(
                 id=self._claim_id(login.user),

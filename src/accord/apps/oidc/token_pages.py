@@ -1,4 +1,4 @@
-"""The pages on which users create and revoke their own tokens, and approve ``accord login``."""
+"""The pages on which users create and revoke their own tokens, and approve ``accord user login``."""
 
 from __future__ import annotations
 
@@ -61,7 +61,7 @@ def revoke(token_id: str) -> Response:
 
 @blueprint.route("/approve/<link_part>", methods=["GET", "POST"])
 def approve(link_part: str) -> str | tuple[str, int]:
-    """Turn the secret that ``accord login`` has generated into a valid token.
+    """Turn the secret that ``accord user login`` has generated into a valid token.
 
     The browser sees only the secret's hash: one part is in the link, and the other is a code that
     the command prints.
@@ -72,7 +72,7 @@ def approve(link_part: str) -> str | tuple[str, int]:
     if len(link_part) != LINK_PART_DIGITS:
         raise Invalid(
             "This link is incomplete, or comes from an older version. Upgrade accord, "
-            "and run 'accord login' again."
+            "and run 'accord user login' again."
         )
     state = {"days": DEFAULT_TOKEN_DAYS, "error": "", "is_approved": False}
     if request.method != "POST":
@@ -80,7 +80,7 @@ def approve(link_part: str) -> str | tuple[str, int]:
     if (token_hash := join_token_hash(link_part, request.form.get("code", ""))) is None:
         state["error"] = "This is not the code that your terminal shows. Type it again."
         return render_template("approve_login.html", **state), 422
-    oidc_client().create_own_token(login_hash, token_hash, "accord login", DEFAULT_TOKEN_DAYS)
+    oidc_client().create_own_token(login_hash, token_hash, "accord user login", DEFAULT_TOKEN_DAYS)
     return render_template("approve_login.html", **state | {"is_approved": True})
 
 

@@ -1,4 +1,4 @@
-"""``accord confirm-address``: let a person reach their account from another sign-in provider."""
+"""``accord admin confirm-address``: let a person reach their account from another sign-in provider."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def confirm_address(
     This applies to the next person who signs in with the address from a new provider or LMS within
     30 days.
 
-    Example: accord confirm-address ada@uni.example
+    Example: accord admin confirm-address ada@uni.example
     """
     with open_server_store(config, data) as store:
         from accord.apps.sign_in.addresses import Addresses  # needs the server's packages

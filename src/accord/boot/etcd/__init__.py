@@ -110,7 +110,7 @@ def remove_dead_member(settings: Settings, name: str) -> None:
         names = ", ".join(sorted(m.name for m in members))
         raise NotFound(f"etcd has no member {name}. There are: {names}.")
     if _has_leader(location, dead):
-        raise Invalid(f"{name} still works. Run 'accord leave' on that node instead.")
+        raise Invalid(f"{name} still works. Run 'accord node leave' on that node instead.")
     others = [m for m in members if m.id != dead.id]
     _check_remaining_quorum(location, others)
     _remove_with_retries(location, dead, others)

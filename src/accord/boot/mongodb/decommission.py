@@ -71,7 +71,7 @@ def remove_dead_member(settings: Settings, name: str) -> None:
             )
         if is_reachable(address, mongod.credentials):
             raise Invalid(
-                f"MongoDB of {name} still works. Run 'accord leave' on that node instead."
+                f"MongoDB of {name} still works. Run 'accord node leave' on that node instead."
             )
         _check_remaining_majority(mongod, address)
         etcd.delete(ETCD_MEMBERS_PREFIX + name)

@@ -1,4 +1,4 @@
-"""``accord backup``, ``restore``, ``verify-store`` and ``move-blobs``: commands for a server's data."""
+"""``accord admin backup``, ``restore``, ``verify-store`` and ``move-blobs``: commands for a server's data."""
 
 from __future__ import annotations
 
@@ -102,7 +102,7 @@ def move_blobs(
     AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY. Give them to the judicators first.
 
     Examples:
-      accord move-blobs s3://accord/production --endpoint https://s3.example.org
+      accord admin move-blobs s3://accord/production --endpoint https://s3.example.org
     """
     from accord.stores.factory import open_storage
     from accord.stores.s3 import BucketLocation
@@ -168,9 +168,9 @@ def backup(
     judicator. It saves the whole cluster.
 
     Examples:
-      accord backup accord.tar.gz
+      accord admin backup accord.tar.gz
 
-      accord backup - | ssh safe 'cat > accord.tar.gz'
+      accord admin backup - | ssh safe 'cat > accord.tar.gz'
     """
     from accord.stores.backup import write_backup
     from accord.stores.factory import open_storage
@@ -231,7 +231,7 @@ def _describe_contents(contents: BackupContents) -> str:
 
 
 def restore(
-    file: Annotated[Path, Argument(metavar="FILE", help="A file that accord backup wrote.")],
+    file: Annotated[Path, Argument(metavar="FILE", help="A file that accord admin backup wrote.")],
     check: Annotated[
         bool, Option("--check", help="Only check the file, and show what it contains.")
     ] = False,
@@ -248,9 +248,9 @@ def restore(
     the machine of one judicator. The judicators wait until it is finished.
 
     Examples:
-      accord restore accord.tar.gz --check
+      accord admin restore accord.tar.gz --check
 
-      accord restore accord.tar.gz --data /var/lib/accord
+      accord admin restore accord.tar.gz --data /var/lib/accord
     """
     from accord.stores import backup as service
     from accord.stores.factory import open_restore_target

@@ -114,7 +114,7 @@ def init(
         print(f"Its executors and gateways join with the tokens in {tokens}")
         return
     data_option = f" --data {data}" if data else ""
-    print(f"Start its first judicator: accord node judicator --node-host HOST{data_option}")
+    print(f"Start its first judicator: accord node run judicator --node-host HOST{data_option}")
     print(f"Then add more judicators:  accord token create --node judicator{data_option}")
 
 
@@ -140,7 +140,7 @@ def up(
     """Start a cluster in the background, and wait until it is ready.
 
     A new cluster has 3 judicators, 2 executors and 1 gateway by default. An existing cluster starts
-    with the nodes that it has. Missing programs are installed first, as by accord install.
+    with the nodes that it has. Missing programs are installed first, as by accord admin install.
 
     Examples:
       accord cluster up

@@ -1,4 +1,4 @@
-"""``accord health``, and the checks behind ``accord cluster status``."""
+"""``accord node status``, and the checks behind ``accord cluster status``."""
 
 from __future__ import annotations
 
@@ -24,10 +24,12 @@ if TYPE_CHECKING:
     from accord.ports.judicator import Judicator
 
 
-def health(
-    node: Annotated[
+def status(
+    local: Annotated[
         bool,
-        Option("--node", help="Check only the services of this node, as a readiness probe should."),
+        Option(
+            "--local", help="Check only the services of this node, as a readiness probe should."
+        ),
     ] = False,
     data: Data = None,
 ) -> None:
@@ -51,7 +53,7 @@ def health(
     settings = load(existing[0], {}, {})
     faults = call_in_thread(partial(find_node_faults, settings, layout))
     causes = []
-    if not node and settings.node.role != "executor":
+    if not local and settings.node.role != "executor":
         addresses = known_judicators(settings) if settings.node.role == "gateway" else ()
         (problems,) = _ask(settings, addresses, methodcaller("problems"))
         causes = list(
@@ -64,7 +66,7 @@ def health(
     if causes:
         raise CliError(" ".join(causes))
     print("It works.")
-    if not node and settings.node.role != "executor":
+    if not local and settings.node.role != "executor":
         calls = map(methodcaller, ("executors", "list_toolchains", "judicators"))
         executors, installations, judicators = _ask(settings, addresses, *calls)
         for judicator in judicators or ():

@@ -1,4 +1,4 @@
-"""``accord install``: get the third-party programs that a server needs."""
+"""``accord admin install``: get the third-party programs that a server needs."""
 
 from __future__ import annotations
 
@@ -37,9 +37,9 @@ def install(
     This needs no root. Executors need bwrap. In a cluster, judicators need etcd and mongod.
 
     Examples:
-      accord install bwrap
+      accord admin install bwrap
 
-      accord install etcd mongod
+      accord admin install etcd mongod
     """
     if unknown := [name for name in names or () if name not in PROGRAMS]:
         raise CliError(

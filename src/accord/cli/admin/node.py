@@ -1,4 +1,4 @@
-"""Commands that run a cluster node or change its membership: ``node``, ``join``, ``leave``, ``recover``."""
+"""Commands that run a cluster node, or change the members of its cluster."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Annotated, Any
 
 from msgspec.structs import replace
-from typer import Argument, Context, Exit, Option, Typer
+from typer import Argument, Context, Exit, Option
 
 from accord.cli.admin.log_viewer import (
     DEFAULT_LINES,
@@ -33,13 +33,11 @@ from accord.cli.connection import (
 )
 from accord.cli.errors import CliError
 from accord.cli.options import Config, Data, Json
-from accord.cli.settings import ALLOW_EXTRA_OPTIONS_NO_HELP, run_with_setting_options
+from accord.cli.settings import run_with_setting_options
 from accord.config import Settings, load
 from accord.core.cluster import join_token
 from accord.core.cluster.node_identity import EXECUTOR
 from accord.system.clock import SystemClock, SystemIds
-
-app = Typer(no_args_is_help=True, help="Run a node of a cluster, show its logs, or list the nodes.")
 
 NODE_STOP_TIMEOUT_SECONDS = 120.0
 """How long to wait for a node to stop. It is generous, because each service has its own stop timeout."""
@@ -56,34 +54,30 @@ _COMMON_OPTIONS_BY_ROLE = {
 }
 
 
-@app.command(context_settings=ALLOW_EXTRA_OPTIONS_NO_HELP)
 def judicator(context: Context) -> None:
     """Run a judicator with its etcd and MongoDB until Ctrl-C. Every setting is an option.
 
-    Example: accord node judicator --node-host j1.lab
+    Example: accord node run judicator --node-host j1.lab
     """
     _run_node_command("judicator", judicator.__doc__, context)
 
 
-@app.command(context_settings=ALLOW_EXTRA_OPTIONS_NO_HELP)
 def executor(context: Context) -> None:
     """Run an executor until Ctrl-C. Every setting is an option.
 
-    Example: ACCORD_NODE_JOIN=TOKEN accord node executor --executor-tags gpu
+    Example: ACCORD_NODE_JOIN=TOKEN accord node run executor --executor-tags gpu
     """
     _run_node_command("executor", executor.__doc__, context)
 
 
-@app.command(context_settings=ALLOW_EXTRA_OPTIONS_NO_HELP)
 def gateway(context: Context) -> None:
     """Run a gateway with the website and the API until Ctrl-C. Every setting is an option.
 
-    Example: ACCORD_NODE_JOIN=TOKEN accord node gateway --gateway-host 0.0.0.0
+    Example: ACCORD_NODE_JOIN=TOKEN accord node run gateway --gateway-host 0.0.0.0
     """
     _run_node_command("gateway", gateway.__doc__, context)
 
 
-@app.command()
 def logs(
     service: Services = None,
     level: Level = "debug",
@@ -104,7 +98,6 @@ def logs(
     print_logs({"": layout.log_dir}, service or (), level, lines, follow=follow, as_json=json)
 
 
-@app.command(name="list")
 def list_nodes(json: Json = False, data: Data = None, config: Config = None) -> None:
     """List the nodes that have certificates. Run this on the machine of a judicator."""
     from accord.cli.admin.join_tokens import print_nodes
@@ -112,7 +105,6 @@ def list_nodes(json: Json = False, data: Data = None, config: Config = None) -> 
     print_nodes(config, data, json=json)
 
 
-@app.command()
 def revoke(
     name: Annotated[
         str, Argument(help="The name of the node, as in accord node list, or ROLE/NAME.")
@@ -147,9 +139,9 @@ def join(context: Context) -> None:
     The token is needed only for the first start. Every setting of an executor is an option.
 
     Examples:
-      ACCORD_NODE_JOIN=TOKEN accord join
+      ACCORD_NODE_JOIN=TOKEN accord node join
 
-      accord join --executor-slots 2
+      accord node join --executor-slots 2
     """
 
     def run_executor(
@@ -175,7 +167,9 @@ def join(context: Context) -> None:
         data_dir_layout(Path(settings.data)).check_format()
         _refuse_server_data(settings)
         # Show the hint only on a terminal, not in the log of a service or a Slurm job.
-        hint = ". Ctrl-C stops it, and accord join starts it again" if sys.stderr.isatty() else ""
+        hint = (
+            ". Ctrl-C stops it, and accord node join starts it again" if sys.stderr.isatty() else ""
+        )
         run_until_stopped(
             settings,
             lambda launcher: print_progress(f"{launcher.address} runs tasks now{hint}"),

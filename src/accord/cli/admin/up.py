@@ -267,7 +267,7 @@ def _print_startup_info(launcher: Launcher, secret: str, *, json: bool) -> None:
     if token:
         print(
             "To add one machine, run this on it in the next 24 hours:\n"
-            f"ACCORD_NODE_JOIN={token} accord join\n"
+            f"ACCORD_NODE_JOIN={token} accord node join\n"
             f"For each further one, create a token: accord token create --node executor "
             f"--data {shlex.quote(data)}",
             flush=True,
@@ -332,9 +332,9 @@ def maintain(
     The server starts it again when this command ends.
 
     Examples:
-      accord maintain judicator --stop
+      accord admin maintain judicator --stop
 
-      accord maintain --stop judicator -- sqlite3 data/store/accord.db .schema
+      accord admin maintain --stop judicator -- sqlite3 data/store/accord.db .schema
     """
     from accord.boot.decommission import stop_service
     from accord.boot.services import SERVICE_NAMES

@@ -28,7 +28,6 @@ from accord.system.clock import SystemIds
 tokens_app = Typer(
     no_args_is_help=True, help="Manage tokens. Users and nodes need them for access."
 )
-users_app = Typer(no_args_is_help=True, help="Manage users and their share of the executors.")
 
 
 @tokens_app.command()
@@ -183,7 +182,6 @@ def revoke(
     print(f"{token_id} revoked")
 
 
-@users_app.command(name="list")
 def list_users(json: Json = False, data: Data = None, config: Config = None) -> None:
     """List users with their weights and storage quotas.
 
@@ -196,7 +194,6 @@ def list_users(json: Json = False, data: Data = None, config: Config = None) -> 
     print_json_or_table(documents, ("user", "weight", "storage"), rows, json=json)
 
 
-@users_app.command(name="set")
 def set_user(
     user: Annotated[str, Argument(help="The name of the user.")],
     weight: Annotated[

@@ -309,7 +309,7 @@ def exit_with_batch_status(client: Client, *batches: Batch) -> None:
 
 
 @app.command()
-def status(
+def show(
     batch_ids: BatchIds,
     wait: Wait = False,
     quiet: Quiet = False,

@@ -260,7 +260,7 @@ def _describe_this_machine() -> Mapping[str, Any]:
 
 
 @app.command()
-def remove(
+def delete(
     names: Annotated[
         list[str],
         Argument(metavar="TOOLCHAIN...", help="A name such as java@21, or LANGUAGE@DIGEST."),
@@ -268,7 +268,7 @@ def remove(
     url: Url = None,
     token: Token = None,
 ) -> None:
-    """Remove installed toolchains. Tasks that were already submitted keep theirs.
+    """Delete installed toolchains. Tasks that were already submitted keep theirs.
 
     A problem that uses one refuses submissions in that language until its owner chooses another.
     """
@@ -287,8 +287,8 @@ def remove(
                 places.append("this machine")
             if not places:
                 raise CliError(f"No toolchain {reference} is installed. See: accord language list")
-            print(f"Removed {reference} from {' and '.join(places)}")
+            print(f"Deleted {reference} from {' and '.join(places)}")
         if client is None:
             print_progress(
-                "A server that has imported a toolchain keeps it until you remove it there"
+                "A server that has imported a toolchain keeps it until you delete it there"
             )

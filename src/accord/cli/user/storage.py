@@ -1,4 +1,4 @@
-"""``accord storage`` and ``accord purge``: show and free a user's storage."""
+"""``accord user storage`` and ``accord delete``: show and free a user's storage."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ def storage(json: Json = False, url: Url = None, token: Token = None) -> None:
         print(escape_unprintable(usage["warning"]))
 
 
-def purge(
+def delete(
     ids: Annotated[list[str] | None, Argument(help="The ids of done tasks or batches.")] = None,
     done: Annotated[bool, Option("--done", help="All your done tasks and batches.")] = False,
     older_than: Annotated[
@@ -58,7 +58,7 @@ def purge(
 ) -> None:
     """Delete done tasks or batches, with their results and files. They cannot be restored.
 
-    Example: accord purge --done --older-than 7d
+    Example: accord delete --done --older-than 7d
     """
     if bool(ids) == done:
         raise CliError(

@@ -1,4 +1,4 @@
-"""Task commands: submit, list, show, logs and dead-letters."""
+"""Task commands: submit, list, show and logs."""
 
 from __future__ import annotations
 
@@ -6,10 +6,10 @@ from collections.abc import Iterable
 from typing import Annotated
 
 import msgspec
-from typer import Argument, Exit, Option
+from typer import Exit, Option
 
 from accord.cli.connection import connect, resolve_dependency_ids
-from accord.cli.errors import print_error
+from accord.cli.errors import EXIT_USAGE, CliError, print_error
 from accord.cli.options import (
     Json,
     Labels,
@@ -104,12 +104,22 @@ def list_tasks(
     user: UserFilter = None,
     since: Since = None,
     text: SearchText = None,
+    dead_letters: Annotated[
+        bool,
+        Option(
+            "--dead-letters",
+            help="List the groups of permanently failed tasks with their causes, the largest first.",
+        ),
+    ] = False,
+    group: Annotated[str | None, Option(help="Only the dead letters of this group.")] = None,
     limit: Limit = 20,
     json: Json = False,
     url: Url = None,
     token: Token = None,
 ) -> None:
     """List tasks, newest first.
+
+    To submit a group of dead letters again, use: accord retry GROUP
 
     Example: accord list --status pending --status running
     """
@@ -120,9 +130,16 @@ def list_tasks(
         "user": user,
         "since": since,
         "search": text,
+        "dead_letter_group": group,
     }
+    lists_groups = dead_letters and group is None
+    if lists_groups and any(filters.values()):
+        raise CliError("Groups cannot be filtered. To filter one, add --group GROUP.", EXIT_USAGE)
     with connect(url, token) as client:
-        _print_tasks(client.list(limit=limit, **filters), json=json)
+        if lists_groups:
+            _print_dead_letters(client, limit, json=json)
+        else:
+            _print_tasks(client.list(limit=limit, **filters), json=json)
 
 
 def _print_tasks(tasks: Iterable[Task], *, json: bool) -> None:
@@ -240,21 +257,8 @@ def logs(
             streamer.copy_available()
 
 
-def list_dead_letters(
-    group: Annotated[str | None, Argument(help="List the tasks of this group.")] = None,
-    json: Json = False,
-    url: Url = None,
-    token: Token = None,
-) -> None:
-    """List permanently failed tasks, grouped by cause, the largest group first.
-
-    To submit the tasks of a group again, use: accord retry GROUP
-    """
-    with connect(url, token) as client:
-        if group is not None:
-            _print_tasks(client.list(dead_letter_group=group), json=json)
-            return
-        groups = client.dead_letters()
+def _print_dead_letters(client: Client, limit: int, *, json: bool) -> None:
+    groups = client.dead_letters()[:limit]
     rows = [
         (item["name"], item["count"], item["latest"]["id"], item["failure_message"])
         for item in groups

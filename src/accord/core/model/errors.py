@@ -76,7 +76,7 @@ class TooLarge(AccordError):
 
 
 class StorageFull(AccordError):
-    """There is not enough storage. Delete done tasks that you no longer need: accord purge --done"""
+    """There is not enough storage. Delete done tasks that you no longer need: accord delete --done"""
 
     code = "storage_full"
 
@@ -132,7 +132,7 @@ class Conflict(Unavailable):
 
 
 class DiskFull(StorageFull, Unavailable):
-    """The disk of the server is full. Free up disk space, or delete done tasks: accord purge --done"""
+    """The disk of the server is full. Free up disk space, or delete done tasks: accord delete --done"""
 
 
 class Corrupt(AccordError):

@@ -143,7 +143,7 @@ def check_same_commands(new: Preset, installed: Preset | None) -> None:
         raise Invalid(
             f"The language {new.name} is installed with other commands, which problems may rely on. "
             "Give the new definition another name, or first remove the language's toolchains with: "
-            "accord language remove",
+            "accord language delete",
             field="definition",
         )
 

@@ -129,7 +129,7 @@ RESERVE_INODES = 200
 QUOTA_WARNING_RATIO = 0.8
 QUOTA_HOLD_RATIO = 1.25
 """Results may exceed the quota by a quarter. Beyond that, the user's tasks are not sent to executors."""
-_PURGE_HINT = "Delete done tasks that you no longer need: accord purge --done"
+_PURGE_HINT = "Delete done tasks that you no longer need: accord delete --done"
 
 
 class DiskSpace(msgspec.Struct, frozen=True, kw_only=True):
@@ -242,7 +242,7 @@ def check_space(space: DiskSpace, reserve: int, extra_bytes: int) -> None:
     if space.lacks_inodes(RESERVE_INODES):
         raise StorageFull(
             f"The disk of the server is nearly full: {space.free_inodes} inodes are free. New tasks are "
-            "rejected until files are deleted. Free up inodes, or delete done tasks: accord purge --done",
+            "rejected until files are deleted. Free up inodes, or delete done tasks: accord delete --done",
             free=space.free,
             reserve=reserve,
         )
@@ -250,7 +250,7 @@ def check_space(space: DiskSpace, reserve: int, extra_bytes: int) -> None:
         raise StorageFull(
             f"The disk of the server is nearly full: {format_size(max(0, space.free))} are free, and "
             f"{format_size(reserve)} are reserved for results. New tasks are rejected until space is freed. "
-            "Free up disk space, or delete done tasks: accord purge --done",
+            "Free up disk space, or delete done tasks: accord delete --done",
             free=space.free,
             reserve=reserve,
         )

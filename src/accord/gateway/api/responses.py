@@ -330,14 +330,14 @@ def read_content(judicator: Judicator, content: Content, start: int, size: int) 
     """
     if content.inline is not None:
         if is_damaged(content):
-            raise Corrupt("This file is damaged. Run 'accord verify-store' on the server.")
+            raise Corrupt("This file is damaged. Run 'accord admin verify-store' on the server.")
         return content.inline[start : start + size]
     try:
         return judicator.read_blob(content.digest, start, size)
     except NotFound as error:
         raise NotFound(
             "This file was deleted. Files of done tasks are kept for a limited time "
-            "(policy.delete_delay). If it should still exist, run 'accord verify-store' on the server.",
+            "(policy.delete_delay). If it should still exist, run 'accord admin verify-store' on the server.",
             digest=content.digest,
         ) from error
 

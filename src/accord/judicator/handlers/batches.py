@@ -294,7 +294,9 @@ class BatchHandler(BatchCalls):
             explanation += f" A task cannot run. {view.unschedulable}"
         has_tasks_to_generate = batch.done is None and batch.generated < batch.total
         if has_tasks_to_generate and not self._storage.has_capacity(batch.user):
-            explanation += " No more tasks are created until storage is available: accord storage"
+            explanation += (
+                " No more tasks are created until storage is available: accord user storage"
+            )
         return _replace(view, explanation=explanation)
 
     def _reduce_task_status(self, batch: Batch) -> Status | None:

@@ -112,7 +112,9 @@ class HealthChecker:
             )
         job_errors = (text for kind, text in failing.values() if kind is Corrupt)
         if damage := self._context.store.known_damage() or next(job_errors, ""):
-            yield HealthProblem(code="store_damaged", detail=f"{damage} Run: accord verify-store.")
+            yield HealthProblem(
+                code="store_damaged", detail=f"{damage} Run: accord admin verify-store."
+            )
 
     def _check_executors(self) -> list[HealthProblem]:
         """Check whether executors are available to run tasks.

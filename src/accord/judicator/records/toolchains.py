@@ -69,7 +69,7 @@ class ToolchainRegistry:
         def apply(stored: bytes | None) -> tuple[bytes, None]:
             document = encode(change(_parse(stored)))
             if len(document) > _MAX_INSTALLATIONS_BYTES:
-                raise Invalid("There are too many toolchains. Run: accord language remove NAME")
+                raise Invalid("There are too many toolchains. Run: accord language delete NAME")
             return document, None
 
         update_value(self._store, _INSTALLATIONS_KEY, apply, subject="list of toolchains")

@@ -116,7 +116,9 @@ class RestoreMarker:
     def check_ownership(self) -> None:
         """Raise Unavailable if another restore has taken over."""
         if self._database.read(lambda: self._schema.find_one(self._own_marker)) is None:
-            raise Unavailable("Another 'accord restore' has started and taken over from this one.")
+            raise Unavailable(
+                "Another 'accord admin restore' has started and taken over from this one."
+            )
 
     def clear_database(self) -> None:
         """Drop everything except blobs and the index of the S3 bucket, which are garbage-collected

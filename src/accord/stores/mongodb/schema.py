@@ -195,7 +195,7 @@ def migrate_schema(
     """
     if not restoring and is_restore_in_progress(database):
         raise Unavailable(
-            "A backup is being restored, or a restore was interrupted. Wait for 'accord restore' to "
+            "A backup is being restored, or a restore was interrupted. Wait for 'accord admin restore' to "
             "finish, or run it again."
         )
     schema = read_schema(database)

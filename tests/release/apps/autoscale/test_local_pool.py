@@ -72,14 +72,14 @@ def test_pool_scales_up_survives_judicator_restart_and_scales_down(dedicated_ser
         description="it is forgotten",
     )
     assert dedicated_server.get("/api/v1/pools/lab")[1]["desired_size"] == 0
-    output = accord(dedicated_server, "scaling", "show", "lab").stdout.decode()
+    output = accord(dedicated_server, "executor", "pool", "show", "lab").stdout.decode()
     assert re.search(r"start 1", output)
     assert re.search(rf"remove {name}", output)
     accord(dedicated_server, "cancel", blocker)  # else the server would wait for it as it stops
 
 
 def test_pool_is_removed_when_server_stops_or_is_killed(dedicated_server):
-    assert accord(dedicated_server, "scaling", "pin", "lab", "2").returncode == 0
+    assert accord(dedicated_server, "executor", "pool", "pin", "lab", "2").returncode == 0
     poll_until(lambda: len(executor_pids(dedicated_server)) == 2, description="two are started")
     processes = [psutil.Process(pid) for pid in executor_pids(dedicated_server).values()]
     dedicated_server.kill("boot")

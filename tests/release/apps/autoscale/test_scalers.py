@@ -230,7 +230,7 @@ TEMPLATE_SERVICE: dict[str, Any] = {
     "TaskTemplate": {
         "ContainerSpec": {
             "Image": "accord:1",
-            "Args": ["accord", "node", "executor"],
+            "Args": ["accord", "node", "run", "executor"],
             "Env": ["ACCORD_ETCD_JOIN=j1:2379", "ACCORD_NODE_NAME=model"],
         },
         "Networks": [{"Target": "n1"}],

@@ -59,7 +59,7 @@ def stack(engine: Engine) -> Iterator[Client]:
         file.write_text(yaml.safe_dump(single_host_stack(generated, engine.socket)), "utf-8")
         engine.docker("stack", "deploy", f"--compose-file={file}", "accord")
         poll_until(
-            lambda: succeeds_in_judicator(engine, "accord", "health", "--node"),
+            lambda: succeeds_in_judicator(engine, "accord", "node", "status", "--local"),
             TIMEOUT_SECONDS,
             "a judicator works",
         )
@@ -138,7 +138,7 @@ def test_judicators_survive_address_changes_and_one_recovers_alone(engine, stack
         "its etcd runs",
     )
     (survivor,) = judicator_containers(engine)
-    engine.docker("exec", survivor, "accord", "recover", "--yes", seconds=TIMEOUT_SECONDS)
+    engine.docker("exec", survivor, "accord", "admin", "recover", "--yes", seconds=TIMEOUT_SECONDS)
     poll_until(lambda: are_judicators_healthy(stack, 1), TIMEOUT_SECONDS, "the site reaches it")
     assert stack.wait(before.id, TIMEOUT_SECONDS).stdout == "1\n"
 

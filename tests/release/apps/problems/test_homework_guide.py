@@ -59,9 +59,7 @@ def test_homework_guide_works_as_written(tmp_path: Path) -> None:
         server.stop()
     output = result.stdout
     assert (
-        re.findall(
-            r"^failed: .*(accord (?:problem|course|assignment) .*)", output, flags=re.MULTILINE
-        )
+        re.findall(r"^failed: .*(accord (?:problem|course) .*)", output, flags=re.MULTILINE)
         == EXPECTED_FAILURES
     ), output
     assert "expected -1, got -2." in " ".join(output.split())

@@ -202,7 +202,7 @@ def test_command_line_signs_in_through_the_browser_also_after_a_key_rotation(
 
     httpx.post(f"{campus.issuer}/rotate-key").raise_for_status()
     with ExitStack() as stack:
-        login = stack.enter_context(start_accord(server, "login", "--no-browser", **env))
+        login = stack.enter_context(start_accord(server, "user", "login", "--no-browser", **env))
         stack.callback(login.kill)
         assert login.stdout is not None
         link, code = (login.stdout.readline().decode().split()[-1] for _ in range(2))
@@ -214,7 +214,7 @@ def test_command_line_signs_in_through_the_browser_also_after_a_key_rotation(
     saved = tmp_path / "accord" / "tokens.json"
     assert stat.S_IMODE(saved.stat().st_mode) == 0o600
     assert run_accord(server, "list", **env).returncode == 0
-    assert run_accord(server, "logout", **env).returncode == 0
+    assert run_accord(server, "user", "logout", **env).returncode == 0
     assert json.loads(saved.read_text()) == {}
     page.goto("/tokens")
     expect(page.get_by_text("You have no tokens")).to_be_visible()

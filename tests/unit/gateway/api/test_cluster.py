@@ -170,7 +170,7 @@ def test_user_near_the_storage_limit_is_warned_then_rejected(
     limit(0.9)
     response = site.post("/api/v1/tasks", json=HELLO)
     assert response.status_code == 201
-    assert "accord purge --done" in response.headers["Accord-Warning"]
+    assert "accord delete --done" in response.headers["Accord-Warning"]
     assert response.headers["Accord-Warning"] in site.get("/tasks").text
     limit(1.1)
     refused = site.post("/api/v1/tasks", json=HELLO)

@@ -138,4 +138,8 @@ def test_function_calls_are_listed_and_their_errors_grouped(site: Site, crashed:
 def test_only_administrators_are_shown_how_to_add_a_machine(auth_site: Site) -> None:
     for role in (Role.ADMIN, Role.SUBMITTER):
         page = auth_site.get("/executors", token=auth_site.token("ann", role)).text
-        assert ("accord up --join" in page) == ("TOKEN accord join" in page) == (role is Role.ADMIN)
+        assert (
+            ("accord up --join" in page)
+            == ("TOKEN accord node join" in page)
+            == (role is Role.ADMIN)
+        )

@@ -1,4 +1,4 @@
-"""Run executors as Slurm batch jobs, each of which runs ``accord join`` until it is cancelled.
+"""Run executors as Slurm batch jobs, each of which runs ``accord node join`` until it is cancelled.
 
 Slurm's queue is the only record of the jobs. They need this Python and the user's home directory at the
 same paths as the judicator has, which is usual on a cluster.
@@ -52,7 +52,7 @@ data=$(mktemp -d) || exit
 printf %s {config} > "$data/settings.json"
 printf %s {token} > "$data/token"
 trap 'kill -TERM $executor; signalled=1' TERM
-{python} -m accord join "$data/token" --config "$data/settings.json" --data "$data/node" \\
+{python} -m accord node join "$data/token" --config "$data/settings.json" --data "$data/node" \\
   --executor-slots {slots} &
 executor=$!
 # A signal interrupts wait, but the job must last until the executor has drained.

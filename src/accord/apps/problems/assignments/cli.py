@@ -1,10 +1,10 @@
-"""``accord assignment``: the problems of a course, with their deadlines and attempts."""
+"""``accord course assignment``: the problems of a course, with their deadlines and attempts."""
 
 from __future__ import annotations
 
 from typing import Annotated, Any
 
-from typer import Argument, Option, Typer
+from typer import Argument, Context, Option, Typer
 
 from accord.apps.problems.cli_options import TIME_HELP, format_time
 from accord.cli.connection import connect
@@ -32,12 +32,18 @@ def _given_fields(**options: Any) -> dict[str, Any]:
     return {k: None if v == "none" else v for k, v in options.items() if v is not None}
 
 
+_CREATE_HELP = """Assign a problem in a course.
+
+Example: accord course assignment create algo/hw1 --problem two-sum
+"""
+
+
 @app.command(name="set")
-def set_assignment(
+@app.command(name="create", help=_CREATE_HELP)
+def put_assignment(
+    context: Context,
     name: AssignmentName,
-    problem: Annotated[
-        str | None, Option(help="The problem of a new assignment. Default: NAME.")
-    ] = None,
+    problem: Annotated[str | None, Option(help="The problem. Default: NAME.")] = None,
     title: Annotated[
         str | None, Option(help="The title that students see. Default: the problem's.")
     ] = None,
@@ -97,9 +103,9 @@ def set_assignment(
     url: Url = None,
     token: Token = None,
 ) -> None:
-    """Create an assignment, or change its rules. Existing scores change immediately.
+    """Change an assignment's rules. Existing scores change immediately.
 
-    Example: accord assignment set algo/hw1 --closes '2026-12-24 18:00' --late-days 3
+    Example: accord course assignment set algo/hw1 --closes '2026-12-24 18:00'
     """
     fields = without_none(problem=problem, title=title) | _given_fields(
         opens=opens,
@@ -115,6 +121,14 @@ def set_assignment(
         version=problem_version,
     )
     with connect(url, token) as client:
+        course, _, short_name = name.partition("/")
+        exists = any(existing.name == short_name for existing in client.assignments(course))
+        if exists and context.info_name == "create":
+            raise CliError(f"{name} already exists. To change it: accord course assignment set")
+        if not exists and context.info_name == "set":
+            raise CliError(
+                f"There is no assignment {name}. To create it: accord course assignment create"
+            )
         assignment = client.put_assignment(name, **fields)
     _print_assignment(assignment, json=json)
 
@@ -215,7 +229,7 @@ def adjust(
 
     Each option replaces the value that the student had before.
 
-    Example: accord assignment adjust algorithms/two-sum ada --points 5 --comment 'Clear names.'
+    Example: accord course assignment adjust algorithms/two-sum ada --points 5 --comment 'Clear names.'
     """
     changes = without_none(points=points, comment=comment, extra_attempts=extra_attempts)
     changes |= _given_fields(extension=extension)
@@ -237,7 +251,7 @@ def adjust(
     if score is not None and round(score - assignment.max_score, 6) > 0:
         print(
             f"That is above the maximum of {assignment.max_score:g}, where an LMS may cut it off. To raise "
-            f"the maximum: accord assignment set {name} --max-manual-points POINTS"
+            f"the maximum: accord course assignment set {name} --max-manual-points POINTS"
         )
 
 

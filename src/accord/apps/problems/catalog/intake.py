@@ -109,7 +109,7 @@ class ProblemIntake:
             if field in document:
                 raise Invalid(
                     f"{field} belongs to an assignment, not to the problem. Remove it, and set it with: "
-                    "accord assignment set COURSE/NAME",
+                    "accord course assignment set COURSE/NAME",
                     field=field,
                 )
         store_content = ContentLoader(self._blobs, self._settings.sandbox).load

@@ -23,13 +23,107 @@ from accord.cli.connection import connect, print_progress
 from accord.cli.errors import EXIT_USAGE, CliError
 from accord.cli.options import Json, Token, Url, parse_whole_minutes, without_none
 from accord.cli.output import print_fields, print_json, print_json_or_table, print_table
+from accord.client import Client
 
 app = Typer(help="Courses and contests: students, their problems and scores.", no_args_is_help=True)
+member_app = Typer(help="A course's students and assistants.", no_args_is_help=True)
+app.add_typer(member_app, name="member")
 
-CourseName = Annotated[str, Argument(metavar="NAME", help="The name of the course.")]
+CourseName = Annotated[str, Argument(metavar="COURSE", help="The name of the course.")]
+MemberName = Annotated[str, Argument(help="The member's user name.")]
+Title = Annotated[str | None, Option(help="The title of the course.")]
+Timezone = Annotated[
+    str | None, Option(help="The time zone of deadlines, such as Europe/Berlin. Default: UTC.")
+]
+Problems = Annotated[
+    list[str] | None,
+    Option(
+        help="The whole list of assignments. Repeat it for each assignment or problem, in order."
+    ),
+]
+Teachers = Annotated[list[str] | None, Option(help="Another teacher to invite. Can be repeated.")]
 
 
 @app.command()
+def create(
+    name: CourseName,
+    title: Title = None,
+    timezone: Timezone = None,
+    problem: Problems = None,
+    teacher: Teachers = None,
+    url: Url = None,
+    token: Token = None,
+) -> None:
+    """Create a course.
+
+    Example: accord course create algorithms --timezone Europe/Berlin
+    """
+    fields = without_none(title=title, timezone=timezone, problems=problem, teachers=teacher)
+    with connect(url, token) as client:
+        if any(course["name"] == name for course in client.courses()):
+            raise CliError(f"The course {name} already exists. To change it: accord course set")
+        _update_course(client, name, fields)
+    print(f"{name} created. To add students: accord course member add {name} --from CLASS.csv")
+
+
+@app.command(name="set")
+def set_course(
+    name: CourseName,
+    title: Title = None,
+    timezone: Timezone = None,
+    problem: Problems = None,
+    teacher: Teachers = None,
+    url: Url = None,
+    token: Token = None,
+) -> None:
+    """Change a course.
+
+    Example: accord course set algorithms --problem two-sum --problem sorting
+    """
+    fields = without_none(title=title, timezone=timezone, problems=problem, teachers=teacher)
+    if not fields:
+        raise CliError("There is nothing to set. See: accord course set --help", EXIT_USAGE)
+    with connect(url, token) as client:
+        _find_course(client, name)
+        _update_course(client, name, fields)
+    print(f"{name} changed")
+
+
+def _update_course(client: Client, name: str, fields: Mapping[str, Any]) -> None:
+    client.update_course(name, **fields)
+    if "teachers" in fields:
+        print_progress(f"New teachers must accept: accord course accept {name}")
+
+
+def _find_course(client: Client, name: str) -> Mapping[str, Any]:
+    """Return one of the user's courses. Raises CliError, so that a misspelled name creates none."""
+    for course in client.courses():
+        if course["name"] == name:
+            return course
+    raise CliError(f"You have no course {name}. To create it: accord course create {name}")
+
+
+@app.command()
+def show(name: CourseName, json: Json = False, url: Url = None, token: Token = None) -> None:
+    """Show a course's title, teachers and assignments."""
+    with connect(url, token) as client:
+        course = _find_course(client, name)
+    if json:
+        print_json(course)
+        return
+    print_fields(
+        [
+            ("name", course["name"]),
+            ("title", course["title"]),
+            ("time zone", course["timezone"]),
+            ("teachers", " ".join(course["teachers"] or ())),
+            ("students", len(course["students"] or ()) or None),
+            ("assignments", " ".join(course["problems"])),
+        ]
+    )
+
+
+@member_app.command()
 def add(
     name: CourseName,
     users: Annotated[
@@ -43,22 +137,9 @@ def add(
             help="A class list as CSV, from Moodle, Canvas or a spreadsheet.",
         ),
     ] = None,
-    title: Annotated[str | None, Option(help="The title of the course.")] = None,
-    timezone: Annotated[
-        str | None, Option(help="The time zone of deadlines, such as Europe/Berlin. Default: UTC.")
-    ] = None,
     assistants: Annotated[
         bool, Option("--assistants", help="Add these users as assistants, not as students.")
     ] = False,
-    problem: Annotated[
-        list[str] | None,
-        Option(
-            help="Replace the list of assignments. Repeat it for each assignment or problem, in order."
-        ),
-    ] = None,
-    teacher: Annotated[
-        list[str] | None, Option(help="Another teacher to invite. Can be repeated.")
-    ] = None,
     reissue: Annotated[
         bool, Option("--reissue", help="Issue new tokens and revoke the old ones.")
     ] = False,
@@ -68,15 +149,12 @@ def add(
     url: Url = None,
     token: Token = None,
 ) -> None:
-    """Add members to a course, creating it if needed.
+    """Add students or assistants to a course.
 
     Prints the new tokens as CSV with the columns user, token and link. Tokens cannot be shown again. Users
     who already have a token do not get another.
 
-    Examples:
-      accord course add algorithms --from class.csv -o tokens.csv
-
-      accord course add algorithms --problem two-sum --problem sorting
+    Example: accord course member add algorithms --from class.csv -o tokens.csv
     """
     if output and output.exists():
         raise CliError(f"{output} already exists. Choose another file.", EXIT_USAGE)
@@ -84,30 +162,18 @@ def add(
     if from_:
         rows += parse_roster(decode_roster(from_.read_bytes()))
     students = extract_user_names(rows)
-    fields = {"title": title, "problems": problem, "teachers": teacher, "timezone": timezone}
+    if not students:
+        raise CliError("Name the users to add, or give a class list with --from.", EXIT_USAGE)
     with connect(url, token) as client:
-        client.update_course(
-            name, **{key: value for key, value in fields.items() if value is not None}
-        )
-        added = (
-            client.add_students(
-                name,
-                students,
-                reissue_tokens=reissue,
-                rows=rows,
-                role="assistant" if assistants else None,
-            )
-            if students
-            else ()
-        )
+        _find_course(client, name)
+        role = "assistant" if assistants else None
+        added = client.add_students(name, students, reissue_tokens=reissue, rows=rows, role=role)
     for person in added:
         if person["user"] != person["listed_as"]:
             print_progress(
                 f"Another teacher's course has the name {person['listed_as']}, so your student is "
                 f"{person['user']}"
             )
-    if teacher:
-        print_progress(f"New teachers must accept: accord course accept {name}")
     issued = {person["listed_as"]: person for person in added if person["token"]}
     token_rows: list[dict[str, str | None]] = [
         {
@@ -140,37 +206,47 @@ def _write_tokens(rows: Sequence[Mapping[str, str | None]], output: Path | None)
         file.write(text.getvalue())
 
 
-@app.command()
-def members(
+@member_app.command(name="list")
+def list_members(
+    name: CourseName, json: Json = False, url: Url = None, token: Token = None
+) -> None:
+    """List the students and assistants."""
+    with connect(url, token) as client:
+        _print_members(client.course_members(name), json=json)
+
+
+@member_app.command(name="set")
+def set_member(
     name: CourseName,
-    user: Annotated[str | None, Argument(help="A member's user name. Default: list all.")] = None,
+    user: MemberName,
     full_name: Annotated[
         str | None, Option("--name", help="The member's name, such as 'Ada Lovelace'.")
     ] = None,
     section: Annotated[str | None, Option(help="Their section or tutorial group.")] = None,
     role: Annotated[str | None, Option(metavar="student|assistant", help="Their role.")] = None,
-    remove: Annotated[bool, Option("--remove", help="Remove them from the course.")] = False,
     json: Json = False,
     url: Url = None,
     token: Token = None,
 ) -> None:
-    """List the students and assistants, or show, change or remove one of them."""
+    """Change a member's name, section or role."""
     changes = without_none(name=full_name, section=section, role=role)
-    if remove and (changes or json):
-        raise CliError("--remove takes no other options. Leave them out.", EXIT_USAGE)
-    if user is None and (remove or changes):
-        raise CliError(f"Name the member: accord course members {name} USER", EXIT_USAGE)
+    if not changes:
+        raise CliError("There is nothing to set. Add --name, --section or --role.", EXIT_USAGE)
     with connect(url, token) as client:
-        if user is None:
-            people = client.course_members(name)
-        elif remove:
-            client.remove_member(name, user)
-            print(f"{user} removed")
-            return
-        else:
-            people = [client.update_member(name, user, **changes)]
+        _print_members([client.update_member(name, user, **changes)], json=json)
+
+
+def _print_members(people: Sequence[Mapping[str, str]], *, json: bool) -> None:
     columns = ("user", "name", "section", "role")
     print_json_or_table(people, columns, [[p[c] for c in columns] for p in people], json=json)
+
+
+@member_app.command(name="delete")
+def delete_member(name: CourseName, user: MemberName, url: Url = None, token: Token = None) -> None:
+    """Remove a student or an assistant from a course. Their submissions are kept."""
+    with connect(url, token) as client:
+        client.remove_member(name, user)
+    print(f"{user} removed")
 
 
 @app.command()
@@ -271,7 +347,7 @@ def contest(
 def export(
     name: CourseName,
     output: Annotated[
-        Path | None, Option("--output", "-o", help="The new file. Default: NAME.zip.")
+        Path | None, Option("--output", "-o", help="The new file. Default: COURSE.zip.")
     ] = None,
     problem: Annotated[str, Option(help="Only the submissions to this assignment.")] = "",
     url: Url = None,

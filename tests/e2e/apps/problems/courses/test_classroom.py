@@ -105,11 +105,12 @@ def test_course_from_roster_to_scores(school: School, browser: Browser) -> None:
     (school.directory / "class.csv").write_text(
         "Name;E-Mail\nAda L.;ada@uni.example\n=Bob();bob@uni.example\n"
     )
-    school.accord("course", "add", "algo", "--from", "class.csv", "-o", "tokens.csv")
+    school.accord("course", "create", "algo")
+    school.accord("course", "member", "add", "algo", "--from", "class.csv", "-o", "tokens.csv")
     school.put("sum", {**PROBLEM, "audience": {"courses": ["algo"]}})
     rows = list(csv.DictReader(io.StringIO((school.directory / "tokens.csv").read_text())))
     assert [row["Name"] for row in rows] == ["Ada L.", "'=Bob()"]
-    assert school.accord("course", "add", "algo", "--from", "class.csv") == ""
+    assert school.accord("course", "member", "add", "algo", "--from", "class.csv") == ""
 
     student = sign_in(browser, rows[0]["link"])
     student.get_by_role("link", name="Sum").click()
@@ -139,6 +140,7 @@ def test_course_from_roster_to_scores(school: School, browser: Browser) -> None:
         opened.context.close()
 
     school.accord(
+        "course",
         "assignment",
         "set",
         "algo/sum",
@@ -150,10 +152,24 @@ def test_course_from_roster_to_scores(school: School, browser: Browser) -> None:
         "50",
     )
     school.accord(
-        "assignment", "adjust", "algo/sum", "ada@uni.example", "--extension", "2999-01-01 12:00"
+        "course",
+        "assignment",
+        "adjust",
+        "algo/sum",
+        "ada@uni.example",
+        "--extension",
+        "2999-01-01 12:00",
     )
     school.accord(
-        "assignment", "adjust", "algo/sum", "bob@uni.example", "--points", "5", "--comment", "Neat."
+        "course",
+        "assignment",
+        "adjust",
+        "algo/sum",
+        "bob@uni.example",
+        "--points",
+        "5",
+        "--comment",
+        "Neat.",
     )
     table = csv.DictReader(io.StringIO(school.accord("course", "scores", "algo", "--csv")))
     assert [(row["Name"], row["total"], row["sum comment"]) for row in table] == [
@@ -183,7 +199,8 @@ def test_local_clients_need_no_certificate_and_remote_ones_get_https(school: Sch
 
 def test_text_survives_the_end_of_a_login(school: School, browser: Browser) -> None:
     (school.directory / "kim.csv").write_text("E-Mail\nkim@uni.example\n")
-    school.accord("course", "add", "logins", "--from", "kim.csv", "-o", "kim-token.csv")
+    school.accord("course", "create", "logins")
+    school.accord("course", "member", "add", "logins", "--from", "kim.csv", "-o", "kim-token.csv")
     files = {"course_lib.py": "add = sum"}
     school.put("library", {**PROBLEM, "files": files, "audience": {"courses": ["logins"]}})
     (row,) = csv.DictReader(io.StringIO((school.directory / "kim-token.csv").read_text()))

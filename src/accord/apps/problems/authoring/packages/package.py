@@ -115,7 +115,8 @@ def _with_overrides(package: ProblemPackage, root: Path) -> ProblemPackage:
             option = f"--{name.replace('_', '-')}"
             raise overrides.error(
                 name,
-                f"belongs to an assignment. Remove it, and use: accord assignment set COURSE/NAME {option}",
+                "belongs to an assignment. Remove it, and use: "
+                f"accord course assignment set COURSE/NAME {option}",
             )
     timing = package.timing
     if "cpu" in limits:  # a limit in accord.yaml need not meet the package's safety margins
