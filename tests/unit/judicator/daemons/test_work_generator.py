@@ -104,7 +104,8 @@ def test_large_tasks_are_generated_in_commits_of_bounded_size(
 
     def count_added(token: str, writes: Writes) -> list[BatchId]:
         added_counts.append(len(writes.added))
-        return store_commit(token, writes)
+        due_batches: list[BatchId] = store_commit(token, writes)
+        return due_batches
 
     monkeypatch.setattr(world.store, "commit", count_added)
     world.judicator.create_batch(sweep)
