@@ -45,7 +45,16 @@ def test_every_page_passes_accessibility_checks(browser: Browser, server: Runnin
         template = spec(execute="echo {n}; echo no >&2; exit {n}")
         sweep = client.create_batch(template=template, parameters={"n": {"range": [0, 2]}})
         client.wait_batch(sweep.id)
+        client.put_problem("sum", {"groups": [{"cases": [{"stdin": "1 2", "expected": "3"}]}]})
+        client.add_students("algo", ["sam"])
+        client.put_assignment("algo/sum")
+    tabs = [
+        f"courses/algo/assignments/sum?tab={tab}"
+        for tab in ("submissions", "extensions", "rules", "statement")
+    ]
     names = (
+        *tabs,
+        "courses/algo/scores?problem=sum",
         "",
         "?period=hour",
         "submit",

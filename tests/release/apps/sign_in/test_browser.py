@@ -132,11 +132,14 @@ def test_late_submission_from_the_lms_gets_its_rejudged_grade_there(campus, cont
     page.get_by_role("button", name="Assign").click()
     expect(page.get_by_text("algo/hw1")).to_be_visible()
     page.goto(assignment)
+    page.get_by_role("link", name="Rules").click()
     due = datetime.now(UTC) - timedelta(hours=1)  # noqa: TID251
     page.get_by_label("Closes").fill(f"{due:%Y-%m-%dT%H:%M}")
     page.get_by_label("Late days accepted").fill("3")
     page.get_by_label("Late penalty").fill("25")
     page.get_by_role("button", name="Save rules").click()
+    expect(page.get_by_text("The rules are saved")).to_be_visible()
+    page.get_by_role("link", name="Statement").click()
     expect(page.get_by_text("lose 25% of their points")).to_be_visible()
 
     # The LMS opens her account only after the provider has confirmed her address.

@@ -151,7 +151,9 @@ def test_hidden_tests_and_the_total_reach_students_only_when_they_are_released(
     assert list_seen("sam") == []
     assert next(teacher.submissions("cs1/hidden")).score == 7.03125
     assert "wrong answer" in school.fetch("tina", "/courses/cs1/assignments/hidden")
-    assert "wrong answer" not in school.fetch("sam", "/courses/cs1/assignments/hidden")
+    student_page = school.fetch("sam", "/courses/cs1/assignments/hidden")
+    assert "wrong answer" not in student_page
+    assert "Time limit: 2 s." in student_page, "the wall time, not the CPU time"
     teacher.put_assignment("cs1/hidden", closes="2001-01-01 00:00")
     assert list_seen("sam") == secrets[:1]
     teacher.put_assignment("cs1/hidden", grades_published=True)

@@ -31,6 +31,7 @@ from accord.apps.problems.catalog.services import (
     render_problem_statement,
 )
 from accord.apps.problems.client import problem_client
+from accord.apps.problems.courses.schemas import MemberOut
 from accord.apps.problems.courses.services import (
     caller_grades_course,
     get_editable_course,
@@ -82,6 +83,8 @@ from accord.gateway.web.widgets.language_menu import LanguageOption
 MAX_LISTED_SUBMISSIONS = 25
 _PROBLEM_RULE = "/problems/<name>"
 _ASSIGNMENT_RULE = "/courses/<course>/assignments/<name>"
+_ASSIGNMENT_TABS = ("submissions", "scores", "extensions", "rules", "statement")
+_PROBLEM_TABS = ("statement", "submissions", "assignments")
 
 blueprint = Blueprint(
     "problems",
@@ -165,15 +168,15 @@ def _reference(course: str | None, name: str) -> str:
     return f"{course}/{name}" if course else name
 
 
-def _redirect(course: str | None, name: str, anchor: str, **query: Any) -> Response:
-    return redirect(url_for(".show", course=course, name=name, _anchor=anchor, **query), 303)
+def _redirect(course: str | None, name: str, tab: str, **query: Any) -> Response:
+    return redirect(url_for(".show", course=course, name=name, tab=tab, **query), 303)
 
 
 @blueprint.get(_PROBLEM_RULE)
 @blueprint.get(_ASSIGNMENT_RULE)
 def show(name: str, course: str | None = None) -> str:
-    """Show a problem or an assignment with the caller's submissions, or with everyone's for staff."""
-    return _render_problem(_reference(course, name))
+    """Show a problem or an assignment with the caller's submissions. Staff choose among tabs."""
+    return _render_tab(_reference(course, name), request.args.get("tab", ""))
 
 
 @blueprint.post(_PROBLEM_RULE)
@@ -185,9 +188,11 @@ def submit(name: str, course: str | None = None) -> Response | tuple[str, int]:
     try:
         receipt = add_submission(reference, _read_program(), student=student)
     except AccordError as error:
-        return _render_error(reference, "submit", error)
+        return _render_error(reference, "statement", error)
     outcome = "duplicate" if receipt.is_duplicate else "submitted"
-    return _redirect(course, name, "result", user=student, **{outcome: receipt.task.id})
+    return _redirect(
+        course, name, "statement", _anchor="result", user=student, **{outcome: receipt.task.id}
+    )
 
 
 @blueprint.post(f"{_PROBLEM_RULE}/test-run")
@@ -198,7 +203,7 @@ def start_test_run(name: str, course: str | None = None) -> Response | tuple[str
     try:
         task = add_test_run(reference, _read_program())
     except AccordError as error:
-        return _render_error(reference, "submit", error)
+        return _render_error(reference, "statement", error)
     return redirect(url_for("web.task", task_id=task.id), 303)
 
 
@@ -278,7 +283,7 @@ def change_rules(course: str, name: str) -> Response | tuple[str, int]:
         save_assignment(course, get_target(_reference(course, name)).name, fields)
     except AccordError as error:
         return _render_error(_reference(course, name), "rules", error)
-    return _redirect(course, name, "rules")
+    return _redirect(course, name, "rules", saved=1)
 
 
 @blueprint.post(f"{_ASSIGNMENT_RULE}/adjustment")
@@ -294,8 +299,8 @@ def adjust(course: str, name: str) -> Response | tuple[str, int]:
         }
         save_adjustment(reference, request.args.get("user", ""), fields)
     except AccordError as error:
-        return _render_error(reference, "adjustment", error)
-    return _redirect(course, name, "adjustment")
+        return _render_error(reference, "extensions", error)
+    return _redirect(course, name, "extensions")
 
 
 @blueprint.post(f"{_PROBLEM_RULE}/rejudge")
@@ -306,65 +311,113 @@ def rejudge(name: str, course: str | None = None) -> Response | tuple[str, int]:
     try:
         batch_id = start_rejudge(reference, "")
     except AccordError as error:
-        return _render_error(reference, "rejudge", error)
-    return _redirect(course, name, "rejudge", rejudged=batch_id)
+        return _render_error(reference, "submissions", error)
+    return _redirect(course, name, "submissions", rejudged=batch_id)
 
 
-def _render_error(reference: str, form: str, error: AccordError) -> tuple[str, int]:
-    return _render_problem(reference, {form: error.message}), STATUS_BY_CODE.get(error.code, 500)
+def _render_error(reference: str, tab: str, error: AccordError) -> tuple[str, int]:
+    return _render_tab(reference, tab, error.message), STATUS_BY_CODE.get(error.code, 500)
 
 
-def _render_problem(reference: str, errors: Mapping[str, str] | None = None) -> str:
-    """Render the page of a problem or an assignment.
+def _list_tabs(target: Target) -> Sequence[str]:
+    """Return the tabs that the caller gets, the default first. Students get only the statement."""
+    if not caller_grades(target):
+        return ()
+    return _ASSIGNMENT_TABS if target.course else _PROBLEM_TABS
 
-    ``errors`` has a message for the form that was posted.
+
+def describe_head(target: Target, tab: str) -> dict[str, Any]:
+    """Return the variables of ``problem_head.html``: the title, the deadline and the tabs."""
+    now = current_services().clock.now()
+    return {
+        "target": target,
+        "problem": problem_out(target, get_version(target)),
+        "assignment": assignment_out(target),
+        "tabs": _list_tabs(target),
+        "tab": tab,
+        "teaches": caller_grades(target),
+        "can_edit": caller_teaches(target),
+        "is_late": now >= target.own_deadline.due,
+        "closed": now >= target.own_deadline.cutoff,
+    }
+
+
+def _render_tab(reference: str, tab: str, error: str = "") -> str:
+    """Render a tab of a problem or an assignment, or the default one if the caller has no such tab.
+
+    ``error`` is the message for the tab's form, which was posted.
     """
     target = get_target(reference, any_assignment=True)
-    now = current_services().clock.now()
+    tabs = _list_tabs(target)
+    if tab not in tabs or tab == "scores":  # scores.show renders that one
+        tab = tabs[0] if tabs else "statement"
+    head = describe_head(target, tab)
+    student = UserName(request.args.get("user", "").strip() if tabs else "")
+    match tab:
+        case "statement":
+            submitter = student if student and target.course else current_caller().user
+            content = _describe_statement(target, head["problem"], submitter)
+        case "submissions":
+            content = _describe_submissions(target, student) | {
+                "students": _list_students(target),
+                "ungraded": list_ungraded_scores(target),
+                "can_rejudge": caller_owns(target),
+                "rejudged": _count_rejudged(),
+            }
+        case "extensions":
+            content = _describe_extensions(target, student)
+        case "assignments":
+            content = {"related": list_related_targets(target)[1:]}
+        case _:
+            content = {}
+    local = partial(format_local, zone=target.timezone)
+    return render_template(f"problem_{tab}.html", **head, **content, local=local, error=error)
+
+
+def _describe_statement(target: Target, problem: ProblemOut, user: UserName) -> dict[str, Any]:
     version = get_version(target)
-    teaches = caller_grades(target)
-    student = UserName(request.args.get("user", "").strip()) if teaches else current_caller().user
-    attempts = _recent_submissions(target, version, student)
-    adjustments = visible_adjustments(target, is_staff=teaches)
-    own = problem_client().scores(
-        ScoresQuery(
-            problems=(target.key,), user=student or current_caller().user, for_student=not teaches
-        )
-    )
-    members = list_members(get_graded_course(target.course)) if teaches and target.course else []
-    newest = next((summary for _, summary in attempts.items), None)
+    submissions = _describe_submissions(target, user)
+    newest = next((summary for _, summary in submissions["attempts"].items), None)
     confirmed = _find_confirmed_submission(target)
-    problem = problem_out(target, version)
-    return render_template(
-        "problem.html",
-        problem=problem,
-        statement=render_problem_statement(target, version, problem.statement).html,
-        teaches=teaches,
-        target=target,
-        assignment=assignment_out(target),
-        related=list_related_targets(target)[1:],
-        local=partial(format_local, zone=target.timezone),
-        can_edit=caller_teaches(target),
-        can_rejudge=caller_owns(target),
-        rejudged=_count_rejudged(),
-        confirmed=confirmed and find_submission(confirmed),
-        confirmed_paths=list_submitted_paths(confirmed) if confirmed else [],
-        no_test_run_reason=_explain_missing_test_run(version),
-        above_maximum=list_scores_above_maximum(target) if teaches else [],
-        students=[member for member in members if member.role == "student"],
-        attempts=attempts,
-        ungraded=list_ungraded_scores(target) if teaches else [],
-        own=next(iter(own.items), None),
-        student=student,
-        adjustment=adjustments.of(student),
-        adjustments=sorted(adjustments.items.items()),
-        languages=_list_language_options(version, problem),
-        values=request.form,
-        chosen=request.form.get("language") or (newest and newest.language) or "python",
-        is_late=now >= target.own_deadline.due,
-        closed=now >= target.own_deadline.cutoff,
-        errors=errors or {},
-    )
+    return submissions | {
+        "statement": render_problem_statement(target, version, problem.statement).html,
+        "confirmed": confirmed and find_submission(confirmed),
+        "confirmed_paths": list_submitted_paths(confirmed) if confirmed else [],
+        "no_test_run_reason": _explain_missing_test_run(version),
+        "languages": _list_language_options(version, problem),
+        "values": request.form,
+        "chosen": request.form.get("language") or (newest and newest.language) or "python",
+    }
+
+
+def _describe_submissions(target: Target, user: UserName) -> dict[str, Any]:
+    """Return the variables of ``submission_list.html``, for everyone if ``user`` is empty."""
+    is_staff = caller_grades(target)
+    query = ScoresQuery(problems=(target.key,), user=user, for_student=not is_staff)
+    scores = problem_client().scores(query).items if user else ()
+    return {
+        "student": user,
+        "caller": current_caller().user,
+        "attempts": _recent_submissions(target, get_version(target), user),
+        "own": next(iter(scores), None),
+        "adjustment": visible_adjustments(target, is_staff=is_staff).of(user),
+    }
+
+
+def _describe_extensions(target: Target, student: UserName) -> dict[str, Any]:
+    adjustments = visible_adjustments(target, is_staff=True)
+    return {
+        "student": student,
+        "students": _list_students(target),
+        "adjustment": adjustments.of(student),
+        "adjustments": sorted(adjustments.items.items()),
+        "above_maximum": list_scores_above_maximum(target),
+    }
+
+
+def _list_students(target: Target) -> list[MemberOut]:
+    members = list_members(get_graded_course(target.course)) if target.course else []
+    return [member for member in members if member.role == "student"]
 
 
 def _explain_missing_test_run(version: ProblemVersion) -> str:

@@ -29,6 +29,7 @@ from accord.apps.problems.model.contest import (
 from accord.apps.problems.model.course import Contest, Course
 from accord.apps.problems.model.scoreboard import Standing, Verdicts
 from accord.apps.problems.model.scores import Score
+from accord.apps.problems.pages.problems import describe_head
 from accord.apps.problems.scoring.services import (
     build_scoreboard,
     fetch_contest_board,
@@ -75,11 +76,12 @@ def show(name: str) -> str:
         cells=partial(_render_score_cells, f"{request.script_root}/tasks/"),
         tests=(fetch_verdicts(board) if target else Verdicts()).items,
         adjustments=problem_client().all_adjustments(target.key).items if target else {},
-        problem=target,
         profiles=profiles,
         sections=sorted({profile.section for profile in profiles.values()} - {""}),
         section=section,
-        teaches=caller_grades_course(course),
+        **(
+            describe_head(target, "scores") if target else {"teaches": caller_grades_course(course)}
+        ),
     )
 
 

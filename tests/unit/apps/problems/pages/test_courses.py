@@ -74,6 +74,31 @@ def test_removing_an_assignment_or_a_member_takes_a_second_click(course: Classro
     assert page.count('name="remove"') == collapsed.count('name="remove"') >= 2
 
 
+def test_each_tab_of_an_assignment_has_one_subject_and_students_get_none(course: Classroom) -> None:
+    put_problem(course.site, course.tina, "one", audience={})
+    course.post("/courses/algo/assignments", problem="one")
+    (sam,) = course.add("sam")
+    path = "/courses/algo/assignments/one"
+    subjects = {
+        "Submissions": "Rejudge submissions",
+        "Scores": 'id="scores"',
+        "Extensions": "Choose a student",
+        "Rules": "Save rules",
+        "Statement": "Time limit",
+    }
+    links = re.findall(r'href="([^"]+)">(\w+)', course.page(path).partition("page-tabs")[2])
+    assert [label for _, label in links[:5]] == list(subjects)
+    for url, label in links[:5]:
+        page = course.page(url)
+        assert [tab for tab, text in subjects.items() if text in page] == [label]
+        assert f'aria-current="page" href="{url}"' in page
+    for name in subjects:
+        page = course.page(f"{path}?tab={name.lower()}&user=tina", sam)
+        assert [tab for tab, text in subjects.items() if text in page] == ["Statement"]
+        assert "page-tabs" not in page
+        assert "Your submissions" in page
+
+
 def test_the_form_of_a_course_sets_its_problems_in_their_order(course: Classroom) -> None:
     for name in ("one", "two"):
         put_problem(course.site, course.tina, name, title=name.title(), audience={})
