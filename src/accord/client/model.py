@@ -667,7 +667,7 @@ class Executor(_ApiModel):
     memory: int = 0
     """The executor's memory, in bytes."""
     languages: Mapping[str, str] = dataclasses.field(default_factory=dict)
-    """The version of each installed toolchain, by language."""
+    """The version of each toolchain that it can run, by name: its own, and the installed ones."""
     tags: Sequence[str] = ()
     """Capabilities that tasks can require, such as gpu."""
     isolation: str = ""

@@ -26,6 +26,7 @@ from accord.core.scheduling.executor import (
 )
 from accord.core.scheduling.matching import platform_of
 from accord.core.scheduling.reputation import ANY_TASK_CLASS
+from accord.gateway.api.languages import list_executor_languages
 from accord.gateway.api.responses import (
     API_PREFIX,
     CreditOut,
@@ -178,7 +179,8 @@ def executors(query: NoQuery) -> Response:  # noqa: ARG001  # refuses parameters
     Their reliability is tracked separately for each value of the tasks' 'app' label. Only
     administrators see those entries.
     """
-    return json_response(ExecutorsOut(items=[executor_out(e) for e in visible_executors()]))
+    items = [executor_out(e, list_executor_languages(e)) for e in visible_executors()]
+    return json_response(ExecutorsOut(items=items))
 
 
 def visible_executors() -> list[Executor]:
@@ -234,7 +236,8 @@ def executor_action(path: ExecutorPath, query: NoQuery) -> Response:  # noqa: AR
 
     Draining and quarantining stop the executor from getting new tasks, and releasing resumes them.
     """
-    return json_response(executor_out(apply_executor_action(path)))
+    executor = apply_executor_action(path)
+    return json_response(executor_out(executor, list_executor_languages(executor)))
 
 
 def apply_executor_action(path: ExecutorPath) -> Executor:

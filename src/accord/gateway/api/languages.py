@@ -163,6 +163,25 @@ def languages_out(executors: Sequence[Executor], installations: Installations) -
     return languages
 
 
+def list_executor_languages(executor: Executor) -> dict[str, str]:
+    """Return the version of each toolchain that an executor can run, by name.
+
+    An installed toolchain hides the executor's own of the same name, as it does for new tasks.
+    """
+    installed = {
+        toolchain.name: toolchain.version
+        for toolchain in reversed(current_installations().toolchains)
+        if _can_run(executor, toolchain)
+    }
+    return dict(sorted({**executor.info.languages, **installed}.items()))
+
+
+def _can_run(executor: Executor, toolchain: Toolchain) -> bool:
+    info = executor.info
+    has_architecture = toolchain.architecture == info.toolchain_architecture
+    return has_architecture and bool(info.image_architecture or not toolchain.image_shell)
+
+
 def _list_host_toolchains(executor: Executor, language: str) -> list[tuple[str, str]]:
     toolchains = executor.info.languages.items()
     return [(name, version) for name, version in toolchains if toolchain_language(name) == language]
@@ -175,9 +194,7 @@ def _list_versions(
     versions = [
         toolchain.version
         for toolchain in (entry.toolchain for entry in installed)
-        if toolchain.architecture == executor.info.toolchain_architecture
-        and (executor.info.image_architecture or not toolchain.image_shell)
-        and not toolchain.is_named_variant
+        if _can_run(executor, toolchain) and not toolchain.is_named_variant
     ]
     return versions + [version for _, version in _list_host_toolchains(executor, language)]
 

@@ -275,7 +275,9 @@ class StorageOut(BaseModel):
 @shares_fields(model.Executor)
 class ExecutorOut(SharedDocument):
     SOURCES = (Executor, ExecutorInfo)
-    COMPUTED = frozenset({"isolation", "isolation_reason", "isolation_checks", "reliability"})
+    COMPUTED = frozenset(
+        {"isolation", "isolation_reason", "isolation_checks", "reliability", "languages"}
+    )
 
 
 @shares_fields(model.Judicator)
@@ -682,11 +684,12 @@ def _batch_links(batch_id: str, root: str) -> dict[str, str]:
 # -- machines --------------------------------------------------------------------------------
 
 
-def executor_out(executor: Executor) -> ExecutorOut:
+def executor_out(executor: Executor, languages: Mapping[str, str]) -> ExecutorOut:
     isolation = executor.info.isolation
     return ExecutorOut.from_sources(
         executor,
         executor.info,
+        languages=languages,
         isolation=isolation.level,
         isolation_reason=isolation.reason,
         isolation_checks=isolation.checks,

@@ -34,6 +34,14 @@ _COLOR_BY_STATUS = {
     "done": "success",
 }
 
+_SANDBOX_BY_ISOLATION_LEVEL = {
+    "none": "none",
+    "landlock": "Landlock",
+    "bwrap+poll": "bubblewrap, without cgroups",
+    "bwrap+cgv1": "bubblewrap, with cgroup v1",
+    "bwrap+cgv2": "bubblewrap, with cgroup v2",
+}
+
 _PLACEHOLDER = "\N{EN DASH}"
 """The text that is shown for a missing value."""
 
@@ -190,6 +198,7 @@ FILTERS: Mapping[str, Callable[..., Any]] = {
     "time_element": time_element,
     "percent_of": percent_of,
     "agreement": describe_agreement,
+    "describe_sandbox": lambda level: _SANDBOX_BY_ISOLATION_LEVEL.get(level, level),
     "describe_comparator": describe_comparator,
     "quorum": describe_quorum,
     "format_parameter": format_value,

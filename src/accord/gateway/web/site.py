@@ -41,7 +41,7 @@ from accord.gateway.api.cluster import (
     visible_credit,
     visible_executors,
 )
-from accord.gateway.api.languages import current_installations
+from accord.gateway.api.languages import current_installations, list_executor_languages
 from accord.gateway.api.responses import StoreMemberOut, executor_out, judicator_out
 from accord.gateway.api.tasks import get_task, get_task_for_update, send_input
 from accord.gateway.extension import current_extensions
@@ -227,10 +227,13 @@ def replay(group: str) -> PageResponse:
 
 @blueprint.get("/executors")
 def executors() -> PageResponse:
-    """Show the executors, and the CPU time (credit) that each owner has contributed."""
+    """Show the executors, and each owner's credit if there are volunteers."""
     visible = visible_executors()
     credit = visible_credit().owners
-    rows = [(executor_out(e), e.last_report, _available_actions(e)) for e in visible]
+    rows = [
+        (executor_out(e, list_executor_languages(e)), e.last_report, _available_actions(e))
+        for e in visible
+    ]
     count_by_owner = Counter(e.info.owner for e in visible if accepts_work(e) and e.info.owner)
     owners = sorted(
         (
@@ -254,6 +257,7 @@ def executors() -> PageResponse:
         if len(visible) > 1
         else [],
         owners=owners,
+        has_volunteers=any(executor.info.public for executor in visible),
         joining=joining,
         data_dir=shlex.quote(settings.data),
         now=judicator.ping().now,

@@ -69,6 +69,21 @@ def version_of(task):
     return (task["spec"]["toolchain"] or {}).get("version")
 
 
+def test_an_executors_languages_include_the_installed_toolchains_that_it_can_run(site):
+    join(site, "a", c="gcc 12.2", python="Python 3.11")
+    install(site, "c", "gcc 15.1")
+    install(site, "c", "gcc 16.1")
+    install(site, "java@21", "javac 21")
+    install(site, "go", "go 1.25", architecture="arm64")
+    (executor,) = site.get("/api/v1/executors").json["items"]
+    assert executor["languages"] == {
+        "c": "gcc 16.1",
+        "java@21": "javac 21",
+        "python": "Python 3.11",
+    }
+    assert "javac 21" in site.get("/executors").text
+
+
 def test_a_plain_name_replaces_the_hosts_toolchain_but_a_version_or_variant_does_not(site):
     def select(language):
         return version_of(site.submit(language=language, source="x"))

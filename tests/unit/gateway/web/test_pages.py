@@ -470,8 +470,10 @@ def test_executors_are_shown_and_can_be_drained(site: Site) -> None:
     site.submit()
     site.executor.take()
     page = site.get("/executors").text
-    for message in ("box1", "online", "bwrap+cgv2", "Python 3.11.2", "blocked", "ago"):
+    for message in ("box1", "online", "bubblewrap, with cgroup v2", "Python 3.11.2", "blocked"):
         assert message in page
+    assert "bwrap" not in page
+    assert "Credit" not in page, "there are no volunteers"
     assert site.post("/executors/box1/drain").status_code == 303
     assert "draining" in site.get("/executors").text
 
