@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import hashlib
+import shutil
+
 import pytest
 
 from accord.client import Client
@@ -49,6 +52,30 @@ def test_a_language_works_without_a_server_and_on_one_that_starts_later(install,
         assert accord(server, "language", "delete", "tiny").returncode == 0
         server.start()
         assert b"tiny" not in accord(server, "language", "list").stdout
+    finally:
+        server.stop()
+
+
+@pytest.mark.parametrize("is_server_first", [False, True])
+def test_a_toolchain_is_stored_once_and_outlives_its_local_copy(install, tmp_path, is_server_first):
+    (tmp_path / "files/library").write_bytes(hashlib.shake_128().digest(1 << 20))
+    server = RunningServer(tmp_path / "data", ["--slots", "1"])
+    try:
+        if is_server_first:
+            server.start()
+        installed = run_accord(None, *install, XDG_STATE_HOME=server.state_home)
+        assert installed.returncode == 0, installed.stderr
+        if not is_server_first:
+            server.start()
+        with Client(server.url) as client:
+            assert client.run("echo 42", language="tiny").stdout == "42\n"
+            (archive,) = tmp_path.glob("home/accord-toolchains/*/blobs/*")
+            for pattern in (f"**/{archive.name}", "**/layers/*/library"):
+                local, on_server = tmp_path.glob(pattern)
+                assert local.samefile(on_server)
+            shutil.rmtree(tmp_path / "home/accord-toolchains")
+            task = client.run("wc -c < /toolchains/tiny/library; exit 3", language="tiny")
+            assert (task.verdict, task.stdout) == ("runtime_error", f"{1 << 20}\n")
     finally:
         server.stop()
 

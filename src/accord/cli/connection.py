@@ -22,6 +22,7 @@ from accord.client.local_server import find_local_server
 from accord.config import Settings, load
 from accord.core.model.spec import WEAK_ISOLATION_NOTICES
 from accord.system.clock import poll_until
+from accord.system.user_data import find_data_home
 
 if TYPE_CHECKING:
     from accord.boot.data_dir import DataLayout
@@ -146,8 +147,7 @@ def has_local_server() -> bool:
 
 def default_data_dir() -> Path:
     """Return the current user's data directory, ``$XDG_DATA_HOME/accord``."""
-    base = os.environ.get("XDG_DATA_HOME") or Path.home() / ".local" / "share"
-    return Path(base) / "accord"
+    return find_data_home() / "accord"
 
 
 def data_dir_layout(data: Path | None) -> DataLayout:

@@ -3,27 +3,33 @@
 ``accord run`` uses them without a server, and a standalone server imports them when it starts. Each is one
 directory with its archives and their unpacked files. It is built under another name and then renamed, so an
 interrupted installation is never visible.
+
+A server on the same file system shares both through hard links: see ``share_archives``, and
+``executor.cache.shared_layers``.
 """
 
 from __future__ import annotations
 
 import glob
+import hashlib
+import os
 import shutil
 import tempfile
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 import msgspec
 
-from accord.cli.connection import default_data_dir, print_progress
+from accord.cli.connection import print_progress
 from accord.cli.errors import CliError
 from accord.core.model.ids import Digest
 from accord.core.model.installations import Installation, Installations
 from accord.core.model.languages import Preset
 from accord.core.model.user import LOCAL_USER
 from accord.system.clock import SystemIds
+from accord.system.user_data import find_toolchains_dir
 
 if TYPE_CHECKING:
     from accord.ports.judicator import Judicator
@@ -77,16 +83,12 @@ class LocalToolchain(msgspec.Struct, frozen=True, kw_only=True):
             return file.read(size)
 
 
-def _store_dir() -> Path:
-    return default_data_dir().with_name("accord-toolchains").absolute()
-
-
 def list_local() -> list[LocalToolchain]:
     """Return the user's toolchains, the newest first. Raises CliError if one is damaged."""
     toolchains = []
     # Unlike Path.glob, this skips hidden directories, and a home that the user cannot read.
-    for name in glob.glob(f"*/{_RECORD_FILE}", root_dir=_store_dir()):  # noqa: PTH207
-        path = _store_dir() / name
+    for name in glob.glob(f"*/{_RECORD_FILE}", root_dir=find_toolchains_dir()):  # noqa: PTH207
+        path = find_toolchains_dir() / name
         try:
             stored = msgspec.json.decode(path.read_bytes(), type=LocalToolchain)
         except msgspec.MsgspecError as error:
@@ -113,17 +115,17 @@ def open_staging() -> Iterator[Path]:
     # Imported here because Windows has no fcntl, and uses this module only to list toolchains.
     import fcntl
 
-    _store_dir().mkdir(mode=0o700, parents=True, exist_ok=True)
-    with (_store_dir() / ".lock").open("w") as lock:
+    find_toolchains_dir().mkdir(mode=0o700, parents=True, exist_ok=True)
+    with (find_toolchains_dir() / ".lock").open("w") as lock:
         try:
             fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
             print_progress("Waiting for another installation to end")
             fcntl.flock(lock, fcntl.LOCK_EX)
-        for leftover in _store_dir().glob(f"{_STAGING_PREFIX}*"):
+        for leftover in find_toolchains_dir().glob(f"{_STAGING_PREFIX}*"):
             shutil.rmtree(leftover, ignore_errors=True)
         with tempfile.TemporaryDirectory(
-            prefix=_STAGING_PREFIX, dir=_store_dir(), ignore_cleanup_errors=True
+            prefix=_STAGING_PREFIX, dir=find_toolchains_dir(), ignore_cleanup_errors=True
         ) as staging:
             yield Path(staging)
 
@@ -134,7 +136,7 @@ def keep_local(built: LocalToolchain) -> None:
 
     toolchain = built.installation.toolchain
     source = Path(built.directory)
-    target = _store_dir() / f"{toolchain.name}-{toolchain.digest}"
+    target = find_toolchains_dir() / f"{toolchain.name}-{toolchain.digest}"
     with open_replacement(source / _RECORD_FILE) as file:
         file.write(msgspec.json.encode(built))
     if target.exists():
@@ -149,6 +151,35 @@ def remove_local(reference: str) -> bool:
         with open_staging() as staging:
             Path(local.directory).rename(staging / "removed")
     return bool(matches)
+
+
+def share_archives(data_dir: Path) -> None:
+    """Replace the toolchains' archives with hard links to a server's copies, where that is possible."""
+    from accord.stores.factory import find_local_blob
+
+    for local in list_local():
+        for layer in local.installation.toolchain.layers:
+            archive = local.blob_path(layer.digest)
+            blob = find_local_blob(data_dir, layer.digest)
+            # The server may lack the blob, or keep it in S3 or on another file system.
+            with suppress(OSError):
+                if archive.stat().st_nlink == 1:
+                    _replace_with_link(archive, blob)
+
+
+def _replace_with_link(archive: Path, blob: Path) -> None:
+    """Replace an archive, whose name is its digest, unless the blob differs. Raises OSError."""
+    link = archive.with_suffix(".link")
+    try:
+        os.link(blob, link, follow_symlinks=False)
+        # Under root, the blob belongs to a less privileged user.
+        if link.is_symlink() or not link.is_file():
+            return
+        with link.open("rb") as file:
+            if hashlib.file_digest(file, "sha256").hexdigest() == archive.name:
+                link.replace(archive)
+    finally:
+        link.unlink(missing_ok=True)
 
 
 def import_into_server(judicator: Judicator, report: Callable[[str], None]) -> None:

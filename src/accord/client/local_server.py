@@ -36,6 +36,8 @@ class LocalServer:
     """The token that the user's clients send to this server, unless they have another."""
     has_default_data: bool = False
     """Whether the server uses the default data directory."""
+    data_dir: str = ""
+    """The server's data directory, if it is known."""
 
 
 @contextmanager
@@ -95,7 +97,12 @@ def list_registered_servers() -> list[LocalServer]:
                 if os.fstat(file.fileno()).st_uid == os.geteuid() and _is_locked(file):
                     record = json.load(file)
                     servers.append(
-                        LocalServer(record["url"], record["token"], record["has_default_data"])
+                        LocalServer(
+                            record["url"],
+                            record["token"],
+                            record["has_default_data"],
+                            record.get("data_dir", ""),
+                        )
                     )
     return servers
 

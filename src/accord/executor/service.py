@@ -53,6 +53,7 @@ from accord.ports.clock import Clock, IdGenerator
 from accord.ports.reports import ExecutorCalls, FinishedReplica
 from accord.ports.sandbox import SandboxProvider
 from accord.system import logs
+from accord.system.user_data import find_toolchains_dir
 
 UPLOAD_CHUNK_BYTES = 1 << 20
 NO_SPACE_RETRY_SECONDS = 2.0
@@ -410,6 +411,7 @@ class ExecutorService:
             inputs,
             clock,
             settings.first_uid,
+            toolchains_dir=find_toolchains_dir(),
         )
         self._caches = ledger, environments
         if containers := open_containers(self._settings, self._data, provider, info, inputs, clock):

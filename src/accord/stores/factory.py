@@ -15,12 +15,13 @@ from accord import __version__
 from accord.config import Settings, format_address, is_loopback, local_judicator_address
 from accord.core.lifecycle.batch import BatchQuery
 from accord.core.model.errors import Corrupt, Invalid, Unavailable
+from accord.core.model.ids import Digest
 from accord.ports.blobs import BlobStore
 from accord.ports.registry import RegisteredJudicator, Registry
 from accord.ports.store import KeyValue, Store
 from accord.stores.bucket_owner import identify_place
 from accord.stores.s3 import scan_values
-from accord.stores.sqlite.blobs import FileBlobStore
+from accord.stores.sqlite.blobs import FileBlobStore, find_blob_file
 from accord.stores.sqlite.registry import StaticRegistry
 from accord.stores.sqlite.store import ReplacementDatabase, SqliteStore
 from accord.stores.tiered_blobs import TieredBlobStore
@@ -31,6 +32,8 @@ from accord.tls.credentials import credentials_of
 if TYPE_CHECKING:
     from accord.stores.etcd.client import EtcdClient
     from accord.stores.mongodb.client import Client
+
+_BLOBS_DIR = "store/blobs"
 
 
 def store_path(settings: Settings) -> Path:
@@ -45,9 +48,14 @@ def open_store(settings: Settings) -> Store:
     return SqliteStore(store_path(settings), SystemClock())
 
 
+def find_local_blob(data_dir: Path, digest: Digest) -> Path:
+    """Return the path that a blob has on a single machine, whether or not it exists."""
+    return find_blob_file(data_dir / _BLOBS_DIR, digest)
+
+
 def open_local_blobs(settings: Settings, store: Store) -> TieredBlobStore:
     """Open the blobs of a single machine."""
-    files = FileBlobStore(store_path(settings).parent / "blobs", SystemClock())
+    files = FileBlobStore(Path(settings.data, _BLOBS_DIR), SystemClock())
     return TieredBlobStore(files, store, identify_place("", store_path(settings).parent))
 
 

@@ -51,7 +51,13 @@ class Machine:
         no_cache = DiskCache(self.directory / "cache", 0)
         inputs = InputFetcher(self, no_cache, SingleFlight(clock), clock, SystemIds())
         self.cache = EnvironmentCache(
-            self.directory / "environments", max_bytes, self.provider, inputs, clock, files=files
+            self.directory / "environments",
+            max_bytes,
+            self.provider,
+            inputs,
+            clock,
+            files=files,
+            toolchains_dir=self.directory / "toolchains",
         )
 
     def read_blob(self, digest: Digest, offset: int, size: int) -> bytes:
@@ -438,6 +444,29 @@ def test_a_damaged_layer_is_fetched_again(machine: Machine) -> None:
     image = machine.acquire_image(megabyte("file"))
     assert Path(image.directory, image.layers[0], "file").read_bytes()[:4] == start
     assert (len(machine.downloads), len(machine.list_files("layers"))) == (2, 1)
+
+
+@pytest.mark.parametrize("is_damaged", [False, True])
+def test_a_local_toolchain_is_linked_instead_of_fetched_unless_it_is_damaged(
+    machine: Machine, is_damaged: bool
+) -> None:
+    layers = (megabyte("file"), [entry("directory/other", b"x"), symlink("link", "/nowhere")])
+    image = machine.acquire_image(*layers)
+    local = machine.directory / "toolchains/tiny"
+    local.parent.mkdir()
+    (machine.directory / "environments").rename(local)
+    local_file = local / "layers" / image.layers[0] / "file"
+    content = local_file.read_bytes()
+    if is_damaged:
+        local_file.write_bytes(b"damaged")
+    machine.downloads.clear()
+    machine.restart()
+    image = machine.acquire_image(*layers)
+    file = Path(image.directory, image.layers[0], "file")
+    assert file.read_bytes() == content
+    assert file.samefile(local_file) is not is_damaged
+    assert len(machine.downloads) == (1 if is_damaged else 0)
+    assert len(machine.list_files("layers")) == 2
 
 
 def test_the_least_recently_used_idle_layer_is_evicted(machine: Machine) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import shutil
 import signal
 
@@ -54,6 +55,24 @@ def test_an_executor_fetches_a_damaged_toolchain_again(install, library, tmp_pat
             next((tmp_path / "data").glob(library)).unlink()
             task = client.run((tmp_path / "a.tiny").read_text(), language="tiny")
             assert (task.verdict, task.stdout) == ("ok", "42\n")
+    finally:
+        server.stop()
+
+
+def test_a_task_that_waits_for_its_toolchain_says_so(install, tmp_path):
+    assert run_accord(None, *install).returncode == 0
+    (checksum_file,) = tmp_path.glob("home/accord-toolchains/*/checksums/" + "?" * 64)
+    checksum = checksum_file.read_bytes()
+    checksum_file.unlink()
+    os.mkfifo(checksum_file)  # holds the executor up until the test writes to it
+    server = RunningServer(tmp_path / "data", ["--slots", "1"])
+    server.start()
+    try:
+        with start_accord(server, "run", "a.tiny", "--stdin", "a.tiny") as process:
+            notice = next(iter(process.stderr or ()))
+            checksum_file.write_bytes(checksum)
+            assert b"Fetching its files and the toolchain tiny" in notice
+            assert process.communicate() == (b"/toolchains/tiny/bin/python3\n", b"")
     finally:
         server.stop()
 

@@ -185,7 +185,10 @@ class Launcher:
 
     def register(self, token: str | None = None) -> None:
         """Let the user's commands find this server without a URL, until ``stop``. They send it ``token``."""
-        server = LocalServer(self.url, token, self.layout.root == default_data_dir().absolute())
+        data_dir = self.layout.root
+        server = LocalServer(
+            self.url, token, data_dir == default_data_dir().absolute(), str(data_dir)
+        )
         try:
             self._registration.enter_context(register_server(server))
         except OSError as error:  # a service may have no home directory
@@ -199,12 +202,13 @@ class Launcher:
         return self._judicator
 
     def _import_toolchains(self) -> None:
-        from accord.cli.local_toolchains import import_into_server
+        from accord.cli.local_toolchains import import_into_server, share_archives
         from accord.rpc.discovery import connect_local
 
         try:
             with closing(connect_local(self.settings)) as judicator:
                 import_into_server(judicator, self._notify)
+            share_archives(self.layout.root)
         except (AccordError, CliError, OSError) as error:  # the server works without them
             self._notify(f"Warning: a toolchain was not imported. {str(error).rstrip('.')}")
 

@@ -22,6 +22,7 @@ from accord.cli.options import Json, Token, Url
 from accord.cli.output import escape_unprintable, print_json, print_table
 from accord.cli.server_extra import has_server_extra, server_extra_hint
 from accord.client import Client, NotFound
+from accord.client.local_server import list_registered_servers
 from accord.core.model.errors import Invalid
 from accord.core.model.installations import check_same_commands, describe_installation
 from accord.core.model.languages import (
@@ -190,6 +191,9 @@ def _install(request: BuildRequest, client: Client | None, *, keep: bool, upgrad
             _upload(client, local)
         if keep and not existing:
             local_toolchains.keep_local(local)
+        for server in list_registered_servers():
+            if server.data_dir:
+                local_toolchains.share_archives(Path(server.data_dir))
     toolchain = local.installation.toolchain
     if existing and not client:
         version = escape_unprintable(toolchain.version)

@@ -41,6 +41,7 @@ from accord.cli.user.download import (
     check_download_options,
     save_requested_files,
 )
+from accord.cli.user.slow_fetch import explain_slow_fetch
 from accord.client import (
     AccordClientError,
     Client,
@@ -469,7 +470,8 @@ class OutputStreamer:
 def follow_task(client: Client, task_id: str) -> int:
     """Stream a task's output and return its exit code. Ctrl-C or a broken pipe cancels the task."""
     try:
-        task = OutputStreamer(client, task_id).copy_until_done()
+        with explain_slow_fetch(client, task_id):
+            task = OutputStreamer(client, task_id).copy_until_done()
         return _report(task, client, describe_outcome(task, client))
     except (KeyboardInterrupt, BrokenPipeError) as error:
         _cancel_and_wait(client, task_id)

@@ -44,7 +44,7 @@ from accord.core.model.replica import (
 from accord.core.model.result import Result, StepResult, Verdict
 from accord.core.model.spec import ISOLATION_LEVELS, WEAK_ISOLATION_NOTICES
 from accord.core.model.task import Task, quorum_of
-from accord.core.model.units import format_rough_duration, format_short
+from accord.core.model.units import format_rough_duration, format_short, format_size
 from accord.core.scheduling.executor import (
     Executor,
     ExecutorInfo,
@@ -481,7 +481,7 @@ def _unsendable_warning(task: Task, cluster: ClusterSnapshot) -> str:
 
 def _explain_running(task: Task, cluster: ClusterSnapshot) -> str:
     parts = [
-        _describe_running_replica(r, cluster)
+        _describe_running_replica(task, r, cluster)
         for r in task.replicas
         if r.state is ReplicaState.IN_PROGRESS
     ]
@@ -509,8 +509,13 @@ _PHASE_LABELS = {
 }
 
 
-def _describe_running_replica(replica: Replica, cluster: ClusterSnapshot) -> str:
-    phase_label = _PHASE_LABELS[cluster.phases.get(replica.number)]
+def _describe_running_replica(task: Task, replica: Replica, cluster: ClusterSnapshot) -> str:
+    phase = cluster.phases.get(replica.number)
+    phase_label = _PHASE_LABELS[phase]
+    toolchain = task.spec.toolchain
+    if phase is Phase.FETCHING and toolchain and toolchain.is_installed:
+        size = format_size(sum(layer.size for layer in toolchain.layers))
+        phase_label += f" and the toolchain {toolchain.name} ({size}, once per executor)"
     elapsed = cluster.now - (replica.sent_time or cluster.now)
     seconds_left = (replica.report_deadline or cluster.now) - cluster.now
     return (

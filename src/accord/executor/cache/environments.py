@@ -41,6 +41,7 @@ from accord.core.scheduling.executor import SETUP_SLOT
 from accord.executor.cache.disk import SingleFlight
 from accord.executor.cache.inputs import InputFetcher
 from accord.executor.cache.precompiled import mount_for
+from accord.executor.cache.shared_layers import find_shared_layers, link_tree
 from accord.executor.cache.unpacking import (
     ARCHIVE_NAME,
     FILES_NAME,
@@ -149,6 +150,7 @@ class EnvironmentCache:
     """Keeps up to ``max_bytes`` of layers, and more only while they are all in use. Thread-safe.
 
     ``first_uid`` is the lowest uid that sandboxes run as. Under root it decides who owns the layers.
+    Layers that are already unpacked in ``toolchains_dir`` are linked instead of fetched.
     """
 
     def __init__(
@@ -160,7 +162,9 @@ class EnvironmentCache:
         clock: Clock,
         first_uid: int = 0,
         files: LayerFiles | None = None,
+        toolchains_dir: Path | None = None,
     ) -> None:
+        self._toolchains_dir = toolchains_dir
         self._files = files or LayerFiles()
         self._layers_dir = directory / "layers"
         self._staging_dir = directory / "staging"
@@ -282,7 +286,8 @@ class EnvironmentCache:
             if message is not None:
                 raise Invalid(message, field="environment")
             try:
-                return self._fetch(key, requested, lower, unpacker, slot)
+                linked = self._link(key, lower, unpacker.user)
+                return linked or self._fetch(key, requested, lower, unpacker, slot)
             except Invalid as error:
                 self._remember_error(error_key, error.message)
                 raise
@@ -323,6 +328,38 @@ class EnvironmentCache:
         with self._lock:
             self._errors[key] = message
 
+    def _link(self, key: str, lower: list[_Layer], user: str) -> _Layer | None:
+        """Use a layer of a toolchain on this machine. Return None if none is intact and can be linked."""
+        shared = find_shared_layers(self._toolchains_dir, key) if self._toolchains_dir else ()
+        for source, checksum in shared:
+            size = read_layer_size(source.name)
+            if size + sum(layer.size for layer in lower) > self._max_bytes:
+                return None
+            self._evict_to_limit(size)
+            try:
+                with self._create_staging() as staging:
+                    link_tree(source, staging / FILES_NAME)
+                    self._write_checksums(key, checksum, hash_metadata(staging / FILES_NAME))
+                    path = self._layers_dir / f"{key}-{size}-{staging.name}"
+                    (staging / FILES_NAME).rename(path)
+            except OSError as error:
+                _log.info(
+                    "A toolchain on this machine cannot be shared",
+                    extra={"action": "layer_not_shared", "reason": str(error)},
+                )
+                continue
+            with self._lock:
+                self._layers[key] = _Layer(path, size)
+            if (linked := self._check_and_hold(key, user)) is not None:
+                return linked
+        return None
+
+    def _write_checksums(self, key: str, digest: bytes, metadata: bytes) -> None:
+        # Without its checksum, the layer fails its next check and is fetched again.
+        with suppress(OSError):
+            (self._checksums_dir / key).write_bytes(digest)
+            (self._checksums_dir / f"{key}{METADATA_SUFFIX}").write_bytes(metadata)
+
     def _fetch(
         self, key: str, requested: Environment, lower: list[_Layer], unpacker: Unpacker, slot: int
     ) -> _Layer:
@@ -356,10 +393,7 @@ class EnvironmentCache:
             layer = _Layer(path, size, users=1)
             metadata = hash_metadata(path)
             digest, layer.trusted_until = self._hash_layer(path, unpacker.user)
-            # Without its checksum, the layer fails its next check and is fetched again.
-            with suppress(OSError):
-                (self._checksums_dir / key).write_bytes(digest)
-                (self._checksums_dir / f"{key}{METADATA_SUFFIX}").write_bytes(metadata)
+            self._write_checksums(key, digest, metadata)
             with self._lock:
                 self._layers[key] = layer
             return layer

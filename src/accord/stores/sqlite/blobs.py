@@ -31,6 +31,12 @@ from accord.system import disk
 from accord.system.disk import sync_directory
 
 
+def find_blob_file(root: Path, digest: Digest) -> Path:
+    """Return the path that a blob has in the store under ``root``, whether or not it exists."""
+    name = ids.parse_digest(digest)  # validation also prevents path traversal
+    return root / name[:2] / name[2:4] / name
+
+
 class FileBlobStore(CheckedBlobStore):
     """Stores blobs under ``root``, which is created if missing. A blob's age is its file's mtime."""
 
@@ -224,8 +230,7 @@ class FileBlobStore(CheckedBlobStore):
             return True
 
     def _path(self, digest: Digest) -> Path:
-        name = ids.parse_digest(digest)  # validation also prevents path traversal
-        return self._root / name[:2] / name[2:4] / name
+        return find_blob_file(self._root, digest)
 
     @contextmanager
     def _lock(self) -> Iterator[None]:
