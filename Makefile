@@ -14,16 +14,24 @@ PROGRESS := { printf '  collecting packages '; while read -r line; do case $$lin
 RUN := $(VENV)/.run
 GROUP := $(VENV)/.group-
 DEV := $(addprefix $(GROUP),unit integration e2e lint)
-# Built from npm packages if npm is installed. Without it, the website falls back to a plain text area.
+# The parts of the website that are built. The gateway serves them from here, and the wheel includes them.
 EDITOR := src/accord/gateway/web/static/editor.js
-# An existing bundle is rebuilt when its sources change.
-FRESH_EDITOR := $(if $(shell command -v npm 2>/dev/null),$(wildcard $(EDITOR)))
-# The gateway serves the documentation site from here, and the wheel includes it.
+EDITOR_SOURCES := editor/editor.js editor/package.json editor/package-lock.json
 DOCS_SITE := src/accord/gateway/web/static/docs
-# Draws the site's diagrams. Without npm, they are shown as text.
+DOCS_SOURCES := $(shell find docs src/accord/client src/accord/futures -type f ! -name '*.pyc') $(wildcard *.md examples/*.md)
+# Their tools have an environment of their own, so that the website is built while pip fills .venv.
+WEBSITE := $(VENV)/website
+WEBSITE_TOOLS := $(WEBSITE)/.tools
+WEBSITE_PY := PYTHONPATH=src $(WEBSITE)/bin/python
+# Node comes from conda-forge, unless the machine has npm and Node 18 or newer.
+HAS_NODE := $(shell command -v npm >/dev/null && node --version 2>/dev/null | awk -F '[v.]' '$$2 >= 18')
+NODE := $(if $(HAS_NODE),,$(WEBSITE)/node)
+# Unlike pip, Node ignores the certificates that the system or SSL_CERT_FILE adds, such as a proxy's.
+NPM := $(if $(NODE),PATH="$(abspath $(NODE))/bin:$$PATH" NODE_USE_SYSTEM_CA=1 )npm --loglevel=error --no-audit --no-fund
+# Draws the diagrams of the documentation.
 MERMAID_VERSION := 11.17.2
-MERMAID := $(if $(shell command -v npm 2>/dev/null),$(VENV)/mermaid-$(MERMAID_VERSION).js)
-RELEASE := $(DEV) $(VENV)/.clients $(GROUP)release $(GROUP)dist $(MERMAID)
+MERMAID := $(WEBSITE)/mermaid-$(MERMAID_VERSION).js
+RELEASE := $(DEV) $(VENV)/.clients $(GROUP)release $(GROUP)dist
 # What make test runs beside the unit tests, and make test-gate leaves out.
 CORE_TESTS := tests/e2e/test_readme.py \
   tests/integration/sandbox/test_sandbox.py tests/integration/sandbox/test_attacks.py \
@@ -40,28 +48,35 @@ coverage: WORKERS = 2
 PYTEST = $(PY) -m pytest -n $(WORKERS) --dist loadgroup --no-loadscope-reorder --max-worker-restart 0 -rfE --durations 15
 
 .DEFAULT_GOAL := help
-# Concurrent pip runs must not write to the same .venv.
+# Concurrent pip runs must not write to the same .venv. Only the goals of CONCURRENTLY are known not to.
+CONCURRENTLY := $(MAKE) --no-print-directory --silent --jobs 4 IS_CONCURRENT=yes
+ifndef IS_CONCURRENT
 .NOTPARALLEL:
-.PHONY: help setup setup-dev bwrap programs run test-unit test test-gate test-release coverage soak chaos lint format editor docs dist bench deps-system debian-packages clean
+endif
+.PHONY: help setup installed check-python setup-dev bwrap programs run test-unit test test-gate test-release coverage soak chaos lint format website editor docs dist bench deps-system debian-packages clean
 
 help: ## List the targets
 	@echo 'make TARGET, where TARGET is one of'
 	@sed -n 's/^\([a-z-]*\):.*## /\1\t/p' Makefile | awk -F '\t' '{ printf "  %-12s %s\n", $$1, $$2 }'
 
-setup: $(RUN) bwrap ## Create .venv with the runtime dependencies only
+setup: installed ## Create .venv with the runtime dependencies, and build the website
 	@echo 'Accord is ready. Run a program: $(VENV)/bin/accord run FILE. Start the website: make run'
+
+installed: check-python
+	@$(CONCURRENTLY) bwrap $(WEBSITE)/.tried
+
+check-python:
+	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11))' || \
+	  { echo 'Accord needs Python 3.11 or newer. Choose one: make PYTHON=python3.11 ...' >&2; exit 1; }
 
 setup-dev: $(DEV) programs ## Add the development tools: linters, a browser driver, etcd, MongoDB
 
-$(RUN): pyproject.toml constraints.txt
+$(RUN): pyproject.toml constraints.txt | check-python
 	@echo 'Setting up $(VENV) with the runtime dependencies (160 MB, about a minute) ...'
-	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11))' || \
-	  { echo 'Accord needs Python 3.11 or newer. Choose one: make PYTHON=python3.11 ...' >&2; exit 1; }
 	@$(PYTHON) -m venv $(VENV)
 	@$(INSTALL) -e '.[server]' | $(PROGRESS)
 	@echo '  compiling'
 	@$(PY) -m compileall -q src
-	@! command -v npm >/dev/null || $(MAKE) --silent editor || echo 'The website will use a plain text area instead of the editor.'
 	@touch $@
 
 # The pip that comes with Python 3.11 has no --group. Extras of accord are read from the installed checkout.
@@ -84,7 +99,7 @@ bwrap: $(RUN)
 programs: $(RUN)
 	@$(PY) -m accord admin install || echo 'Tests that need the missing program will be skipped.'
 
-run: $(RUN) bwrap $(FRESH_EDITOR) ## Start a server on this machine and run the examples on it
+run: installed ## Start a server on this machine and run the examples on it
 	@$(PY) examples/run.py
 
 test-unit: $(GROUP)unit ## Run the tests that start no process, server or sandbox
@@ -93,10 +108,10 @@ test-unit: $(GROUP)unit ## Run the tests that start no process, server or sandbo
 test: lint bwrap ## Run lint, the unit tests, the suites of the default store and sandbox, and the README's jobs
 	$(PYTEST) tests/unit $(CORE_TESTS)
 
-test-gate: $(DEV) $(VENV)/.clients programs $(FRESH_EDITOR) ## Run the other integration and e2e tests, third-party clients and one cluster
+test-gate: $(DEV) $(VENV)/.clients programs $(EDITOR) ## Run the other integration and e2e tests, third-party clients and one cluster
 	$(PYTEST) tests/integration tests/e2e tests/system $(addprefix --deselect ,$(CORE_TESTS))
 
-test-release: $(RELEASE) programs $(FRESH_EDITOR) ## Run the slow tests, or some of their directories: DIRS="faults vm"
+test-release: $(RELEASE) programs website ## Run the slow tests, or some of their directories: DIRS="faults vm"
 	$(PYTEST) $(addprefix tests/release/,$(DIRS))
 
 coverage: $(GROUP)unit $(GROUP)coverage ## Print the branch coverage of the unit tests
@@ -119,23 +134,53 @@ format: $(GROUP)lint ## Format the code
 	$(PY) -m ruff check --fix
 	$(PY) -m ruff format
 
-editor: $(EDITOR) ## Build the website's code editor (needs Node and npm)
+website: editor docs ## Build the website's code editor and documentation
 
-$(EDITOR): editor/editor.js editor/package.json editor/package-lock.json
-	cd editor && npm ci --silent --no-audit --no-fund && npm run --silent build -- --log-level=warning
+# Accord works without these parts, so a failure is reported once, and not repeated at every start.
+$(WEBSITE)/.tried: $(EDITOR_SOURCES) $(DOCS_SOURCES)
+	@mkdir -p $(WEBSITE)
+	@echo "Building the website's editor and documentation ..."
+	@$(MAKE) --keep-going website > $(WEBSITE)/build.log 2>&1 || \
+	  echo 'The website lacks its editor or its documentation: see $(WEBSITE)/build.log. To try again: make website'
+	@rm -rf $(NODE)
+	@touch $@
 
-docs: $(GROUP)dist $(MERMAID) ## Build the documentation site, which the website shows under Docs
-	$(PY) docs/site/build.py $(DOCS_SITE) $(MERMAID)
+$(WEBSITE_TOOLS): pyproject.toml constraints.txt | check-python
+	@$(PYTHON) -m venv $(WEBSITE)
+	@$(WEBSITE_PY) -c 'import tomllib; file = tomllib.load(open("pyproject.toml", "rb")); \
+	  print(*file["project"]["dependencies"], *file["dependency-groups"]["website"], sep="\n")' > $@.txt
+	@$(WEBSITE)/bin/python -m pip install --disable-pip-version-check --quiet --no-compile -c constraints.txt -r $@.txt
+	@mv $@.txt $@ && touch $@
+
+# Node is large, and is installed again only if something must be built with it.
+.SECONDARY: $(WEBSITE)/node
+$(WEBSITE)/node: | $(WEBSITE_TOOLS)
+	@$(WEBSITE_PY) -c 'import pathlib; from accord.programs.conda_forge import install_packages; \
+	  install_packages(["nodejs 24.*"], pathlib.Path("$@"))'
+
+editor: $(EDITOR) ## Build only the code editor
+
+$(EDITOR): $(EDITOR_SOURCES) | $(NODE)
+	cd editor && $(NPM) ci && $(NPM) run build -- --log-level=warning
+
+docs: $(DOCS_SITE)/_static/mermaid.js ## Build only the documentation site, which the website shows under Docs
 	@echo 'Open $(DOCS_SITE)/index.html, or Docs on the website.'
 
+$(DOCS_SITE)/index.html: $(DOCS_SOURCES) $(WEBSITE_TOOLS)
+	$(WEBSITE_PY) docs/site/build.py $(DOCS_SITE)
+
+$(DOCS_SITE)/_static/mermaid.js: $(DOCS_SITE)/index.html $(MERMAID)
+	@cp $(MERMAID) $@
+
 # Only the bundle is needed. Installing the package would add over a hundred others.
-$(VENV)/mermaid-%.js: | $(RUN)
-	cd $(VENV) && npm pack --silent mermaid@$* >/dev/null
-	tar -xzOf $(VENV)/mermaid-$*.tgz package/dist/mermaid.min.js > $@.new
-	@rm $(VENV)/mermaid-$*.tgz && mv $@.new $@
+$(MERMAID): | $(NODE)
+	@mkdir -p $(WEBSITE)
+	cd $(WEBSITE) && $(NPM) pack mermaid@$(MERMAID_VERSION) >/dev/null
+	@tar -xzOf $(WEBSITE)/mermaid-$(MERMAID_VERSION).tgz package/dist/mermaid.min.js > $@.new
+	@rm $(WEBSITE)/mermaid-$(MERMAID_VERSION).tgz && mv $@.new $@
 
 # The wheel is built from the sdist, which shows that the sdist is complete.
-dist: docs ## Build the sdist and the wheel into dist/, with the editor and the documentation site
+dist: $(GROUP)dist website ## Build the sdist and the wheel into dist/, with the editor and the documentation site
 	rm -rf dist
 	$(PY) -m build --quiet
 
@@ -201,6 +246,6 @@ debian-packages: $(APIS) $(PYTHON_TESTS)
 	apt-get update -q && apt-get install -q -y --no-install-recommends $$missing
 
 clean: ## Remove .venv, caches and build output
-	rm -rf $(VENV) $(DOCS_SITE) build dist .mypy_cache .ruff_cache .pytest_cache .hypothesis .coverage .import_linter_cache
+	rm -rf $(VENV) $(DOCS_SITE) $(EDITOR) editor/node_modules build dist .mypy_cache .ruff_cache .pytest_cache .hypothesis .coverage .import_linter_cache
 	find . -name __pycache__ -type d -prune -exec rm -rf {} +
 	find src -name '*.egg-info' -type d -prune -exec rm -rf {} +

@@ -1,4 +1,4 @@
-"""Builds the documentation site with Sphinx: python docs/site/build.py OUTPUT [MERMAID_JS].
+"""Builds the documentation site with Sphinx: python docs/site/build.py OUTPUT.
 
 The pages are plain Markdown that also reads well on a forge. This script stages a copy for Sphinx: it adds
 the pages from the repository's root, adjusts their links, and derives the navigation from docs/README.md.
@@ -115,7 +115,6 @@ def fix_accessibility(site_dir: Path) -> None:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("output", type=Path, help="a new directory, or an earlier site to replace")
-    parser.add_argument("mermaid", type=Path, nargs="?", help="without it, diagrams stay text")
     options = parser.parse_args()
     if options.output.exists() and not (options.output / "searchindex.js").exists():
         parser.error(f"{options.output} exists and is not a site. Remove it or choose another.")
@@ -128,8 +127,6 @@ def main() -> None:
             sys.exit(exit_code)
         extract_inline_scripts(site_dir)
         fix_accessibility(site_dir)
-        if options.mermaid:
-            shutil.copyfile(options.mermaid, site_dir / "_static" / "mermaid.js")
         if options.output.exists():
             shutil.rmtree(options.output)
         shutil.copytree(site_dir, options.output, ignore=shutil.ignore_patterns(".*", "*.map"))

@@ -127,7 +127,7 @@ def _describe_missing(requirement: str | Path) -> str:
         is_present, description = feature
         return "" if is_present() else f"This test needs {description}"
     if requirement == "editor":
-        return "" if _EDITOR.exists() else "The editor is not built. Install npm, then: make editor"
+        return "" if _EDITOR.exists() else "The editor is not built. Run: make editor"
     if isinstance(requirement, Path):
         is_installed = requirement.exists()
     elif requirement in PROGRAMS:

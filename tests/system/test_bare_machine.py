@@ -13,6 +13,8 @@ from tests.system.bare_machine import check_make_run, open_bare_machine
 
 pytestmark = pytest.mark.timeout(1200)
 
+BUILD_LOG = ".venv/website/build.log"
+
 
 @pytest.fixture(scope="module")
 def machine():
@@ -27,6 +29,8 @@ def test_the_quick_start_works(machine, row):
     port = find_free_ports(3)[0]  # on the default one, other tests' commands would find this server
     output = machine.run(find_block("make run").script, row, ACCORD_GATEWAY_PORT=str(port))
     check_make_run(output, isolation)
+    for built in ("editor.js", "docs/index.html", "docs/_static/mermaid.js"):
+        machine.run(f"test -s src/accord/gateway/web/static/{built} || ! cat {BUILD_LOG}", row)
 
     first_program = find_block(". .venv/bin/activate")
     script = first_program.script

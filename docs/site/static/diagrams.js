@@ -1,5 +1,5 @@
 // Draws the page's mermaid code blocks. The library has 3 MB, so only pages with a diagram load it.
-// A site that was built without npm lacks it, and shows the diagrams' text.
+// The Makefile adds it to the site. If it could not be downloaded, the diagrams stay text.
 
 const blocks = document.querySelectorAll(".highlight-mermaid");
 

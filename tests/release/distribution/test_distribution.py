@@ -17,7 +17,6 @@ from tests.support.browser import launch_browser, open_page
 from tests.support.other_user import public_directory
 from tests.support.paths import ROOT
 from tests.support.readme import BLOCKS, INLINE_COMMANDS, JOBS, Block, find_block, run_block
-from tests.support.requirements import require
 from tests.support.running_server import RunningServer, clean_env
 
 pytestmark = pytest.mark.timeout(900)
@@ -48,7 +47,6 @@ DOCTOR_COMMAND = "accord doctor"  # run by tests/system/test_machines.py
 @pytest.fixture(scope="module")
 def checkout():
     """A copy of the tracked files after ``make docs`` and ``make dist``, with this environment's tools."""
-    require("npm")
     with public_directory() as directory:  # root's services run under other uids
         for name in TRACKED:
             (directory / name).parent.mkdir(parents=True, exist_ok=True)

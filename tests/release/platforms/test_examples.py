@@ -16,12 +16,12 @@ from tests.support.running_server import clean_env
 @pytest.mark.timeout(900)
 @pytest.mark.requires("make", "gcc", "g++")
 def test_make_run_starts_a_server_and_all_examples_pass(tmp_path):
-    for name in ("Makefile", "constraints.txt", "examples", "pyproject.toml"):
+    for name in ("Makefile", "docs", "examples", "src"):
         (tmp_path / name).symlink_to(ROOT / name)
     (tmp_path / ".venv").symlink_to(sys.prefix)  # and it is new enough
     port = find_free_ports(3)[0]  # on the default one, other tests' commands would find this server
     result = subprocess.run(
-        ["make", "--old-file=.venv/.run", "run"],
+        ["make", "--old-file=installed", "run"],
         cwd=tmp_path,
         capture_output=True,
         text=True,

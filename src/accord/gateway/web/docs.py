@@ -1,4 +1,4 @@
-"""Serves the documentation site that ``make docs`` builds. It is the same for everyone, so it is public."""
+"""Serves the documentation site that ``make website`` builds. It is public."""
 
 from __future__ import annotations
 

@@ -16,7 +16,7 @@ def site_dir(tmp_path, monkeypatch):
 def test_a_site_that_is_not_built_says_how_to_build_it(site: Site, site_dir, path):
     response = site.get(path)
     assert response.status_code == 200
-    assert "make docs" in response.text
+    assert "make website" in response.text
     assert 'href="/api/swagger"' in response.text
 
 
