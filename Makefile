@@ -19,15 +19,15 @@ EDITOR := src/accord/gateway/web/static/editor.js
 EDITOR_SOURCES := editor/editor.js editor/package.json editor/package-lock.json
 DOCS_SITE := src/accord/gateway/web/static/docs
 DOCS_SOURCES := $(shell find docs src/accord/client src/accord/futures -type f ! -name '*.pyc') $(wildcard *.md examples/*.md)
-# Their tools have an environment of their own, so that the website is built while pip fills .venv.
+# Their tools have an environment of their own, so that the website is built while pip fills $(VENV).
 WEBSITE := $(VENV)/website
-WEBSITE_TOOLS := $(WEBSITE)/.tools
-WEBSITE_PY := PYTHONPATH=src $(WEBSITE)/bin/python
+WEBSITE_TOOLS := $(WEBSITE)/tools/.installed
+WEBSITE_PY := PYTHONPATH=src $(WEBSITE)/tools/bin/python
 # Node comes from conda-forge, unless the machine has npm and Node 18 or newer.
 HAS_NODE := $(shell command -v npm >/dev/null && node --version 2>/dev/null | awk -F '[v.]' '$$2 >= 18')
 NODE := $(if $(HAS_NODE),,$(WEBSITE)/node)
 # Unlike pip, Node ignores the certificates that the system or SSL_CERT_FILE adds, such as a proxy's.
-NPM := $(if $(NODE),PATH="$(abspath $(NODE))/bin:$$PATH" NODE_USE_SYSTEM_CA=1 )npm --loglevel=error --no-audit --no-fund
+NPM := $(if $(NODE),PATH="$(abspath $(NODE))/bin:$$PATH" NODE_USE_SYSTEM_CA=1 )npm --loglevel=error --no-audit --no-fund --no-update-notifier
 # Draws the diagrams of the documentation.
 MERMAID_VERSION := 11.17.2
 MERMAID := $(WEBSITE)/mermaid-$(MERMAID_VERSION).js
@@ -142,18 +142,19 @@ $(WEBSITE)/.tried: $(EDITOR_SOURCES) $(DOCS_SOURCES)
 	@echo "Building the website's editor and documentation ..."
 	@$(MAKE) --keep-going website > $(WEBSITE)/build.log 2>&1 || \
 	  echo 'The website lacks its editor or its documentation: see $(WEBSITE)/build.log. To try again: make website'
-	@rm -rf $(NODE)
+	@rm -rf $(WEBSITE)/tools $(WEBSITE)/node
 	@touch $@
 
+# The tools are large. Once deleted, they are installed again only if something must be built with them.
+.SECONDARY: $(WEBSITE_TOOLS) $(WEBSITE)/node
+
 $(WEBSITE_TOOLS): pyproject.toml constraints.txt | check-python
-	@$(PYTHON) -m venv $(WEBSITE)
+	@$(PYTHON) -m venv $(@D)
 	@$(WEBSITE_PY) -c 'import tomllib; file = tomllib.load(open("pyproject.toml", "rb")); \
 	  print(*file["project"]["dependencies"], *file["dependency-groups"]["website"], sep="\n")' > $@.txt
-	@$(WEBSITE)/bin/python -m pip install --disable-pip-version-check --quiet --no-compile -c constraints.txt -r $@.txt
+	@$(WEBSITE)/tools/bin/python -m pip install --disable-pip-version-check --quiet --no-compile -c constraints.txt -r $@.txt
 	@mv $@.txt $@ && touch $@
 
-# Node is large, and is installed again only if something must be built with it.
-.SECONDARY: $(WEBSITE)/node
 $(WEBSITE)/node: | $(WEBSITE_TOOLS)
 	@$(WEBSITE_PY) -c 'import pathlib; from accord.programs.conda_forge import install_packages; \
 	  install_packages(["nodejs 24.*"], pathlib.Path("$@"))'

@@ -53,6 +53,7 @@ class Executor:
         self.isolation = "bwrap+cgv2"
         self.slots = 2
         self.image_architecture = ""
+        self.toolchain_architecture = ""
         self._sequence = 0
         self._last_response = 0
         self._held: dict[tuple[TaskId, int], HeldReplica] = {}
@@ -84,6 +85,7 @@ class Executor:
             memory=8 << 30,
             slots=self.slots,
             image_architecture=self.image_architecture,
+            toolchain_architecture=self.toolchain_architecture,
             container_features=tuple(ContainerFeature) if self.image_architecture else (),
             isolation=Isolation(level=self.isolation, checks={"read_shadow": "blocked"}),
         )

@@ -10,6 +10,7 @@ from typing import Any
 
 import msgspec
 import pytest
+from msgspec.structs import replace
 
 from accord.apps.autoscale.interface import PoolCalls
 from accord.apps.autoscale.planner import Pools
@@ -320,9 +321,18 @@ def test_judicators_and_their_servers_report_term_clock_offset_and_lag(
         assert text in page
 
 
-def test_executors_page_ranks_owners_by_credit(shared_site: Site) -> None:
-    client = make_app(DegradedCluster(), shared_site.settings, FakeClock(), FakeIds()).test_client()
-    text = client.get("/executors", base_url=BASE_URL).text
+class ClusterWithVolunteer(DegradedCluster):
+    def executors(self) -> list[Executor]:
+        return [Executor(info=replace(e.info, public=True)) for e in super().executors()]
+
+
+def test_executors_page_ranks_owners_by_credit_if_there_are_volunteers(shared_site: Site) -> None:
+    def read_page(cluster: DegradedCluster) -> str:
+        client = make_app(cluster, shared_site.settings, FakeClock(), FakeIds()).test_client()
+        return client.get("/executors", base_url=BASE_URL).text
+
+    assert "Credit" not in read_page(DegradedCluster())
+    text = read_page(ClusterWithVolunteer())
     assert text.index("70.0") < text.index("3.2")
     assert re.search(r"bob</td><td>0</td><td>70.0", text)
 

@@ -70,7 +70,10 @@ def version_of(task):
 
 
 def test_an_executors_languages_include_the_installed_toolchains_that_it_can_run(site):
-    join(site, "a", c="gcc 12.2", python="Python 3.11")
+    machine = Executor(site.judicator, "a")
+    machine.languages = {"c": "gcc 12.2", "python": "Python 3.11"}
+    machine.toolchain_architecture = "amd64"
+    machine.register()
     install(site, "c", "gcc 15.1")
     install(site, "c", "gcc 16.1")
     install(site, "java@21", "javac 21")

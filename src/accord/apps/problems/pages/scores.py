@@ -69,6 +69,10 @@ def show(name: str) -> str:
     target = board.problems[0] if problem else None
     users = (*course.students, current_caller().user)  # a former teacher sees their own row
     profiles = {user: roster.profile_of(user) for user in users}
+    if target:
+        head = describe_head(target, "scores")
+    else:
+        head = {"target": None, "teaches": caller_grades_course(course)}
     return render_template(
         "scores.html",
         course=course,
@@ -79,9 +83,7 @@ def show(name: str) -> str:
         profiles=profiles,
         sections=sorted({profile.section for profile in profiles.values()} - {""}),
         section=section,
-        **(
-            describe_head(target, "scores") if target else {"teaches": caller_grades_course(course)}
-        ),
+        **head,
     )
 
 

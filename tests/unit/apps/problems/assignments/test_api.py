@@ -136,7 +136,8 @@ def test_times_are_in_the_zone_of_the_course_and_keep_their_time_of_day(school: 
     school.patch("", 422, closes="2036-03-30 02:30")
     school.call("POST courses/algo/copy", 201, name="next", shift_days=7)
     assert school.call(f"GET {NEW}")["closes"][5:16] == "04-05T16:00"
-    assert 'value="2036-04-05T18:00:00"' in school.site.get(f"/{NEW}", token=school.tina).text
+    rules = school.site.get(f"/{NEW}?tab=rules", token=school.tina).text
+    assert 'value="2036-04-05T18:00:00"' in rules
 
 
 @pytest.mark.parametrize(

@@ -151,7 +151,7 @@ def test_the_owner_rejudges_with_a_button(course: Classroom) -> None:
     unchanged = course.post("/problems/sum/rejudge")
     assert (unchanged.status_code, "has judged everything" in unchanged.text) == (409, True)
     put_problem(course.site, course.tina, audience={"courses": ["algo"]}, limits={"cpu": 3})
-    assert "/problems/sum/rejudge" in course.page("/problems/sum")
+    assert "/problems/sum/rejudge" in course.page("/problems/sum?tab=submissions")
     assert "Only tina" in course.page("/problems/sum", tom)
     for token in (sam, tom):
         assert "/sum/rejudge" not in course.page("/problems/sum", token)
@@ -164,11 +164,11 @@ def test_the_owner_rejudges_with_a_button(course: Classroom) -> None:
 
 def test_the_extension_form_lists_the_students_of_the_course(course: Classroom) -> None:
     def listed(token: str) -> list[str]:
-        page = course.page("/courses/algo/assignments/sum", token)
+        page = course.page("/courses/algo/assignments/sum?tab=extensions", token)
         return re.findall(r'<option value="(\w+)">\1<', page)
 
     put_problem(course.site, course.tina, audience={"courses": ["algo", "other"]})
-    assert "no students yet" in course.page("/courses/algo/assignments/sum")
+    assert "no students yet" in course.page("/courses/algo/assignments/sum?tab=extensions")
     _, sam = course.add("zoe\r\nsam")
     course.post("/courses/other/students", students="ann")
     assert (listed(course.tina), listed(sam)) == (["sam", "zoe"], [])

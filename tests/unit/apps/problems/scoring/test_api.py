@@ -178,8 +178,8 @@ def test_pages_mark_deadlines_to_be_shown_with_their_zone(course: Course) -> Non
     for path, token, count in (
         ("/problems", course.sam, 2),  # for phones and for wider screens
         ("/problems/sum", course.sam, 2),
-        ("/courses/algo/assignments/sum", course.tina, 3),
-        ("/courses/algo/scores?problem=sum", course.tina, 1),
+        ("/courses/algo/assignments/sum?tab=extensions", course.tina, 2),
+        ("/courses/algo/scores?problem=sum", course.tina, 2),
     ):
         page = course.site.get(path, token=token).text
         assert page.count("<time ") == page.count(" data-zone>") == count, path
