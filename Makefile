@@ -6,6 +6,8 @@ VENV := .venv
 PY := $(VENV)/bin/python
 SHELL := bash
 .SHELLFLAGS := -o pipefail -c
+CHECK_PYTHON := $(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11))' || \
+  { echo 'Accord needs Python 3.11 or newer. Choose one: make PYTHON=python3.11 ...' >&2; exit 1; }
 INSTALL := $(PY) -m pip install --disable-pip-version-check -c constraints.txt
 # Shows pip's progress as one dot per package. Its errors go to stderr, and are not affected.
 PROGRESS := { printf '  collecting packages '; while read -r line; do case $$line in \
@@ -53,7 +55,7 @@ CONCURRENTLY := $(MAKE) --no-print-directory --silent --jobs 4 IS_CONCURRENT=yes
 ifndef IS_CONCURRENT
 .NOTPARALLEL:
 endif
-.PHONY: help setup installed check-python setup-dev bwrap programs run test-unit test test-gate test-release coverage soak chaos lint format website editor docs dist bench deps-system debian-packages clean
+.PHONY: help setup installed setup-dev bwrap programs run test-unit test test-gate test-release coverage soak chaos lint format website editor docs dist bench deps-system debian-packages clean
 
 help: ## List the targets
 	@echo 'make TARGET, where TARGET is one of'
@@ -62,17 +64,15 @@ help: ## List the targets
 setup: installed ## Create .venv with the runtime dependencies, and build the website
 	@echo 'Accord is ready. Run a program: $(VENV)/bin/accord run FILE. Start the website: make run'
 
-installed: check-python
+installed:
+	@[ -e $(RUN) ] || $(CHECK_PYTHON)
 	@$(CONCURRENTLY) bwrap $(WEBSITE)/.tried
-
-check-python:
-	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11))' || \
-	  { echo 'Accord needs Python 3.11 or newer. Choose one: make PYTHON=python3.11 ...' >&2; exit 1; }
 
 setup-dev: $(DEV) programs ## Add the development tools: linters, a browser driver, etcd, MongoDB
 
-$(RUN): pyproject.toml constraints.txt | check-python
+$(RUN): pyproject.toml constraints.txt
 	@echo 'Setting up $(VENV) with the runtime dependencies (160 MB, about a minute) ...'
+	@$(CHECK_PYTHON)
 	@$(PYTHON) -m venv $(VENV)
 	@$(INSTALL) -e '.[server]' | $(PROGRESS)
 	@echo '  compiling'
@@ -148,7 +148,8 @@ $(WEBSITE)/.tried: $(EDITOR_SOURCES) $(DOCS_SOURCES)
 # The tools are large. Once deleted, they are installed again only if something must be built with them.
 .SECONDARY: $(WEBSITE_TOOLS) $(WEBSITE)/node
 
-$(WEBSITE_TOOLS): pyproject.toml constraints.txt | check-python
+$(WEBSITE_TOOLS): pyproject.toml constraints.txt
+	@$(CHECK_PYTHON)
 	@$(PYTHON) -m venv $(@D)
 	@$(WEBSITE_PY) -c 'import tomllib; file = tomllib.load(open("pyproject.toml", "rb")); \
 	  print(*file["project"]["dependencies"], *file["dependency-groups"]["website"], sep="\n")' > $@.txt

@@ -8,6 +8,7 @@ Any warning fails the build, and leaves the previous site in place.
 from __future__ import annotations
 
 import argparse
+import gc
 import hashlib
 import os
 import re
@@ -123,6 +124,7 @@ def main() -> None:
         stage_sources(source_dir)
         arguments = ["--fail-on-warning", "--quiet", "--conf-dir", str(CONFIG_DIR)]
         arguments += ["--doctree-dir", f"{temp_dir}/doctrees", str(source_dir), str(site_dir)]
+        gc.set_threshold(100_000)  # collections would scan Sphinx's many nodes again and again
         if exit_code := build_main(arguments):
             sys.exit(exit_code)
         extract_inline_scripts(site_dir)
