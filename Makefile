@@ -55,7 +55,7 @@ CONCURRENTLY := $(MAKE) --no-print-directory --silent --jobs 4 IS_CONCURRENT=yes
 ifndef IS_CONCURRENT
 .NOTPARALLEL:
 endif
-.PHONY: help setup installed setup-dev bwrap programs run test-unit test test-gate test-release coverage soak chaos lint format website editor docs dist bench deps-system debian-packages clean
+.PHONY: help setup installed runtime setup-dev bwrap programs run test-unit test test-gate test-release coverage soak chaos lint format website editor docs dist bench deps-system debian-packages clean
 
 help: ## List the targets
 	@echo 'make TARGET, where TARGET is one of'
@@ -66,7 +66,10 @@ setup: installed ## Create .venv with the runtime dependencies, and build the we
 
 installed:
 	@[ -e $(RUN) ] || $(CHECK_PYTHON)
-	@$(CONCURRENTLY) bwrap $(WEBSITE)/.tried
+	@$(CONCURRENTLY) runtime $(WEBSITE)/.tried
+
+runtime: bwrap
+	@[ ! -e $(WEBSITE)/.tried.new ] || echo '  waiting for the website'
 
 setup-dev: $(DEV) programs ## Add the development tools: linters, a browser driver, etcd, MongoDB
 
@@ -138,12 +141,12 @@ website: editor docs ## Build the website's code editor and documentation
 
 # Accord works without these parts, so a failure is reported once, and not repeated at every start.
 $(WEBSITE)/.tried: $(EDITOR_SOURCES) $(DOCS_SOURCES)
-	@mkdir -p $(WEBSITE)
+	@mkdir -p $(WEBSITE) && touch $@.new
 	@echo "Building the website's editor and documentation ..."
 	@$(MAKE) --keep-going website > $(WEBSITE)/build.log 2>&1 || \
 	  echo 'The website lacks its editor or its documentation: see $(WEBSITE)/build.log. To try again: make website'
 	@rm -rf $(WEBSITE)/tools $(WEBSITE)/node
-	@touch $@
+	@mv $@.new $@
 
 # The tools are large. Once deleted, they are installed again only if something must be built with them.
 .SECONDARY: $(WEBSITE_TOOLS) $(WEBSITE)/node
