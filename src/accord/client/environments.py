@@ -62,7 +62,8 @@ def detect_target(client: Client, version: str = LOCAL_PYTHON_VERSION) -> Python
         executor
         for executor in executors
         for language, reported_version in executor.languages.items()
-        if language.partition("@")[0] == "python" and f" {version}." in f" {reported_version}."
+        # A task gets a named variant, such as python@pypy, only by asking for that name.
+        if re.fullmatch(r"python(@[\d.]+)?", language) and f" {version}." in f" {reported_version}."
     ]
     machines = Counter(
         str(executor.raw.get("os", "")).rpartition(" ")[2] for executor in with_version or executors

@@ -21,7 +21,7 @@ from accord.core.model.installations import (
     describe_installation,
 )
 from accord.core.model.languages import Preset, convert_definition, parse_language
-from accord.core.model.result import MAX_VERSION_CHARS
+from accord.core.model.result import MAX_VERSION_CHARS, SHORT_DIGEST_CHARS
 from accord.core.model.spec import Toolchain
 from accord.core.model.user import Role
 from accord.core.scheduling.executor import Executor, own_executors, toolchain_language
@@ -166,14 +166,16 @@ def languages_out(executors: Sequence[Executor], installations: Installations) -
 def list_executor_languages(executor: Executor) -> dict[str, str]:
     """Return the version of each toolchain that an executor can run, by name.
 
-    An installed toolchain hides the executor's own of the same name, as it does for new tasks.
+    An installed toolchain is named ``LANGUAGE@DIGEST`` if the executor's own or a newer one has its name.
     """
-    installed = {
-        toolchain.name: toolchain.version
-        for toolchain in reversed(current_installations().toolchains)
-        if _can_run(executor, toolchain)
-    }
-    return dict(sorted({**executor.info.languages, **installed}.items()))
+    versions = dict(executor.info.languages)
+    for toolchain in current_installations().toolchains:
+        if _can_run(executor, toolchain):
+            by_digest = f"{toolchain.language}@{toolchain.digest[:SHORT_DIGEST_CHARS]}"
+            versions[by_digest if toolchain.name in versions else toolchain.name] = (
+                toolchain.version
+            )
+    return dict(sorted(versions.items()))
 
 
 def _can_run(executor: Executor, toolchain: Toolchain) -> bool:

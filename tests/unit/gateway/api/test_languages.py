@@ -74,13 +74,13 @@ def test_an_executors_languages_include_the_installed_toolchains_that_it_can_run
     machine.languages = {"c": "gcc 12.2", "python": "Python 3.11"}
     machine.toolchain_architecture = "amd64"
     machine.register()
-    install(site, "c", "gcc 15.1")
-    install(site, "c", "gcc 16.1")
+    digest = install(site, "c", "gcc 16.1")
     install(site, "java@21", "javac 21")
     install(site, "go", "go 1.25", architecture="arm64")
     (executor,) = site.get("/api/v1/executors").json["items"]
     assert executor["languages"] == {
-        "c": "gcc 16.1",
+        "c": "gcc 12.2",
+        f"c@{digest[:12]}": "gcc 16.1",
         "java@21": "javac 21",
         "python": "Python 3.11",
     }
