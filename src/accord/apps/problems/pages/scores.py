@@ -12,6 +12,7 @@ from flask import Blueprint, current_app, redirect, render_template, request, ur
 from markupsafe import Markup
 from werkzeug.wrappers import Response
 
+from accord.apps.problems.catalog.services import get_target
 from accord.apps.problems.client import problem_client
 from accord.apps.problems.courses.services import (
     caller_grades_course,
@@ -70,7 +71,7 @@ def show(name: str) -> str:
     users = (*course.students, current_caller().user)  # a former teacher sees their own row
     profiles = {user: roster.profile_of(user) for user in users}
     if target:
-        head = describe_head(target, "scores")
+        head = describe_head(get_target(target.reference), "scores")  # with the caller's role
     else:
         head = {"target": None, "teaches": caller_grades_course(course)}
     return render_template(

@@ -128,7 +128,7 @@ def test_submission_pages_show_no_infrastructure_details(course: Classroom) -> N
     course.site.token("sam", Role.SUBMITTER)
     for token in (*course.add("ann"), course.site.token("sam", Role.SUBMITTER)):
         sent = course.post("/problems/sum", token, **PROGRAM)
-        assert sent.headers["Location"].startswith("/problems/sum?submitted=")
+        assert sent.headers["Location"].startswith("/problems/sum?tab=statement&submitted=")
         assert "data-live" in course.page("/problems/sum", token)
         finish_with_points(course.site, 40, Verdict.WRONG_ANSWER)
         page_text = course.page("/problems/sum", token)
