@@ -71,7 +71,9 @@ def test_a_toolchain_is_stored_once_and_outlives_its_local_copy(install, tmp_pat
             assert client.run("echo 42", language="tiny").stdout == "42\n"
             (archive,) = tmp_path.glob("home/accord-toolchains/*/blobs/*")
             for pattern in (f"**/{archive.name}", "**/layers/*/library"):
-                local, on_server = tmp_path.glob(pattern)
+                local, on_server = (
+                    p for p in tmp_path.glob(pattern) if p.parent.name != "checksums"
+                )
                 assert local.samefile(on_server)
             shutil.rmtree(tmp_path / "home/accord-toolchains")
             task = client.run("wc -c < /toolchains/tiny/library; exit 3", language="tiny")

@@ -5,7 +5,7 @@ directory with its archives and their unpacked files. It is built under another 
 interrupted installation is never visible.
 
 A server on the same file system shares both through hard links: see ``share_archives``, and
-``executor.cache.shared_layers``.
+``executor/cache/shared_layers.py``.
 """
 
 from __future__ import annotations

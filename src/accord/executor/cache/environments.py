@@ -214,7 +214,7 @@ class EnvironmentCache:
         cpu_seconds = requested.max_fetch_seconds / 2  # the rest is for the download
         unpacker = Unpacker(requested.name, self._provider, cpu_seconds, stop, user)
         layers: list[_Layer] = []
-        key = f"{self._files.key_prefix}{'image' if requested.image else 'packages'} {self._owner}"
+        key = self._find_base_key(requested)
         try:
             for archive in requested.layers:
                 key = hashlib.sha256(f"{key} {archive.digest}".encode()).hexdigest()
@@ -228,6 +228,17 @@ class EnvironmentCache:
             return Mount(source=str(layers[0].path), target=mount.target)
         names = tuple(layer.path.name for layer in layers)
         return ImageRoot(directory=str(self._layers_dir), layers=names)
+
+    def _find_base_key(self, requested: Environment) -> str:
+        """Return the text from which the key of an environment's first layer is derived.
+
+        It names the layers' owner, because an image's layers must all have the same. A toolchain that is
+        one archive may have any, so that root's executor can share it with ``accord language install``.
+        """
+        image = requested.image
+        is_one_archive = image is not None and image.layers == (image.manifest,)
+        owner = "any" if self._owner and is_one_archive else self._owner
+        return f"{self._files.key_prefix}{'image' if image else 'packages'} {owner}"
 
     def release(self, unpacked: UnpackedEnvironment) -> None:
         """Release what ``acquire`` returned."""
