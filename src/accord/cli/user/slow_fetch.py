@@ -7,7 +7,6 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 
 from accord.cli.errors import print_error
-from accord.cli.output import escape_unprintable
 from accord.client import AccordClientError, Client
 
 _POLL_INTERVAL_SECONDS = 1.5
@@ -32,6 +31,6 @@ def _watch(client: Client, task_id: str, done: threading.Event) -> None:
             if phases - {"fetching"}:
                 return
             if phases and was_fetching:
-                print_error(escape_unprintable(client.explain(task_id)))
+                print_error(client.explain(task_id))
                 return
             was_fetching = bool(phases)

@@ -17,6 +17,7 @@ import msgspec
 
 from accord.core.grading.exposure import exposure_of, starts_confidential
 from accord.core.model import serialization
+from accord.core.model.replica import Phase
 from accord.core.model.result import ErrorClass, Failure, Result
 from accord.executor.exposure_gate import ExposureGate, GatePass
 from accord.executor.job import Job, SlotActivity
@@ -38,7 +39,7 @@ from accord.executor.workers.messages import (
     WorkDone,
 )
 from accord.executor.workers.progress import progress_delay
-from accord.executor.workers.shared import SharedCalls, SharedParts
+from accord.executor.workers.shared import FETCHING_CALLS, SharedCalls, SharedParts
 from accord.sandbox.pool import IDLE_TTL_SECONDS
 from accord.system import logs
 
@@ -273,11 +274,13 @@ class Slot:
         try:
             while not isinstance(message := worker.receive(), WorkDone):
                 if isinstance(message, Progress):
-                    directory = self._parts.spool.replica_directory(job.key)
-                    self._dispatcher.record_progress(job, message, directory)
+                    self._record_progress(job, message)
                 elif isinstance(message, CaseCutoff):
                     self._dispatcher.cancel_cases_from(job, message.case_index)
                 else:
+                    # This thread cannot receive the worker's phase while it fetches an environment.
+                    if message.method in FETCHING_CALLS and job.phase is Phase.FETCHING:
+                        self._record_progress(job, Progress(Phase.FETCHING, {}, offers_cases=False))
                     calls.serve(message)
         finally:
             with self._jobs.lock:
@@ -286,6 +289,10 @@ class Slot:
         for name in message.used_items:
             self._parts.shared.ledger.touch(name)
         return message
+
+    def _record_progress(self, job: Job, progress: Progress) -> None:
+        directory = self._parts.spool.replica_directory(job.key)
+        self._dispatcher.record_progress(job, progress, directory)
 
     def _close_worker(self, *, kill: bool = False) -> None:
         worker, self._worker = self._worker, None

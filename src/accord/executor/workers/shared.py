@@ -34,6 +34,9 @@ if TYPE_CHECKING:  # slow to import, and only autograders need them
     from accord.sandbox.container.id_ranges import IdRange
     from accord.sandbox.container.runtime import Runtime
 
+FETCHING_CALLS = ("acquire_environment", "acquire_container_image")
+"""The calls that may take minutes, because they download and unpack archives."""
+
 
 class SharedParts(msgspec.Struct, frozen=True):
     """The components that exist once, in the executor's process."""
