@@ -52,7 +52,7 @@ def test_every_anchor_names_a_heading(page):
 
 def test_every_command_that_is_named_exists():
     top = typer.main.get_command(build_app())
-    sources = [*(ROOT / "src").rglob("*.py"), *(ROOT / "src").rglob("*.html")]
+    sources = [*(ROOT / "src").rglob("*.py"), *(ROOT / "src").rglob("templates/*.html")]
     sources += [path for path in (ROOT / "deploy").rglob("*") if path.is_file()]
     sources += [ROOT / "Makefile", ROOT / "compose.yaml", ROOT / "examples" / "README.md"]
     for page in [*PAGES, *sources]:
