@@ -11,8 +11,8 @@ import msgspec
 from flask import Blueprint, redirect, render_template, request, url_for
 from werkzeug.wrappers import Response
 
+from accord.apps.problems.assignments.page_head import describe_head, list_tabs
 from accord.apps.problems.assignments.services import (
-    assignment_out,
     save_assignment,
     visible_assignments,
 )
@@ -20,14 +20,12 @@ from accord.apps.problems.catalog.schemas import ProblemOut
 from accord.apps.problems.catalog.services import (
     caller_grades,
     caller_owns,
-    caller_teaches,
     get_graded_assignment,
     get_owned_target,
     get_target,
     get_version,
     list_related_targets,
     list_visible_problems,
-    problem_out,
     render_problem_statement,
 )
 from accord.apps.problems.client import problem_client
@@ -83,8 +81,6 @@ from accord.gateway.web.widgets.language_menu import LanguageOption
 MAX_LISTED_SUBMISSIONS = 25
 _PROBLEM_RULE = "/problems/<name>"
 _ASSIGNMENT_RULE = "/courses/<course>/assignments/<name>"
-_ASSIGNMENT_TABS = ("submissions", "scores", "extensions", "rules", "statement")
-_PROBLEM_TABS = ("statement", "submissions", "assignments")
 
 blueprint = Blueprint(
     "problems",
@@ -319,36 +315,13 @@ def _render_error(reference: str, tab: str, error: AccordError) -> tuple[str, in
     return _render_tab(reference, tab, error.message), STATUS_BY_CODE.get(error.code, 500)
 
 
-def _list_tabs(target: Target) -> Sequence[str]:
-    """Return the tabs that the caller gets, the default first. Students get only the statement."""
-    if not caller_grades(target):
-        return ()
-    return _ASSIGNMENT_TABS if target.course else _PROBLEM_TABS
-
-
-def describe_head(target: Target, tab: str) -> dict[str, Any]:
-    """Return the variables of ``problem_head.html``: the title, the deadline and the tabs."""
-    now = current_services().clock.now()
-    return {
-        "target": target,
-        "problem": problem_out(target, get_version(target)),
-        "assignment": assignment_out(target),
-        "tabs": _list_tabs(target),
-        "tab": tab,
-        "teaches": caller_grades(target),
-        "can_edit": caller_teaches(target),
-        "is_late": now >= target.own_deadline.due,
-        "closed": now >= target.own_deadline.cutoff,
-    }
-
-
 def _render_tab(reference: str, tab: str, error: str = "") -> str:
     """Render a tab of a problem or an assignment, or the default one if the caller has no such tab.
 
     ``error`` is the message for the tab's form, which was posted.
     """
     target = get_target(reference, any_assignment=True)
-    tabs = _list_tabs(target)
+    tabs = list_tabs(target)
     if tab not in tabs or tab == "scores":  # scores.show renders that one
         tab = tabs[0] if tabs else "statement"
     head = describe_head(target, tab)

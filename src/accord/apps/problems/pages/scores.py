@@ -12,6 +12,7 @@ from flask import Blueprint, current_app, redirect, render_template, request, ur
 from markupsafe import Markup
 from werkzeug.wrappers import Response
 
+from accord.apps.problems.assignments.page_head import describe_head
 from accord.apps.problems.catalog.services import get_target
 from accord.apps.problems.client import problem_client
 from accord.apps.problems.courses.services import (
@@ -30,7 +31,6 @@ from accord.apps.problems.model.contest import (
 from accord.apps.problems.model.course import Contest, Course
 from accord.apps.problems.model.scoreboard import Standing, Verdicts
 from accord.apps.problems.model.scores import Score
-from accord.apps.problems.pages.problems import describe_head
 from accord.apps.problems.scoring.services import (
     build_scoreboard,
     fetch_contest_board,
