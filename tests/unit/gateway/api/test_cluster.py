@@ -17,6 +17,7 @@ from accord.apps.autoscale.planner import Pools
 from accord.core.model.errors import Corrupt, Unavailable
 from accord.core.model.health import HealthProblem
 from accord.core.model.ids import ExecutorName, RegistrationId
+from accord.core.model.installations import Installations
 from accord.core.model.languages import PRESETS
 from accord.core.model.result import ErrorClass, Failure, Result, StepResult, Verdict
 from accord.core.model.user import LOCAL_USER, User
@@ -236,6 +237,9 @@ class DegradedCluster(BrokenJudicator):
             isolation=isolation,
         )
         return [Executor(info=info)]
+
+    def list_toolchains(self) -> Installations:
+        return Installations()
 
     def credit(self) -> Credit:
         return Credit(owners={"ada": 3.25, "bob": 70.0})
