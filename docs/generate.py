@@ -51,7 +51,11 @@ def render_settings() -> str:
         settings.iter_settings(), lambda setting: setting.group
     ):
         rows = [
-            [f"`{setting.name}`", format_default(setting.default), setting.description]
+            [
+                f"`{setting.name}`",
+                format_default(setting.with_unit(setting.default)),
+                setting.description,
+            ]
             for setting in group_settings
         ]
         title = f"## `[{group}]`\n\n" if group else ""
@@ -95,7 +99,7 @@ def render_limits() -> str:
         [
             f"`{f}`",
             *(
-                str(getattr(x, f))
+                limits.format_limit(f, getattr(x, f))
                 for x in (
                     limits.DEFAULT_EXECUTE_LIMITS,
                     limits.DEFAULT_COMPILE_LIMITS,

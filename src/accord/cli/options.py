@@ -12,6 +12,7 @@ from typer import Argument, BadParameter, Option
 
 from accord.cli.errors import EXIT_USAGE, CliError
 from accord.core.model import units
+from accord.core.model.limits import MIN_LIMITS
 
 
 def parse_size(text: str) -> int:
@@ -20,6 +21,14 @@ def parse_size(text: str) -> int:
         return int(units.parse_size(text))
     except ValueError as error:
         raise BadParameter(str(error)) from error
+
+
+def parse_memory(text: str) -> int:
+    """Return a memory limit in bytes. Raises BadParameter, also for a number that lacks its unit."""
+    size = parse_size(text)
+    if text.isdecimal() and 0 < size < MIN_LIMITS.memory:
+        raise BadParameter(f"{text} needs a unit, as in {text}{'G' if size < 16 else 'M'}.")
+    return size
 
 
 def parse_duration(text: str | float, unit: str = "s") -> float:

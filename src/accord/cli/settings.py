@@ -14,6 +14,7 @@ import typer
 from accord import config
 from accord.cli.flags import PlainFlagsCommand
 from accord.cli.short_help import with_short_help
+from accord.core.model.units import format_exact_size
 
 _METAVARS = {int: "INTEGER", float: "NUMBER", str: "TEXT"}
 _COMMENT_WIDTH_CHARS = 96
@@ -33,6 +34,11 @@ class Setting(msgspec.Struct, frozen=True, kw_only=True):
     def option(self) -> str:
         """The name of the command line option."""
         return "--" + "-".join(filter(None, (self.group, self.name))).replace("_", "-")
+
+    def with_unit(self, value: Any) -> Any:
+        """Return a value of this setting as a user would write it: a size with its unit."""
+        is_in_bytes = config.find_size_unit(self.group, self.name) == ""
+        return format_exact_size(value) if is_in_bytes and value else value
 
     @property
     def env_var(self) -> str:
@@ -129,7 +135,8 @@ def run_with_setting_options(
 
 def _option_parameter(name: str, setting: Setting) -> inspect.Parameter:
     is_flag = setting.value_type is bool
-    default = "" if setting.default in ("", (), False) else f" (default: {setting.default})"
+    shown = setting.with_unit(setting.default)
+    default = "" if shown in ("", (), False) else f" (default: {shown})"
     flags = (f"{setting.option}/--no{setting.option[1:]}",) if is_flag else (setting.option,)
     option = typer.Option(
         *flags,
@@ -173,7 +180,7 @@ def sample_config() -> str:
         lines += [
             "",
             *_comment_lines(setting.description),
-            f"{setting.name} = {_toml_value(setting.default)}",
+            f"{setting.name} = {format_toml(setting.with_unit(setting.default))}",
         ]
     return "\n".join(lines) + "\n"
 
@@ -182,5 +189,5 @@ def _comment_lines(text: str) -> list[str]:
     return [f"# {line}" for line in textwrap.wrap(text.replace("``", ""), _COMMENT_WIDTH_CHARS)]
 
 
-def _toml_value(value: Any) -> str:
+def format_toml(value: Any) -> str:
     return json.dumps(list(value) if isinstance(value, tuple) else value, ensure_ascii=False)

@@ -26,7 +26,7 @@ from accord.cli.options import (
     Language,
     parse_duration,
     parse_labels,
-    parse_size,
+    parse_memory,
     parse_typed_object,
     secrets_from_environment,
     without_none,
@@ -92,7 +92,7 @@ _UNIT_PARSERS: Mapping[str, tuple[Callable[[str], Any], str, str]] = {
     **dict.fromkeys(
         ("wall", "cpu"), (parse_duration, "TIME", " Examples: 10 (seconds), 500ms, 2m.")
     ),
-    "memory": (parse_size, "SIZE", " Such as 256M."),
+    "memory": (parse_memory, "SIZE", " Such as 256M."),
 }
 """Parser, metavar and help suffix of each option that takes a unit."""
 _EXPECTED_OUTPUT_TYPES = shorthand_types(ExpectedOutput)
@@ -393,7 +393,7 @@ def _field_option_annotation(name: str) -> Any:
     """Derive the Typer annotation of an option from its struct field."""
     struct, field = _FIELD_OPTIONS[name]
     bounds = constraints_of(struct).get(field, {})
-    help_text = field_docs(struct)[field].replace("``", "")
+    help_text = field_docs(struct)[field].replace("``", "").replace(", in bytes", "")
     if name in _UNIT_PARSERS:
         parser, metavar, help_suffix = _UNIT_PARSERS[name]
         return Annotated[

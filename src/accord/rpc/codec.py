@@ -28,6 +28,7 @@ from accord.core.model.installations import Installation, Installations
 from accord.core.model.result import EncodedCases, ExceptionInfo, Failure, Result, SpilledCases
 from accord.core.model.spec import MAX_INLINE_CASES, Case, Environment, Environments
 from accord.core.model.task import NewTask, Task
+from accord.core.model.units import format_size
 from accord.core.model.user import Accounts, Storage, Token, User
 from accord.core.scheduling.activity import Activity, Backlog
 from accord.ports.calls import KERNEL_SERVICE, ThriftService
@@ -316,7 +317,7 @@ def _document_codec(type_: Any, allowance: int = 0) -> TypeCodec:
             raise Invalid(f"A number of the {type_.__name__} has over 64 bits.") from error
         if allowance and len(data) > MAX_DOCUMENT_BYTES:
             raise TooLarge(
-                f"This {type_.__name__} has {len(data)} bytes; at most {MAX_DOCUMENT_BYTES} are allowed. "
+                f"This {type_.__name__} is larger than {format_size(MAX_DOCUMENT_BYTES)}. "
                 "Put large files into blobs.",
                 limit=MAX_DOCUMENT_BYTES,
             )

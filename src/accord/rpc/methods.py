@@ -15,6 +15,7 @@ from accord.core.lifecycle.status import TaskPage
 from accord.core.model import ids
 from accord.core.model.errors import AccordError, Invalid, NotFound, NotSupported, TooLarge
 from accord.core.model.ids import BatchId, TaskId
+from accord.core.model.units import format_size
 from accord.ports.calls import RemoteCall
 from accord.ports.judicator import ResultsPage
 from accord.rpc import binary, codec
@@ -145,7 +146,7 @@ def check_frame_size(data: bytes) -> bytes:
     """Return ``data`` unchanged. Raises TooLarge if it does not fit in one frame."""
     if len(data) > MAX_FRAME_BYTES:
         raise TooLarge(
-            f"This makes a message of {len(data)} bytes; at most {MAX_FRAME_BYTES} are sent at once. "
+            f"This makes a message of more than the {format_size(MAX_FRAME_BYTES)} that are sent at once. "
             "Ask for less, or send it in parts.",
             limit=MAX_FRAME_BYTES,
         )

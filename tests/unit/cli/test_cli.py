@@ -655,6 +655,7 @@ def test_set_keeps_the_version_of_the_language(tmp_path):
         (("--compare", "tokens"), "--expected"),
         (("--cases", "."), "1.in"),
         (("--set", "check={"), "is not valid JSON"),
+        (("--memory", "256"), "256 needs a unit, as in 256M"),
         (("--set", "limits.disk"), "FIELD=VALUE"),
         (("--set", "limits=5"), "limits.NAME=VALUE"),
         (("--set", "limits.disk=2h"), "K, M"),

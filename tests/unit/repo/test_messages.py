@@ -17,6 +17,7 @@ import typer
 from accord.core.lifecycle.admission import check_caps
 from accord.core.model.errors import Invalid
 from accord.core.model.limits import DEFAULT_MAX_LIMITS, Limits
+from accord.core.model.serialization import check_constraints
 from accord.entrypoints.cli import build_app
 
 ROOT = Path(__file__).parents[3]
@@ -83,6 +84,13 @@ def test_advice_for_a_limit_above_its_cap_is_real(name: str) -> None:
     with pytest.raises(Invalid, match="must lie") as refusal:
         check_caps(limits, DEFAULT_MAX_LIMITS)
     assert not find_unknown_settings(refusal.value.message)
+
+
+def test_a_refused_size_is_explained_with_units() -> None:
+    with pytest.raises(Invalid, match="between 4 MiB and 8 GiB"):
+        check_caps(Limits(memory=1 << 40), DEFAULT_MAX_LIMITS)
+    with pytest.raises(Invalid, match="at least 4 MiB"):
+        check_constraints(Limits(memory=256))
 
 
 def is_real_command(command: Any, words: list[str]) -> bool:

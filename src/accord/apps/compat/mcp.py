@@ -19,6 +19,7 @@ from accord.apps.compat.common import TASK_TTL_SECONDS, read_output, submit_comp
 from accord.core.lifecycle.status import Status, TaskQuery, status_of
 from accord.core.model.errors import AccordError, Invalid, NotFound
 from accord.core.model.task import Task
+from accord.core.model.units import format_size
 from accord.core.model.user import Role
 from accord.gateway.api.abandoned import cancel_unless_done
 from accord.gateway.api.documents import format_timestamp
@@ -332,7 +333,7 @@ def _read_file_tool(arguments: Mapping[str, Any]) -> dict[str, Any]:
         raise NotFound(f"There is no file {str(path)[:100]}. There are: {', '.join(files)[:1000]}.")
     if content.size > _MAX_FILE_BYTES:
         raise Invalid(
-            f"The file has {content.size} bytes. At most {_MAX_FILE_BYTES} can be read here."
+            f"The file is too large. At most {format_size(_MAX_FILE_BYTES)} can be read here."
         )
     return _text_result(read_output(content).decode("utf-8", "replace"))
 

@@ -26,7 +26,7 @@ from accord.apps.evaluation.scores import DEFAULT_KS, Score, break_down, compute
 from accord.apps.evaluation.tasks import TaskBuilder
 from accord.cli.connection import connect
 from accord.cli.errors import EXIT_USAGE, CliError, print_error
-from accord.cli.options import Json, Quiet, Token, Url, parse_duration, parse_size
+from accord.cli.options import Json, Quiet, Token, Url, parse_duration, parse_memory
 from accord.cli.output import print_fields, print_json
 from accord.cli.progress import create_progress_display
 from accord.client import Invalid, NotFound
@@ -72,7 +72,7 @@ def eval_(
     ] = None,
     memory: Annotated[
         int | None,
-        Option(parser=parse_size, metavar="SIZE", help="The memory limit of a sample."),
+        Option(parser=parse_memory, metavar="SIZE", help="The memory limit of a sample."),
     ] = None,
     environment: Annotated[
         str | None,

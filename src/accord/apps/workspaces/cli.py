@@ -16,7 +16,7 @@ from typer import Argument, Exit, Option, Typer
 
 from accord.cli.connection import connect
 from accord.cli.errors import EXIT_USAGE, CliError
-from accord.cli.options import Json, Token, Url, parse_duration, parse_size, without_none
+from accord.cli.options import Json, Token, Url, parse_duration, parse_memory, without_none
 from accord.cli.output import print_fields, print_json, print_json_or_table
 from accord.client import AccordClientError
 from accord.client.workspaces import WorkspaceClient
@@ -60,7 +60,7 @@ def create(
     Examples:
       accord workspace shell $(accord workspace create)
     """
-    fields = without_none(timeout=parse_duration(timeout), memory=memory and parse_size(memory))
+    fields = without_none(timeout=parse_duration(timeout), memory=memory and parse_memory(memory))
     with _connect(url, token) as client:
         print(
             client.call(

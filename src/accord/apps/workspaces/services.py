@@ -37,6 +37,7 @@ from accord.core.model.ids import UserName
 from accord.core.model.network import ALL_ADDRESSES, NetworkRules
 from accord.core.model.serialization import encode
 from accord.core.model.spec import Environment
+from accord.core.model.units import format_size
 from accord.core.model.user import Role
 from accord.gateway.buffers import REQUEST_MEMORY
 from accord.gateway.http.auth import Services, current_caller, current_services
@@ -205,7 +206,7 @@ def _check_workspace(workspace: Workspace, max_memory: int) -> None:
     metadata = workspace.metadata
     if len(metadata) > _MAX_METADATA_KEYS or len(encode(metadata)) > _MAX_METADATA_BYTES:
         raise Invalid(
-            f"Metadata can have {_MAX_METADATA_KEYS} keys, and {_MAX_METADATA_BYTES} bytes in all.",
+            f"Metadata can have {_MAX_METADATA_KEYS} keys, and {format_size(_MAX_METADATA_BYTES)} in all.",
             field="metadata",
         )
     check_variables(workspace.setup.env)

@@ -28,7 +28,7 @@ from accord.core.model.globs import compile_globs
 from accord.core.model.ids import UserName
 from accord.core.model.images import languages_in, missing_commands
 from accord.core.model.languages import PRESETS, Preset
-from accord.core.model.limits import MIN_LIMITS, Limits
+from accord.core.model.limits import MIN_LIMITS, Limits, format_limit
 from accord.core.model.parameters import ListAxis, format_value
 from accord.core.model.result import Content, inline_content
 from accord.core.model.serialization import check_constraints, encode
@@ -50,6 +50,7 @@ from accord.core.model.spec import (
     secrets_of,
 )
 from accord.core.model.task import MAX_INLINE_TOTAL_BYTES, NewTask, Task
+from accord.core.model.units import format_size
 from accord.core.model.user import name_hidden_account
 from accord.core.scheduling.executor import VERSION_CONSTRAINT_PATTERN
 from accord.core.scheduling.toolchains import unbind
@@ -181,7 +182,7 @@ def _check_metadata(submission: NewTask | NewBatch) -> None:
     _require(
         label_bytes <= _MAX_TOTAL_LABEL_BYTES,
         "labels",
-        f"takes at most {_MAX_TOTAL_LABEL_BYTES} bytes in all",
+        f"takes at most {format_size(_MAX_TOTAL_LABEL_BYTES)} in all",
     )
     if submission.key is not None:
         _check_single_line("key", submission.key, _MAX_IDEMPOTENCY_KEY_CHARS)
@@ -345,7 +346,7 @@ def _check_step(step: Step, caps: Limits, field: str) -> None:
 def _check_command_size(size: int, field: str) -> None:
     if size > _MAX_COMMAND_BYTES:
         raise Invalid(
-            f"Command, arguments and environment exceed {_MAX_COMMAND_BYTES} bytes in total. "
+            f"Command, arguments and environment exceed {format_size(_MAX_COMMAND_BYTES)} in total. "
             "Send the rest as stdin or as files.",
             field=field,
         )
@@ -355,8 +356,8 @@ def check_caps(limits: Limits, caps: Limits, field_prefix: str = "") -> None:
     """Check limits against the administrator's caps. Raises Invalid, naming the field."""
     name = _first_exceeded_cap(limits, caps)
     if name is not None:
-        low = getattr(MIN_LIMITS, name)
-        high = getattr(caps, name)
+        low = format_limit(name, getattr(MIN_LIMITS, name))
+        high = format_limit(name, getattr(caps, name))
         field = f"{field_prefix}limits.{name}"
         advice = "Use a lower value"
         if name != "open_files":  # no setting changes that cap
@@ -552,7 +553,7 @@ def check_retry(rules: Mapping[str, RetryRule], caps: Limits) -> None:
         _require(
             rule.max_memory <= caps.memory,
             field,
-            f"takes at most {caps.memory} bytes, unless the administrator raises caps.memory",
+            f"takes at most {format_size(caps.memory)}, unless the administrator raises caps.memory",
         )
 
 

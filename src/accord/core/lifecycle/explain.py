@@ -31,6 +31,7 @@ from accord.core.model.failures import (
 )
 from accord.core.model.ids import ExecutorName
 from accord.core.model.languages import install_hint
+from accord.core.model.limits import format_limit
 from accord.core.model.policy import Policy
 from accord.core.model.replica import (
     ComparisonState,
@@ -44,7 +45,7 @@ from accord.core.model.replica import (
 from accord.core.model.result import Result, StepResult, Verdict
 from accord.core.model.spec import ISOLATION_LEVELS, WEAK_ISOLATION_NOTICES
 from accord.core.model.task import Task, quorum_of
-from accord.core.model.units import format_rough_duration, format_short, format_size
+from accord.core.model.units import format_rough_duration, format_size
 from accord.core.scheduling.executor import (
     Executor,
     ExecutorInfo,
@@ -679,7 +680,7 @@ def _describe_termination(step: StepResult, step_name: str, task: Task) -> str:
     if step.limit is not None:
         step_spec = task.spec.compile if step_name == "compile step" else task.spec.execute
         limit_text = (
-            f" ({_format_limit(step.limit, getattr(step_spec.limits, step.limit))})"
+            f" ({format_limit(step.limit, getattr(step_spec.limits, step.limit))})"
             if step_spec
             else ""
         )
@@ -880,19 +881,6 @@ _EXPLAINERS: Mapping[Status, Callable[[Task, ClusterSnapshot], str]] = {
 
 
 # -- formatting --------------------------------------------------------------------------
-
-
-def _format_limit(limit: str, value: float) -> str:
-    """Format a limit with its unit.
-
-    >>> _format_limit("memory", 512 << 20), _format_limit("wall", 10.0), _format_limit("processes", 64)
-    ('512 MiB', '10 s', '64')
-    """
-    if limit in ("wall", "cpu"):
-        return format_rough_duration(value)
-    if limit in ("memory", "output", "file", "disk"):
-        return f"{format_short(value / (1 << 20))} MiB"
-    return f"{value:.0f}"
 
 
 def _format_signal(number: int) -> str:

@@ -10,6 +10,7 @@ from typing import Annotated, Any
 import msgspec
 
 from accord.core.model.serialization import constraint, constraints_of
+from accord.core.model.units import format_seconds, format_size
 
 MIB = 1 << 20
 MAX_IN_MEMORY_DISK_BYTES = 256 * MIB
@@ -23,7 +24,7 @@ class Limits(msgspec.Struct, frozen=True, kw_only=True):
     """Elapsed time in seconds, not counting time spent waiting for a CPU that others use."""
     cpu: Annotated[float, constraint(minimum=0.01)] = 30.0
     """CPU time of all processes together, in seconds."""
-    memory: Annotated[int, constraint(minimum=4 * MIB)] = 512 * MIB
+    memory: Annotated[int, constraint(minimum=4 * MIB, is_size=True)] = 512 * MIB
     """Memory of all processes together, in bytes."""
     processes: Annotated[int, constraint(minimum=1)] = 128
     """The maximum number of concurrent processes and threads."""
@@ -31,7 +32,7 @@ class Limits(msgspec.Struct, frozen=True, kw_only=True):
     """Bytes of stdout and stderr together."""
     file: Annotated[int, constraint(minimum=0)] = 64 * MIB
     """The largest file that the program can write, in bytes."""
-    disk: Annotated[int, constraint(minimum=4096)] = 256 * MIB
+    disk: Annotated[int, constraint(minimum=4096, is_size=True)] = 256 * MIB
     """Bytes in the working directory and /tmp together."""
     open_files: Annotated[int, constraint(minimum=8)] = 256
     """Open file descriptors of one process."""
@@ -100,3 +101,16 @@ def override_limits(
         floor = wall if wall > cpu else MIN_LIMITS.wall
         limits["wall"] = max(floor, min(given["cpu"], caps.wall))
     return limits
+
+
+def format_limit(name: str, value: float) -> str:
+    """Format the value of a limit with its unit.
+
+    >>> format_limit("memory", 512 << 20), format_limit("wall", 10.0), format_limit("processes", 64)
+    ('512 MiB', '10 s', '64')
+    """
+    if name in ("wall", "cpu"):
+        return format_seconds(value)
+    if name in ("memory", "output", "file", "disk"):
+        return format_size(value)
+    return f"{value:.0f}"

@@ -24,6 +24,7 @@ from typing import Any, Generic, NamedTuple, TypeVar
 import msgspec
 
 from accord.core.model.errors import Corrupt, Invalid
+from accord.core.model.units import format_size
 from accord.core.model.upgrades import needs_upgrade, upgrade_document
 
 FORMAT_VERSION = 5
@@ -180,15 +181,17 @@ def _is_numbered(element: Any) -> bool:
 
 
 _META_KEY = "bound"
+_SIZE_KEY = "is_size"
 
 
-def constraint(**keywords: Any) -> msgspec.Meta:
+def constraint(*, is_size: bool = False, **keywords: Any) -> msgspec.Meta:
     """Declare constraints on a field. Each keyword applies only to values of its own type.
 
     The keywords are ``minimum``, ``exclusiveMinimum``, ``maximum``, ``enum``, ``pattern``, ``minLength``,
-    ``maxLength``, ``minItems``, ``maxItems`` and ``maxProperties``.
+    ``maxLength``, ``minItems``, ``maxItems`` and ``maxProperties``. With ``is_size``, errors show the
+    bounds with a unit.
     """
-    return msgspec.Meta(extra={_META_KEY: keywords})
+    return msgspec.Meta(extra={_META_KEY: keywords, _SIZE_KEY: is_size})
 
 
 def constraints_of(type_: type[msgspec.Struct]) -> Mapping[str, Mapping[str, Any]]:
@@ -197,12 +200,12 @@ def constraints_of(type_: type[msgspec.Struct]) -> Mapping[str, Mapping[str, Any
 
 def check_constraints(value: msgspec.Struct, path: str = "", *, deep: bool = True) -> None:
     """Validate a struct's fields, recursively if ``deep``. Raises Invalid with the field's path."""
-    for name, keywords, nested, default in _constrained_fields(type(value)):
+    for name, keywords, nested, default, is_size in _constrained_fields(type(value)):
         field_value = getattr(value, name)
         if field_value is None or field_value == default:
             continue
         if keywords:
-            _check_value(f"{path}{name}", keywords, field_value)
+            _check_value(f"{path}{name}", keywords, field_value, is_size=is_size)
         if nested and deep:
             _check_nested(field_value, f"{path}{name}")
 
@@ -229,6 +232,7 @@ class _ConstrainedField(NamedTuple):
     nested: bool
     """True if the field can hold structs with constraints of their own."""
     default: Any
+    is_size: bool
 
 
 @functools.cache
@@ -237,13 +241,15 @@ def _constrained_fields(type_: type[msgspec.Struct]) -> tuple[_ConstrainedField,
     fields = []
     for field in msgspec.structs.fields(type_):
         keywords: dict[str, Any] = {}
+        is_size = False
         for part in _walk_annotation(field.type):
             if isinstance(part, msgspec.Meta):
                 keywords |= (part.extra or {}).get(_META_KEY, {})
+                is_size |= (part.extra or {}).get(_SIZE_KEY, False)
         nested = any(_has_constraints(part) for part in _walk_annotation(field.type))
         if keywords or nested:
             default = {} if field.default_factory is dict else field.default
-            fields.append(_ConstrainedField(field.name, keywords, nested, default))
+            fields.append(_ConstrainedField(field.name, keywords, nested, default, is_size))
     return tuple(fields)
 
 
@@ -262,11 +268,12 @@ def _walk_annotation(type_: Any) -> Iterator[Any]:
         yield from _walk_annotation(argument)
 
 
-def _check_value(path: str, keywords: Mapping[str, Any], value: Any) -> None:
+def _check_value(path: str, keywords: Mapping[str, Any], value: Any, *, is_size: bool) -> None:
     for keyword, argument in keywords.items():
         kind, is_satisfied, _ = _KEYWORDS[keyword]
         if isinstance(value, kind) and not is_satisfied(value, argument):
-            raise Invalid(f"{path} {_describe_constraint(keyword, keywords)}.", field=path)
+            shown = {k: format_size(v) for k, v in keywords.items()} if is_size else keywords
+            raise Invalid(f"{path} {_describe_constraint(keyword, shown)}.", field=path)
 
 
 def _describe_constraint(keyword: str, keywords: Mapping[str, Any]) -> str:

@@ -70,6 +70,17 @@ def format_size(size: float | None) -> str:
     return f"{round(size, 1):.5g} {_SIZE_UNITS[unit]}"
 
 
+def format_exact_size(size: int) -> str:
+    """Format a number of bytes so that ``parse_size`` returns it unchanged.
+
+    >>> format_exact_size(1 << 30), format_exact_size(1536 << 20), format_exact_size(1000)
+    ('1G', '1536M', '1000')
+    """
+    prefixes = reversed(_BYTES_PER_PREFIX.items())
+    prefix, length = next((p for p in prefixes if size and size % p[1] == 0), ("", 1))
+    return f"{size // length}{prefix}"
+
+
 def format_seconds(seconds: float | None) -> str:
     """Format a measured time, such as CPU time; None gives an empty string.
 

@@ -291,8 +291,9 @@ class FunctionWorker:
             del record["value"]
             record.setdefault(
                 "error",
-                f"The pickled result has {size:,} bytes, but the executor's limit "
-                f"sandbox.max_output_bytes is {max_output_bytes:,}. Return less, or raise that limit.",
+                f"The pickled result has {size / (1 << 20):.4g} MiB, but the executor's limit "
+                f"sandbox.max_output_bytes is {max_output_bytes / (1 << 20):.4g} MiB. "
+                "Return less, or raise that limit.",
             )
         if "error" in record:
             summary.pop("result", None)

@@ -145,8 +145,8 @@ class WrittenFiles:
             start = old_size if how == "append" else 0
             if state[0] - start > max_bytes:
                 notices.append(
-                    f"wrote {os.path.relpath(path)}, which does not come back: its {state[0]:,} bytes "
-                    "exceed the executor's limit sandbox.max_output_bytes"
+                    f"wrote {os.path.relpath(path)}, which does not come back: "
+                    f"its {state[0] / (1 << 20):.4g} MiB exceed the executor's limit sandbox.max_output_bytes"
                 )
                 record.setdefault("oversized", []).append(path.removeprefix(self._root))
                 continue

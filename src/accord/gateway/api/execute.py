@@ -18,6 +18,7 @@ from accord.core.lifecycle.status import result_of
 from accord.core.model.errors import Forbidden, Invalid, TooLarge
 from accord.core.model.result import Content, Result, Verdict, inline_content
 from accord.core.model.spec import Comparator, shorthand_types
+from accord.core.model.units import format_size
 from accord.core.model.user import Role
 from accord.gateway.api.files import iter_chunks
 from accord.gateway.api.intake.uploads import idempotency_key
@@ -122,7 +123,7 @@ def execute_get(query: ExecuteFields) -> Response:
         )
     if len((query.code or "").encode()) > MAX_GET_CODE_BYTES:
         raise TooLarge(
-            f"Code over {MAX_GET_CODE_BYTES} bytes is too long for a URL. Send it with POST.",
+            f"Code over {format_size(MAX_GET_CODE_BYTES)} is too long for a URL. Send it with POST.",
             field="code",
         )
     return _execute(query)

@@ -25,6 +25,7 @@ from accord.core.model.errors import AccordError, NotDone, NotFound, TooLarge
 from accord.core.model.replica import Replica
 from accord.core.model.result import Content, StepResult
 from accord.core.model.task import Task
+from accord.core.model.units import format_size
 from accord.gateway.api.responses import (
     API_PREFIX,
     FileOut,
@@ -219,7 +220,7 @@ def _zip_download(files: dict[str, Content]) -> Download:
     max_bytes = current_services().settings.gateway.max_body_bytes
     if sum(content.size for content in files.values()) > max_bytes:
         raise TooLarge(
-            f"The files exceed {max_bytes} bytes in total. Download them one by "
+            f"The files exceed {format_size(max_bytes)} in total. Download them one by "
             "one: …/files lists them."
         )
     judicator = current_services().judicator

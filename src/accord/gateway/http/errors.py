@@ -20,6 +20,7 @@ from werkzeug.exceptions import (
 )
 
 from accord.core.model.errors import AccordError, DiskFull, Invalid, NotSupported, errors_by_code
+from accord.core.model.units import format_size
 from accord.gateway.http.auth import current_services
 from accord.gateway.http.urls import site_path
 from accord.system import disk, logs
@@ -236,7 +237,9 @@ def _http_error_detail(error: HTTPException) -> str:
         upload_hint = (
             " Upload large files first: PUT /api/v1/blobs/SHA256." if _is_api_request() else ""
         )
-        return f"The request is too large. At most {max_bytes} bytes are allowed.{upload_hint}"
+        return (
+            f"The request is too large. At most {format_size(max_bytes)} are allowed.{upload_hint}"
+        )
     if isinstance(error, NotFound) and request.routing_exception is error:
         return (
             f"There is nothing at this URL. {site_path('/api/openapi.json')} lists all endpoints."

@@ -31,6 +31,7 @@ from werkzeug.http import parse_accept_header
 from werkzeug.wsgi import ClosingIterator, LimitedStream, get_content_length
 
 from accord.core.model.errors import Invalid
+from accord.core.model.units import format_size
 from accord.gateway.http.fairness import run_in_thread, yield_to_others
 from accord.ports.clock import Clock
 
@@ -528,7 +529,7 @@ def _yield_unless_blank(number: int, line: bytes) -> Iterator[tuple[int, bytes]]
 def _check_line_length(number: int, line: bytes | bytearray) -> None:
     if len(line) > MAX_LINE_BYTES:
         raise Invalid(
-            f"The line is longer than {MAX_LINE_BYTES} bytes. Send large content as a single task, or "
+            f"The line is longer than {format_size(MAX_LINE_BYTES)}. Send large content as a single task, or "
             "as a zip file.",
             line=number,
         )

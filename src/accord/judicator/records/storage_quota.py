@@ -26,6 +26,7 @@ from accord.core.model import ids
 from accord.core.model.errors import DiskFull, Invalid, NotFound, StorageFull, TooLarge, Unavailable
 from accord.core.model.ids import Digest, UserName
 from accord.core.model.task import NewTask, Task, referenced_blobs
+from accord.core.model.units import format_size
 from accord.core.model.user import (
     DEFAULT_QUOTA_DIVISOR,
     MIN_CHARGED_FILE_BYTES,
@@ -575,7 +576,7 @@ class UploadSpool(UploadCalls, BlobCalls):
         owner_limit = self._max_bytes // 2
         if upload.size + new_bytes > owner_limit:
             raise TooLarge(
-                f"An upload has at most {owner_limit} bytes here (judicator.upload_space).",
+                f"An upload has at most {format_size(owner_limit)} here (judicator.upload_space).",
                 limit=owner_limit,
             )
         with self._lock:

@@ -26,6 +26,7 @@ from accord.core.model.serialization import (
     schema_fingerprint,
 )
 from accord.core.model.task import Task
+from accord.core.model.units import format_size
 from accord.ports.store import BatchStore, Writes
 from accord.stores.common import idle_since, subtract_counts
 from accord.stores.mongodb.counters import (
@@ -198,8 +199,8 @@ def _new_document(batch: Batch) -> Document:
 def _mutable_fields(batch: Batch, document: bytes, shape: str = BATCH_SHAPE) -> Document:
     if len(document) > MAX_BATCH_DOCUMENT_BYTES:
         raise TooLarge(
-            f"The batch would take {len(document):,} bytes in the store; the limit is "
-            f"{MAX_BATCH_DOCUMENT_BYTES:,}. Send its parameters as a table, and large content as "
+            f"The batch would take more than {format_size(MAX_BATCH_DOCUMENT_BYTES)} in the store. "
+            "Send its parameters as a table, and large content as "
             "files."
         )
     return {

@@ -22,6 +22,7 @@ from accord.core.model.serialization import (
     schema_fingerprint,
 )
 from accord.core.model.task import NEVER, Task, referenced_blobs
+from accord.core.model.units import format_size
 from accord.ports.store import Writes
 from accord.stores.mongodb.counters import CounterChanges
 from accord.stores.mongodb.database import (
@@ -58,7 +59,7 @@ def prepare_task(task: Task) -> Document:
     document = encode(task)
     if len(document) > MAX_TASK_BYTES:
         raise TooLarge(
-            f"The task would take {len(document):,} bytes in the store; the limit is {MAX_TASK_BYTES:,}. "
+            f"The task would take more than {format_size(MAX_TASK_BYTES)} in the store. "
             "Send large content as files."
         )
     has_deadline = index.transition_time < NEVER

@@ -431,7 +431,7 @@ def test_sign_in_body_size_is_limited(auth_site: Site) -> None:
     kind = "application/x-www-form-urlencoded"
     response = auth_site.post("/sign-in", data=b"token=" + b"%41" * 30_000, content_type=kind)
     assert response.status_code == 413
-    assert "At most 65536 bytes are allowed." in response.text
+    assert "At most 64 KiB are allowed." in response.text
 
 
 def test_the_cookie_is_of_no_use_to_other_sites(auth_site: Site) -> None:

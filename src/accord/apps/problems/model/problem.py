@@ -94,7 +94,9 @@ class ProblemSettings(msgspec.Struct, frozen=True, kw_only=True):
     """The resource limits per test case. A test case may override them."""
     language_limits: Annotated[Mapping[str, Limits], constraint(maxProperties=64)] = {}
     """Per-language overrides of the limits."""
-    max_source_bytes: Annotated[int | None, constraint(minimum=1, maximum=1 << 40)] = None
+    max_source_bytes: Annotated[
+        int | None, constraint(minimum=1, maximum=1 << 40, is_size=True)
+    ] = None
     """The maximum total size of a submission's files. By default only the server's limit applies."""
     commands: Annotated[Mapping[str, Command], constraint(maxProperties=64)] = {}
     """The command that runs a submission, by language. It may start a driver from the problem's files."""

@@ -16,6 +16,7 @@ from accord.core.grading.included_code import FILE_NAME_PATTERN
 from accord.core.model.errors import Corrupt, Invalid, NotFound
 from accord.core.model.spec import Source, Spec, contents_in
 from accord.core.model.task import Task
+from accord.core.model.units import format_size
 from accord.gateway.api.intake.contents import FilePart, is_content
 from accord.gateway.api.languages import find_language
 from accord.gateway.api.responses import read_content
@@ -61,7 +62,7 @@ def check_source_size(spec: Spec, version: ProblemVersion) -> None:
     size = sum(content.size for _, content in contents_in(spec.source))
     if version.max_source_bytes is not None and size > version.max_source_bytes:
         raise Invalid(
-            f"The program has {size} bytes, but this problem allows {version.max_source_bytes}. Shorten it.",
+            f"This problem allows programs of at most {format_size(version.max_source_bytes)}. Shorten yours.",
             field="source",
         )
 

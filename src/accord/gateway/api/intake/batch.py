@@ -53,6 +53,7 @@ from accord.core.model.spec import (
     contents_in,
 )
 from accord.core.model.task import MAX_INLINE_STREAM_BYTES, NewTask, Scalar
+from accord.core.model.units import format_size
 from accord.gateway.api.intake.contents import ContentLoader, PendingBlobs
 from accord.gateway.api.intake.task import (
     TaskParser,
@@ -277,7 +278,7 @@ class BatchParser:
             text = self.blobs.read_unsent(content).decode("utf-8", "replace")
             if not run_in_thread(lambda text=text: names.isdisjoint(placeholder_names(text))):  # type: ignore[misc]  # binds the loop variable
                 raise Invalid(
-                    f"A {field} with placeholders is limited to {MAX_INLINE_STREAM_BYTES} bytes, and "
+                    f"A {field} with placeholders is limited to {format_size(MAX_INLINE_STREAM_BYTES)}, and "
                     "shares the inline size limit with the sources. Shorten it, or send large "
                     "sources as a zip.",
                     field=f"template.{field}",
@@ -399,7 +400,7 @@ def _check_listed_values(axes: Sequence[Axis]) -> None:
     )
     if size > _MAX_LISTED_VALUES_BYTES:
         raise Invalid(
-            f"The listed values exceed {_MAX_LISTED_VALUES_BYTES} bytes in total. Send them as csv.",
+            f"The listed values exceed {format_size(_MAX_LISTED_VALUES_BYTES)} in total. Send them as csv.",
             field="parameters",
         )
 

@@ -28,6 +28,7 @@ from accord.core.model.installations import Installations
 from accord.core.model.result import Content, inline_content
 from accord.core.model.spec import Environment, Environments
 from accord.core.model.task import MAX_INLINE_STREAM_BYTES, MAX_INLINE_TOTAL_BYTES, NewTask
+from accord.core.model.units import format_size
 from accord.ports.clock import IdGenerator
 
 _CHUNK_BYTES = 1 << 20
@@ -146,7 +147,9 @@ class PendingBlobs:
         ``max_bytes``.
         """
         if blob.size > max_bytes:
-            raise TooLarge(f"{path} has {blob.size} bytes; {max_bytes} are allowed.", field=path)
+            raise TooLarge(
+                f"{path} is too large. At most {format_size(max_bytes)} are allowed.", field=path
+            )
         file = cast("IO[bytes]", tempfile.SpooledTemporaryFile(_CHUNK_BYTES))  # noqa: SIM115  # the caller closes it
         while chunk := self._judicator.read_blob(blob.digest, file.tell(), _CHUNK_BYTES):
             file.write(chunk)
@@ -396,8 +399,8 @@ def _check_unpacked_size(entries: list[zipfile.ZipInfo], caps: SandboxSettings, 
     total = sum(entry.file_size for entry in entries)
     if total > caps.max_archive_bytes:
         raise Invalid(
-            f"The archive unpacks to {total} bytes; {caps.max_archive_bytes} are allowed. Send less, "
-            "or ask the administrator to raise sandbox.max_archive_bytes.",
+            f"The archive unpacks to more than {format_size(caps.max_archive_bytes)}. "
+            "Send less, or ask the administrator to raise sandbox.max_archive_bytes.",
             field=field,
         )
 

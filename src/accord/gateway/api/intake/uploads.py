@@ -10,6 +10,7 @@ from werkzeug.datastructures import FileStorage, MultiDict
 
 from accord.core.model.errors import Invalid, TooLarge
 from accord.core.model.ids import UserName
+from accord.core.model.units import format_size
 from accord.gateway.api.intake.contents import FilePart, PendingBlobs, ThreadSharing, looks_like_zip
 from accord.gateway.http.auth import current_caller, current_services
 from accord.gateway.http.fairness import run_in_thread, yield_to_others
@@ -91,7 +92,7 @@ def _read_task_part(part: FileStorage) -> bytes:
         text: bytes = part.read(MAX_DOCUMENT_BYTES + 1)
     if len(text) > MAX_DOCUMENT_BYTES:
         raise TooLarge(
-            f"The part task can have at most {MAX_DOCUMENT_BYTES} bytes. Send large files as parts of their "
+            f"The part task can have at most {format_size(MAX_DOCUMENT_BYTES)}. Send large files as parts of their "
             "own.",
             field="task",
         )
