@@ -17,7 +17,7 @@ import re
 import socket
 import sys
 import tomllib
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from types import MappingProxyType
 from typing import Any, ClassVar, Self, get_args, get_origin
@@ -712,6 +712,19 @@ def load(
     for app in list_app_settings(settings):
         app.check(settings)
     return settings
+
+
+def find_sources(path: Path | None, env: Mapping[str, str]) -> dict[str, str]:
+    """Return the file or variable that gives each setting, by dotted name. Raises Invalid."""
+    sources = dict.fromkeys(_list_names(_read_file(path)), str(path)) if path else {}
+    for name in _list_names(_from_env(env)):
+        sources[name] = f"ACCORD_{name.replace('.', '_').upper()}"
+    return sources
+
+
+def _list_names(layer: Mapping[str, Any]) -> Iterator[str]:
+    for key, value in _lift_app_tables(layer).items():
+        yield from (f"{key}.{name}" for name in value) if isinstance(value, Mapping) else [key]
 
 
 def _derive(settings: Settings, given: Mapping[str, Any]) -> Settings:

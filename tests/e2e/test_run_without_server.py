@@ -23,6 +23,7 @@ from tests.support.waiting import poll_until
 FILES = {
     "echo.py": "import sys; print(sys.argv[1:], len(sys.stdin.read())); sys.exit('bye')",
     "double.py": "print(2 * int(input()))",
+    "imports.py": "import double",
     "flood.py": "print('x' * 3_000_000)",
     "grow.py": "x = b'x' * (1 << 30)",
     "spin.py": "print('before')\nwhile True: pass",
@@ -99,6 +100,24 @@ def test_output_and_exit_code_are_those_of_a_server(server, directory, command, 
     assert (local.returncode, remote.returncode) == (exit_code, exit_code), local.stderr
     assert (local.stdout, local.stderr) == (remote.stdout, remote.stderr)
     assert take_output_files(directory) == remote_files
+
+
+@pytest.mark.parametrize(
+    ("command", "expected"),
+    [
+        ("echo.py -- -v 'a b'", "['-v', 'a b'] 0"),
+        ("double.py --cases cases", "accord: test case b: wrong answer: "),
+        ("double.py", "accord: the program got no input"),
+        ("imports.py", "accord: double.py is not in the sandbox. Add --file double.py"),
+    ],
+)
+def test_ordinary_habits_work_or_get_advice(server, directory, command, expected):
+    arguments = shlex.split(command)
+    for result in (
+        run_here(directory, *arguments),
+        run_here(directory, *arguments, ACCORD_URL=server.url),
+    ):
+        assert expected in (result.stdout + result.stderr).decode()
 
 
 def test_a_second_run_starts_no_server_compiler_or_probe(directory):

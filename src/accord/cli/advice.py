@@ -15,6 +15,7 @@ _OTHER_NAMES = {
     "batch delete": "delete",
     "batch get": "get",
     "batch retry": "retry",
+    "config list": "config show",
     "course add": "course create, or accord course member add",
     "dead-letters": "list --dead-letters",
     "down": "cluster down. To stop accord up, press Ctrl-C in its terminal",
@@ -23,6 +24,7 @@ _OTHER_NAMES = {
     "node executor": "node run executor",
     "node gateway": "node run gateway",
     "node judicator": "node run judicator",
+    "problem create": "problem init",
     "scaling": "executor pool",
     "server": "up",
     "start": "up",
@@ -33,7 +35,7 @@ _OTHER_NAMES = {
 """The commands whose name cannot be derived from the guess, by the first words of the guess."""
 _SYNONYMS = {
     "create": "add init new submit push install",
-    "delete": "del destroy forget purge remove revoke rm uninstall",
+    "delete": "del destroy forget purge remove revoke rm uninstall unset",
     "list": "ls ps",
     "show": "describe get info inspect status view",
     "set": "edit update",

@@ -17,6 +17,7 @@ import msgspec
 from accord.cli.errors import EXIT_UNAVAILABLE, CliError, print_error
 from accord.cli.output import escape_unprintable
 from accord.client import AccordClientError, Batch, Client, NotFound, Task, Unreachable
+from accord.client.credentials import read_saved_url
 from accord.client.errors import hide_password
 from accord.client.local_server import find_local_server
 from accord.config import Settings, load
@@ -58,6 +59,8 @@ def raise_problems(status: Mapping[str, Any]) -> None:
 def _no_server_error(client: Client) -> CliError:
     url = hide_password(client.url)
     message = f"No Accord server responds at {url}. Specify another with --url or ACCORD_URL."
+    if client.url == read_saved_url():
+        message += " To forget this saved address: accord config delete url"
     return CliError(message, EXIT_UNAVAILABLE)
 
 

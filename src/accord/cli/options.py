@@ -11,6 +11,7 @@ from typing import Annotated, Any
 from typer import Argument, BadParameter, Option
 
 from accord.cli.errors import EXIT_USAGE, CliError
+from accord.client.credentials import read_saved_url
 from accord.core.model import units
 from accord.core.model.limits import MIN_LIMITS
 
@@ -115,8 +116,19 @@ def without_none(**values: Any) -> dict[str, Any]:
 
 # -- options of many commands ----------------------------------------------------------------
 
+
+def _default_to_saved_url(url: str | None) -> str | None:
+    return url or read_saved_url()
+
+
 Url = Annotated[
-    str | None, Option(envvar="ACCORD_URL", help="The URL of the server.", show_default=False)
+    str | None,
+    Option(
+        envvar="ACCORD_URL",
+        callback=_default_to_saved_url,
+        help="The URL of the server.",
+        show_default=False,
+    ),
 ]
 Token = Annotated[
     str | None, Option(envvar="ACCORD_TOKEN", help="Your API token, if the server requires one.")

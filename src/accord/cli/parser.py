@@ -94,6 +94,8 @@ def run_parser(build_app: Callable[[Sequence[str]], typer.Typer], argv: Sequence
         if message:  # empty if the help was shown instead
             context = getattr(error, "ctx", None)  # usage errors carry their command
             hint = f" See: {context.command_path} --help" if context else ""
+            if message.startswith("No such option") and argv[0] in ("run", "submit"):
+                hint = f" The program's own arguments go after --.{hint}"
             print_error(f"{message}{'' if message[-1] in '.!?' else '.'}{hint}")
         return EXIT_USAGE
     except typer.Abort as error:

@@ -12,7 +12,7 @@ from urllib.parse import quote
 
 from accord.client.batches import encode_changes
 from accord.client.courses import CourseMethods
-from accord.client.credentials import read_saved_tokens
+from accord.client.credentials import read_saved_tokens, read_saved_url
 from accord.client.errors import AccordClientError, hide_password
 from accord.client.events import parse_events
 from accord.client.local_server import find_local_server, list_registered_servers
@@ -40,10 +40,15 @@ _MCP_COMMAND_SECONDS = 3600.0
 """The longest time for which an MCP tool runs a command in a workspace."""
 
 
+def normalize_url(url: str) -> str:
+    """Return a server's address with a scheme, and without a trailing slash."""
+    return (url if "://" in url else f"http://{url}").rstrip("/")
+
+
 def resolve_server(url: str | None, token: str | None) -> tuple[str, str | None]:
     """Return the URL and the token to use, with the defaults and the errors of ``Client``."""
-    url = url or os.environ.get("ACCORD_URL") or find_local_server().url
-    url = (url if "://" in url else f"http://{url}").rstrip("/")
+    url = url or os.environ.get("ACCORD_URL") or read_saved_url() or find_local_server().url
+    url = normalize_url(url)
     token = token or os.environ.get("ACCORD_TOKEN") or read_saved_tokens().get(url)
     recorded_tokens = {server.url: server.token for server in list_registered_servers()}
     return url, token or recorded_tokens.get(url)
@@ -52,8 +57,9 @@ def resolve_server(url: str | None, token: str | None) -> tuple[str, str | None]
 class Client(CourseMethods):
     """A client of the gateway's HTTP API. Use it as a context manager, or call ``close``.
 
-    ``url`` defaults to ``ACCORD_URL``, then to your own server on this machine, on any port. If there is
-    none, ``Unreachable`` is raised. ``HOST:PORT`` is accepted too.
+    ``url`` defaults to ``ACCORD_URL``, then to the one that ``accord config set url`` saved, then to
+    your own server on this machine, on any port. If there is none, ``Unreachable`` is raised.
+    ``HOST:PORT`` is accepted too.
     ``token`` defaults to ``ACCORD_TOKEN``, then to the one that ``accord user login`` saved for this URL.
     ``timeout`` is in seconds per response.
     """

@@ -19,6 +19,7 @@ from pathlib import Path
 from typing import IO
 from urllib.parse import urlsplit
 
+from accord.client.credentials import state_directory
 from accord.client.errors import AccordClientError, Unreachable
 from accord.client.transport import Transport
 
@@ -108,8 +109,7 @@ def list_registered_servers() -> list[LocalServer]:
 
 
 def _records_directory() -> Path:
-    base = os.environ.get("XDG_STATE_HOME") or os.path.expanduser("~/.local/state")  # noqa: PTH111  # never raises
-    return Path(base) / "accord" / "servers"
+    return state_directory() / "servers"
 
 
 def _records_pattern() -> str:
@@ -155,7 +155,8 @@ def _identify_default_server() -> LocalServer:
     if is_listening:
         message += f" The program at {DEFAULT_URL} is not known to be one."
     raise Unreachable(
-        f"{message} Start one with: accord up. Or specify one with --url or ACCORD_URL."
+        f"{message} Start one with: accord up. Or specify one with --url, ACCORD_URL or: "
+        "accord config set url URL"
     )
 
 

@@ -48,6 +48,7 @@ KERNEL_COMMANDS = (
     CliCommand("batch", "accord.cli.user.batch:app"),
     CliCommand("env", "accord.cli.user.environments:app"),
     CliCommand("language", "accord.cli.user.languages:app"),
+    CliCommand("config", "accord.cli.user.config:app"),
     CliCommand("user storage", "accord.cli.user.storage:storage"),
     CliCommand("user list", "accord.cli.admin.users:list_users"),
     CliCommand("user set", "accord.cli.admin.users:set_user"),
@@ -112,13 +113,13 @@ COMMON_COMMANDS = {
 """The commands that ``accord --help`` describes, with the first sentence of their help."""
 OTHER_COMMANDS = {
     "Verbs": ["map", "logs", "get", "cancel", "retry", "delete", "mcp"],
-    "Nouns": ["batch", "problem", "course", "workspace", "env", "language", "user"],
+    "Nouns": ["batch", "problem", "course", "workspace", "env", "language", "user", "config"],
     "Servers": ["token", "executor", "node", "cluster", "admin"],
 }
 
 _SHORT_HELP = {
-    "run": "--language --arg --stdin --file --output-files --wall --memory --expected --cases",
-    "submit": "--language --arg --stdin --file --output-files --wall --memory --name --set --wait",
+    "run": "--language --stdin --file --output-files --wall --memory --expected --cases",
+    "submit": "--language --stdin --file --output-files --wall --memory --name --set --wait",
     "map": "--jobs --output-files --wall --memory --tag --halt",
     "batch submit": "--template --param --csv --output-files --reduce --wait",
     "up": "--host --port --tls --slots --join --compat --data --config",

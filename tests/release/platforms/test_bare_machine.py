@@ -67,7 +67,7 @@ def test_the_jobs_of_the_readme_work():
     server_command = find_block("accord up").script.strip()
     start_server = f"""
         . .venv/bin/activate
-        coproc {server_command} --port {port} --workspaces-single-user 2>&1
+        coproc {server_command} --port {port} 2>&1
         sed '/Accord is at/q' <&"${{COPROC[0]}}"
         export ACCORD_URL=http://localhost:{port}
     """

@@ -60,7 +60,7 @@ def login(
         _revoke(server, saved[server])
     print(escape_unprintable(f"Signed in as {token['user']}, until {token['expires'][:10]}."))
     if not _is_default_server(server):
-        print(f"To use this server by default: export ACCORD_URL={server}")
+        print(f"To use this server by default: accord config set url {server}")
     if os.environ.get("ACCORD_TOKEN"):
         print("ACCORD_TOKEN takes precedence over the saved token. Unset it.")
 

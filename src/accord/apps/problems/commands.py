@@ -14,6 +14,7 @@ from accord.apps.problems.submissions import cli as submissions
 problem_app = Typer(
     help="Manage problems with hidden test cases, and submit to them.", no_args_is_help=True
 )
+problem_app.command()(authoring.init)
 problem_app.command()(authoring.push)
 problem_app.command("list")(catalog.list_problems)
 problem_app.command()(catalog.show)

@@ -18,6 +18,7 @@ from accord.cli.connection import data_dir_layout, load_settings, print_progress
 from accord.cli.errors import CliError
 from accord.cli.options import NO_SANDBOX_SETTINGS, Config, Data, UnsafeNoSandbox, without_none
 from accord.cli.settings import run_with_setting_options
+from accord.client.credentials import read_saved_url
 from accord.config import (
     COMPAT_APIS,
     Settings,
@@ -248,6 +249,8 @@ def _print_startup_info(launcher: Launcher, secret: str, *, json: bool) -> None:
         print(json_.dumps(info), flush=True)
         return
     print(f"Accord is at {url}", flush=True)
+    if read_saved_url() not in (None, url):
+        print("Your commands use another server. To use this one: accord config delete url")
     if secret:
         print(
             "Without a sandbox, every request needs a token. This one is valid until the server stops.\n"

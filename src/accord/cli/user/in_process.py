@@ -27,7 +27,8 @@ from accord.cli.errors import EXIT_UNAVAILABLE, CliError, print_error
 from accord.cli.local_sandbox import ACCEPT_LANDLOCK, open_provider
 from accord.cli.local_toolchains import LocalToolchain, list_local, to_installations
 from accord.config import Settings
-from accord.core.grading.cases import number_of_cases, score_of
+from accord.core.grading.case_pack import unpack_inline_cases
+from accord.core.grading.cases import case_name, number_of_cases, score_of
 from accord.core.lifecycle.status import status_of_result
 from accord.core.model.errors import NotFound, NotSupported
 from accord.core.model.ids import Digest, RegistrationId, UserName
@@ -98,6 +99,7 @@ class FinishedTask:
         }
         step = result.execute or result.compile or StepResult()
         score = score_of(task.spec, result)
+        spec = unpack_inline_cases(task.spec)
         self.task = client.Task(
             id=task.id,
             status=status_of_result(result).value,
@@ -109,6 +111,12 @@ class FinishedTask:
             score=score[0] if score else None,
             max_score=score[1] if score else None,
             isolation=result.isolation,
+            cases=[
+                client.Case(
+                    number=index + 1, name=case_name(spec, index), verdict=case.verdict.value
+                )
+                for index, case in enumerate(result.cases)
+            ],
             case_count=number_of_cases(task.spec),
             outputs=[
                 {"name": name, "size": file.size, "sha256": file.digest, "href": ""}

@@ -41,6 +41,7 @@ from accord.cli.user.download import (
     check_download_options,
     save_requested_files,
 )
+from accord.cli.user.hints import suggest_fix
 from accord.cli.user.slow_fetch import explain_slow_fetch
 from accord.client import (
     AccordClientError,
@@ -85,15 +86,22 @@ _LINUX_SIGNALS = (
 """The names of signals 1 to 31, as in signal(7)."""
 _CHECKING_FIELDS = frozenset({"expected", "check", "cases", "interactor"})
 """The submission fields that make a task check its output. Output that is checked is not streamed."""
+_STDERR_BY_VERDICT = {"compile_error": "compile_stderr", "runtime_error": "stderr"}
+"""The file with the error messages, for the verdicts that may get a hint."""
 
 ProgramFile = Annotated[
     str, Argument(help="A source file, a directory, a .zip file, or - for stdin.")
+]
+ProgramArguments = Annotated[
+    list[str] | None,
+    Argument(metavar="[-- ARGUMENTS...]", help="The program's arguments.", show_default=False),
 ]
 
 
 @with_task_options()
 def run(
     file: ProgramFile,
+    arguments: ProgramArguments = None,
     *,
     options: TaskOptions,
     output_dir: OutputDirectory = None,
@@ -119,7 +127,7 @@ def run(
     Examples:
       accord run main.cpp --stdin input.txt --wall 10 --memory 256M
 
-      seq 5 | accord run main.py
+      seq 5 | accord run main.py -- --verbose 10
 
       echo 'print(6*7)' | accord run - -l python
 
@@ -133,17 +141,24 @@ def run(
     """
     if unsafe_no_sandbox and url is not None:
         message = (
-            "--unsafe-no-sandbox runs the program here. Leave out --url, and unset ACCORD_URL."
+            "--unsafe-no-sandbox runs the program here, but a server is chosen. Leave out --url, or "
+            "see: accord config show url"
         )
         raise CliError(message, EXIT_USAGE)
     overrides = NO_SANDBOX_SETTINGS if unsafe_no_sandbox else {}
     patterns = options.fields.get("outputs")
     check_download_options(patterns, output_dir, force=force)
     piped = options.stdin is None and file != "-" and _has_piped_stdin()
-    fields = submission_fields(file, options, "-" if piped else options.stdin)
+    fields = submission_fields(file, options, "-" if piped else options.stdin, arguments)
     fields["live"] = not fields.keys() & _CHECKING_FIELDS
 
     def finish(task: Task, files: TaskFiles, exit_code: int) -> Exit:
+        if task.verdict in _STDERR_BY_VERDICT:
+            errors = files.file(task.id, _STDERR_BY_VERDICT[task.verdict]).decode(errors="replace")
+            program = None if file == "-" else Path(file)
+            has_input = bool(fields.keys() & {"stdin", "cases", "interactor"})
+            if hint := suggest_fix(errors, program, options.files or (), has_input=has_input):
+                print_error(hint)
         if patterns and exit_code != EXIT_INTERRUPTED:
             saved = save_requested_files(files, task, patterns, output_dir, force=force)
             if not saved and task.ok:
@@ -161,7 +176,7 @@ def run(
         wait_through_outages(client, reconnect if has_server else 0)
         try:
             exit_code = follow_task(client, task.id)
-            if patterns and exit_code != EXIT_INTERRUPTED:
+            if (patterns or exit_code) and exit_code != EXIT_INTERRUPTED:
                 task = client.get(task.id)
             raise finish(task, client, exit_code)
         except Unschedulable as error:
@@ -175,12 +190,17 @@ def run(
             raise CliError(message, EXIT_UNAVAILABLE) from error
 
 
-def submission_fields(file: str, options: TaskOptions, stdin: str | None) -> dict[str, Any]:
+def submission_fields(
+    file: str, options: TaskOptions, stdin: str | None, arguments: list[str] | None = None
+) -> dict[str, Any]:
     """Return the arguments of ``Client.submit`` for a program.
 
     Raises CliError if the language is unknown, and OSError if a file cannot be read.
     """
-    program = program_fields(file, options.language, stdin, options.args, options.commands)
+    if arguments and options.args:
+        raise CliError("Give the arguments either with --arg or after --, not both.", EXIT_USAGE)
+    args = arguments or options.args
+    program = program_fields(file, options.language, stdin, args, options.commands)
     return {
         **merge_fields(with_files(program, options.files), options.fields),
         "name": options.name or program["name"],
@@ -394,7 +414,11 @@ def language_fields(language: str) -> dict[str, Any]:
 
 def read_file_or_stdin(file: str) -> bytes:
     """Return the content of a file, or of stdin for ``-``."""
-    return sys.stdin.buffer.read() if file == "-" else Path(file).read_bytes()
+    if file != "-":
+        return Path(file).read_bytes()
+    if sys.stdin.isatty():
+        print_error("reading from the terminal. End with Ctrl-D")
+    return sys.stdin.buffer.read()
 
 
 class OutputWriter:
@@ -517,17 +541,26 @@ def describe_outcome(task: Task, client: Client) -> str:
 
 def describe_verdict(task: Task) -> str:
     """Describe how a task that has a verdict ended. Return an empty string if the program simply exited."""
-    verdict = task.verdict or ""
     if _has_compile_error(task):
         reason = f", because it hit the limit {task.limit}" if task.limit else ""
         return f"the program does not compile{reason}"
+    failed = [case for case in task.cases if case.verdict == task.verdict != "ok"]
+    if not failed:
+        return _describe_end(task) or format_score(task)
+    case = min(failed, key=lambda case: case.number)
+    description = _describe_end(task) or (task.verdict or "").replace("_", " ")
+    return f"test case {case.name or case.number}: {description} ({format_score(task)})"
+
+
+def _describe_end(task: Task) -> str:
+    verdict = task.verdict or ""
     if verdict.endswith("_limit"):
         return _describe_exceeded_limit(task)
     if task.signal is not None:
         return f"the program was killed by {_signal_name(task.signal)}"
     if task.feedback is not None:
-        return f"{verdict.replace('_', ' ')}: {task.feedback.message}{_score_suffix(task)}"
-    return format_score(task)
+        return f"{verdict.replace('_', ' ')}: {task.feedback.message}"
+    return ""
 
 
 def format_score(task: Task) -> str:
@@ -535,10 +568,6 @@ def format_score(task: Task) -> str:
     if task.score is None or task.max_score is None:
         return ""
     return f"{task.score:g} of {task.max_score:g} points"
-
-
-def _score_suffix(task: Task) -> str:
-    return f" ({format_score(task)})" if task.case_count else ""
 
 
 def exit_code_of(task: Task) -> int:

@@ -33,6 +33,7 @@ from accord.cli.output import (
 from accord.cli.task_options import TaskOptions, with_task_options
 from accord.cli.user.run import (
     OutputStreamer,
+    ProgramArguments,
     ProgramFile,
     exit_code_of,
     format_score,
@@ -51,6 +52,7 @@ _DIGEST_PREFIX_CHARS = 12
 @with_task_options()
 def submit(
     file: ProgramFile,
+    arguments: ProgramArguments = None,
     *,
     options: TaskOptions,
     wait: Wait = False,
@@ -71,7 +73,7 @@ def submit(
 
       accord submit project.zip --compile 'make' --execute './main' --output-files 'out/*'
     """
-    fields = submission_fields(file, options, options.stdin)
+    fields = submission_fields(file, options, options.stdin, arguments)
     with connect(url, token) as client:
         task = client.submit(**resolve_dependency_ids(client, fields))
         if wait:

@@ -10,7 +10,7 @@ from typing import Annotated, Any
 import msgspec
 
 from accord.core.model.serialization import constraint, constraints_of
-from accord.core.model.units import format_seconds, format_size
+from accord.core.model.units import format_rough_duration, format_size
 
 MIB = 1 << 20
 MAX_IN_MEMORY_DISK_BYTES = 256 * MIB
@@ -110,7 +110,7 @@ def format_limit(name: str, value: float) -> str:
     ('512 MiB', '10 s', '64')
     """
     if name in ("wall", "cpu"):
-        return format_seconds(value)
+        return format_rough_duration(value)
     if name in ("memory", "output", "file", "disk"):
         return format_size(value)
     return f"{value:.0f}"

@@ -1,7 +1,8 @@
-"""``accord problem push``: verify a package and store it as a problem."""
+"""``accord problem init`` and ``push``: start a package, verify it and store it as a problem."""
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Annotated
@@ -11,12 +12,29 @@ from typer import Argument, Option
 from accord.apps.problems.authoring.gradescope import AutograderOptions, apply_options
 from accord.apps.problems.authoring.packages.package import read_package
 from accord.apps.problems.authoring.services import push_package
+from accord.apps.problems.authoring.starter import write_starter_package
 from accord.apps.problems.authoring.trials import Trial
 from accord.cli.connection import connect, print_progress
 from accord.cli.errors import CliError
 from accord.cli.options import Json, Token, Url
 from accord.cli.output import print_json, print_table
 from accord.core.model.units import format_seconds
+
+
+def init(
+    directory: Annotated[Path, Argument(help="A new or empty directory, named as the problem.")],
+) -> None:
+    """Write a small working problem to start from.
+
+    Students see the test cases in sample/, but not those in secret/. The programs in submissions/
+    check the test cases whenever you push the problem.
+
+    Example: accord problem init two-sum
+    """
+    if directory.exists() and (not directory.is_dir() or any(directory.iterdir())):
+        raise CliError(f"{directory} is not an empty directory. Choose another name.")
+    print(*write_starter_package(directory), sep="\n")
+    print(f"\nEdit these files, then run: accord problem push {shlex.quote(str(directory))}")
 
 
 def push(

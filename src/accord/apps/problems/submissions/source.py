@@ -62,7 +62,7 @@ def check_source_size(spec: Spec, version: ProblemVersion) -> None:
     size = sum(content.size for _, content in contents_in(spec.source))
     if version.max_source_bytes is not None and size > version.max_source_bytes:
         raise Invalid(
-            f"This problem allows programs of at most {format_size(version.max_source_bytes)}. Shorten yours.",
+            f"This problem allows at most {format_size(version.max_source_bytes)}. Shorten the program.",
             field="source",
         )
 

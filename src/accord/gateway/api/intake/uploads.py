@@ -92,8 +92,8 @@ def _read_task_part(part: FileStorage) -> bytes:
         text: bytes = part.read(MAX_DOCUMENT_BYTES + 1)
     if len(text) > MAX_DOCUMENT_BYTES:
         raise TooLarge(
-            f"The part task can have at most {format_size(MAX_DOCUMENT_BYTES)}. Send large files as parts of their "
-            "own.",
+            f"The part task can have at most {format_size(MAX_DOCUMENT_BYTES)}. "
+            "Send large files as parts of their own.",
             field="task",
         )
     return text

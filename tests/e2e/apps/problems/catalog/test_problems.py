@@ -324,3 +324,11 @@ def test_a_case_passes_just_under_its_limit_and_runs_again_just_over_it(client):
     task = client.wait(client.submit_to("near-limit", SPINS_FOR_ITS_INPUT, language="c").id, 120)
     assert [(case.verdict, case.runs) for case in task.cases] == [("ok", 1), ("time_limit", 3)]
     assert "the fastest run counts" in client.explain(task.id)
+
+
+def test_the_starter_package_can_be_pushed_and_is_never_overwritten(server, tmp_path):
+    package = str(tmp_path / "starter")
+    assert run_problem_command(server, "init", package).returncode == 0
+    pushed = run_problem_command(server, "push", package)
+    assert "starter version 1: 3 tests, 2 points" in pushed.stdout, pushed.stderr
+    assert "not an empty directory" in run_problem_command(server, "init", package).stderr
