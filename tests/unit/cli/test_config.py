@@ -49,9 +49,10 @@ def test_each_setting_has_its_source(accord, monkeypatch, tmp_path):
     assert accord("config") == accord("config", "show")
 
 
-@pytest.mark.parametrize("name", ["TOKEN", "NODE_JOIN", "OIDC_CLIENT_SECRET", "URL"])
+@pytest.mark.parametrize("name", ["TOKEN", "NODE_JOIN", "JUDICATOR_WEBHOOK_SECRET", "URL"])
 def test_secrets_are_hidden(accord, monkeypatch, name):
     monkeypatch.setenv("ACCORD_URL", URL)
-    monkeypatch.setenv(f"ACCORD_{name}", "http://a:hunter2@b" if name == "URL" else "hunter2")
+    secret = "http://a:hunter2@b" if name == "URL" else "whsec_" + "hunter22" * 4
+    monkeypatch.setenv(f"ACCORD_{name}", secret)
     code, out, err = accord("config", "show", "--all")
     assert (code, "hunter2" in out) == (0, False), err
