@@ -25,7 +25,7 @@ _errors: list[BaseException] = []
 
 
 class CallTimeout(Exception):
-    """A call has exceeded its CPU time. A sample that catches this is still subject to the task's limit."""
+    """A call has exceeded its CPU time."""
 
 
 def _raise_timeout(*_: object) -> NoReturn:
@@ -51,7 +51,10 @@ def accord_call_all(expression: str, request: bytes) -> tuple[list[Any], bool]:
         arguments = marshal.loads(encoded)  # noqa: S302 - from the test
         try:
             start_timer(seconds)
-            results.append(eval(function, vars(_sample))(*arguments))  # noqa: S307 - sandboxed
+            result = eval(function, vars(_sample))(*arguments)  # noqa: S307 - sandboxed
+            if not signal.getitimer(signal.ITIMER_PROF)[0]:  # the sample has caught CallTimeout
+                _raise_timeout()
+            results.append(result)
         except BaseException as error:  # noqa: BLE001 - the test has it raised again
             _errors.append(error)
             return results, True
