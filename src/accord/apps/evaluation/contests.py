@@ -13,18 +13,21 @@ import marshal
 import pickle
 import re
 import zlib
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
+from pathlib import Path
 from typing import Any, Literal, NoReturn
 
 import msgspec
 
 from accord.apps.evaluation.contents import Content, ContentStore
-from accord.apps.evaluation.documents import Document, convert, input_error
+from accord.apps.evaluation.documents import Document, convert, input_error, read_documents
 from accord.apps.evaluation.guest.contest_suite import ABSOLUTE_TOLERANCE, RELATIVE_TOLERANCE
 from accord.core.model.limits import MIB
 
 Harness = Literal["LiveCodeBench", "APPS", "CodeContests"]
 """The harness whose conventions apply. TACO's has those of APPS."""
+APPS_QUESTION_PATTERN = "[0-9]*/question.txt"
+"""The files by which a directory is recognized as a split of APPS."""
 
 _TIMEOUT_SECONDS = {"LiveCodeBench": 6.0, "APPS": 4.0, "CodeContests": 10.0}
 """The time for one test in each harness."""
@@ -146,6 +149,27 @@ def _decompress_tests(text: str, place: str) -> str:
     return convert(value, str, place)
 
 
+def read_apps_split(directory: Path) -> Iterator[tuple[str, Document]]:
+    """Yield (place, record) for each problem in ``test`` or ``train`` of the archive that APPS publishes.
+
+    Raises CliError or OSError.
+    """
+    for question in sorted(directory.glob(APPS_QUESTION_PATTERN)):
+        tests, metadata = (
+            question.with_name(f"{name}.json") for name in ("input_output", "metadata")
+        )
+        record = next(read_documents(metadata))[1] if metadata.exists() else {}
+        name = question.parent.name
+        yield (
+            str(question.parent),
+            {
+                "id": name.lstrip("0") or "0",
+                "difficulty": record.get("difficulty"),
+                "input_output": tests.read_bytes() if tests.exists() else "",
+            },
+        )
+
+
 def read_apps(document: Document, place: str, store: ContentStore) -> ContestProblem:
     """Read a problem of APPS or TACO as their ``testing_util.py`` does. Raises CliError."""
     tests = convert(_decode(document["input_output"] or {}, place), _AppsTests, place)
@@ -211,7 +235,7 @@ def read_difficulty(document: Document) -> str:
 def _decode(value: object, place: str) -> Any:
     """Return a field's value, which the data sets store as a string of JSON."""
     try:
-        return json.loads(value) if isinstance(value, str) else value
+        return json.loads(value) if isinstance(value, str | bytes) else value
     except (ValueError, RecursionError) as error:
         raise input_error(place, f"its tests are not JSON: {error}.") from error
 

@@ -27,6 +27,7 @@ _FORMAT_BY_FIELD = {
     "test_list": "MBPP",
     "libs": "BigCodeBench",
     "complete_prompt": "BigCodeBench",
+    "stop_tokens": "MultiPL-E",  # some copies repeat their tests in a field "test"
     "test": "HumanEval or LeetCodeDataset",
     "public_test_cases": "LiveCodeBench",
     "input_output": "APPS or TACO",
@@ -183,7 +184,9 @@ def match_problems(
 def _identify_problems(path: Path) -> Iterator[tuple[str, str, TaskId, Document]]:
     """Yield (place, format, id, record) for each problem."""
     first_format = None
-    for position, (place, document) in enumerate(read_documents(path)):
+    is_apps_split = any(path.glob(contests.APPS_QUESTION_PATTERN))
+    documents = contests.read_apps_split(path) if is_apps_split else read_documents(path)
+    for position, (place, document) in enumerate(documents):
         format_ = _detect_format(document, place)
         if format_ != (first_format := first_format or format_):
             raise input_error(

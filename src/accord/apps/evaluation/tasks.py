@@ -307,5 +307,6 @@ def _list_candidate_names(problem: MbppProblem) -> set[str]:
     """Return the names that a test would take from a sample, of which all but one may be helpers."""
     if problem.code:
         return _list_entry_points(problem)
-    names = helpers.list_undefined_names(list_sources(problem)[1])
-    return names - vars(builtins).keys() - sys.stdlib_module_names
+    test = list_sources(problem)[1]
+    modules = sys.stdlib_module_names - helpers.list_called_names(helpers.parse(test))
+    return helpers.list_undefined_names(test) - vars(builtins).keys() - modules

@@ -10,7 +10,9 @@ from typing import IO, Any
 import pytest
 
 from accord.apps.evaluation.contents import ContentStore
+from accord.apps.evaluation.contests import StdinProblem
 from accord.apps.evaluation.samples import Sample, match_problems, read_sample_records
+from accord.apps.evaluation.tasks import find_fixed_isolation
 from accord.cli.errors import CliError
 from tests.support.datasets import compress_tests, livecodebench_problem
 
@@ -125,3 +127,36 @@ def test_tacos_problems_are_known_by_their_position(tmp_path):
     problems = [{"name": None, "input_output": tests, "difficulty": d} for d in ("EASY", "HARD")]
     (sample,) = read(write(tmp_path, problems, [{"task_id": 1, "prompt": "?", "output": ["x"]}]))
     assert (sample.problem_name, sample.difficulty, sample.program) == ("1", "HARD", "x")
+
+
+def test_apps_archive_has_a_directory_for_each_problem(tmp_path):
+    files = {
+        "0000/question.txt": "It has no tests, and no samples.",
+        "0010/question.txt": "?",
+        "0010/metadata.json": '{"difficulty": "interview"}',
+        "0010/solutions.json": '["print(2)"]',
+        "0010/input_output.json": '{"inputs": ["1"], "outputs": ["2"]}',
+    }
+    for name, text in files.items():
+        (tmp_path / "p" / name).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / "p" / name).write_text(text)
+    (tmp_path / "s").write_text('{"10": "x"}')
+    (sample,) = read(tmp_path)
+    assert (sample.problem_name, sample.difficulty) == ("10", "interview")
+    assert isinstance(sample.problem, StdinProblem)
+    assert sample.problem.cases == [{"stdin": "1", "expected": "2"}]
+
+
+def test_copy_of_multipl_e_with_a_field_test_is_not_taken_for_humaneval(tmp_path):
+    problem = {**MULTIPL_E, "task_id": "a", "test": "f()", "stop_tokens": []}
+    (sample,) = read(write(tmp_path, [problem], [{"task_id": "a", "completion": "x"}]))
+    assert (sample.language, sample.program) == ("lua", "x\nf()")
+
+
+@pytest.mark.parametrize(
+    ("test", "is_ambiguous"), [("math.isclose(f(), 1)", False), ("select(f(), 1)", True)]
+)
+def test_helper_with_the_name_of_a_module_makes_a_test_ambiguous(tmp_path, test, is_ambiguous):
+    problem = {"task_id": 1, "test_list": [f"assert {test}"]}
+    (sample,) = read(write(tmp_path, [problem], [{"task_id": 1, "solution": ""}]))
+    assert (find_fixed_isolation(sample.problem) is not None) == is_ambiguous
