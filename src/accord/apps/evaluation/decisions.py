@@ -1,4 +1,4 @@
-"""Remembers between evaluations what each problem's own solution has decided about isolation."""
+"""Remembers between evaluations what each problem's own solution has decided."""
 
 from __future__ import annotations
 
@@ -15,6 +15,14 @@ _CACHE_KIND = "isolation"
 _MAX_DECISIONS = 50_000
 
 
+class Decision(msgspec.Struct, frozen=True, omit_defaults=True):
+    """How the samples of a problem are tested."""
+
+    isolation: TestIsolation
+    results: dict[str, list[str]] = {}
+    """For an EvalPlus problem with a slow canonical solution, its encoded results for each test case."""
+
+
 class DecisionCache:
     """The decisions for one ``context``, whose ``repr`` covers the toolchain, its packages and the limits.
 
@@ -23,16 +31,16 @@ class DecisionCache:
 
     def __init__(self, context: object) -> None:
         self._context = context
-        self._decisions: dict[str, TestIsolation] = {}
+        self._decisions: dict[str, Decision] = {}
         if sys.platform != "win32" and (data := user_cache.read(_CACHE_KIND, context)):
             with contextlib.suppress(msgspec.DecodeError):  # the references then run again
-                self._decisions = msgspec.json.decode(data, type=dict[str, TestIsolation])
+                self._decisions = msgspec.json.decode(data, type=dict[str, Decision])
 
-    def get(self, problem: object) -> TestIsolation | None:
+    def get(self, problem: object) -> Decision | None:
         """Return the decision for a problem with exactly these fields, if there is one."""
         return self._decisions.get(_digest(problem))
 
-    def save(self, decisions: list[tuple[object, TestIsolation]]) -> None:
+    def save(self, decisions: list[tuple[object, Decision]]) -> None:
         """Add decisions, each with its problem."""
         self._decisions |= {_digest(problem): decision for problem, decision in decisions}
         if decisions and sys.platform != "win32":

@@ -7,13 +7,14 @@ finds the same batches, and submits only what they lack.
 from __future__ import annotations
 
 import hashlib
+import json
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 import msgspec
 
-from accord.apps.evaluation.datasets import PythonProblem, reference_program
-from accord.apps.evaluation.decisions import DecisionCache
+from accord.apps.evaluation.datasets import EvalPlusProblem, PythonProblem, reference_program
+from accord.apps.evaluation.decisions import Decision, DecisionCache
 from accord.apps.evaluation.outcomes import (
     FOLLOWS_LABEL,
     NOT_SUBMITTED,
@@ -29,6 +30,8 @@ from accord.core.model.result import MAX_REASON_CHARS, TestIsolation
 _TASKS_PER_REQUEST = 500
 _CASES_PER_REQUEST = 2000
 """The server looks up the files of each test case before it responds."""
+_SLOW_REFERENCE_SECONDS = 0.25
+"""From this CPU time on, recording a reference's results costs less than computing them for each sample."""
 _REFERENCE = "reference"
 _ISOLATION_BY_OPTION = {
     True: TestIsolation(isolated=True),
@@ -100,17 +103,23 @@ class Judge:
         obstacles = {
             name: outcome for name, outcome in references.items() if not outcome.has_verdict
         }
-        decisions |= {name: o.isolation for name, o in references.items() if o.has_verdict}
-        for name, isolation in decisions.items():
-            if obstacle := _find_obstacle(isolation, requires_isolation=bool(isolated)):
+        decisions |= {
+            name: self._cache.get(by_problem[name].problem) or Decision(outcome.isolation)
+            for name, outcome in references.items()
+            if outcome.has_verdict
+        }
+        for name, decision in decisions.items():
+            if obstacle := _find_obstacle(decision.isolation, requires_isolation=bool(isolated)):
                 obstacles[name] = obstacle
         if obstacles:
             return Evaluation(batch_id="", outcomes=[], obstacles=obstacles)
-        default = _ISOLATION_BY_OPTION[isolated]
-        jobs = [
-            ProgramToJudge(sample, str(sample.number), decisions.get(sample.problem_name, default))
-            for sample in samples
-        ]
+        default = Decision(_ISOLATION_BY_OPTION[isolated])
+        jobs = []
+        for sample in samples:
+            decision = decisions.get(sample.problem_name, default)
+            jobs.append(
+                ProgramToJudge(sample, str(sample.number), decision.isolation, decision.results)
+            )
         first_batch = len(self.batch_ids)
         outcomes = self._run("samples", jobs, labels)
         broken = {
@@ -118,15 +127,14 @@ class Judge:
         }
         return Evaluation(batch_id=self.batch_ids[first_batch], outcomes=outcomes, broken=broken)
 
-    def _recall_decisions(self, samples: Mapping[str, Sample]) -> dict[str, TestIsolation]:
+    def _recall_decisions(self, samples: Mapping[str, Sample]) -> dict[str, Decision]:
         """Return how tests run for the problems whose reference need not run, given a sample of each."""
-        return {
-            name: isolation
-            for name, sample in samples.items()
-            if (
-                isolation := find_fixed_isolation(sample.problem) or self._cache.get(sample.problem)
-            )
-        }
+        decisions = {}
+        for name, sample in samples.items():
+            fixed = find_fixed_isolation(sample.problem)
+            if decision := Decision(fixed) if fixed else self._cache.get(sample.problem):
+                decisions[name] = decision
+        return decisions
 
     def _run_references(self, samples: Sequence[Sample]) -> dict[str, SampleResult]:
         """Return the references' outcomes, given a sample of each problem. One that fails runs again."""
@@ -151,9 +159,9 @@ class Judge:
         results = self._run("references without isolation", list(retries.values()), {})
         outcomes = first | dict(zip(retries, results, strict=True))
         # A broken reference is reported each time. A timeout may be an accident, which must not last.
-        self._cache.save(
+        self._remember(
             [
-                (jobs[name].sample.problem, outcome.isolation)
+                (jobs[name].sample, outcome)
                 for name, outcome in outcomes.items()
                 if outcome.passed
                 and not first[name].timed_out
@@ -161,6 +169,30 @@ class Judge:
             ]
         )
         return outcomes
+
+    def _remember(self, references: Sequence[tuple[Sample, SampleResult]]) -> None:
+        """Save what references have decided, with the results of the slow ones among EvalPlus's.
+
+        Results that fail in isolation may be valid only in their own process, so they are not recorded.
+        """
+        recorders = {
+            sample.problem_name: self._client.submit(**self._builder.build_recorder(sample.problem))
+            for sample, outcome in references
+            if isinstance(sample.problem, EvalPlusProblem)
+            and outcome.isolation.isolated
+            and outcome.cpu_seconds > _SLOW_REFERENCE_SECONDS
+        }
+        results = {
+            name: json.loads(self._client.file(task.id, "stdout").splitlines()[-1])
+            for name, task in recorders.items()
+            if self._client.wait(task.id).ok
+        }
+        self._cache.save(
+            [
+                (sample.problem, Decision(outcome.isolation, results.get(sample.problem_name, {})))
+                for sample, outcome in references
+            ]
+        )
 
     def _run(
         self, step: str, jobs: Sequence[ProgramToJudge], labels: Mapping[str, str]

@@ -40,6 +40,7 @@ class SampleResult(msgspec.Struct, frozen=True, kw_only=True):
     passed_first_case: bool
     """For EvalPlus, whether it passed the base tests."""
     timed_out: bool
+    cpu_seconds: float = 0.0
     reason: str
     """Why the sample did not pass."""
     is_bad_input: bool = False
@@ -105,6 +106,7 @@ def read_outcome(line: Mapping[str, Any]) -> SampleResult:
         passed=line["verdict"] == "ok",
         passed_first_case=bool(line["score"]),
         timed_out=line["verdict"] == "time_limit" or f" raised {CALL_TIMEOUT_ERROR}" in reason,
+        cpu_seconds=line["cpu_time"] or 0.0,
         reason=reason,
         is_bad_input=line["error_class"] == "bad_input",
         isolation=isolation,

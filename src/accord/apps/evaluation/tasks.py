@@ -8,6 +8,7 @@ import importlib.resources
 import json
 import re
 import sys
+from collections.abc import Mapping
 from typing import Any, NamedTuple
 
 import msgspec
@@ -53,6 +54,11 @@ DEFAULT_TIMEOUT_SECONDS = {
 MBPP has none, and one of its solutions can take 10 s.
 """
 _CHUNKED_TEST = "import caller, chunks, {module}\nchunks.check(caller, {module}.{suite})"
+_RECORD_RESULTS = """\
+import json, evalplus_suite
+results = {case: evalplus_suite.load(f"{case}.json").record_results() for case in ("base", "plus")}
+print("\\n" + json.dumps(results))
+"""
 _CHUNKED_ISOLATION = TestIsolation(isolated=True, used_interface=())
 """How recorded calls are tested. They exchange only data, so no reference solution has to decide that."""
 _RUN_SOLUTION = 'exec(compile(open("solution.py", "rb").read(), "solution.py", "exec"))\n'
@@ -83,6 +89,8 @@ class ProgramToJudge(NamedTuple):
     If isolated tests have no recorded interface, they may use only the methods that the entry point
     names.
     """
+    results: Mapping[str, list[str]] = {}
+    """The recorded results of an EvalPlus problem's canonical solution, if there are any."""
 
 
 def find_fixed_isolation(problem: Problem) -> TestIsolation | None:
@@ -122,7 +130,7 @@ class TaskBuilder:
         self._timeout = timeout
         self._memory = memory
         self._environment = environment
-        self._tests: dict[str, tuple[Fields, Fields]] = {}
+        self._tests: dict[tuple[str, bool], tuple[Fields, Fields]] = {}
 
     def build(self, job: ProgramToJudge) -> Fields:
         """Return the task that judges a program."""
@@ -147,6 +155,20 @@ class TaskBuilder:
             "labels": labels,
             "language": sample.language,
             **fields,
+            **({"environment": self._environment} if self._environment else {}),
+        }
+
+    def build_recorder(self, problem: EvalPlusProblem) -> Fields:
+        """Return ``Client.submit``'s arguments for a task whose last line has a problem's results."""
+        code = {
+            "main.py": _RECORD_RESULTS,
+            "evalplus_suite.py": _read_guest_file("evalplus_suite.py"),
+        }
+        return {
+            "name": f"results of {problem.task_id}",
+            "language": "python",
+            "source": self._source(code | _write_evalplus_inputs(problem, {}))["files"],
+            "limits": self._limits(problem, isolated=True),
             **({"environment": self._environment} if self._environment else {}),
         }
 
@@ -186,10 +208,10 @@ class TaskBuilder:
     def _build_function_tests(
         self, problem: PythonProblem | CallProblem, job: ProgramToJudge
     ) -> Fields:
-        sample, _, isolation = job
-        if sample.problem_name not in self._tests:
-            self._tests[sample.problem_name] = self._build_tests(problem)
-        contents, tester = self._tests[sample.problem_name]
+        sample, _, isolation, results = job
+        if (key := (sample.problem_name, bool(results))) not in self._tests:
+            self._tests[key] = self._build_tests(problem, results)
+        contents, tester = self._tests[key]
         files = {"main.py": sample.program}
         if isinstance(problem, EvalPlusProblem | CallProblem):
             files["caller.py"] = _read_guest_file("caller.py")
@@ -237,15 +259,13 @@ class TaskBuilder:
             memory = memory or _BIGCODEBENCH_MEMORY_BYTES
         return limits | ({"memory": memory} if memory else {})
 
-    def _build_tests(self, problem: PythonProblem | CallProblem) -> tuple[Fields, Fields]:
+    def _build_tests(
+        self, problem: PythonProblem | CallProblem, results: Mapping[str, list[str]]
+    ) -> tuple[Fields, Fields]:
         """Return the tests by the name of their case, and the task's ``interactor``."""
         if isinstance(problem, EvalPlusProblem):
-            fields = msgspec.structs.asdict(problem)
-            inputs = {case: fields.pop(f"{case}_input") for case in ("base", "plus")}
-            files = {
-                f"{case}.json": json.dumps({**fields, "inputs": inputs[case]}) for case in inputs
-            }
-            suites = {case: f"load('{case}.json')" for case in inputs}
+            files = _write_evalplus_inputs(problem, results)
+            suites = {path.removesuffix(".json"): f"load({path!r})" for path in files}
             return self._build_chunked_tests(
                 "evalplus_suite", suites, entry_name(problem), self._source(files)["files"]
             )
@@ -288,6 +308,18 @@ class TaskBuilder:
             "entry_points": [function, "accord_call_all"],
             "source": {"files": code["files"] | data_files},
         }
+
+
+def _write_evalplus_inputs(
+    problem: EvalPlusProblem, results: Mapping[str, list[str]]
+) -> dict[str, str]:
+    """Return the file of each test case, for ``guest/evalplus_suite.py``."""
+    fields = msgspec.structs.asdict(problem)
+    inputs = {case: fields.pop(f"{case}_input") for case in ("base", "plus")}
+    return {
+        f"{case}.json": json.dumps({**fields, "inputs": inputs[case], "results": results.get(case)})
+        for case in inputs
+    }
 
 
 @functools.cache

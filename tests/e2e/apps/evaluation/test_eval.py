@@ -199,6 +199,23 @@ def test_evalplus_scores_base_and_plus_inputs(server, tmp_path):
     assert lines[1]["result"] == "failed: third(1) returned [0], expected [0.3333333333333333]."
 
 
+def test_results_of_a_slow_canonical_solution_are_recorded(server, tmp_path):
+    # The canonical solution's result shows whether it has run in a task that judges a program.
+    problem = {
+        "task_id": "Own/0",
+        "prompt": f"import os, time  # {tmp_path}\ndef f(x):\n",
+        "entry_point": "f",
+        "canonical_solution": "    end = time.process_time() + 0.15\n"
+        "    while time.process_time() < end: ...\n"
+        "    return (x, os.path.exists('chunks.py') or os.path.exists('caller.py'))",
+        "base_input": [[1]],
+        "plus_input": [[2]],
+        "atol": 0,
+    }
+    files = write_files(tmp_path, [problem], [("Own/0", "    return x, False")])
+    assert [evaluate(server, files)[0]["passed"] for _ in range(2)] == [1, 1]
+
+
 def test_evalplus_results_that_cannot_be_sent_are_compared_in_process(server, tmp_path):
     body = "    return types.SimpleNamespace(value=N)"
     problem = {

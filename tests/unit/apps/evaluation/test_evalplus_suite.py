@@ -41,3 +41,17 @@ def test_mbpp_arguments_get_their_tuples_back():
     code = "def f(rows, n): return rows.pop()"
     suite = make_suite("Mbpp/75", inputs=[[[[1], [2]], 3]], prompt="", canonical_solution=code)
     assert [call[:2] for call in suite.calls()] == [([[(1,), (2,)], 3], (2,))]
+
+
+def test_recorded_results_replace_the_canonical_solution():
+    code = "f = lambda n: (n, {n})"
+    results = make_suite(inputs=[[1], [2]], prompt="", canonical_solution=code).record_results()
+    suite = make_suite(inputs=[[1], [2]], results=results)
+    assert [call[:2] for call in suite.calls()] == [([1], (1, {1})), ([2], (2, {2}))]
+
+
+@pytest.mark.parametrize("result", ["'x' * 10**6", "object()", "__import__('array').array('i')"])
+def test_results_that_are_large_or_would_change_are_not_recorded(result):
+    suite = make_suite(inputs=[[]], prompt="", canonical_solution=f"f = lambda: {result}")
+    with pytest.raises(ValueError, match=r"recorded|unmarshallable"):
+        suite.record_results()

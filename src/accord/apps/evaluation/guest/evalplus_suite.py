@@ -21,6 +21,8 @@ _SLOWDOWN_FACTOR = 4.0
 """A call may take ``_MIN_CALL_SECONDS``, or this multiple of the canonical solution's time."""
 _FLOAT_TOLERANCE = 1e-6
 _RELATIVE_TOLERANCE = 1e-7
+_MAX_RECORDED_BYTES = 1 << 18
+"""The most that is recorded for one list of inputs, because the client's cache holds it."""
 _CLOCK_SOURCE = "import time\ndef read_clock(): return time.process_time()"
 """A test that reads its own CPU time is not isolated, but its copy of the canonical solution may."""
 
@@ -84,7 +86,10 @@ _OTHER_READINGS: dict[str, Callable[..., Any]] = {
 
 
 class EvalPlusSuite:
-    """A problem, with the lists of arguments to try in its field ``inputs``."""
+    """A problem, with the lists of arguments to try in its field ``inputs``.
+
+    If its field ``results`` has the output of ``record_results``, the canonical solution does not run.
+    """
 
     def __init__(self, problem: dict[str, Any]) -> None:
         self._problem = problem
@@ -100,6 +105,27 @@ class EvalPlusSuite:
 
     def calls(self) -> Iterator[tuple[list[Any], Any, float]]:
         """Yield (arguments, expected result, CPU seconds allowed)."""
+        if not (recorded := self._problem.get("results")):
+            yield from self._run_canonical_solution()
+            return
+        for index, raw_arguments in enumerate(self._problem["inputs"]):
+            expected, seconds = marshal.loads(bytes.fromhex(recorded[index]))  # noqa: S302 - our own
+            yield self._restore_types(raw_arguments), expected, seconds
+
+    def record_results(self) -> list[str]:
+        """Return each call's expected result and time, encoded. Raises ValueError if they cannot be."""
+        results = []
+        size = 0
+        for _, expected, seconds in self._run_canonical_solution():
+            data = marshal.dumps((expected, seconds))
+            size += len(data)
+            # marshal turns some objects, such as NumPy's, into bytes.
+            if size > _MAX_RECORDED_BYTES or _copy([expected]) != [expected]:
+                raise ValueError("The results cannot be recorded.")
+            results.append(data.hex())
+        return results
+
+    def _run_canonical_solution(self) -> Iterator[tuple[list[Any], Any, float]]:
         function = _run(self._problem["prompt"] + self._problem["canonical_solution"])[self.name]
         read_clock = _run(_CLOCK_SOURCE)["read_clock"]
         for raw_arguments in self._problem["inputs"]:
