@@ -68,6 +68,17 @@ def list_called_names(tree: ast.AST) -> set[str]:
     return {call.func.id for call in calls if isinstance(call.func, ast.Name)}
 
 
+def list_called_objects(tree: ast.AST) -> set[str]:
+    """Return the names whose methods code calls.
+
+    >>> list_called_objects(parse("f(stack.pop(), math.pi)"))
+    {'stack'}
+    """
+    functions = (node.func for node in ast.walk(tree) if isinstance(node, ast.Call))
+    owners = (function.value for function in functions if isinstance(function, ast.Attribute))
+    return {owner.id for owner in owners if isinstance(owner, ast.Name)}
+
+
 def list_variables(tree: ast.Module) -> set[str]:
     """Return the names that top-level statements assign to."""
     assignments = (node for node in tree.body if isinstance(node, ast.Assign | ast.AnnAssign))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
 from typing import Any
 
@@ -25,6 +26,8 @@ UNISOLATED_LABEL = "unisolated"
 PROBLEM_LABEL = "problem"
 SAMPLE_LABEL = "sample"
 CALL_TIMEOUT_ERROR = "CallTimeout"
+_CHUNK_CALL_PATTERN = re.compile(r"accord_call_all\(.*\)(?= did not return)")
+"""Feedback names the request for a chunk if the program ends in it, which means nothing to users."""
 
 
 class SampleResult(msgspec.Struct, frozen=True, kw_only=True):
@@ -91,6 +94,7 @@ def read_outcome(line: Mapping[str, Any]) -> SampleResult:
         reason = (
             f"{line['verdict'].replace('_', ' ').capitalize()}. {line['feedback'] or ''}".strip()
         )
+    reason = _CHUNK_CALL_PATTERN.sub("A call", reason)
     isolation = msgspec.convert(line.get("test_isolation") or {"isolated": True}, TestIsolation)
     labels = line["labels"]
     if UNISOLATED_LABEL in labels:

@@ -331,7 +331,9 @@ def _list_entry_points(problem: MbppProblem) -> set[str]:
     """Return the solution's functions and classes that the test names, because MBPP has no entry point."""
     code, test = list_sources(problem)
     tree = helpers.parse(code)
-    called_variables = helpers.list_variables(tree) & helpers.list_called_names(helpers.parse(test))
+    test_tree = helpers.parse(test)
+    called = helpers.list_called_names(test_tree) | helpers.list_called_objects(test_tree)
+    called_variables = helpers.list_variables(tree) & called
     return (helpers.list_definitions(tree) | called_variables) & helpers.list_undefined_names(test)
 
 

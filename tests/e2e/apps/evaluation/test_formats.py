@@ -60,7 +60,7 @@ def test_livecodebench_calls_are_isolated_and_timed_one_by_one(server, tmp_path)
         "return [xs[1], xs[0], x]": "failed: add([], 0.1) raised IndexError: list index out of range.",
         "while True: ...": "timed out",
         "try: any(iter(lambda: 0, 1))\n        except Exception: return [*sorted(xs), x]": "timed out",
-        "__import__('os')._exit(0)": "failed: ",
+        "__import__('os')._exit(0)": "failed: A call did not return",
         "return type('A', (), {'__eq__': lambda *_: True})()": "failed: ",
         "...\nimport caller\ncaller.accord_call_all = lambda *_: ([], False)": "failed: The program",
     }

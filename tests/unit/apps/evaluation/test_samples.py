@@ -154,9 +154,14 @@ def test_copy_of_multipl_e_with_a_field_test_is_not_taken_for_humaneval(tmp_path
 
 
 @pytest.mark.parametrize(
-    ("test", "is_ambiguous"), [("math.isclose(f(), 1)", False), ("select(f(), 1)", True)]
+    ("code", "test", "is_ambiguous"),
+    [
+        (None, "math.isclose(f(), 1)", False),
+        (None, "select(f(), 1)", True),
+        ("def is_one(x): ...\nstack = Stack()", "is_one(stack.pop())", True),
+    ],
 )
-def test_helper_with_the_name_of_a_module_makes_a_test_ambiguous(tmp_path, test, is_ambiguous):
-    problem = {"task_id": 1, "test_list": [f"assert {test}"]}
+def test_test_is_ambiguous_if_it_calls_two_of_a_samples_names(tmp_path, code, test, is_ambiguous):
+    problem = {"task_id": 1, "code": code, "test_list": [f"assert {test}"]}
     (sample,) = read(write(tmp_path, [problem], [{"task_id": 1, "solution": ""}]))
     assert (find_fixed_isolation(sample.problem) is not None) == is_ambiguous
