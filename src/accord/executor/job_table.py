@@ -128,9 +128,17 @@ class JobTable:
         """Set how many bytes of the machine's memory are unavailable to jobs."""
         with self.lock:
             has_shrunk = size < self.queue.withheld_memory
+            had_workspaces = self.has_workspaces
             self.queue.withheld_memory = size
             if has_shrunk and self.queue.waiting:
                 self.idle_slots.wake(len(self.queue.waiting))
+            if self.has_workspaces is not had_workspaces:
+                self.schedule_report(0.0)
+
+    @property
+    def has_workspaces(self) -> bool:
+        """True while memory is withheld, which only running workspaces do."""
+        return self.queue.withheld_memory > 0
 
     @property
     def count(self) -> int:

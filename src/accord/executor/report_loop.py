@@ -128,6 +128,8 @@ class Reporter:
     def _is_outdated(self, report: Report) -> bool:
         if self._jobs.draining is not report.draining:
             return True
+        if self._jobs.has_workspaces is not report.has_workspaces:
+            return True
         if not report.vacant and self._jobs.demand.needs_work():
             return True
         return self._jobs.demand.vacant_slots() > report.vacant
@@ -174,6 +176,7 @@ class Reporter:
                 wait=self._choose_wait(content) if may_wait and self.is_registered else 0.0,
                 draining=self._jobs.draining,
                 disk_full=self.is_disk_full,
+                has_workspaces=self._jobs.has_workspaces,
                 load=self._read_load(),
             )
             self._jobs.requested_count = self._latest.vacant

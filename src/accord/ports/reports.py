@@ -100,6 +100,8 @@ class Report(msgspec.Struct, frozen=True, kw_only=True):
     """
     disk_full: bool = False
     """True if the executor's disk is too full to start tasks."""
+    has_workspaces: bool = False
+    """True if workspaces run on the executor. An exam would end them."""
     is_forwarded: bool = False
     """Set by a follower, so that the leader does not take its connection for the executor's."""
 

@@ -417,6 +417,8 @@ struct Report {
   15: optional bool disk_full
   /** Set by a judicator that forwards the report. */
   16: optional bool is_forwarded
+  /** Workspaces run on the executor, so exams should go to another. */
+  17: optional bool has_workspaces
   /** The bytes of the executor's `disk` that its replicas have reserved. */
   50: optional i64 reserved_disk
 }

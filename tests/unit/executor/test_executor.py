@@ -543,6 +543,20 @@ def test_spooled_results_are_delivered_once_after_a_restart(cluster):
     assert second.runs == []
 
 
+def test_the_judicator_learns_at_once_whether_there_are_workspaces(cluster):
+    executor, _ = cluster.executor({}, poll=60)
+
+    def is_open_report_sent(*, has_workspaces: bool) -> bool:
+        report = executor._reporter._latest
+        return bool(report and report.wait and report.has_workspaces is has_workspaces)
+
+    poll_until(lambda: is_open_report_sent(has_workspaces=False))
+    executor._jobs.withhold_memory(1)
+    poll_until(lambda: is_open_report_sent(has_workspaces=True))
+    executor._jobs.withhold_memory(0)
+    poll_until(lambda: is_open_report_sent(has_workspaces=False))
+
+
 def test_a_draining_executor_takes_no_work(cluster):
     link = cluster.line()
     executor, provider = cluster.executor({"/bin/echo": HELLO}, link=link, poll=0.1)

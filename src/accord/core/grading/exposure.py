@@ -60,6 +60,11 @@ def exposure_of(task: Task, *, confidential: bool) -> Exposure:
     )
 
 
+def runs_alone(task: Task) -> bool:
+    """Return whether the task has test cases beside which no other user's program may run."""
+    return has_confidential_cases(task) and exposure_of(task, confidential=True).is_exam
+
+
 def are_conflicting(first: Exposure, second: Exposure) -> bool:
     """Return whether two programs must not run at the same time."""
     return first.secret != second.secret and (

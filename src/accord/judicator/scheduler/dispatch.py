@@ -9,7 +9,7 @@ from __future__ import annotations
 import heapq
 import itertools
 import math
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 
 from msgspec.structs import replace
@@ -114,6 +114,7 @@ class Dispatcher:
         self.shares = self._own_claimer.evaluator.shares
         self._waiting: dict[ExecutorName, Session] = {}
         """The sessions whose open report has capacity, longest waiting first."""
+        self._waiting_without_workspaces: dict[ExecutorName, Session] = {}
         self._unserved: dict[ExecutorName, Session] = {}
         """The waiting sessions that have not been offered the queues yet."""
         self._touched: dict[ExecutorName, Session] = {}
@@ -168,6 +169,8 @@ class Dispatcher:
         self._touched[session.name] = session
         if open_report.capacity.slots > 0:
             self._waiting[session.name] = self._unserved[session.name] = session
+            if not report.has_workspaces:
+                self._waiting_without_workspaces[session.name] = session
 
     def _open_session(self, executor: Executor, now: float) -> Session:
         """Store the record of an executor that has reported, and return its session."""
@@ -205,6 +208,7 @@ class Dispatcher:
 
     def _stop_waiting(self, session: Session) -> None:
         self._waiting.pop(session.name, None)
+        self._waiting_without_workspaces.pop(session.name, None)
         self._unserved.pop(session.name, None)
 
     def _complete_runs(
@@ -459,17 +463,25 @@ class Dispatcher:
                     yield from self._tasks.load_queue(key, 1)
         queues.drop_empty()
         if queues.oldest and not self.conditions.is_disk_full:
-            if len(self._waiting) > 1:  # idle slots come before another executor's prefetching
-                yield from self._offer(now, idle_slots_only=True)
-            yield from self._offer(now, idle_slots_only=False)
+            preferred = self._waiting_without_workspaces
+            # Idle slots come before another executor's prefetching.
+            for idle_slots_only in (True, False) if len(self._waiting) > 1 else (False,):
+                # An exam ends the workspaces of its executor. Only the order of the offers avoids
+                # that, so priorities and fair shares hold, and no slot stays idle.
+                if queues.with_exams and len(preferred) < len(self._waiting):
+                    yield from self._offer(preferred, now, idle_slots_only=idle_slots_only)
+                yield from self._offer(self._waiting, now, idle_slots_only=idle_slots_only)
         if not self._tasks.is_turn_full:
             queues.woken.clear()
             self._unserved.clear()
 
-    def _offer(self, now: float, *, idle_slots_only: bool) -> Loading[None]:
+    def _offer(
+        self, sessions: Mapping[ExecutorName, Session], now: float, *, idle_slots_only: bool
+    ) -> Loading[None]:
         queues = self._tasks.queues
-        woken = itertools.takewhile(lambda _: queues.woken, self._waiting.values())
-        for session in itertools.chain(woken, self._unserved.values()):
+        woken = itertools.takewhile(lambda _: queues.woken, sessions.values())
+        unserved = (session for name, session in self._unserved.items() if name in sessions)
+        for session in itertools.chain(woken, unserved):
             if self._tasks.is_turn_full or not queues.oldest:
                 return
             report = session.report

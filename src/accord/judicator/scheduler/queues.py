@@ -43,6 +43,8 @@ class QueueHeads:
         """Changes whenever a queue appears or disappears."""
         self.woken: set[str] = set()
         """The queues with tasks that the waiting executors have not been offered."""
+        self.with_exams: set[str] = set()
+        """The queues that an exam's task has joined since they were last empty."""
         self.needs_discovery = False
         """True if there is room again for queues that wait in the store."""
         self._users_over_limit: set[UserName] = set()
@@ -83,11 +85,13 @@ class QueueHeads:
                     limit=MAX_QUEUES_PER_USER,
                 )
 
-    def add(self, key: str, task_id: TaskId) -> None:
+    def add(self, key: str, task_id: TaskId, *, is_exam: bool = False) -> None:
         """Record that a task has joined a queue."""
         head = self._heads.get(key) or self._create(key, task_id, is_new=True)
         if head is None:
             return
+        if is_exam:
+            self.with_exams.add(key)
         if len(head.ids) < _MAX_WAKING_LENGTH:
             self.woken.add(key)
         if head.is_complete or (head.ids and task_id < head.ids[-1]):
@@ -152,6 +156,7 @@ class QueueHeads:
             if not self.count(key):
                 del self._heads[key], self.oldest[key]
                 self.woken.discard(key)
+                self.with_exams.discard(key)
                 self.version += 1
                 user = Queue.parse(key).user
                 self._count_by_user[user] -= 1

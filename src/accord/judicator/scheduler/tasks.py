@@ -7,6 +7,7 @@ from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 
 from msgspec.structs import replace
 
+from accord.core.grading.exposure import runs_alone
 from accord.core.lifecycle.events import Assimilated, Event, Reported
 from accord.core.lifecycle.state_machine import decide
 from accord.core.lifecycle.status import ready_queue_of
@@ -220,7 +221,7 @@ class TaskTable:
         if old and old.queue:
             self.queues.remove(old.queue, task_id)
         if new and new.queue:
-            self.queues.add(new.queue, task_id)
+            self.queues.add(new.queue, task_id, is_exam=runs_alone(new.task))
         self._on_change(old.task if old else None, new.task if new else None, now)
 
     def _decide(self, task: Task, events: Sequence[Event], now: float, refusals: list[str]) -> Task:
