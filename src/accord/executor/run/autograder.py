@@ -147,7 +147,9 @@ def _write_inputs(run: Run, container: Container, metadata: Content) -> None:
             directories=[_SUBMISSION_DIR, _RESULTS_DIR],
             removed=[_RESULTS_PATH, _LOG_PATH],
         )
-        _write_file(run, container, _ROOT_DIR, "submission_metadata.json", metadata)
+        _write_file(
+            run, container, _ROOT_DIR, "submission_metadata.json", metadata, keeps_mode=True
+        )
         if source.zip is not None:
             limits = (max_bytes, settings.max_archive_entries, MAX_ARCHIVE_DEPTH)
             with _open_content(run, source.zip) as fd:
@@ -165,11 +167,19 @@ def _open_content(run: Run, content: Content) -> contextlib.AbstractContextManag
 
 
 def _write_file(
-    run: Run, container: Container, directory: str, path: str, content: Content
+    run: Run,
+    container: Container,
+    directory: str,
+    path: str,
+    content: Content,
+    *,
+    keeps_mode: bool = False,
 ) -> None:
     with _open_content(run, content) as fd:
         mode = 0o755 if looks_executable(os.pread(fd, 4, 0)) else 0o644
-        container.request("write", [fd], directory=directory, path=path, mode=mode)
+        container.request(
+            "write", [fd], directory=directory, path=path, mode=mode, keeps_mode=keeps_mode
+        )
 
 
 def _execute(run: Run, container: Container) -> tuple[CommandResult, dict[str, bytes]]:

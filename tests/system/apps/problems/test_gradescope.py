@@ -218,6 +218,17 @@ def test_another_user_cannot_read_the_autograder_s_logs(teacher: Client) -> None
     assert "Bad file descriptor" in log
 
 
+def test_only_an_autograder_that_mentions_the_metadata_opens_it_to_other_users(
+    school: School, teacher: Client, tmp_path: Path
+) -> None:
+    files = {**PACKAGE, "rate_limit.sh": "cat /autograder/submission_metadata.json"}
+    school.run("problem", "push", write_package(tmp_path / "limited", files))
+    for problem, is_open in (("homework", False), ("limited", True)):
+        task = submit(teacher, problem, "su student -c 'cat submission_metadata.json'")
+        log = teacher.autograder_report(task.id)["stdout"]
+        assert ("previous_submissions" in log, "Permission denied" in log) == (is_open, not is_open)
+
+
 def test_cancelling_a_submission_kills_its_container(teacher: Client) -> None:
     def find_sleepers() -> list[psutil.Process]:
         processes = psutil.process_iter(["cmdline"])

@@ -21,6 +21,8 @@ _DEFAULT_BASE_ENVIRONMENT = "autograder-base"
 _MAX_QUOTED_CHARS = 1500
 # These are the steps that Gradescope documents for its own builds. Accord keeps only a few
 # kilobytes of a build's output, so the script prints the end of the log, where an error would be.
+# The metadata quotes earlier hidden tests, and takes the mode of the empty file. It stays open to an
+# autograder that mentions it, because real ones read it as another user than root.
 _BUILD_SCRIPT = r"""set -e
 export DEBIAN_FRONTEND=noninteractive
 cd /autograder
@@ -35,6 +37,7 @@ status=0
 (umask 077; : >setup.log)
 cd /
 { $apt update && bash /autograder/source/setup.sh; } </dev/null >/autograder/setup.log 2>&1 || status=$?
+grep -rqs submission_metadata /autograder || (umask 077; : >/autograder/submission_metadata.json)
 tail -n 25 /autograder/setup.log | tail -c 3000
 $apt clean
 rm -rf /var/lib/apt/lists/* /tmp/* /var/tmp/*

@@ -131,8 +131,16 @@ class Agent:
         with open(fds.pop(), "rb") as file:
             apply_layer(file)
 
-    def _handle_write(self, fds: list[int], directory: str, path: str, mode: int) -> None:
-        """Copy a descriptor's content to a path below a directory, before any process runs."""
+    def _handle_write(
+        self, fds: list[int], directory: str, path: str, mode: int, keeps_mode: bool
+    ) -> None:
+        """Copy a descriptor's content to a path below a directory, before any process runs.
+
+        With ``keeps_mode``, the file gets no permission that a file which it replaces has lacked.
+        """
+        if keeps_mode:
+            with contextlib.suppress(FileNotFoundError):
+                mode &= os.lstat(f"{directory}/{path}").st_mode
         with _open_directory(directory) as parent, open(fds.pop(), "rb") as source:
             fd = parent.create_file(split_path(path.encode()), mode)
             with open(fd, "wb") as target:
