@@ -1,18 +1,16 @@
-"""An HTTP proxy through which sandboxed programs reach the hosts that they are allowed to.
+"""A transparent proxy through which sandboxed programs reach the hosts that they are allowed to.
 
-The sandbox has no network except its loopback interface. It creates a listening socket there, and
-passes the descriptor to the executor. The proxy runs in the executor: it accepts the program's
-connections on that socket, and opens its own connections to the remote hosts. This needs no root,
-tap device or firewall. A container gets the same rules without a proxy, from ``container.router``.
+All TCP connections of a sandbox arrive at one listening socket, whatever their address. The proxy runs in
+the executor: it accepts them, and opens its own connections to the remote hosts. ``sandbox.router`` adds the
+resolver through which a connection gets a host name.
 
 A connection must be allowed by two sets of rules: ``host_rules``, which is the administrator's
 setting ``sandbox.allowed_hosts``, and ``own_rules``, which further restricts one sandbox.
 
-A program sends either a plain HTTP request, or ``CONNECT`` to open a tunnel. Many sites can share one IP
-address, so a program could connect to an allowed name and then ask that server for a forbidden site. Unless
-the address itself is allowed, a tunnel must therefore carry either TLS whose server name (SNI) is the
-allowed name, or a single HTTP request. The proxy always overwrites the ``Host`` header of the HTTP requests
-that it parses.
+Many sites can share one IP address, so a program could connect to an allowed name and then ask that
+server for a forbidden site. Unless the address itself is allowed, a connection must therefore carry either
+TLS whose server name (SNI) is the allowed name, or a single HTTP request. The proxy always overwrites the
+``Host`` header of the HTTP requests that it parses.
 """
 
 from __future__ import annotations
@@ -22,28 +20,19 @@ import errno
 import select
 import socket
 import ssl
+import struct
 import threading
 from collections.abc import Callable, Iterator
-from urllib.parse import urlsplit
 
 import h11
 import msgspec
 
 from accord.core.model.errors import Unavailable
 from accord.core.model.network import HostRules, NetworkRules, is_network
+from accord.sandbox.cpu_throttle import CpuThrottle
 from accord.system import logs
 from accord.system.clock import SystemClock
 
-PROXY_PORT = 3128
-PROXY_VARIABLES = {
-    spelling: value
-    for name, value in {
-        "http_proxy": f"http://127.0.0.1:{PROXY_PORT}",
-        "https_proxy": f"http://127.0.0.1:{PROXY_PORT}",
-        "no_proxy": "localhost,127.0.0.1,::1",
-    }.items()
-    for spelling in (name, name.upper())
-}
 _MAX_CONNECTIONS = 64
 """The most concurrent connections of one sandbox. Further connections wait."""
 _SHORTAGE_ERRNOS = (errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM)
@@ -55,22 +44,15 @@ _MAX_HTTP_HEAD_BYTES = 8 << 10
 _MAX_CLIENT_HELLO_BYTES = 32 << 10
 _TLS_HANDSHAKE_BYTE = b"\x16"
 _TLS_UNRECOGNIZED_NAME_ALERT = b"\x15\x03\x03\x00\x02\x02\x70"
-_NO_RULES = NetworkRules()
+_RESET_ON_CLOSE = struct.pack("ii", 1, 0)
+"""A ``struct linger`` with no time to linger."""
 _REPLACED_HEADERS = (b"host", b"connection", b"proxy-connection", b"proxy-authorization")
 
 _log = logs.get_logger("sandbox.egress")
 
 
 class Refused(Exception):
-    """A connection is not made. The proxy sends the message to the program, with status 403."""
-
-
-class Denied(Refused):
-    """A connection is closed without an HTTP response.
-
-    Users turn the network off with their own rules, and a program that checks this would take any
-    response, even a 403, for a working network.
-    """
+    """A connection is not made, or a name is not resolved. The message is for the sandbox's owner."""
 
 
 class Destination(msgspec.Struct, frozen=True):
@@ -84,24 +66,28 @@ class Destination(msgspec.Struct, frozen=True):
 class EgressProxy:
     """The proxy of one sandbox. It serves in background threads until ``close`` is called.
 
-    It takes ownership of ``listener_fd``, the listening socket that was created inside the sandbox.
+    Args:
+        listener_fd: The listening socket. The proxy takes ownership of it.
+        throttle: Bounds the CPU time of the proxy's threads.
+        on_refusal: Receives a sentence for the sandbox's owner, from any thread.
+        reserve_connection: Returns a context manager that is entered for the duration of each
+            connection. If it raises Unavailable, the connection is refused.
     """
 
     def __init__(
         self,
         listener_fd: int,
         host_rules: HostRules,
-        own_rules: NetworkRules = _NO_RULES,
+        own_rules: NetworkRules,
+        throttle: CpuThrottle,
+        on_refusal: Callable[[str], None],
         reserve_connection: Callable[
             [], contextlib.AbstractContextManager[None]
         ] = contextlib.nullcontext,
     ) -> None:
+        self._throttle = throttle
+        self._on_refusal = on_refusal
         self._reserve_connection = reserve_connection
-        """Returns a context manager that is entered for the duration of each connection.
-
-        The caller can limit connections with it: if it raises Unavailable, the program gets a 403
-        response.
-        """
         self._listener = socket.socket(fileno=listener_fd)
         self._host_rules = host_rules
         self.own_rules = own_rules
@@ -146,6 +132,10 @@ class EgressProxy:
                 threading.Thread(
                     target=self._serve, args=(client,), name="egress", daemon=True
                 ).start()
+                self._pause()
+
+    def _pause(self) -> None:
+        self._throttle.pause(self._closed)
 
     def _next_client(self) -> socket.socket:
         """Accept the next connection.
@@ -167,58 +157,30 @@ class EgressProxy:
                 client.settimeout(_SETUP_TIMEOUT_SECONDS)
                 try:
                     with self._reserve_connection():
-                        self._serve_request(client)
+                        self._forward(client)
                 except (Refused, Unavailable) as error:
-                    self._refuse(client, error)
+                    self._on_refusal(str(error))
+                    # The program would take any response for the host's own, so it gets a reset.
+                    client.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _RESET_ON_CLOSE)
         finally:
+            self._pause()
             self._free_connections.release()
 
-    def _refuse(self, client: socket.socket, error: Refused | Unavailable) -> None:
-        if not isinstance(error, Denied):
-            body = f"{error}\n".encode()
-            head = b"HTTP/1.1 403 Forbidden\r\nConnection: close\r\nContent-Length: %d\r\n\r\n"
-            client.sendall(head % len(body) + body)
+    def _find_host(self, address: str) -> str:
+        """Return the host that a program means by connecting to this address."""
+        return address
 
-    def _serve_request(self, client: socket.socket) -> None:
-        request, parser = _read_request(client, b"")
-        is_tunnel = request.method == b"CONNECT"
-        target = request.target.decode("latin-1")
-        try:
-            url = urlsplit(f"//{target}" if is_tunnel else target)
-            port = url.port or 80
-        except ValueError as error:
-            raise Refused("The request names no valid host.") from error
-        if not is_tunnel and url.scheme != "http":  # the request would be sent without encryption
-            raise Refused("The proxy forwards only http:// URLs. For HTTPS, use CONNECT.")
-        upstream, destination = self._connect(url.hostname or "", port)
-        with upstream:
-            if is_tunnel:
-                client.sendall(b"HTTP/1.1 200 OK\r\n\r\n")
-                self._forward_tunnel(client, upstream, parser.trailing_data[0], destination)
-                return
-            path = (url.path or "/") + (f"?{url.query}" if url.query else "")
-            with self._track(client, upstream, destination):
-                _forward_request(client, upstream, parser, _rewrite(request, path, destination))
-
-    def _forward_tunnel(
-        self,
-        client: socket.socket,
-        upstream: socket.socket,
-        received: bytes,
-        destination: Destination,
-    ) -> None:
-        """Forward a connection, of which the program has already sent the bytes ``received``."""
-        by_address = msgspec.structs.replace(destination, host=destination.address)
-        if not self._allows(by_address):
-            with self._track(client, upstream, destination):
-                _forward_named_tunnel(client, upstream, received, destination)
-            return
-        # A tunnel to an allowed IP address is not inspected, so it can reach any site at that
+    def _forward(self, client: socket.socket) -> None:
+        address, port = client.getsockname()
+        upstream, destination = self._connect(self._find_host(address), port)
+        # A connection to an allowed IP address is not inspected, so it can reach any site at that
         # address. It is recorded under the address, so that it is closed if the rules later allow
         # only the name.
-        with self._track(client, upstream, by_address):
-            upstream.sendall(received)
-            _relay(client, upstream)
+        by_address = msgspec.structs.replace(destination, host=destination.address)
+        is_inspected = not self._allows(by_address)
+        with upstream, self._track(client, upstream, destination if is_inspected else by_address):
+            filter_sent = _forward_head(client, upstream, destination) if is_inspected else bytes
+            _relay(client, upstream, filter_sent, self._pause)
 
     @contextlib.contextmanager
     def _track(
@@ -261,7 +223,7 @@ class EgressProxy:
         # A name from a wildcard can carry data to a DNS server, wherever its address turns out to be.
         is_fixed = is_network(host) or self._host_rules.lists_name(host)
         if not self.own_rules.allows_name(host, is_fixed=is_fixed):
-            raise Denied(f"The sandbox's own rules deny {host[:200]}.")
+            raise Refused(f"The sandbox's own rules deny {host[:200]}.")
         if not self._host_rules.allows_name(host, port):
             subject = host[:200] if port is None else f"{host[:200]}:{port}"
             raise Refused(
@@ -278,7 +240,7 @@ class EgressProxy:
         addresses = (str(entry[4][0]) for entry in found)
         if allowed := [address for address in addresses if self.own_rules.allows(host, address)]:
             return allowed
-        raise Denied(f"The sandbox's own rules deny {host[:200]}.")
+        raise Refused(f"The sandbox's own rules deny {host[:200]}.")
 
 
 def shut_down(connection: socket.socket) -> None:
@@ -286,27 +248,25 @@ def shut_down(connection: socket.socket) -> None:
         connection.shutdown(socket.SHUT_RDWR)
 
 
-def _forward_named_tunnel(
-    client: socket.socket, upstream: socket.socket, received: bytes, destination: Destination
-) -> None:
-    """Forward a tunnel, and ensure that it asks the server only for ``destination.host``.
+def _forward_head(
+    client: socket.socket, upstream: socket.socket, destination: Destination
+) -> Callable[[bytes], bytes]:
+    """Forward the start of a connection, which must ask the server only for ``destination.host``.
 
-    ``received`` holds the bytes that the program has already sent through the tunnel.
+    Return the filter for the program's further bytes.
     """
-    received = received or client.recv(4096)
-    if not received.startswith(_TLS_HANDSHAKE_BYTE):  # Node.js tunnels plain HTTP too
+    received = client.recv(4096)
+    if not received.startswith(_TLS_HANDSHAKE_BYTE):
         request, parser = _read_request(client, received)
-        rewritten = _rewrite(request, request.target.decode("latin-1"), destination)
-        _forward_request(client, upstream, parser, rewritten)
-        return
+        return _forward_request(upstream, parser, _rewrite(request, destination))
     server_name, received = _read_server_name(client, received)
     if server_name != destination.host:
         client.sendall(_TLS_UNRECOGNIZED_NAME_ALERT)
-        raise Denied(
+        raise Refused(
             f"A TLS connection to {destination.host[:200]} has asked for another server name."
         )
     upstream.sendall(received)
-    _relay(client, upstream)
+    return bytes
 
 
 def _read_server_name(client: socket.socket, received: bytes) -> tuple[str, bytes]:
@@ -346,27 +306,27 @@ def _read_request(client: socket.socket, received: bytes) -> tuple[h11.Request, 
     return event, parser
 
 
-def _rewrite(request: h11.Request, path: str, destination: Destination) -> h11.Request:
+def _rewrite(request: h11.Request, destination: Destination) -> h11.Request:
     """Return the request to forward, with its ``Host`` set to the destination.
 
     Raises Refused if it has no absolute path, or has both Content-Length and Transfer-Encoding.
     The server might then read part of the body as a second request (request smuggling).
     """
     names = {name for name, _ in request.headers}
-    if not path.startswith("/") or {b"content-length", b"transfer-encoding"} <= names:
+    if not request.target.startswith(b"/") or {b"content-length", b"transfer-encoding"} <= names:
         raise Refused("The request needs a path, and only one header for the length of its body.")
     authority = f"[{destination.host}]" if ":" in destination.host else destination.host
     if destination.port != 80:
         authority += f":{destination.port}"
     headers = [(b"Host", authority.encode()), (b"Connection", b"close")]
     headers += [pair for pair in request.headers if pair[0] not in _REPLACED_HEADERS]
-    return h11.Request(method=request.method, target=path, headers=headers)
+    return h11.Request(method=request.method, target=request.target, headers=headers)
 
 
 def _forward_request(
-    client: socket.socket, upstream: socket.socket, parser: h11.Connection, request: h11.Request
-) -> None:
-    """Forward one request and its response. Whatever the program sends after that request is dropped."""
+    upstream: socket.socket, parser: h11.Connection, request: h11.Request
+) -> Callable[[bytes], bytes]:
+    """Forward a request's head. Return a filter that passes its body, and drops whatever follows."""
     writer = h11.Connection(h11.CLIENT)
 
     def encode_body(data: bytes) -> bytes:
@@ -381,15 +341,18 @@ def _forward_request(
         return b"".join(parts)
 
     upstream.sendall(writer.send(request) + encode_body(b""))
-    _relay(client, upstream, encode_body)
+    return encode_body
 
 
 def _relay(
-    client: socket.socket, upstream: socket.socket, filter_sent: Callable[[bytes], bytes] = bytes
+    client: socket.socket,
+    upstream: socket.socket,
+    filter_sent: Callable[[bytes], bytes],
+    pause: Callable[[], None],
 ) -> None:
     """Copy data in both directions until the remote host closes the connection or it times out.
 
-    The program's bytes pass through ``filter_sent``.
+    The program's bytes pass through ``filter_sent``. ``pause`` is called between chunks.
     """
     peers = {client.fileno(): (client, upstream), upstream.fileno(): (upstream, client)}
     poll = select.poll()
@@ -405,3 +368,4 @@ def _relay(
                 poll.unregister(fd)
                 del peers[fd]
                 target.shutdown(socket.SHUT_WR)
+        pause()

@@ -450,21 +450,25 @@ class LinuxSandboxProvider:
         return self._accounting.counts_all_memory
 
     def _start_sandbox(self, key: PoolKey) -> RunningSandbox:
-        start = self._backends.launcher.start
+        launcher = self._backends.launcher
+        start: Callable[..., StartedSandbox] = launcher.start
+        has_router = (
+            key.network and bool(self._settings.allowed_hosts) and not self._settings.network
+        )
         if key.image is not None:
             if self.namespace_launcher is None:
                 raise SandboxError(_IMAGES_NEED_BWRAP)
             start = partial(self.namespace_launcher.start, image=key.image)
+        if has_router:
+            start = partial(start, has_router=True)
         if key.disk > MAX_IN_MEMORY_DISK_BYTES and self._scratch:
             start = partial(self._start_on_disk, self._scratch, start)
-        uses_proxy = (
-            key.network and bool(self._settings.allowed_hosts) and not self._settings.network
-        )
+        uid = self._choose_uid(key)
         started = start(
-            self._choose_uid(key),
+            uid,
             key.disk,
             key.mounts,
-            network=key.network and not uses_proxy,
+            network=key.network and not has_router,
             preload_module=key.preload_module,
             confidential=key.confidential,
         )
@@ -472,8 +476,9 @@ class LinuxSandboxProvider:
         running = RunningSandbox(
             started, name, self._accounting, self._copy_ups, confidential=key.confidential
         )
-        if uses_proxy:
-            running.start_proxy(self._settings.allowed_hosts)
+        if has_router:
+            assert isinstance(launcher, BwrapLauncher)  # noqa: S101 - the self-test rejects the others
+            running.start_router(launcher, uid, self._settings.allowed_hosts, self._clock)
         return running
 
     def _start_on_disk(
@@ -688,9 +693,19 @@ class LinuxSandbox:
     def run(
         self, command: Command, stdout: OutputSink, stderr: OutputSink, stop: threading.Event
     ) -> CommandResult:
-        if self._running.proxy_variables:
-            env = {**self._running.proxy_variables, **command.env}
-            command = msgspec.structs.replace(command, env=env)
+        refusals = self._running.refusals
+        if refusals is None:
+            return self._run(command, stdout, stderr, stop)
+        refusals.clear()
+        # A refusal precedes the error message that it causes, which thus stays the last line.
+        result = self._run(command, stdout, lambda data: stderr(refusals.take_lines() + data), stop)
+        if lines := refusals.take_lines():
+            stderr(lines)
+        return result
+
+    def _run(
+        self, command: Command, stdout: OutputSink, stderr: OutputSink, stop: threading.Event
+    ) -> CommandResult:
         argv_and_env = _encode_argv_and_env(command)
         self._begin_use()
         memory_limits = command.limits

@@ -10,7 +10,7 @@ import contextlib
 import os
 import signal
 import threading
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Sequence
 
 import msgspec
 
@@ -20,8 +20,10 @@ from accord.ports.sandbox import ImageRoot, Mount
 from accord.sandbox.accounting.base import Account, Accounting
 from accord.sandbox.accounting.copy_up import CopyUpMonitor
 from accord.sandbox.accounting.disk import DiskUsage
+from accord.sandbox.cpu_throttle import CpuThrottle
 from accord.sandbox.guest.frames import ConnectionBroken
-from accord.sandbox.launch.bwrap import StartedSandbox
+from accord.sandbox.launch.bwrap import BwrapLauncher, StartedSandbox
+from accord.sandbox.refusals import RefusalLog
 from accord.sandbox.reused_files import ReusedFiles
 from accord.system import logs, syscalls
 
@@ -61,8 +63,9 @@ class RunningSandbox:
         )
         self.reused_files: ReusedFiles | None = None
         """The files kept from the previous test case for the next one."""
-        self.proxy_variables: Mapping[str, str] = {}
-        self._close_proxy: Callable[[], None] = lambda: None
+        self.refusals: RefusalLog | None = None
+        """None unless the sandbox has a router."""
+        self._close_router: Callable[[], None] = lambda: None
         try:
             self.account: Account = accounting.create_account(name, started.pid)
         except SandboxError:
@@ -78,22 +81,28 @@ class RunningSandbox:
             and self._restored_usage[0].used_bytes > _LARGE_FILES_BYTES
         )
 
-    def start_proxy(self, allowed_hosts: Sequence[str]) -> None:
+    def start_router(
+        self, launcher: BwrapLauncher, uid: int, allowed_hosts: Sequence[str], clock: Clock
+    ) -> None:
         """Let the sandbox's programs reach these hosts.
 
         On failure, it is closed and this raises SandboxError.
         """
-        from accord.core.model.network import HostRules
-        from accord.sandbox import egress  # slow to import, and rarely needed
+        from accord.core.model.network import HostRules, NetworkRules
+        from accord.sandbox.router import Router  # slow to import, and rarely needed
 
         try:
-            self.started.connection.send(b"listen", b"%d" % egress.PROXY_PORT)
-            (fd,) = self.started.connection.recv().fds
-        except (ConnectionBroken, ValueError) as error:
+            sockets = launcher.attach_router(self.started, uid)
+        except SandboxError:
             self.close()
-            raise SandboxError("The sandbox's proxy could not be started.") from error
-        self._close_proxy = egress.EgressProxy(fd, HostRules(allowed_hosts)).close
-        self.proxy_variables = egress.PROXY_VARIABLES
+            raise
+        self.refusals = RefusalLog()
+        with contextlib.closing(sockets):
+            rules = HostRules(allowed_hosts)
+            router = Router(
+                sockets.fds, rules, NetworkRules(), CpuThrottle(clock), self.refusals.add
+            )
+        self._close_router = router.close
 
     def retain_files(self, snapshot_fd: int) -> None:
         """Keep the files just restored from ``snapshot_fd`` for the next test case, if they can be
@@ -238,7 +247,7 @@ class RunningSandbox:
 
     def _release(self) -> None:
         self._released = True
-        self._close_proxy()
+        self._close_router()
         if self._copy_up_watch is not None:
             self._copy_ups.forget(self._copy_up_watch)
         self._drop_reused_files()

@@ -1,65 +1,58 @@
 """The proxy of a sandbox, on a real socket."""
 
 import errno
+import queue
 import socket
 import ssl
-from contextlib import ExitStack, closing, suppress
+import threading
+from contextlib import ExitStack, suppress
 
 import pytest
 
 from accord.core.model.network import ALL_ADDRESSES, HostRules, NetworkRules
+from accord.sandbox.cpu_throttle import CpuThrottle
 from accord.sandbox.egress import EgressProxy
+from accord.system.clock import SystemClock
+from tests.support.clock import FakeClock
 
-
-def test_the_proxy_outlasts_a_shortage_of_descriptors(monkeypatch):
-    listener = socket.create_server(("127.0.0.1", 0))
-    address, accept = listener.getsockname(), socket.socket.accept
-    errors = [OSError(errno.EMFILE, "Too many open files")]
-
-    def fail_once(self):
-        if errors and self.getsockname() == address:
-            raise errors.pop()
-        return accept(self)
-
-    monkeypatch.setattr(socket.socket, "accept", fail_once)
-    with (
-        closing(EgressProxy(listener.detach(), HostRules([]))),
-        socket.create_connection(address, timeout=30) as client,
-        client.makefile("rb") as response,
-    ):
-        client.sendall(b"CONNECT example.org:443 HTTP/1.1\r\nHost: example.org\r\n\r\n")
-        assert b"is not allowed" in response.read()
+ALIAS = "127.0.0.2"
 
 
 class Network:
-    """A proxy that allows one port of localhost, on which the test itself accepts connections."""
+    """A proxy that allows one port of localhost, on which the test itself accepts connections.
 
-    def __init__(self, stack: ExitStack, host: str = "localhost") -> None:
+    The proxy listens on the same port of ``ALIAS``, which stands for ``host``.
+    """
+
+    def __init__(self, stack: ExitStack, host: str = "localhost", clock=None) -> None:
         self._stack = stack
         self._site = stack.enter_context(socket.create_server(("127.0.0.1", 0)))
-        self.authority = f"{host}:{self._site.getsockname()[1]}".encode()
-        listener = socket.create_server(("127.0.0.1", 0))
-        self._address = listener.getsockname()
-        self.proxy = EgressProxy(
-            listener.detach(), HostRules([self.authority.decode(), "127.0.0.1"])
+        self._site.settimeout(30)
+        self._port = self._site.getsockname()[1]
+        self.refusals: queue.SimpleQueue[str] = queue.SimpleQueue()
+
+        class AliasProxy(EgressProxy):
+            def _find_host(self, address: str) -> str:
+                return host
+
+        self.proxy = AliasProxy(
+            socket.create_server((ALIAS, self._port)).detach(),
+            HostRules([f"{host}:{self._port}", "127.0.0.1"]),
+            NetworkRules(),
+            CpuThrottle(clock or SystemClock()),
+            self.refusals.put,
         )
         stack.callback(self.proxy.close)
 
-    def send(self, data: bytes) -> socket.socket:
-        client = self._stack.enter_context(socket.create_connection(self._address, timeout=30))
-        client.sendall(data)
-        return client
-
-    def open_tunnel(self) -> socket.socket:
-        client = self.send(b"CONNECT %s HTTP/1.1\r\nHost: x\r\n\r\n" % self.authority)
-        assert b"200" in client.recv(100)
-        return client
+    def connect(self) -> socket.socket:
+        return self._stack.enter_context(socket.create_connection((ALIAS, self._port), timeout=30))
 
     def accept(self) -> socket.socket:
         return self._stack.enter_context(self._site.accept()[0])
 
-    def deliver(self, client: socket.socket, data: bytes) -> bytes:
-        """Send the client's last bytes, and return all that the site receives."""
+    def deliver(self, data: bytes) -> bytes:
+        """Send all bytes of a new connection, and return all that the site receives."""
+        client = self.connect()
         client.sendall(data)
         with suppress(OSError):  # the proxy has refused them already
             client.shutdown(socket.SHUT_WR)
@@ -71,6 +64,21 @@ class Network:
 def network():
     with ExitStack() as stack:
         yield Network(stack)
+
+
+def test_the_proxy_outlasts_a_shortage_of_descriptors(monkeypatch):
+    accept = socket.socket.accept
+    errors = [OSError(errno.EMFILE, "Too many open files")]
+
+    def fail_once(self):
+        if errors and self.getsockname()[0] == ALIAS:
+            raise errors.pop()
+        return accept(self)
+
+    monkeypatch.setattr(socket.socket, "accept", fail_once)
+    with ExitStack() as stack:
+        assert Network(stack, "127.0.0.1").deliver(b"hello") == b"hello"
+    assert not errors
 
 
 def make_client_hello(name: str | None) -> bytes:
@@ -88,15 +96,12 @@ def test_a_tunnel_carries_tls_only_for_its_own_host(network, name, record_bytes)
     message = make_client_hello(name)[5:]
     parts = [message[n : n + record_bytes] for n in range(0, len(message), record_bytes)]
     hello = b"".join(b"\x16\x03\x01" + len(part).to_bytes(2) + part for part in parts)
-    assert network.deliver(network.open_tunnel(), hello) == (hello if name == "localhost" else b"")
+    assert network.deliver(hello) == (hello if name == "localhost" else b"")
 
 
-@pytest.mark.parametrize("is_tunnel", [True, False])
-def test_plain_http_reaches_no_other_site_at_the_address(network, is_tunnel):
-    client = network.open_tunnel() if is_tunnel else network.send(b"")
-    target = b"/" if is_tunnel else b"http://%s/" % network.authority
-    request = b"POST %s HTTP/1.1\r\nHost: other.test\r\nContent-Length: 4\r\n\r\nbody" % target
-    received = network.deliver(client, request + request)
+def test_plain_http_reaches_no_other_site_at_the_address(network):
+    request = b"POST / HTTP/1.1\r\nHost: other.test\r\nContent-Length: 4\r\n\r\nbody"
+    received = network.deliver(request + request)
     assert received.count(b"body") == 1
     assert b"other.test" not in received
 
@@ -105,27 +110,44 @@ def test_plain_http_reaches_no_other_site_at_the_address(network, is_tunnel):
     "data", [b"GET http://other.test/ HTTP/1.0\r\n\r\n", b"PRI * HTTP/2.0\r\n\r\n", b"\x16junk"]
 )
 def test_a_tunnel_to_a_name_carries_nothing_else(network, data):
-    assert network.deliver(network.open_tunnel(), data) == b""
-
-
-def test_a_request_for_an_https_url_is_not_sent_as_plain_text(network):
-    client = network.send(b"GET https://%s/ HTTP/1.1\r\nHost: x\r\n\r\n" % network.authority)
-    assert b"use CONNECT" in client.recv(4096)
+    assert network.deliver(data) == b""
 
 
 def test_a_tunnel_to_an_allowed_address_carries_any_protocol():
     with ExitStack() as stack:
         network = Network(stack, "127.0.0.1")
-        assert network.deliver(network.open_tunnel(), b"SSH-2.0") == b"SSH-2.0"
+        assert network.deliver(b"SSH-2.0") == b"SSH-2.0"
 
 
 def test_new_rules_cut_only_the_connections_that_they_deny(network):
-    request = b"GET http://%s/ HTTP/1.1\r\nHost: x\r\n\r\n" % network.authority
-    client = network.send(request)
+    client = network.connect()
+    client.sendall(b"GET / HTTP/1.1\r\nHost: x\r\n\r\n")
     site = network.accept()
     network.proxy.restrict(NetworkRules(allow=("localhost",), deny=(ALL_ADDRESSES,)))
     site.sendall(b"a")
     assert client.recv(1) == b"a"
     network.proxy.restrict(NetworkRules(deny=("127.0.0.0/8", "::1")))
     assert client.recv(1) == b""
-    assert network.send(request).recv(1) == b""
+    with pytest.raises(ConnectionResetError):
+        network.connect().recv(1)
+    assert "own rules deny" in network.refusals.get(timeout=30)
+
+
+def test_a_transfer_pauses_when_it_has_used_its_cpu_time(monkeypatch):
+    clock = FakeClock()
+    pausing_threads: queue.SimpleQueue[threading.Thread] = queue.SimpleQueue()
+    with ExitStack() as stack:
+        network = Network(stack, "127.0.0.1", clock)
+        client = network.connect()
+        site = network.accept()
+        client.sendall(b"a")
+        assert site.recv(1) == b"a"
+
+        def record_pause(stop: threading.Event, _seconds: float) -> bool:
+            pausing_threads.put(threading.current_thread())
+            return stop.wait()
+
+        monkeypatch.setattr(clock, "wait_event", record_pause)
+        monkeypatch.setattr("accord.sandbox.cpu_throttle.MAX_CORES", 1e-9)
+        client.sendall(b"b")
+        assert pausing_threads.get(timeout=30).name == "egress"

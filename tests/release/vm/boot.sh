@@ -43,7 +43,9 @@ busybox=$(find "$tools" -name busybox -type f -path '*bin/*' | head -1)
 
 # Without vsock, the self-test's attack through it would prove nothing.
 modules="virtio_ring virtio virtio_pci_legacy_dev virtio_pci_modern_dev virtio_pci
-    netfs fscache 9pnet 9pnet_virtio 9p overlay vsock"
+    netfs fscache 9pnet 9pnet_virtio 9p overlay vsock
+    veth crc32c_generic libcrc32c nfnetlink nf_tables nf_defrag_ipv4 nf_defrag_ipv6 nf_tproxy_ipv4 nf_tproxy_ipv6
+    nft_tproxy"
 boot=$cache/$kernel-$(cksum <<< "$modules" | cut -d ' ' -f 1)
 if [ ! -d "$boot" ]; then
     image=$(apt-cache depends "$kernel" | awk '/Depends: linux-image-/ && !n++ {print $2}') || exit 126

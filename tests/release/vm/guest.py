@@ -16,17 +16,23 @@ import signal
 import socket
 import subprocess
 import sys
+import tarfile
+import tempfile
 import threading
 import traceback
 from collections.abc import Callable, Iterator
 from functools import partial
 from pathlib import Path
+from typing import Any
 
 import msgspec
 
 from accord.config import SandboxSettings
 from accord.core.model.errors import SandboxError
 from accord.core.model.limits import MIB
+from accord.core.model.network import HostRules, NetworkRules
+from accord.executor.cache.unpacking import ARCHIVE_NAME, FILES_NAME, Unpacker
+from accord.executor.containers import ContainerLayers, create_runtime
 from accord.executor.host_info import memory_bytes
 from accord.ports.sandbox import Command
 from accord.sandbox.accounting.hierarchy import pid_namespace
@@ -37,6 +43,7 @@ from accord.sandbox.container.self_test import run_self_test
 from accord.sandbox.guest.container.root import HOST_BIN_DIR
 from accord.sandbox.launch.code_bundle import open_native_library
 from accord.sandbox.linux import LinuxSandboxProvider, choose_accounting
+from accord.sandbox.router import Router
 from accord.system.clock import SystemClock
 from tests.support.suites.sandbox_suite import (
     LIMITS,
@@ -139,53 +146,114 @@ def find_fallback_reason() -> str:
     return accounting.fallback_reason
 
 
+@contextlib.contextmanager
+def open_runtime(provider: LinuxSandboxProvider | None = None) -> Iterator[Runtime]:
+    provider = provider or LinuxSandboxProvider(SandboxSettings(), SystemClock())
+    with contextlib.closing(provider):
+        assert provider.isolation().level == "bwrap+cgv2"
+        directory = Path(tempfile.mkdtemp(dir=Path.home()), "boxes")
+        runtime = create_runtime(provider, find_id_range(), directory, SystemClock())
+        with contextlib.closing(runtime):
+            yield runtime
+
+
+def open_container(runtime: Runtime, **fields: Any) -> contextlib.closing[Container]:
+    spec = ContainerSpec(**{"user": "ann", "disk_bytes": MIB, **fields})
+    return contextlib.closing(Container(runtime, spec, SystemClock()))
+
+
+def run_in_container(container: Container, script: str) -> list[str]:
+    """Return the words that a script prints until it closes its output."""
+    _, (_, _, stdout_fd, _) = container.request(
+        "spawn",
+        argv=["sh", "-c", script],
+        cwd="~",
+        env={"PATH": f"{HOST_BIN_DIR}:/usr/bin"},
+        user="user",
+        is_default_user=True,
+        is_helper=False,
+        has_terminal=False,
+    )
+    with os.fdopen(stdout_fd) as stdout:
+        return stdout.read().split()
+
+
 @case
 def a_workspace_of_an_ordinary_user_has_users_limits_and_a_freezer() -> None:
     log_in()  # useradd has given the user a range of uids
-    clock = SystemClock()
-    provider = LinuxSandboxProvider(SandboxSettings(), clock)
-    assert provider.isolation().level == "bwrap+cgv2"
-    assert provider.namespace_launcher is not None
-    runtime = Runtime(
-        provider.namespace_launcher,
-        provider.accounting,
-        find_id_range(),
-        Path.home() / "boxes",
-        clock,
+    limits = "/sys/fs/cgroup/memory.max /sys/fs/cgroup/cpu.max"
+    script = f"id -un; sudo id -un; cat {limits}; {_ALLOCATE.format(40)}; echo $?"
+    with open_runtime() as runtime:
+        run_self_test(runtime, SystemClock())
+        with open_container(runtime, memory_bytes=16 * MIB, cores=[0]) as container:
+            output = run_in_container(container, script)
+            assert output == ["user", "root", str(24 * MIB), "100000", "100000", "137"], output
+            assert container.count_memory_kills(()) == 1
+            assert container.read_memory_bytes() > 0 < container.read_cpu_seconds()
+            assert container.measure_disk().used_bytes > 0
+            assert not container.has_memory_objects()
+            assert container.can_freeze
+            with container.freeze():
+                assert container.save(
+                    container.create_temp_file(),
+                    container.create_temp_file(),
+                    container.create_temp_file(),
+                )
+                container.kill()
+
+
+@case
+def overcommitted_workspaces_are_lost_at_their_common_limit() -> None:
+    enter_service("overcommitted", "-pDelegate=yes")
+    hold = "dd if=/dev/zero count=1 bs={}M 2>/dev/null | (head -c1; exec sleep 9000 >&-) &"
+    with open_runtime() as runtime:
+        runtime.cap_memory(100 * MIB)
+        with (
+            open_container(runtime, memory_bytes=96 * MIB, user="ann") as large,
+            open_container(runtime, memory_bytes=96 * MIB, user="bob") as small,
+        ):
+            assert run_in_container(large, hold.format(70))
+            assert run_in_container(small, hold.format(40))
+            assert_raises(SandboxError, partial(large.count_memory_kills, ()), "ran out of memory")
+            assert small.count_memory_kills(()) == 0
+
+
+@case
+def a_layer_is_unpacked_in_the_cgroup_of_its_user() -> None:
+    log_in()
+    provider = LinuxSandboxProvider(SandboxSettings(), SystemClock())
+    with open_runtime(provider) as runtime, runtime.join_group("ann") as group:
+        staging = runtime.directory / "staging"
+        staging.mkdir()
+        (staging / ARCHIVE_NAME).write_bytes(tarfile.TarInfo("file").tobuf() + bytes(1024))
+        unpacker = Unpacker("image", provider, 60, threading.Event(), "ann")
+        ContainerLayers(runtime).unpack(unpacker, staging, MIB, (), 100 * MIB)
+        assert (staging / FILES_NAME / "file").exists()
+        assert group.cgroup is not None
+        assert group.cgroup.read_cpu_seconds() > 0
+
+
+@case
+def a_container_and_a_task_of_an_ordinary_user_reach_only_allowed_hosts() -> None:
+    shell("echo 127.0.0.1 mirror.test >> /etc/hosts")
+    log_in()
+    site = socket.create_server(("127.0.0.1", 0))
+    port = site.getsockname()[1]
+    hosts = (f"mirror.test:{port}", "127.0.0.1")
+    script = (
+        f"bash -c 'printf \"GET / HTTP/1.0\\r\\n\\r\\n\" >/dev/tcp/mirror.test/{port} && echo sent';"
+        "getent hosts guest.test || echo refused"
     )
-    run_self_test(runtime, clock)
-    spec = ContainerSpec(user="ann", memory_bytes=16 * MIB, disk_bytes=MIB, cores=[0])
-    script = f"id -un; sudo id -un; cat /sys/fs/cgroup/memory.max; {_ALLOCATE.format(40)}; echo $?"
-    with (
-        contextlib.closing(runtime),
-        contextlib.closing(Container(runtime, spec, clock)) as container,
-    ):
-        _, (_, _, stdout_fd, _) = container.request(
-            "spawn",
-            argv=["sh", "-c", script],
-            cwd="~",
-            env={"PATH": f"{HOST_BIN_DIR}:/usr/bin"},
-            user="user",
-            is_default_user=True,
-            is_helper=False,
-            has_terminal=False,
-        )
-        with os.fdopen(stdout_fd) as stdout:
-            output = stdout.read().split()
-        assert output == ["user", "root", str(24 * MIB), "137"], output
-        assert container.count_memory_kills(()) == 1
-        assert container.read_memory_bytes() > 0 < container.read_cpu_seconds()
-        assert container.measure_disk().used_bytes > 0
-        assert not container.has_memory_objects()
-        assert container.can_freeze
-        with container.freeze():
-            assert container.save(
-                container.create_temp_file(),
-                container.create_temp_file(),
-                container.create_temp_file(),
-            )
-            container.kill()
-    provider.close()
+    provider = LinuxSandboxProvider(SandboxSettings(allowed_hosts=hosts), SystemClock())
+    with open_runtime(provider) as runtime:
+        with contextlib.closing(provider.open(0, MIB, network=True)) as sandbox:
+            assert bash(sandbox, script).out.split() == [b"sent", b"refused"]
+            assert site.accept()[0].recv(3) == b"GET"
+        with open_container(runtime, memory_bytes=32 * MIB, has_network=True) as container:
+            throttle = container.group.network_throttle
+            Router(container.router_fds, HostRules(hosts), NetworkRules(), throttle, print)
+            assert run_in_container(container, script) == ["sent", "refused"]
+            assert site.accept()[0].recv(3) == b"GET"
 
 
 @case

@@ -26,10 +26,11 @@ from accord.executor.run.outputs import Outputs
 from accord.executor.run.step import open_anonymous_file, step_result, verdict_of
 from accord.ports.sandbox import CommandResult
 from accord.sandbox.container.container import Container, ContainerSpec
-from accord.sandbox.container.router import Router
 from accord.sandbox.container.supervisor import SupervisedCommand
 from accord.sandbox.guest.unzip import looks_executable
 from accord.sandbox.linux import MAX_ARCHIVE_DEPTH
+from accord.sandbox.refusals import RefusalLog
+from accord.sandbox.router import Router
 from accord.sandbox.scratch import count_task_bytes
 
 _ROOT_DIR = "/autograder"
@@ -44,7 +45,6 @@ _DEFAULT_ENV = {
     "LANG": "C.UTF-8",
 }
 _MAX_LOG_BYTES = 128 << 10
-_MAX_REFUSALS = 10
 
 
 def run_autograder(run: Run, pack: CasePackRef, metadata: Content, outputs: Outputs) -> Result:
@@ -53,23 +53,19 @@ def run_autograder(run: Run, pack: CasePackRef, metadata: Content, outputs: Outp
     Raises if the container or the machine fails.
     """
     run.is_confidential = starts_confidential(run.assignment.task)
-    refusals: dict[str, None] = {}
-
-    def note_refusal(reason: str) -> None:
-        if len(refusals) < _MAX_REFUSALS:
-            refusals[reason] = None
-
-    with _open_container(run, note_refusal) as container:
+    refusals = RefusalLog()
+    with _open_container(run, refusals.add) as container:
         _write_inputs(run, container, metadata)
         command_result, files = _execute(run, container)
     note_interruption(run, command_result)
     step = step_result(command_result, ())
     verdict = verdict_of(command_result, Verdict.RUNTIME_ERROR)
-    notes = [f"a connection was refused. {reason}" for reason in [*refusals]]
+    notes = refusals.take_lines()
     if step.exit_code == 0 and step.limit == "memory":  # it can fail that test, and go on
         verdict = Verdict.OK
-        notes.append("a process was stopped at the memory limit.")
-    files[autograder.LOG_FILE] += "".join(f"\nAccord: {note}\n" for note in notes).encode()
+        notes += b"Accord: a process was stopped at the memory limit.\n"
+    if notes:
+        files[autograder.LOG_FILE] += b"\n" + notes
     result = Result(
         verdict=Verdict.RUNTIME_ERROR if verdict is Verdict.OK else verdict,
         execute=step,
@@ -128,7 +124,8 @@ def _open_container(run: Run, on_refusal: Callable[[str], None]) -> Iterator[Con
         stack.callback(container.close)
         if spec.network:
             rules = HostRules(context.settings.allowed_hosts)
-            router = Router(container, rules, NetworkRules(), context.clock, on_refusal)
+            throttle = container.group.network_throttle
+            router = Router(container.router_fds, rules, NetworkRules(), throttle, on_refusal)
             stack.callback(router.close)
         yield container
 

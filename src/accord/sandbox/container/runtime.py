@@ -25,6 +25,7 @@ from accord.sandbox.accounting.container_cgroup import ContainerCgroup, open_con
 from accord.sandbox.accounting.procfs import CpuBalancer
 from accord.sandbox.container.id_ranges import IdRange, reserve_user_range
 from accord.sandbox.container.zygote import Zygote
+from accord.sandbox.cpu_throttle import CpuThrottle
 from accord.sandbox.launch import code_bundle, seccomp
 from accord.sandbox.launch.bwrap import BwrapLauncher, host_architecture
 from accord.sandbox.volume import can_create_volumes
@@ -48,10 +49,12 @@ class UserGroup(msgspec.Struct, kw_only=True):
 
     A checkpoint keeps its permit until its archive is uploaded.
     """
+    network_throttle: CpuThrottle
+    """The limit on the executor's CPU time for the connections and DNS queries of the user's containers."""
     cpu_balancer: CpuBalancer = msgspec.field(default_factory=CpuBalancer)
     """Without a cgroup, this balancer lowers the priority of the user's processes."""
     pause_lock: threading.Lock = msgspec.field(default_factory=threading.Lock)
-    """Threads that discard output or answer DNS queries pause under this lock, which bounds that work."""
+    """Threads that discard output pause under this lock, which bounds that work."""
     container_count: int = 0
 
 
@@ -73,6 +76,7 @@ class Runtime:
         self.accounting = accounting
         self.ids = ids
         self.directory = directory.resolve()
+        self._clock = clock
         self._cgroups = open_container_cgroups(accounting, clock)
         self._capped_cgroup: ContainerCgroup | None = None
         self._own_zygote = Zygote(launcher, ids, os.geteuid())
@@ -150,6 +154,7 @@ class Runtime:
                 jobs_cgroup=jobs_cgroup,
                 cleanup=stack.pop_all(),
                 save_permits=threading.Semaphore(2),
+                network_throttle=CpuThrottle(self._clock),
             )
 
     def _create_user_cgroup(self) -> ContainerCgroup | None:

@@ -102,7 +102,7 @@ def serve(
         b"open": _handle_open,
         b"save": _handle_save,
         b"restore": _handle_restore,
-        b"listen": _handle_listen,
+        b"network": _handle_network,
     }
     may_fork_natively = bool(prepare_fork_server and prepare_fork_server())
     forked_pid = 0
@@ -146,16 +146,11 @@ def protect_init() -> int:
     return libc
 
 
-def create_listener(port: int) -> int:
-    """Return a socket that listens on the sandbox's loopback interface. Raises OSError."""
-    listener = _socket.socket()
-    listener.bind((b"127.0.0.1", port))
-    listener.listen(128)
-    return listener.detach()
-
-
-def _handle_listen(connection: FrameSocket, _work_dir: SafeDirectory, frame: SandboxFrame) -> None:
-    fd = create_listener(int(frame.fields[0]))
+def _handle_network(
+    connection: FrameSocket, _work_dir: SafeDirectory, _frame: SandboxFrame
+) -> None:
+    """Send the sandbox's network namespace. The executor may lack the permission to open it."""
+    fd = os.open("/proc/self/ns/net", os.O_RDONLY)
     connection.send(b"ok", fds=[fd])
     os.close(fd)
 

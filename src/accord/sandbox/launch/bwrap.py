@@ -27,6 +27,7 @@ from accord.core.model.errors import SandboxError, Unavailable
 from accord.ports.sandbox import ImageRoot, Mount
 from accord.programs.locate import BWRAP, find_program
 from accord.sandbox.accounting.disk import DiskMeter
+from accord.sandbox.guest.container.network import MISSING_NETWORK_MESSAGE, ROUTER_ADDRESS
 from accord.sandbox.guest.frames import ConnectionBroken, FrameSocket, SandboxFrame
 from accord.sandbox.guest.image_init import OVERLAY_INODES
 from accord.sandbox.launch import code_bundle, mounts, seccomp, spawner, toolchain_python
@@ -353,6 +354,12 @@ class BwrapLauncher:
         self._owned_fds.append(fd)
         return fd
 
+    @functools.cached_property
+    def _router_bundle_fd(self) -> int:
+        fd = code_bundle.compile_bundle(self.interpreter, "accord.sandbox.guest.attach_router")
+        self._owned_fds.append(fd)
+        return fd
+
     def start(
         self,
         uid: int,
@@ -365,7 +372,9 @@ class BwrapLauncher:
         image: ImageRoot | None = None,
         host_dir: str = "",
         is_volume: bool = False,
+        has_router: bool = False,
     ) -> StartedSandbox:
+        """Start a sandbox. With ``has_router``, call ``attach_router`` before it runs a program."""
         toolchain_code = self.toolchain_code.get(toolchain_python.find_source(extra_mounts))
         bundle_fd = self._image_bundle_fd if image else self._bundle_fd
         host_socket, guest_socket = socket.socketpair()
@@ -399,9 +408,13 @@ class BwrapLauncher:
             files = (
                 mounts.etc_files(uid) if as_root else mounts.etc_files()
             ) | mounts.runtime_files()
+            resolver_files = (
+                {"/etc/resolv.conf": f"nameserver {ROUTER_ADDRESS}\n"} if has_router else {}
+            )
             if network:
                 argv = [*argv, "--share-net"]
-                files = files | mounts.resolver_files()
+                resolver_files = mounts.resolver_files()
+            files |= resolver_files
             contents = {target: text.encode() for target, text in files.items()} | (
                 toolchain_code.pycs if toolchain_code else self._runtime_pycs
             )
@@ -423,7 +436,7 @@ class BwrapLauncher:
                 else ["--", *self._init_command(), library_arg]
             )
             if image is not None:
-                argv += ["@3", *mounts.image_init_args(image, extra_mounts, network=network)]
+                argv += ["@3", *mounts.image_init_args(image, extra_mounts, resolver_files)]
             if as_root:
                 # bubblewrap runs as root; the init switches to this uid itself.
                 argv.append(str(uid))
@@ -442,6 +455,30 @@ class BwrapLauncher:
             fork_server_env=fork_env if use_fork_server else None,
             disk_meter=DiskMeter(1 + OVERLAY_INODES) if image else DiskMeter(),
         )
+
+    def attach_router(self, started: StartedSandbox, uid: int) -> SandboxFrame:
+        """Give a sandbox a network interface. Raises SandboxError.
+
+        Return a frame whose descriptors are the router's sockets. The caller closes it.
+        """
+        own_end, other_end = socket.socketpair()
+        with own_end, other_end, contextlib.ExitStack() as stack:
+            try:
+                started.connection.send(b"network")
+                namespace = stack.enter_context(contextlib.closing(started.connection.recv()))
+                bundle_fd = code_bundle.reopen_readonly(self._router_bundle_fd)
+                stack.callback(os.close, bundle_fd)
+                argv = [*code_bundle.loader_command(self.interpreter), "@1", "@2", "@3", str(uid)]
+                fds = [2, bundle_fd, other_end.fileno(), *namespace.fds]
+                os.close(self.spawner.spawn(os.geteuid(), os.getegid(), argv, fds).pidfd)
+                other_end.close()
+                response = FrameSocket(own_end).recv()
+            except (ConnectionBroken, OSError) as error:
+                raise SandboxError("The sandbox's network could not be started.") from error
+        if response.verb != b"ok":
+            reason = response.fields[0].decode()
+            raise SandboxError(f"{MISSING_NETWORK_MESSAGE.format(reason=reason)}.")
+        return response
 
     def identify(self) -> tuple[object, ...]:
         """Return a key that changes with the programs and options that build a sandbox."""

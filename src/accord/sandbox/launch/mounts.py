@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import functools
 import os
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from pathlib import Path, PurePosixPath
 
 import msgspec
@@ -233,12 +233,12 @@ def image_mount_args(layers_dir: str) -> list[str]:
     ]
 
 
-def image_init_args(image: ImageRoot, mounts: Sequence[Mount], *, network: bool) -> list[str]:
+def image_init_args(image: ImageRoot, mounts: Sequence[Mount], files: Iterable[str]) -> list[str]:
     """Return the init's arguments for an image: the writable mount, the layers, and the sandbox's own
-    paths that stay visible in the image.
+    paths that stay visible in the image, which include ``files``.
     """
     kept_paths = [*_RESERVED_TARGETS, "/tmp", RUNTIME_DIR, "/etc/hosts"]  # noqa: S108 - sandbox paths
-    kept_paths += [*(resolver_files() if network else ()), *map(validate_mount, mounts)]
+    kept_paths += [*files, *map(validate_mount, mounts)]
     return [_SCRATCH_DIR, ":".join(image.layers), *kept_paths]
 
 

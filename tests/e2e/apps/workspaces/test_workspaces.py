@@ -283,7 +283,7 @@ def test_hidden_files_cost_only_the_workspace_that_holds_them(create):
 @pytest.mark.requires("curl")
 def test_only_allowed_hosts_are_reached_and_only_on_request(client, create, mirror_port):
     def get(host: str) -> str:
-        return f"curl -s --noproxy '' http://{host}:{mirror_port}/ || echo unreachable"
+        return f"curl -s http://{host}:{mirror_port}/ || echo unreachable"
 
     # Without its entry in /etc/hosts, localhost is the executor's machine.
     url = f"http://localhost:{mirror_port}/"
@@ -293,8 +293,8 @@ def test_only_allowed_hosts_are_reached_and_only_on_request(client, create, mirr
     workspace = create(network=True)
     assert workspace.run(fetch) == "a package\n"
     assert workspace.run(get("example.org")) == "unreachable\n"
-    assert client.run(execute=get("localhost"), network=True).stdout == "a package"
-    assert client.run(execute=get("localhost")).stdout == "unreachable\n"
+    task = client.run(execute=get("example.org"), network=True)
+    assert (task.stdout, "example.org is not allowed" in task.stderr) == ("unreachable\n", True)
 
 
 @pytest.mark.usefixtures("create")

@@ -6,9 +6,8 @@ import socket
 import pytest
 
 from accord.core.model.network import ALL_ADDRESSES, HostRules, NetworkRules
-from accord.sandbox.container.router import Router
+from accord.sandbox.router import Router
 from tests.integration.apps.workspaces.test_containers import (  # noqa: F401 - fixtures
-    CLOCK,
     create,
     python,
     runtime,
@@ -51,7 +50,11 @@ class Network:
         monkeypatch.setattr(socket, "getaddrinfo", look_up_test_name)
         rules = HostRules([f"*.site.test:{self.port}", "127.0.0.1"])
         self.router = Router(
-            box.container, rules, NetworkRules(), CLOCK, box.instance.record_refusal
+            box.container.router_fds,
+            rules,
+            NetworkRules(),
+            box.container.group.network_throttle,
+            box.instance.record_refusal,
         )
         stack.callback(self.router.close)
 

@@ -244,15 +244,15 @@ class Tenant:
         return container
 
     def _start_router(self, instance: Instance) -> None:
-        from accord.sandbox.container.router import Router  # slow to import, and not always needed
+        from accord.sandbox.router import Router  # slow to import, and not always needed
 
         parts = self._parts
         workspace = instance.workspace
         self._router = Router(
-            instance.container,
+            instance.container.router_fds,
             HostRules(parts.settings.sandbox.allowed_hosts),
             workspace.network_rules,
-            parts.clock,
+            instance.container.group.network_throttle,
             instance.record_refusal,
             partial(parts.descriptors.reserve, workspace.user, _DESCRIPTORS_PER_CONNECTION),
         )

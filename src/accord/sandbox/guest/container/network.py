@@ -1,8 +1,8 @@
-"""Gives a container a network interface whose traffic all ends at two sockets of the executor.
+"""Gives a sandbox a network interface whose traffic all ends at two sockets of the executor.
 
 The interface is one end of a veth pair. The other end is in a network namespace without processes or other
 interfaces, the *router*. It treats every address as its own, and an nftables ``tproxy`` rule hands every TCP
-connection to one listener. No packet is ever forwarded. ``sandbox.container.router`` serves the sockets.
+connection to one listener. No packet is ever forwarded. ``sandbox.router`` serves the sockets.
 
 This needs no privileges on the host. It speaks netlink itself, because the host may lack ``ip`` and ``nft``.
 The numbers are from linux/rtnetlink.h, linux/if_link.h and linux/netfilter/nf_tables.h.
@@ -19,6 +19,10 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
+MISSING_NETWORK_MESSAGE = (
+    "Its executor cannot give it a network ({reason}). An administrator can load the kernel modules "
+    "veth, nf_tables and nft_tproxy there. Or do without the network"
+)
 ROUTER_ADDRESS = "198.19.255.1"
 _CONTAINER_ADDRESS = "198.19.255.2"
 """These addresses are reserved for benchmarks (RFC 2544), so no real host has them."""

@@ -18,7 +18,7 @@ import struct
 
 from accord.sandbox.guest.container.accounts import DEFAULT_USER_ID
 from accord.sandbox.guest.container.agent import set_dumpable
-from accord.sandbox.guest.container.network import RouterNamespace
+from accord.sandbox.guest.container.network import MISSING_NETWORK_MESSAGE, RouterNamespace
 from accord.sandbox.guest.image_init import MS_RECURSIVE_BIND, call_libc, pivot_root
 from accord.system.linux_constants import O_PATH
 from accord.system.syscalls import attach_mount, restrict_mounts
@@ -229,10 +229,7 @@ def _create_network() -> list[int]:
         unshare("net")
         return router.connect()
     except OSError as error:
-        raise OSError(
-            f"Its executor cannot give it a network ({error.strerror}). An administrator can load the "
-            "kernel modules veth, nf_tables and nft_tproxy there. Or do without the network"
-        ) from error
+        raise OSError(MISSING_NETWORK_MESSAGE.format(reason=error.strerror)) from error
 
 
 def _create_scaffold(mounts: Sequence[tuple[str, str, bool]], links: Mapping[str, str]) -> None:

@@ -1,8 +1,8 @@
-"""Serves a container's DNS queries and TCP connections, so that unmodified programs reach allowed hosts.
+"""Serves a sandbox's DNS queries and TCP connections, so that unmodified programs reach allowed hosts.
 
-Each allowed name resolves to an *alias*: an address that stands for that name in this container only. A
-connection to an alias is treated like a proxy's tunnel to the name, and any other like one to its address
-(``sandbox.egress``). ``guest.container.network`` leads all traffic to the two sockets.
+Each allowed name resolves to an *alias*: an address that stands for that name in this sandbox only.
+``sandbox.egress`` forwards a connection to an alias to its name, and any other to its address.
+``guest.container.network`` leads all traffic to the two sockets.
 
 A query is never passed on. The executor looks a name up itself, and only if the rules allow it.
 """
@@ -15,9 +15,8 @@ import itertools
 import os
 import re
 import socket
-import struct
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 
 import dns.exception
 import dns.message
@@ -26,10 +25,8 @@ import dns.rdatatype
 import dns.rrset
 from cachetools import LRUCache
 
-from accord.core.model.errors import Unavailable
 from accord.core.model.network import HostRules, NetworkRules
-from accord.ports.clock import Clock
-from accord.sandbox.container.container import Container
+from accord.sandbox.cpu_throttle import CpuThrottle
 from accord.sandbox.egress import EgressProxy, Refused, shut_down
 
 _ALIAS_NETWORK = ipaddress.ip_network("198.18.0.0/16")
@@ -37,79 +34,62 @@ _MAX_ALIASES = 1024
 _ALIAS_TTL_SECONDS = 30
 _MAX_QUERY_BYTES = 512
 _MAX_CONCURRENT_LOOKUPS = 8
-_QUERY_PAUSE_SECONDS = 0.002
-"""A user's queries are spaced by this much, which bounds the executor's CPU time for them."""
 _HOST_NAME_PATTERN = re.compile(r"[a-z0-9_.-]+")
-_RESET_ON_CLOSE = struct.pack("ii", 1, 0)
-"""A ``struct linger`` with no time to linger."""
 
 
 class Router(EgressProxy):
-    """The network of one container. It serves in background threads until ``close`` is called.
+    """The network of one sandbox or container. It serves in background threads until ``close`` is called.
 
-    ``on_refusal`` receives a sentence for the container's owner, from any thread.
+    ``router_fds`` are the TCP listener and the DNS socket, which the caller closes. The other arguments are
+    those of ``EgressProxy``.
     """
 
     def __init__(
         self,
-        container: Container,
+        router_fds: Sequence[int],
         host_rules: HostRules,
         own_rules: NetworkRules,
-        clock: Clock,
+        throttle: CpuThrottle,
         on_refusal: Callable[[str], None],
         reserve_connection: Callable[
             [], contextlib.AbstractContextManager[None]
         ] = contextlib.nullcontext,
     ) -> None:
-        listener_fd, dns_fd = map(os.dup, container.router_fds)
+        listener_fd, dns_fd = map(os.dup, router_fds)
         self._dns_socket = socket.socket(fileno=dns_fd)
-        self._clock = clock
-        self._on_refusal = on_refusal
-        self._pause_lock = container.group.pause_lock
         self._free_lookups = threading.Semaphore(_MAX_CONCURRENT_LOOKUPS)
         self._alias_lock = threading.Lock()
         self._alias_numbers = itertools.count()
         self._alias_by_name: LRUCache[str, str] = LRUCache(_MAX_ALIASES)
         self._name_by_alias: LRUCache[str, str] = LRUCache(_MAX_ALIASES)
-        super().__init__(listener_fd, host_rules, own_rules, reserve_connection)
+        super().__init__(
+            listener_fd, host_rules, own_rules, throttle, on_refusal, reserve_connection
+        )
         threading.Thread(target=self._receive_queries, name="dns", daemon=True).start()
 
     def close(self) -> None:
         super().close()
         shut_down(self._dns_socket)
 
-    # -- connections -------------------------------------------------------------------------
-
-    def _serve_request(self, client: socket.socket) -> None:
-        address, port = client.getsockname()
+    def _find_host(self, address: str) -> str:
         with self._alias_lock:
-            host = self._name_by_alias.get(address, address)
-        upstream, destination = self._connect(host, port)
-        with upstream:
-            self._forward_tunnel(client, upstream, b"", destination)
-
-    def _refuse(self, client: socket.socket, error: Refused | Unavailable) -> None:
-        """Reset the connection. The program would take any response for the host's own."""
-        self._on_refusal(str(error))
-        client.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _RESET_ON_CLOSE)
-
-    # -- names -------------------------------------------------------------------------------
+            return self._name_by_alias.get(address, address)
 
     def _receive_queries(self) -> None:
         with self._dns_socket, contextlib.suppress(OSError):  # the socket was shut down
             while self._free_lookups.acquire() and not self._closed.is_set():
                 query = self._dns_socket.recvfrom(_MAX_QUERY_BYTES)
                 threading.Thread(target=self._answer, args=query, name="dns", daemon=True).start()
-                with self._pause_lock:
-                    self._clock.wait_event(self._closed, _QUERY_PAUSE_SECONDS)
+                self._pause()
 
     def _answer(self, data: bytes, sender: tuple[str, int]) -> None:
         try:
-            # The query may be malformed, and the container may have ended.
+            # The query may be malformed, and the sandbox may have ended.
             with contextlib.suppress(dns.exception.DNSException, ValueError, OSError):
                 query = dns.message.from_wire(data, question_only=True)
                 self._dns_socket.sendto(self._make_response(query).to_wire(), sender)
         finally:
+            self._pause()
             self._free_lookups.release()
 
     def _make_response(self, query: dns.message.Message) -> dns.message.Message:

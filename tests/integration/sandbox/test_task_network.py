@@ -1,0 +1,69 @@
+"""A task's sandbox behind its router. The host's loopback stands in for the sites."""
+
+import contextlib
+import socket
+
+import pytest
+
+from accord.config import SandboxSettings
+from accord.core.model.errors import SandboxError
+from accord.core.model.limits import MIB
+from accord.sandbox.linux import LinuxSandboxProvider
+from accord.system.clock import SystemClock
+from tests.support.requirements import require
+from tests.support.suites.sandbox_suite import bash
+from tests.support.uids import FIRST_UID
+
+
+@pytest.fixture(scope="module")
+def site():
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        listener.settimeout(30)
+        yield listener
+
+
+@pytest.fixture(scope="module")
+def provider(site):
+    require("namespaces")
+    settings = SandboxSettings(allowed_hosts=(f"site.test:{site.getsockname()[1]}", "127.0.0.1"))
+    with contextlib.closing(LinuxSandboxProvider(settings, SystemClock(), FIRST_UID)) as created:
+        created.isolation()
+        yield created
+
+
+def send_request(provider, site, host, *, network=True):
+    """Send a request from a program that has no variables and knows no proxy."""
+    address = f"/dev/tcp/{host}/{site.getsockname()[1]}"
+    with contextlib.closing(provider.open(0, MIB, network=network)) as sandbox:
+        script = f'exec 3<>{address} && printf "GET / HTTP/1.0\\r\\n\\r\\n" >&3'
+        return bash(sandbox, f"env -i bash -c '{script}'")
+
+
+def test_an_unmodified_program_reaches_an_allowed_name_only_on_request(provider, site, monkeypatch):
+    look_up = socket.getaddrinfo
+    monkeypatch.setattr(
+        socket, "getaddrinfo", lambda _, *rest, **options: look_up("127.0.0.1", *rest, **options)
+    )
+    assert send_request(provider, site, "site.test", network=False).err
+    assert not send_request(provider, site, "site.test").err
+    with site.accept()[0] as connection:
+        assert b"Host: site.test" in connection.recv(4096)
+
+
+def test_a_refusal_is_explained_before_the_error_of_the_program(provider, site):
+    first_line, *_, last_line = send_request(provider, site, "other.test").err.splitlines()
+    assert b"other.test is not allowed" in first_line
+    assert last_line.startswith(b"bash:")
+
+
+def test_a_network_that_cannot_be_created_is_not_the_failure_of_the_program(provider, monkeypatch):
+    spawner = provider._spawner
+    spawn = spawner.spawn
+
+    def spawn_without_namespace(uid, gid, argv, fds):
+        is_helper = argv[-2] == "@3" and "--die-with-parent" not in argv
+        return spawn(uid, gid, [*argv[:-2], "@1", argv[-1]] if is_helper else argv, fds)
+
+    monkeypatch.setattr(spawner, "spawn", spawn_without_namespace)
+    with pytest.raises(SandboxError, match="nft_tproxy"):
+        provider.open(1, MIB, network=True)
