@@ -3,7 +3,16 @@
 Runs 100,000 tasks on 1,000 simulated executors, some of which are faulty, collude or vanish, under several
 redundancy policies. Tasks use the real ``accord.core.lifecycle.state_machine``, and trust uses
 ``accord.core.scheduling.reputation``. Only the executors, the choice among idle ones, and time are
-simulated. See explanation/trust.md in the docs for the assumptions.
+simulated. Five seeds take 22 minutes, and ``--world others`` adds scenarios with more, independent and
+careful cheaters. The simulation assumes:
+
+- Four tasks arrive per second, and run for a minute on average. A replica whose executor disappears times
+  out after 10 minutes. Latency is measured from submission to result.
+- Each executor runs only about 110 replicas. Real executors live longer, so probation costs relatively less.
+- Colluders agree on which tasks to cheat on without communicating, and cheat in audits too. Careful ones
+  answer correctly if another colluder had the same task 2 minutes earlier.
+- Correct results are always identical. Wrong results from non-colluders are all different.
+- Executors cannot return under a new name.
 
 Results are aggregated over all seeds, for the second half of the tasks and for the whole run.
 """
