@@ -144,36 +144,20 @@ def render_metrics() -> str:
 
 
 def render_commands() -> str:
-    """The CLI reference, from its help texts."""
-    return "\n\n".join(_render_command_group(typer.main.get_command(build_app()), "accord"))
+    """Every command with the first paragraph of its help."""
+    rows = _list_commands(typer.main.get_command(build_app()), "accord")
+    return markdown_table(["command", "purpose"], rows)
 
 
-def _render_command_group(group: Any, path: str) -> list[str]:
-    parts = []
+def _list_commands(group: Any, path: str) -> list[list[str]]:
+    rows = []
     for name, command in group.commands.items():
         if hasattr(command, "commands"):
-            parts += _render_command_group(command, f"{path} {name}")
+            rows += _list_commands(command, f"{path} {name}")
         elif not command.hidden:
-            parts.append(_render_command(command, f"{path} {name}"))
-    return parts
-
-
-def _render_command(command: Any, path: str) -> str:
-    arguments = [p for p in command.params if p.param_type_name == "argument"]
-    usage = " ".join(p.name.upper() + ("…" if p.nargs != 1 else "") for p in arguments)
-    rows = [
-        [", ".join(f"`{o}`" for o in [*p.opts, *p.secondary_opts]), p.help or ""]
-        for p in command.params
-        if p.param_type_name == "option" and not p.hidden
-    ]
-    description, *examples = re.split(r"\n\s*Examples?:", command.help or "")
-    example_blocks = "".join(f"\n\n```sh\n{_strip_lines(e)}\n```" for e in examples)
-    options = "\n\n" + markdown_table(["option", "meaning"], rows) if rows else ""
-    return f"## `{f'{path} {usage}'.strip()}`\n\n{description.strip()}{example_blocks}{options}"
-
-
-def _strip_lines(text: str) -> str:
-    return "\n".join(line.strip() for line in text.splitlines() if line.strip())
+            summary = command.help.strip().split("\n\n")[0]
+            rows.append([f"`{path} {name}`", " ".join(summary.split())])
+    return rows
 
 
 _SCHEMAS_DOCUMENTED_ELSEWHERE = {
@@ -186,6 +170,12 @@ _SCHEMAS_DOCUMENTED_ELSEWHERE = {
     "Edit",
 }
 """Schemas that are described in prose or on their own pages."""
+_VARIANT_TABLES = {
+    r".*Comparator": "[Comparator](../howto/research/redundancy.md#comparators)",
+    r".*Format|CheckerProgram": "[Check](checks.md#format-checks)",
+    r"Expected.*|CustomChecker": "[Expected](checks.md#expected-output)",
+}
+"""By a pattern of schema names, the link to the table that describes those schemas side by side."""
 _PROBLEM_SCHEMAS = ("Problem", "Group", "IncludedCode", "Runnable", "Audience", "ProblemSubmission")
 
 
@@ -195,7 +185,13 @@ def render_task_fields() -> str:
         name
         for name in request_schemas(gateway_apps.APPS)
         if name not in {*_SCHEMAS_DOCUMENTED_ELSEWHERE, *_PROBLEM_SCHEMAS}
+        and not _find_variant_table(name)
     )
+
+
+def _find_variant_table(name: str) -> str | None:
+    links = (link for pattern, link in _VARIANT_TABLES.items() if re.fullmatch(pattern, name))
+    return next(links, None)
 
 
 def render_problem_fields() -> str:
@@ -210,9 +206,14 @@ def _render_schemas(names: Iterable[str]) -> str:
     for name in names:
         schema = all_schemas[name]
         description = " ".join(schema.get("description", "").split())
+        properties = schema["properties"]
+        short_form = all_schemas["Step"]["properties"].keys() - {"command"}
+        if name != "Step" and short_form <= properties.keys():
+            description += " It also accepts the [fields](#step) of `execute`, except `command`."
+            properties = {key: value for key, value in properties.items() if key not in short_form}
         rows = [
             [f"`{field}`", _describe_type(value), value.get("description", "")]
-            for field, value in schema["properties"].items()
+            for field, value in properties.items()
         ]
         fields = f"\n\n{markdown_table(['field', 'type', 'meaning'], rows)}" if rows else ""
         parts.append(f"## {name}\n\n{description}{fields}")
@@ -224,7 +225,7 @@ def _describe_type(schema: dict[str, Any]) -> str:
     if "$ref" in schema:
         name = schema["$ref"].rpartition("/")[2]
         page = {"Content": "#contents", "Limits": "limits.md", "Secret": "#secrets"}
-        return f"[{name}]({page.get(name, f'#{name.lower()}')})"
+        return _find_variant_table(name) or f"[{name}]({page.get(name, f'#{name.lower()}')})"
     if any_of := schema.get("anyOf"):
         alternatives = [_describe_type(option) for option in any_of if option.get("type") != "null"]
         return " or ".join(dict.fromkeys(alternatives))
