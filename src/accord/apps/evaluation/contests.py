@@ -124,7 +124,13 @@ class _DataUnpickler(pickle.Unpickler):
 
 def read_livecodebench(document: Document, place: str, store: ContentStore) -> ContestProblem:
     """Read a problem as ``lcb_runner/benchmarks/code_generation.py`` does. Raises CliError."""
-    private = document.get("private_test_cases", [])
+    if "private_test_cases" not in document:
+        raise input_error(
+            place,
+            "it has no private_test_cases, so its score would be too high. Use the published files. "
+            'To judge only the public tests, set that field to "[]".',
+        )
+    private = document["private_test_cases"]
     if isinstance(private, str) and not private.lstrip().startswith("["):
         private = _decompress_tests(private, place)
     parts = (document.get("public_test_cases", []), private)

@@ -94,6 +94,7 @@ MULTIPL_E = {"name": "a", "language": "lua", "prompt": "", "tests": "f()"}
     ("problems", "sample", "message"),
     [
         ([{**CONTEST, "private_test_cases": compress_tests(Bomb())}], {}, "it would run"),
+        ([{"question_id": "a", "public_test_cases": "[]"}], {}, "no private_test_cases"),
         ([{**CONTEST, "private_test_cases": "AAAA"}], {}, "cannot be read"),
         ([{**CONTEST, "starter_code": "class Solution:"}], {}, "no func_name"),
         ([livecodebench_problem("a", [])], {}, "no tests"),
