@@ -14,4 +14,4 @@ resources:
 images:
   - name: accord
     newName: registry.example/accord
-    newTag: 0.3.0
+    newTag: 0.4.0

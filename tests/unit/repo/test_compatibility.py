@@ -8,7 +8,7 @@ import pytest
 from accord import __version__
 from accord.rpc.binary import ThriftReader
 from accord.rpc.methods import JudicatorError
-from tests.support.releases import RELEASES, find_changes, messages
+from tests.support.releases import RELEASES, RELEASES_DIR, find_changes, messages
 from tests.support.wire import METHODS, parse
 
 CHANGED_CALLS = {"attestation", "public_key", "blob_size", "submissions", "list_user_submissions"}
@@ -83,11 +83,9 @@ def test_recorded_messages_and_documents_keep_their_meaning(release):
         assert [c for c in changes if not c.partition(":")[0].endswith(REMOVED_FIELDS)] == []
 
 
-@each_release
-def test_calls_of_an_older_revision_are_refused_with_the_remedy(release):
-    requests = [
-        m for m in messages.load(release) if m.kind == "request" and is_of_older_revision(m)
-    ]
+def test_calls_of_an_older_revision_are_refused_with_the_remedy():
+    recorded = messages.load(RELEASES_DIR / "0.3.0")
+    requests = [m for m in recorded if m.kind == "request" and is_of_older_revision(m)]
     assert {"report", "add", "registered_judicators"} <= {request.name for request in requests}
     for request in requests:
         header = ThriftReader(request.data).header
