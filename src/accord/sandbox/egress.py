@@ -17,12 +17,14 @@ from __future__ import annotations
 
 import contextlib
 import errno
+import os
 import select
 import socket
 import ssl
 import struct
 import threading
 from collections.abc import Callable, Iterator
+from functools import partial
 
 import h11
 import msgspec
@@ -38,8 +40,10 @@ _MAX_CONNECTIONS = 64
 _SHORTAGE_ERRNOS = (errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM)
 _ACCEPT_RETRY_SECONDS = 0.1
 _SETUP_TIMEOUT_SECONDS = 30.0
+_CLOSE_CHECK_SECONDS = 0.1
 _IDLE_TIMEOUT_SECONDS = 600.0
 _CHUNK_BYTES = 64 << 10
+_HEAD_CHUNK_BYTES = 4 << 10
 _MAX_HTTP_HEAD_BYTES = 8 << 10
 _MAX_CLIENT_HELLO_BYTES = 32 << 10
 _TLS_HANDSHAKE_BYTE = b"\x16"
@@ -179,8 +183,15 @@ class EgressProxy:
         by_address = msgspec.structs.replace(destination, host=destination.address)
         is_inspected = not self._allows(by_address)
         with upstream, self._track(client, upstream, destination if is_inspected else by_address):
-            filter_sent = _forward_head(client, upstream, destination) if is_inspected else bytes
+            receive = partial(self._receive_head, client)
+            filter_sent = (
+                _forward_head(client, receive, upstream, destination) if is_inspected else bytes
+            )
             _relay(client, upstream, filter_sent, self._pause)
+
+    def _receive_head(self, client: socket.socket) -> bytes:
+        self._pause()  # a head that arrives byte by byte takes much CPU time to parse
+        return client.recv(_HEAD_CHUNK_BYTES)
 
     @contextlib.contextmanager
     def _track(
@@ -210,13 +221,43 @@ class EgressProxy:
         for address in self._resolve(host, port):
             if self._host_rules.allows(host, port, address):
                 try:
-                    upstream = socket.create_connection((address, port), _SETUP_TIMEOUT_SECONDS)
+                    upstream = self._open_upstream(address, port)
                 except OSError as error:
                     reason = error.strerror or "it does not respond"
                 else:
                     return upstream, Destination(host, port, address)
         _log.info("A connection was refused", extra={"action": "egress_refused", "reason": reason})
         raise Refused(f"{host[:200]} cannot be reached: {reason}.")
+
+    def _open_upstream(self, address: str, port: int) -> socket.socket:
+        """Connect to an address. Raises OSError.
+
+        It gives up when the proxy is closed. Otherwise short tasks could pile up threads and descriptors.
+        """
+        with contextlib.ExitStack() as on_failure:
+            family = socket.AF_INET6 if ":" in address else socket.AF_INET
+            upstream = on_failure.enter_context(socket.socket(family))
+            upstream.setblocking(False)
+            poll = select.poll()
+            poll.register(upstream, select.POLLOUT)
+            self._raise_if_closed()
+            with contextlib.suppress(BlockingIOError):
+                upstream.connect((address, port))
+            for _ in range(round(_SETUP_TIMEOUT_SECONDS / _CLOSE_CHECK_SECONDS)):
+                if poll.poll(1000 * _CLOSE_CHECK_SECONDS):
+                    break
+                self._raise_if_closed()
+            else:
+                raise TimeoutError
+            if code := upstream.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR):
+                raise OSError(code, os.strerror(code))
+            upstream.settimeout(_SETUP_TIMEOUT_SECONDS)
+            on_failure.pop_all()
+        return upstream
+
+    def _raise_if_closed(self) -> None:
+        if self._closed.is_set():
+            raise OSError(errno.ECANCELED, os.strerror(errno.ECANCELED))
 
     def _check_name(self, host: str, port: int | None) -> None:
         """Raise Refused unless the host may be looked up, for this port or, with None, for any."""
@@ -249,17 +290,20 @@ def shut_down(connection: socket.socket) -> None:
 
 
 def _forward_head(
-    client: socket.socket, upstream: socket.socket, destination: Destination
+    client: socket.socket,
+    receive: Callable[[], bytes],
+    upstream: socket.socket,
+    destination: Destination,
 ) -> Callable[[bytes], bytes]:
     """Forward the start of a connection, which must ask the server only for ``destination.host``.
 
-    Return the filter for the program's further bytes.
+    ``receive`` reads from ``client``. Return the filter for the program's further bytes.
     """
-    received = client.recv(4096)
+    received = receive()
     if not received.startswith(_TLS_HANDSHAKE_BYTE):
-        request, parser = _read_request(client, received)
+        request, parser = _read_request(receive, received)
         return _forward_request(upstream, parser, _rewrite(request, destination))
-    server_name, received = _read_server_name(client, received)
+    server_name, received = _read_server_name(receive, received)
     if server_name != destination.host:
         client.sendall(_TLS_UNRECOGNIZED_NAME_ALERT)
         raise Refused(
@@ -269,7 +313,7 @@ def _forward_head(
     return bytes
 
 
-def _read_server_name(client: socket.socket, received: bytes) -> tuple[str, bytes]:
+def _read_server_name(receive: Callable[[], bytes], received: bytes) -> tuple[str, bytes]:
     """Read a TLS ClientHello. Return its server name, or "" if it has none, and all bytes read so far."""
     names = [""]
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
@@ -286,19 +330,21 @@ def _read_server_name(client: socket.socket, received: bytes) -> tuple[str, byte
                 break
         except ssl.SSLError:  # without a certificate, the handshake ends after the ClientHello
             break
-        chunk = client.recv(4096)
+        chunk = receive()
         received += chunk
     return names[-1].lower(), received
 
 
-def _read_request(client: socket.socket, received: bytes) -> tuple[h11.Request, h11.Connection]:
+def _read_request(
+    receive: Callable[[], bytes], received: bytes
+) -> tuple[h11.Request, h11.Connection]:
     """Return the head of a request that starts with ``received``, and the parser for the rest."""
     parser = h11.Connection(h11.SERVER, max_incomplete_event_size=_MAX_HTTP_HEAD_BYTES)
     if received:
         parser.receive_data(received)
     try:
         while (event := parser.next_event()) is h11.NEED_DATA:
-            parser.receive_data(client.recv(4096))
+            parser.receive_data(receive())
     except h11.RemoteProtocolError as error:
         raise Refused("Only HTTP and TLS are forwarded to a named host.") from error
     if not isinstance(event, h11.Request):

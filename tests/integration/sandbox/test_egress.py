@@ -50,6 +50,11 @@ class Network:
     def accept(self) -> socket.socket:
         return self._stack.enter_context(self._site.accept()[0])
 
+    def stop_responding(self) -> None:
+        """Fill the site's backlog, so that it ignores further connections."""
+        self._site.listen(0)
+        self._stack.enter_context(socket.create_connection(self._site.getsockname(), timeout=30))
+
     def deliver(self, data: bytes) -> bytes:
         """Send all bytes of a new connection, and return all that the site receives."""
         client = self.connect()
@@ -151,3 +156,41 @@ def test_a_transfer_pauses_when_it_has_used_its_cpu_time(monkeypatch):
         monkeypatch.setattr("accord.sandbox.cpu_throttle.MAX_CORES", 1e-9)
         client.sendall(b"b")
         assert pausing_threads.get(timeout=30).name == "egress"
+
+
+@pytest.mark.parametrize("first_byte", [b"G", b"\x16"], ids=["HTTP", "TLS"])
+def test_an_unfinished_head_pauses_when_it_has_used_its_cpu_time(monkeypatch, first_byte):
+    clock = FakeClock()
+    pausing_threads: queue.SimpleQueue[threading.Thread] = queue.SimpleQueue()
+
+    def record_pause(stop: threading.Event, _seconds: float) -> bool:
+        pausing_threads.put(threading.current_thread())
+        return stop.wait()
+
+    monkeypatch.setattr(clock, "wait_event", record_pause)
+    monkeypatch.setattr("accord.sandbox.cpu_throttle.MAX_CORES", 1e-9)
+    with ExitStack() as stack:
+        Network(stack, clock=clock).connect().sendall(first_byte)
+        # One thread accepts connections, and the other serves this one.
+        assert pausing_threads.get(timeout=10) != pausing_threads.get(timeout=10)
+
+
+def test_closing_ends_a_connection_to_a_host_that_does_not_respond(monkeypatch):
+    look_up = socket.getaddrinfo
+    is_accepted = threading.Event()
+
+    def note_lookup(host, *rest, **options):
+        if host == "127.0.0.1":
+            is_accepted.set()
+        return look_up(host, *rest, **options)
+
+    with ExitStack() as stack:
+        network = Network(stack, "127.0.0.1")
+        network.stop_responding()
+        monkeypatch.setattr(socket, "getaddrinfo", note_lookup)
+        client = network.connect()
+        assert is_accepted.wait(30)
+        network.proxy.close()
+        client.settimeout(10)
+        with pytest.raises(ConnectionResetError):
+            client.recv(1)
