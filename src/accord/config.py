@@ -262,7 +262,7 @@ class SandboxSettings(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def has_network(self) -> bool:
-        """True if tasks can get the host's network, or a proxy to some hosts."""
+        """True if tasks can get the host's network, or a route to some hosts."""
         return self.network or bool(self.allowed_hosts)
 
 

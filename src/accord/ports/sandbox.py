@@ -263,9 +263,9 @@ class SandboxProvider(Protocol):
         """Return a clean sandbox for one task.
 
         ``slot`` numbers the executor's concurrent runs from 0. Each slot has one sandbox at a time.
-        ``disk`` is the size of the working directory in bytes. ``network`` shares the host's
-        network. A wiped sandbox may be reused for the same ``user`` only, and never if ``user`` is
-        empty.
+        ``disk`` is the size of the working directory in bytes. ``network`` gives it the network that
+        the settings allow. A wiped sandbox may be reused for the same ``user`` only, and never if
+        ``user`` is empty.
 
         ``snapshot_fd`` fills the working directory with a snapshot from ``Sandbox.save``. The copy is skipped
         if the slot's previous sandbox had that snapshot and no program modified it.

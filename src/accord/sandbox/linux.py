@@ -60,6 +60,7 @@ from accord.sandbox.launch.backends import (
 from accord.sandbox.launch.bwrap import BwrapLauncher, Spawner, StartedSandbox, is_world_readable
 from accord.sandbox.launch.mounts import BwrapFeatures
 from accord.sandbox.pool import PoolKey, RunningSandbox, SandboxPool, pool_key
+from accord.sandbox.refusals import RefusalWriter
 from accord.sandbox.scratch import (
     FILES_DIR_NAME,
     ScratchMeter,
@@ -696,11 +697,12 @@ class LinuxSandbox:
         refusals = self._running.refusals
         if refusals is None:
             return self._run(command, stdout, stderr, stop)
-        refusals.clear()
-        # A refusal precedes the error message that it causes, which thus stays the last line.
-        result = self._run(command, stdout, lambda data: stderr(refusals.take_lines() + data), stop)
-        if lines := refusals.take_lines():
-            stderr(lines)
+        writer = RefusalWriter(refusals, stderr)
+        if command.on_running is not None:
+            on_running = partial(writer.watch_laps, command.on_running)
+            command = msgspec.structs.replace(command, on_running=on_running)
+        result = self._run(command, stdout, writer.write, stop)
+        writer.finish_task()
         return result
 
     def _run(

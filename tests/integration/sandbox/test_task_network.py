@@ -2,16 +2,20 @@
 
 import contextlib
 import socket
+import threading
+from concurrent.futures import Future, ThreadPoolExecutor
 
 import pytest
 
 from accord.config import SandboxSettings
 from accord.core.model.errors import SandboxError
 from accord.core.model.limits import MIB
+from accord.ports.sandbox import Command, LapStarter
 from accord.sandbox.linux import LinuxSandboxProvider
+from accord.sandbox.refusals import RefusalLog, RefusalWriter
 from accord.system.clock import SystemClock
 from tests.support.requirements import require
-from tests.support.suites.sandbox_suite import bash
+from tests.support.suites.sandbox_suite import LIMITS, bash
 from tests.support.uids import FIRST_UID
 
 
@@ -67,3 +71,47 @@ def test_a_network_that_cannot_be_created_is_not_the_failure_of_the_program(prov
     monkeypatch.setattr(spawner, "spawn", spawn_without_namespace)
     with pytest.raises(SandboxError, match="nft_tproxy"):
         provider.open(1, MIB, network=True)
+
+
+def test_a_refusal_does_not_split_a_line_of_the_program():
+    refusals, stderr = RefusalLog(), bytearray()
+    writer = RefusalWriter(refusals, stderr.extend)
+    writer.write(b"sec")
+    refusals.add("Why.")
+    writer.write(b"ret")
+    writer.finish_task()
+    assert stderr == b"secret\nAccord: a connection was refused. Why.\n"
+
+
+def test_each_task_of_a_warm_worker_gets_its_own_refusals(provider):
+    stderr = bytearray()
+    start_lap: Future[LapStarter] = Future()
+    with contextlib.ExitStack() as stack:
+        sandbox = stack.enter_context(contextlib.closing(provider.open(0, MIB, network=True)))
+        pool = stack.enter_context(ThreadPoolExecutor(1))
+        requests, stdin = map(stack.enter_context, socket.socketpair())
+        requests.settimeout(30)
+        command = Command(
+            argv=("bash", "-c", "while read; do getent hosts other.test; echo >&3; done"),
+            env={"PATH": "/usr/bin:/bin"},
+            limits=LIMITS,
+            stdin=stdin.fileno(),
+            responses=stdin.fileno(),
+            on_running=start_lap.set_result,
+        )
+        pool.submit(sandbox.run, command, lambda _: None, stderr.extend, threading.Event())
+        for _ in range(2):
+            requests.sendall(b"\n")
+            assert requests.recv(1)
+            assert start_lap.result(30)(LIMITS)
+            assert b"other.test is not allowed" in stderr
+            stderr.clear()
+        requests.shutdown(socket.SHUT_WR)
+
+
+def test_the_next_task_of_a_user_inherits_no_connections_or_aliases(provider):
+    received_bytes = []
+    for script in ("getent hosts other.test; cat /proc/net/dev", "cat /proc/net/dev"):
+        with contextlib.closing(provider.open(0, MIB, user="ann", network=True)) as sandbox:
+            received_bytes.append(int(bash(sandbox, script).out.partition(b"eth0:")[2].split()[0]))
+    assert received_bytes[0] > received_bytes[1] == 0
