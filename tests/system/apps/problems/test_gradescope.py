@@ -340,6 +340,10 @@ def test_formatted_output_is_rendered_without_scripts(
 
 
 def test_a_broken_autograder_is_not_stored(school: School, teacher: Client, tmp_path: Path) -> None:
+    def list_stored() -> tuple[list[str], int]:
+        return [problem.name for problem in teacher.problems()], len(teacher.environments())
+
+    stored = list_stored()
     failing = write_package(tmp_path / "a", PACKAGE | {"setup.sh": "seq 9999; echo no java; false"})
     assert "9999 no java" in school.run("problem", "push", failing)
     correct = write_package(tmp_path / "b", PACKAGE)
@@ -348,8 +352,7 @@ def test_a_broken_autograder_is_not_stored(school: School, teacher: Client, tmp_
     assert "a name" in school.run("problem", "push", bare, "--name=autograder")
     assert "full score" in school.run("problem", "push", bare)
     assert "has no network. Move" in school.run("problem", "push", bare, "--points=1")
-    assert [problem.name for problem in teacher.problems()] == ["homework"]
-    assert len(teacher.environments()) == 1
+    assert list_stored() == stored
 
 
 def test_input_that_an_autograder_would_ignore_is_refused(teacher: Client) -> None:
