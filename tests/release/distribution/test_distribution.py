@@ -34,6 +34,8 @@ MAKE_COMMANDS = (
 )
 BENCHMARKS = {
     "python -m benchmarks batch": "--rounds 1",
+    "python -m benchmarks run_code": "--rounds 1",
+    "python -m benchmarks sweep": "--rounds 1",
     "python -m benchmarks echo run": "--rounds 1",
     "python -m benchmarks.verdicts_under_load": "--programs 1 --busy 0 --slots 1 --limit 2",
 }

@@ -11,6 +11,8 @@ from accord.judicator.scheduler.sessions import Session
 from tests.support.memory.store import MemoryStore
 from tests.support.simulation.history import InvariantError, run_history, run_large_history
 
+pytestmark = pytest.mark.timeout(600)
+
 FIRST_SEED = 40
 """The earlier ones are in tests/integration."""
 SEEDS_PER_TEST = 100
