@@ -139,7 +139,7 @@ def test_neither_a_worker_nor_a_cache_serves_two_users(server: RunningServer) ->
 def test_result_over_the_limit_names_it_and_spares_the_other_calls(server: RunningServer) -> None:
     with Executor(url=server.url, project=False) as executor:
         large, small = executor.submit_all((bytes, [size], {}) for size in (1_000_000, 1))
-    assert "limit sandbox.max_output_bytes is 1,000,000" in str(large.exception())
+    assert "limit sandbox.max_output_bytes of 0.9537 MiB" in str(large.exception())
     assert small.result() == b"\0"
 
 

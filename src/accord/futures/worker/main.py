@@ -291,8 +291,8 @@ class FunctionWorker:
             del record["value"]
             record.setdefault(
                 "error",
-                f"The pickled result has {size / (1 << 20):.4g} MiB, but the executor's limit "
-                f"sandbox.max_output_bytes is {max_output_bytes / (1 << 20):.4g} MiB. "
+                f"The pickled result has {size / (1 << 20):.4g} MiB, which exceeds the executor's limit "
+                f"sandbox.max_output_bytes of {max_output_bytes / (1 << 20):.4g} MiB. "
                 "Return less, or raise that limit.",
             )
         if "error" in record:
