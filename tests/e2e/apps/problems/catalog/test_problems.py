@@ -331,4 +331,6 @@ def test_the_starter_package_can_be_pushed_and_is_never_overwritten(server, tmp_
     assert run_problem_command(server, "init", package).returncode == 0
     pushed = run_problem_command(server, "push", package)
     assert "starter version 1: 3 tests, 2 points" in pushed.stdout, pushed.stderr
+    with Client(server.url) as client:
+        client.delete_problem("starter")  # another test's search would find its title
     assert "not an empty directory" in run_problem_command(server, "init", package).stderr
