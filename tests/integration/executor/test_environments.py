@@ -494,13 +494,13 @@ def test_a_layer_that_takes_too_long_to_unpack_is_bad_input_and_is_tried_once(
     machine: Machine, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     crowded = [entry(f"d/{number}") for number in range(500)]
-    machine.acquire_image(crowded)
+    machine.acquire_image(crowded, [entry("top")])  # a single archive would count as a toolchain
     slow = gzip.compress(make_tar([entry("d/.wh..wh..opq")])[: tarfile.BLOCKSIZE] * 5000)
     monkeypatch.setattr("accord.core.model.spec._MIN_FETCH_SECONDS", 1.0)
     for _ in range(2):
         with pytest.raises(Invalid, match="s of CPU time"):
             machine.acquire_image(crowded, slow)
-    assert len(machine.downloads) == 2
+    assert len(machine.downloads) == 3
     assert machine.list_files("staging") == []
 
 
