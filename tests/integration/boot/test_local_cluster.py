@@ -48,7 +48,9 @@ def test_a_service_that_is_restarted_during_the_start_is_reported(tmp_path):
     )
     cluster.start([node])
     cluster.stop([node])
-    assert messages[:2] == [
+    assert messages[-1] == "Stopping gateway-1"
+    assert messages[:3] == [
+        "Starting gateway-1",
         "gateway-1: gateway ended (exit code 3; it reported: I cannot work); it is started again",
         "gateway-1 works",
     ]

@@ -153,8 +153,6 @@ def up(
     with cluster.lock():
         if cluster.nodes():
             _check_matches_existing(cluster, counts, port)
-            if stopped := [node.name for node in cluster.nodes() if node.boot_process is None]:
-                print_progress(f"Starting {', '.join(stopped)} again")
             cluster.start(cluster.nodes())
         else:
             default_counts = {"judicator": 3, "executor": 2, "gateway": 1}

@@ -290,6 +290,7 @@ class LocalCluster:
         """
         stopped = [node for node in nodes if node.boot_process is None]
         self._install_programs(stopped)
+        self._announce("Starting", stopped)
         started: dict[str, subprocess.Popen[bytes]] = {}
         try:
             with contextlib.ExitStack() as stack:
@@ -307,6 +308,10 @@ class LocalCluster:
                 "Warning: all nodes run as root, including gateways. Before others can reach this "
                 "cluster, run each node as its own user: see deploy/systemd"
             )
+
+    def _announce(self, action: str, nodes: Sequence[LocalNode]) -> None:
+        if nodes:
+            self._notify(f"{action} {', '.join(node.name for node in nodes)}")
 
     def _install_programs(self, nodes: Sequence[LocalNode]) -> None:
         """Install the programs that these nodes need and this machine lacks. Raises Unavailable."""
@@ -381,6 +386,7 @@ class LocalCluster:
         judicators = [node for node in targets if node.role == "judicator"]
         for group in ([node for node in targets if node not in judicators], judicators):
             running = [(node, node.boot_process) for node in group]
+            self._announce("Stopping", [node for node, boot in running if boot])
             for _, boot in running:
                 if boot:
                     pidfile.send_signal(boot, signal.SIGTERM)
