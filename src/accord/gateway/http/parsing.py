@@ -10,7 +10,7 @@ import io
 import json
 import math
 import re
-from collections.abc import Callable, Container, Iterable, Iterator
+from collections.abc import Callable, Container, Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from functools import cached_property, partial
 from tempfile import SpooledTemporaryFile
@@ -18,7 +18,7 @@ from typing import IO, Any, NoReturn, TypeVar
 from urllib.parse import unquote_to_bytes
 
 import flask
-from pydantic import BaseModel, ConfigDict
+from pydantic import BaseModel, ConfigDict, model_validator
 from werkzeug.datastructures import FileStorage, Headers, MIMEAccept, MultiDict
 from werkzeug.exceptions import (
     BadRequest,
@@ -544,6 +544,17 @@ class QueryModel(BaseModel):
     """The base of query parameter models. Unknown parameters are rejected."""
 
     model_config = ConfigDict(extra="forbid")
+
+    @model_validator(mode="before")
+    @classmethod
+    def _reject_unknown(cls, parameters: Mapping[str, Any]) -> Mapping[str, Any]:
+        """Raise Invalid with the known parameters, which pydantic's own error does not name."""
+        for name in parameters:
+            if name not in cls.model_fields:
+                known = ", ".join(cls.model_fields)
+                advice = f"Choose from: {known}." if known else "This operation takes none."
+                raise Invalid(f"There is no parameter {name[:100]!r}. {advice}", field=name[:100])
+        return parameters
 
     @classmethod
     def model_json_schema(cls, *args: Any, **kwargs: Any) -> dict[str, Any]:

@@ -229,6 +229,12 @@ def test_a_task_without_a_result_is_a_503_that_says_why(site: Site) -> None:
 LARGE_CODE = "#" * (48 * 1024 + 1)
 
 
+def test_an_unknown_parameter_is_refused_with_the_known_ones(shared_site: Site) -> None:
+    error = shared_site.get("/execute?code=1&input=2").json or {}
+    assert error["field"] == "input"
+    assert "Choose from: code, language, stdin," in error["detail"]
+
+
 def test_large_code_comes_by_post_only(site: Site) -> None:
     refused = site.get("/execute?" + urlencode({"code": LARGE_CODE}))
     assert (refused.status_code, (refused.json or {})["code"]) == (413, "too_large")
