@@ -200,6 +200,14 @@ def test_installing_a_language_is_refused_at_once():
     assert "Fix: " in result.stderr
 
 
+def test_a_push_does_not_advise_the_installation_that_is_refused():
+    run([], "problem init double")
+    Path("double/submissions/accepted/sum.nim").write_text("echo 0")
+    with serve(CONTAINER) as server:
+        output = run([], "problem push double", ACCORD_URL=server.url, COLUMNS="300").stdout
+    assert "no executor has nim. Install it with the machine's package manager" in output
+
+
 # -- no sandbox ------------------------------------------------------------------------------
 
 

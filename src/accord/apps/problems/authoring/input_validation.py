@@ -10,6 +10,7 @@ from typing import Any
 
 from accord.apps.problems.authoring.packages.model import InputValidator
 from accord.apps.problems.authoring.trials import Trial
+from accord.apps.problems.authoring.verification import explain_missing_language
 from accord.cli.user.run import describe_outcome
 from accord.client import Client, Invalid, Task
 from accord.core.model.limits import MIB
@@ -93,7 +94,7 @@ def _run(client: Client, program: Document, **fields: Any) -> Task:
 def _run_on_cases(client: Client, program: Document, cases: Sequence[Document]) -> list[bool]:
     """Return whether the validator accepts each input. Raises _NotRun."""
     if (language := program.get("language")) and language not in client.languages():
-        raise _NotRun(f"no executor has {language} (accord language install {language})")
+        raise _NotRun(explain_missing_language(client, language))
     try:
         task = _run(client, program, cases=cases)
     except Invalid as error:

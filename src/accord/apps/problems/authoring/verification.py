@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -24,9 +25,15 @@ from accord.apps.problems.authoring.trials import (
     slowest_bounding_seconds,
 )
 from accord.cli.user.run import describe_outcome
-from accord.client import Client, Invalid, NotFound, Problem, Task
+from accord.client import Client, Forbidden, Invalid, NotFound, Problem, Task
 from accord.client.programs import find_main_file, list_files
-from accord.core.model.languages import PRESETS, language_from_files, language_from_suffix
+from accord.core.model.languages import (
+    PRESETS,
+    install_hint,
+    language_from_files,
+    language_from_suffix,
+)
+from accord.core.model.spec import ISOLATION_LEVELS
 
 _CALIBRATION_CPU_SECONDS = 60.0
 """The CPU limit per test case until the real limit has been derived."""
@@ -181,8 +188,8 @@ class Verifier:
             return TrialRun(None, str(error))
         return self._await_run(task, stored, self._case_names)
 
-    def _list_languages(self) -> tuple[Sequence[str], str]:
-        """Return the available languages, and the start of the message for a missing one.
+    def _list_languages(self) -> tuple[Sequence[str], Callable[[str], str]]:
+        """Return the available languages, and a function that says why one is missing.
 
         The languages are those of the problem's image if it has one, or else those of the
         executors.
@@ -190,8 +197,9 @@ class Verifier:
         if name := self._problem.get("environment"):
             for environment in self._client.environments(str(name)):
                 if environment["image"]:
-                    return environment["image"]["languages"], f"the image {name} has no"
-        return self._client.languages(), "no executor has"
+                    languages = environment["image"]["languages"]
+                    return languages, lambda language: f"the image {name} has no {language}"
+        return self._client.languages(), partial(explain_missing_language, self._client)
 
     def _detect_added_language(self, example: ExampleSubmission) -> ExampleSubmission:
         """Return the example with its language set, if it uses one that an administrator added."""
@@ -208,9 +216,9 @@ class Verifier:
         """Run the example submissions, and set ``time_limit`` if the package has none."""
         package = self._package
         trials = dict[str, Trial]()
-        languages, who_lacks = self._list_languages() if package.programs else ((), "")
+        languages, explain_missing = self._list_languages() if package.programs else ((), str)
         for example in package.programs:
-            source = _load_source(self._detect_added_language(example), languages, who_lacks)
+            source = _load_source(self._detect_added_language(example), languages, explain_missing)
             if isinstance(source, str):
                 reason = f"not tried: {source}"
                 trials[example.name] = Trial(
@@ -378,12 +386,27 @@ class Verifier:
         )
 
 
+def explain_missing_language(client: Client, language: str) -> str:
+    """Say that no executor has a language, and how to install it on these executors."""
+    reason = f"no executor has {language}"
+    if language not in PRESETS:
+        return reason
+    try:
+        levels = {executor.isolation for executor in client.executors()}
+    except Forbidden:
+        return f"{reason}. Ask an administrator to install it"
+    strongest = next((level for level in reversed(ISOLATION_LEVELS) if level in levels), "")
+    return f"{reason}. {install_hint(language, strongest)}"
+
+
 def _has_bound(example: ExampleSubmission, bound: str) -> bool:
     return any(rule.time_bound == bound for rule in example.expectations)
 
 
 def _load_source(
-    example: ExampleSubmission, languages: Sequence[str], who_lacks: str = "no executor has"
+    example: ExampleSubmission,
+    languages: Sequence[str],
+    explain_missing: Callable[[str], str] = "no executor has {}".format,
 ) -> Document | str:
     """Return a program's ``language`` and ``files``, or the reason why it cannot run here."""
     files: dict[str, Path] = list_files(example.path)
@@ -394,9 +417,7 @@ def _load_source(
     if language is None or example.language == "":
         return "its language is unknown"
     if language not in languages:
-        can_install = language in PRESETS and who_lacks == "no executor has"
-        hint = f" (accord language install {language})" if can_install else ""
-        return f"{who_lacks} {language}{hint}"
+        return explain_missing(language)
     if (preset := PRESETS.get(language)) is None:  # a language that an administrator has added
         return {"language": language, "files": files}
     sources = [name for name in files if name.endswith(preset.suffixes)]
