@@ -32,6 +32,7 @@ from accord.cli.progress import create_progress_display
 from accord.client import Invalid, NotFound
 from accord.client.transport import new_idempotency_key
 from accord.core.model.spec import WEAK_ISOLATION_NOTICES
+from accord.core.model.units import pluralize
 from accord.system.clock import SystemClock
 
 _MAX_LISTED_PROBLEMS = 10
@@ -115,6 +116,12 @@ def eval_(
     ks = DEFAULT_KS if k is None else _parse_ks(k)
     if 0 in (timeout, memory):
         raise CliError("--timeout and --memory must be more than 0.", EXIT_USAGE)
+    if not problems.exists() and problems.name == str(problems) and not problems.suffix:
+        raise CliError(
+            f"There is no file {problems}. Accord does not download data sets: get the file of "
+            "problems from its publisher, such as HumanEval.jsonl.gz, and pass its path.",
+            EXIT_USAGE,
+        )
     samples = samples or problems
     name = Path(os.path.abspath(samples)).name  # noqa: PTH100 - Path.resolve would follow links
     output = output or Path(os.path.normpath(samples / ".."), f"{name}_results.jsonl")
@@ -318,13 +325,15 @@ def _report(summary: dict[str, Any], json: bool) -> None:
                 **summary
             )
         )
+    samples = pluralize(summary["samples"], "sample")
+    problems = pluralize(summary["problems"], "problem")
     print_fields(
         [
             *((name, f"{score:.4f}") for name, score in summary.items() if "pass@" in name),
             *_list_groups(summary["by_language"] if len(summary["by_language"]) > 1 else {}),
             *_list_groups(summary["by_difficulty"]),
-            ("passed", "{passed} of {samples} samples, for {problems} problems".format(**summary)),
-            ("isolated", "{isolated} of {samples} samples".format(**summary)),
+            ("passed", f"{summary['passed']:,} of {samples}, for {problems}"),
+            ("isolated", f"{summary['isolated']:,} of {samples}"),
             *((name, summary[name]) for name in ("results", "page")),
         ]
     )
@@ -334,7 +343,8 @@ def _list_groups(scores: Mapping[str, Mapping[str, Any]]) -> list[tuple[str, str
     rows = []
     for name, score in scores.items():
         values = [f"{key} {value:.4f}" for key, value in score.items() if "pass@" in key]
-        rows.append((f"  {name}", ", ".join([*values, f"for {score['problems']} problems"])))
+        values.append(f"for {pluralize(score['problems'], 'problem')}")
+        rows.append((f"  {name}", ", ".join(values)))
     return rows
 
 

@@ -45,7 +45,7 @@ from accord.core.model.replica import (
 from accord.core.model.result import Result, StepResult, Verdict
 from accord.core.model.spec import ISOLATION_LEVELS, WEAK_ISOLATION_NOTICES
 from accord.core.model.task import Task, quorum_of
-from accord.core.model.units import format_rough_duration, format_size
+from accord.core.model.units import format_rough_duration, format_size, pluralize
 from accord.core.scheduling.executor import (
     Executor,
     ExecutorInfo,
@@ -300,7 +300,7 @@ def _results_note(task: Task) -> str:
     inconclusive = any(r.validity is Validity.INCONCLUSIVE for r in task.replicas)
     disagreement = ", but too few agree" if inconclusive else ""
     have = "has" if result_count == 1 else "have"
-    return f"{result_count} of {_pluralize(task.target_replicas, 'result')} {have} arrived{disagreement}. "
+    return f"{result_count} of {pluralize(task.target_replicas, 'result')} {have} arrived{disagreement}. "
 
 
 def _explain_retrying(task: Task, cluster: ClusterSnapshot) -> str:
@@ -410,21 +410,21 @@ def _explain_anti_affinity(task: Task, capable: Sequence[Executor]) -> str:
 
 def _matching_count_note(matching_count: int, cluster: ClusterSnapshot) -> str:
     online_count = sum(accepts_work(executor) for executor in cluster.executors)
-    return f"{matching_count} of {_pluralize(online_count, 'online executor')} can run it."
+    return f"{matching_count} of {pluralize(online_count, 'online executor')} can run it."
 
 
 def _queue_position_note(cluster: ClusterSnapshot) -> str:
     if not cluster.competing_users:
         share_note = ""
     else:
-        others = _pluralize(cluster.competing_users, "other user")
+        others = pluralize(cluster.competing_users, "other user")
         verb = "waits" if cluster.competing_users == 1 else "wait"
         share_note = f" {others} {verb} too. Its user gets {cluster.share:.0%} of the executors."
     if cluster.queue_position == 0:
         return f"It is the next in the queue.{share_note}"
     about = "About " if cluster.competing_users else ""
     are = "is" if cluster.queue_position == 1 else "are"
-    return f"{about}{_pluralize(cluster.queue_position, 'task')} {are} before it in the queue.{share_note}"
+    return f"{about}{pluralize(cluster.queue_position, 'task')} {are} before it in the queue.{share_note}"
 
 
 def _explain_unmet_requirements(
@@ -504,7 +504,7 @@ def _unsent_replicas_note(task: Task, cluster: ClusterSnapshot) -> str:
         return ""
     verb = "waits" if len(unsent) == 1 else "wait"
     outlook = _explain_scheduling(task, requirement_class(task), cluster)
-    return f" {_pluralize(len(unsent), 'more replica')} {verb} for an executor. {outlook}"
+    return f" {pluralize(len(unsent), 'more replica')} {verb} for an executor. {outlook}"
 
 
 _PHASE_LABELS = {
@@ -535,7 +535,7 @@ def _explain_validating(task: Task, cluster: ClusterSnapshot) -> str:
     if any(r.state is ReplicaState.IN_PROGRESS for r in task.replicas):
         return _explain_running(task, cluster)
     result_count = sum(r.outcome is Outcome.SUCCESS for r in task.replicas)
-    text = f"{result_count} of {_pluralize(quorum_of(task), 'result')} are being compared."
+    text = f"{result_count} of {pluralize(quorum_of(task), 'result')} are being compared."
     return f"{text}{_comparison_note(task, cluster)}" if task.comparison else text
 
 
@@ -599,7 +599,7 @@ def _agreement_note(task: Task) -> str:
         return ""
     valid = sum(r.validity is Validity.VALID for r in results)
     verb = "agrees" if valid == 1 else "agree"
-    return f" {valid} of {_pluralize(len(results), 'result')} {verb}."
+    return f" {valid} of {pluralize(len(results), 'result')} {verb}."
 
 
 def _dispute_note(task: Task) -> str:
@@ -646,13 +646,13 @@ def _describe_problem_result(task: Task, result: Result) -> str:
     failed_indexes = [n for n, case in enumerate(result.cases) if case.verdict is not Verdict.OK]
     if repeated := sum(case.runs > 1 for case in result.cases):
         text += (
-            f" {_pluralize(repeated, 'test case')} ended just over the time limit and ran again;"
+            f" {pluralize(repeated, 'test case')} ended just over the time limit and ran again;"
             " the fastest run counts."
         )
     if result.test_isolation and result.test_isolation.unsupported:
         listed = sum(c.test_isolation.unsupported for c in result.cases if c.test_isolation)
         count = max(listed, result.test_isolation.unsupported)
-        tests = _pluralize(count, "test case") if listed else "some test cases"
+        tests = pluralize(count, "test case") if listed else "some test cases"
         text += f" It is unsupported in {tests}, which cannot judge it in isolation."
     if not failed_indexes:
         return text
@@ -671,7 +671,7 @@ def _describe_case_results(task: Task, result: Result, location: str) -> str:
     total = number_of_cases(task.spec) or run_count
     score, max_score = score_of(task.spec, result) or (0.0, 0.0)
     points = f"{format_points(score or 0.0)} of {format_points(max_score)} points"
-    text = f"The program was right in {passed} of {_pluralize(total, 'case')}{location}: {points}."
+    text = f"The program was right in {passed} of {pluralize(total, 'case')}{location}: {points}."
     if result.verdict is Verdict.OK:
         return text
     first_failed = deciding_case_index(result.cases, result.verdict) or 0
@@ -779,12 +779,12 @@ def _explain_failed(task: Task, cluster: ClusterSnapshot) -> str:
     dependency = failed_dependency(task)
     fields = {
         "dependency": f"{dependency.id} ended as {dependency.failed}" if dependency else "",
-        "errors": _pluralize(sum(r.outcome is Outcome.CLIENT_ERROR for r in replicas), "attempt"),
-        "lost": _pluralize(
+        "errors": pluralize(sum(r.outcome is Outcome.CLIENT_ERROR for r in replicas), "attempt"),
+        "lost": pluralize(
             len({r.executor for r in replicas if r.outcome in _LOST_OUTCOMES}), "executor"
         ),
-        "attempts": _pluralize(sum(r.sent_time is not None for r in replicas), "attempt"),
-        "results": _pluralize(sum(r.outcome is Outcome.SUCCESS for r in replicas), "result"),
+        "attempts": pluralize(sum(r.sent_time is not None for r in replicas), "attempt"),
+        "results": pluralize(sum(r.outcome is Outcome.SUCCESS for r in replicas), "result"),
         "majority": quorum_of(task) // 2 + 1,
         "deadline": format_rough_duration(task.spec.deadline or 0.0),
         "unsendable": format_rough_duration(cluster.policy.unsendable_after),
@@ -861,10 +861,10 @@ def _attempts_left_note(task: Task) -> str:
     replicas_left = max(0, task.spec.redundancy.max_total_replicas - sent)
     rule_allowance = failures.attempts_left(task)
     if rule_allowance is None:
-        return f"At most {_pluralize(replicas_left, 'more attempt')} will follow."
+        return f"At most {pluralize(replicas_left, 'more attempt')} will follow."
     failure_name, attempts = rule_allowance
     return (
-        f"{_pluralize(min(attempts, replicas_left), 'more attempt')} will follow after "
+        f"{pluralize(min(attempts, replicas_left), 'more attempt')} will follow after "
         f"{failure_name.replace('_', ' ')}."
     )
 
@@ -903,7 +903,3 @@ def _format_signal(number: int) -> str:
 
 def _humanize(value: Outcome | Verdict) -> str:
     return value.replace("_", " ")
-
-
-def _pluralize(count: int, noun: str) -> str:
-    return f"{count} {noun}" if count == 1 else f"{count} {noun}s"

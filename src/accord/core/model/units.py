@@ -134,3 +134,12 @@ def format_age(then: float, now: float) -> str:
     age = max(0.0, now - then)
     length, unit = next((pair for pair in _TIME_UNITS if age >= 2 * pair[0]), _TIME_UNITS[-1])
     return f"{age / length:.0f} {unit} ago"
+
+
+def pluralize(count: int, noun: str) -> str:
+    """Format a count with its noun.
+
+    >>> pluralize(1, "task"), pluralize(2000, "task")
+    ('1 task', '2,000 tasks')
+    """
+    return f"{count:,} {noun}{'' if count == 1 else 's'}"

@@ -12,7 +12,13 @@ from accord.core.grading.cases import format_points as points
 from accord.core.model.ids import index_and_attempt
 from accord.core.model.parameters import format_value
 from accord.core.model.replica import VALIDITY_LABELS
-from accord.core.model.units import format_age, format_duration, format_seconds, format_size
+from accord.core.model.units import (
+    format_age,
+    format_duration,
+    format_seconds,
+    format_size,
+    pluralize,
+)
 from accord.system.clock import format_timestamp
 
 _COLOR_BY_STATUS = {
@@ -57,15 +63,6 @@ def humanize(name: str) -> str:
     'compile failed'
     """
     return name.replace("_", " ")
-
-
-def pluralize(count: int, noun: str) -> str:
-    """Format a count with its noun.
-
-    >>> pluralize(1, "task"), pluralize(2000, "task")
-    ('1 task', '2,000 tasks')
-    """
-    return f"{count:,} {noun}{'' if count == 1 else 's'}"
 
 
 def status_color(status: str) -> str:

@@ -61,6 +61,11 @@ def test_results_keep_the_order_and_format_of_human_eval(server, client, tmp_pat
     }
 
 
+def test_the_name_of_a_data_set_is_refused_with_advice(server):
+    process = accord(server, "eval", "humaneval", "samples.jsonl")
+    assert (process.returncode, b"does not download data sets" in process.stderr) == (2, True)
+
+
 def test_only_a_problem_whose_own_solution_needs_it_is_judged_in_process(server, tmp_path):
     size = "def size(box):\n    return box._size"
     problems = [

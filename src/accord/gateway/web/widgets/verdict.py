@@ -19,9 +19,9 @@ from accord.core.lifecycle.status import (
 )
 from accord.core.model.result import Result, StepResult, Verdict
 from accord.core.model.task import Task
-from accord.core.model.units import format_seconds, format_size
+from accord.core.model.units import format_seconds, format_size, pluralize
 from accord.gateway.api.responses import SummaryOut, TaskOut
-from accord.gateway.web.filters import humanize, pluralize, signal_name
+from accord.gateway.web.filters import humanize, signal_name
 from accord.gateway.web.widgets.error_locations import Location, find_exception
 
 _HEADLINE_BY_VERDICT = {
