@@ -6,7 +6,6 @@ That build lacks several functions of ``os``, ``signal`` and ``fcntl`` (see ``ac
 from __future__ import annotations
 
 import os
-import shutil
 import subprocess
 
 import pytest
@@ -14,21 +13,20 @@ import pytest
 from accord.core.model.errors import Unavailable
 from accord.programs.conda_forge import install_packages
 from tests.support.other_user import public_directory
-from tests.support.paths import ROOT
 from tests.support.requirements import skip_missing_dependency
 from tests.support.running_server import clean_env
 from tests.support.uids import FIRST_UID
+from tests.system.bare_machine import clone_checkout
 
 pytestmark = pytest.mark.timeout(900)
 
 _PYTHON_SPEC = "python <3.15"
 """The newest supported version. Some dependencies have no wheels for 3.15, and would be compiled."""
-_CHECKOUT_FILES = "Makefile pyproject.toml setup.py constraints.txt README.md LICENSE"
 
 
 @pytest.fixture(scope="module")
 def shell():
-    """Runs a script as the user, in a copy of the checkout after ``make setup``, and returns its output."""
+    """Runs a script as the user, in a clone after ``make setup``, and returns its output."""
     uid = FIRST_UID + 200 if os.geteuid() == 0 else None
     with public_directory() as directory:
         try:
@@ -36,10 +34,7 @@ def shell():
         except Unavailable as error:
             skip_missing_dependency(error.message)
         home = directory / "home"
-        ignored = shutil.ignore_patterns("__pycache__", "*.egg-info")
-        shutil.copytree(ROOT / "src", home / "src", ignore=ignored)
-        for name in _CHECKOUT_FILES.split():
-            shutil.copy(ROOT / name, home)
+        clone_checkout(home)
         if uid:
             subprocess.run(["chown", "-R", f"{uid}:{uid}", home], check=True)
         path = f"{directory}/conda/bin:/usr/local/bin:/usr/bin:/bin"
