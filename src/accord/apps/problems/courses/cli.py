@@ -24,6 +24,7 @@ from accord.cli.errors import EXIT_USAGE, CliError
 from accord.cli.options import Json, Token, Url, parse_whole_minutes, without_none
 from accord.cli.output import print_fields, print_json, print_json_or_table, print_table
 from accord.client import Client
+from accord.core.model.units import pluralize
 
 _ROSTER_SUFFIXES = (".csv", ".tsv", ".txt", ".xls", ".xlsx", ".ods")
 
@@ -189,8 +190,8 @@ def add(
     ]
     if token_rows:
         _write_tokens(token_rows, output)
-    kind = "assistants" if assistants else "students"
-    print_progress(f"{name}: {len(students)} {kind} added, {len(token_rows)} new tokens")
+    members = pluralize(len(students), "assistant" if assistants else "student")
+    print_progress(f"{name}: {members} added, {pluralize(len(token_rows), 'new token')}")
 
 
 def _write_tokens(rows: Sequence[Mapping[str, str | None]], output: Path | None) -> None:
