@@ -90,6 +90,8 @@ services:
   gateway:
     <<: *node
     command: node run gateway
+    # Longer than gateway.drain, the time that accepted requests get to finish.
+    stop_grace_period: 11m
     depends_on: *founded
     environment:
       ACCORD_NODE_JOIN: /srv/tokens/gateway

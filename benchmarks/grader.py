@@ -13,11 +13,8 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-import psutil
-
-from accord.boot.data_dir import DataLayout
 from accord.grader import Grader, Reward
-from benchmarks.server import start_server
+from benchmarks.server import read_service_cpu_seconds, start_server
 
 ROUNDS = 3
 THREADS = 32
@@ -39,14 +36,8 @@ REPLIES = [
 
 def read_seconds(data: Path) -> dict[str, float]:
     """Return the wall clock, and the CPU time of each service with its child processes."""
-    seconds = {"wall time": time.monotonic()}
-    for service in SERVICES:
-        identity = DataLayout(data).pid_file(service).read_if_alive()
-        assert identity, service
-        parent = psutil.Process(identity.pid)
-        processes = [parent, *parent.children(recursive=True)]
-        seconds[service] = sum(sum(process.cpu_times()[:2]) for process in processes)
-    return seconds
+    cpu_seconds = {service: read_service_cpu_seconds(data, service) for service in SERVICES}
+    return {"wall time": time.monotonic(), **cpu_seconds}
 
 
 def measure(data: Path, step: Callable[[], list[Reward]]) -> dict[str, float]:

@@ -9,8 +9,11 @@ import sys
 import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager
+from pathlib import Path
 
 import psutil
+
+from accord.boot.data_dir import DataLayout
 
 
 def private_env(directory: str) -> dict[str, str]:
@@ -32,6 +35,17 @@ def start_server(*options: str, data: str | None = None) -> Iterator[str]:
                 yield json.loads(process.stdout.readline())["url"]
             finally:
                 process.terminate()
+
+
+def read_service_cpu_seconds(data: Path, *services: str) -> float:
+    """Return the CPU time of a server's services, with their child processes."""
+    processes = []
+    for service in services:
+        identity = DataLayout(data).pid_file(service).read_if_alive()
+        assert identity, service
+        parent = psutil.Process(identity.pid)
+        processes += [parent, *parent.children(recursive=True)]
+    return sum(sum(process.cpu_times()[:2]) for process in processes)
 
 
 def read_machine_cpu_seconds() -> float:

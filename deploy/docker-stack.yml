@@ -68,6 +68,8 @@ services:
   gateway:
     <<: *node
     command: node run gateway
+    # Longer than gateway.drain, the time that accepted requests get to finish.
+    stop_grace_period: 11m
     environment:
       ACCORD_NODE_JOIN: /srv/tokens/gateway
       ACCORD_NODE_JUDICATORS: tasks.judicator:7001

@@ -25,7 +25,8 @@ spec:
     spec:
       enableServiceLinks: false
       automountServiceAccountToken: false
-      terminationGracePeriodSeconds: 120
+      # Longer than gateway.shutdown_delay and gateway.drain together.
+      terminationGracePeriodSeconds: 660
       securityContext:
         runAsNonRoot: true
         runAsUser: 10001
@@ -42,6 +43,8 @@ spec:
             - {name: ACCORD_NODE_JOIN, value: /srv/tokens/gateway}
             - {name: ACCORD_NODE_JUDICATORS, value: "judicator:7001"}
             - {name: ACCORD_GATEWAY_HOST, value: 0.0.0.0}
+            # A pod gets SIGTERM before the nodes have removed it from the service.
+            - {name: ACCORD_GATEWAY_SHUTDOWN_DELAY, value: "10"}
           ports:
             - {name: http, containerPort: 7000}
           livenessProbe:

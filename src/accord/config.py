@@ -11,6 +11,7 @@ import contextlib
 import copy
 import functools
 import ipaddress
+import math
 import os
 import pkgutil
 import re
@@ -90,6 +91,7 @@ _SETTINGS_IN_BYTES = {
 _SETTINGS_IN_SECONDS = {
     "judicator": ("lease",),
     "executor": ("drain",),
+    "gateway": ("shutdown_delay", "drain"),
     "caps": ("wall", "cpu"),
     "policy": ("unsendable_after", "delete_delay", "purge_after"),
 }
@@ -334,6 +336,12 @@ class GatewaySettings(msgspec.Struct, frozen=True, kw_only=True):
     this number open, in all processes together. Beyond the limit, the client with the most connections
     loses its oldest ones.
     """
+    shutdown_delay: float = 0.0
+    """Seconds for which the gateway still accepts connections after SIGTERM, while it reports that it is not
+    ready. Give a load balancer the time to notice that, and to close its idle connections.
+    """
+    drain: float = 600.0
+    """Seconds that accepted requests get to finish after that. The rest are cut off."""
     tokens: bool = False
     """Require an API token. Always on if other machines can reach the gateway."""
     tls: bool = False
@@ -394,8 +402,16 @@ class GatewaySettings(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def uses_proxy(self) -> bool:
-        """True if a proxy process accepts the connections (``accord.gateway.proxy``)."""
-        return self.uses_https or bool(self.compat_apis)
+        """True if a proxy process accepts the connections (``accord.gateway.proxy``).
+
+        Only a gateway for clients on its own machine does without one, and saves its memory and CPU time.
+        """
+        return self.is_remote or self.uses_https or bool(self.compat_apis or self.shutdown_delay)
+
+    @property
+    def is_remote(self) -> bool:
+        """True if other machines can reach the gateway, directly or through a reverse proxy."""
+        return bool(self.external_url) or not is_loopback(self.host)
 
     @property
     def max_held_requests(self) -> int:
@@ -673,6 +689,9 @@ def load(
         raise config_error("judicator.socket must be a path that begins with /.")
     if settings.gateway.processes < 0:
         raise config_error("gateway.processes must not be negative. Use 0 for the default.")
+    for name in ("shutdown_delay", "drain"):
+        if not 0 <= getattr(settings.gateway, name) < math.inf:
+            raise config_error(f"gateway.{name} must be a number of seconds, 0 or more.")
     if settings.gateway.debug_port == settings.gateway.port:
         raise config_error("gateway.debug_port must differ from gateway.port.")
     if unknown := set(settings.gateway.compat_apis) - set(COMPAT_APIS):

@@ -84,7 +84,11 @@ def _needs_of(service: str, settings: Settings) -> _Needs:
     debug = debug_service_settings(gateway)
     return _Needs(
         [own_dir, layout.run_dir / uwsgi.METRICS_DIR_NAME],
-        [Path(local_judicator_address(settings)).parent, layout.run_dir / uwsgi.RELOAD_FILE_NAME],
+        [
+            Path(local_judicator_address(settings)).parent,
+            layout.run_dir / uwsgi.RELOAD_FILE_NAME,
+            layout.run_dir / uwsgi.STOPPING_FILE_NAME,
+        ],
         [config, layout.run_dir / uwsgi.INI_FILE_NAME],
         [0 if gateway.uses_proxy else gateway.port, debug.port if debug else 0],
     )

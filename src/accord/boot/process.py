@@ -168,6 +168,12 @@ BOOT_PID_ENV_VAR = "ACCORD_BOOT_PID"
 """
 
 
+DRAIN_SIGNAL = signal.SIGUSR2
+"""Tells a service to finish its requests and then exit. SIGTERM cannot mean that: the kernel sends it when
+Boot dies, and then the services on which those requests wait stop too.
+"""
+
+
 class ServiceProcess:
     """A running service. Other threads call ``log`` with each line of its output, and ``on_exit`` once."""
 
@@ -234,6 +240,9 @@ class ServiceProcess:
         except ValueError:  # real-time signals have no name
             return f"signal {-code}"
 
+    def drain(self) -> None:
+        self._send_signal(DRAIN_SIGNAL)
+
     def terminate(self) -> None:
         self._send_signal(signal.SIGTERM)
 
@@ -292,3 +301,7 @@ class ServiceSpec(msgspec.Struct, frozen=True, kw_only=True):
     """Seconds without progress after which a start is aborted. Infinite if it may wait for other nodes."""
     stop_timeout: float = 15.0
     """Seconds from SIGTERM to SIGKILL."""
+    drain_timeout: float = 0.0
+    """Seconds from ``DRAIN_SIGNAL`` to SIGKILL in a planned stop. If 0, the service gets SIGTERM instead."""
+    before_drain: Callable[[], None] = _noop
+    """Called before ``DRAIN_SIGNAL`` is sent. Never raises."""

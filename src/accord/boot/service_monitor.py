@@ -63,6 +63,7 @@ class ServiceMonitor:
         self._notify = notify
         self._condition = threading.Condition()
         self._stop_requested = False
+        self._should_drain = False
         self._force_stop = False
         self._ready = False
         self._failures = 0
@@ -98,9 +99,13 @@ class ServiceMonitor:
                 self._clock.wait(self._condition, remaining)
             return bool(self._ready)
 
-    def stop(self) -> None:
-        """Stop the service and wait for the monitor thread. Idempotent."""
+    def stop(self, *, drain: bool = False) -> None:
+        """Stop the service and wait for the monitor thread. Idempotent.
+
+        With ``drain``, a service that has a ``drain_timeout`` first finishes its requests.
+        """
         with self._condition:
+            self._should_drain = drain
             self._stop_requested = True
             self._condition.notify_all()
         if self._thread.ident is not None:
@@ -303,16 +308,26 @@ class ServiceMonitor:
             self._condition.notify_all()
 
     def _terminate(self, process: ServiceProcess) -> None:
-        """Send SIGTERM, then SIGKILL after the stop timeout or on a forced stop."""
+        """Ask the service to stop, then send SIGKILL after its timeout or on a forced stop."""
+        service = self.service
+        is_draining = self._should_drain and self._ready and service.drain_timeout > 0
         self._ready = False
-        process.terminate()
-        deadline = self._clock.monotonic() + self.service.stop_timeout
+        if is_draining:
+            service.before_drain()
+            process.drain()
+        else:
+            process.terminate()
+        timeout = service.drain_timeout if is_draining else service.stop_timeout
+        deadline = self._clock.monotonic() + timeout
         with self._condition:
             while not (
                 process.has_exited or self._force_stop or self._clock.monotonic() >= deadline
             ):
                 self._clock.wait(self._condition, deadline - self._clock.monotonic())
         if not process.has_exited:
+            if is_draining and not self._force_stop:
+                message = f"Requests were still open after {timeout:g} s, and are cut off"
+                self._warn(f"{message}. To wait longer, raise gateway.drain", "drain_timeout")
             process.kill()
         process.join()
         _log.info(

@@ -27,6 +27,8 @@ class ShutdownSignalHandler:
     ) -> None:
         self._on_first = on_first
         self._on_repeat = on_repeat
+        self.first_signal: int | None = None
+        """The first signal that was received. It is set before ``on_first`` is called."""
         self._previous_handlers: dict[signal.Signals, Any] = {}
 
     def __enter__(self) -> Self:
@@ -46,15 +48,14 @@ class ShutdownSignalHandler:
         os.close(self._writer)
 
     def _listen(self) -> None:
-        calls = 0
         while signum := os.read(self._reader, 1):
             if signum[0] not in SHUTDOWN_SIGNALS:  # handled elsewhere
                 continue
-            if calls:
-                self._on_repeat()
-            else:
+            if self.first_signal is None:
+                self.first_signal = signum[0]
                 self._on_first()
-            calls += 1
+            else:
+                self._on_repeat()
         os.close(self._reader)
 
 

@@ -149,12 +149,15 @@ class Supervisor:
         for monitor in list(self._monitors.values()):
             monitor.wake()
 
-    def stop(self) -> None:
-        """Stop all services in reverse order and wait for them. Idempotent."""
+    def stop(self, *, drain: bool = False) -> None:
+        """Stop all services in reverse order and wait for them. Idempotent.
+
+        With ``drain``, the gateway first finishes the requests that it has accepted.
+        """
         self.request_stop()
         for service in reversed(self._services):
             if monitor := self._monitors.get(service.name):
-                monitor.stop()
+                monitor.stop(drain=drain)
 
     def skip_grace_period(self) -> None:
         """Kill services instead of waiting for them to stop. No acknowledged data is lost."""

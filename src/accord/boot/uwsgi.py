@@ -6,6 +6,7 @@ Reasons for the less obvious options:
 - uWSGI applies the gevent patch after loading the application, so the application patches itself.
 - ``need-app`` makes uWSGI exit if the application fails to load.
 - The default buffer size silently drops long URLs.
+- A graceful stop has no signal of its own, so ``hook-master-start`` gives it one.
 - By default, it logs two lines for each client that disconnects early, with the whole URL.
 """
 
@@ -17,10 +18,12 @@ import shutil
 import socket
 import sys
 from collections.abc import Mapping
+from contextlib import suppress
+from functools import partial
 from pathlib import Path
 
 from accord.boot.data_dir import DataLayout
-from accord.boot.process import ServiceSpec
+from accord.boot.process import DRAIN_SIGNAL, ServiceSpec
 from accord.config import (
     MAX_STREAMS_PER_PROCESS,
     GatewaySettings,
@@ -37,6 +40,8 @@ CONFIG_ENV_VAR = "ACCORD_CONFIG"
 INI_FILE_NAME = "gateway.ini"
 RELOAD_FILE_NAME = "gateway.reload"
 """Touching this file, beside the ini, replaces the workers without losing a request."""
+STOPPING_FILE_NAME = "gateway.stopping"
+"""This file, beside the ini, has the size 1 during a planned stop. Setting that needs no free space."""
 METRICS_DIR_NAME = "gateway.metrics"
 """Each worker writes its metrics here, so that any worker can report the totals."""
 _CHUNK_HEADROOM_BYTES = 1 << 20
@@ -104,6 +109,7 @@ def render_ini(settings: GatewaySettings, *, debug: bool = False) -> str:
         "need-app = true",
         f"module = {WSGI_APPLICATION}",
         "die-on-term = true",
+        f"hook-master-start = unix_signal:{DRAIN_SIGNAL:d} gracefully_kill_them_all",
         "no-orphans = true",
         "buffer-size = 65535",
         f"chunked-input-limit = {settings.max_body_bytes + _CHUNK_HEADROOM_BYTES}",
@@ -138,6 +144,7 @@ def gateway_service(
         text = render_ini(settings, debug=bool(debug_url(settings)))
         (run_dir / INI_FILE_NAME).write_text(text, encoding="ascii")
         (run_dir / RELOAD_FILE_NAME).touch()
+        (run_dir / STOPPING_FILE_NAME).write_bytes(b"")
         shutil.rmtree(run_dir / METRICS_DIR_NAME, ignore_errors=True)  # counters restart from 0
         (run_dir / METRICS_DIR_NAME).mkdir(mode=0o700)
 
@@ -158,6 +165,9 @@ def gateway_service(
         healthy=lambda: is_responding(settings, "/static/icon.svg", unix_socket=unix_socket),
         prepare=prepare,
         stop_timeout=12.0,
+        # A proxy stops before the gateway, and has then finished the requests.
+        drain_timeout=0.0 if settings.uses_proxy else settings.drain,
+        before_drain=partial(_announce_stop, run_dir),
     )
 
 
@@ -173,7 +183,14 @@ def proxy_service(
         cwd=layout.run_dir,
         ready=lambda: is_responding(settings),
         depends_on=("gateway",),
+        drain_timeout=settings.shutdown_delay + settings.drain,
+        before_drain=partial(_announce_stop, layout.run_dir),
     )
+
+
+def _announce_stop(run_dir: Path) -> None:
+    with suppress(OSError):  # the requests are finished all the same
+        os.truncate(run_dir / STOPPING_FILE_NAME, 1)
 
 
 def is_responding(

@@ -7,6 +7,8 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from accord.config import Settings
     from accord.ports.judicator import Judicator
 
@@ -37,15 +39,18 @@ def application() -> Any:
 
     import uwsgi
 
+    from accord.boot.uwsgi import STOPPING_FILE_NAME
     from accord.config import debug_service_settings, load
     from accord.entrypoints import settings as app_settings
     from accord.entrypoints.gateway_apps import APPS
     from accord.gateway.app import PortRouter, make_app
     from accord.gateway.http.auth import needs_tokens
+    from accord.gateway.http.chunking import send_streams_in_chunks
     from accord.gateway.http.fairness import admission
     from accord.gateway.http.slow_clients import (
         IS_DISCONNECTED_KEY,
         IS_EVICTED_KEY,
+        IS_STOPPING_KEY,
         MARK_AUTHENTICATED_KEY,
         MARK_STREAM_KEY,
         WAIT_WRITABLE_KEY,
@@ -73,6 +78,8 @@ def application() -> Any:
     debug = debug_service_settings(settings.gateway)
     if debug:
         app = PortRouter(app, debug.port, lambda: _debug_application(settings))
+    if settings.gateway.uses_proxy:
+        app = partial(send_streams_in_chunks, app)
     ports = [settings.gateway.port, *([debug.port] if debug else [])]
     reaper = SlowClientReaper(ports, settings.gateway.concurrency, SystemClock())
     BackgroundLoop("reaper", reaper.step, SystemClock()).start()
@@ -84,6 +91,9 @@ def application() -> Any:
     uses_proxy = settings.gateway.uses_proxy
     if multi_user:
         admission.accept_queue_length = partial(accept_queue_length, listening_sockets())
+
+    def is_stopping() -> bool:
+        return Path(STOPPING_FILE_NAME).stat().st_size > 0
 
     def handle_request(environ: dict[str, Any], start_response: Any) -> Any:
         fd = uwsgi.connection_fd()
@@ -106,10 +116,33 @@ def application() -> Any:
             IS_DISCONNECTED_KEY: partial(is_disconnected, fd),
             WAIT_WRITABLE_KEY: partial(wait_writable, fd),
             IS_EVICTED_KEY: partial(reaper.is_evicted, fd),
+            IS_STOPPING_KEY: is_stopping,
         }
         return app(environ | connection, start_response)
 
+    _refuse_connections_while_draining(is_stopping)
     return handle_request
+
+
+def _refuse_connections_while_draining(is_stopping: Callable[[], bool]) -> None:
+    """Close the listeners when uWSGI stops gracefully. It only stops accepting, so new clients would wait."""
+    import signal
+    import socket
+    from contextlib import suppress
+
+    import gevent
+
+    from accord.gateway.http.slow_clients import listening_sockets
+
+    def close_listeners() -> None:
+        if not is_stopping():  # this worker is being replaced, and its successor needs them
+            return
+        for listener in listening_sockets():
+            with listener, suppress(OSError):  # another worker was first
+                listener.shutdown(socket.SHUT_RD)  # unlike close, this affects all processes
+
+    # This must wait until uWSGI has started its event loop. Before that, it resets all signal handlers.
+    gevent.spawn(gevent.signal_handler, signal.SIGHUP, close_listeners)
 
 
 def _announce(judicator: Judicator) -> None:

@@ -68,6 +68,7 @@ def serve(argv: list[str]) -> int:
             from accord.entrypoints import proxy
 
             proxy.run(_drop_root("proxy", settings))
+            return 0
         if args.service == "judicator" and privileges.should_drop_root(settings):
             from accord.entrypoints import judicator
 

@@ -27,8 +27,8 @@ forward. The original client does not know such a key, so it cannot send it agai
 """
 PROXY_LOAD_HEADER = "Accord-Proxy-Load"
 PROXY_USER_HEADER = "Accord-User"
-"""The header in which the gateway names the calling user, in its response to a health check that the
-proxy has marked with ``PROXY_LOAD_HEADER``.
+"""The header with which the proxy asks, in a health check, for the calling user. The gateway's response
+names the user in the same header.
 """
 _PEM_CERTIFICATE_END = b"-----END CERTIFICATE-----\n"
 

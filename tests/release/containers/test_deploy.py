@@ -282,6 +282,12 @@ def test_stop_grace_periods_cover_a_drain():
     assert len(graces) == 8 + 3 + 3 + 4
     assert min(graces) > needed
 
+    gateway_graces = [
+        _seconds(f["services"]["gateway"]["stop_grace_period"]) for f in (COMPOSE, STACK)
+    ]
+    gateway_graces.append(dict(pods())["gateway"]["terminationGracePeriodSeconds"])
+    assert min(gateway_graces) > Settings().gateway.drain + SHUTDOWN_MARGIN_SECONDS
+
 
 def _services(content: dict[str, Any]) -> list[dict[str, Any]]:
     return [*content["services"].values()]

@@ -135,7 +135,7 @@ def published(
         server = RunningServer(data, ["--external-url", url, "--compat", "--slots", "1"])
         request.addfinalizer(server.stop)  # noqa: PT021  # also if the start fails
         server.start()
-    (guide,) = re.findall(r"```nginx\n(.*?)```", GUIDE.read_text(), re.DOTALL)
+    guide, *_ = re.findall(r"```nginx\n(.*?)```", GUIDE.read_text(), re.DOTALL)
     (directory / "nginx.conf").write_text(
         NGINX_CONFIG.format(
             guide=guide.replace("http://127.0.0.1:7000", server.url),

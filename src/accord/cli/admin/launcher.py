@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 import os
 import shutil
+import signal
 import socket
 import sys
 import tempfile
@@ -268,12 +269,15 @@ class Launcher:
                 "--gateway-debug-port"
             )
 
-    def stop(self) -> None:
-        """Stop all services and wait until they have exited. Idempotent."""
+    def stop(self, *, drain: bool = False) -> None:
+        """Stop all services and wait until they have exited. Idempotent.
+
+        With ``drain``, the gateway first finishes the requests that it has accepted.
+        """
         self._registration.close()  # before the port is free for others
         self._stop_requested.set()
         if self._supervisor:
-            self._supervisor.stop()
+            self._supervisor.stop(drain=drain)
         if self._judicator:
             self._judicator.close()
         if self._node_certificate:
@@ -362,7 +366,7 @@ def run_until_stopped(
 
     with (
         launcher.claim_data_dir(),
-        ShutdownSignalHandler(on_first=request_stop, on_repeat=launcher.force_stop),
+        ShutdownSignalHandler(on_first=request_stop, on_repeat=launcher.force_stop) as signals,
         prepare(settings) as launcher.settings,
     ):
         if launcher.settings.node.role == "executor":
@@ -377,7 +381,8 @@ def run_until_stopped(
             hint = ". Press Ctrl-C again to stop at once" if sys.stderr.isatty() else ""
             print_progress(f"Stopping{hint}")
         finally:
-            launcher.stop()
+            # Someone who presses Ctrl-C does not want to wait for queued requests.
+            launcher.stop(drain=signals.first_signal == signal.SIGTERM)
 
 
 def run_node(settings: Settings) -> int:

@@ -380,7 +380,8 @@ class LocalCluster:
     def stop(self, nodes: Iterable[LocalNode]) -> None:
         """Stop the nodes and wait until they have exited. Raises CliError on timeout.
 
-        Judicators stop last, because the other nodes hand their work back to them.
+        Judicators stop last, because the other nodes hand their work back to them. SIGINT stops a node as
+        Ctrl-C does: a gateway does not wait for requests, whose executors may be stopping too.
         """
         targets = list(nodes)
         judicators = [node for node in targets if node.role == "judicator"]
@@ -389,7 +390,7 @@ class LocalCluster:
             self._announce("Stopping", [node for node, boot in running if boot])
             for _, boot in running:
                 if boot:
-                    pidfile.send_signal(boot, signal.SIGTERM)
+                    pidfile.send_signal(boot, signal.SIGINT)
             for node, boot in running:
                 if boot and not pidfile.wait_for_exit(boot, NODE_STOP_TIMEOUT_SECONDS):
                     raise CliError(

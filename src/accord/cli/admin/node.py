@@ -297,7 +297,9 @@ def leave(
         )
     with decommission.leave_cluster(settings, layout):
         pidfile.send_signal(boot, signal.SIGTERM)
-        if not pidfile.wait_for_exit(boot, NODE_STOP_TIMEOUT_SECONDS):
+        gateway = settings.gateway
+        drain = gateway.shutdown_delay + gateway.drain if settings.node.role == "gateway" else 0
+        if not pidfile.wait_for_exit(boot, NODE_STOP_TIMEOUT_SECONDS + drain):
             raise CliError(f"{settings.node.name} (pid {boot.pid}) has left, but does not stop.")
     print(f"{settings.node.name} has left the cluster")
 

@@ -21,6 +21,7 @@ HEALTH_PROBLEM_SUMMARIES = {
     "disk_full": "The disk of the server is full, so new tasks are rejected.",
     "no_executor": "No executor takes tasks.",
     "no_gateway": "No gateway responds.",
+    "stopping": "This gateway is stopping. Use another one, or try again when it is back.",
 }
 """A one-sentence summary of each health problem, by its code. A summary names no machine, so anyone
 may see it.

@@ -12,7 +12,7 @@ from flask import Response, request
 from pydantic import BaseModel, Field
 
 from accord import __version__
-from accord.core.model.errors import Unauthenticated
+from accord.core.model.errors import Unauthenticated, Unavailable
 from accord.core.model.health import HEALTH_PROBLEM_SUMMARIES, describe_health_problem
 from accord.core.model.ids import ExecutorName
 from accord.core.model.images import IMAGE_ARCHITECTURES
@@ -42,10 +42,12 @@ from accord.gateway.api.responses import (
 from accord.gateway.http.auth import current_caller, current_services
 from accord.gateway.http.errors import api_blueprint
 from accord.gateway.http.parsing import NoQuery
-from accord.gateway.http.status import current_members, current_problems
+from accord.gateway.http.status import current_members, current_problems, is_stopping
 from accord.tls.credentials import PROXY_LOAD_HEADER, PROXY_USER_HEADER
 
 api = api_blueprint("cluster", "Cluster", API_PREFIX)
+
+_STOPPING_MESSAGE = HEALTH_PROBLEM_SUMMARIES["stopping"]
 
 
 class ProxyLoad(BaseModel):
@@ -131,6 +133,8 @@ def live(query: NoQuery) -> Response:  # noqa: ARG001  # refuses parameters
 def ready(query: NoQuery) -> Response:  # noqa: ARG001  # refuses parameters
     """Check that a new task would be accepted and run. Returns 503 and the problems if not."""
     problems = problems_out(with_detail=False)
+    if is_stopping():
+        problems.append(HealthProblemOut(code="stopping", message=_STOPPING_MESSAGE))
     return json_response(ProbeOut(problems=problems), 503 if problems else 200)
 
 
@@ -140,6 +144,9 @@ def health(query: NoQuery) -> Response:  # noqa: ARG001  # refuses parameters
 
     While users can still read, cancel and purge, other problems only make the status 'degraded'.
     """
+    asks_for_user = PROXY_USER_HEADER in request.headers
+    if is_stopping() and not asks_for_user:  # the proxy still accepts requests
+        raise Unavailable(_STOPPING_MESSAGE, problem="stopping")
     proxy = _proxy_load()
     problems = problems_out(with_detail=False)
     status: Literal["ok", "busy", "degraded"] = "ok"
@@ -159,7 +166,7 @@ def health(query: NoQuery) -> Response:  # noqa: ARG001  # refuses parameters
         state.proxy = proxy
         state.problems = problems_out(with_detail=True)
     response = json_response(state)
-    if proxy:
+    if asks_for_user:
         response.headers[PROXY_USER_HEADER] = quote(caller.user)
     return response
 

@@ -21,6 +21,7 @@ from accord.gateway.api.tasks import TaskPath, get_task
 from accord.gateway.http.auth import current_caller, current_services, make_token_check
 from accord.gateway.http.errors import api_blueprint
 from accord.gateway.http.parsing import QueryModel
+from accord.gateway.http.slow_clients import IS_STOPPING_KEY
 from accord.ports.judicator import Judicator, TaskUpdates, TaskView
 from accord.ports.store import Chunk
 from accord.system import logs
@@ -72,9 +73,19 @@ def events(path: TaskPath, query: EventsQuery) -> Response:
 def event_stream(events: Iterator[str]) -> Response:
     """Return a response that streams ``events``, and counts toward the user's limit on open requests.
     Raises TooManyRequests.
+
+    The stream ends early if the gateway stops, because it might last for hours. The client resumes it.
     """
+    is_stopping = request.environ.get(IS_STOPPING_KEY, lambda: False)
+
+    def until_stopping() -> Iterator[str]:
+        for count, event in enumerate(events):
+            yield event
+            if count and is_stopping():  # the first has no news, only RETRY_DIRECTIVE
+                return
+
     slot = current_services().acquire_request_slot(current_caller().user)
-    response = Response(events, content_type=EVENT_STREAM_TYPE)
+    response = Response(until_stopping(), content_type=EVENT_STREAM_TYPE)
     response.call_on_close(slot.close)
     response.headers["Cache-Control"] = "no-store"
     return response

@@ -19,7 +19,7 @@ from cachetools import TTLCache
 from flask import Request, current_app, g, has_request_context, request
 from werkzeug.exceptions import TooManyRequests
 
-from accord.config import GatewaySettings, Settings, is_loopback
+from accord.config import GatewaySettings, Settings
 from accord.core.grading.redaction import has_hidden_cases, is_problem_author, redact_hidden_cases
 from accord.core.lifecycle.batch import Batch, BatchView
 from accord.core.lifecycle.explain import redact_executors
@@ -307,7 +307,7 @@ def make_token_check() -> Callable[[], None]:
 
 def needs_tokens(settings: GatewaySettings) -> bool:
     """Return whether all requests must carry a token."""
-    return settings.tokens or bool(settings.external_url) or not is_loopback(settings.host)
+    return settings.tokens or settings.is_remote
 
 
 def is_token_required(settings: GatewaySettings) -> bool:

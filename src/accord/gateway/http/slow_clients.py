@@ -36,6 +36,8 @@ more. uWSGI itself closes a connection after a write has stalled for a few secon
 """
 IS_EVICTED_KEY = "accord.is_evicted"
 """The WSGI environ key of a function that returns whether this process has closed the connection."""
+IS_STOPPING_KEY = "accord.is_stopping"
+"""The WSGI environ key of a function that returns whether a planned stop of this gateway has begun."""
 AUTH_TIMEOUT_SECONDS = 15.0
 """A connection that has not authenticated within this time is closed."""
 _POLL_SECONDS = 0.4

@@ -8,11 +8,12 @@ from __future__ import annotations
 
 from functools import partial
 
-from flask import g
+from flask import g, request
 
 from accord.core.model.errors import Unavailable
 from accord.core.model.health import HealthProblem, describe_health_problem, is_outage
 from accord.gateway.http.auth import Services, current_caller, current_services, is_token_required
+from accord.gateway.http.slow_clients import IS_STOPPING_KEY
 from accord.ports.judicator import Judicator, JudicatorStatus, ServerStatus
 from accord.system.clock import call_in_thread, map_with_timeout
 
@@ -71,6 +72,11 @@ def current_problems() -> list[HealthProblem]:
     """Return the problems that were found for this status request."""
     problems: list[HealthProblem] = g.get("problems", [])
     return problems
+
+
+def is_stopping() -> bool:
+    """Return whether a planned stop of this gateway has begun."""
+    return bool(request.environ.get(IS_STOPPING_KEY, lambda: False)())
 
 
 def current_members() -> tuple[list[JudicatorStatus], list[ServerStatus]]:

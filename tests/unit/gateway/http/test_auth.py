@@ -672,7 +672,7 @@ def test_access_log_keeps_no_request_or_response_in_memory(auth_site: Site) -> N
 
 
 def test_health_shows_the_load_of_the_proxy(auth_site: Site) -> None:
-    load = {"Accord-Proxy-Load": "1024 7 1024"}
+    load = {"Accord-Proxy-Load": "1024 7 1024", "Accord-User": "?"}
     anonymous = auth_site.get("/api/v1/health", headers=load)
     assert anonymous.get_json()["status"] == "busy"
     assert "Accord-User" not in anonymous.headers

@@ -19,7 +19,7 @@ from accord.core.model.errors import Invalid, TooLarge
 from accord.core.model.user import hash_token
 from accord.gateway.http.auth import TOKEN_COOKIE
 from accord.gateway.http.slow_clients import IS_DISCONNECTED_KEY
-from accord.gateway.proxy_messages import LAST_CHUNK, encode_chunk
+from accord.gateway.proxy.messages import LAST_CHUNK, encode_chunk
 from accord.tls.credentials import PROXY_USER_HEADER
 
 _HOP_HEADERS = (
