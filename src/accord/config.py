@@ -187,7 +187,9 @@ class ExecutorSettings(msgspec.Struct, frozen=True, kw_only=True):
     poll: float = 5.0
     """How long a report waits for its response when there is no news, in seconds."""
     drain: float = 30.0
-    """Seconds that running tasks get to finish after SIGTERM. Other executors then run the rest."""
+    """Seconds that running tasks and busy workspaces get to finish after SIGTERM. Other executors then run
+    the remaining tasks. A workspace that still has processes is lost.
+    """
     first_uid: int = 200_000
     """If the executor runs as root, each concurrent task gets its own UID, counting up from this
     one. Checkers add another 1,000. Executors on one machine need 3,000 UIDs each. Under a root

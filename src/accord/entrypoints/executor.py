@@ -41,8 +41,12 @@ _DISCOVERY_INTERVAL_SECONDS = 0.2
 _log = logs.get_logger("executor")
 
 
-def run(settings: Settings, stop: threading.Event, heartbeat: Path) -> None:
+def run(
+    settings: Settings, stop: threading.Event, is_urgent: Callable[[], bool], heartbeat: Path
+) -> None:
     """Run the executor until ``stop`` is set, touching the file ``heartbeat`` periodically.
+
+    Running work then gets ``executor.drain`` seconds. Once ``is_urgent`` returns True, only tasks do.
 
     Raises Unavailable if the executor hangs, and SandboxError for any other fatal failure.
     """
@@ -67,6 +71,7 @@ def run(settings: Settings, stop: threading.Event, heartbeat: Path) -> None:
         ids=SystemIds(),
         reconnect=judicator.reset,
         judicators=_judicators_to_block(settings, stop),
+        is_stop_urgent=is_urgent,
     )
     executor_settings = settings.executor
     try:
@@ -74,8 +79,6 @@ def run(settings: Settings, stop: threading.Event, heartbeat: Path) -> None:
         _record_isolation_warning(settings, sandbox_provider.isolation())
         _start_watchdog(executor, stop, heartbeat)
         with contextlib.ExitStack() as stack:
-            for run_app in APPS if executor.kernel else ():
-                stack.enter_context(run_app(settings, executor.kernel, sandbox_provider))
             stack.enter_context(
                 serve_metrics(
                     [executor.metrics_registry],
@@ -84,6 +87,9 @@ def run(settings: Settings, stop: threading.Event, heartbeat: Path) -> None:
                     judicator.authenticate,
                 )
             )
+            for run_app in APPS if executor.kernel else ():
+                stack.enter_context(run_app(settings, executor.kernel, sandbox_provider))
+            stack.callback(executor.begin_stop)  # before the apps stop
             stop.wait()
     finally:
         executor.stop()
@@ -124,7 +130,7 @@ def _start_watchdog(executor: ExecutorService, stop: threading.Event, heartbeat:
 
     def watch() -> None:
         registered = executor.wait_until_registered()
-        while registered and not stop.is_set():
+        while registered:  # also while it drains, or Boot would take it for hung
             # The write fails if the disk has no free inode. If that lasts, Boot restarts the
             # executor.
             with contextlib.suppress(OSError):

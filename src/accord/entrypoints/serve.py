@@ -162,6 +162,16 @@ def _load_service_main(service: str) -> Callable[[Settings, threading.Event], No
     _tune_gc()
 
     def run_executor(settings: Settings, stop: threading.Event) -> None:
-        executor.run(settings, stop, DataLayout(Path(settings.data)).heartbeat_file(service))
+        interrupts: list[int] = []
+        # The signal still sets ``stop``. This handler takes no lock, so it may run between any two lines.
+        signal.signal(signal.SIGINT, lambda number, _: interrupts.append(number))
+        parent = os.getppid()
+
+        def is_urgent() -> bool:
+            """Return True after Ctrl-C, or if Boot has died, whose successor waits for this process."""
+            return bool(interrupts) or (BOOT_PID_ENV_VAR in os.environ and os.getppid() != parent)
+
+        heartbeat = DataLayout(Path(settings.data)).heartbeat_file(service)
+        executor.run(settings, stop, is_urgent, heartbeat)
 
     return run_executor

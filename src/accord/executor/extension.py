@@ -27,3 +27,5 @@ class ExecutorKernel(msgspec.Struct, frozen=True, kw_only=True):
     """
     withhold_memory: Callable[[int], None]
     """A function that sets how many bytes of the machine's memory are unavailable to tasks."""
+    is_in_grace_period: Callable[[], bool]
+    """A function that returns whether a stopping executor may still wait for an app's running work."""

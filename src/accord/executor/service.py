@@ -191,6 +191,8 @@ class ExecutorService:
         reconnect: reopens the connections of ``judicator``, failing the calls in flight.
         judicators: addresses that programs with network access must not reach.
         board: shared with the machine's other executors; ``stop`` closes it.
+        is_stop_urgent: returns True if apps get no grace period, as after Ctrl-C. Unlike a task, their
+            work may never end.
     """
 
     def __init__(
@@ -210,6 +212,7 @@ class ExecutorService:
         reconnect: Callable[[], None] = lambda: None,
         judicators: Sequence[str] = (),
         board: ExposureBoard | None = None,
+        is_stop_urgent: Callable[[], bool] = lambda: False,
     ) -> None:
         self._settings = settings
         self._data = data
@@ -241,6 +244,8 @@ class ExecutorService:
         self._report_loop: ReportLoop | None = None
         self._gate = ExposureGate(clock, board)
         self._stopped = False
+        self._drain_deadline = math.inf
+        self._is_stop_urgent = is_stop_urgent
         self._terminated = threading.Event()
         self._failure: str | None = None
         self._hung = False
@@ -313,6 +318,18 @@ class ExecutorService:
         """Stop taking work and wait up to ``timeout`` seconds for runs to finish. Return whether they did."""
         self._jobs.drain()
         return self._jobs.wait_for_runs(timeout)
+
+    def begin_stop(self) -> None:
+        """Stop taking work and start the grace period, which tasks and apps share. Idempotent."""
+        deadline = self._clock.monotonic() + self._settings.executor.drain
+        self._drain_deadline = min(self._drain_deadline, deadline)
+        self._jobs.drain()
+
+    def _count_grace_seconds(self) -> float:
+        return 0.0 if self._failure else max(0.0, self._drain_deadline - self._clock.monotonic())
+
+    def _is_in_grace_period(self) -> bool:
+        return self._count_grace_seconds() > 0 and not self._is_stop_urgent()
 
     def stop(self) -> None:
         """Drain for the configured time, kill the remaining runs, deliver pending results and shut down."""
@@ -437,6 +454,7 @@ class ExecutorService:
             containers=containers,
             gate=self._gate,
             withhold_memory=self._jobs.withhold_memory,
+            is_in_grace_period=self._is_in_grace_period,
         )
         return SharedParts(
             blobs=self._judicator,
@@ -556,8 +574,8 @@ class ExecutorService:
         self._terminated.set()
 
     def _shut_down(self) -> None:
-        drain_timeout = 0.0 if self._failure else self._settings.executor.drain
-        if not self.drain(drain_timeout):
+        self.begin_stop()
+        if not self.drain(self._count_grace_seconds()):
             self._jobs.stop_all()
             self._jobs.wait_for_runs(KILL_TIMEOUT_SECONDS)
         delivered = not self._failure and self._jobs.wait_for_delivery(self._delivery_timeout)

@@ -93,7 +93,8 @@ class Session:
     """One request's use of a workspace, whose owner has been checked.
 
     Calls raise WorkspaceGone, NotDone if it is paused, NoRoom, ContainerEnded, or the operation's error.
-    Once a call may have reached a sandbox, all later ones are for that same sandbox.
+    Once a call may have reached a sandbox, later ones are for that same sandbox. Only a call that refers to
+    none of its processes follows the workspace to a new sandbox, and only if nothing was lost.
     """
 
     def __init__(self, services: Services, workspace: Workspace, generation: int = 0) -> None:
@@ -118,12 +119,18 @@ class Session:
         is_checkpoint = isinstance(operation, protocol.Checkpoint)
         is_placed = self._is_ready()
         unsent = None
+        is_query = isinstance(operation, (protocol.ListProcesses, protocol.Measure))
+        may_move = (
+            is_query
+            or isinstance(operation, Start)
+            or operation == protocol.Checkpoint(merges_all=True)
+        )
         deadline = self._clock.monotonic() + _OUTAGE_TIMEOUT_SECONDS
         failure = Unavailable()
         while self._clock.monotonic() < deadline:
             try:
                 if not is_placed:
-                    self._place(unsent, may_be_paused=is_checkpoint)
+                    self._place(unsent, may_be_paused=is_checkpoint, may_move=may_move)
                 if not self.generation:
                     unsent = self.workspace
                 reply = self._relay(call_id, encoded)
@@ -131,7 +138,9 @@ class Session:
                 raise
             except Unavailable as error:
                 failure = error
+                may_have_started = error.fields.get("done") == "unknown"
             else:
+                may_have_started = reply.outcome is not CallState.NOT_STARTED
                 if reply.outcome is CallState.DONE:
                     return msgspec.msgpack.decode(reply.result, type=result_type)
                 if reply.outcome is CallState.FAILED:
@@ -139,6 +148,8 @@ class Session:
                 if reply.outcome is CallState.PENDING or reply.is_moving:
                     deadline = self._clock.monotonic() + _OUTAGE_TIMEOUT_SECONDS
                 failure = Unavailable(reply.message or "The workspace's executor does not respond.")
+            if may_have_started and not is_query:
+                may_move = False
             is_placed = False
             self._clock.wait_event(threading.Event(), backoff.next())
         raise failure
@@ -150,10 +161,17 @@ class Session:
             bool(workspace.executor) and is_current and not workspace.is_paused(self._clock.now())
         )
 
-    def _place(self, unsent: Workspace | None = None, *, may_be_paused: bool = False) -> None:
+    def _place(
+        self,
+        unsent: Workspace | None = None,
+        *,
+        may_be_paused: bool = False,
+        may_move: bool = False,
+    ) -> None:
         """Read the document again, and raise unless the session's next call can go to its executor.
 
         ``unsent`` is the document from before the session's first call, while that call has no result.
+        ``may_move`` says that the call is known to have had no effect, and suits a new sandbox.
         """
         is_paused = self.workspace.is_paused(self._clock.now())
         # Only a new request resumes a paused workspace. One in progress would otherwise undo every
@@ -179,7 +197,7 @@ class Session:
             # The sandbox has ended. The call may go to a new one only if it had no effect. An
             # unchanged ``sequence`` proves that: before any effect, the executor marks a current
             # checkpoint as out of date, which increases ``sequence``.
-            if not (
+            if not may_move and not (
                 unsent and unsent.is_checkpoint_current and unsent.sequence == workspace.sequence
             ):
                 raise ContainerEnded(

@@ -89,6 +89,7 @@ class Box:
         )
         checkpoints = Checkpoints(workspace, self.container, self.judicators, threading.Event())
         cleanup.callback(checkpoints.close)
+        self.executor_stopping = threading.Event()
         self.instance = Instance(
             workspace,
             self.container,
@@ -97,6 +98,7 @@ class Box:
             variables={"PATH": f"{HOST_BIN_DIR}:/usr/sbin:/usr/bin:/bin"},
             descriptors=SharedPool("file descriptors", 40, 1.0),
             fail=pytest.fail,
+            executor_stopping=self.executor_stopping,
         )
         self._ids = map(str, itertools.count())
 
@@ -332,6 +334,28 @@ def test_a_checkpoint_is_not_current_beside_what_it_cannot_hold(box, world, comm
     box.instance.save()
     assert not world.read().is_checkpoint_current
     assert not box.instance.stop(only_if_saved=True)
+
+
+def test_a_stopping_executor_waits_for_a_command_and_admits_only_those_beside_it(box):
+    assert not box.instance.is_in_use(math.inf)
+    box.run("mkfifo go")
+    waiting = box.start("read < go")
+    box.executor_stopping.set()
+    assert box.instance.is_in_use(0)
+    box.run("echo > go")
+    poll_until(lambda: box.instance.observe().has_only_files)
+    with pytest.raises(NotStarted):
+        box.start("true")
+    assert box.instance.is_in_use(0)  # its result is unread
+    box.wait(waiting)
+    assert not box.instance.is_in_use(math.inf)
+
+
+@pytest.mark.parametrize("command", [DAEMON, "touch /dev/shm/a"])
+def test_what_no_checkpoint_holds_delays_a_stop_only_after_a_recent_call(box, command):
+    box.run(command)
+    assert box.instance.is_in_use(600)
+    assert not box.instance.is_in_use(0)
 
 
 def test_a_command_during_the_upload_keeps_the_checkpoint_stale(box, world):

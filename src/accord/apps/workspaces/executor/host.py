@@ -14,7 +14,9 @@ import contextlib
 import math
 import resource
 import threading
+from collections import Counter
 from collections.abc import Callable, Hashable, Sequence
+from concurrent import futures
 from functools import partial
 from pathlib import Path
 
@@ -27,7 +29,7 @@ from accord.apps.workspaces.executor.instance import Instance, NotStarted
 from accord.apps.workspaces.executor.judicators import Judicators
 from accord.apps.workspaces.executor.shares import CorePool, SharedPool
 from accord.apps.workspaces.executor.tenant import HostParts, Tenant
-from accord.apps.workspaces.protocol import Call, CallState, Host, Reply
+from accord.apps.workspaces.protocol import Call, CallState, Host, Reply, Update
 from accord.apps.workspaces.settings import WorkspaceSettings
 from accord.config import Settings
 from accord.core.model.errors import (
@@ -45,7 +47,7 @@ from accord.ports.clock import Clock
 from accord.sandbox.disk_budget import DiskBudget, count_spare_bytes
 from accord.sandbox.guest.process_tree import descendants
 from accord.system import disk, logs
-from accord.system.clock import BackgroundLoop
+from accord.system.clock import BackgroundLoop, call_in_thread
 
 _WATCH_INTERVAL_SECONDS = 0.2
 _IDLE_WATCH_INTERVAL_SECONDS = 10.0
@@ -56,7 +58,17 @@ _RETRY_SECONDS = 0.2
 _UPGRADE_RETRY_SECONDS = 5.0
 _REFUSED_RETRY_SECONDS = 600.0
 _SELF_TEST_RETRY_SECONDS = 60.0
-_STOP_TIMEOUT_SECONDS = 10.0
+_SAVE_TIMEOUT_SECONDS = 10.0
+"""How long a stopping executor may go on storing files after the grace period."""
+_RELEASE_TIMEOUT_SECONDS = 1.0
+_DRAIN_INTERVAL_SECONDS = 0.05
+_LATE_CALL_SECONDS = 0.5
+"""How long a stopping executor still answers calls after it has given up its workspaces.
+
+A gateway may just have addressed a call to it. Without an answer, the gateway cannot know that the call
+did not start.
+"""
+_STOP_REASON = "Its executor was shut down before its processes had ended."
 _MEMFD_SCAN_INTERVAL_SECONDS = 1.0
 _DESCRIPTOR_SHARE = 0.75
 """The part of the executor's file descriptors that workspaces may use. The rest is for tasks."""
@@ -82,6 +94,7 @@ class WorkspaceHost:
         choose_containers: Callable[[], Containers],
     ) -> None:
         self._settings = WorkspaceSettings.of(settings)
+        self._drain_seconds = settings.executor.drain
         self._kernel = kernel
         self._judicators = judicators
         self._clock = clock
@@ -121,12 +134,14 @@ class WorkspaceHost:
             cores=CorePool(),
             disk_budget=DiskBudget(directory, clock),
             download_permits=FairSemaphore(_MAX_CONCURRENT_DOWNLOADS, clock),
+            stopping=threading.Event(),
         )
         self._ledger = CallLedger(clock)
         self._lock = threading.Lock()
         self._tenants: dict[str, Tenant] = {}
         self._running_actions: set[Hashable] = set()
-        self._is_stopping = False
+        self._open_calls: Counter[str] = Counter()
+        """The number of calls whose reply has not been sent yet, by workspace ID."""
         self._poller = BackgroundLoop("workspace-calls", self._poll, clock)
         self._watcher = BackgroundLoop("workspace-limits", self._watch, clock)
         self._renewer = BackgroundLoop("workspace-leases", self._renew_leases, clock)
@@ -136,23 +151,53 @@ class WorkspaceHost:
             loop.start()
 
     def stop(self, abort_calls: Callable[[], None]) -> None:
-        """Save the files of all workspaces, and end their containers.
+        """Take no new workspaces. Save and end each once it is not in use, or when the grace period is over.
 
-        A workspace that had no running processes can continue on another executor.
+        A workspace that has no processes by then continues on another executor. Any other is lost.
         """
         with self._lock:
-            self._is_stopping = True
+            self._parts.stopping.set()
             tenants = [*self._tenants.values()]
-        deadline = self._clock.monotonic() + _STOP_TIMEOUT_SECONDS
-        for tenant in tenants:
-            _start_thread(partial(tenant.save_and_end, "Its executor was stopped."))
+        in_use = tenants
+        while not all(t.closed.is_set() for t in tenants) and self._kernel.is_in_grace_period():
+            in_use = [tenant for tenant in in_use if not self._end_if_unused(tenant)]
+            self._clock.wait_event(self._judicators.stop, _DRAIN_INTERVAL_SECONDS)
+        deadline = self._clock.monotonic() + _SAVE_TIMEOUT_SECONDS
+        for tenant in in_use:
+            _start_thread(partial(tenant.save_and_end, _STOP_REASON))
         for tenant in tenants:
             self._clock.wait_event(tenant.closed, max(0.0, deadline - self._clock.monotonic()))
+        if tenants:
+            self._clock.wait_event(self._judicators.stop, _LATE_CALL_SECONDS)
         self._judicators.stop.set()
+        self._release_unsaved([tenant for tenant in tenants if not tenant.closed.is_set()])
         abort_calls()
         self._watcher.stop()
         if self._containers is not None and self._containers is not self._kernel.containers:
             self._containers.runtime.close()
+
+    def _end_if_unused(self, tenant: Tenant) -> bool:
+        """Begin to end a workspace unless a client or a process still uses it. Return whether it ends."""
+        if (instance := tenant.instance) is None:  # nothing has run, so cancel its start
+            _start_thread(partial(tenant.discard, _STOP_REASON))
+            return True
+        with contextlib.suppress(SandboxError):  # the container has ended
+            # In this order, because a result counts as read before its reply is sent.
+            if instance.is_in_use(self._drain_seconds) or self._open_calls[tenant.id]:
+                return False
+        _start_thread(partial(tenant.save_and_end, _STOP_REASON))
+        return True
+
+    def _release_unsaved(self, tenants: Sequence[Tenant]) -> None:
+        """Try once to tell the judicator why these workspaces end. It would otherwise assume a crash."""
+        reason = "Its executor was shut down before its files were stored. Raise executor.drain."
+        updates = [
+            Update(workspace=t.id, generation=t.generation, is_release=True, reason=reason)
+            for t in tenants
+        ]
+        if updates:
+            sending = call_in_thread(partial(self._judicators.update, *updates))
+            futures.wait([sending], _RELEASE_TIMEOUT_SECONDS)
 
     def _refuse(self, error: Exception, until: float) -> None:
         self._refusal = str(error)
@@ -186,7 +231,7 @@ class WorkspaceHost:
             name=info.name,
             session=info.registration,
             refusal=refusal,
-            is_stopping=self._is_stopping,
+            is_stopping=self._parts.stopping.is_set(),
             is_single_user=self._settings.single_user,
             max_memory=self._parts.memory.capacity,
             user_share=self._settings.user_share,
@@ -211,12 +256,20 @@ class WorkspaceHost:
     def _serve(self, call: Call) -> None:
         operation = _decode_operation(call.operation)
         is_repeatable = isinstance(operation, _REPEATABLE_OPERATIONS)
-        reply = self._ledger.perform_once(
-            call.id, partial(self._perform, call, operation), is_repeatable=is_repeatable
-        )
-        if reply is not None:
-            with contextlib.suppress(AccordError):  # the gateway asks again
-                self._judicators.reply(reply)
+        with self._lock:
+            self._open_calls[call.workspace] += 1
+        try:
+            reply = self._ledger.perform_once(
+                call.id, partial(self._perform, call, operation), is_repeatable=is_repeatable
+            )
+            if reply is not None:
+                with contextlib.suppress(AccordError):  # the gateway asks again
+                    self._judicators.reply(reply)
+        finally:
+            with self._lock:
+                self._open_calls[call.workspace] -= 1
+                if not self._open_calls[call.workspace]:
+                    del self._open_calls[call.workspace]
 
     def _perform(self, call: Call, operation: protocol.Operation) -> Reply:
         reply = partial(Reply, id=call.id)
@@ -265,22 +318,25 @@ class WorkspaceHost:
     def _find_tenant(self, call: Call) -> Tenant:
         """Return the tenant for the call's workspace and generation, creating it if necessary.
 
-        Raises Unavailable instead of creating one if the executor is stopping or has a newer
-        generation.
+        Raises Unavailable if the executor has a newer generation. A stopping executor gives a new
+        workspace back at once, so that another executor can take it.
         """
         with self._lock:
             old = self._tenants.get(call.workspace)
             if old is not None and old.generation == call.generation:
                 return old
-            if self._is_stopping or (old is not None and old.generation > call.generation):
+            if old is not None and old.generation > call.generation:
                 raise Unavailable("The workspace is moving.")
             if not self._tenants:
                 self._watcher.wake()
             tenant = self._tenants[call.workspace] = Tenant(
                 call.workspace, call.generation, self._parts
             )
+            is_stopping = self._parts.stopping.is_set()
         if old is not None:
             old.discard("")
+        if is_stopping:
+            tenant.discard(_STOP_REASON)
         return tenant
 
     # -- watching ----------------------------------------------------------------------------

@@ -55,6 +55,7 @@ class Instance:
     Args:
         variables: the environment variables that every process gets.
         fail: ends the instance. It receives the reason as a sentence.
+        executor_stopping: once this is set, the container starts no process if a new container could.
     """
 
     def __init__(
@@ -67,6 +68,7 @@ class Instance:
         variables: Mapping[str, str],
         descriptors: SharedPool,
         fail: Callable[[str], None],
+        executor_stopping: threading.Event,
     ) -> None:
         self.workspace = workspace
         self.container = container
@@ -75,6 +77,8 @@ class Instance:
         self._variables = variables
         self._descriptors = descriptors
         self._fail = fail
+        self._executor_stopping = executor_stopping
+        self._called_at = clock.monotonic()
         self._spawn_lock = threading.Lock()
         self._processes: dict[str, Process] = {}
         self._followed: set[Process] = set()
@@ -105,6 +109,7 @@ class Instance:
 
         Raises NotStarted, SandboxError if the container is lost, or another AccordError.
         """
+        self._called_at = self._clock.monotonic()
         match operation:
             case Start():
                 with self._admit_start(operation), self._spawn_lock:
@@ -133,6 +138,20 @@ class Instance:
     def update_busy(self) -> None:
         with self._lock:
             self.is_busy = self._has_processes()
+
+    def is_in_use(self, idle_seconds: float) -> bool:
+        """Return whether a stopping executor should wait for the container. Raises SandboxError.
+
+        It should while a command runs or its result is unread. Background processes and shared memory
+        may never go away, so they count only until ``idle_seconds`` after the latest call.
+        """
+        with self._lock:
+            if self.is_paused or self.is_stopping:
+                return False
+            if self._starting_count or any(p.is_awaited() for p in [*self._processes.values()]):
+                return True
+            is_recent = self._clock.monotonic() < self._called_at + idle_seconds
+            return is_recent and not self.observe().has_only_files
 
     def observe(self) -> ContainerActivity:
         """Return what the container is doing. Raises SandboxError if it is closed."""
@@ -235,6 +254,10 @@ class Instance:
         """
         with self._lock:
             if self.is_stopping or self.is_paused or not self.container.is_alive:
+                raise NotStarted
+            # Between two commands the workspace can move without a loss. While processes run, they
+            # may depend on the new one, as a server does on its client.
+            if self._executor_stopping.is_set() and self.observe().has_only_files:
                 raise NotStarted
             self._starting_count += 1
             self.is_busy = True

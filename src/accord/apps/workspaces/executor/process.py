@@ -32,6 +32,8 @@ _READ_BYTES = 64 << 10
 _CHUNK_OVERHEAD_BYTES = 128
 _READER_TIMEOUT_SECONDS = 30.0
 """For this long after a read, a full buffer makes the process wait. After that, old output is dropped."""
+_COLLECT_SECONDS = 5.0
+"""How long a stopping executor waits for a client's next read of a process that has ended."""
 _OUTPUT_GRACE_SECONDS = 2.0
 """A process's children, such as a tee, get this long to close its output after it exits, as in Docker.
 
@@ -104,6 +106,7 @@ class Process:
         self._kill_at = container.read_running_time() + start.timeout if start.timeout else math.inf
         self._has_timed_out = False
         self._is_lost = False
+        self._was_read_to_end = False
         self.has_exited = False
         self.end: End | None = None
         self.ended_at = math.inf
@@ -280,7 +283,17 @@ class Process:
                 raise TooLarge(
                     "A part of the process's output was dropped, because nobody read it."
                 )
-            return self._slice(offset)
+            output = self._slice(offset)
+            self._was_read_to_end |= output.end is not None
+            return output
+
+    def is_awaited(self) -> bool:
+        """Return whether a client is expected to read the process's exit status, and has not yet."""
+        with self._changed:
+            # A code context never exits. The reads of a running cell count as calls instead.
+            if self._was_read_to_end or self._read_at == -math.inf or self.start.is_internal:
+                return False
+            return self._clock.monotonic() < max(self._read_at, self.ended_at) + _COLLECT_SECONDS
 
     def _slice(self, offset: int) -> Output:
         chunks = []

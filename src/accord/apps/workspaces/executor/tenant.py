@@ -88,6 +88,8 @@ class HostParts(msgspec.Struct, frozen=True, kw_only=True):
     disk_budget: DiskBudget
     download_permits: FairSemaphore
     """Limits concurrent layer downloads, because all workspaces of a stopped executor arrive at once."""
+    stopping: threading.Event
+    """Set when the executor begins to stop."""
 
 
 class Tenant:
@@ -194,6 +196,7 @@ class Tenant:
             variables=_list_variables(workspace, unpacked),
             descriptors=parts.descriptors,
             fail=self.fail,
+            executor_stopping=parts.stopping,
         )
         if spec.has_network:
             self._start_router(instance)
