@@ -292,7 +292,7 @@ def examples(
 
     with (
         server.claim_data_dir(),
-        ShutdownSignalHandler(on_first=request_stop, on_repeat=server.force_stop),
+        ShutdownSignalHandler(on_first=request_stop, on_repeat=server.force_stop) as signals,
     ):
         try:
             print_progress(f"Starting Accord in {server.layout.root}")
@@ -308,7 +308,7 @@ def examples(
             if not stop_requested.is_set():
                 _keep_serving(server, stop_requested)
         finally:
-            server.stop()
+            server.stop(drain=signals.is_planned_stop)
     raise Exit(exit_code)
 
 

@@ -240,17 +240,11 @@ class ServiceProcess:
         except ValueError:  # real-time signals have no name
             return f"signal {-code}"
 
-    def drain(self) -> None:
-        self._send_signal(DRAIN_SIGNAL)
-
-    def terminate(self) -> None:
-        self._send_signal(signal.SIGTERM)
-
     def kill(self) -> None:
         if not self._has_exited:
-            self._send_signal(signal.SIGKILL)
+            self.send_signal(signal.SIGKILL)
 
-    def _send_signal(self, signum: signal.Signals) -> None:
+    def send_signal(self, signum: signal.Signals) -> None:
         # Only the waiter thread reaps, so the pid is valid until it sets the return code.
         if self._popen.returncode is None:
             with contextlib.suppress(ProcessLookupError):
@@ -301,6 +295,8 @@ class ServiceSpec(msgspec.Struct, frozen=True, kw_only=True):
     """Seconds without progress after which a start is aborted. Infinite if it may wait for other nodes."""
     stop_timeout: float = 15.0
     """Seconds from SIGTERM to SIGKILL."""
+    urgent_signal: signal.Signals = signal.SIGTERM
+    """The signal for a stop that is not planned, as after Ctrl-C."""
     drain_timeout: float = 0.0
     """Seconds from ``DRAIN_SIGNAL`` to SIGKILL in a planned stop. If 0, the service gets SIGTERM instead."""
     before_drain: Callable[[], None] = _noop

@@ -9,12 +9,13 @@ from __future__ import annotations
 import contextlib
 import json
 import math
+import signal
 import threading
 from collections import deque
 from collections.abc import Callable, Sequence
 
 from accord.boot.data_dir import DataLayout
-from accord.boot.process import RotatingLog, ServiceProcess, ServiceSpec
+from accord.boot.process import DRAIN_SIGNAL, RotatingLog, ServiceProcess, ServiceSpec
 from accord.boot.startup import RECENT_OUTPUT_LINES, ProgressMonitor, find_failure_cause
 from accord.core.model.failures import exponential_delay
 from accord.ports.clock import Clock
@@ -102,7 +103,7 @@ class ServiceMonitor:
     def stop(self, *, drain: bool = False) -> None:
         """Stop the service and wait for the monitor thread. Idempotent.
 
-        With ``drain``, a service that has a ``drain_timeout`` first finishes its requests.
+        With ``drain``, the stop is planned, and the service first finishes its work.
         """
         with self._condition:
             self._should_drain = drain
@@ -314,9 +315,9 @@ class ServiceMonitor:
         self._ready = False
         if is_draining:
             service.before_drain()
-            process.drain()
+            process.send_signal(DRAIN_SIGNAL)
         else:
-            process.terminate()
+            process.send_signal(signal.SIGTERM if self._should_drain else service.urgent_signal)
         timeout = service.drain_timeout if is_draining else service.stop_timeout
         deadline = self._clock.monotonic() + timeout
         with self._condition:

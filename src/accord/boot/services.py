@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 import os
 import platform
+import signal
 import subprocess
 import sys
 from collections.abc import Callable, Mapping, Sequence
@@ -178,6 +179,7 @@ def executor_service(settings: Settings, layout: DataLayout) -> ServiceSpec:
         healthy=HeartbeatMonitor(heartbeat, SystemClock()).is_alive,
         prepare=lambda: heartbeat.unlink(missing_ok=True),
         stop_timeout=settings.executor.drain + 15.0,
+        urgent_signal=signal.SIGINT,  # it then does not wait for busy workspaces
     )
 
 

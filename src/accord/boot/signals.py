@@ -27,9 +27,13 @@ class ShutdownSignalHandler:
     ) -> None:
         self._on_first = on_first
         self._on_repeat = on_repeat
-        self.first_signal: int | None = None
-        """The first signal that was received. It is set before ``on_first`` is called."""
+        self._first_signal: int | None = None
         self._previous_handlers: dict[signal.Signals, Any] = {}
+
+    @property
+    def is_planned_stop(self) -> bool:
+        """True if the first signal was SIGTERM. Someone who presses Ctrl-C does not want to wait."""
+        return self._first_signal == signal.SIGTERM
 
     def __enter__(self) -> Self:
         self._reader, self._writer = os.pipe2(os.O_CLOEXEC)
@@ -51,8 +55,8 @@ class ShutdownSignalHandler:
         while signum := os.read(self._reader, 1):
             if signum[0] not in SHUTDOWN_SIGNALS:  # handled elsewhere
                 continue
-            if self.first_signal is None:
-                self.first_signal = signum[0]
+            if self._first_signal is None:
+                self._first_signal = signum[0]
                 self._on_first()
             else:
                 self._on_repeat()

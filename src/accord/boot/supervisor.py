@@ -152,7 +152,7 @@ class Supervisor:
     def stop(self, *, drain: bool = False) -> None:
         """Stop all services in reverse order and wait for them. Idempotent.
 
-        With ``drain``, the gateway first finishes the requests that it has accepted.
+        With ``drain``, the gateway first finishes its requests, and the executor waits for busy workspaces.
         """
         self.request_stop()
         for service in reversed(self._services):

@@ -5,7 +5,6 @@ from __future__ import annotations
 import errno
 import os
 import shutil
-import signal
 import socket
 import sys
 import tempfile
@@ -272,7 +271,7 @@ class Launcher:
     def stop(self, *, drain: bool = False) -> None:
         """Stop all services and wait until they have exited. Idempotent.
 
-        With ``drain``, the gateway first finishes the requests that it has accepted.
+        With ``drain``, the gateway first finishes its requests, and the executor waits for busy workspaces.
         """
         self._registration.close()  # before the port is free for others
         self._stop_requested.set()
@@ -381,8 +380,7 @@ def run_until_stopped(
             hint = ". Press Ctrl-C again to stop at once" if sys.stderr.isatty() else ""
             print_progress(f"Stopping{hint}")
         finally:
-            # Someone who presses Ctrl-C does not want to wait for queued requests.
-            launcher.stop(drain=signals.first_signal == signal.SIGTERM)
+            launcher.stop(drain=signals.is_planned_stop)
 
 
 def run_node(settings: Settings) -> int:

@@ -211,7 +211,7 @@ def _supervise_executor(settings: Settings, layout: DataLayout) -> int:
     server_boot = server_layout_of(layout).pid_file("boot").read_if_alive()
     if server_boot:
         threading.Thread(target=_stop_on_exit, args=(server_boot, stop), daemon=True).start()
-    with ShutdownSignalHandler(on_first=stop, on_repeat=supervisor.skip_grace_period):
+    with ShutdownSignalHandler(on_first=stop, on_repeat=supervisor.skip_grace_period) as signals:
         try:
             supervisor.start()
             stopped.wait()
@@ -219,7 +219,7 @@ def _supervise_executor(settings: Settings, layout: DataLayout) -> int:
             logs.get_logger("boot").error(str(error), extra={"action": "cannot_start"})
             return 1
         finally:
-            supervisor.stop()
+            supervisor.stop(drain=signals.is_planned_stop)
     return 0
 
 
