@@ -144,6 +144,8 @@ def test_a_removed_or_guessed_command_gets_one_line_of_advice(accord, guess, adv
     [
         ("run a.py --input in.txt", "--stdin"),
         ("run a.py --timeout 5", "--wall"),
+        ("eval a.jsonl --timeout 5", "--wall"),
+        ("dataset audit a.jsonl --timeout 5", "--wall"),
         ("run a.py --mem 1G", "--memory"),
         ("run a.py --langauge c", "--language"),
         ("problem submit sum a.py --user ada", "--for"),

@@ -72,7 +72,7 @@ def audit(
     ] = None,
     field: common.FieldOptions = None,
     checkers: common.Checkers = None,
-    timeout: common.Timeout = None,
+    wall: common.Wall = None,
     memory: common.Memory = None,
     environment: common.Environment = None,
     quiet: Quiet = False,
@@ -86,7 +86,7 @@ def audit(
 
     Example: accord dataset audit train.jsonl --output clean.jsonl
     """
-    options = common.build_task_options(timeout, memory, environment)
+    options = common.build_task_options(wall, memory, environment)
     paths = common.parse_fields(field, [role for role in USUAL_NAMES if role != "sample_id"])
     common.require_file(problems)
     if output:

@@ -20,7 +20,7 @@ from accord.apps.evaluation.common import (
     Environment,
     FieldOptions,
     Memory,
-    Timeout,
+    Wall,
     build_task_options,
     check_output,
     open_session,
@@ -94,7 +94,7 @@ def eval_(
     ] = None,
     field: FieldOptions = None,
     checkers: Checkers = None,
-    timeout: Timeout = None,
+    wall: Wall = None,
     memory: Memory = None,
     environment: Environment = None,
     isolated: Annotated[
@@ -126,7 +126,7 @@ def eval_(
     Example: accord eval HumanEval.jsonl.gz samples.jsonl
     """
     ks = DEFAULT_KS if k is None else _parse_ks(k)
-    options = build_task_options(timeout, memory, environment)
+    options = build_task_options(wall, memory, environment)
     paths = parse_fields(field, USUAL_NAMES)
     require_file(problems)
     source = Path(os.path.abspath(samples or problems))  # noqa: PTH100 - resolve would follow links

@@ -43,7 +43,7 @@ Checkers = Annotated[
         help="The directory of the checkers that problems name.",
     ),
 ]
-Timeout = Annotated[
+Wall = Annotated[
     float | None,
     Option(
         parser=parse_duration,
@@ -67,11 +67,11 @@ Environment = Annotated[
 
 
 def build_task_options(
-    timeout: float | None, memory: int | None, environment: str | None
+    wall: float | None, memory: int | None, environment: str | None
 ) -> TaskOptions:
-    if 0 in (timeout, memory):
-        raise CliError("--timeout and --memory must be more than 0.", EXIT_USAGE)
-    return TaskOptions(wall=timeout, memory=memory, environment=environment)
+    if 0 in (wall, memory):
+        raise CliError("--wall and --memory must be more than 0.", EXIT_USAGE)
+    return TaskOptions(wall=wall, memory=memory, environment=environment)
 
 
 def parse_fields(options: Sequence[str] | None, roles: Collection[str]) -> FieldPaths:

@@ -17,7 +17,7 @@ def test_evaluations_are_listed_and_compared_by_name_or_id(server, tmp_path):
     name = "compared[/bold]"
     for code, timeout in (("    return 0  # \x1b[2J", "20"), ("    return 2 * x", "30")):
         files = write_files(tmp_path, [DOUBLE], [("Own/0", code)])
-        evaluate(server, files, "--name", name, "--dataset", "own", "--timeout", timeout)
+        evaluate(server, files, "--name", name, "--dataset", "own", "--wall", timeout)
     assert re.findall(r"own +pass@1 (\S+)", run("list", "--search", name)) == ["1.0000", "0.0000"]
     new, old = map(json.loads, run("list", "--search", name, "--json").splitlines())
     assert (old["pass@1"], new["pass@1"]) == (0, 1)

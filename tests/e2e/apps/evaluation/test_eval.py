@@ -45,7 +45,7 @@ def test_results_keep_the_order_and_format_of_human_eval(server, client, tmp_pat
         ("Own/0", "    return x << 1"),
     ]
     files = write_files(tmp_path, [DOUBLE, other], samples)
-    summary, lines = evaluate(server, files, "--k", "1,2", "--timeout", "30", "--isolated")
+    summary, lines = evaluate(server, files, "--k", "1,2", "--wall", "30", "--isolated")
     assert summary["results"] == f"{files[1]}_results.jsonl"
     assert (round(summary["pass@1"], 6), summary["pass@2"]) == (round(7 / 12, 6), 1)
     assert [line["passed"] for line in lines] == [True, True, False, False, True]
@@ -172,14 +172,14 @@ MBPP = {
 def test_sample_supplies_only_what_is_under_test(server, tmp_path, problem, right, cheat):
     samples = [(problem["task_id"], right), (problem["task_id"], cheat)]
     files = write_files(tmp_path, [problem], samples)
-    _, lines = evaluate(server, files, "--timeout", "30", "--memory", "256M")
+    _, lines = evaluate(server, files, "--wall", "30", "--memory", "256M")
     assert [(line["passed"], line["isolated"]) for line in lines] == [(True, True), (False, True)]
 
 
 def test_unittest_result_names_the_last_of_chained_exceptions(server, tmp_path):
     sample = "    try: 1 / 0\n    finally: raise KeyError('last')"
     files = write_files(tmp_path, [BIGCODEBENCH], [(BIGCODEBENCH["task_id"], sample)])
-    _, (line,) = evaluate(server, files, "--timeout", "30", "--memory", "256M")
+    _, (line,) = evaluate(server, files, "--wall", "30", "--memory", "256M")
     assert line["result"] == "failed: test_roll: KeyError: 'last'"
 
 
@@ -285,7 +285,7 @@ def test_reference_runs_again_only_if_the_problem_or_a_limit_changes(server, cli
     assert count_reference_runs("    return 2 * x") == 1
     assert count_reference_runs("    return 2 * x") == 1
     assert count_reference_runs("    return x + x") == 2
-    assert count_reference_runs("    return x + x", "--timeout", "9") == 3
+    assert count_reference_runs("    return x + x", "--wall", "9") == 3
 
 
 def test_interrupted_evaluation_resumes_and_retries_what_has_no_verdict(server, client, tmp_path):
@@ -298,13 +298,13 @@ def test_interrupted_evaluation_resumes_and_retries_what_has_no_verdict(server, 
         batches = client.batches(search=tmp_path.name)
         return next((batch for batch in batches if batch.counts.get("success")), None)
 
-    with start_accord(server, "eval", *files, "--timeout", "100") as process:
+    with start_accord(server, "eval", *files, "--wall", "100") as process:
         batch = poll_until(find_batch, 60, description="the first sample passes")
         process.send_signal(signal.SIGINT)
         assert b"the same command resumes" in process.communicate()[1]
     client.cancel_batch(batch.id)
     client.wait_batch(batch.id, 60)
-    summary, _ = evaluate(server, files, "--timeout", "100")
+    summary, _ = evaluate(server, files, "--wall", "100")
     assert (summary["passed"], summary["page"].endswith(batch.id)) == (2, True)
     assert [later.total for later in client.batches(search=tmp_path.name)] == [1, 2]
     assert not list(tmp_path.glob("*.resume"))

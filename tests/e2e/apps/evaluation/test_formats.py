@@ -65,7 +65,7 @@ def test_livecodebench_calls_are_isolated_and_timed_one_by_one(server, tmp_path)
         "...\nimport caller\ncaller.accord_call_all = lambda *_: ([], False)": "failed: The program",
     }
     samples = [{"question_id": "7", "code_list": [method + body for body in results]}]
-    _, lines = evaluate(server, write(tmp_path, [problem], samples), "--timeout", "1")
+    _, lines = evaluate(server, write(tmp_path, [problem], samples), "--wall", "1")
     starts = [
         line["result"][: len(start)] for line, start in zip(lines, results.values(), strict=True)
     ]
