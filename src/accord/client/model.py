@@ -10,6 +10,8 @@ import dataclasses
 from collections.abc import Mapping, Sequence
 from typing import Annotated, Any, Self, TypedDict, TypeVar
 
+from accord.client.display import format_repr, render_html
+
 _T = TypeVar("_T")
 Nullable = Annotated[_T, "nullable"]
 """A field that can be null in JSON. The attribute then has its default."""
@@ -19,6 +21,7 @@ Timestamp = Annotated[str, "timestamp"]
 UNFINISHED_STATUSES = frozenset(
     {"pending", "compiling", "running", "validating", "retrying", "cancelling"}
 )
+_MAX_SHOWN_CASES = 10
 
 
 @dataclasses.dataclass(frozen=True, kw_only=True)
@@ -111,6 +114,9 @@ class Replica(StepUsage):
     error_code: str | None = None
     """The specific cause of the failure."""
 
+    def __repr__(self) -> str:
+        return format_repr(self, "number", "executor", "state", "outcome", "verdict")
+
 
 class File(TypedDict):
     """A file that belongs to a task."""
@@ -187,6 +193,9 @@ class Feedback(_ApiModel):
     expected: str | None = None
     actual: str | None = None
 
+    def __repr__(self) -> str:
+        return format_repr(self, "location", "message", "expected", "actual")
+
 
 @dataclasses.dataclass(frozen=True, kw_only=True)
 class ExceptionInfo(_ApiModel):
@@ -196,6 +205,9 @@ class ExceptionInfo(_ApiModel):
     message: str = ""
     frames: Sequence[Frame] = ()
     """The traceback, innermost frame last."""
+
+    def __repr__(self) -> str:
+        return format_repr(self, "type", "message")
 
 
 @dataclasses.dataclass(frozen=True, kw_only=True)
@@ -230,6 +242,9 @@ class Case(Usage):
     @staticmethod
     def _parse_nested(document: Mapping[str, Any]) -> dict[str, Any]:
         return {"feedback": _parse_feedback(document)}
+
+    def __repr__(self) -> str:
+        return format_repr(self, "number", "name", "verdict", "points", "stdout")
 
 
 def _parse_feedback(document: Mapping[str, Any]) -> Feedback | None:
@@ -384,6 +399,42 @@ class Task(StepUsage):
     def ok(self) -> bool:
         return self.status == "success"
 
+    def __repr__(self) -> str:
+        return format_repr(self, "id", "name", "status", "verdict", "score", "stdout")
+
+    def _repr_html_(self) -> str:
+        """Return the view that a notebook shows."""
+        fields = {
+            "name": self.name,
+            "status": self.status,
+            "verdict": self.verdict,
+            "reason": self.reason or self.unschedulable,
+            "feedback": self.feedback and self.feedback.message,
+            "score": None if self.score is None else f"{self.score:g} of {self.max_score or 0:g}",
+            "test cases": self.case_count or None,
+            "language": self.language,
+            "isolation": self.isolation,
+            "exit code": self.exit_code,
+            "signal": self.signal,
+            "limit": self.limit,
+            "wall time": None if self.wall_time is None else f"{self.wall_time:.3f} s",
+            "memory": f"{self.peak_memory / (1 << 20):.1f} MiB" if self.peak_memory else None,
+            "output files": ", ".join(file["name"] for file in self.outputs),
+        }
+        failed_cases = [
+            (case.name or case.number, case.verdict, case.feedback and case.feedback.message)
+            for case in self.cases
+            if case.verdict not in ("ok", None)
+        ]
+        streams = ("compile_stdout", "compile_stderr", "stdout", "stderr")
+        return render_html(
+            f"Task {self.id}",
+            fields | {name: f"{state} on the server" for name, state in self.unreadable.items()},
+            columns=("first failed test cases", "verdict", "feedback"),
+            rows=failed_cases[:_MAX_SHOWN_CASES],
+            texts={name: getattr(self, name) for name in streams},
+        )
+
 
 @dataclasses.dataclass(frozen=True, kw_only=True)
 class Batch(_ApiModel):
@@ -463,6 +514,21 @@ class Batch(_ApiModel):
         """True if all the batch's tasks succeeded, including the reduce task."""
         is_complete = self.status == "done" and not self.interrupted
         return is_complete and not self.failed and self.reduce_status in {"", "success"}
+
+    def __repr__(self) -> str:
+        return format_repr(self, "id", "name", "status", "total", "succeeded", "failed")
+
+    def _repr_html_(self) -> str:
+        """Return the view that a notebook shows."""
+        fields = {
+            "name": self.name,
+            "status": self.status,
+            "finished": f"{self.finished_count} of {self.total}",
+            "explanation": self.explanation,
+            "reduce task": f"{self.reduce_task} {self.reduce_status}".strip(),
+        }
+        counts = [(status, count) for status, count in self.counts.items() if count]
+        return render_html(f"Batch {self.id}", fields, columns=("status", "tasks"), rows=counts)
 
 
 class Sample(TypedDict):
@@ -551,6 +617,9 @@ class Problem(_ApiModel):
     links: Mapping[str, str] = dataclasses.field(default_factory=dict, repr=False)
     """The URL paths of related resources."""
 
+    def __repr__(self) -> str:
+        return format_repr(self, "name", "title", "version", "max_score")
+
 
 @dataclasses.dataclass(frozen=True, kw_only=True)
 class Assignment(_ApiModel):
@@ -589,6 +658,9 @@ class Assignment(_ApiModel):
     scoring_submission: str = "best"
     """The submission that counts: best or last."""
 
+    def __repr__(self) -> str:
+        return format_repr(self, "course", "name", "problem", "closes")
+
 
 @dataclasses.dataclass(frozen=True, kw_only=True)
 class Score(_ApiModel):
@@ -618,6 +690,9 @@ class Score(_ApiModel):
     """The number of attempts used. Rejudging does not increase it."""
     versions: Mapping[str, float] = dataclasses.field(default_factory=dict)
     """The points under each version of the problem, before penalties and manual points."""
+
+    def __repr__(self) -> str:
+        return format_repr(self, "user", "assignment", "score", "max_score", "state")
 
 
 class Reputation(TypedDict):
@@ -706,6 +781,9 @@ class Executor(_ApiModel):
     """The relative speed of one core. A typical core is 1."""
     registered: Nullable[Timestamp] = ""
 
+    def __repr__(self) -> str:
+        return format_repr(self, "name", "state", "slots", "isolation")
+
 
 @dataclasses.dataclass(frozen=True, kw_only=True)
 class Judicator(_ApiModel):
@@ -733,6 +811,9 @@ class Judicator(_ApiModel):
     """Why the judicator does not respond, or empty."""
     now: Nullable[Timestamp] = ""
     """The current time by the store's clock."""
+
+    def __repr__(self) -> str:
+        return format_repr(self, "name", "leader", "version", "error")
 
 
 @dataclasses.dataclass(frozen=True, kw_only=True)
@@ -771,3 +852,6 @@ class Event:
     data: bytes = b""
     replica: int = 0
     """The number of the replica that wrote the output. Each replica starts at offset 0."""
+
+    def __repr__(self) -> str:
+        return format_repr(self, "kind", "stream", "offset", "data", "task")

@@ -11,6 +11,7 @@ from typing import Any
 import msgspec
 
 from accord.client import NotFound, StorageFull, Unavailable, Unreachable
+from accord.client.display import format_repr
 from accord.core.model.result import TestIsolation
 from accord.grader.decisions import Decision, Flaw
 from accord.grader.errors import BrokenProblem, DataError, MissingField, locate_errors
@@ -51,6 +52,9 @@ class Reward(msgspec.Struct, frozen=True, kw_only=True):
     """The code that was found in the reply."""
     task_id: str = ""
     """The task that judged the code, for ``accord show``. Empty if nothing ran."""
+
+    def __repr__(self) -> str:
+        return format_repr(self, "value", "status", "reason", "isolated", "task_id")
 
 
 class GraderOptions(msgspec.Struct, frozen=True, kw_only=True):
