@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import gzip
+import hashlib
+import io
 import os
 import platform
 import re
@@ -11,10 +13,12 @@ import subprocess
 import sys
 import tarfile
 import tempfile
+import time
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
+from typing import TypeVar
 
 from accord.client.api import Client
 from accord.client.errors import AccordClientError, Forbidden
@@ -27,6 +31,58 @@ _GLIBC_MINOR_VERSIONS = range(28, 16, -1)
 """The glibc versions whose wheels are accepted. Debian 10 has 2.28."""
 _STDERR_FD = 2
 """The descriptor that receives installer output. In a notebook, ``sys.stderr`` is not a real file."""
+_PROGRESS_INTERVAL_SECONDS = 5.0
+
+_T = TypeVar("_T")
+
+
+class _StepProgress:
+    """Prints a step's name to stderr, and then every few seconds how much of it is done.
+
+    Plain lines work in a terminal, a log and a notebook alike.
+    """
+
+    def __init__(self, name: str, total: int) -> None:
+        self._name = name
+        self._total = max(1, total)
+        self._printed_at = _read_clock()
+        print_step(name)
+
+    def update(self, done: int) -> None:
+        if (now := _read_clock()) - self._printed_at >= _PROGRESS_INTERVAL_SECONDS:
+            self._printed_at = now
+            print_step(f"{self._name}: {100 * done // self._total} %")
+
+
+def _read_clock() -> float:
+    return time.monotonic()  # noqa: TID251  # the client has no Clock
+
+
+def print_step(text: str) -> None:
+    """Tell the user what the build of an environment is doing."""
+    sys.stderr.write(f"accord: {text}\n")
+    sys.stderr.flush()
+
+
+def track_step(name: str, items: Collection[_T]) -> Iterator[_T]:
+    """Yield the items, and print the progress of the loop over them."""
+    progress = _StepProgress(name, len(items))
+    for done, item in enumerate(items):
+        progress.update(done)
+        yield item
+
+
+class _UploadedFile(io.FileIO):
+    """A file that prints how much of it has been read."""
+
+    def __init__(self, path: Path) -> None:
+        super().__init__(path)
+        size = path.stat().st_size
+        self._progress = _StepProgress(f"Uploading {size / (1 << 20):.1f} MiB", size)
+
+    def read(self, size: int | None = -1, /) -> bytes:
+        self._progress.update(self.tell())
+        return super().read(size)
 
 
 @dataclass(frozen=True)
@@ -82,7 +138,8 @@ def create_environment(
     """Install packages locally and upload them as an environment.
 
     ``pip_args`` are passed to ``pip install``. ``add_files`` is called with the environment's directory
-    and with ``target``, or None if this Python matches the target. Raises AccordClientError.
+    and with ``target``, or None if this Python matches the target. Progress goes to stderr.
+    Raises AccordClientError.
     """
     with tempfile.TemporaryDirectory(prefix="accord-env-") as temp_dir:
         env_dir = Path(temp_dir, "env")
@@ -101,12 +158,22 @@ def create_environment(
         if add_files:
             add_files(env_dir, None if matches_local else target)
         if matches_local:  # otherwise each executor compiles the bytecode
+            print_step("Compiling the bytecode")
             compiler = [sys.executable, "-m", "compileall", "-qq", "-f", "-j", "0", "-d", "/env"]
             subprocess.run(
                 [*compiler, "--invalidation-mode", "unchecked-hash", env_dir], check=False
             )
         _write_archive(env_dir, archive)
+        _upload_with_progress(client, archive)
         client.put_environment(name, archive, target.version, interpreter=target.needs_interpreter)
+
+
+def _upload_with_progress(client: Client, archive: Path) -> None:
+    """Upload an archive ahead of ``put_environment``, which then finds it on the server."""
+    with archive.open("rb") as file:
+        digest = hashlib.file_digest(file, "sha256").hexdigest()
+    with _UploadedFile(archive) as upload:
+        client.upload(upload, sha256=digest)
 
 
 def _add_python_command(directory: Path) -> None:
@@ -162,7 +229,7 @@ def _write_archive(directory: Path, archive: Path) -> None:
         gzip.GzipFile("", "wb", 1, file, mtime=0) as compressed,
         tarfile.open(fileobj=compressed, mode="w") as tar,
     ):
-        for path in sorted(directory.rglob("*")):
+        for path in track_step("Packing the files", sorted(directory.rglob("*"))):
             tar.add(path, str(path.relative_to(directory)), recursive=False, filter=_strip_metadata)
 
 

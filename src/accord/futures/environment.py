@@ -11,16 +11,23 @@ import importlib.util
 import json
 import os
 import re
+import shlex
 import shutil
 import sys
 from collections.abc import Iterable
-from importlib.metadata import Distribution, distributions
+from importlib.metadata import Distribution, distributions, packages_distributions
 from pathlib import Path
 from urllib.parse import urlsplit
 from urllib.request import url2pathname
 
 from accord.client import AccordClientError, Client
-from accord.client.environments import PythonTarget, create_environment, install_packages
+from accord.client.environments import (
+    PythonTarget,
+    create_environment,
+    install_packages,
+    print_step,
+    track_step,
+)
 from accord.futures.project import Project, is_installed
 
 _ALWAYS_AVAILABLE_MODULES = {
@@ -106,21 +113,41 @@ def _scan_imports(path: Path) -> list[str]:
     return [re.split(r"[.\s]", item.strip())[0] for text in lists for item in text.split(",")]
 
 
-def ensure_environment(client: Client, target: PythonTarget, *, with_packages: bool) -> str:
+def ensure_environment(client: Client, target: PythonTarget, modules: set[str] | None) -> str:
     """Return the name of the environment, and create it if the server does not have it.
 
-    Without packages it only supplies the interpreter. Raises AccordClientError.
+    It has all the caller's packages. ``modules`` are those that the first call imports, or None if no call
+    needs a package: then it only supplies the interpreter. Raises AccordClientError.
     """
-    packages = _list_packages(_stat_search_path()) if with_packages else {}
+    packages = {} if modules is None else _list_packages(_stat_search_path())
     digest = hashlib.sha256(repr((target, sorted(packages))).encode()).hexdigest()
     name = f"functions-{digest[:12]}"
     if not client.environments(name):
-        sys.stderr.write(
-            f"Accord installs your Python environment ({len(packages)} packages) for your functions. "
-            "This is done once, and may take some minutes.\n"
+        print_step(
+            f"Building an environment for your functions, with Python {target.version} and "
+            f"{len(packages)} packages. This is done once, and may take some minutes."
         )
+        if modules is not None:
+            print_step(_suggest_own_environment(modules, packages))
         create_environment(client, name, [], target, functools.partial(_add_packages, packages))
+        print_step(f"The environment {name} is ready.")
     return name
+
+
+def _suggest_own_environment(modules: set[str], packages: dict[str, Distribution]) -> str:
+    """Say how to build an environment with only the packages that provide these modules."""
+    providers = packages_distributions()
+    names = {name for module in modules for name in providers.get(module, ())}
+    requirements = sorted(
+        requirement.partition("  #")[0]
+        for requirement, package in packages.items()
+        if package.name in names
+    )
+    return (
+        "To build a smaller one, name only the packages that your functions need:\n"
+        f"  accord env create NAME {shlex.join(requirements) or 'PACKAGE...'}\n"
+        '  Then pass environment="NAME" to Executor, or to joblib\'s parallel_config.'
+    )
 
 
 def _stat_search_path() -> tuple[tuple[str, int], ...]:
@@ -175,7 +202,7 @@ def _add_packages(
     """Copy the packages that run on the executors as they are, and install the others for them."""
     directory.mkdir(exist_ok=True)
     requirements = []
-    for requirement, package in packages.items():
+    for requirement, package in track_step("Copying the packages", packages.items()):
         if _is_portable(package, is_same_platform=cross_target is None):
             _copy_package(package, directory)
         else:
@@ -217,6 +244,7 @@ def _try_install(
     # Install into a staging directory first: pip does not merge into a directory that has part of a
     # namespace package.
     staging = directory.with_name("staging")
+    print_step(f"Installing {', '.join(requirements)}")
     try:
         install_packages(["--quiet", "--no-deps", *requirements], staging, cross_target)
         shutil.copytree(staging, directory, dirs_exist_ok=True)

@@ -123,7 +123,8 @@ class TemplateBuilder:
         self._last_scan: Project | None = None
         self._aliases: dict[str, str] = {}
         self._checked_modules: set[str] = set()
-        self._has_packages = False
+        self._imported_modules: set[str] | None = None
+        """What the first call that needed a package imports. None until there is such a call."""
         self._template: TaskTemplate | None = None
         self.environment_name = ""
         """The name of the automatic environment with the caller's packages, once a call has needed it."""
@@ -214,8 +215,8 @@ class TemplateBuilder:
             if not missing:
                 break
             project = self._use(project.rescan([*project.packages, *missing]))
-        if not self._has_packages and self.needs_packages(modules):
-            self._has_packages = True
+        if self._imported_modules is None and self.needs_packages(modules):
+            self._imported_modules = self._scanner.list_imported(modules)
             self._template = None
 
     def _build_template(
@@ -300,10 +301,10 @@ class TemplateBuilder:
         environment = self._options.environment
         if not isinstance(environment, bool):
             return environment
-        if not (self._has_packages or self._target.needs_interpreter):
+        if self._imported_modules is None and not self._target.needs_interpreter:
             return None
-        name = ensure_environment(self._client, self._target, with_packages=self._has_packages)
-        self.environment_name = name if self._has_packages else ""
+        name = ensure_environment(self._client, self._target, self._imported_modules)
+        self.environment_name = "" if self._imported_modules is None else name
         return name
 
     def _list_secrets(self) -> list[str]:

@@ -351,11 +351,9 @@ def test_a_virtual_environment_gives_one_environment(
             print(Executor().submit(function).result(), file=sys.stderr)
         print(type(Executor(environment=None).submit(helper.name).exception()).__name__)
     """)
-    assert [line.split()[0] for line in stderr.splitlines()] == [
-        "none",
-        "Accord",
-        "first",
-        "second",
-    ]
+    before_build, *build, first, second = stderr.splitlines()
+    assert (before_build, first, second) == ("none", "first", "second")
+    assert "  accord env create NAME first==1.0" in build
+    assert {"Copying", "Packing", "Uploading"} <= {line.split()[1] for line in build}
     assert stdout == "ModuleNotFoundError\n"
     assert len(client.environments()) == before + 1
