@@ -21,6 +21,7 @@ from accord.client import AccordClientError, Batch, Client, NotFound, Task, Unre
 from accord.client.credentials import read_saved_url
 from accord.client.errors import hide_password
 from accord.client.local_server import find_local_server
+from accord.client.waiting import ExplainingClient
 from accord.config import Settings, load
 from accord.core.model.spec import WEAK_ISOLATION_NOTICES
 from accord.system.clock import poll_until
@@ -69,8 +70,11 @@ def _no_server_error(client: Client) -> CliError:
 
 @contextmanager
 def connect(url: str | None, token: str | None) -> Iterator[Client]:
-    """Connect to the server at ``url``, or the user's own. Raises CliError if it is unreachable."""
-    with Client(url, token) as client, warnings.catch_warnings():
+    """Connect to the server at ``url``, or the user's own. Raises CliError if it is unreachable.
+
+    Whenever the client waits long for a task or batch, it prints the reason.
+    """
+    with ExplainingClient(url, token, report=print_error) as client, warnings.catch_warnings():
         warnings.showwarning = lambda message, *_, **__: print_error(str(message))
         if not is_reachable(client):  # fail fast here; later requests tolerate an outage
             raise _no_server_error(client)

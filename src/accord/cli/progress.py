@@ -211,7 +211,7 @@ def _create_bar() -> Progress:
         transient=True,
         expand=True,
         redirect_stdout=False,
-        redirect_stderr=False,
+        redirect_stderr=True,  # so that a message, such as why the command waits, goes above the bar
     )
 
 

@@ -5,7 +5,6 @@ A caller that wants results as they finish alternates between ``poll`` and ``wai
 
 from __future__ import annotations
 
-import sys
 import threading
 from collections.abc import Iterator
 from typing import Any
@@ -20,8 +19,6 @@ _THROTTLE_ABOVE_TASKS = 16
 _THROTTLE_SECONDS = 0.1
 _MIN_WAIT_SECONDS = 0.05
 """The wait after a poll with new results. It doubles after each poll without any."""
-_EXPLAIN_AFTER_SECONDS = 10.0
-"""If no task has started after this long, the reason is printed."""
 
 
 class BatchWatcher:
@@ -35,10 +32,6 @@ class BatchWatcher:
         self._oldest_unfinished_id = ""
         self._unfinished_count = 0
         self._wait_seconds = _MIN_WAIT_SECONDS
-        self._seconds_until_explain: float | None = _EXPLAIN_AFTER_SECONDS
-        """The time left until the reason for the wait is printed. None once a task has started or
-        the explanation was printed.
-        """
 
     def poll(self) -> Iterator[dict[str, Any]]:
         """Yield the result of each task after the cursor, including those of unfinished tasks.
@@ -49,8 +42,6 @@ class BatchWatcher:
         self._unfinished_count = 0
         consecutive_unfinished = 0
         for result in self._client.batch_results(self._batch_id, after=self._cursor):
-            if result["status"] != "pending":
-                self._seconds_until_explain = None
             if result["status"] in UNFINISHED_STATUSES:
                 self._oldest_unfinished_id = self._oldest_unfinished_id or result["id"]
                 self._unfinished_count += 1
@@ -71,17 +62,6 @@ class BatchWatcher:
         self._wait_seconds = _MIN_WAIT_SECONDS if had_results else 2 * self._wait_seconds
         if self._oldest_unfinished_id and max_seconds > 0:
             self._wait_seconds = min(self._wait_seconds, max_seconds)
-            if self._client.get(self._oldest_unfinished_id, self._wait_seconds).status == "pending":
-                self._explain_if_stalled()
+            self._client.get(self._oldest_unfinished_id, self._wait_seconds)
         if self._unfinished_count > _THROTTLE_ABOVE_TASKS:
             threading.Event().wait(min(_THROTTLE_SECONDS, max_seconds))
-
-    def _explain_if_stalled(self) -> None:
-        if self._seconds_until_explain is None:
-            return
-        self._seconds_until_explain -= self._wait_seconds
-        if self._seconds_until_explain <= 0:
-            sys.stderr.write(
-                f"accord: No task has begun yet. {self._client.explain(self._oldest_unfinished_id)}\n"
-            )
-            self._seconds_until_explain = None

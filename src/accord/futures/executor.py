@@ -25,8 +25,9 @@ from pathlib import Path, PurePosixPath
 from types import TracebackType
 from typing import Any, Literal, TypeVar
 
-from accord.client import Client, new_idempotency_key
+from accord.client import new_idempotency_key
 from accord.client.specs import EnvValue
+from accord.client.waiting import ExplainingClient
 from accord.futures.cache import CACHE_LABEL, ResultCache
 from accord.futures.calls import PickledCall, RemoteFuture
 from accord.futures.dispatcher import Dispatcher
@@ -155,7 +156,7 @@ class Executor(futures.Executor):
             token=token,
             fields={field: value for field, value in fields.items() if value},
         )
-        self._client = Client(url, token)
+        self._client = ExplainingClient(url, token, report=print_notice)
         self._blobs = BlobUploader(self._client)
         try:
             self._templates = TemplateBuilder(self._client, self._blobs, options)

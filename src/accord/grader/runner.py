@@ -12,6 +12,7 @@ from typing import TypeVar
 
 from accord.client import AccordClientError, Batch, Client, Task, Unavailable, Unreachable
 from accord.client.transport import Transport, check_schedulable
+from accord.client.waiting import ExplainingClient
 from accord.core.model.failures import exponential_delay
 from accord.grader.errors import NoVerdict
 from accord.grader.outcomes import NOT_SUBMITTED, SampleResult, read_outcome, read_task_outcome
@@ -88,6 +89,7 @@ class TaskRunner:
     """Runs tasks that expire ``ttl`` seconds after they are done. Thread-safe.
 
     Its methods raise NoVerdict and the client's errors, after cancelling what they have submitted.
+    ``report_wait`` is told why tasks wait. Training passes none, because long queues are normal there.
     """
 
     def __init__(
@@ -96,11 +98,16 @@ class TaskRunner:
         token: str | None,
         outage_timeout: float = DEFAULT_OUTAGE_TIMEOUT_SECONDS,
         ttl: float = DEFAULT_TTL_SECONDS,
+        report_wait: Callable[[str], None] | None = None,
     ) -> None:
         self._connect = functools.partial(Client, url, token, transport=_OutageTransport)
         self._outage_timeout = outage_timeout
         self._ttl = ttl
-        self.client = self._connect()
+        self.client = (
+            ExplainingClient(url, token, report=report_wait, transport=_OutageTransport)
+            if report_wait
+            else self._connect()
+        )
         self.client.tolerate_outages(outage_timeout)
 
     def run(self, name: str, tasks: Sequence[Fields]) -> list[SampleResult]:

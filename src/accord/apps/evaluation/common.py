@@ -13,7 +13,7 @@ from typing import Annotated
 from typer import Option
 
 from accord.cli.connection import connect
-from accord.cli.errors import EXIT_UNAVAILABLE, EXIT_USAGE, CliError
+from accord.cli.errors import EXIT_UNAVAILABLE, EXIT_USAGE, CliError, print_error
 from accord.cli.options import parse_duration, parse_memory
 from accord.grader.errors import DataError, GraderError
 from accord.grader.formats.documents import ROWS_ROLE
@@ -114,9 +114,9 @@ def open_session(url: str | None, token: str | None, options: TaskOptions) -> It
     """Connect to a server, and turn the grader's errors into CliError."""
     # Rows are written again, and the tests of APPS have longer numbers than Python allows.
     sys.set_int_max_str_digits(MAX_INTEGER_DIGITS)
-    log.addHandler(logging.StreamHandler())  # it says why a command waits
+    log.addHandler(logging.StreamHandler())  # it announces an outage
     with connect(url, token) as client:
-        runner = TaskRunner(client.url, token)
+        runner = TaskRunner(client.url, token, report_wait=print_error)
         try:
             with runner.client:
                 yield Session(runner, options)

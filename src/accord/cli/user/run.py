@@ -42,7 +42,6 @@ from accord.cli.user.download import (
     save_requested_files,
 )
 from accord.cli.user.hints import suggest_fix
-from accord.cli.user.slow_fetch import explain_slow_fetch
 from accord.client import (
     AccordClientError,
     Client,
@@ -494,8 +493,7 @@ class OutputStreamer:
 def follow_task(client: Client, task_id: str) -> int:
     """Stream a task's output and return its exit code. Ctrl-C or a broken pipe cancels the task."""
     try:
-        with explain_slow_fetch(client, task_id):
-            task = OutputStreamer(client, task_id).copy_until_done()
+        task = OutputStreamer(client, task_id).copy_until_done()
         return _report(task, client, describe_outcome(task, client))
     except (KeyboardInterrupt, BrokenPipeError) as error:
         _cancel_and_wait(client, task_id)

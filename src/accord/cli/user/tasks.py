@@ -39,7 +39,6 @@ from accord.cli.user.run import (
     format_score,
     submission_fields,
 )
-from accord.cli.user.slow_fetch import explain_slow_fetch
 from accord.client import Case, Client, Replica, Task
 from accord.core.model.replica import VALIDITY_LABELS
 from accord.core.model.result import ToolchainInfo
@@ -92,8 +91,7 @@ def submit(
 def wait_for_task(client: Client, task_id: str) -> Task:
     """Wait until the task is done and return it. On Ctrl-C, print how to cancel it."""
     try:
-        with explain_slow_fetch(client, task_id):
-            return client.wait(task_id)
+        return client.wait(task_id)
     except KeyboardInterrupt:
         print_error(f"task {task_id} continues. To cancel it: accord cancel {task_id}")
         raise
