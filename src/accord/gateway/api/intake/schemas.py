@@ -96,6 +96,7 @@ def request_schemas(extensions: Iterable[GatewayExtension]) -> dict[str, _Schema
     task["environment"] = {**_STRING_SCHEMA, "description": task["environment"]["description"]}
     task["check"] = {**task["check"], "anyOf": [task["check"]["items"], {"type": "array"}]}
     del task["check"]["type"]
+    task["expected"]["anyOf"][-1] = {"$ref": f"{_REF_PREFIX}Content"}
     cases_description = task["cases"].pop("description")
     task["cases"] = {
         "anyOf": [task["cases"], {"$ref": f"{_REF_PREFIX}{UploadedText.__name__}"}],

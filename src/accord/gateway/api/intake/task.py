@@ -441,7 +441,7 @@ def _expand_checks_and_retries(document: Document, caps: Limits) -> Document:
         ]
     if "expected" in document:
         expected = document["expected"]
-        expected = {"type": "lines", "text": expected} if isinstance(expected, str) else expected
+        expected = {"type": "lines", "text": expected} if is_content(expected) else expected
         document["expected"] = _expand_check(expected, caps, "expected")
     if isinstance(document.get("interactor"), dict):
         document["interactor"] = expand_runnable(
