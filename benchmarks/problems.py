@@ -38,6 +38,7 @@ from accord.apps.problems.model.roster import Profile, Roster
 from accord.apps.problems.model.target import assignment_key
 from accord.boot.data_dir import DataLayout
 from accord.client import Client
+from accord.client.options import ContestOptions
 from accord.config import Settings
 from accord.core.grading.case_pack import TestSet, encode_pack, make_pack_ref
 from accord.core.grading.groups import TestGroup
@@ -196,7 +197,7 @@ def main(problem_count: int) -> None:
             )
             print_latency("the same as a page", get_page(scores))
             for ranking in ("icpc", "points"):
-                contest = {
+                contest: ContestOptions = {
                     "starts": START_TIME,
                     "ends": time.time(),
                     "ranking": ranking,

@@ -80,7 +80,7 @@ def judge_batch(client: Client, count: int) -> Callable[[], float]:
     ]
     batch = client.wait_batch(client.submit_all_to("scale", programs).id, timeout=3600)
     assert batch.counts["success"] == count, batch
-    return lambda: sum(result["cpu_time"] for result in client.batch_results(batch.id))
+    return lambda: sum(result["cpu_time"] or 0.0 for result in client.batch_results(batch.id))
 
 
 def judge_requests(client: Client, count: int) -> Callable[[], float]:

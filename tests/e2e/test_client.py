@@ -2,8 +2,12 @@
 
 from __future__ import annotations
 
+import copy
+import multiprocessing
 import subprocess
 import sys
+from concurrent.futures import ProcessPoolExecutor
+from pathlib import Path
 
 import httpx
 import pytest
@@ -19,6 +23,34 @@ def test_a_program_runs_and_its_result_is_typed(client):
     assert task.done
     assert isinstance(task.wall_time, float)
     assert isinstance(task.peak_memory, int)
+
+
+def test_a_used_client_and_its_results_and_errors_travel_between_processes(client):
+    task = client.run(execute="echo 1")
+    with copy.deepcopy(client) as duplicate:
+        assert duplicate.get(task.id) == task
+    with ProcessPoolExecutor(1, multiprocessing.get_context("spawn")) as pool:
+        assert pool.submit(client.get, task.id).result() == task
+        error = pool.submit(client.run, "x", language="nothing").exception()
+    assert isinstance(error, Invalid)
+    assert (error.code, error.field) == ("invalid", "language")
+
+
+def test_a_lone_surrogate_in_any_content_gets_a_verdict(client):
+    text = "a\ud800"
+    assert client.run(f"print('{text}')", language="python").verdict == "runtime_error"
+    assert client.run({"a": text}, execute="cmp a - && cat a", stdin=text, expected=text).ok
+    cases = [{"stdin": text, "expected": text}, {"stdin": "a", "expected": text}]
+    assert client.run(execute="cat", cases=cases).score == 1
+    batch = client.stream_batch([{"execute": {"command": "cat"}, "stdin": text, "expected": text}])
+    assert client.wait_batch(batch.id).ok
+
+
+def test_a_path_is_read_where_content_belongs_and_is_text_elsewhere(client, tmp_path):
+    file = tmp_path / "input"
+    file.write_text("42")
+    task = client.run({"a": file}, execute=["cat", Path("a"), "-"], stdin=file)
+    assert task.stdout == "4242"
 
 
 KILLED_WHILE_WAITING = """

@@ -12,7 +12,7 @@ REASON = "No executor has tag quantum"
 def test_waiting_for_a_task_raises_and_leaves_it_queued(server):
     with Client(server.url) as client:
         with pytest.raises(Unschedulable, match=REASON) as raised:
-            client.run(**TASK, timeout=20)
+            client.run(execute="true", requires={"tags": ["quantum"]}, timeout=20)
         task_id = raised.value.document["id"]
         with pytest.raises(Unschedulable, match=REASON):
             client.wait(task_id)

@@ -10,7 +10,7 @@ Example::
 All API and connection errors are subclasses of ``AccordClientError``.
 """
 
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from accord.client.api import Client
 from accord.client.case_directories import load_cases
@@ -44,6 +44,8 @@ from accord.client.model import (
     StoreMember,
     Task,
 )
+from accord.client.options import Limits, Redundancy, Requirements, TaskOptions
+from accord.client.responses import BatchResult
 from accord.client.specs import spec
 from accord.client.transport import new_idempotency_key
 
@@ -56,6 +58,7 @@ __all__ = [
     "Assignment",
     "AsyncClient",
     "Batch",
+    "BatchResult",
     "Case",
     "Client",
     "Conflict",
@@ -66,14 +69,18 @@ __all__ = [
     "Forbidden",
     "Invalid",
     "Judicator",
+    "Limits",
     "NotFound",
     "NotSupported",
     "Problem",
+    "Redundancy",
     "Replica",
+    "Requirements",
     "Score",
     "StorageFull",
     "StoreMember",
     "Task",
+    "TaskOptions",
     "TooLarge",
     "Unauthenticated",
     "Unavailable",
@@ -84,11 +91,12 @@ __all__ = [
     "spec",
 ]
 
+if not TYPE_CHECKING:  # a type checker would accept any misspelled name
 
-def __getattr__(name: str) -> Any:
-    """Import ``AsyncClient`` lazily, because importing asyncio is slow."""
-    if name == "AsyncClient":
-        from accord.client.async_client import AsyncClient
+    def __getattr__(name: str) -> object:
+        """Import ``AsyncClient`` lazily, because importing asyncio is slow."""
+        if name == "AsyncClient":
+            from accord.client.async_client import AsyncClient
 
-        return AsyncClient
-    raise AttributeError(f"module {__name__} has no attribute {name}")
+            return AsyncClient
+        raise AttributeError(f"module {__name__} has no attribute {name}")

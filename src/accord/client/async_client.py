@@ -9,13 +9,14 @@ from __future__ import annotations
 import asyncio
 import contextvars
 import functools
-import inspect
+import itertools
 import os
 import socket
 import ssl
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+import weakref
+from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Generator, Iterator
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, Any, Self, TypeVar
+from typing import Any, Concatenate, ParamSpec, Self, TypeVar, cast
 
 import urllib3
 from greenlet import getcurrent, greenlet  # type: ignore[import-untyped]  # it has no types
@@ -29,6 +30,7 @@ CONTENDED_LONG_POLL_SECONDS = 0.5
 """Long polls are this short while calls outnumber connections, so that every call gets a turn."""
 
 T = TypeVar("T")
+P = ParamSpec("P")
 
 
 async def _run_in_greenlet(call: Callable[[], T]) -> T:
@@ -147,11 +149,12 @@ class _LoopTlsConnection(_LoopConnection, HTTPSConnection):
 
 
 class _AsyncGatewayPool(GatewayPool):
-    """A connection pool that does its I/O on the event loop."""
+    """A connection pool that does its I/O on whichever event loop is running."""
 
     def __init__(self, url: str) -> None:
         super().__init__(url)
-        self._connection_limit = asyncio.Semaphore(MAX_CONNECTIONS)
+        self._connection_limits = weakref.WeakValueDictionary[object, asyncio.Semaphore]()
+        """A semaphore works in only one loop. Each loop has its own, for as long as a request uses it."""
 
     def _create_pool(self) -> urllib3.HTTPConnectionPool:
         pool = super()._create_pool()
@@ -165,18 +168,24 @@ class _AsyncGatewayPool(GatewayPool):
 
     @contextmanager
     def request(self, *args: Any, **options: Any) -> Iterator[urllib3.BaseHTTPResponse]:
-        _await_from_greenlet(self._connection_limit.acquire())
+        limit = self._connection_limits.setdefault(
+            asyncio.get_running_loop(), asyncio.Semaphore(MAX_CONNECTIONS)
+        )
+        _await_from_greenlet(limit.acquire())
         try:
             with super().request(*args, **options) as response:
                 yield response
         finally:
-            self._connection_limit.release()
+            limit.release()
 
 
 class _AsyncTransport(Transport):
     """The transport of an ``AsyncClient``."""
 
     active_calls = 0
+
+    def __getstate__(self) -> dict[str, object]:
+        return super().__getstate__() | {"active_calls": 0}
 
     @functools.cached_property
     def _pool(self) -> GatewayPool:
@@ -191,11 +200,48 @@ class _AsyncTransport(Transport):
         _await_from_greenlet(asyncio.sleep(seconds))
 
 
-class AsyncClient:
-    """``Client`` for asyncio, with the same methods and arguments.
+def _wrap_method(
+    method: Callable[Concatenate[Client, P], T],
+) -> Callable[Concatenate[AsyncClient, P], Coroutine[Any, Any, T]]:
+    @functools.wraps(method)
+    async def call(self: AsyncClient, /, *args: P.args, **options: P.kwargs) -> T:
+        return await self._call(lambda: method(self._client, *args, **options))
 
-    Await each method, or use ``async for`` on those that yield. Use the client with ``async with``, in a
-    single event loop.
+    _rename(call)
+    return call
+
+
+def _wrap_generator(
+    method: Callable[Concatenate[Client, P], Iterator[T]],
+) -> Callable[Concatenate[AsyncClient, P], AsyncGenerator[T, None]]:
+    @functools.wraps(method)
+    async def iterate(
+        self: AsyncClient, /, *args: P.args, **options: P.kwargs
+    ) -> AsyncGenerator[T, None]:
+        generator = cast(Generator[T, None, None], method(self._client, *args, **options))
+        try:
+            # A coroutine cannot pass StopIteration on, so each step returns a list of at most one item.
+            while items := await self._call(lambda: list(itertools.islice(generator, 1))):
+                yield items[0]
+        finally:
+            await self._call(generator.close)
+
+    _rename(iterate)
+    return iterate
+
+
+def _rename(wrapper: Callable[..., object]) -> None:
+    """Name a wrapper as a method of ``AsyncClient``, so that pickle finds it by that name."""
+    wrapper.__module__ = __name__
+    wrapper.__qualname__ = f"AsyncClient.{wrapper.__name__}"
+
+
+class AsyncClient:
+    """``Client`` for asyncio, with the same methods, arguments and errors.
+
+    Await each method, or use ``async for`` on those that yield. Use the client with ``async with``, or call
+    ``close``. It works in any number of event loops, one after another or in several threads. It can be
+    pickled, and its pickle includes the token.
     """
 
     def __init__(
@@ -227,37 +273,90 @@ class AsyncClient:
         finally:
             self._http.active_calls -= 1
 
-    if TYPE_CHECKING:
-
-        def __getattr__(self, name: str) -> Callable[..., Any]:
-            """Return a method of ``Client``, to be awaited."""
-
-
-def _wrap_method(method: Callable[..., Any]) -> Callable[..., Any]:
-    @functools.wraps(method)
-    async def call(self: AsyncClient, *args: Any, **options: Any) -> Any:
-        return await self._call(functools.partial(method, self._client, *args, **options))
-
-    return call
-
-
-def _wrap_generator(method: Callable[..., Any]) -> Callable[..., Any]:
-    @functools.wraps(method)
-    async def iterate(self: AsyncClient, *args: Any, **options: Any) -> AsyncIterator[Any]:
-        generator = method(self._client, *args, **options)
-        sentinel = object()
-        try:
-            while (
-                item := await self._call(functools.partial(next, generator, sentinel))
-            ) is not sentinel:
-                yield item
-        finally:
-            await self._call(generator.close)
-
-    return iterate
-
-
-for _name, _method in inspect.getmembers(Client, inspect.isfunction):
-    if not _name.startswith("_"):
-        _wrap = _wrap_generator if inspect.isgeneratorfunction(_method) else _wrap_method
-        setattr(AsyncClient, _name, _wrap(_method))
+    # Listed by name, so that type checkers and editors see each method with its signature.
+    close = _wrap_method(Client.close)
+    tolerate_outages = _wrap_method(Client.tolerate_outages)
+    submit = _wrap_method(Client.submit)
+    upload_if_large = _wrap_method(Client.upload_if_large)
+    upload_shared_content = _wrap_method(Client.upload_shared_content)
+    upload = _wrap_method(Client.upload)
+    run = _wrap_method(Client.run)
+    get = _wrap_method(Client.get)
+    wait = _wrap_method(Client.wait)
+    cancel = _wrap_method(Client.cancel)
+    retry = _wrap_method(Client.retry)
+    dead_letters = _wrap_method(Client.dead_letters)
+    replay = _wrap_method(Client.replay)
+    purge = _wrap_method(Client.purge)
+    explain = _wrap_method(Client.explain)
+    cases = _wrap_generator(Client.cases)
+    file = _wrap_method(Client.file)
+    events = _wrap_generator(Client.events)
+    list = _wrap_generator(Client.list)
+    count = _wrap_method(Client.count)
+    environments = _wrap_method(Client.environments)
+    put_environment = _wrap_method(Client.put_environment)
+    put_image = _wrap_method(Client.put_image)
+    delete_environment = _wrap_method(Client.delete_environment)
+    executors = _wrap_method(Client.executors)
+    languages = _wrap_method(Client.languages)
+    language_details = _wrap_method(Client.language_details)
+    language_listing = _wrap_method(Client.language_listing)
+    toolchains = _wrap_method(Client.toolchains)
+    put_toolchain = _wrap_method(Client.put_toolchain)
+    delete_toolchain = _wrap_method(Client.delete_toolchain)
+    credit = _wrap_method(Client.credit)
+    storage = _wrap_method(Client.storage)
+    judicators = _wrap_method(Client.judicators)
+    status = _wrap_method(Client.status)
+    servers = _wrap_method(Client.servers)
+    control_executor = _wrap_method(Client.control_executor)
+    pools = _wrap_method(Client.pools)
+    pool = _wrap_method(Client.pool)
+    pin_pool_size = _wrap_method(Client.pin_pool_size)
+    mcp = _wrap_method(Client.mcp)
+    health = _wrap_method(Client.health)
+    courses = _wrap_method(Client.courses)
+    update_course = _wrap_method(Client.update_course)
+    copy_course = _wrap_method(Client.copy_course)
+    assignments = _wrap_method(Client.assignments)
+    assignment = _wrap_method(Client.assignment)
+    put_assignment = _wrap_method(Client.put_assignment)
+    delete_assignment = _wrap_method(Client.delete_assignment)
+    adjust = _wrap_method(Client.adjust)
+    adjustments = _wrap_method(Client.adjustments)
+    course_members = _wrap_method(Client.course_members)
+    update_member = _wrap_method(Client.update_member)
+    remove_member = _wrap_method(Client.remove_member)
+    accept_course = _wrap_method(Client.accept_course)
+    delete_course = _wrap_method(Client.delete_course)
+    add_students = _wrap_method(Client.add_students)
+    course_scores = _wrap_method(Client.course_scores)
+    course_scores_csv = _wrap_method(Client.course_scores_csv)
+    export_submissions = _wrap_method(Client.export_submissions)
+    put_problem = _wrap_method(Client.put_problem)
+    put_autograder = _wrap_method(Client.put_autograder)
+    autograder_report = _wrap_method(Client.autograder_report)
+    problems = _wrap_generator(Client.problems)
+    problem = _wrap_method(Client.problem)
+    activate_problem_version = _wrap_method(Client.activate_problem_version)
+    set_problem_toolchains = _wrap_method(Client.set_problem_toolchains)
+    delete_problem = _wrap_method(Client.delete_problem)
+    submit_to = _wrap_method(Client.submit_to)
+    submit_all_to = _wrap_method(Client.submit_all_to)
+    submissions = _wrap_generator(Client.submissions)
+    scores = _wrap_method(Client.scores)
+    rejudge = _wrap_method(Client.rejudge)
+    create_batch = _wrap_method(Client.create_batch)
+    stream_batch = _wrap_method(Client.stream_batch)
+    extend_batch = _wrap_method(Client.extend_batch)
+    close_batch = _wrap_method(Client.close_batch)
+    batch = _wrap_method(Client.batch)
+    wait_batch = _wrap_method(Client.wait_batch)
+    batches = _wrap_generator(Client.batches)
+    cancel_batch = _wrap_method(Client.cancel_batch)
+    retry_batch = _wrap_method(Client.retry_batch)
+    purge_batch = _wrap_method(Client.purge_batch)
+    batch_results = _wrap_generator(Client.batch_results)
+    batch_dataframe = _wrap_method(Client.batch_dataframe)
+    batch_events = _wrap_generator(Client.batch_events)

@@ -7,10 +7,10 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Iterator
-from typing import Any
 
 from accord.client.api import Client
 from accord.client.model import UNFINISHED_STATUSES
+from accord.client.responses import BatchResult
 
 _MAX_LOOKAHEAD_TASKS = 200
 """A poll stops after this many consecutive unfinished tasks."""
@@ -33,7 +33,7 @@ class BatchWatcher:
         self._unfinished_count = 0
         self._wait_seconds = _MIN_WAIT_SECONDS
 
-    def poll(self) -> Iterator[dict[str, Any]]:
+    def poll(self) -> Iterator[BatchResult]:
         """Yield the result of each task after the cursor, including those of unfinished tasks.
 
         A finished task is yielded again by each poll until all tasks before it are done.

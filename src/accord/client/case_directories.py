@@ -13,7 +13,7 @@ _EXPECTED_OUTPUT_SUFFIXES = (".ans", ".out", ".a")
 
 def load_cases(
     directory: str | Path, *, allow_missing_expected: bool = False
-) -> list[dict[str, Any]]:
+) -> list[dict[str, str | bytes]]:
     """Load a directory's test cases for the ``cases`` field.
 
     Each ``NAME.in`` is an input, and ``NAME.ans`` (or ``.out``, ``.a``) is its expected output. Raises

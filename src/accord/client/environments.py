@@ -107,10 +107,11 @@ def detect_target(client: Client, version: str = LOCAL_PYTHON_VERSION) -> Python
     try:
         all_executors = [e for e in client.executors() if not e.raw.get("public")]
     except Forbidden:  # teachers and students see only a summary
-        python = client.language_details().get("python", {})
-        versions = " ".join(python.get("executors", {}).values())
-        is_missing = bool(python) and f" {version}." not in f" {versions}."
-        return PythonTarget(version, python.get("architecture") or _LOCAL_MACHINE, is_missing)
+        if (python := client.language_details().get("python")) is None:
+            return PythonTarget(version, _LOCAL_MACHINE, needs_interpreter=False)
+        versions = " ".join(python["executors"].values())
+        is_missing = f" {version}." not in f" {versions}."
+        return PythonTarget(version, python["architecture"] or _LOCAL_MACHINE, is_missing)
     executors = [
         executor for executor in all_executors if executor.state == "online"
     ] or all_executors

@@ -11,7 +11,6 @@ import json
 import os
 import socket
 import sys
-import tempfile
 from collections.abc import Iterator
 from contextlib import closing, contextmanager, suppress
 from dataclasses import asdict, dataclass, field
@@ -45,6 +44,7 @@ class LocalServer:
 def register_server(server: LocalServer) -> Iterator[None]:
     """Let the current user's clients find a server during the block. Raises OSError."""
     import fcntl  # not on Windows
+    import tempfile  # slow to import, and only a server needs it
 
     directory = _records_directory()
     directory.mkdir(mode=0o700, parents=True, exist_ok=True)

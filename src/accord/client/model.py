@@ -31,6 +31,7 @@ class _ApiModel:
 
     @classmethod
     def from_json(cls, document: Mapping[str, Any]) -> Self:
+        """Build the model from the API's JSON. Raises TypeError if a required field is missing."""
         names = cls.__dataclass_fields__
         known_fields = {k: v for k, v in document.items() if v is not None and k in names}
         return cls(**(known_fields | cls._parse_nested(document) | {"raw": document}))
@@ -383,6 +384,7 @@ class Task(StepUsage):
 
     @property
     def done(self) -> bool:
+        """True if the task has ended, successfully or not."""
         return self.status not in UNFINISHED_STATUSES
 
     @property
@@ -397,6 +399,7 @@ class Task(StepUsage):
 
     @property
     def ok(self) -> bool:
+        """True if the status is ``success``."""
         return self.status == "success"
 
     def __repr__(self) -> str:
@@ -502,6 +505,7 @@ class Batch(_ApiModel):
 
     @property
     def succeeded(self) -> int:
+        """The number of tasks that succeeded."""
         return self.counts.get("success", 0)
 
     @property

@@ -7,8 +7,11 @@ from typing import Any
 from urllib.parse import quote
 
 from accord.client.batches import STORE_TIMEOUT_SECONDS, BatchMethods, TaskLine
+from accord.client.json_values import to_json_value
 from accord.client.model import Batch, Problem, Score, Task
-from accord.client.specs import Source, UploadRef, spec
+from accord.client.options import Content, JsonObject, Source
+from accord.client.responses import AutograderReport
+from accord.client.specs import spec
 from accord.client.transport import new_idempotency_key, paginate
 
 _PROBLEMS_PATH = "/api/v1/problems"
@@ -20,54 +23,63 @@ class ProblemMethods(BatchMethods):
     Where a method reads or submits, ``problem`` may also be an assignment, as ``COURSE/NAME``.
     """
 
-    def put_problem(self, name: str, problem: Mapping[str, Any]) -> Problem:
+    def put_problem(self, name: str, problem: JsonObject) -> Problem:
         """Create a problem, or a new version of it, and return it.
 
         ``problem`` has the API's fields, such as ``groups``, ``statement`` and ``audience``. Upload large
         test cases first with ``Client.upload``. If another teacher has the name, the problem is stored
         as ``NAME@OWNER``, and you can still call it ``NAME``. Raises Invalid, naming the field.
         """
-        document = self._http.shrink_to_fit(dict(problem))
+        document = self._http.shrink_to_fit(to_json_value(problem))
         return self._request_problem(
             "PUT", _problem_path(name), json=document, extra_time=STORE_TIMEOUT_SECONDS
         )
 
-    def put_autograder(self, name: str, problem: Mapping[str, Any]) -> Problem:
+    def put_autograder(self, name: str, problem: JsonObject) -> Problem:
         """Create a problem that a Gradescope autograder grades, or a new version of it, and return it.
 
         ``problem`` has ``points``, and the ``environment`` whose image has ``/autograder/run_autograder``.
-        """
-        return self._request_problem("PUT", f"{_problem_path(name)}/autograder", json=dict(problem))
 
-    def autograder_report(self, task_id: str) -> Mapping[str, Any]:
+        Raises Forbidden unless you are a teacher, and Invalid, naming the field.
+        """
+        return self._request_problem("PUT", f"{_problem_path(name)}/autograder", json=problem)
+
+    def autograder_report(self, task_id: str) -> AutograderReport:
         """Return the ``score``, ``tests``, ``output`` and ``error`` of a submission to an autograder.
 
         What is hidden from you is left out. Raises NotFound until the task has a verdict.
         """
         path = f"/api/v1/tasks/{quote(task_id, safe='')}/autograder"
-        return dict(self._http.json("GET", path, idempotent=True))
+        report: AutograderReport = self._http.json("GET", path, idempotent=True)
+        return report
 
-    def problems(self, *, limit: int | None = None, **filters: Any) -> Iterator[Problem]:
-        """Yield the problems visible to you, sorted by name, fetching pages as needed. Filter: ``search``."""
-        for item in paginate(self._http, _PROBLEMS_PATH, limit, filters):
+    def problems(self, *, limit: int | None = None, search: str | None = None) -> Iterator[Problem]:
+        """Yield the problems visible to you, sorted by name, fetching pages as needed.
+
+        ``search`` selects by text. Raises Unreachable or Unavailable during an outage.
+        """
+        for item in paginate(self._http, _PROBLEMS_PATH, limit, {"search": search}):
             yield Problem.from_json(item)
 
     def problem(self, name: str, version: int = 0) -> Problem:
-        """Return a version of a problem. The default, 0, selects the active version."""
+        """Return a version of a problem. The default, 0, selects the active version. Raises NotFound."""
         path = target_path(name) + ("/problem" if "/" in name else "")
         return self._request_problem("GET", path, params={"version": version})
 
     def activate_problem_version(self, name: str, version: int) -> Problem:
-        """Make a version active, for future submissions and for scores."""
+        """Make a version active, for future submissions and for scores. Raises NotFound."""
         return self._request_problem("PATCH", _problem_path(name), json={"version": version})
 
     def set_problem_toolchains(self, name: str, toolchains: Mapping[str, str]) -> Problem:
-        """Create a version with other toolchains, such as ``{"python": "pypy", "cpp": "default"}``."""
+        """Create a version with other toolchains, such as ``{"python": "pypy", "cpp": "default"}``.
+
+        Raises NotFound for an unknown problem, and Invalid, naming the field.
+        """
         path = f"{_problem_path(name)}/toolchains"
         return self._request_problem("PATCH", path, json={"toolchains": toolchains})
 
     def delete_problem(self, name: str) -> None:
-        """Delete a problem. Its submissions are kept."""
+        """Delete a problem. Its submissions are kept. Raises NotFound."""
         self._http.request("DELETE", _problem_path(name), idempotent=False)
 
     def submit_to(
@@ -76,7 +88,7 @@ class ProblemMethods(BatchMethods):
         source: Source | None = None,
         *,
         language: str | None = None,
-        archive: bytes | UploadRef | None = None,
+        archive: Content | None = None,
         name: str = "",
         labels: Mapping[str, str] | None = None,
         key: str | None = None,
@@ -92,6 +104,8 @@ class ProblemMethods(BatchMethods):
         verdict. Teachers and assistants can submit to an assignment for the student ``user``. A
         program that the student has already submitted to the assignment returns the earlier task.
         With ``test_run``, only the visible test cases run, and the task does not count.
+
+        Raises NotFound, Invalid (naming the field), and Forbidden if the assignment is closed.
         """
         document = spec(source, language=language, archive=archive, name=name, labels=labels)
         options = {"headers": {"Idempotency-Key": key or new_idempotency_key()}, "json": document}
@@ -110,6 +124,8 @@ class ProblemMethods(BatchMethods):
 
         Each program is ``{"language": …, "source": …}``. If the connection breaks, a list of
         programs is sent again, but a one-shot iterator raises Unreachable.
+
+        Raises the errors of ``submit_to``.
         """
         headers = {"Idempotency-Key": key or new_idempotency_key()}
         return self._post_task_stream(f"{target_path(problem)}/submissions", programs, {}, headers)
@@ -119,6 +135,8 @@ class ProblemMethods(BatchMethods):
     ) -> Iterator[Task]:
         """Yield your submissions to a problem, newest first. The problem's teachers see all users'
         submissions.
+
+        Raises NotFound.
         """
         for item in paginate(
             self._http, f"{target_path(problem)}/submissions", limit, {"user": user}
@@ -126,14 +144,14 @@ class ProblemMethods(BatchMethods):
             yield Task.from_json(item)
 
     def scores(self, problem: str) -> Sequence[Score]:
-        """Return each user's score on a problem."""
+        """Return each user's score on a problem. Raises NotFound."""
         page = self._http.json("GET", f"{target_path(problem)}/scores", idempotent=True)
         return [Score.from_json(item) for item in page["items"]]
 
     def rejudge(self, problem: str, user: str | None = None) -> Batch:
         """Rejudge the submissions of one user, or of all, against the active version.
 
-        Returns the batch of new tasks. Raises Conflict if there is nothing to judge.
+        Returns the batch of new tasks. Raises NotFound, and Conflict if there is nothing to judge.
         """
         return self._request_batch("POST", f"{target_path(problem)}/rejudge", json={"user": user})
 

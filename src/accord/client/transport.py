@@ -28,6 +28,7 @@ from accord.client.errors import (
     hide_password,
     parse_error,
 )
+from accord.client.json_values import to_json_value
 from accord.client.model import Batch, Task
 
 if TYPE_CHECKING:
@@ -78,22 +79,26 @@ class Response:
 
 
 class Transport:
-    """Sends requests to one gateway. Thread-safe. ``timeout`` is in seconds."""
+    """Sends requests to one gateway. Thread-safe and picklable. ``timeout`` is in seconds."""
 
     def __init__(self, url: str, token: str | None, timeout: float) -> None:
         self.url = url.rstrip("/")
         self._headers = {"Authorization": f"Bearer {token}"} if token else {}
-        self._timeout = timeout
+        self._timeout = float(timeout)
         self.outage_seconds = 0.0
         """How long requests are retried, if that is longer than ``RETRY_DELAYS_SECONDS``."""
-        self.on_outage: Callable[[], None] = lambda: None
+        self.on_outage: Callable[[], None] | None = None
         self.is_unsandboxed = False
+
+    def __getstate__(self) -> dict[str, object]:
+        """Leave out the connections. A copy opens its own."""
+        return {name: value for name, value in vars(self).copy().items() if name != "_pool"}
 
     def retry_delays(self) -> Iterator[float]:
         """Yield the seconds to wait before each retry of one request."""
         yield from RETRY_DELAYS_SECONDS
         waited = sum(RETRY_DELAYS_SECONDS)
-        if waited < self.outage_seconds:
+        if waited < self.outage_seconds and self.on_outage:
             self.on_outage()
         while waited < self.outage_seconds:
             yield _OUTAGE_RETRY_SECONDS
@@ -133,6 +138,8 @@ class Transport:
         ``extra_time`` is added to the timeout, in seconds. Raises an AccordClientError unless the status
         is 2xx or ``expected``.
         """
+        # Before the first attempt, because a generator can be read only once.
+        options |= {name: to_json_value(options.get(name)) for name in ("json", "params")}
         for delay in self.retry_delays() if idempotent else ():
             try:
                 return self._request_once(method, path, extra_time, expected, options)
@@ -168,7 +175,9 @@ class Transport:
             content = _encode(json).encode()
             all_headers["Content-Type"] = "application/json"
         target = f"{path}?{_encode_query(params)}" if params else path
-        return self._pool.request(method, target, all_headers, content, self._timeout + extra_time)
+        return self._pool.request(
+            method, target, all_headers, content, self._timeout + float(extra_time)
+        )
 
     def upload(self, content: IO[bytes], digest: str = "") -> str:
         """Upload the rest of a file, unless the gateway has it already. Return its SHA-256."""
@@ -308,7 +317,7 @@ def wait_until_done(
     timeout: float | None,
 ) -> TaskOrBatch:
     """Long-poll until a task or batch is done. Raises TimeoutError after ``timeout`` seconds."""
-    remaining = math.inf if timeout is None else timeout
+    remaining = math.inf if timeout is None else float(timeout)
     while True:
         wait_seconds = max(0.0, min(http.long_poll_seconds, remaining))
         current = read(resource_id, wait_seconds)
@@ -338,7 +347,7 @@ def paginate(
     http: Transport, path: str, limit: int | None, filters: Mapping[str, Any]
 ) -> Iterator[Mapping[str, Any]]:
     """Yield the items of a list, fetched page by page."""
-    query = {k: v for k, v in filters.items() if v not in (None, "", ())}
+    query = {k: v for k, v in to_json_value(filters).items() if v not in (None, "", [])}
     remaining = limit
     while remaining is None or remaining > 0:
         size = 100 if remaining is None else min(100, remaining)

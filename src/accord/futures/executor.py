@@ -26,7 +26,7 @@ from types import TracebackType
 from typing import Any, Literal, TypeVar
 
 from accord.client import new_idempotency_key
-from accord.client.specs import EnvValue
+from accord.client.options import EnvValue
 from accord.client.waiting import ExplainingClient
 from accord.futures.cache import CACHE_LABEL, ResultCache
 from accord.futures.calls import PickledCall, RemoteFuture

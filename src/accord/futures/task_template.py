@@ -20,7 +20,7 @@ from accord.client.credentials import read_saved_tokens
 from accord.client.environments import LOCAL_PYTHON_VERSION, detect_target
 from accord.client.function_calls import FUNCTIONS_LABEL
 from accord.client.model import Executor
-from accord.client.specs import UploadRef
+from accord.client.options import UploadRef
 from accord.futures.environment import (
     ImportScanner,
     ensure_environment,

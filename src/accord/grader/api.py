@@ -13,6 +13,7 @@ from typing import Any
 
 from accord.client import new_idempotency_key
 from accord.client.api import resolve_server
+from accord.client.json_values import to_builtin
 from accord.core.model.limits import MIN_LIMITS, format_limit
 from accord.grader.extraction import Reply
 from accord.grader.formats.fields import USUAL_NAMES, check_roles
@@ -83,7 +84,7 @@ class Grader:
         if checkers is not None and not Path(checkers).is_dir():
             raise ValueError(f"checkers must be a directory, but {checkers} is none.")
         self._options = GraderOptions(
-            task=_read_task_options(dict(limits or {}), environment),
+            task=_read_task_options(dict({} if limits is None else limits), environment),
             fields=fields,
             checkers=None if checkers is None else Path(checkers).absolute(),
             partial_credit=partial_credit,
@@ -123,7 +124,7 @@ class Grader:
             raise TypeError(
                 "grade_batch takes a list of rows and one of replies. For one, use grade."
             )
-        all_rows = list(rows)
+        all_rows = list(to_builtin(rows))
         all_replies = None if replies is None else list(replies)
         if all_replies is not None and len(all_replies) != len(all_rows):
             raise ValueError(
@@ -166,8 +167,8 @@ class Grader:
         """
         lists = {
             name: values
-            for name, values in {"prompt": prompts, **columns}.items()
-            if isinstance(values, list | tuple) and values and name not in _TRL_ARGUMENTS
+            for name, column in {"prompt": prompts, **columns}.items()
+            if name not in _TRL_ARGUMENTS and (values := _read_column(column))
         }
         rows = [dict(zip(lists, row, strict=True)) for row in zip(*lists.values(), strict=True)]
         rewards = self.grade_batch(rows, completions)
@@ -176,7 +177,14 @@ class Grader:
         return [reward.value for reward in rewards]
 
 
+def _read_column(column: Any) -> Sequence[object]:
+    """Return the items of a list or an array. Anything else, such as the trainer's state, has none."""
+    values = column.tolist() if hasattr(column, "tolist") else column
+    return values if isinstance(values, Sequence) and not isinstance(values, str | bytes) else ()
+
+
 def _read_task_options(limits: dict[str, float], environment: str | None) -> TaskOptions:
+    limits = {name: to_builtin(value) for name, value in limits.items()}
     for name, value in limits.items():
         if name not in ("wall", "memory") or not isinstance(value, int | float):
             raise ValueError("limits takes numbers for wall, in seconds, and for memory, in bytes.")

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import base64
 import hashlib
 import io
 import json
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import IO, Any
 
+from accord.client.json_values import encode_base64, encode_text
 from accord.client.transport import MAX_REQUEST_BYTES
 from accord.core.model.spec import MAX_CASES
 from accord.grader.errors import DataError
@@ -72,7 +72,7 @@ class ContentStore:
 
     def _add(self, data: bytes, max_inline_bytes: int) -> Content:
         if len(data) <= max_inline_bytes:
-            return data.decode() if data.isascii() else {"base64": base64.b64encode(data).decode()}
+            return data.decode() if data.isascii() else encode_base64(data)
         return self._upload_once(data)
 
     def _upload_once(self, data: bytes) -> Mapping[str, str]:
@@ -81,4 +81,4 @@ class ContentStore:
 
 
 def _encode(value: str | bytes) -> bytes:
-    return value.encode("utf-8", "surrogatepass") if isinstance(value, str) else value
+    return encode_text(value) if isinstance(value, str) else value

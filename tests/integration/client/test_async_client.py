@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import json
+import pickle
 import threading
 from typing import Any
 
 import pytest
 
-from accord.client import AsyncClient, Client, NotFound
+from accord.client import AsyncClient, NotFound
 
 TASK_COUNT = 150
 
@@ -104,6 +105,25 @@ def test_cancelling_a_call_does_not_affect_later_calls() -> None:
     run_with_client(FakeGateway(), use)
 
 
-def test_async_client_has_every_client_method() -> None:
-    methods = {name for name in dir(Client) if not name.startswith("_")}
-    assert methods <= set(dir(AsyncClient))
+def test_a_client_works_in_one_event_loop_after_another_and_in_several_at_once() -> None:
+    def run_step(client: AsyncClient) -> int:
+        async def wait_for_all() -> int:  # with more calls than connections
+            return len(await asyncio.gather(*(client.wait(f"t{n}") for n in range(TASK_COUNT))))
+
+        return asyncio.run(wait_for_all())
+
+    async def use(client: AsyncClient) -> None:
+        for count in (1, 1, 2):
+            steps = (asyncio.to_thread(run_step, client) for _ in range(count))
+            assert await asyncio.gather(*steps) == [TASK_COUNT] * count
+
+    run_with_client(FakeGateway(), use)
+
+
+def test_a_used_client_can_be_pickled() -> None:
+    async def use(client: AsyncClient) -> None:
+        await client.get("t")
+        async with pickle.loads(pickle.dumps(client)) as copy:  # noqa: S301  # our own pickle
+            assert (await copy.get("t")).done
+
+    run_with_client(FakeGateway(), use)

@@ -95,7 +95,7 @@ def check_squares(client: Client, batch: str, number: int) -> None:
     """Assert that every task of the batch ended once, with the right output."""
     result = client.wait_batch(batch, timeout=240)
     assert result.ok, result.raw
-    printed = [int(line["stdout"]) for line in client.batch_results(batch)]
+    printed = [int(line["stdout"] or "") for line in client.batch_results(batch)]
     assert printed == [n * n for n in range(1, number + 1)]
 
 

@@ -159,7 +159,7 @@ def test_machines_join_and_vanish_during_a_batch_and_nothing_is_lost(
         first.start()  # it needs no token any more
         result = client.wait_batch(batch.id, 240)
         assert (result.status, result.counts["success"]) == ("done", TASK_COUNT)
-        lines = [line["stdout"].split(" ")[0] for line in client.batch_results(batch.id)]
+        lines = [(line["stdout"] or "").split(" ")[0] for line in client.batch_results(batch.id)]
         assert lines == [str(n) for n in range(TASK_COUNT)]
         poll_until(lambda: count_online(client) == 3, 60, description="all three are back")
 

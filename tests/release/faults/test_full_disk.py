@@ -13,13 +13,13 @@ from pathlib import Path
 import pytest
 import requests
 
-from accord.client import Client, StorageFull
+from accord.client import Client, Requirements, StorageFull
 from tests.support.requirements import require, skip_missing_dependency
 from tests.support.running_server import RunningServer, clean_env
 from tests.support.waiting import poll_until
 
 MIB = 1 << 20
-UNSATISFIABLE = {"tags": ["no-such-machine"]}
+UNSATISFIABLE: Requirements = {"tags": ["no-such-machine"]}
 """Requirements that no executor meets, so the task stays pending."""
 
 

@@ -7,7 +7,7 @@ import threading
 from pathlib import Path
 from typing import Any
 
-from accord.client import AccordClientError, Client, Task
+from accord.client import AccordClientError, Client, Limits, Task
 from accord.client.model import UNFINISHED_STATUSES
 from accord.ports.clock import Clock
 from accord.system.clock import SystemClock
@@ -38,7 +38,7 @@ class LedgerWorkload:
         self._scene = scene
         self._client = Client(url, timeout=10)
         self._script = LEDGER_SCRIPT.format(ledger=sandbox_ledger, seconds=seconds)
-        self._limits = {"wall": seconds + _WALL_MARGIN_SECONDS}
+        self._limits = Limits(wall=seconds + _WALL_MARGIN_SECONDS)
         self._ledger = ledger
         self._in_flight = in_flight
         self._stop = threading.Event()

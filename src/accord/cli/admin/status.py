@@ -38,7 +38,7 @@ def status(json: Json = False, url: Url = None, token: Token = None) -> None:
 
 def _fetch_status(client: Client) -> Mapping[str, Any]:
     try:
-        document = client.status()
+        document: Mapping[str, Any] = client.status()
     except Forbidden:
         document = client.health()
     return {"url": hide_password(client.url), **document}

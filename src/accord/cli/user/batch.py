@@ -46,6 +46,7 @@ from accord.cli.user.batch_failures import describe_failures
 from accord.client import AccordClientError, Batch, Client, Unreachable, new_idempotency_key
 from accord.client.batches import flatten_result
 from accord.client.function_calls import FUNCTIONS_LABEL, fetch_call_summaries
+from accord.client.options import BatchFilters
 from accord.core.model.parameter_syntax import parse_parameters
 from accord.core.model.units import format_duration
 from accord.system.clock import SystemClock
@@ -386,8 +387,8 @@ def list_batches(
 
     Example: accord batch list --live
     """
-    filters = {
-        "live": None if live is None else str(live).lower(),
+    filters: BatchFilters = {
+        "live": live,
         "label": label,
         "user": user,
         "since": since,

@@ -114,7 +114,7 @@ def show(
         fields += [
             ("image", image["reference"]),
             ("platform", f"linux/{image['architecture']}"),
-            ("layers", len(image["layers"])),
+            ("layers", str(len(image["layers"]))),
             ("languages", ", ".join(image["languages"]) or "none"),
             *(("env", f"{variable}={value}") for variable, value in image["env"].items()),
         ]
@@ -129,7 +129,7 @@ def list_environments(json: Json = False, url: Url = None, token: Token = None) 
     rows = [
         (
             item["name"],
-            (item["image"] or {}).get("reference", ""),
+            item["image"]["reference"] if item["image"] else "",
             item["python"],
             format_size(item["size"]),
             item["sha256"][:12],

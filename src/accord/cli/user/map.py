@@ -37,8 +37,8 @@ from accord.cli.user.download import (
 from accord.cli.user.run import describe_outcome, main_file_of, wait_for_input
 from accord.client import AccordClientError, Batch, Client, Task, new_idempotency_key
 from accord.client.batch_watcher import BatchWatcher
+from accord.client.json_values import to_json_value
 from accord.client.model import UNFINISHED_STATUSES
-from accord.client.specs import to_json_value
 from accord.ports.clock import Clock
 from accord.system.clock import SystemClock
 

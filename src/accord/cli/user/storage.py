@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from datetime import UTC, datetime
-from typing import Annotated
+from typing import Annotated, Any
 
 from typer import Argument, Option
 
@@ -26,7 +26,7 @@ def storage(json: Json = False, url: Url = None, token: Token = None) -> None:
     Administrators see all users.
     """
     with connect(url, token) as client:
-        usage = client.storage()
+        usage: Mapping[str, Any] = client.storage()
     if json:
         print_json(usage)
         return
@@ -82,7 +82,7 @@ def _purge_done(client: Client, min_age_seconds: float) -> tuple[int, int]:
     """Delete the caller's done tasks and batches of at least this age. Return the two counts."""
     until = datetime.fromtimestamp(SystemClock().now() - min_age_seconds, UTC).isoformat()
     user = client.storage()["user"]
-    batch_ids = [batch.id for batch in client.batches(user=user, live="false", until=until)]
+    batch_ids = [batch.id for batch in client.batches(user=user, live=False, until=until)]
     batch_count = sum(_try_purge(client.purge_batch, batch_id) for batch_id in batch_ids)
     task_count = 0
     for task in client.list(user=user, status=DONE_STATUSES, until=until):

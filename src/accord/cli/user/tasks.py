@@ -40,6 +40,7 @@ from accord.cli.user.run import (
     submission_fields,
 )
 from accord.client import Case, Client, Replica, Task
+from accord.client.options import TaskFilters
 from accord.core.model.replica import VALIDITY_LABELS
 from accord.core.model.result import ToolchainInfo
 from accord.core.model.spec import WEAK_ISOLATION_NOTICES
@@ -125,7 +126,7 @@ def list_tasks(
 
     Example: accord list --status pending --status running
     """
-    filters = {
+    filters: TaskFilters = {
         "status": status,
         "label": label,
         "batch": batch,

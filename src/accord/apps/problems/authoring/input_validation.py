@@ -12,11 +12,11 @@ from accord.apps.problems.authoring.packages.model import InputValidator
 from accord.apps.problems.authoring.trials import Trial
 from accord.apps.problems.authoring.verification import explain_missing_language
 from accord.cli.user.run import describe_outcome
-from accord.client import Client, Invalid, Task
+from accord.client import Client, Invalid, Limits, Task
 from accord.core.model.limits import MIB
 
 _VALID_EXIT_CODE = 42
-_LIMITS = {"cpu": 30, "wall": 60, "memory": 1024 * MIB}
+_LIMITS: Limits = {"cpu": 30, "wall": 60, "memory": 1024 * MIB}
 _MAX_QUOTED_CHARS = 200
 
 Document = dict[str, Any]

@@ -56,15 +56,18 @@ def _convert(
     client: Client, pdf: Path, pages: set[int], report: Callable[[str], None]
 ) -> dict[int, Any]:
     """Return the uploaded SVG of each page that exists."""
-    caps = client.health()["caps"]
-    limits = {"wall": _WALL_SECONDS, "cpu": _WALL_SECONDS, "memory": _MEMORY_BYTES}
+    caps = client.health()["caps"] or {}
     task = client.run(
         {"in.pdf": client.upload(pdf)},
         name="Convert a statement's PDF",
         execute=f"command -v pdftocairo || exit {_MISSING_EXIT_CODE}; "
         f"for n in {' '.join(map(str, sorted(pages)))}; do "
         "pdftocairo -svg -f $n -l $n in.pdf part || break; mv part $n.svg; done",
-        limits={name: min(limit, caps[name]) for name, limit in limits.items()},
+        limits={
+            "wall": min(_WALL_SECONDS, caps["wall"]),
+            "cpu": min(_WALL_SECONDS, caps["cpu"]),
+            "memory": min(_MEMORY_BYTES, int(caps["memory"])),
+        },
         outputs=["*.svg"],
         deadline=_DEADLINE_SECONDS,
     )

@@ -13,7 +13,7 @@ import zlib
 from contextlib import suppress
 from importlib.util import find_spec
 from pathlib import Path
-from typing import IO, Any
+from typing import IO, Any, cast
 
 import msgspec
 
@@ -21,7 +21,7 @@ from accord.apps.problems.authoring import guest, packages
 from accord.apps.problems.authoring.packages.model import ProblemPackage
 from accord.apps.problems.model import unit_tests
 from accord.cli.user.run import describe_outcome
-from accord.client import Client, Conflict
+from accord.client import Client, Conflict, Limits
 from accord.config import Settings
 from accord.core.lifecycle.admission import check_path
 from accord.core.model.errors import Invalid, TooLarge
@@ -54,7 +54,10 @@ def read_in_sandbox(
         name="Read a problem package",
         stdin=client.upload(archive),
         execute=f"cat > {guest.INPUT_FILE} && exec python3 main.py",
-        limits={name: min(limit, getattr(settings.caps, name)) for name, limit in _LIMITS.items()},
+        limits=cast(
+            Limits,
+            {name: min(limit, getattr(settings.caps, name)) for name, limit in _LIMITS.items()},
+        ),
         outputs=[guest.OUTPUT_FILE],
         deadline=_DEADLINE_SECONDS,
     )

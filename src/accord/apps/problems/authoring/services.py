@@ -131,8 +131,8 @@ def _read_pinned_choices(client: Client, name: str) -> list[dict[str, Any]]:
 
 def _check_for_pypy(client: Client, report: Callable[[str], None]) -> bool:
     """Return whether the server has PyPy. Report that it will be tried, or how to install it."""
-    toolchains = client.language_details().get("python", {}).get("toolchains", ())
-    if any(toolchain["name"] == "python@pypy" for toolchain in toolchains):
+    python = client.language_details().get("python")
+    if python and any(toolchain["name"] == "python@pypy" for toolchain in python["toolchains"]):
         report("An example has failed, so the examples run again with PyPy")
         return True
     report("An example has failed. If the contest used PyPy: accord language install pypy")

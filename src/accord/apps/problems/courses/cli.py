@@ -8,7 +8,7 @@ import os
 from collections.abc import Mapping, Sequence
 from contextlib import ExitStack
 from pathlib import Path
-from typing import Annotated, Any
+from typing import Annotated, Any, cast
 
 from typer import Argument, Option, Typer
 
@@ -24,6 +24,7 @@ from accord.cli.errors import EXIT_USAGE, CliError
 from accord.cli.options import Json, Token, Url, parse_whole_minutes, without_none
 from accord.cli.output import print_fields, print_json, print_json_or_table, print_table
 from accord.client import Client
+from accord.client.options import ContestOptions
 from accord.core.model.units import pluralize
 
 _ROSTER_SUFFIXES = (".csv", ".tsv", ".txt", ".xls", ".xlsx", ".ods")
@@ -180,7 +181,7 @@ def add(
                 f"{person['user']}"
             )
     issued = {person["listed_as"]: person for person in added if person["token"]}
-    token_rows: list[dict[str, str | None]] = [
+    token_rows: list[dict[str, Any]] = [
         {
             **{escape_formulas(column): escape_formulas(cell) for column, cell in row.items()},
             **{k: v for k, v in issued[user].items() if k != "listed_as"},
@@ -241,7 +242,7 @@ def set_member(
         _print_members([client.update_member(name, user, **changes)], json=json)
 
 
-def _print_members(people: Sequence[Mapping[str, str]], *, json: bool) -> None:
+def _print_members(people: Sequence[Mapping[str, Any]], *, json: bool) -> None:
     columns = ("user", "name", "section", "role")
     print_json_or_table(people, columns, [[p[c] for c in columns] for p in people], json=json)
 
@@ -336,7 +337,7 @@ def contest(
         if not current and (remove or not (starts and ends)):
             raise CliError(f"{name} is no contest. Give --starts and --ends.", EXIT_USAGE)
         if changes or remove:
-            rules = None if remove else current | changes
+            rules = None if remove else cast(ContestOptions, current | changes)
             course = client.update_course(name, contest=rules)
             current = course["contest"]
     if current:
