@@ -7,8 +7,10 @@ import functools
 import ipaddress
 import os
 import ssl
+import time
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager
+from typing import Any
 from urllib.parse import unquote
 from urllib.request import getproxies, proxy_bypass
 
@@ -21,6 +23,12 @@ MAX_CONNECTIONS = 90
 """The most connections that a client opens. This is below the gateway's limit of 100 concurrent
 connections per user.
 """
+MAX_IDLE_SECONDS = 60.0
+"""A connection is not reused after this long, because a firewall may have forgotten it."""
+MAX_IDLE_SECONDS_WITHOUT_RETRY = 1.0
+"""The same for a request that is not retried, which must not meet a connection that is just being closed.
+A gateway that stops keeps an idle connection for two seconds.
+"""
 _CHUNK_BYTES = 64 * 1024
 
 Body = bytes | Iterable[bytes] | None
@@ -31,7 +39,8 @@ class GatewayPool:
 
     def __init__(self, url: str) -> None:
         self._url = url
-        self._pool: urllib3.HTTPConnectionPool | None = None
+        self._pools: dict[float, urllib3.HTTPConnectionPool] = {}
+        """By the seconds after which their idle connections expire."""
         self._pid = os.getpid()
 
     @functools.cached_property
@@ -40,13 +49,20 @@ class GatewayPool:
 
     def close(self) -> None:
         """Close the idle connections. A later request opens new ones."""
-        pool, self._pool = self._pool, None
-        if pool is not None:
+        pools, self._pools = self._pools, {}
+        for pool in list(pools.values()):
             pool.close()
 
     @contextmanager
     def request(
-        self, method: str, target: str, headers: Mapping[str, str], body: Body, timeout: float
+        self,
+        method: str,
+        target: str,
+        headers: Mapping[str, str],
+        body: Body,
+        timeout: float,
+        *,
+        is_retried: bool = False,
     ) -> Iterator[urllib3.BaseHTTPResponse]:
         """Send one request, without retries or redirects, and yield the response with its body unread.
 
@@ -63,7 +79,9 @@ class GatewayPool:
         if isinstance(body, bytes):
             headers["Content-Length"] = str(len(body))
             body = [body]
-        pool = self._current_pool()
+        pool = self._current_pool(
+            MAX_IDLE_SECONDS if is_retried else MAX_IDLE_SECONDS_WITHOUT_RETRY
+        )
         # A proxy needs the absolute URL, unless it only tunnels TLS.
         is_forwarded = pool.proxy is not None and self._gateway.scheme == "http"
         base = self._gateway._replace(auth=None).url if is_forwarded else self._gateway.path or ""
@@ -91,12 +109,16 @@ class GatewayPool:
             url = hide_password(self._url)
             raise Unreachable(f"No response from {url}{route}: {_reason(error)}.") from error
 
-    def _current_pool(self) -> urllib3.HTTPConnectionPool:
-        pool = self._pool
+    def _current_pool(self, max_idle_seconds: float) -> urllib3.HTTPConnectionPool:
         # A forked child that shared its parent's sockets would read the parent's responses.
-        if pool is None or self._pid != os.getpid():
-            pool = self._pool = self._create_pool()
+        if self._pid != os.getpid():
+            self._pools = {}
             self._pid = os.getpid()
+        pool = self._pools.get(max_idle_seconds)
+        if pool is None:
+            pool = self._create_pool()
+            pool.ConnectionCls = _expire_when_idle(pool.ConnectionCls, max_idle_seconds)
+            pool = self._pools.setdefault(max_idle_seconds, pool)
         return pool
 
     def _create_pool(self) -> urllib3.HTTPConnectionPool:
@@ -120,6 +142,28 @@ class GatewayPool:
         import certifi
 
         return ssl.create_default_context(cafile=os.environ.get("SSL_CERT_FILE") or certifi.where())
+
+
+def _expire_when_idle(connection_class: Any, seconds: float) -> Any:
+    """Return a subclass whose connections urllib3 opens again once they have been idle for ``seconds``."""
+
+    class ExpiringConnection(connection_class):  # type: ignore[misc]  # the base class varies
+        _responded_at = 0.0
+
+        def getresponse(self) -> Any:
+            response = super().getresponse()
+            self._responded_at = _read_clock()
+            return response
+
+        @property
+        def is_connected(self) -> bool:
+            return 0 <= _read_clock() - self._responded_at < seconds and super().is_connected
+
+    return ExpiringConnection
+
+
+def _read_clock() -> float:
+    return time.time()  # noqa: TID251  # the monotonic clock stops while a laptop sleeps
 
 
 def iter_lines(response: urllib3.BaseHTTPResponse) -> Iterator[str]:

@@ -140,6 +140,7 @@ class Transport:
         """
         # Before the first attempt, because a generator can be read only once.
         options |= {name: to_json_value(options.get(name)) for name in ("json", "params")}
+        options["is_retried"] = idempotent
         for delay in self.retry_delays() if idempotent else ():
             try:
                 return self._request_once(method, path, extra_time, expected, options)
@@ -169,6 +170,7 @@ class Transport:
         headers: Mapping[str, str] | None = None,
         json: object = None,
         content: Body = None,
+        is_retried: bool = False,
     ) -> AbstractContextManager[BaseHTTPResponse]:
         all_headers = {**self._headers, **(headers or {})}
         if json is not None:
@@ -176,7 +178,12 @@ class Transport:
             all_headers["Content-Type"] = "application/json"
         target = f"{path}?{_encode_query(params)}" if params else path
         return self._pool.request(
-            method, target, all_headers, content, self._timeout + float(extra_time)
+            method,
+            target,
+            all_headers,
+            content,
+            self._timeout + float(extra_time),
+            is_retried=is_retried,
         )
 
     def upload(self, content: IO[bytes], digest: str = "") -> str:
@@ -298,10 +305,10 @@ class Transport:
                 file.write(chunk)
 
     def lines(self, path: str, **options: Any) -> Iterator[str]:
-        """Yield the lines of a stream as they arrive. Raises an AccordClientError."""
+        """Yield the lines of a stream as they arrive, for ``resume_stream``. Raises an AccordClientError."""
         from accord.client.connections import iter_lines
 
-        with self._open("GET", path, **options) as response:
+        with self._open("GET", path, is_retried=True, **options) as response:
             if response.status >= 300:
                 raise _parse_error_response(response.status, response.read())
             yield from iter_lines(response)

@@ -22,7 +22,16 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
-from accord.client import AccordClientError, AsyncClient, Client, TooLarge, Unreachable, transport
+from accord.client import (
+    AccordClientError,
+    AsyncClient,
+    Client,
+    TooLarge,
+    Unreachable,
+    connections,
+    transport,
+)
+from accord.gateway.proxy import connections as proxy_connections
 
 OK = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\n{}"
 CLOSE = b""
@@ -96,12 +105,27 @@ def connect(request, monkeypatch) -> Iterator[Callable[..., Call]]:
             call("close")
 
 
-def test_connection_is_reused_until_the_server_closes_it(server, connect):
+def test_connection_is_reused_until_the_server_closes_it(server, connect, monkeypatch):
+    monkeypatch.setattr(connections, "MAX_IDLE_SECONDS_WITHOUT_RETRY", 120.0)
     server.responses = [OK, OK, CLOSE, OK]
     call = connect(server.url)
     assert (call("health"), call("health"), server.connections) == ({}, {}, 1)
     server.closed.get(timeout=30)
     assert (call("health"), server.connections) == ({}, 2)  # this call is never retried
+
+
+def test_a_request_that_is_not_retried_avoids_a_connection_that_may_be_closing(
+    server, connect, monkeypatch
+):
+    monkeypatch.setattr(connections, "MAX_IDLE_SECONDS_WITHOUT_RETRY", 0.0)
+    server.responses = [OK, OK]
+    call = connect(server.url)
+    assert (call("health"), call("health"), server.connections) == ({}, {}, 2)
+
+
+def test_a_gateway_keeps_a_connection_for_as_long_as_the_client_may_use_it():
+    assert connections.MAX_IDLE_SECONDS_WITHOUT_RETRY < proxy_connections.MIN_IDLE_SECONDS
+    assert connections.MAX_IDLE_SECONDS < proxy_connections.IDLE_TIMEOUT_SECONDS
 
 
 def test_url_path_and_credentials_are_used(server, connect):

@@ -39,7 +39,7 @@ from accord.gateway.api.responses import (
     json_response,
     judicator_out,
 )
-from accord.gateway.http.auth import current_caller, current_services
+from accord.gateway.http.auth import current_caller, current_services, request_secret
 from accord.gateway.http.errors import api_blueprint
 from accord.gateway.http.parsing import NoQuery
 from accord.gateway.http.status import current_members, current_problems, is_stopping
@@ -145,7 +145,8 @@ def health(query: NoQuery) -> Response:  # noqa: ARG001  # refuses parameters
     While users can still read, cancel and purge, other problems only make the status 'degraded'.
     """
     asks_for_user = PROXY_USER_HEADER in request.headers
-    if is_stopping() and not asks_for_user:  # the proxy still accepts requests
+    # Only a load balancer is told to go elsewhere. It sends no token, unlike a client that is still served.
+    if is_stopping() and not (asks_for_user or request_secret()):
         raise Unavailable(_STOPPING_MESSAGE, problem="stopping")
     proxy = _proxy_load()
     problems = problems_out(with_detail=False)
