@@ -70,6 +70,11 @@ class ProxyRequest(_Message, frozen=True, kw_only=True):
         options = (value for name, value in self.headers if name.lower() == b"connection")
         return self.version == b"1.1" and not any(b"close" in value.lower() for value in options)
 
+    @property
+    def expects_continue(self) -> bool:
+        """True if the client waits for "100 Continue" before it sends the body. HTTP/1.0 never does."""
+        return self.version == b"1.1" and (self.header("Expect") or b"").lower() == b"100-continue"
+
     def encode(self) -> bytes:
         return self._encode(b"%s %s HTTP/%s" % (self.method, self.target, self.version))
 

@@ -63,6 +63,7 @@ _DROP_SYN_FILTER = (
     (0x06, 0, 0, 0xFFFFFFFF),  # accept the packet
 )
 """A classic BPF program; see socket(7)."""
+_CONTINUE_RESPONSE = b"HTTP/1.1 100 Continue\r\n\r\n"
 _MALFORMED_RESPONSE = make_response(
     HTTPStatus.BAD_REQUEST,
     "The request is not valid HTTP. Percent-encode the URL, send a Host header, and send either "
@@ -187,6 +188,11 @@ class Proxy:
 
     def _serve_request(self, client: ClientConnection, request: ProxyRequest) -> None:
         client.has_unread_body = request.is_chunked or bool(request.content_length)
+        if request.expects_continue:
+            # uWSGI never answers this, so curl would wait for a second before each large upload.
+            request = request.without_headers("Expect")
+            with self._slow_clients.wait_for_client(client.host, SETUP_TIMEOUT_SECONDS):
+                client.socket.sendall(_CONTINUE_RESPONSE)
         if request.target in self._health_targets:
             request = self._retrier.add_load_header(request)
         if not (self._is_retried(request) and self._retrier.try_serve(client, request)):

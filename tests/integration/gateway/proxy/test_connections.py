@@ -14,6 +14,7 @@ from gevent.server import StreamServer
 from accord.gateway.proxy import connections, server
 from accord.gateway.proxy.connections import KeepAlive, SlowClientBudget
 from accord.gateway.proxy.messages import END_OF_HEAD, LAST_CHUNK, parse_request
+from accord.gateway.proxy.reader import MAX_HEAD_BYTES
 from tests.integration.gateway.proxy.peers import (
     AUTHENTICATED,
     RUN_CODE,
@@ -125,6 +126,7 @@ def test_a_response_that_is_cut_off_does_not_look_complete(
         b"Transfer-Encoding:\vchunked",
         b"Transfer-Encoding:\r\n chunked",
         b"X: y\r\n Content-Length: 5",
+        b"X: y\r\n\tContent-Length: 5",
         b"X: y\nContent-Length: 5",
         b"X: y\rContent-Length: 5",
         b"Host: other",
@@ -141,6 +143,32 @@ def test_a_request_with_an_ambiguous_end_is_refused(
         1,
         [],
     )
+
+
+def test_a_response_with_an_ambiguous_end_is_not_relayed(
+    gateway: Gateway, clients: Clients
+) -> None:
+    head = b"HTTP/1.1 200 OK\r\nContent-Length: 7\r\nTransfer-Encoding: chunked\r\n\r\n"
+    gateway.respond_with(head + LAST_CHUNK + b"HT")
+    assert clients.send(GET).recv(100) == b""
+
+
+@pytest.mark.parametrize("has_begun", [False, True], ids=["before", "during the response"])
+def test_a_connection_ends_if_requests_that_were_sent_ahead_are_dropped(
+    gateway: Gateway, clients: Clients, has_begun: bool
+) -> None:
+    """What follows the dropped bytes may be the middle of a body."""
+    client = clients.send(GET)
+    with gateway.accept() as upstream:
+        if has_begun:
+            upstream.sendall(CHUNKED_HEAD)
+            read_until(client, END_OF_HEAD)
+        client.sendall(POST + b"Content-Length: 999999\r\n\r\n" + bytes(MAX_HEAD_BYTES))
+        gevent.idle()
+        client.sendall(SMUGGLED)
+        upstream.sendall(LAST_CHUNK if has_begun else make_response(200))
+    received = read_until_closed(client)
+    assert received == LAST_CHUNK if has_begun else b"\r\nConnection: close\r\n" in received
 
 
 def test_chunks_are_refused_in_http_1_0() -> None:
@@ -182,6 +210,30 @@ def test_a_chunked_request_is_relayed_as_it_arrives(gateway: Gateway, clients: C
         assert read_until(upstream, END_OF_HEAD) == LAST_CHUNK
         upstream.sendall(make_response(200))
     assert is_kept(client)
+
+
+@pytest.mark.parametrize("path", [b"/a", b"/run_code"])
+def test_a_client_that_waits_for_100_continue_is_told_to_send_its_body(
+    gateway: Gateway, clients: Clients, path: bytes
+) -> None:
+    head = POST.replace(b"/a", path) + b"Content-Length: 2\r\n"
+    client = clients.send(head + b"Expect: 100-Continue\r\n\r\n")
+    assert read_until(client, END_OF_HEAD) == b"HTTP/1.1 100 Continue\r\n\r\n"
+    client.sendall(b"{}")
+    if path == b"/run_code":
+        with gateway.accept() as probe:
+            read_until(probe, END_OF_HEAD)
+            probe.sendall(AUTHENTICATED)
+    with gateway.accept() as upstream:
+        assert b"Expect" not in read_until(upstream, b"{}")
+        upstream.sendall(make_response(200))
+    assert is_kept(client)
+
+
+def test_http_1_0_gets_no_100_continue(gateway: Gateway, clients: Clients) -> None:
+    gateway.respond_with(make_response(200))
+    head = POST.replace(b"1.1", b"1.0") + b"Expect: 100-continue\r\nContent-Length: 2\r\n\r\n"
+    assert read_until_closed(clients.send(head + b"{}")).startswith(b"HTTP/1.1 200 ")
 
 
 def test_unescaped_characters_of_a_query_reach_the_gateway(
