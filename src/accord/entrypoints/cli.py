@@ -23,10 +23,10 @@ _ALL_SETTINGS_OWN_HELP: dict[str, object] = {**_ALL_SETTINGS, "help_option_names
 
 APP_DOCTOR_CHECKS = ("accord.apps.compat.doctor:check_benchmark_libraries",)
 """The checks that the apps add to ``accord doctor``."""
-APP_BLOB_ROOTS = {
-    "a problem": "accord.apps.problems.catalog.handler:problem_blobs",
-    "a workspace or snapshot": "accord.apps.workspaces.judicator.handler:workspace_blobs",
-}
+APP_REFERENCE_READERS = [
+    "accord.apps.problems.catalog.handler:REFERENCE_READERS",
+    "accord.apps.workspaces.judicator.handler:REFERENCE_READERS",
+]
 """The functions that list the blobs that the apps need, for ``accord admin backup`` and
 ``accord admin verify-store``.
 """
@@ -69,10 +69,10 @@ KERNEL_COMMANDS = (
     CliCommand("node run gateway", "accord.cli.admin.node:gateway", _ALL_SETTINGS_OWN_HELP),
     CliCommand("cluster", "accord.cli.admin.cluster:app"),
     CliCommand("admin install", "accord.cli.admin.install:install"),
-    CliCommand("admin backup", "accord.cli.admin.backup:backup", {"obj": APP_BLOB_ROOTS}),
+    CliCommand("admin backup", "accord.cli.admin.backup:backup", {"obj": APP_REFERENCE_READERS}),
     CliCommand("admin restore", "accord.cli.admin.backup:restore"),
     CliCommand(
-        "admin verify-store", "accord.cli.admin.backup:verify_store", {"obj": APP_BLOB_ROOTS}
+        "admin verify-store", "accord.cli.admin.backup:verify_store", {"obj": APP_REFERENCE_READERS}
     ),
     CliCommand("admin move-blobs", "accord.cli.admin.backup:move_blobs"),
     CliCommand("admin claim-bucket", "accord.cli.admin.backup:claim_bucket"),

@@ -18,6 +18,7 @@ from accord.judicator.loop.task_updater import TaskUpdater
 from accord.judicator.loop.watches import WatchRegistry
 from accord.judicator.monitoring.recent_runs import RecentRunTracker
 from accord.judicator.monitoring.run_history import RunCounter
+from accord.judicator.records.blob_ledger import BlobLedger
 from accord.judicator.records.executors import ExecutorCache
 from accord.judicator.records.live_output import DropLiveOutput
 from accord.judicator.records.storage_quota import StorageQuota
@@ -51,13 +52,13 @@ class JudicatorContext:
         is_shared: bool,
     ) -> None:
         self.store = store
-        self.blobs = blobs
+        self.blobs = BlobLedger(blobs, store, settings.blob_grace)
         self.clock = clock
         self.settings = settings
         self.policy = policy
         self.executors = ExecutorCache(store)
         self.toolchains = ToolchainRegistry(store, self.executors, clock, settings.min_isolation)
-        self.storage = StorageQuota(store, blobs, clock, settings)
+        self.storage = StorageQuota(store, self.blobs, clock, settings)
         self.submissions = SubmissionGate()
         self.watchers = WatchRegistry(clock)
         self.drop_output = DropLiveOutput(store)
@@ -69,7 +70,7 @@ class JudicatorContext:
         )
 
         self.listener = LoopListener(
-            blobs, self.storage, self.executors, self.watchers, self._observe_change
+            self.blobs, self.storage, self.executors, self.watchers, self._observe_change
         )
         rules = Rules(
             policy=policy,

@@ -19,9 +19,9 @@ from accord.judicator.daemons.periodic import PeriodicJob
 from accord.judicator.handlers.accounts import AccountHandler
 from accord.judicator.handlers.batches import BatchHandler
 from accord.judicator.records.submissions import SubmissionRules
-from accord.ports.blobs import BlobUser
 from accord.ports.clock import IdGenerator
 from accord.ports.registry import JudicatorAddresses
+from accord.ports.store import ReferenceReaders
 
 
 class Kernel(msgspec.Struct, frozen=True, kw_only=True):
@@ -53,8 +53,8 @@ class JudicatorExtension(msgspec.Struct, frozen=True, kw_only=True):
     """Periodic jobs that only the elected leader among the judicators runs. Each has its own loop,
     so a slow one delays no other.
     """
-    blob_roots: Callable[[], Iterable[BlobUser]] = tuple
-    """Returns the app's objects with the blobs that garbage collection must keep."""
+    reference_readers: ReferenceReaders = {}
+    """How to find the blobs that the app's key-value pairs need. Those blobs are not deleted."""
     storage_usage: Callable[[], Mapping[UserName, int]] = dict
     """Returns the bytes that the app stores for each user. They count towards the user's quota."""
     may_read_blob: Callable[[ExecutorName, Digest], bool] = lambda _executor, _digest: False
@@ -90,12 +90,11 @@ class CompositeExtension:
         rules = (extension.submission_rules for extension in self._extensions)
         self.submission_rules = next(filter(None, rules), None)
         self.leader_jobs = [job for extension in self._extensions for job in extension.leader_jobs]
-
-    def blob_roots(self) -> Iterator[Digest]:
-        """Yield the blobs that any app needs."""
-        for extension in self._extensions:
-            for user in extension.blob_roots():
-                yield from user.digests
+        self.reference_readers = {
+            prefix: read
+            for extension in self._extensions
+            for prefix, read in extension.reference_readers.items()
+        }
 
     def storage_usage(self) -> Counter[UserName]:
         """Return the bytes that all apps together store for each user."""

@@ -29,7 +29,11 @@ from accord.judicator.handlers.accounts import AccountHandler
 from accord.judicator.handlers.batches import BatchHandler
 from accord.judicator.handlers.cluster import ClusterHandler, NullCertificateAuthority, PeerCaller
 from accord.judicator.handlers.dependencies import DependencyTracker
-from accord.judicator.handlers.environments import EnvironmentHandler, environment_bytes
+from accord.judicator.handlers.environments import (
+    REFERENCE_READERS,
+    EnvironmentHandler,
+    environment_bytes,
+)
 from accord.judicator.handlers.executors import ExecutorAdminHandler
 from accord.judicator.handlers.live_input import LiveInputHandler
 from accord.judicator.handlers.reports import ExecutorConnections, ReportHandler
@@ -169,7 +173,7 @@ class JudicatorService(JudicatorStub):
         self.leadership = Leadership(
             store, registry, context.loop, clock, ids, member, self._observe_leader_change
         )
-        dependencies = DependencyTracker(store, blobs, context.task_updater)
+        dependencies = DependencyTracker(store, context.blobs, context.task_updater)
         task_factory = TaskFactory(context, ids, max_limits, assimilators, dependencies)
         executor_admin = ExecutorAdminHandler(context)
         schedulability = Schedulability(context, lambda classes: self.extensions.forecast(classes))
@@ -191,6 +195,8 @@ class JudicatorService(JudicatorStub):
         self.extensions = extensions = CompositeExtension(
             create_extension(kernel) for create_extension in apps
         )
+        reference_readers = {**REFERENCE_READERS, **extensions.reference_readers}
+        store.index_values(reference_readers)
         context.submissions.rules = extensions.submission_rules
         context.storage.get_other_usage = lambda: sum(
             (
@@ -206,10 +212,12 @@ class JudicatorService(JudicatorStub):
             dependencies,
             {**assimilators, AUDIT_ASSIMILATOR: auditor},
             jobs=extensions.leader_jobs,
-            blob_roots=extensions.blob_roots,
+            value_prefixes=reference_readers.keys(),
             forecast=extensions.forecast,
         )
-        self._uploads = UploadSpool(blobs, clock, spool, settings.upload_space, context.storage)
+        self._uploads = UploadSpool(
+            context.blobs, clock, spool, settings.upload_space, context.storage
+        )
         self.housekeeping = JobRunner(
             [
                 context.presence,
@@ -296,8 +304,9 @@ class JudicatorService(JudicatorStub):
         try:
             for job in (self.context.presence, self.context.run_counter):
                 job.run(self.context.store.now())
+            self.context.blobs.flush()
         except Unavailable:
-            _log.warning("The last run counts were not stored", extra={"action": "counts_lost"})
+            _log.warning("The last counts were not stored", extra={"action": "counts_lost"})
         self._router.close()
         self.context.watchers.close()
         self.leadership.stop()

@@ -25,9 +25,7 @@ from accord.ports.clock import Clock
 from accord.ports.reports import Report, ReportResponse
 from accord.ports.store import Store
 
-_UNTIMED_STORE_METHODS = frozenset(
-    {"now", "known_damage", "subscribe", "referenced_blob_digests", "close"}
-)
+_UNTIMED_STORE_METHODS = frozenset({"now", "known_damage", "subscribe", "index_values", "close"})
 """The store methods that are not timed. They only read a clock or a field, or do their work after
 they return.
 """

@@ -3,27 +3,25 @@
 Knowing a digest grants no access. A user may reference a blob in a task only after uploading it or
 receiving it in a result.
 
-The blob sweep spares the blobs that are marked as in use, and any blob for a grace period after its last
-write.
+A blob's *last write* is the time of its last upload, grant or renewal. ``judicator.daemons.file_deleter``
+decides which blobs to remove.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
-from typing import NamedTuple, Protocol
+from collections.abc import Collection, Iterable, Iterator
+from typing import Protocol
 
 from accord.core.model.ids import Digest, UserName
 
-RENEW_INTERVAL_SECONDS = 60.0
-"""A lookup does not renew the grace period of a blob that was written more recently than this."""
-
-
-class BlobUser(NamedTuple):
-    """Something that needs blobs, other than a task or batch."""
-
-    name: str
-    """A description for administrators, such as "problem sum"."""
-    digests: Iterable[Digest]
+RENEW_INTERVAL_SECONDS = 15.0
+"""A lookup does not renew a blob that was written more recently than this. It must be well below the
+shortest time for which the collector spares a renewed blob.
+"""
+COLLECTOR_PREFIX = "collector/"
+"""The prefix of the collector's key-value pairs. They describe one store, and are not in its backups."""
+BACKUP_LEASE_PREFIX = COLLECTOR_PREFIX + "backup/"
+"""No blob is deleted while a pair with this prefix holds a time in the future, as a decimal number."""
 
 
 class BlobStore(Protocol):
@@ -34,35 +32,29 @@ class BlobStore(Protocol):
     ) -> tuple[Digest, int]:
         """Stream bytes into the store durably, and return their digest and size.
 
-        Grants ``user`` access. Storing an existing blob renews its grace period, and repairs it if it is
+        Grants ``user`` access. Storing an existing blob renews it, and repairs it if it is
         damaged. Raises Invalid if the digest is not the ``expected`` one, or DiskFull. Nothing is left
         behind in these cases, or if the iterator raises.
         """
 
     def allow(self, digest: Digest, user: UserName) -> int | None:
-        """Grant a user access and renew the grace period. Return the size in bytes, or None if not found."""
+        """Grant a user access and renew the blob. Return the size in bytes, or None if not found."""
 
     def size_for(self, digest: Digest, user: UserName) -> int | None:
         """Return the blob's size in bytes, or None if it does not exist or the user has no access.
 
         A blob that a read has found damaged counts as absent, so that clients upload it again. Renews the
-        grace period if the blob was last written more than ``RENEW_INTERVAL_SECONDS`` ago.
+        blob like ``renew``.
+        """
+
+    def renew(self, digest: Digest) -> int | None:
+        """Return the blob's size in bytes, or None if it does not exist.
+
+        Afterwards its last write is at most ``RENEW_INTERVAL_SECONDS`` ago.
         """
 
     def users(self, digest: Digest) -> list[UserName]:
         """Return the users with access to the blob, sorted."""
-
-    def usage_by_user(self) -> dict[UserName, int]:
-        """Return the total bytes of the blobs that each user has access to. Scans all blobs.
-
-        Each blob counts as at least ``core.model.user.MIN_CHARGED_FILE_BYTES``.
-        """
-
-    def release(self, digests: Mapping[Digest, float], user: UserName, written_at: float) -> None:
-        """Backdate the last write of these blobs to ``written_at``, so that they are swept sooner.
-
-        Skips a blob that another user has access to, or that was written after its time in ``digests``.
-        """
 
     def read(self, digest: Digest, start: int = 0, size: int | None = None) -> Iterator[bytes]:
         """Yield at most ``size`` bytes from offset ``start``, in chunks of at most 1 MiB.
@@ -80,19 +72,27 @@ class BlobStore(Protocol):
     def digests(self) -> Iterator[Digest]:
         """Yield the digest of every blob once, sorted. Concurrent writes and removals may or may not show."""
 
-    def sweep(self, marked: Iterable[Digest], now: float, grace: float) -> int:
-        """Remove unmarked blobs last written more than ``grace`` seconds ago, and return their number.
+    def scan(self, after: str, limit: int) -> list[Digest]:
+        """Return the first ``limit`` digests that sort after ``after``.
 
-        ``marked`` is consumed completely before anything is removed, and otherwise only as far as needed.
-        A blob whose ``put`` is in progress, or finishes during the sweep, is never removed.
+        They may include unfinished uploads and removals, which have no ``size``, and which ``remove`` ends.
         """
+
+    def remove(self, digests: Collection[Digest], written_before: float) -> set[Digest]:
+        """Remove those of the blobs whose last write is before this time, with their grants. Return them.
+
+        For each blob, the check and the removal are atomic.
+        """
+
+    def clean_up(self, started_before: float) -> None:
+        """Remove what is left of abandoned uploads. The cost does not depend on the number of blobs."""
 
     def has_outage(self) -> bool:
         """Return whether an external storage service, such as S3, has just failed. Does no I/O."""
         return False
 
     def warning(self) -> str:
-        """Return why the last sweep could not delete unused blobs, and what to do, or "". Does no I/O."""
+        """Return why unused blobs cannot be removed, and what to do, or "". Does no I/O."""
         return ""
 
     def check_service(self) -> None:

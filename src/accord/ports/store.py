@@ -10,13 +10,14 @@ Tasks, batches and the records of executors change only through ``FencedStore.co
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from enum import StrEnum
 from typing import NamedTuple, Protocol
 
 import msgspec
 
 from accord.core.lifecycle.batch import Batch, BatchCounters, BatchQuery
+from accord.core.lifecycle.blobs import BlobRecord, BlobRelease
 from accord.core.lifecycle.status import DeadLetterGroup, Status, TaskPage, TaskQuery
 from accord.core.model.ids import (
     BatchId,
@@ -410,6 +411,67 @@ class KeyValueStore(Protocol):
         """
 
 
+class ValueReferences(NamedTuple):
+    """The blobs that a key-value pair needs."""
+
+    user: UserName
+    """The owner of the pair."""
+    digests: Collection[Digest]
+    description: str = ""
+    """What the pair is, for administrators, such as "problem sum"."""
+
+
+ReferenceReaders = Mapping[str, Callable[[KeyValue], ValueReferences]]
+"""For each prefix of key-value pairs that need blobs, the function that reads one. It may raise Corrupt."""
+
+
+class BlobIndex(Protocol):
+    """What references each blob, and the records by which blobs are charged and collected.
+
+    References and releases change in the same transaction as their task, batch or key-value pair. None of
+    this is in a ``dump``.
+    """
+
+    def index_values(self, readers: ReferenceReaders) -> None:
+        """From now on, index the references of the pairs with these prefixes that this object writes.
+
+        Call it before any such write. Does no I/O.
+        """
+
+    def find_referrers(self, digests: Collection[Digest]) -> dict[Digest, set[UserName]]:
+        """Return, for each of the blobs that is referenced, the owners of the objects that reference it.
+
+        A reference that exists during the whole call is never missed. The cost depends on the number of
+        owners, and not on that of references.
+        """
+
+    def blob_releases(self, limit: int) -> list[BlobRelease]:
+        """Return at most ``limit`` releases. There is one for each write that has dropped references."""
+
+    def delete_blob_releases(self, ids: Sequence[str]) -> None:
+        """Delete these releases. Unknown IDs are ignored."""
+
+    def blob_records(self, digests: Collection[Digest]) -> dict[Digest, BlobRecord]:
+        """Return the records of those blobs that have one."""
+
+    def due_blob_records(
+        self, now: float, limit: int, after: BlobRecord | None = None
+    ) -> list[BlobRecord]:
+        """Return records whose ``check_at`` is at most ``now``, by that time and digest, after ``after``."""
+
+    def replace_blob_records(
+        self, records: Mapping[Digest, BlobRecord | None], expected: Mapping[Digest, BlobRecord]
+    ) -> set[Digest]:
+        """Store each record if the stored one is as ``expected``, and return the digests of the others.
+
+        None deletes a record, and a digest that ``expected`` lacks must have none. A record that equals
+        the expected one is skipped without a check.
+        """
+
+    def file_bytes_by_user(self) -> dict[UserName, int]:
+        """Return the sums of all ``BlobRecord.charges``. The cost depends only on the number of users."""
+
+
 class Store(
     FencedStore,
     TaskStore,
@@ -420,6 +482,7 @@ class Store(
     ExecutorStore,
     AccountStore,
     KeyValueStore,
+    BlobIndex,
     Protocol,
 ):
     """The complete store: all the narrower Protocols, plus time, disk usage and backups."""
@@ -439,13 +502,6 @@ class Store(
         """Describe damage to the database's files that a read has encountered, or return "".
 
         Does no I/O.
-        """
-
-    def referenced_blob_digests(self) -> Iterator[Digest]:
-        """Yield the digest of every blob that a task or batch references: the mark phase of mark and
-        sweep.
-
-        A blob that is added during the iteration is either included or newer than the iteration's start.
         """
 
     def dump(self) -> Iterator[Record]:

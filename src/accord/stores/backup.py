@@ -8,8 +8,8 @@ The file is a gzipped tar archive, so standard tools can inspect it:
     blobs/DIGEST                the blob's content
     end.json                    record and blob counts, what is lacking, and a digest of everything before it
 
-Records come from one snapshot, and blobs are copied afterwards. Whatever is damaged or missing is left out
-and listed in ``end.json``, with the tasks that need it.
+Records come from one snapshot, and blobs are copied afterwards. No blob is deleted meanwhile. Whatever is
+damaged or missing is left out and listed in ``end.json``, with the tasks that need it.
 
 An archive without ``end.json``, or with a digest mismatch, is rejected and nothing is restored.
 """
@@ -34,20 +34,21 @@ from typing import IO, Any, cast
 import msgspec
 
 from accord.core.lifecycle.batch import Batch
-from accord.core.model.errors import Corrupt, Unavailable
+from accord.core.model.errors import AccordError, Corrupt, Unavailable
 from accord.core.model.ids import Digest, RegistrationId, UserName
 from accord.core.model.serialization import FORMAT_VERSION, Decoder, encode
 from accord.core.model.task import Task
 from accord.core.model.user import Token, User
 from accord.core.scheduling.executor import Credit, Executor, ExecutorState
 from accord.core.scheduling.reputation import Reliability
-from accord.ports.blobs import BlobStore
-from accord.ports.store import Fence, KeyValue, Record, RecordKind, Store, Writes
+from accord.ports.blobs import BACKUP_LEASE_PREFIX, COLLECTOR_PREFIX, BlobStore
+from accord.ports.store import Fence, KeyValue, Record, RecordKind, ReferenceReaders, Store, Writes
 from accord.stores import s3
 from accord.stores.checked_blobs import hash_blob
 from accord.stores.common import chunk_by_size
-from accord.stores.damage import BlobRoots, Damage, StoreScan
-from accord.system.clock import SystemIds
+from accord.stores.damage import Damage, StoreScan
+from accord.system import logs
+from accord.system.clock import BackgroundLoop, SystemClock, SystemIds
 
 RECORDS_MEMBER_BYTES = 4 << 20
 """Approximate size of one ``records/`` member."""
@@ -62,6 +63,8 @@ _GZIP_LEVEL = 1
 _MAX_IN_MEMORY_BLOB_BYTES = 8 << 20
 """Blobs larger than this are buffered in a temporary file."""
 _CHUNK_BYTES = 1 << 20
+LEASE_SECONDS = 300.0
+"""How long a backup that was killed keeps blobs from being deleted."""
 
 _HEADER_NAME = "accord.json"
 _TRAILER_NAME = "end.json"
@@ -113,15 +116,16 @@ def write_backup(
     blobs: BlobStore,
     out: IO[bytes],
     version: str,
-    roots: BlobRoots = MappingProxyType({}),
+    readers: ReferenceReaders = MappingProxyType({}),
 ) -> BackupContents:
     """Stream a backup to ``out``.
 
     The caller must check the result's ``lacks`` for damaged or missing data.
     """
     created = store.now()
-    scan = StoreScan(store, roots)
+    scan = StoreScan(store, readers)
     with (
+        _suspend_deletion(store),
         gzip.GzipFile("", "wb", _GZIP_LEVEL, out, created) as compressed,
         closing(_ArchiveWriter(cast("IO[bytes]", compressed), created)) as archive,
     ):
@@ -153,14 +157,45 @@ def write_backup(
     return contents
 
 
+@contextmanager
+def _suspend_deletion(store: Store) -> Iterator[None]:
+    """Keep the collector from deleting blobs, which the snapshot may still reference.
+
+    A store that is full or damaged must still be backed up, so a failure to write the lease is only logged.
+    """
+    name = BACKUP_LEASE_PREFIX + SystemIds().random_string()
+
+    def write_lease(value: bytes | None) -> None:
+        try:
+            store.compare_and_swap(name, value, store.get_value(name))
+        except AccordError as error:
+            extra = {"action": "backup_lease_failed", "reason": error.message}
+            logs.get_logger("store").warning("Files may be deleted during the backup", extra=extra)
+
+    def renew() -> float:
+        write_lease(b"%f" % (store.now() + LEASE_SECONDS))
+        return LEASE_SECONDS / 5
+
+    renew()
+    renewer = BackgroundLoop("backup-lease", renew, SystemClock())
+    renewer.start()
+    try:
+        yield
+    finally:
+        renewer.stop()
+        write_lease(None)
+
+
 def _is_portable(record: Record) -> bool:
     """Return whether a record belongs in a backup.
 
     The records that list the objects in this server's S3 bucket are left out. With them, a restored
     server would treat those objects as its own, and delete some that this server still needs.
+    So are the collector's, with which a restored server would take its empty index for complete.
     """
-    is_pair = record.kind is RecordKind.KEY_VALUE
-    return not (is_pair and _read_key_value(record.document).name.startswith(s3.KEY_PREFIX))
+    if record.kind is not RecordKind.KEY_VALUE:
+        return True
+    return not _read_key_value(record.document).name.startswith((s3.KEY_PREFIX, COLLECTOR_PREFIX))
 
 
 class _ArchiveWriter:

@@ -78,10 +78,6 @@ class CheckedBlobStore(BlobStore):
     def _read_blocks(self, digest: Digest, indexes: range) -> Iterator[bytes]:
         """Yield each block as it is stored, or b"" if it is lost."""
 
-    @abstractmethod
-    def remove(self, digest: Digest, written_before: float) -> bool:
-        """Remove the blob if it was last written before this time. Return whether it was removed."""
-
     def read(self, digest: Digest, start: int = 0, size: int | None = None) -> Iterator[bytes]:
         info = self._require_info(digest)
         if not info.is_checked:

@@ -12,7 +12,7 @@ from accord.core.lifecycle.status import (
     OPEN_STATUSES,
     Status,
 )
-from accord.core.model.ids import BatchId, Digest, TaskId
+from accord.core.model.ids import BatchId, TaskId
 from accord.ports.clock import Clock
 
 T = TypeVar("T")
@@ -27,18 +27,6 @@ def idle_since(batch: Batch) -> float | None:
         # The time is shifted, so that one index and one cutoff serve every timeout.
         return batch.last_added_at + batch.idle_timeout - SUBMISSION_IDLE_TIMEOUT_SECONDS
     return batch.last_added_at if batch.closed is None and not batch.stays_open else None
-
-
-def select_unmarked(candidates: Iterable[str], marked: Iterable[Digest]) -> set[str]:
-    """Return the candidates for garbage collection that are not in ``marked``, the blobs in use.
-
-    ``marked`` comes from a slow scan of all tasks, so it is read only while candidates remain.
-    """
-    unmarked = set(candidates)
-    marks = iter(marked)
-    while unmarked and (digest := next(marks, None)) is not None:
-        unmarked.discard(digest)
-    return unmarked
 
 
 def chunk_by_size(

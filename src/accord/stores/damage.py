@@ -4,7 +4,7 @@ and ``accord admin verify-store`` use this.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from typing import Literal
 
@@ -16,16 +16,12 @@ from accord.core.model.ids import Digest
 from accord.core.model.result import is_damaged
 from accord.core.model.serialization import Decoder
 from accord.core.model.task import Task, input_contents, referenced_blobs
-from accord.ports.blobs import BlobStore, BlobUser
-from accord.ports.store import Record, RecordKind, Store
-
-BlobRoots = Mapping[str, Callable[[Store], Iterable[BlobUser]]]
-"""Functions that list what needs blobs, other than tasks and batches. They are keyed by the kind of
-object, such as "a problem".
-"""
+from accord.ports.blobs import BlobStore
+from accord.ports.store import KeyValue, Record, RecordKind, ReferenceReaders, Store
 
 _read_task = Decoder(Task)
 _read_batch = Decoder(Batch)
+_read_key_value = Decoder(KeyValue)
 
 
 class LostFile(msgspec.Struct, frozen=True, kw_only=True):
@@ -60,9 +56,9 @@ class StoreScan:
     It holds about 200 bytes of memory for each blob.
     """
 
-    def __init__(self, store: Store, roots: BlobRoots) -> None:
+    def __init__(self, store: Store, readers: ReferenceReaders) -> None:
         self._store = store
-        self._roots = roots
+        self._readers = readers
         self._unseen: dict[Digest, str] = {}
         """The needed blobs that have not been checked yet, each with one of the objects that need it."""
         self._damaged: set[Digest] = set()
@@ -84,17 +80,17 @@ class StoreScan:
                     self._defects[f"A {record.kind.value} cannot be read: {error.message}"] = None
         except Corrupt as error:
             self._defects[error.message] = None
-        for kind, list_users in self._roots.items():
-            try:
-                for user, digests in list_users(self._store):
-                    yield None, user, digests
-            except Corrupt as error:
-                self._defects[f"The record of {kind} cannot be read: {error.message}"] = None
 
     def _find_references(self, record: Record) -> tuple[str, Iterable[Digest]]:
         if record.kind is RecordKind.BATCH:
             batch = _read_batch(record.document)
             return f"batch {batch.id}", batch_blobs(batch)
+        if record.kind is RecordKind.KEY_VALUE:
+            pair = _read_key_value(record.document)
+            for prefix, read in self._readers.items():
+                if pair.name.startswith(prefix):
+                    references = read(pair)
+                    return references.description, references.digests
         if record.kind is not RecordKind.TASK:
             return "", ()
         task = _read_task(record.document)
@@ -132,9 +128,11 @@ class StoreScan:
         return LostFile(sha256=digest, state="deleted", used_by=(self._unseen[digest],))
 
 
-def find_damage(store: Store, blobs: BlobStore, roots: BlobRoots) -> tuple[int, int, Damage]:
+def find_damage(
+    store: Store, blobs: BlobStore, readers: ReferenceReaders
+) -> tuple[int, int, Damage]:
     """Read everything. Return the number of records, the number of blobs, and the damage."""
-    scan = StoreScan(store, roots)
+    scan = StoreScan(store, readers)
     blob_count = 0
     record_count = sum(1 for _ in scan.records())
     for digest in blobs.digests():

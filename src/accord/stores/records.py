@@ -1,5 +1,5 @@
-"""Store the small records of both databases: executors with their reliability and credit, users, tokens
-and key-value pairs.
+"""Store the small records of both databases: executors with their reliability and credit, users, tokens,
+key-value pairs and the records of blobs.
 
 These small records are read and written whole. ``RecordStore`` encodes them, and each database
 supplies a few row operations.
@@ -8,24 +8,29 @@ supplies a few row operations.
 from __future__ import annotations
 
 from abc import abstractmethod
-from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from collections import Counter
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from typing import Any, Generic, TypeVar
 
 import msgspec
 
+from accord.core.lifecycle.blobs import BlobRecord
 from accord.core.model.errors import Corrupt
-from accord.core.model.ids import TokenId, UserName
+from accord.core.model.ids import Digest, TokenId, UserName
 from accord.core.model.serialization import Decoder, encode, preserve_unknown_fields
-from accord.core.model.user import Token, User
+from accord.core.model.user import NO_USER, Token, User
 from accord.core.scheduling.executor import Credit, Executor
 from accord.core.scheduling.reputation import Reliability
 from accord.ports.store import (
     AccountStore,
+    BlobIndex,
     ExecutorStore,
     KeyValue,
     KeyValueStore,
     Record,
     RecordKind,
+    ReferenceReaders,
+    ValueReferences,
     Writes,
 )
 
@@ -42,6 +47,7 @@ _read_executor = Decoder(Executor)
 _read_reliability = Decoder(Reliability)
 _read_user = Decoder(User)
 _read_token = Decoder(Token)
+read_blob_record = Decoder(BlobRecord)
 
 
 class Table(msgspec.Struct, frozen=True):
@@ -64,12 +70,14 @@ CREDIT = Table("credit", ("kind", "name"), ("amount",))
 USERS = Table("users", ("name",), ("document",))
 TOKENS = Table("tokens", ("id",), ("hash", "created", "user", "document"), order=("created",))
 KEY_VALUES = Table("key_values", ("name",), ("value",))
+BLOB_RECORDS = Table("blob_records", ("digest",), ("check_at", "document"))
+FILE_BYTES = Table("file_bytes", ("user",), ("bytes",))
 
 
-class RecordStore(ExecutorStore, AccountStore, KeyValueStore, Generic[Transaction]):
+class RecordStore(ExecutorStore, AccountStore, KeyValueStore, BlobIndex, Generic[Transaction]):
     """The base class of both databases' record stores.
 
-    A subclass implements the abstract methods and ``touch``.
+    A subclass implements the abstract methods, ``touch``, and the queries of ``BlobIndex``.
 
     ``carry_unknown`` preserves fields that another version of Accord wrote into executor and reliability
     records, for databases that several versions share.
@@ -78,6 +86,17 @@ class RecordStore(ExecutorStore, AccountStore, KeyValueStore, Generic[Transactio
     def __init__(self, *, carry_unknown: bool) -> None:
         self._carry_unknown = carry_unknown
         self._executor_cache: dict[bytes, Executor] = {}
+        self._reference_readers: ReferenceReaders = {}
+
+    @abstractmethod
+    def now(self) -> float:
+        """Return the store's time."""
+
+    @abstractmethod
+    def _index_value(
+        self, tx: Transaction, name: str, references: ValueReferences, now: float
+    ) -> None:
+        """Replace the references of a key-value pair, and add a release if it has lost some."""
 
     @abstractmethod
     def _scan(self, table: Table) -> Iterable[Row]:
@@ -110,8 +129,8 @@ class RecordStore(ExecutorStore, AccountStore, KeyValueStore, Generic[Transactio
         """Insert rows. On a key conflict, overwrite the stored row if ``replace`` is set, else skip."""
 
     @abstractmethod
-    def _delete_rows(self, tx: Transaction, table: Table, first_key: str) -> None:
-        """Delete the rows whose first key column has this value."""
+    def _delete_rows(self, tx: Transaction, table: Table, first_keys: Collection[str]) -> None:
+        """Delete the rows whose first key column has one of these values."""
 
     @abstractmethod
     def _add_credit(self, tx: Transaction, rows: Sequence[Row]) -> None:
@@ -139,9 +158,9 @@ class RecordStore(ExecutorStore, AccountStore, KeyValueStore, Generic[Transactio
 
     def _write_executors(self, tx: Transaction, writes: Writes) -> None:
         """Store the part of a commit that concerns executors, their reliability and credit."""
-        for name in writes.forgotten_executors:
-            self._delete_rows(tx, RELIABILITY, name)
-            self._delete_rows(tx, EXECUTORS, name)
+        if writes.forgotten_executors:
+            self._delete_rows(tx, RELIABILITY, writes.forgotten_executors)
+            self._delete_rows(tx, EXECUTORS, writes.forgotten_executors)
         if writes.executors:
             self._put_executors(tx, writes.executors)
         if writes.reliability:
@@ -209,9 +228,13 @@ class RecordStore(ExecutorStore, AccountStore, KeyValueStore, Generic[Transactio
         return _read_token(row[-1]) if row else None
 
     def put_if_absent(self, name: str, value: bytes) -> bytes:
+        references = self._read_references(name, value)
+
         def work(tx: Transaction) -> bytes:
-            self._put_rows(tx, KEY_VALUES, [(name, value)], replace=False)
-            return bytes(self._get_rows(tx, KEY_VALUES, [(name,)])[name,][-1])
+            if row := self._get_row(tx, KEY_VALUES, name):
+                return bytes(row[-1])
+            self._write_value(tx, name, value, references)
+            return value
 
         return self._transact(work)
 
@@ -220,21 +243,78 @@ class RecordStore(ExecutorStore, AccountStore, KeyValueStore, Generic[Transactio
         return row[-1] if row else None
 
     def compare_and_swap(self, name: str, value: bytes | None, expected: bytes | None) -> bool:
+        references = self._read_references(name, value)
+
         def work(tx: Transaction) -> bool:
             row = self._get_row(tx, KEY_VALUES, name)
             if (row[-1] if row else None) != expected:
                 return False
-            if value is None:
-                self._delete_rows(tx, KEY_VALUES, name)
-            else:
-                self._put_rows(tx, KEY_VALUES, [(name, value)])
+            self._write_value(tx, name, value, references)
             return True
 
         return self._transact(work)
 
+    def _write_value(
+        self, tx: Transaction, name: str, value: bytes | None, references: ValueReferences | None
+    ) -> None:
+        if value is None:
+            self._delete_rows(tx, KEY_VALUES, [name])
+        else:
+            self._put_rows(tx, KEY_VALUES, [(name, value)])
+        if references is not None:
+            self._index_value(tx, name, references, self.now())
+
+    def _read_references(self, name: str, value: bytes | None) -> ValueReferences | None:
+        """Return what a pair references, or None if its prefix is not indexed."""
+        for prefix, read in self._reference_readers.items():
+            if name.startswith(prefix):
+                if value is None:
+                    return ValueReferences(NO_USER, ())
+                return read(KeyValue(name=name, value=value))
+        return None
+
     def scan_prefix(self, prefix: str, after: str = "", limit: int = 1000) -> list[KeyValue]:
         rows = self._scan_values(max(prefix, after), after, prefix + _MAX_CHARACTER, limit)
         return [KeyValue(name=name, value=value) for name, value in rows]
+
+    def index_values(self, readers: ReferenceReaders) -> None:
+        self._reference_readers = readers
+
+    def blob_records(self, digests: Collection[Digest]) -> dict[Digest, BlobRecord]:
+        rows = self._find_all(BLOB_RECORDS, "digest", digests)
+        return {row[0]: read_blob_record(row[-1]) for row in rows}
+
+    def replace_blob_records(
+        self, records: Mapping[Digest, BlobRecord | None], expected: Mapping[Digest, BlobRecord]
+    ) -> set[Digest]:
+        changes = {d: record for d, record in records.items() if record != expected.get(d)}
+
+        def work(tx: Transaction) -> set[Digest]:
+            rows = self._get_rows(tx, BLOB_RECORDS, [(digest,) for digest in changes])
+            stored = {row[0]: read_blob_record(row[-1]) for row in rows.values()}
+            accepted = {d: r for d, r in changes.items() if stored.get(d) == expected.get(d)}
+            written = [(d, r.check_at, encode(r)) for d, r in accepted.items() if r]
+            self._put_rows(tx, BLOB_RECORDS, written)
+            if deleted := [digest for digest, record in accepted.items() if record is None]:
+                self._delete_rows(tx, BLOB_RECORDS, deleted)
+            growth: Counter[UserName] = Counter()
+            for digest, record in accepted.items():
+                growth.update(record.charges if record else {})
+                growth.subtract(stored[digest].charges if digest in stored else {})
+            self._add_file_bytes(tx, {user: size for user, size in growth.items() if size})
+            return changes.keys() - accepted.keys()
+
+        return self._transact(work) if changes else set()
+
+    def _add_file_bytes(self, tx: Transaction, growth: Mapping[UserName, int]) -> None:
+        if growth:
+            stored = self._get_rows(tx, FILE_BYTES, [(user,) for user in growth])
+            totals = {row[0]: row[1] for row in stored.values()}
+            rows = [(user, totals.get(user, 0) + size) for user, size in growth.items()]
+            self._put_rows(tx, FILE_BYTES, rows)
+
+    def file_bytes_by_user(self) -> dict[UserName, int]:
+        return {user: size for user, size in self._scan(FILE_BYTES) if size}
 
 
 def read_token_user(document: bytes) -> str:

@@ -5,18 +5,18 @@ compare-and-swap:
 
     uploading -> stored -> deleting -> (absent)
 
-An entry exists before its object does and until its object is gone, so a sweep repairs any crash, and the
-bucket is never listed. Each entry has its own object key, so a late deletion cannot hit a new upload.
+An entry exists before its object does and until its object is gone, so ``scan`` finds what a crash left,
+and the bucket is never listed. Each entry has its own object key, so a late deletion cannot hit a new upload.
 """
 
 from __future__ import annotations
 
 import math
-from collections import Counter
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator
 from contextlib import closing, contextmanager, suppress
 from functools import cached_property
 from io import BytesIO
+from itertools import islice
 from typing import IO, TYPE_CHECKING, Literal
 
 import msgspec
@@ -26,7 +26,6 @@ from accord.core.model import ids
 from accord.core.model.errors import Invalid, Unavailable
 from accord.core.model.ids import Digest, UserName
 from accord.core.model.serialization import Decoder, encode
-from accord.core.model.user import MIN_CHARGED_FILE_BYTES
 from accord.ports.blobs import RENEW_INTERVAL_SECONDS
 from accord.ports.store import KeyValue, KeyValueStore
 from accord.stores.checked_blobs import (
@@ -36,7 +35,6 @@ from accord.stores.checked_blobs import (
     compute_sha256,
     spool_blob,
 )
-from accord.stores.common import select_unmarked
 from accord.system import logs
 from accord.system.clock import SystemClock, SystemIds
 
@@ -183,10 +181,11 @@ class _Entry(msgspec.Struct, frozen=True, kw_only=True):
 _read_entry = Decoder(_Entry)
 
 
-def scan_values(index: KeyValueStore, prefix: str = KEY_PREFIX) -> Iterator[KeyValue]:
-    """Yield all pairs with this prefix, sorted. By default: the bucket's location and its index."""
-    after = ""
-    while page := index.scan_prefix(prefix, after):
+def scan_values(
+    index: KeyValueStore, prefix: str = KEY_PREFIX, after: str = "", page_size: int = 1000
+) -> Iterator[KeyValue]:
+    """Yield the pairs with this prefix, sorted. By default: the bucket's location and its index."""
+    while page := index.scan_prefix(prefix, after, page_size):
         yield from page
         after = page[-1].name
 
@@ -253,7 +252,7 @@ class S3BlobStore(CheckedBlobStore):
         return digest, info.size
 
     def _reserve(self, digest: Digest) -> str:
-        """Return the name of the blob's object, which a sweep now spares for a grace period."""
+        """Return the name of the blob's object, which the collector now spares for a grace period."""
 
         def renew(entry: _Entry | None) -> _Entry:
             if entry:
@@ -293,24 +292,14 @@ class S3BlobStore(CheckedBlobStore):
         is_recent = entry.touched_at >= self._now() - RENEW_INTERVAL_SECONDS
         return entry.size if is_recent else self.allow(digest, user)
 
+    def renew(self, digest: Digest) -> int | None:
+        now = self._now()
+        cutoff = now - RENEW_INTERVAL_SECONDS
+        entry = self._update_stored(digest, lambda e: e if e.touched_at >= cutoff else e.renew(now))
+        return entry.size if entry else None
+
     def users(self, digest: Digest) -> list[UserName]:
         return list(entry.users) if (entry := self._find(digest)) else []
-
-    def usage_by_user(self) -> dict[UserName, int]:
-        usage: Counter[UserName] = Counter()
-        for _, entry in self._entries():
-            if entry.state == "stored":
-                usage.update(dict.fromkeys(entry.users, max(entry.size, MIN_CHARGED_FILE_BYTES)))
-        return dict(usage)
-
-    def release(self, digests: Mapping[Digest, float], user: UserName, written_at: float) -> None:
-        for digest, since in digests.items():
-
-            def backdate(entry: _Entry, since: float = since) -> _Entry:
-                is_unused = entry.users == (user,) and entry.touched_at <= since
-                return replace(entry, touched_at=written_at) if is_unused else entry
-
-            self._update_stored(digest, backdate)
 
     def _load_info(self, digest: Digest) -> BlobInfo | None:
         return BlobInfo(entry.size, entry.checksums) if (entry := self._find(digest)) else None
@@ -332,25 +321,17 @@ class S3BlobStore(CheckedBlobStore):
     def digests(self) -> Iterator[Digest]:
         return (digest for digest, entry in self._entries() if entry.state == "stored")
 
-    def sweep(self, marked: Iterable[Digest], now: float, grace: float) -> int:
-        """Delete the blobs that are not in ``marked`` (the blobs in use), and abandoned uploads,
-        once they are older than ``grace`` seconds.
-        """
-        cutoff = now - grace
-        states = {
-            digest: entry.state
-            for digest, entry in self._entries()
-            if entry.touched_at < cutoff or entry.state == "deleting"
-        }
-        unmarked = select_unmarked((d for d in states if states[d] == "stored"), marked)
-        removed = {
-            digest
-            for digest, state in states.items()
-            if (digest in unmarked or state != "stored") and self.remove(digest, cutoff)
-        }
-        return len(removed & unmarked)
+    def scan(self, after: str, limit: int) -> list[Digest]:
+        pairs = scan_values(self._index, _ENTRY_PREFIX, _ENTRY_PREFIX + after, limit)
+        return [Digest(pair.name.removeprefix(_ENTRY_PREFIX)) for pair in islice(pairs, limit)]
 
-    def remove(self, digest: Digest, written_before: float) -> bool:
+    def remove(self, digests: Collection[Digest], written_before: float) -> set[Digest]:
+        return {digest for digest in digests if self._remove_one(digest, written_before)}
+
+    def clean_up(self, started_before: float) -> None:
+        """Do nothing. An abandoned upload has an entry, which ``scan`` finds."""
+
+    def _remove_one(self, digest: Digest, written_before: float) -> bool:
         def condemn(entry: _Entry | None) -> _Entry | None:
             is_old = entry and entry.touched_at < written_before
             return replace(entry, state="deleting") if entry and is_old else entry

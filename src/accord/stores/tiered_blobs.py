@@ -9,8 +9,7 @@ from __future__ import annotations
 
 import itertools
 import math
-from collections import Counter
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator
 from heapq import merge
 from io import BytesIO
 
@@ -90,7 +89,8 @@ class TieredBlobStore(BlobStore):
             raise Invalid("This server uses no bucket. To use one, run: accord admin move-blobs")
         self._ownership.claim()
 
-    def _may_delete_objects(self, now: float) -> bool:
+    def _may_delete_objects(self) -> bool:
+        now = self._store.now()
         reason = self._ownership.renew() if self._ownership else ""
         if not reason:
             self._warning = ""
@@ -127,7 +127,7 @@ class TieredBlobStore(BlobStore):
                         raise Unavailable(f"The bucket does not return {digest} as it was written.")
                 for user in self._local.users(digest):
                     remote.allow(digest, user)
-                self._local.remove(digest, math.inf)
+                self._local.remove([digest], math.inf)
                 yield digest, remote.size(digest) or 0
 
     def put(
@@ -157,12 +157,8 @@ class TieredBlobStore(BlobStore):
     def users(self, digest: Digest) -> list[UserName]:
         return sorted({user for tier in self._tiers() for user in tier.users(digest)})
 
-    def usage_by_user(self) -> dict[UserName, int]:
-        return dict(sum((Counter(tier.usage_by_user()) for tier in self._tiers()), Counter()))
-
-    def release(self, digests: Mapping[Digest, float], user: UserName, written_at: float) -> None:
-        for tier in self._tiers():
-            tier.release(digests, user, written_at)
+    def renew(self, digest: Digest) -> int | None:
+        return _first_size(tier.renew(digest) for tier in self._tiers())
 
     def _find_copy(self, digest: Digest, error: NotFound | Corrupt) -> BlobStore:
         """Return the bucket if it has a blob that could not be read locally. Otherwise raise ``error``."""
@@ -202,15 +198,24 @@ class TieredBlobStore(BlobStore):
         remote = self._find_remote()
         return (d for d, _ in itertools.groupby(merge(local, remote.digests() if remote else ())))
 
-    def sweep(self, marked: Iterable[Digest], now: float, grace: float) -> int:
+    def scan(self, after: str, limit: int) -> list[Digest]:
+        return sorted({d for tier in self._tiers() for d in tier.scan(after, limit)})[:limit]
+
+    def remove(self, digests: Collection[Digest], written_before: float) -> set[Digest]:
+        removed = self._local.remove(digests, written_before)
         remote = self._find_remote()
-        if remote is None:
-            return self._local.sweep(marked, now, grace)
-        local_marks, remote_marks = itertools.tee(marked)
-        removed_count = self._local.sweep(local_marks, now, grace)
-        if self._may_delete_objects(now):
-            removed_count += remote.sweep(remote_marks, now, grace)
-        return removed_count
+        if remote is None or not digests:
+            return removed
+        # A lookup renews only the local copy of a blob that is being moved, so that copy protects the other.
+        moved = [digest for digest in digests if self._local.size(digest) is None]
+        if self._may_delete_objects():
+            removed |= remote.remove(moved, written_before)
+        return {digest for digest in removed if remote.size(digest) is None}
+
+    def clean_up(self, started_before: float) -> None:
+        self._local.clean_up(started_before)
+        if self._find_remote():
+            self._may_delete_objects()  # the owner must renew its claim even if it deletes nothing
 
 
 def _is_intact(blobs: BlobStore, digest: Digest) -> bool:

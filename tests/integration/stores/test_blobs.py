@@ -26,7 +26,15 @@ from tests.support.clock import FakeClock
 from tests.support.memory import MemoryBlobs, MemoryStore
 from tests.support.mongodb_server import ReplicaSet
 from tests.support.s3_server import S3Server, start_s3_server
-from tests.support.suites.blobs_suite import ANN, BOB, GRACE_SECONDS, MIB, BlobsSuite, digest_of
+from tests.support.suites.blobs_suite import (
+    ANN,
+    BOB,
+    GRACE_SECONDS,
+    MIB,
+    BlobsSuite,
+    digest_of,
+    sweep,
+)
 
 
 class TestMemoryBlobs(BlobsSuite):
@@ -118,9 +126,9 @@ class TestFileBlobs(DamageSuite):
         leftover = self.directory / "blobs" / "tmp" / "left"
         leftover.write_bytes(b"half of it")
         os.utime(leftover, (self.clock.now(), self.clock.now()))
-        self.blobs.sweep([], self.clock.now() + GRACE_SECONDS, GRACE_SECONDS)
+        sweep(self.blobs, [], self.clock.now() + GRACE_SECONDS, GRACE_SECONDS)
         assert self.files() == {"tmp/left"}
-        self.blobs.sweep([], self.clock.now() + GRACE_SECONDS + 1, GRACE_SECONDS)
+        sweep(self.blobs, [], self.clock.now() + GRACE_SECONDS + 1, GRACE_SECONDS)
         assert self.files() == set()
 
     def test_a_put_under_way_keeps_its_temporary_file_however_old_it_is(self):
@@ -129,7 +137,7 @@ class TestFileBlobs(DamageSuite):
             for path in (self.directory / "blobs" / "tmp").iterdir():
                 os.utime(path, (0, 0))
             other = FileBlobStore(self.directory / "blobs", self.clock)
-            assert other.sweep([], self.clock.now(), GRACE_SECONDS) == 0
+            assert sweep(other, [], self.clock.now(), GRACE_SECONDS) == 0
             assert len(self.files()) == 1
             yield b"upload"
 
@@ -140,13 +148,13 @@ class TestFileBlobs(DamageSuite):
         digest = self.put(b"hello")
         self.clock.advance(GRACE_SECONDS + 1)
         late = RacingPutBlobs(self.directory / "blobs", self.clock)
-        assert late.sweep([], self.clock.now(), GRACE_SECONDS) == 0
+        assert sweep(late, [], self.clock.now(), GRACE_SECONDS) == 0
         assert self.blobs.size(digest) == 5
 
     def test_unknown_files_are_left_alone(self):
         unknown = self.directory / "blobs" / "README"
         unknown.write_bytes(b"")
-        self.blobs.sweep([], self.clock.now() + 9 * GRACE_SECONDS, GRACE_SECONDS)
+        sweep(self.blobs, [], self.clock.now() + 9 * GRACE_SECONDS, GRACE_SECONDS)
         assert self.files() == {"README"}
 
     def test_blobs_survive_a_restart(self):
@@ -265,9 +273,9 @@ class TestGridBlobs(DamageSuite):
                 self.replica_set.client, self.clock, "store", server_time=self.clock.now
             ).put([data])
         assert self.documents() == {"files": 0, "chunks": 6, "uploads": 1}
-        self.blobs.sweep([], self.clock.now() + GRACE_SECONDS, GRACE_SECONDS)
+        sweep(self.blobs, [], self.clock.now() + GRACE_SECONDS, GRACE_SECONDS)
         assert self.documents()["chunks"] == 6
-        self.blobs.sweep([], self.clock.now() + GRACE_SECONDS + 1, GRACE_SECONDS)
+        sweep(self.blobs, [], self.clock.now() + GRACE_SECONDS + 1, GRACE_SECONDS)
         assert self.documents() == {"files": 0, "chunks": 0, "uploads": 0}
 
     def test_put_resumes_from_a_crashed_put(self):
@@ -285,7 +293,7 @@ class TestGridBlobs(DamageSuite):
             self.replica_set.client, self.clock, "store", server_time=self.clock.now
         )
         late.sweeps = [
-            partial(self.blobs.sweep, [], self.clock.now() + 9 * GRACE_SECONDS, GRACE_SECONDS)
+            partial(sweep, self.blobs, [], self.clock.now() + 9 * GRACE_SECONDS, GRACE_SECONDS)
         ]
         assert b"".join(self.blobs.read(late.put([data])[0])) == data
 
@@ -352,7 +360,7 @@ class TestBucketBlobs(DamageSuite):
         digest = self.put(data)
         assert b"".join(self.blobs.read(digest, 5, 16 * MIB)) == data[5 : 5 + 16 * MIB]
         assert (len(self.objects()), list(self.files.digests())) == (1, [])
-        self.blobs.sweep([], self.clock.now() + GRACE_SECONDS + 1, GRACE_SECONDS)
+        sweep(self.blobs, [], self.clock.now() + GRACE_SECONDS + 1, GRACE_SECONDS)
         assert self.objects() == []
 
     def test_a_changed_object_with_the_same_crc_is_damage(self):
@@ -378,18 +386,18 @@ class TestBucketBlobs(DamageSuite):
     def test_an_outage_is_no_damage_and_the_next_sweep_finishes_what_it_interrupted(self):
         kept, garbage = self.blobs.put([b"kept"], ANN)[0], self.put(b"garbage")
         self.clock.advance(GRACE_SECONDS + 1)
-        sweep = partial(self.blobs.sweep, [kept], self.clock.now(), GRACE_SECONDS)
+        collect = partial(sweep, self.blobs, [kept], self.clock.now(), GRACE_SECONDS)
         self.blobs.check_service()
         assert not self.blobs.has_outage()
         with self.server.outage():
             with pytest.raises(Unavailable):
                 self.blobs.check_service()
             remote = s3.S3BlobStore(s3.Bucket(self.location), self.store, self.clock.now)
-            remove = partial(remote.remove, garbage, self.clock.now())
+            remove = partial(remote.remove, [garbage], self.clock.now())
             for call in (
                 partial(self.blobs.verify, kept),
                 partial(self.put, b"new"),
-                sweep,
+                collect,
                 remove,
             ):
                 with pytest.raises(Unavailable):
@@ -398,7 +406,7 @@ class TestBucketBlobs(DamageSuite):
             assert self.blobs.size_for(kept, ANN) == 4  # so tasks are still accepted
         self.blobs.check_service()
         assert not self.exists(garbage)
-        self.blobs.sweep([kept], self.clock.now() + GRACE_SECONDS + 1, GRACE_SECONDS)
+        sweep(self.blobs, [kept], self.clock.now() + GRACE_SECONDS + 1, GRACE_SECONDS)
         assert len(self.objects()) == len(self.store.scan_prefix("blobs/entry/")) == 1
         self.blobs.verify(kept)
 
@@ -434,9 +442,9 @@ class TestBucketBlobs(DamageSuite):
 
     @pytest.mark.parametrize("kind", ["other directory", "machine image", "version 0.2"])
     def test_a_copy_deletes_nothing_until_it_claims_the_bucket(self, kind, tmp_path):
-        def sweep(blobs, *kept):
+        def collect(blobs, *kept):
             self.clock.advance(GRACE_SECONDS + RENEW_OWNER_SECONDS + 1)
-            return blobs.sweep(kept, self.clock.now(), GRACE_SECONDS)
+            return sweep(blobs, kept, self.clock.now(), GRACE_SECONDS)
 
         digest = self.put(b"hello")
         store = MemoryStore(self.clock)
@@ -446,15 +454,15 @@ class TestBucketBlobs(DamageSuite):
         place = identify_place("", tmp_path if kind == "other directory" else self.directory)
         copy = TieredBlobStore(self.files, store, place)
         if kind == "machine image":
-            sweep(self.blobs, digest)
+            collect(self.blobs, digest)
         copy.use_bucket(self.location)
-        assert sweep(copy) == 0
+        assert collect(copy) == 0
         assert "accord admin claim-bucket" in copy.warning()
         self.blobs.verify(digest)
         copy.claim_bucket()
         if kind != "version 0.2":
-            assert sweep(self.blobs) == 0
-        assert sweep(copy) == 1
+            assert collect(self.blobs) == 0
+        assert collect(copy) == 1
         assert not copy.warning()
 
     def test_a_second_bucket_is_refused(self):

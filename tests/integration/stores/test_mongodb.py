@@ -16,14 +16,12 @@ from accord.core.lifecycle.batch import BatchCounters, due_thresholds
 from accord.core.lifecycle.status import Status, TaskQuery, index_of
 from accord.core.model.errors import Corrupt, TooLarge, Unavailable
 from accord.core.model.ids import (
-    Digest,
     ExecutorName,
     RegistrationId,
     TokenId,
     UserName,
 )
 from accord.core.model.replica import Phase, Replica
-from accord.core.model.result import Content
 from accord.core.model.serialization import encode
 from accord.core.model.user import Role, Token
 from accord.core.scheduling.executor import Credit
@@ -188,15 +186,6 @@ def test_search_timeout_gives_advice(stores, replica_set):
     late = fail_commands(replica_set, 1, failCommands=["find"], errorCode=50)
     with late, pytest.raises(Unavailable, match="Filter by user"):
         stores[0].search(TaskQuery(search="x"))
-
-
-def test_referenced_blob_digests_are_listed_even_if_they_exceed_one_response(stores, replica_set):
-    named = [Content(digest=Digest(c * 64), size=9) for c in "0af"]
-    for number, content in enumerate(named):
-        spec = msgspec.structs.replace(task().spec, data=content)
-        add_tasks(stores[0], [task(number, spec=spec)])
-    with fail_commands(replica_set, 3, failCommands=["distinct"], errorCode=17217):
-        assert set(stores[0].referenced_blob_digests()) == {content.digest for content in named}
 
 
 # -- time --------------------------------------------------------------------------------

@@ -17,7 +17,7 @@ from pymongo.write_concern import WriteConcern
 
 from accord.core.lifecycle.batch import BatchQuery
 from accord.core.lifecycle.status import Status, TaskQuery, index_of
-from accord.core.model.ids import ExecutorName, TokenId, UserName, batch_task_id
+from accord.core.model.ids import Digest, ExecutorName, TokenId, UserName, batch_task_id
 from accord.core.model.user import User
 from accord.stores.mongodb import batches, schema, tasks
 from accord.stores.mongodb.client import REPLICA_SET_NAME
@@ -201,7 +201,9 @@ CALLS: dict[str, Callable[[MongoStore], object]] = {
     "reliability": lambda s: s.reliability(),
     "forget_executor": lambda s: commit(s, forgotten_executors=[ExecutorName("e1")]),
     "keep": lambda s: s.put_if_absent("x", b"y"),
-    "referenced_blob_digests": lambda s: list(s.referenced_blob_digests()),
+    "find_referrers": lambda s: s.find_referrers([Digest("f" * 64)]),
+    "blob_records": lambda s: s.blob_records([Digest("f" * 64)]),
+    "due_blob_records": lambda s: s.due_blob_records(START_TIME, 5),
 }
 
 

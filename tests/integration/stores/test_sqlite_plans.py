@@ -13,7 +13,7 @@ from accord.core.lifecycle.status import Status, TaskPage, TaskQuery, index_of
 from accord.core.model.ids import UserName, batch_task_id
 from accord.stores import records
 from accord.stores.common import CounterDeltas
-from accord.stores.sqlite import batches, output, queues, rows, search
+from accord.stores.sqlite import batches, blob_index, output, queues, rows, search
 from accord.stores.sqlite.database import connect, load_migrations, migrate
 from accord.stores.sqlite.queues import PRUNE_QUEUES_SQL, get_or_create_queue_id
 from accord.stores.sqlite.records import SCAN_KEY_VALUES_SQL, select_sql
@@ -82,7 +82,9 @@ QUERIES: dict[str, tuple[str, list[object]]] = {
     "to assimilate": (queues.TO_ASSIMILATE_SQL, ["", 5]),
     "held": (queues.HELD_TASKS_SQL, ["e1", 5]),
     "kept below": (SCAN_KEY_VALUES_SQL, ["a/", "", "a0", 5]),
-    "blobs": (queues.TASK_BLOBS_SQL, [0]),
+    "first referrer": (blob_index.FIRST_REFERRER_SQL, ["f"]),
+    "next referrer": (blob_index.NEXT_REFERRER_SQL, ["f", "ann"]),
+    "due blob records": (blob_index.DUE_RECORDS_SQL, [9.0, 0.0, "", 5]),
     "executor": (select_sql(records.EXECUTORS, "name"), ["e1"]),
     "executors": (select_sql(records.EXECUTORS), []),
     "records": (select_sql(records.RELIABILITY), []),
@@ -103,7 +105,6 @@ QUERIES: dict[str, tuple[str, list[object]]] = {
     "expired batches": (batches.EXPIRED_BATCHES_SQL, [START_TIME + 9, 5]),
     "batch by key": (batches.BATCH_BY_KEY_SQL, ["alice", "7"]),
     "counters": (batches.COUNTERS_SQL, [BATCH_ID]),
-    "blobs of batches": (batches.BATCH_BLOBS_SQL, []),
     "recount": (batches.RECOUNT_SQL, [BATCH_ID]),
     "does a task count": (batches.HAS_TASKS_SQL, [BATCH_ID]),
     "tasks of a batch": (batches.BATCH_TASKS_SQL, [BATCH_ID, batch_task_id(BATCH_ID, 500), 5]),

@@ -354,7 +354,7 @@ class SideBySide(RuleBasedStateMachine):
             ]
         )
         self.on_both_stores(lambda store: store.tasks_to_assimilate(3))
-        self.on_both_stores(lambda store: [store.executors(), set(store.referenced_blob_digests())])
+        self.on_both_stores(lambda store: store.executors())
 
     @invariant()
     def lists_of_a_batch_are_equal(self):

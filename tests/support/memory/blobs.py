@@ -4,13 +4,11 @@ from __future__ import annotations
 
 import hashlib
 import threading
-from collections import Counter
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator
 
 from accord.core.model import ids
 from accord.core.model.errors import Corrupt, NotFound, Unavailable
 from accord.core.model.ids import Digest, UserName
-from accord.core.model.user import MIN_CHARGED_FILE_BYTES
 from accord.ports.blobs import BlobStore
 from accord.ports.clock import Clock
 
@@ -71,23 +69,12 @@ class MemoryBlobs(BlobStore):
         with self._lock:
             return sorted(self._users.get(ids.parse_digest(digest), ()))
 
-    def usage_by_user(self) -> dict[UserName, int]:
-        """Return the total bytes of the blobs that each user may reference."""
-        usage: Counter[UserName] = Counter()
+    def renew(self, digest: Digest) -> int | None:
+        """Return the size of a blob, and note that it is in use."""
         with self._lock:
-            for digest, users in self._users.items():
-                usage.update(
-                    dict.fromkeys(users, max(len(self._blobs[digest][0]), MIN_CHARGED_FILE_BYTES))
-                )
-        return dict(usage)
-
-    def release(self, digests: Mapping[Digest, float], user: UserName, written_at: float) -> None:
-        """Backdate to ``put`` the blobs that only this user may reference."""
-        with self._lock:
-            for digest, since in digests.items():
-                data, put_at = self._blobs.get(digest, (b"", since + 1))
-                if put_at <= since and self._users[digest] == {user}:
-                    self._blobs[digest] = (data, written_at)
+            if entry := self._blobs.get(ids.parse_digest(digest)):
+                self._blobs[digest] = (entry[0], self._clock.now())
+        return None if entry is None else len(entry[0])
 
     def read(self, digest: Digest, start: int = 0, size: int | None = None) -> Iterator[bytes]:
         """The bytes from ``start``, at most ``size`` of them. Raises NotFound, Invalid, Corrupt."""
@@ -116,16 +103,16 @@ class MemoryBlobs(BlobStore):
         with self._lock:
             return iter(sorted(self._blobs))
 
-    def sweep(self, marked: Iterable[Digest], now: float, grace: float) -> int:
-        """Remove blobs that are not marked and were last put more than ``grace`` seconds ago."""
-        keep = frozenset(marked)
+    def scan(self, after: str, limit: int) -> list[Digest]:
+        return [digest for digest in self.digests() if digest > after][:limit]
+
+    def remove(self, digests: Collection[Digest], written_before: float) -> set[Digest]:
         with self._lock:
-            old = [
-                digest
-                for digest, (_, put) in self._blobs.items()
-                if digest not in keep and now - put > grace
-            ]
+            old = {d for d in digests if d in self._blobs and self._blobs[d][1] < written_before}
             for digest in old:
                 del self._blobs[digest]
                 del self._users[digest]
-        return len(old)
+        return old
+
+    def clean_up(self, started_before: float) -> None:
+        """Do nothing: an upload leaves nothing behind."""

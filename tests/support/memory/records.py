@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import threading
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 
 import msgspec
 
@@ -16,12 +16,12 @@ from accord.ports.store import (
     Chunk,
     ExecutorStore,
     KeyValue,
-    KeyValueStore,
     OutputStore,
     ReplicaProgress,
     Writes,
 )
 from accord.stores.records import take_page
+from tests.support.memory.blob_index import MemoryBlobIndex
 
 
 class MemoryExecutors(ExecutorStore):
@@ -107,14 +107,16 @@ class MemoryAccounts(AccountStore):
             return self._tokens.get(token_id)
 
 
-class MemoryValues(KeyValueStore):
-    def __init__(self, lock: threading.RLock) -> None:
-        self._lock = lock
+class MemoryValues(MemoryBlobIndex):
+    def __init__(self, lock: threading.RLock, read_time: Callable[[], float]) -> None:
+        MemoryBlobIndex.__init__(self, lock)
+        self._read_time = read_time
         self._values: dict[str, bytes] = {}
 
     def put_if_absent(self, name: str, value: bytes) -> bytes:
         with self._lock:
-            return self._values.setdefault(name, value)
+            MemoryValues.compare_and_swap(self, name, value, None)
+            return self._values[name]
 
     def get_value(self, name: str) -> bytes | None:
         with self._lock:
@@ -124,6 +126,7 @@ class MemoryValues(KeyValueStore):
         with self._lock:
             if self._values.get(name) != expected:
                 return False
+            self._index_value(name, value, self._read_time())
             if value is None:
                 self._values.pop(name, None)
             else:

@@ -32,7 +32,6 @@ from accord.core.lifecycle.status import (
 from accord.core.model.errors import Conflict, Fenced
 from accord.core.model.ids import (
     BatchId,
-    Digest,
     ExecutorName,
     ProblemName,
     TaskId,
@@ -160,7 +159,7 @@ class MemoryStore(MemoryExecutors, MemoryAccounts, MemoryValues, MemoryOutput, S
         self._batches = Batches()
         MemoryExecutors.__init__(self, self._lock)
         MemoryAccounts.__init__(self, self._lock)
-        MemoryValues.__init__(self, self._lock)
+        MemoryValues.__init__(self, self._lock, self._time.now)
         MemoryOutput.__init__(self, self._lock)
         self.disk = DiskSpace(free=1 << 40, size=1 << 40)
         """What ``space`` returns."""
@@ -191,12 +190,19 @@ class MemoryStore(MemoryExecutors, MemoryAccounts, MemoryValues, MemoryOutput, S
                 self._batches.add(batch, self._count_tasks(batch.id))
             for batch in writes.updated_batches:
                 self._batches.replace(batch)
+            for batch in (*writes.added_batches, *writes.updated_batches):
+                self._set_references(
+                    f"batch {batch.id}", batch.user, batch_blobs(batch), batch.created
+                )
             changes = CounterChanges()
             for task, index in indexed:
+                self._set_references(task.id, task.user, referenced_blobs(task), task.add_time)
                 changes.count(self._tasks.index(task.id), index)
                 self._tasks.put(task, index)
             for id_ in writes.purged:
                 if id_ in self._tasks.by_id:
+                    task = self._tasks.by_id[id_][0]
+                    self._set_references(id_, task.user, (), task.add_time)
                     changes.count(self._tasks.index(id_), None)
                     self._tasks.remove(id_)
                     self.drop_output(id_)
@@ -204,6 +210,8 @@ class MemoryStore(MemoryExecutors, MemoryAccounts, MemoryValues, MemoryOutput, S
                 changes.deltas.update({(batch_id, status): n for status, n in drift.items()})
             for batch_id in writes.purged_batches:
                 if batch_id not in self._tasks.members:
+                    for batch, _ in self._batches.get([batch_id]).values():
+                        self._set_references(f"batch {batch_id}", batch.user, (), batch.created)
                     self._batches.remove(batch_id)
             self._write_executors(writes)
             return self._batches.apply_changes(changes, self.now())
@@ -424,13 +432,6 @@ class MemoryStore(MemoryExecutors, MemoryAccounts, MemoryValues, MemoryOutput, S
         """The tasks of a batch, counted one by one."""
         ids = self._tasks.members.get(batch, _Sorted())
         return dict(Counter(self._tasks.by_id[i][1].status for i in ids))
-
-    def referenced_blob_digests(self) -> Iterator[Digest]:
-        with self._lock:
-            tasks = [task for task, _ in self._tasks.by_id.values()]
-            batches = self._batches.all()
-        named = itertools.chain(map(referenced_blobs, tasks), map(batch_blobs, batches))
-        return itertools.chain.from_iterable(named)
 
     def dump(self) -> Iterator[Record]:
         with self._lock:

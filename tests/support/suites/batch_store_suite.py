@@ -617,21 +617,3 @@ class BatchStoreSuite:
         assert self.search_indexes(slowest_first=True, status=(Status.FAILED,)) == []
         assert self.search_indexes(slowest_first=True, status=(Status.SUCCESS,)) == [9, 6, 4, 2]
         assert self.search_indexes(slowest_first=True, search="nothing") == []
-
-    # -- blobs ---------------------------------------------------------------------------
-
-    def test_referenced_blob_digests_covers_batches(self) -> None:
-        blob = [Content(digest=Digest(c * 64), size=1 << 20) for c in "abc"]
-        inline = Content(digest=Digest("1" * 64), size=1, inline=b"x")
-        new = [NewTask(user=BOB, spec=msgspec.structs.replace(task().spec, data=b)) for b in blob]
-        rows = TableAxis(names=("n",), rows=blob[2], size=3)
-        commit(self.store, added_batches=[batch(1, template=new[0], reduce=new[1], axes=(rows,))])
-        commit(
-            self.store,
-            added_batches=[batch(2, axes=(TableAxis(names=("n",), rows=inline, size=3),))],
-        )
-        assert set(self.store.referenced_blob_digests()) == {b.digest for b in blob}
-        commit(self.store, updated_batches=[after_write(batch(1, reduce=new[1]))])
-        assert set(self.store.referenced_blob_digests()) == {blob[1].digest}
-        commit(self.store, purged_batches=[BATCH_ID])
-        assert set(self.store.referenced_blob_digests()) == set()

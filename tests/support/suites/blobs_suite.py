@@ -4,12 +4,11 @@ from __future__ import annotations
 
 import hashlib
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator
 from functools import partial
 
 from accord.core.model.errors import Invalid, NotFound
 from accord.core.model.ids import Digest, UserName
-from accord.core.model.user import MIN_CHARGED_FILE_BYTES
 from accord.ports.blobs import BlobStore
 from accord.ports.clock import Clock
 from tests.support.clock import FakeClock
@@ -23,6 +22,12 @@ ANN, BOB = UserName("ann"), UserName("bob.")
 def digest_of(data: bytes) -> Digest:
     """The digest that a blob of these bytes has."""
     return Digest(hashlib.sha256(data).hexdigest())
+
+
+def sweep(blobs: BlobStore, kept: Collection[Digest], now: float, grace: float) -> int:
+    """Remove all old blobs but the ``kept`` ones, and old leftovers. Return the number of blobs."""
+    blobs.clean_up(now - grace)
+    return len(blobs.remove([d for d in blobs.scan("", 10_000) if d not in kept], now - grace))
 
 
 class BlobsSuite:
@@ -47,38 +52,6 @@ class BlobsSuite:
 
     def exists(self, digest: Digest) -> bool:
         return self.blobs.size(digest) is not None
-
-    # -- users ---------------------------------------------------------------------------
-
-    def test_usage_counts_the_blobs_each_user_may_reference(self) -> None:
-        assert self.blobs.usage_by_user() == {}
-        digest, _ = self.blobs.put([b"12345"], ANN)
-        self.blobs.put([b"12345"], ANN)
-        self.blobs.put([bytes(MIN_CHARGED_FILE_BYTES + 3)], BOB)
-        self.blobs.put([b"of nobody"])
-        self.blobs.allow(digest, BOB)
-        assert self.blobs.usage_by_user() == {
-            ANN: MIN_CHARGED_FILE_BYTES,
-            BOB: 2 * MIN_CHARGED_FILE_BYTES + 3,
-        }
-
-    def test_release_backdates_a_blob(self) -> None:
-        gone, kept = self.blobs.put([b"1"], ANN)[0], self.blobs.put([b"2"], ANN)[0]
-        now = self.clock.now()
-        self.blobs.release({gone: now, kept: now}, ANN, now - GRACE_SECONDS)
-        assert self.blobs.sweep([], now - 1, GRACE_SECONDS) == 0
-        assert self.blobs.sweep([kept], now + 1, GRACE_SECONDS) == 1
-        assert [self.exists(digest) for digest in (gone, kept)] == [False, True]
-        assert self.blobs.usage_by_user() == {ANN: MIN_CHARGED_FILE_BYTES}
-
-    def test_release_skips_shared_and_recently_put_blobs(self) -> None:
-        shared, again = self.blobs.put([b"1"], ANN)[0], self.blobs.put([b"2"], ANN)[0]
-        self.blobs.allow(shared, BOB)
-        before = self.clock.now()
-        self.clock.advance(1)
-        self.blobs.put([b"2"], ANN)
-        self.blobs.release({shared: before, again: before}, ANN, 0.0)
-        assert self.blobs.sweep([], self.clock.now(), GRACE_SECONDS) == 0
 
     # -- put and read --------------------------------------------------------------------
 
@@ -133,7 +106,7 @@ class BlobsSuite:
 
         assert _raises(InterruptedError, lambda: self.blobs.put(broken()))
         assert not self.exists(digest_of(b"hello"))
-        assert self.blobs.sweep([], self.clock.now() + 9 * GRACE_SECONDS, GRACE_SECONDS) == 0
+        assert sweep(self.blobs, [], self.clock.now() + 9 * GRACE_SECONDS, GRACE_SECONDS) == 0
 
     def test_put_is_idempotent(self) -> None:
         assert self.blobs.put([b"hello"]) == self.blobs.put([b"he", b"llo"])
@@ -183,7 +156,7 @@ class BlobsSuite:
     def test_access_rights_are_swept_with_the_blob(self) -> None:
         digest, _ = self.blobs.put([b"hello"], ANN)
         self.clock.advance(GRACE_SECONDS + 1)
-        assert self.blobs.sweep([], self.clock.now(), GRACE_SECONDS) == 1
+        assert sweep(self.blobs, [], self.clock.now(), GRACE_SECONDS) == 1
         self.put(b"hello")
         assert self.blobs.size_for(digest, ANN) is None
 
@@ -193,12 +166,12 @@ class BlobsSuite:
         assert self.blobs.size_for(digest, ANN) == 5
         assert self.blobs.size_for(digest, BOB) is None
         self.clock.advance(GRACE_SECONDS)
-        assert self.blobs.sweep([], self.clock.now(), GRACE_SECONDS) == 0
+        assert sweep(self.blobs, [], self.clock.now(), GRACE_SECONDS) == 0
         self.blobs.allow(digest, BOB)
         self.clock.advance(GRACE_SECONDS)
-        assert self.blobs.sweep([], self.clock.now(), GRACE_SECONDS) == 0
+        assert sweep(self.blobs, [], self.clock.now(), GRACE_SECONDS) == 0
         self.clock.advance(1)
-        assert self.blobs.sweep([], self.clock.now(), GRACE_SECONDS) == 1
+        assert sweep(self.blobs, [], self.clock.now(), GRACE_SECONDS) == 1
 
     # -- sweep ---------------------------------------------------------------------------
 
@@ -206,15 +179,15 @@ class BlobsSuite:
         marked, unmarked = self.put(b"marked"), self.put(b"unmarked")
         self.clock.advance(GRACE_SECONDS + 1)
         young = self.put(b"young")
-        assert self.blobs.sweep([marked], self.clock.now(), GRACE_SECONDS) == 1
+        assert sweep(self.blobs, [marked], self.clock.now(), GRACE_SECONDS) == 1
         assert [self.exists(d) for d in (marked, unmarked, young)] == [True, False, True]
         assert _raises(NotFound, partial(self.blobs.read, unmarked))
-        assert self.blobs.sweep([marked], self.clock.now(), GRACE_SECONDS) == 0
+        assert sweep(self.blobs, [marked], self.clock.now(), GRACE_SECONDS) == 0
 
     def test_sweep_keeps_a_blob_exactly_at_the_grace_limit(self) -> None:
         digest = self.put(b"hello")
         self.clock.advance(GRACE_SECONDS)
-        assert self.blobs.sweep([], self.clock.now(), GRACE_SECONDS) == 0
+        assert sweep(self.blobs, [], self.clock.now(), GRACE_SECONDS) == 0
         assert self.exists(digest)
 
     def test_putting_again_renews_the_grace(self) -> None:
@@ -222,53 +195,31 @@ class BlobsSuite:
         self.clock.advance(GRACE_SECONDS)
         self.put(b"hello")
         self.clock.advance(GRACE_SECONDS)
-        assert self.blobs.sweep([], self.clock.now(), GRACE_SECONDS) == 0
+        assert sweep(self.blobs, [], self.clock.now(), GRACE_SECONDS) == 0
         self.clock.advance(1)
-        assert self.blobs.sweep([], self.clock.now(), GRACE_SECONDS) == 1
+        assert sweep(self.blobs, [], self.clock.now(), GRACE_SECONDS) == 1
         assert not self.exists(digest)
 
     def test_swept_blob_can_be_put_again(self) -> None:
         digest = self.put(b"hello")
         self.clock.advance(GRACE_SECONDS + 1)
-        self.blobs.sweep([], self.clock.now(), GRACE_SECONDS)
+        sweep(self.blobs, [], self.clock.now(), GRACE_SECONDS)
         assert self.put(b"hello") == digest
         assert b"".join(self.blobs.read(digest)) == b"hello"
 
-    def test_sweep_reads_all_marks_before_removing_anything(self) -> None:
-        first, last = self.put(b"first"), self.put(b"last")
-        self.clock.advance(GRACE_SECONDS + 1)
-
-        def marks() -> Iterator[Digest]:
-            yield first
-            assert self.exists(last)
-            yield last
-
-        assert self.blobs.sweep(marks(), self.clock.now(), GRACE_SECONDS) == 0
-
-    def test_sweep_removes_nothing_if_reading_marks_fails(self) -> None:
+    def test_renew_spares_a_blob_and_grants_nothing(self) -> None:
         digest = self.put(b"hello")
         self.clock.advance(GRACE_SECONDS + 1)
+        assert [self.blobs.renew(d) for d in (digest, digest_of(b"never"))] == [5, None]
+        assert sweep(self.blobs, [], self.clock.now(), GRACE_SECONDS) == 0
+        assert self.blobs.users(digest) == []
 
-        def marks() -> Iterator[Digest]:
-            yield digest_of(b"other")
-            raise InterruptedError("the store is gone")
-
-        sweep = partial(self.blobs.sweep, marks(), self.clock.now(), GRACE_SECONDS)
-        assert _raises(InterruptedError, sweep)
-        assert self.exists(digest)
-
-    def test_a_put_that_ends_during_the_sweep_is_kept(self) -> None:
-        old = self.put(b"old")
-        self.clock.advance(GRACE_SECONDS + 1)
-
-        def marks() -> Iterator[Digest]:
-            self.put(b"old")
-            self.put(b"new")
-            yield digest_of(b"other")
-
-        assert self.blobs.sweep(marks(), self.clock.now(), GRACE_SECONDS) == 0
-        assert self.exists(old)
-        assert self.exists(digest_of(b"new"))
+    def test_scan_lists_the_digests_page_by_page(self) -> None:
+        digests = sorted(self.put(b"%d" % number) for number in range(7))
+        assert self.blobs.scan("", 3) == digests[:3]
+        assert self.blobs.scan(digests[2], 3) == digests[3:6]
+        assert self.blobs.scan(digests[5][:-1], 3) == digests[5:]
+        assert self.blobs.remove([digest_of(b"never")], self.clock.now() + 1) == set()
 
     def test_put_in_progress_is_not_swept(self) -> None:
         started, resume = threading.Event(), threading.Event()
@@ -282,11 +233,11 @@ class BlobsSuite:
         upload = in_background(lambda: self.blobs.put(chunks()))
         started.wait()
         self.clock.advance(100 * GRACE_SECONDS)
-        self.blobs.sweep([], self.clock.now(), GRACE_SECONDS)
+        sweep(self.blobs, [], self.clock.now(), GRACE_SECONDS)
         resume.set()
         digest, _ = upload()
         assert b"".join(self.blobs.read(digest)) == b"slow upload"
-        assert self.blobs.sweep([], self.clock.now(), GRACE_SECONDS) == 0
+        assert sweep(self.blobs, [], self.clock.now(), GRACE_SECONDS) == 0
 
     def test_blob_put_concurrently_with_sweeps_survives(self) -> None:
         """An old blob is put again and swept at the same time, often: it must be there after."""
@@ -294,11 +245,11 @@ class BlobsSuite:
             data = b"blob %d" % n
             self.put(data)
             self.clock.advance(GRACE_SECONDS + 1)
-            sweep: Callable[[], object] = partial(
-                self.blobs.sweep, [], self.clock.now(), GRACE_SECONDS
+            remove: Callable[[], object] = partial(
+                sweep, self.blobs, [], self.clock.now(), GRACE_SECONDS
             )
             put: Callable[[], object] = partial(self.put, data)
-            run_concurrently([sweep, put, put, sweep])
+            run_concurrently([remove, put, put, remove])
             assert b"".join(self.blobs.read(digest_of(data))) == data
 
 

@@ -67,6 +67,7 @@ from tests.support.samples import (
 )
 from tests.support.store_writes import add_tasks, commit, update_tasks
 from tests.support.suites.batch_store_suite import BatchStoreSuite
+from tests.support.suites.blob_index_suite import BlobIndexSuite
 from tests.support.suites.fenced_store_suite import FencedStoreSuite
 
 
@@ -99,7 +100,7 @@ def task_ids(tasks: list[Task]) -> list[TaskId]:
     return [item.id for item in tasks]
 
 
-class StoreSuite(FencedStoreSuite, BatchStoreSuite):
+class StoreSuite(FencedStoreSuite, BatchStoreSuite, BlobIndexSuite):
     """Tests that every store must pass."""
 
     def open_store(self, clock: Clock) -> Store:
@@ -1023,21 +1024,6 @@ class StoreSuite(FencedStoreSuite, BatchStoreSuite):
         assert [entry.value for entry in entries] == [entry.name.encode() for entry in entries]
         assert [entry.name for entry in self.store.scan_prefix("b/", "b/10", 1)] == ["b/2"]
         assert self.store.scan_prefix("b/", "b/é") == []
-
-    def test_referenced_blob_digests_covers_all_tasks_but_not_inline_content(self) -> None:
-        inline = Content(digest=Digest("1" * 64), size=1, inline=b"x")
-        blob = [Content(digest=Digest(c * 64), size=1 << 20) for c in "abcd"]
-        spec = msgspec.structs.replace(task().spec, data=blob[0])
-        step = StepResult(exit_code=0, stdout=blob[1], stderr=inline)
-        result = Result(verdict=Verdict.OK, execute=step, output_files={"x": blob[2]})
-        add_tasks(self.store, [task(1), task(2, spec=spec), task(3, spec=spec), task(4)])
-        assert set(self.store.referenced_blob_digests()) == {blob[0].digest}
-        update_tasks(self.store, [succeeded(4, replicas=(ended(0, result),))])
-        assert set(self.store.referenced_blob_digests()) == {blob[n].digest for n in (0, 1, 2)}
-        commit(self.store, purged=[task_id(4), task_id(2)])
-        assert set(self.store.referenced_blob_digests()) == {blob[0].digest}
-        update_tasks(self.store, [task(3)])  # no longer references it
-        assert set(self.store.referenced_blob_digests()) == set()
 
     # -- dump ----------------------------------------------------------------------------
 

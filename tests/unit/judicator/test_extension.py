@@ -7,11 +7,11 @@ from pathlib import Path
 import msgspec
 
 from accord.core.lifecycle.status import Status
-from accord.core.model.ids import TokenId, UserName
+from accord.core.model.ids import Digest, TokenId, UserName
 from accord.core.model.policy import Policy
 from accord.core.model.user import Role, Token, hash_token
 from accord.judicator.extension import ExtensionFactory, JudicatorExtension
-from accord.ports.blobs import BlobUser
+from accord.ports.store import KeyValue, ValueReferences
 from tests.support.judicator_harness import JudicatorHarness
 
 SAM = UserName("sam")
@@ -65,10 +65,15 @@ def test_any_extension_can_restrict_or_refuse_a_token(tmp_path: Path) -> None:
     assert not token.can_see_machines
 
 
-def test_the_file_deleter_keeps_the_blob_roots(tmp_path: Path) -> None:
-    world = world_with(tmp_path, JudicatorExtension(blob_roots=lambda: [BlobUser("app", [root])]))
-    root, size = world.blobs.put([b"needed"])
-    garbage, _ = world.blobs.put([b"not needed"])
+def test_the_file_deleter_keeps_the_blobs_of_an_apps_values(tmp_path: Path) -> None:
+    def read(pair: KeyValue) -> ValueReferences:
+        return ValueReferences(SAM, [Digest(pair.value.decode())])
+
+    world = world_with(tmp_path, JudicatorExtension(reference_readers={"app/": read}))
+    root, size = world.judicator.context.blobs.put([b"needed"])
+    garbage, _ = world.judicator.context.blobs.put([b"not needed"])
+    world.store.put_if_absent("app/1", root.encode())
+    world.work()
     world.clock.advance(2 * world.judicator.context.settings.blob_grace)
     world.work()
     assert (world.blobs.size(root), world.blobs.size(garbage)) == (size, None)

@@ -17,13 +17,13 @@ from accord.core.model.serialization import FORMAT_VERSION
 from accord.core.model.user import Role, Token, User
 from accord.core.scheduling.executor import Credit, ExecutorState
 from accord.core.scheduling.reputation import Reliability
-from accord.ports.blobs import BlobUser
-from accord.ports.store import Fence, RecordKind, Writes
+from accord.ports.store import Fence, RecordKind, ValueReferences, Writes
 from accord.stores import backup, s3
 from tests.support.clock import FakeClock
 from tests.support.memory import MemoryBlobs, MemoryStore
 from tests.support.samples import batch, batch_id, executor, succeeded, task
 from tests.support.store_writes import add_tasks, commit
+from tests.support.suites.blobs_suite import sweep
 from tests.support.wire import METHODS
 
 
@@ -157,7 +157,7 @@ def test_blob_deleted_during_backup_is_skipped(parts, tmp_path, monkeypatch):
 
     def digests():
         for digest in list(all_digests):
-            blobs.sweep(set(all_digests) - {deleted}, math.inf, 0.0)
+            sweep(blobs, set(all_digests) - {deleted}, math.inf, 0.0)
             yield digest
 
     monkeypatch.setattr(blobs, "digests", digests)
@@ -177,11 +177,12 @@ def test_backup_saves_the_rest_and_lists_what_it_lacks(parts, tmp_path):
     flipped = replace(inline_content(b"c"), inline=b"d")
     readers = [task_reading(2000 + n, c) for n, c in enumerate((rotten, rotten, gone, flipped))]
     add_tasks(store, readers)
-    blobs.sweep(set(blobs.digests()) - {gone.digest}, math.inf, 0.0)
+    sweep(blobs, set(blobs.digests()) - {gone.digest}, math.inf, 0.0)
     blobs._blobs[rotten.digest] = (b"rotten", 0.0)  # unnoticed by the store, unlike damage()
-    problem = BlobUser("problem sum", [gone.digest])
+    store.put_if_absent("problem/sum", b"")
+    problem = ValueReferences(UserName("tina"), [gone.digest], "problem sum")
     with (tmp_path / "f").open("wb") as out:
-        backup.write_backup(store, blobs, out, "1", {"a problem": lambda _: [problem]})
+        backup.write_backup(store, blobs, out, "1", {"problem/": lambda _: problem})
     contents = backup.verify_backup(tmp_path / "f")[1]
     names = [f"task {reader.id}" for reader in readers]
     assert (contents.blobs, contents.lacks.is_found) == (5, True)

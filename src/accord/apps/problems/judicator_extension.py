@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-from functools import partial
-
 from accord.apps.problems.assignments.handler import AssignmentHandler
-from accord.apps.problems.catalog.handler import ProblemHandler, problem_blobs, problem_bytes
+from accord.apps.problems.catalog.handler import REFERENCE_READERS, ProblemHandler, problem_bytes
 from accord.apps.problems.courses.handler import make_course_handler
 from accord.apps.problems.scoring.handler import ScoreHandler
 from accord.apps.problems.submissions.handler import SubmissionHandler
@@ -29,7 +27,7 @@ def extend(settings: Settings, kernel: Kernel) -> JudicatorExtension:
             scores,
             courses,
         ],
-        blob_roots=partial(problem_blobs, store),
+        reference_readers=REFERENCE_READERS,
         storage_usage=lambda: problem_bytes(store) + courses.count_bytes(),
         submission_rules=ProblemRules(store, courses, assignments),
         check_token=courses.check_token,

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pkgutil
 import sys
+from collections import ChainMap
 from collections.abc import Callable
 from contextlib import ExitStack, closing
 from datetime import UTC, datetime
@@ -27,8 +28,9 @@ from accord.system.clock import SystemClock
 from accord.system.disk import open_replacement, sync_directory
 
 if TYPE_CHECKING:
+    from accord.ports.store import ReferenceReaders
     from accord.stores.backup import BackupContents
-    from accord.stores.damage import BlobRoots, Damage
+    from accord.stores.damage import Damage
 
 
 _REPAIR_ADVICE = (
@@ -39,15 +41,14 @@ _MAX_PRINTED_USERS = 20
 """How many of the tasks or other objects that need a lost file are printed. ``--json`` lists all."""
 
 
-def _load_blob_roots(context: typer.Context) -> BlobRoots:
-    """Return the functions that list the blobs which Accord itself and its apps still need.
+def _load_reference_readers(context: typer.Context) -> ReferenceReaders:
+    """Return the readers of the blobs that Accord's own key-value pairs and those of its apps need.
 
-    ``context.obj`` names those of the apps as ``module:function``.
+    ``context.obj`` names those of the apps as ``module:name``.
     """
-    from accord.judicator.handlers.environments import environment_blobs
+    from accord.judicator.handlers.environments import REFERENCE_READERS
 
-    app_roots = {name: pkgutil.resolve_name(target) for name, target in context.obj.items()}
-    return {"an environment": environment_blobs, **app_roots}
+    return ChainMap(dict(REFERENCE_READERS), *map(pkgutil.resolve_name, context.obj))
 
 
 def _print_damage(damage: Damage, file: IO[str]) -> None:
@@ -74,7 +75,9 @@ def verify_store(
     from accord.stores.factory import open_storage
 
     with open_storage(load_server_settings(config, data)) as (store, blobs):
-        record_count, file_count, damage = find_damage(store, blobs, _load_blob_roots(context))
+        record_count, file_count, damage = find_damage(
+            store, blobs, _load_reference_readers(context)
+        )
     if json:
         print_json({"records": record_count, "files": file_count, "lacks": to_builtins(damage)})
     elif damage.is_found:
@@ -178,7 +181,11 @@ def backup(
     settings = load_server_settings(config, data)
     with open_storage(settings) as (store, blobs):
         write = partial(
-            write_backup, store, blobs, version=__version__, roots=_load_blob_roots(context)
+            write_backup,
+            store,
+            blobs,
+            version=__version__,
+            readers=_load_reference_readers(context),
         )
         if file == "-":
             contents = write(sys.stdout.buffer)

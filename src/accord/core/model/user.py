@@ -260,6 +260,10 @@ _HIDDEN_SUFFIX = "+hidden"
 """No user's name has a plus sign."""
 
 
+NO_USER = UserName("")
+"""Stands for the owner of what belongs to no user."""
+
+
 def name_hidden_account(user: UserName) -> UserName:
     """Return the name that holds the blobs which count toward a user's quota, but which they may not read."""
     return UserName(user + _HIDDEN_SUFFIX)

@@ -5,13 +5,12 @@ The jobs run in several loops, so that a slow job does not delay the others.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 
-from accord.core.model.ids import Digest
 from accord.core.scheduling.matching import Forecast
 from accord.judicator.context import JudicatorContext
 from accord.judicator.daemons.assimilator import AssimilateTasks
-from accord.judicator.daemons.file_deleter import SweepBlobs
+from accord.judicator.daemons.file_deleter import CleanUpBlobStore, CollectBlobs, RepairBlobRecords
 from accord.judicator.daemons.periodic import JobRunner, PeriodicJob
 from accord.judicator.daemons.purge import (
     ExpireBatches,
@@ -47,7 +46,7 @@ class LeaderJobs:
         assimilators: Mapping[str, Assimilator],
         *,
         jobs: Sequence[PeriodicJob],
-        blob_roots: Callable[[], Iterable[Digest]],
+        value_prefixes: Collection[str],
         forecast: Forecast,
     ) -> None:
         self._context = context
@@ -67,14 +66,18 @@ class LeaderJobs:
             RecountBatches(context),
             PurgeOldTasks(context),
             PruneDepartedExecutors(context),
-            SweepBlobs(
-                store,
-                blobs,
-                context.clock,
-                settings.blob_grace,
-                blob_roots,
-                lambda: context.storage.is_short_of_space,
-            ),
+        )
+        collector = CollectBlobs(
+            store,
+            blobs,
+            settings.blob_grace,
+            value_prefixes,
+            lambda: context.storage.is_short_of_space,
+        )
+        self.blob_jobs = self._make_runner(
+            collector,
+            RepairBlobRecords(store, blobs, collector),
+            CleanUpBlobStore(blobs, settings.blob_grace),
         )
         self.batch_jobs = self._make_runner(
             dependencies,
@@ -85,7 +88,13 @@ class LeaderJobs:
         delay the other jobs.
         """
         self.extension_runners = tuple(self._make_runner(job) for job in jobs)
-        self.runners = (self.task_jobs, self.batch_jobs, self.slow_jobs, *self.extension_runners)
+        self.runners = (
+            self.task_jobs,
+            self.batch_jobs,
+            self.slow_jobs,
+            self.blob_jobs,
+            *self.extension_runners,
+        )
 
     def _make_runner(self, *jobs: PeriodicJob, wake_when_task_due: bool = False) -> JobRunner:
         context = self._context

@@ -47,7 +47,6 @@ class TransitionDueTasks:
         self._dependencies = dependencies
         self._store = context.store
         self._task_updater = context.task_updater
-        self._storage = context.storage
         self._uptime = UptimeTracker(outage_gap)
         self._lease = context.settings.lease
         self._grace_until: float | None = None
@@ -59,7 +58,6 @@ class TransitionDueTasks:
             return 0
         expired = [task for task in due if task_expires_at(task) <= now]
         if expired:
-            self._storage.release_blobs(expired)
             self._task_updater.purge([task.id for task in expired])
         retained = {task.id: task for task in due if task_expires_at(task) > now}
         dependency_events = self._dependencies.poll_ended([*retained.values()])

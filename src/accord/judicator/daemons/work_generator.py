@@ -18,7 +18,6 @@ from accord.core.lifecycle.batch import (
     Batch,
     BatchCounters,
     BatchStep,
-    batch_blobs,
     next_step,
     status_of_batch,
 )
@@ -246,7 +245,7 @@ class AdvanceBatches:
             self._task_updater.update_batch(_replace(batch, has_dependents=False))
         return 1
 
-    def _purge(self, batch: Batch, _counters: BatchCounters, now: float) -> int:
+    def _purge(self, batch: Batch, _counters: BatchCounters, _now: float) -> int:
         tasks = self._store.batch_tasks(
             batch.id, (), None, MAX_TASKS_PER_STEP
         ) or self._uncounted_tasks(batch)
@@ -255,10 +254,7 @@ class AdvanceBatches:
             purgeable = [
                 task for task in tasks if not (task.has_dependents or awaits_delivery(task))
             ]
-            self._storage.release_blobs(purgeable)
             return self._task_updater.purge([task.id for task in purgeable])
-        files = dict.fromkeys(batch_blobs(batch), batch.created)
-        self._blobs.release(files, batch.user, self._storage.backdated_release_time(now))
         self._loop.call(PurgeBatch(batch.id))
         return 1
 

@@ -7,7 +7,7 @@ directly, so replacing an environment does not affect existing tasks.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
 
 from accord.core.model import ids
 from accord.core.model.errors import Invalid, NotFound
@@ -17,11 +17,10 @@ from accord.core.model.result import Content
 from accord.core.model.serialization import Decoder, encode
 from accord.core.model.spec import Environment, Environments
 from accord.judicator.context import JudicatorContext
-from accord.judicator.records.toolchains import toolchain_blobs
+from accord.judicator.records.toolchains import INSTALLATIONS_KEY, read_toolchain_references
 from accord.judicator.records.versioned import scan_all, update_value
-from accord.ports.blobs import BlobUser
 from accord.ports.judicator import EnvironmentCalls
-from accord.ports.store import KeyValueStore
+from accord.ports.store import KeyValue, KeyValueStore, ReferenceReaders, ValueReferences
 
 ENVIRONMENT_KEY_PREFIX = "env/"
 """The prefix of environments' keys in the store. The full key is ``env/USER/NAME``."""
@@ -133,11 +132,15 @@ def environment_bytes(store: KeyValueStore) -> Counter[UserName]:
     return usage
 
 
-def environment_blobs(store: KeyValueStore) -> Iterator[BlobUser]:
-    """Yield each environment and toolchain with its blobs, which garbage collection must keep."""
-    yield from toolchain_blobs(store)
-    for entry in scan_all(store, ENVIRONMENT_KEY_PREFIX):
-        user = entry.name.split("/")[1]
-        environment = _decode_environment(entry.value)
-        digests = [blob.digest for blob in environment.contents]
-        yield BlobUser(f"environment {environment.name} of {user}", digests)
+def _read_references(pair: KeyValue) -> ValueReferences:
+    user = UserName(pair.name.split("/")[1])
+    environment = _decode_environment(pair.value)
+    digests = [blob.digest for blob in environment.contents]
+    return ValueReferences(user, digests, f"environment {environment.name} of {user}")
+
+
+REFERENCE_READERS: ReferenceReaders = {
+    ENVIRONMENT_KEY_PREFIX: _read_references,
+    INSTALLATIONS_KEY: read_toolchain_references,
+}
+"""The kernel's key-value pairs that need blobs."""

@@ -228,7 +228,7 @@ class ReportHandler(ReportCalls):
                 return f"{child[:-1][:80]!r} is nested under a file"
         for item in result.contents():
             if item.inline is None:
-                if self._blobs.size(item.digest) != item.size:
+                if self._blobs.renew(item.digest) != item.size:
                     return f"there is no blob {item.digest} of {item.size} bytes"
             elif item is not EMPTY_CONTENT and is_damaged(item):
                 return f"{item.size} bytes do not match the digest {item.digest}"

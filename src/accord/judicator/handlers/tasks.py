@@ -313,7 +313,6 @@ class TaskHandler(TaskCalls):
                 id=task_id,
             )
         self._dependencies.notify_all_dependents(task)
-        self._storage.release_blobs([task])
         self._task_updater.purge([task_id])
 
     def _load_done_task(self, task_id: TaskId) -> Task:

@@ -21,24 +21,23 @@ from pathlib import Path
 from cachetools import LRUCache
 
 from accord.config import JudicatorSettings
-from accord.core.grading.autograder import has_autograder
 from accord.core.model import ids
 from accord.core.model.errors import DiskFull, Invalid, NotFound, StorageFull, TooLarge, Unavailable
 from accord.core.model.ids import Digest, UserName
-from accord.core.model.task import NewTask, Task, referenced_blobs
+from accord.core.model.task import NewTask
 from accord.core.model.units import format_size
 from accord.core.model.user import (
     DEFAULT_QUOTA_DIVISOR,
     MIN_CHARGED_FILE_BYTES,
+    NO_USER,
     DiskSpace,
     Storage,
     UserStorage,
     check_space,
     disk_hold_reason,
     find_payer,
-    name_hidden_account,
 )
-from accord.ports.blobs import BlobStore
+from accord.judicator.records.blob_ledger import BlobLedger
 from accord.ports.clock import Clock
 from accord.ports.judicator import StorageCalls, UploadCalls
 from accord.ports.reports import BlobCalls
@@ -47,9 +46,8 @@ from accord.system import disk
 
 MEASURE_INTERVAL_SECONDS = 1.0
 RESCAN_BACKOFF_FACTOR = 100.0
-"""The pause before the next scan of all blobs, as a multiple of a scan's duration."""
-PURGED_BLOB_TTL_SECONDS = 10.0
-"""The blobs of a purged task stay this long, because a task that references them may be in flight."""
+"""The pause before the next scan of the apps' documents, as a multiple of a scan's duration."""
+MAX_RESCAN_PAUSE_SECONDS = 45.0
 MAX_LISTED_USERS = 1_000
 RESULT_RESERVE_DIVISOR = 4
 """The reserve is the disk space that new tasks and uploads must leave free. Results may use it, except
@@ -57,26 +55,6 @@ for the reserve divided by this number.
 """
 SHORTAGE_SECONDS = 120.0
 """After a result did not fit, the disk counts as short of space for this long."""
-NO_USER = UserName("")
-"""The key for usage that belongs to no user."""
-
-
-class ScanBackoff:
-    """Spaces out scans of all blobs, so that they take a small share of the time. Not thread-safe."""
-
-    def __init__(self) -> None:
-        self._last_scan_seconds = 0.0
-
-    def record_scan(self, seconds: float) -> float:
-        """Record a scan's duration, and return the seconds to wait before the next scan.
-
-        The wait is a multiple of the shorter of the last two durations. Otherwise one scan that was
-        stalled by a database failover would delay the next by half an hour, during which users
-        would still be charged for deleted files.
-        """
-        shorter = min(seconds, self._last_scan_seconds)
-        self._last_scan_seconds = seconds
-        return RESCAN_BACKOFF_FACTOR * shorter
 
 
 class _UsageCounter:
@@ -116,7 +94,7 @@ class StorageQuota(StorageCalls):
     interval_seconds = MEASURE_INTERVAL_SECONDS
 
     def __init__(
-        self, store: Store, blobs: BlobStore, clock: Clock, settings: JudicatorSettings
+        self, store: Store, blobs: BlobLedger, clock: Clock, settings: JudicatorSettings
     ) -> None:
         self._store = store
         self._blobs = blobs
@@ -135,35 +113,31 @@ class StorageQuota(StorageCalls):
         self._task_bytes = _UsageCounter()
         self._file_bytes = _UsageCounter()
         self._disk_bytes = _UsageCounter()
+        self._other_bytes: Counter[UserName] = Counter()
         self._counted_blobs: set[tuple[UserName, Digest]] = set()
-        """The blobs counted since the last full scan."""
+        """The blobs counted since the last measurement."""
         self._measured_at = self._next_scan_at = -math.inf
         self._short_until = -math.inf
-        self._scan_backoff = ScanBackoff()
         self._hold_reasons: dict[UserName, str] = {}
         """Why tasks are not dispatched, by user. The reason under ``NO_USER`` applies to everyone."""
 
     def run(self, now: float) -> int:  # noqa: ARG002  # required by PeriodicJob
         """Measure usage. Returns 0, to wait for the next interval."""
-        if self._clock.monotonic() >= self._next_scan_at:
-            self._scan_blobs()
+        started_at = self._clock.monotonic()
+        if started_at >= self._next_scan_at:
+            self._other_bytes = (
+                self.get_other_usage()
+            )  # this can be slow, so it runs without the lock
+            pause = RESCAN_BACKOFF_FACTOR * (self._clock.monotonic() - started_at)
+            self._next_scan_at = started_at + min(pause, MAX_RESCAN_PAUSE_SECONDS)
         with self._lock:
             self._measure()
         return 0
 
-    def _scan_blobs(self) -> None:
-        """Measure all blobs. This can be slow, so it runs without the lock."""
-        started_at = self._clock.monotonic()
-        self._counted_blobs = set()
-        self._file_bytes.measure(self._measure_files)
-        now = self._clock.monotonic()
-        self._next_scan_at = now + self._scan_backoff.record_scan(now - started_at)
-
     def _measure_files(self) -> Counter[UserName]:
-        usage: Counter[UserName] = Counter()
-        for name, size in self._blobs.usage_by_user().items():
-            usage[find_payer(name)] += size
-        return usage + self.get_other_usage()
+        self._counted_blobs = set()
+        self._blobs.flush()
+        return self._other_bytes + Counter(self._store.file_bytes_by_user())
 
     def _measure(self) -> None:
         started_at = self._clock.monotonic()
@@ -172,6 +146,10 @@ class StorageQuota(StorageCalls):
         }
         self._task_bytes.measure(self._store.usage_by_user)
         self._disk_bytes.measure(self._measure_disk)
+        with contextlib.suppress(
+            DiskFull
+        ):  # the last figures stay, and the disk is reported as full
+            self._file_bytes.measure(self._measure_files)
         self._update_hold_reasons()
         self._measured_at = started_at
 
@@ -332,32 +310,6 @@ class StorageQuota(StorageCalls):
         if self._space is not None and (reason := self._usage_of(user, {}).hold_reason):
             self._hold_reasons = {**self._hold_reasons, user: reason}
 
-    def backdated_release_time(self, now: float) -> float:
-        """Return the timestamp to pass to ``Blobs.release``, so that the grace period that protects
-        unreferenced blobs from deletion ends shortly.
-
-        It must not end at once, because a garbage collection in progress may have missed a new task.
-        """
-        return now - self._settings.blob_grace + PURGED_BLOB_TTL_SECONDS
-
-    def release_blobs(self, tasks: Sequence[Task]) -> None:
-        """Let garbage collection soon delete the blobs of tasks that are about to be purged. Blobs
-        that are still referenced stay.
-        """
-        now = self._store.now()
-        timestamp = self.backdated_release_time(now)
-        for task in tasks:
-            inputs = {content.digest for content in task.spec.contents}
-            blob_times: dict[Digest, float] = {
-                digest: task.add_time if digest in inputs else now
-                for digest in referenced_blobs(task)
-            }
-            if blob_times:
-                self._blobs.release(blob_times, task.user, timestamp)
-            if has_autograder(task.spec):
-                self._blobs.release(blob_times, name_hidden_account(task.user), timestamp)
-        self._measured_at = -math.inf
-
 
 MAX_CHUNK_BYTES = 1 << 20
 MAX_UPLOAD_NAME_CHARS = 300
@@ -392,7 +344,12 @@ class UploadSpool(UploadCalls, BlobCalls):
     """
 
     def __init__(
-        self, blobs: BlobStore, clock: Clock, directory: Path, max_bytes: int, storage: StorageQuota
+        self,
+        blobs: BlobLedger,
+        clock: Clock,
+        directory: Path,
+        max_bytes: int,
+        storage: StorageQuota,
     ) -> None:
         self._storage = storage
         storage.get_upload_usage = self.usage_by_user
@@ -485,10 +442,12 @@ class UploadSpool(UploadCalls, BlobCalls):
             return self._committed[name]
 
     def blob_size_for(self, digest: Digest, user: str) -> int | None:
-        return self._blobs.size_for(digest, UserName(user)) if user else None
+        size = self._blobs.size_for(digest, UserName(user)) if user else None
+        return self._blobs.begin_grace_period(digest, UserName(user), size)
 
     def allow_blob(self, digest: Digest, user: str) -> int | None:
-        return self._blobs.allow(digest, UserName(user))
+        size = self._blobs.allow(digest, UserName(user))
+        return self._blobs.begin_grace_period(digest, UserName(user), size)
 
     def read_blob(self, digest: Digest, offset: int, size: int) -> bytes:
         if offset < 0 or size < 0:

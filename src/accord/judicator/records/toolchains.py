@@ -12,7 +12,7 @@ from __future__ import annotations
 import functools
 import math
 import threading
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Collection
 
 import msgspec
 
@@ -22,15 +22,15 @@ from accord.core.model.result import ToolchainInfo
 from accord.core.model.serialization import Decoder, encode
 from accord.core.model.spec import Spec
 from accord.core.model.task import NewTask
+from accord.core.model.user import NO_USER
 from accord.core.scheduling.executor import Executor
 from accord.core.scheduling.toolchains import Pins, ToolchainChooser
 from accord.judicator.records.executors import ExecutorCache
 from accord.judicator.records.versioned import cas_attempts, update_value
-from accord.ports.blobs import BlobUser
 from accord.ports.clock import Clock
-from accord.ports.store import KeyValueStore
+from accord.ports.store import KeyValue, KeyValueStore, ValueReferences
 
-_INSTALLATIONS_KEY = "toolchains"
+INSTALLATIONS_KEY = "toolchains"
 _PINS_KEY_PREFIX = "toolchain-pins/"
 """A problem's pins are stored under this prefix, followed by its name."""
 _MAX_INSTALLATIONS_BYTES = 512 << 10
@@ -59,7 +59,7 @@ class ToolchainRegistry:
     def read(self) -> Installations:
         """Return the current installations from the store."""
         with self._lock:  # a slow read must not replace the result of a later one
-            self._cached = _parse(self._store.get_value(_INSTALLATIONS_KEY))
+            self._cached = _parse(self._store.get_value(INSTALLATIONS_KEY))
             self._cached_at = self._clock.monotonic()
             return self._cached
 
@@ -72,7 +72,7 @@ class ToolchainRegistry:
                 raise Invalid("There are too many toolchains. Run: accord language delete NAME")
             return document, None
 
-        update_value(self._store, _INSTALLATIONS_KEY, apply, subject="list of toolchains")
+        update_value(self._store, INSTALLATIONS_KEY, apply, subject="list of toolchains")
         self.read()
 
     def create_chooser(self) -> ToolchainChooser:
@@ -136,7 +136,9 @@ def _parse(stored: bytes | None) -> Installations:
     return _decode_installations(stored) if stored else Installations()
 
 
-def toolchain_blobs(store: KeyValueStore) -> Iterator[BlobUser]:
-    """Yield each installed toolchain with its blobs, which garbage collection must keep."""
-    for toolchain in _parse(store.get_value(_INSTALLATIONS_KEY)).toolchains:
-        yield BlobUser(f"toolchain {toolchain.name}", [layer.digest for layer in toolchain.layers])
+def read_toolchain_references(pair: KeyValue) -> ValueReferences:
+    """Return the blobs of all installed toolchains."""
+    digests = [
+        layer.digest for toolchain in _parse(pair.value).toolchains for layer in toolchain.layers
+    ]
+    return ValueReferences(NO_USER, digests, "an installed toolchain")

@@ -30,6 +30,7 @@ from accord.core.model.task import Task
 from accord.core.model.units import format_size
 from accord.ports.store import BatchStore, Writes
 from accord.stores.common import idle_since, subtract_counts
+from accord.stores.mongodb.blob_index import Releases
 from accord.stores.mongodb.counters import (
     BATCH_COUNTER_PREFIX,
     USER_COUNTER_PREFIX,
@@ -152,7 +153,11 @@ class MongoBatchStore(BatchStore):
 
 
 def write_batches(
-    database: Database, writes: Writes, changes: CounterChanges, session: ClientSession
+    database: Database,
+    writes: Writes,
+    changes: CounterChanges,
+    releases: Releases,
+    session: ClientSession,
 ) -> None:
     """Insert and update the batches of a commit. Raises Conflict or TooLarge."""
     collection = database["batches"]
@@ -167,17 +172,21 @@ def write_batches(
         collection.update_one(
             {"_id": batch.id}, _batch_update(batch, stored, changes), session=session
         )
+        releases.add(stored, batch.created, batch_blobs(batch))
     changes.batches.update((b.id, b) for b in (*writes.added_batches, *writes.updated_batches))
 
 
-def delete_batch(database: Database, batch_id: BatchId, session: ClientSession) -> bool:
+def delete_batch(
+    database: Database, batch_id: BatchId, releases: Releases, session: ClientSession
+) -> bool:
     """Delete a batch with its counters, unless it still has tasks. Return whether it is gone."""
     if database["tasks"].find_one({"in_batch": True, "batch": batch_id}, ["_id"], session=session):
         return False
     deleted = database["batches"].find_one_and_delete(
-        {"_id": batch_id}, ["user", "size"], session=session
+        {"_id": batch_id}, ["user", "size", "blobs", "created"], session=session
     )
     if deleted:
+        releases.add(deleted, deleted["created"], ())
         counters = database["counters"]
         counters.delete_one({"_id": BATCH_COUNTER_PREFIX + batch_id}, session=session)
         change = {"$inc": {"stored_bytes": -deleted.get("size", 0)}}

@@ -2,12 +2,12 @@
 
 A put spools its data to local disk first. The file document is inserted last, in a transaction. A
 multi-chunk upload first registers in ``blobs.uploads``. The registration is removed by that transaction, or
-by a sweep once it is old, so a sweep never deletes the chunks of an upload that then succeeds.
+by ``clean_up`` once it is old, so the chunks of an upload that succeeds are never deleted.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from datetime import UTC, datetime
 from itertools import islice
 from typing import IO
@@ -18,11 +18,10 @@ from pymongo.client_session import ClientSession
 from accord.core.model import ids
 from accord.core.model.errors import Conflict
 from accord.core.model.ids import Digest, UserName
-from accord.core.model.user import MIN_CHARGED_FILE_BYTES
 from accord.ports.blobs import RENEW_INTERVAL_SECONDS
 from accord.ports.clock import Clock
 from accord.stores.checked_blobs import BLOCK_BYTES, BlobInfo, CheckedBlobStore, spool_blob
-from accord.stores.common import chunk_by_size, select_unmarked
+from accord.stores.common import chunk_by_size
 from accord.stores.mongodb.client import Client
 from accord.stores.mongodb.database import (
     DATABASE_NAME,
@@ -34,7 +33,7 @@ from accord.stores.mongodb.database import (
 from accord.stores.mongodb.server_time import create_cluster_clock
 
 CHUNKS_PER_WRITE = 4
-SWEEP_BYTES_PER_TRANSACTION = 64 << 20
+REMOVED_BYTES_PER_TRANSACTION = 64 << 20
 PAGE_SIZE = 1000
 
 
@@ -100,38 +99,23 @@ class GridFsBlobStore(CheckedBlobStore):
             return self.allow(digest, user)
         return int(file["length"])
 
+    def renew(self, digest: Digest) -> int | None:
+        query = {"_id": ids.parse_digest(digest)}
+        file = self._database.read(lambda: self._files.find_one(query, ["length", "touched_at"]))
+        if file is None:
+            return None
+        is_recent = file["touched_at"] >= self._time.now() - RENEW_INTERVAL_SECONDS
+        return int(file["length"]) if is_recent or self._try_renew(digest, None) else None
+
     def users(self, digest: Digest) -> list[UserName]:
         query = {"_id": ids.parse_digest(digest)}
         file = self._database.read(lambda: self._files.find_one(query, {"users": 1}))
         return sorted((file or {}).get("users", ()))
 
-    def usage_by_user(self) -> dict[UserName, int]:
-        sum_by_user = {
-            "$group": {
-                "_id": "$users",
-                "bytes": {"$sum": {"$max": ["$length", MIN_CHARGED_FILE_BYTES]}},
-            }
-        }
-        totals = self._database.read(
-            lambda: list(self._files.aggregate([{"$unwind": "$users"}, sum_by_user]))
-        )
-        return {UserName(document["_id"]): int(document["bytes"]) for document in totals}
-
-    def release(self, digests: Mapping[Digest, float], user: UserName, written_at: float) -> None:
-        changes = [
-            UpdateOne(
-                {"_id": d, "users": [user], "touched_at": {"$lte": since}},
-                {"$set": {"touched_at": written_at}},
-            )
-            for d, since in digests.items()
-        ]
-        if changes:
-            self._database.write(lambda: self._files.bulk_write(changes, ordered=False))
-
     def _try_store(
         self, digest: Digest, info: BlobInfo, spool: IO[bytes], user: UserName | None
     ) -> bool:
-        """Store the blob. Return False if a sweep or another put interfered."""
+        """Store the blob. Return False if ``clean_up`` or another put interfered."""
         now = self._time.now()
         file = {
             "_id": digest,
@@ -157,7 +141,7 @@ class GridFsBlobStore(CheckedBlobStore):
             self._database.write(lambda writes=writes: self._chunks.bulk_write(writes))  # type: ignore[misc]  # binds the loop variable
 
     def _try_publish(self, file: Document, chunks: Sequence[Document]) -> bool:
-        """Insert the file document and ``chunks`` atomically. Return False if a sweep or another put
+        """Insert the file document and ``chunks`` atomically. Return False if ``clean_up`` or another put
         interfered.
         """
 
@@ -203,23 +187,28 @@ class GridFsBlobStore(CheckedBlobStore):
     def digests(self) -> Iterator[Digest]:
         return (Digest(file["_id"]) for file in self._scan(self._files, {}))
 
-    def sweep(self, marked: Iterable[Digest], now: float, grace: float) -> int:
-        """Delete the blobs that are not in ``marked`` (the blobs in use), and abandoned uploads,
-        once they are older than ``grace`` seconds.
-        """
-        expired = {"touched_at": {"$lt": now - grace}}
+    def scan(self, after: str, limit: int) -> list[Digest]:
+        def read() -> list[Digest]:
+            files = self._files.find({"_id": {"$gt": after}}, ["_id"]).sort("_id").limit(limit)
+            return [file["_id"] for file in files]
+
+        return self._database.read(read)
+
+    def remove(self, digests: Collection[Digest], written_before: float) -> set[Digest]:
+        if not digests:
+            return set()
+        expired = {"touched_at": {"$lt": written_before}}
+        query = {"_id": {"$in": list(digests)}, **expired}
+        files = self._database.read(lambda: list(self._files.find(query, ["length"])))
+        groups = chunk_by_size(
+            files, lambda file: int(file["length"]) + BLOCK_BYTES, REMOVED_BYTES_PER_TRANSACTION
+        )
+        return {digest for group in groups for digest in self._remove_expired(group, expired)}
+
+    def clean_up(self, started_before: float) -> None:
+        expired = {"touched_at": {"$lt": started_before}}
         for upload in self._scan(self._uploads, expired):
             self._remove_abandoned_upload({"_id": upload["_id"], **expired})
-        candidates = {file["_id"]: file for file in self._scan(self._files, expired)}
-        unmarked = (candidates[digest] for digest in sorted(select_unmarked(candidates, marked)))
-        groups = chunk_by_size(
-            unmarked, lambda file: int(file["length"]) + BLOCK_BYTES, SWEEP_BYTES_PER_TRANSACTION
-        )
-        return sum(self._remove_expired(files, expired) for files in groups)
-
-    def remove(self, digest: Digest, written_before: float) -> bool:
-        expired = {"touched_at": {"$lt": written_before}}
-        return bool(self._remove_expired([{"_id": digest}], expired))
 
     def _scan(self, collection: DocumentCollection, condition: Document) -> Iterator[Document]:
         after = ""
@@ -246,15 +235,15 @@ class GridFsBlobStore(CheckedBlobStore):
 
         self._database.transact(work)
 
-    def _remove_expired(self, files: Sequence[Document], expired: Document) -> int:
-        """Delete those of these blobs that are still expired, and return their number."""
+    def _remove_expired(self, files: Sequence[Document], expired: Document) -> list[Digest]:
+        """Delete those of these blobs that are still expired, and return them."""
         query = {"_id": {"$in": [file["_id"] for file in files]}, **expired}
 
-        def work(session: ClientSession) -> int:
+        def work(session: ClientSession) -> list[Digest]:
             digests = [d["_id"] for d in self._files.find(query, {"_id": 1}, session=session)]
             self._files.delete_many({"_id": {"$in": digests}}, session=session)
             self._chunks.delete_many({"files_id": {"$in": digests}}, session=session)
-            return len(digests)
+            return digests
 
         return self._database.transact(work)
 

@@ -6,13 +6,12 @@ Each query scans one index; ``tests/integration/stores/test_mongodb_plans.py`` c
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Collection, Sequence
 
 import msgspec
-from pymongo.errors import OperationFailure
 
 from accord.core.lifecycle.status import Status
-from accord.core.model.ids import BatchId, Digest, ExecutorName, TaskId, UserName
+from accord.core.model.ids import BatchId, ExecutorName, TaskId, UserName
 from accord.core.model.task import Task
 from accord.core.scheduling.matching import Queue
 from accord.ports.store import QueueStore
@@ -23,9 +22,6 @@ from accord.stores.mongodb.database import (
     Document,
 )
 from accord.stores.mongodb.tasks import decode_task, scoped_key
-
-_DISTINCT_TOO_LARGE_CODE = 17217
-"""MongoDB's error code for when the result of ``distinct`` does not fit into one response."""
 
 
 class IndexQuery(msgspec.Struct, frozen=True, kw_only=True):
@@ -166,26 +162,3 @@ def count_ready(database: Database, key: str, before: TaskId | None, max_count: 
         where["_id"] = {"$lt": before}
     limit: Document = {} if max_count is None else {"limit": max_count}
     return int(database["tasks"].count_documents(where, hint="ready", **limit))
-
-
-def referenced_digests(database: Database, collection: str, prefix: str = "") -> Iterator[Digest]:
-    """Yield the digests of the blobs that the collection's documents use, if they start with ``prefix``.
-
-    Documents may change during the scan. A blob that is in use for the whole scan is never missed.
-    """
-    query = {"blobs": {"$elemMatch": {"$gte": prefix, "$lt": prefix + "~"}}}
-
-    def read_distinct() -> list[str] | None:
-        try:
-            return list(database[collection].distinct("blobs", query))
-        except OperationFailure as error:
-            if error.code == _DISTINCT_TOO_LARGE_CODE:
-                return None
-            raise
-
-    values = database.read(read_distinct)
-    if values is None:  # too many for one response: split by the next hex digit
-        for digit in "0123456789abcdef":
-            yield from referenced_digests(database, collection, prefix + digit)
-    else:
-        yield from (Digest(digest) for digest in values)

@@ -96,8 +96,8 @@ class MongoRecordStore(RecordStore[ClientSession]):
             )
         bulk_write(self._database[table.name], changes, tx)
 
-    def _delete_rows(self, tx: ClientSession, table: Table, first_key: str) -> None:
-        where = {_field_names(table)[0]: first_key}
+    def _delete_rows(self, tx: ClientSession, table: Table, first_keys: Collection[str]) -> None:
+        where = {_field_names(table)[0]: {"$in": list(first_keys)}}
         self._database[table.name].delete_many(where, session=tx)
 
 

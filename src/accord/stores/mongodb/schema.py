@@ -28,7 +28,7 @@ from accord.stores.records import read_token_user
 
 OLDEST_SCHEMA_VERSION = 2
 """The schema of the previous minor version. The documents of older versions cannot be read."""
-MIN_COMPATIBLE_VERSION = 6
+MIN_COMPATIBLE_VERSION = 7
 """The oldest schema version whose code can work with what this version writes."""
 
 MIGRATION_TIMEOUT_SECONDS = 3600.0
@@ -53,13 +53,16 @@ def _index(name: str, *fields: str, flag: str = "", **options: Any) -> IndexMode
     return IndexModel(keys, name=name, **options)
 
 
+BLOB_USERS_INDEX = _index(
+    "blob_users", "blobs", "user", partialFilterExpression={"blobs": {"$exists": True}}
+)
 TASK_INDEXES = (
     _index("key", "key", unique=True, sparse=True),
     _index("ready", "ready", "-priority", "_id", flag="is_ready"),
     _index("due", "due", "_id", flag="has_deadline"),
     _index("assimilate", "_id", flag="assimilate"),
     _index("held_by", "held_by", sparse=True),
-    _index("blobs", "blobs", sparse=True),
+    BLOB_USERS_INDEX,
     # Indexes for task lists. They include the fields that filters test.
     _index("status", "status", "_id", "add_time", "name"),
     _index("user_status", "user", "status", "_id", "add_time", "name"),
@@ -86,7 +89,7 @@ BATCH_INDEXES = (
     _index("live", "live", "_id"),
     _index("idle_since", "idle_since", sparse=True),
     _index("expires_at", "expires_at", sparse=True),
-    _index("blobs", "blobs", sparse=True),
+    BLOB_USERS_INDEX,
 )
 COUNTER_INDEXES = (_index("due", "_id", flag="is_due"),)
 PROGRESS_INDEXES = (_index("compiling", "_id", flag="compiling"),)
@@ -108,6 +111,10 @@ COLLECTIONS: Mapping[str, tuple[IndexModel, ...]] = {
     "users": (),
     "tokens": TOKEN_INDEXES,
     "key_values": (),
+    "value_blobs": (BLOB_USERS_INDEX,),
+    "blob_releases": (),
+    "blob_records": (_index("due", "check_at", "_id"),),
+    "file_bytes": (),
     "time": (),
 }
 
@@ -174,6 +181,13 @@ def _index_batches_by_expiry(database: Database) -> None:
     database["batches"].create_indexes(list(BATCH_INDEXES))
 
 
+def _index_blob_references(database: Database) -> None:
+    _create_collections(database)
+    for collection in (database["tasks"], database["batches"]):
+        with suppress(OperationFailure):  # a new database does not have it
+            collection.drop_index("blobs")
+
+
 Migrations = Mapping[int, Callable[[Database], None]]
 
 
@@ -184,6 +198,7 @@ MIGRATIONS: Migrations = {
     4: _prepare_for_one_leader,
     5: _index_tokens_by_user,
     6: _index_batches_by_expiry,
+    7: _index_blob_references,
 }
 """For each schema version, the function that migrates to it from the previous one.
 

@@ -11,13 +11,14 @@ from collections.abc import Callable, Collection, Iterator, Sequence
 from pymongo.client_session import ClientSession
 
 from accord.core.model.errors import AccordError
-from accord.core.model.ids import BatchId, Digest, TaskId, UserName
+from accord.core.model.ids import BatchId, TaskId, UserName
 from accord.core.model.task import Task
 from accord.core.model.user import DiskSpace
 from accord.ports.clock import Clock
 from accord.ports.store import Fence, Record, Store, Writes
 from accord.stores.mongodb import backup, queues
 from accord.stores.mongodb.batches import MongoBatchStore, delete_batch, write_batches
+from accord.stores.mongodb.blob_index import MongoBlobIndex, Releases
 from accord.stores.mongodb.client import Client
 from accord.stores.mongodb.counters import CounterChanges, read_stored_bytes
 from accord.stores.mongodb.database import DATABASE_NAME, Database
@@ -42,7 +43,7 @@ _log = logs.get_logger("store")
 
 
 class MongoStore(
-    MongoSearchStore, MongoQueueStore, MongoBatchStore, MongoOutputStore, MongoRecordStore, Store
+    MongoSearchStore, MongoQueueStore, MongoBatchStore, MongoOutputStore, MongoBlobIndex, Store
 ):
     """Implements the fenced commit and inherits the rest of ``Store``. The caller closes ``client``.
 
@@ -90,10 +91,14 @@ class MongoStore(
             advance_fence(database, token, session)
             changes = CounterChanges()
             changes.deltas.add_corrections(writes.corrections)
-            write_batches(database, writes, changes, session)
-            tasks.write(changes, session)
+            releases = Releases()
+            write_batches(database, writes, changes, releases, session)
+            tasks.write(changes, releases, session)
             due_batches = changes.write(database, self.now(), session)
-            deleted = [b for b in writes.purged_batches if delete_batch(database, b, session)]
+            deleted = [
+                b for b in writes.purged_batches if delete_batch(database, b, releases, session)
+            ]
+            releases.write(database, session)
             self._write_executors(session, writes)
             return [batch_id for batch_id in due_batches if batch_id not in deleted]
 
@@ -125,10 +130,6 @@ class MongoStore(
         reusable = int(stats.get("totalFreeStorageSize", 0))
         free = size - int(stats["fsUsedSize"])
         return DiskSpace(free=free + min(free, reusable), size=size)
-
-    def referenced_blob_digests(self) -> Iterator[Digest]:
-        for collection in ("tasks", "batches"):
-            yield from queues.referenced_digests(self._database, collection)
 
     def dump(self) -> Iterator[Record]:
         return backup.dump(self._database)

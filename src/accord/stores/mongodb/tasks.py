@@ -24,6 +24,7 @@ from accord.core.model.serialization import (
 from accord.core.model.task import NEVER, Task, referenced_blobs
 from accord.core.model.units import format_size
 from accord.ports.store import Writes
+from accord.stores.mongodb.blob_index import Releases
 from accord.stores.mongodb.counters import CounterChanges
 from accord.stores.mongodb.database import (
     UNLIMITED_BATCH_SIZE,
@@ -49,7 +50,7 @@ which an update must preserve.
 Increment the suffix when the query fields change.
 """
 
-_STATE_FIELDS = ("version", "shape", "user", "status", "batch", "size")
+_STATE_FIELDS = ("version", "shape", "user", "status", "batch", "size", "blobs", "add_time")
 """The projection of ``_read_states``: a task's metadata without its encoded body."""
 
 
@@ -129,15 +130,16 @@ class TaskWrites:
         self.deleted: list[TaskId] = []
         """The purged tasks that existed. ``write`` sets this."""
 
-    def write(self, changes: CounterChanges, session: ClientSession) -> None:
-        """Write the tasks, and count them in ``changes``. Raises Conflict."""
+    def write(self, changes: CounterChanges, releases: Releases, session: ClientSession) -> None:
+        """Write the tasks, and note their effects in ``changes`` and ``releases``. Raises Conflict."""
         stored = self._read_states([*self._updated, *self._purged], session)
         for task_id, fields in self._updated.items():
             if task_id not in stored or fields["version"] != stored[task_id]["version"] + 1:
                 raise Conflict
         updated = self._carry_unknown_fields(stored, session)
-        for state in stored.values():
+        for task_id, state in stored.items():
             changes.subtract_task(state)
+            releases.add(state, state["add_time"], updated.get(task_id, {}).get("blobs"))
         for fields in self._added:
             changes.add_task(fields, None)
         for task_id, fields in updated.items():

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import sqlite3
 from collections.abc import Iterator, Sequence
 
@@ -48,7 +47,7 @@ EXPIRED_BATCHES_SQL = (
 )
 BATCH_BY_KEY_SQL = "SELECT document FROM batches WHERE user = ? AND key = ? AND key IS NOT NULL"
 COUNTERS_SQL = "SELECT document FROM counters WHERE batch = ?"
-BATCH_BLOBS_SQL = "SELECT blobs FROM batches INDEXED BY batches_blobs WHERE blobs IS NOT NULL"
+
 RECOUNT_SQL = (
     "SELECT status, count(*) FROM tasks INDEXED BY tasks_batch_status "
     "WHERE batch = ? AND batch IS NOT NULL GROUP BY status"
@@ -250,8 +249,3 @@ def delete_batch(db: sqlite3.Connection, batch: BatchId) -> None:
     if not db.execute(HAS_TASKS_SQL, (batch,)).fetchone()[0]:
         db.execute("DELETE FROM counters WHERE batch = ?", (batch,))
         db.execute("DELETE FROM batches WHERE id = ?", (batch,))
-
-
-def referenced_digests(db: sqlite3.Connection) -> Iterator[str]:
-    for (blobs,) in db.execute(BATCH_BLOBS_SQL):
-        yield from json.loads(blobs)

@@ -13,20 +13,19 @@ import errno
 import fcntl
 import os
 import tempfile
-from collections import Counter
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from functools import partial
+from itertools import islice
 from pathlib import Path
 
 from accord.core.model import ids
 from accord.core.model.errors import DiskFull, Unavailable
 from accord.core.model.ids import Digest, UserName
-from accord.core.model.user import MIN_CHARGED_FILE_BYTES, find_payer
+from accord.core.model.user import find_payer
 from accord.ports.blobs import RENEW_INTERVAL_SECONDS
 from accord.ports.clock import Clock
 from accord.stores.checked_blobs import BLOCK_BYTES, BlobInfo, CheckedBlobStore, hash_blob
-from accord.stores.common import select_unmarked
 from accord.system import disk
 from accord.system.disk import sync_directory
 
@@ -105,31 +104,20 @@ class FileBlobStore(CheckedBlobStore):
             _grant_path(path, user).exists() and self._is_intact(digest, self._load_info(digest))
         ):
             return None
+        size = self.renew(digest)
+        # The blob may have been removed and stored again since the first look.
+        return size if _grant_path(path, user).exists() else None
+
+    def renew(self, digest: Digest) -> int | None:
+        path = self._path(digest)
         if _is_older(path, _nanoseconds(self._clock.now() - RENEW_INTERVAL_SECONDS)):
-            return self.allow(digest, user)
+            with _translate_os_errors(), self._lock():
+                if path.exists():
+                    self._renew(path)
         return self.size(digest)
 
     def users(self, digest: Digest) -> list[UserName]:
         return sorted(UserName(p.name[len(digest) + 1 :]) for p in _grant_paths(self._path(digest)))
-
-    def usage_by_user(self) -> dict[UserName, int]:
-        bytes_by_user: Counter[UserName] = Counter()
-        for directory in self._leaf_directories():
-            for path in directory.iterdir():
-                digest, _, user = path.name.partition(".")
-                if user:
-                    bytes_by_user[UserName(user)] += max(
-                        self.size(Digest(digest)) or 0, MIN_CHARGED_FILE_BYTES
-                    )
-        return dict(bytes_by_user)
-
-    def release(self, digests: Mapping[Digest, float], user: UserName, written_at: float) -> None:
-        for digest, since in digests.items():
-            path = self._path(digest)
-            with _translate_os_errors(), self._lock():
-                is_sole_user = _grant_paths(path) == [_grant_path(path, user)]
-                if is_sole_user and _is_older(path, _nanoseconds(since) + 1):
-                    os.utime(path, ns=(_nanoseconds(written_at), _nanoseconds(written_at)))
 
     def _renew(self, path: Path) -> None:
         descriptor = os.open(path, os.O_RDONLY)
@@ -194,30 +182,29 @@ class FileBlobStore(CheckedBlobStore):
             return None
 
     def digests(self) -> Iterator[Digest]:
-        return (Digest(path.name) for path in self._blob_paths())
+        return self._list_digests("")
 
-    def sweep(self, marked: Iterable[Digest], now: float, grace: float) -> int:
-        """Delete the blobs that are not in ``marked`` (the blobs in use), and abandoned temporary
-        files, once they are older than ``grace`` seconds.
-        """
-        cutoff_ns = _nanoseconds(now - grace)
+    def scan(self, after: str, limit: int) -> list[Digest]:
+        return list(islice(self._list_digests(after), limit))
+
+    def _list_digests(self, after: str) -> Iterator[Digest]:
+        for top_level in sorted(path.name for path in self._root.iterdir()):
+            if len(top_level) != 2 or top_level < after[:2]:  # skips tmp and the lock file too
+                continue
+            for leaf in sorted((self._root / top_level).iterdir()):
+                if top_level + leaf.name >= after[:4]:
+                    names = (path.name for path in leaf.iterdir())
+                    yield from sorted(Digest(n) for n in names if "." not in n and n > after)
+
+    def remove(self, digests: Collection[Digest], written_before: float) -> set[Digest]:
+        with _translate_os_errors():
+            return {
+                d for d in digests if self._remove_if_older(self._path(d), written_before * 1e9)
+            }
+
+    def clean_up(self, started_before: float) -> None:
         for path in list(self._temp_dir.iterdir()):
-            _remove_abandoned_temp_file(path, cutoff_ns)
-        expired = {path.name: path for path in self._blob_paths() if _is_older(path, cutoff_ns)}
-        unmarked = select_unmarked(expired, marked)
-        return sum(self._remove_if_older(expired[name], cutoff_ns) for name in unmarked)
-
-    def remove(self, digest: Digest, written_before: float) -> bool:
-        return self._remove_if_older(self._path(digest), written_before * 1e9)
-
-    def _blob_paths(self) -> Iterator[Path]:
-        for directory in self._leaf_directories():
-            yield from sorted(path for path in directory.iterdir() if "." not in path.name)
-
-    def _leaf_directories(self) -> Iterator[Path]:
-        for top_level in sorted(self._root.iterdir()):
-            if len(top_level.name) == 2:  # skip tmp and the lock file
-                yield from sorted(top_level.iterdir())
+            _remove_abandoned_temp_file(path, _nanoseconds(started_before))
 
     def _remove_if_older(self, path: Path, cutoff_ns: float) -> bool:
         with self._lock():
@@ -249,7 +236,10 @@ def _grant_path(path: Path, user: UserName) -> Path:
 
 
 def _grant_paths(path: Path) -> list[Path]:
-    return list(path.parent.glob(f"{path.name}.*"))
+    try:  # not with glob, which compiles a pattern for each blob
+        return [other for other in path.parent.iterdir() if other.name.startswith(f"{path.name}.")]
+    except FileNotFoundError:
+        return []
 
 
 def _write_all(descriptor: int, data: bytes) -> None:

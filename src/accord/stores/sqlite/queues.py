@@ -6,10 +6,9 @@ Each query scans one index; ``tests/integration/stores/test_sqlite_plans.py`` ch
 
 from __future__ import annotations
 
-import json
 import sqlite3
 import threading
-from collections.abc import Collection, Iterator
+from collections.abc import Collection
 
 from accord.core.model.ids import ExecutorName, TaskId
 from accord.core.model.task import Task
@@ -64,10 +63,6 @@ HELD_TASKS_SQL = (
     f"SELECT {TASK_DOCUMENT} FROM assignments CROSS JOIN tasks AS t INDEXED BY tasks_id "
     "ON t.id = assignments.task WHERE assignments.executor = ? ORDER BY assignments.task LIMIT ?"
 )
-TASK_BLOBS_SQL = (
-    "SELECT seq, blobs FROM tasks INDEXED BY tasks_blobs WHERE blobs IS NOT NULL AND seq > ? "
-    "ORDER BY seq LIMIT 1000"
-)
 
 
 class SqliteQueueStore(QueueStore):
@@ -102,12 +97,6 @@ class SqliteQueueStore(QueueStore):
 
     def tasks_held_by(self, holder: ExecutorName, limit: int = 0) -> list[Task]:
         return read_tasks(self._readers.fetch_all(HELD_TASKS_SQL, holder, limit or -1))
-
-
-def referenced_digests(db: sqlite3.Connection, after: int) -> Iterator[tuple[int, list[str]]]:
-    """Yield (row sequence number, blob digests) for a page of tasks after row ``after``."""
-    for seq, blobs in db.execute(TASK_BLOBS_SQL, (after,)):
-        yield seq, json.loads(blobs)
 
 
 QUEUE_ID_TTL_SECONDS = 600.0

@@ -87,5 +87,8 @@ class SqliteRecordStore(RecordStore[sqlite3.Connection]):
             rows,
         )
 
-    def _delete_rows(self, tx: sqlite3.Connection, table: Table, first_key: str) -> None:
-        tx.execute(f"DELETE FROM {table.name} WHERE {table.key[0]} = ?", [first_key])
+    def _delete_rows(
+        self, tx: sqlite3.Connection, table: Table, first_keys: Collection[str]
+    ) -> None:
+        query = f"DELETE FROM {table.name} WHERE {table.key[0]} = ?"
+        tx.executemany(query, [(key,) for key in first_keys])

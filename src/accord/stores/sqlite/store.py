@@ -18,7 +18,7 @@ from msgspec.structs import astuple, replace
 from accord.core.lifecycle.batch import Batch, BatchCounters, BatchQuery
 from accord.core.lifecycle.status import OPEN_STATUSES, Status
 from accord.core.model.errors import Corrupt, Fenced
-from accord.core.model.ids import BatchId, Digest, TaskId, UserName
+from accord.core.model.ids import BatchId, TaskId, UserName
 from accord.core.model.serialization import Decoder
 from accord.core.model.task import Task
 from accord.core.model.user import DiskSpace
@@ -28,6 +28,7 @@ from accord.stores.common import CounterDeltas, StoreClock
 from accord.stores.directory import Ballast
 from accord.stores.records import dump_records
 from accord.stores.sqlite import batches, queues, rows
+from accord.stores.sqlite.blob_index import SqliteBlobIndex
 from accord.stores.sqlite.database import (
     TASK_DOCUMENT,
     ReaderPool,
@@ -60,7 +61,7 @@ ALL_BATCHES_SQL = "SELECT document FROM batches ORDER BY seq"
 STORED_BYTES_SQL = "SELECT user, bytes FROM stored_bytes WHERE bytes"
 
 
-class SqliteStore(SqliteSearchStore, SqliteQueueStore, SqliteOutputStore, SqliteRecordStore, Store):
+class SqliteStore(SqliteSearchStore, SqliteQueueStore, SqliteOutputStore, SqliteBlobIndex, Store):
     """Implements the fenced commit, and inherits the rest of ``Store``.
 
     The constructor raises Corrupt if the file is not a database or has an unsupported format, and
@@ -216,21 +217,6 @@ class SqliteStore(SqliteSearchStore, SqliteQueueStore, SqliteOutputStore, Sqlite
             return batches.find_drift(db, batch)
 
     # -- whole store ---------------------------------------------------------------------
-
-    def referenced_blob_digests(self) -> Iterator[Digest]:
-        """Yield every referenced digest. Reads page by page, so that the WAL can be checkpointed."""
-        after = 0
-        while True:
-            with self._readers.snapshot() as db:
-                page = list(queues.referenced_digests(db, after))
-            if not page:
-                break
-            for seq, digests in page:
-                after = seq
-                yield from (Digest(d) for d in digests)
-        with self._readers.snapshot() as db:
-            batch_digests = list(batches.referenced_digests(db))
-        yield from (Digest(d) for d in batch_digests)
 
     def dump(self) -> Iterator[Record]:
         """Yield all records from one snapshot. The WAL grows with concurrent writes until this ends."""

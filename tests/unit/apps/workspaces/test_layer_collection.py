@@ -8,6 +8,7 @@ from accord.apps.workspaces.protocol import Update, Updates
 from accord.core.model.errors import StorageFull
 from accord.core.model.ids import UserName
 from accord.core.model.result import Content
+from accord.judicator.daemons.file_deleter import DELETION_DELAY_SECONDS
 from tests.support.judicator_harness import JudicatorHarness
 
 ANN = UserName("ann")
@@ -28,7 +29,10 @@ def create_workspace(world):
 
 
 def count_lasting_blobs(world):
-    world.pass_time(30)
+    for _ in range(2):
+        world.pass_time(3)
+        world.clock.advance(DELETION_DELAY_SECONDS)
+    world.pass_time(3)
     return len(list(world.blobs.digests()))
 
 
@@ -62,14 +66,13 @@ def test_a_snapshot_keeps_its_layers_until_it_is_deleted(tmp_path):
     assert count_lasting_blobs(world) == 0
 
 
-def test_old_layers_outlast_their_merge_so_that_a_running_backup_finds_them(tmp_path):
-    create_workspace(world := JudicatorHarness(tmp_path, blob_grace=100.0))
-    world.clock.advance(200)
+def test_old_layers_are_deleted_after_their_merge(tmp_path):
+    create_workspace(world := JudicatorHarness(tmp_path))
     world.machine("e", "s")
     layers = (put_layer(world, b"merged"),)
     update = Update(workspace="w", generation=0, sequence=1, layers=layers)
     world.judicator.channel.call(WorkspaceCalls.update_workspaces, "e", Updates((update,)))
-    assert count_lasting_blobs(world) == 2
+    assert count_lasting_blobs(world) == 1
 
 
 def test_a_checkpoint_counts_toward_the_quota(tmp_path):

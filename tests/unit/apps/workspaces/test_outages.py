@@ -10,6 +10,7 @@ import pytest
 from accord.apps.workspaces.executor.judicators import Judicators
 from accord.config import JudicatorSettings
 from accord.core.model.errors import SandboxError, Unavailable
+from accord.judicator.records.blob_ledger import BlobLedger
 from accord.judicator.records.storage_quota import StorageQuota, UploadSpool
 from accord.system.clock import call_in_thread
 from tests.support.clock import FakeClock, FakeIds
@@ -33,8 +34,9 @@ class WaitingUpload:
 
     def __init__(self, directory):
         self.clock, self.cancel = FakeClock(), threading.Event()
-        self.blobs = blobs = FlakyBlobs(self.clock)
-        quota = StorageQuota(MemoryStore(self.clock), blobs, self.clock, JudicatorSettings())
+        self.blobs, store = FlakyBlobs(self.clock), MemoryStore(self.clock)
+        blobs = BlobLedger(self.blobs, store, grace=60.0)
+        quota = StorageQuota(store, blobs, self.clock, JudicatorSettings())
         spool: Any = UploadSpool(blobs, self.clock, directory, 1 << 20, quota)
         judicators = Judicators(spool, spool, "executor", self.clock, FakeIds())
         self._future = call_in_thread(partial(judicators.upload, io.BytesIO(LAYER), self.cancel))

@@ -15,6 +15,7 @@ from accord.gateway.api.responses import read_content
 from tests.support.builders import make_result
 from tests.support.memory.blobs import MemoryBlobs
 from tests.support.site import Site
+from tests.support.suites.blobs_suite import sweep
 
 DATA = bytes(range(256)) * 3000  # three quarters of a megabyte, no UTF-8, a blob
 
@@ -165,7 +166,7 @@ def test_a_replica_may_be_named(site: Site, files: str) -> None:
 
 
 def test_task_with_expired_files_is_still_readable(site: Site, files: str) -> None:
-    site.judicator.context.blobs.sweep([], 1e12, 0)  # as once nothing names them any more
+    sweep(site.judicator.context.blobs, [], 1e12, 0)  # as once nothing names them any more
     task_url = files.removesuffix("/files")
     response = site.get(task_url)
     assert response.status_code == 200, response.text
@@ -196,7 +197,7 @@ def test_source_zip_that_repeats_a_large_blob_is_413(site: Site) -> None:
 def test_a_damaged_output_is_named_and_never_shown_as_empty(site: Site) -> None:
     task_id, blobs = (
         site.submit(language="python", source="pass", expected="42")["id"],
-        site.judicator.context.blobs,
+        site.judicator.context.blobs._blobs,
     )
     assert isinstance(blobs, MemoryBlobs)
     job = site.executor.take()

@@ -14,7 +14,6 @@ from accord.cli import local_toolchains
 from accord.core.model.result import ToolchainInfo
 from accord.core.model.user import Role
 from accord.core.scheduling.matching import requirement_class, unmet_requirement
-from accord.judicator.handlers.environments import environment_blobs
 from tests.support.builders import make_executor, make_result
 from tests.support.site import Executor, open_site
 
@@ -119,7 +118,9 @@ def test_an_installed_toolchain_needs_only_an_executor_that_can_mount_it(site):
     capable = make_executor(languages={}, toolchain_architecture="amd64")
     assert unmet_requirement(capable, needs, "none") == []
     assert unmet_requirement(make_executor(), needs, "none") == ["installed toolchains for amd64"]
-    assert len(list(environment_blobs(site.store))) == 2
+    layers = [*site.judicator.context.blobs.digests()]
+    assert layers
+    assert site.store.find_referrers(layers).keys() == {*layers}
 
 
 def test_a_problem_keeps_its_first_toolchain_until_the_owner_changes_it(site):

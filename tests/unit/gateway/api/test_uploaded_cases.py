@@ -23,6 +23,7 @@ from accord.gateway.api.responses import load_case_pack
 from accord.system.clock import SystemIds
 from tests.support.builders import make_result
 from tests.support.site import Site
+from tests.support.suites.blobs_suite import sweep
 from tests.unit.gateway.api.test_batches import expect_json, send, stream, submit
 from tests.unit.gateway.api.test_retries import store
 
@@ -146,7 +147,7 @@ def test_cache_grants_no_access_to_the_blobs_of_others(site, intake):
 def test_deleted_pack_is_stored_again(site, intake):
     pack = intake.parse(upload(site, CASES)).spec.case_pack.content
     context = site.judicator.context
-    assert context.blobs.sweep([], context.store.now() + 10, 0)
+    assert sweep(context.blobs, [], context.store.now() + 10, 0)
     intake.parse(upload(site, CASES))
     assert context.blobs.size(pack.digest) == pack.size
 

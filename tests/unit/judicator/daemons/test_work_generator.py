@@ -47,6 +47,7 @@ from tests.support.memory.store import MemoryStore
 from tests.support.seeds import list_seeds
 from tests.support.store_writes import commit
 from tests.support.suites.batch_suite import make_batch, make_sweep
+from tests.support.suites.blobs_suite import sweep as remove_old
 
 
 @pytest.fixture
@@ -513,7 +514,7 @@ def test_unreadable_file_is_omitted_from_the_archive_and_not_empty(
     )
     assert archive_of(world, batch)[1] == 0
     if fault == "missing":
-        world.blobs.sweep([], world.clock.now() + 1, 0)
+        remove_old(world.blobs, [], world.clock.now() + 1, 0)
     else:
         world.blobs.damage(digest)
     whole, omitted = archive_of(world, batch)
@@ -838,7 +839,7 @@ def test_results_are_readable_after_their_files_expire(world: JudicatorHarness) 
     run_all(world, world.machine(), end=long)
     line = json.loads(world.judicator.results(batch.id, "", 10).lines[0])
     assert len(line["stdout"]) == 20_000
-    world.blobs.sweep([], 1e12, 0)  # as if no task referenced them any more
+    remove_old(world.blobs, [], 1e12, 0)  # as if no task referenced them any more
     lines = [json.loads(entry) for entry in world.judicator.results(batch.id, "", 10).lines]
     assert [(entry["status"], entry["stdout"], entry["stdout_error"]) for entry in lines] == [
         ("success", None, "missing")

@@ -126,9 +126,7 @@ def test_large_output_files_are_retained_as_blobs_for_dependents(
     world.pass_time(86400 // 4000, machine)
     (end,) = world.store.get([next_.id])[next_.id].dependency_outcomes
     assert [file.inline for file in end.files.values()] == [None, None]
-    assert {file.digest for file in end.files.values()} <= set(
-        world.store.referenced_blob_digests()
-    )
+    assert len(world.store.find_referrers([file.digest for file in end.files.values()])) == 2
 
 
 def test_a_task_waits_for_a_batch_and_a_batch_for_a_task(

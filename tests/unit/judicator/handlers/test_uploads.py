@@ -12,6 +12,7 @@ from accord.core.model.errors import Invalid, NotFound, StorageFull, TooLarge, U
 from accord.core.model.result import inline_content
 from accord.core.model.user import MIN_CHARGED_FILE_BYTES
 from accord.judicator.records import storage_quota
+from accord.judicator.records.blob_ledger import BlobLedger
 from accord.judicator.records.storage_quota import (
     UPLOAD_IDLE_TTL_SECONDS,
     StorageQuota,
@@ -35,8 +36,9 @@ def uploads(clock: FakeClock, tmp_path: Path) -> UploadSpool:
 
 
 def start_spool(clock: FakeClock, directory: Path, **settings: Any) -> UploadSpool:
-    blobs = MemoryBlobs(clock)
-    storage = StorageQuota(MemoryStore(clock), blobs, clock, JudicatorSettings(**settings))
+    store = MemoryStore(clock)
+    blobs = BlobLedger(MemoryBlobs(clock), store, grace=60.0)
+    storage = StorageQuota(store, blobs, clock, JudicatorSettings(**settings))
     storage.run(0.0)
     uploads = UploadSpool(blobs, clock, directory, SPOOL_BYTES, storage)
     uploads.start()

@@ -18,7 +18,6 @@ from accord.core.model.spec import Assimilation, Environment
 from accord.core.model.user import DiskSpace, User
 from accord.judicator.daemons.assimilator import AppendAssimilator
 from accord.judicator.handlers import environments
-from accord.judicator.records.storage_quota import ScanBackoff
 from tests.support.judicator_harness import JudicatorHarness
 from tests.support.judicator_helpers import make_result, make_task_request
 
@@ -64,27 +63,6 @@ def test_purge_frees_documents_at_once_and_files_soon(world: JudicatorHarness) -
     world.pass_time(10)
     assert world.judicator.storage(ADA).users[0].used == 0
     world.add(user=ADA)
-
-
-def test_one_slow_scan_does_not_delay_the_next_but_two_do() -> None:
-    backoff = ScanBackoff()
-    pauses = [backoff.record_scan(seconds) for seconds in (0.01, 15.0, 0.01, 2.0, 3.0)]
-    assert pauses == [0.0, 1.0, 1.0, 1.0, 200.0]
-
-
-def test_a_file_that_another_task_uses_outlasts_the_purge_of_one(world: JudicatorHarness) -> None:
-    machine = world.machine()
-    for _ in range(2):
-        world.add(user=ADA)
-        machine.finish(*machine.take(), end=make_result(b"x" * 20 * KIB))
-    first, second = world.store.search(TaskQuery(user=ADA)).items
-    world.judicator.purge(first.id)
-    world.pass_time(7)
-    result = world.judicator.get(second.id).task.replicas[0].result
-    assert result is not None
-    assert all(
-        world.blobs.size(c.digest) is not None for c in result.contents() if c.inline is None
-    )
 
 
 def test_a_file_that_is_sent_again_and_again_counts_once(world: JudicatorHarness) -> None:

@@ -43,8 +43,7 @@ from accord.core.model.serialization import Decoder, encode
 from accord.core.model.spec import ISOLATION_LEVELS
 from accord.judicator.context import JudicatorContext
 from accord.judicator.records.versioned import scan_all, update_value
-from accord.ports.blobs import BlobUser
-from accord.ports.store import KeyValueStore
+from accord.ports.store import KeyValue, KeyValueStore, ReferenceReaders, ValueReferences
 
 ENTRY_PREFIX = "problem/"
 VERSION_PREFIX = "problem-version/"
@@ -342,7 +341,10 @@ def problem_bytes(store: KeyValueStore) -> Counter[UserName]:
     return usage
 
 
-def problem_blobs(store: KeyValueStore) -> Iterator[BlobUser]:
-    """Yield each problem with the blobs of all its versions, which garbage collection must not delete."""
-    for _, entry in _scan_entries(store):
-        yield BlobUser(f"problem {entry.name}", entry.blobs)
+def _read_references(pair: KeyValue) -> ValueReferences:
+    entry = _read_entry(pair.value)
+    return ValueReferences(entry.owner, entry.blobs, f"problem {entry.name}")
+
+
+REFERENCE_READERS: ReferenceReaders = {ENTRY_PREFIX: _read_references}
+"""A problem's entry lists the blobs of all its versions."""

@@ -7,10 +7,10 @@ from collections.abc import Mapping
 
 from accord.apps.workspaces.judicator.grants import EndLostAccess, GrantHandler
 from accord.apps.workspaces.judicator.handler import (
+    REFERENCE_READERS,
     DeleteExpired,
     WorkspaceHandler,
     count_document_bytes,
-    workspace_blobs,
 )
 from accord.apps.workspaces.judicator.relay import Relay
 from accord.apps.workspaces.protocol import Host
@@ -55,7 +55,7 @@ def extend(settings: Settings, kernel: Kernel) -> JudicatorExtension:
     return JudicatorExtension(
         handlers=[handler, relay, GrantHandler(store)],
         leader_jobs=[DeleteExpired(context), EndLostAccess(kernel, handler)],
-        blob_roots=functools.partial(workspace_blobs, store),
+        reference_readers=REFERENCE_READERS,
         storage_usage=functools.partial(count_document_bytes, store),
         may_read_blob=handler.may_read_blob,
         list_running=handler.list_running,

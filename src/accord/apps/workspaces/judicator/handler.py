@@ -40,8 +40,7 @@ from accord.core.scheduling.matching import RequirementClass
 from accord.judicator.context import JudicatorContext
 from accord.judicator.handlers.document_quota import DocumentQuota
 from accord.judicator.records.versioned import cas_attempts, scan_all, update_value
-from accord.ports.blobs import BlobUser
-from accord.ports.store import KeyValueStore
+from accord.ports.store import KeyValue, KeyValueStore, ReferenceReaders, ValueReferences
 from accord.system import logs
 
 WORKSPACE_PREFIX = "workspace/"
@@ -170,9 +169,7 @@ class WorkspaceHandler(WorkspaceCalls):
         self._delete(WORKSPACE_PREFIX + workspace_id)
 
     def _delete(self, key: str) -> None:
-        if stored := update_value(self._store, key, lambda old: (None, old), subject="workspace"):
-            decode = _decode_workspace if key.startswith(WORKSPACE_PREFIX) else _decode_snapshot
-            _release_blobs(self._context, decode(stored))
+        update_value(self._store, key, lambda _: (None, None), subject="workspace")
 
     # -- placement ---------------------------------------------------------------------------
 
@@ -323,10 +320,6 @@ class WorkspaceHandler(WorkspaceCalls):
                 if blobs.allow(layer.digest, user) is None:
                     raise NotFound(f"There is no blob {layer.digest}.")
                 self._context.storage.record_blob(user, layer.digest, layer.size)
-        for layer in {*workspace.setup.layers} - {*layers}:
-            # Restart the old layer's grace period: a running backup may have the document that names
-            # it.
-            blobs.size_for(layer.digest, user)
         return replace(
             workspace,
             setup=replace(workspace.setup, layers=layers),
@@ -379,16 +372,6 @@ def _migrate_user(workspace: Workspace) -> Workspace:
     return replace(workspace, setup=replace(setup, user="root", cwd=setup.cwd or home, env=env))
 
 
-def _release_blobs(context: JudicatorContext, document: Workspace | Snapshot) -> None:
-    """End the grace period of a deleted document's blobs. Those that are still referenced stay."""
-    now = context.store.now()
-    setup = document.setup
-    if isinstance(document, Workspace):  # the image belongs to the workspace's template
-        setup = replace(setup, environment=None)
-    written_at = context.storage.backdated_release_time(now)
-    context.blobs.release(dict.fromkeys(setup.blobs, now), document.user, written_at)
-
-
 def _snapshot_key(user: UserName, *parts: str) -> str:
     return f"{SNAPSHOT_PREFIX}{user}/{'/'.join(parts)}"
 
@@ -407,13 +390,22 @@ def _scan_documents(store: KeyValueStore) -> Iterator[tuple[str, bytes, Workspac
         yield entry.name, entry.value, _decode_snapshot(entry.value)
 
 
-def workspace_blobs(store: KeyValueStore) -> Iterator[BlobUser]:
-    """Yield each workspace and snapshot with its blobs, which garbage collection must not delete."""
-    for _, _, document in _scan_documents(store):
-        if isinstance(document, Workspace):
-            yield BlobUser(f"workspace {document.id} of {document.user}", document.setup.blobs)
-        else:
-            yield BlobUser(f"snapshot {document.name} of {document.user}", document.setup.blobs)
+def _read_workspace_references(pair: KeyValue) -> ValueReferences:
+    workspace = _decode_workspace(pair.value)
+    description = f"workspace {workspace.id} of {workspace.user}"
+    return ValueReferences(workspace.user, [*workspace.setup.blobs], description)
+
+
+def _read_snapshot_references(pair: KeyValue) -> ValueReferences:
+    snapshot = _decode_snapshot(pair.value)
+    description = f"snapshot {snapshot.name} of {snapshot.user}"
+    return ValueReferences(snapshot.user, [*snapshot.setup.blobs], description)
+
+
+REFERENCE_READERS: ReferenceReaders = {
+    WORKSPACE_PREFIX: _read_workspace_references,
+    SNAPSHOT_PREFIX: _read_snapshot_references,
+}
 
 
 def count_document_bytes(store: KeyValueStore) -> Mapping[UserName, int]:
@@ -431,7 +423,6 @@ class DeleteExpired:
     interval_seconds = 60.0
 
     def __init__(self, context: JudicatorContext) -> None:
-        self._context = context
         self._store = context.store
 
     def run(self, now: float) -> int:
@@ -440,7 +431,6 @@ class DeleteExpired:
             ends_at = (
                 document.deleted_at if isinstance(document, Workspace) else document.expires_at
             )
-            is_over = ends_at is not None and ends_at <= now
-            if is_over and self._store.compare_and_swap(key, None, stored):
-                _release_blobs(self._context, document)
+            if ends_at is not None and ends_at <= now:
+                self._store.compare_and_swap(key, None, stored)
         return 0

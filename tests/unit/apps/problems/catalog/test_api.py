@@ -24,11 +24,11 @@ from accord.core.model.result import (
 )
 from accord.core.model.user import Role
 from accord.gateway.http.parsing import NDJSON_TYPE
-from accord.judicator.daemons.file_deleter import SweepBlobs
 from accord.stores import backup
 from accord.system.clock import SystemClock
 from tests.support.memory import MemoryBlobs, MemoryStore
 from tests.support.site import Site
+from tests.support.suites.blobs_suite import sweep
 
 PROBLEMS = "/api/v1/problems"
 SUM = {
@@ -232,7 +232,7 @@ def test_rejudge_names_the_submissions_whose_files_have_expired(
     submit(auth_site, people["tom"])
     for _ in range(2):
         finish_with_points(auth_site, 100)
-    auth_site.judicator.context.blobs.sweep([], float("inf"), 0)
+    sweep(auth_site.judicator.context.blobs, [], float("inf"), 0)
     put_problem(auth_site, people["tina"])
     assert (
         large["id"] in auth_site.post(f"{PROBLEMS}/sum/rejudge", json={}, token=people["tina"]).text
@@ -283,11 +283,7 @@ def test_case_packs_live_as_long_as_the_problem_and_are_backed_up(
         for n in (1, 2)
     ]
     store, blobs = auth_site.store, auth_site.judicator.context.blobs
-    sweep = SweepBlobs(
-        store, blobs, SystemClock(), grace=1.0, get_roots=auth_site.judicator.extensions.blob_roots
-    )
-    sweep.run(store.now() + 9)
-    assert {*packs} <= {*blobs.digests()}
+    assert store.find_referrers(packs) == {pack: {"tina"} for pack in packs}
     assert store.scan_prefix("problem")
     with (tmp_path / "backup").open("wb") as out:
         backup.write_backup(store, blobs, out, "1")
@@ -298,8 +294,7 @@ def test_case_packs_live_as_long_as_the_problem_and_are_backed_up(
         True
     ] * 2
     auth_site.call("DELETE", f"{PROBLEMS}/sum", token=people["tina"])
-    sweep.run(store.now() + 9)
-    assert {*packs}.isdisjoint(blobs.digests())
+    assert store.find_referrers(packs) == {}
 
 
 def test_a_submission_whose_runs_differ_is_unstable(
