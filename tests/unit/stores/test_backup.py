@@ -23,7 +23,6 @@ from tests.support.clock import FakeClock
 from tests.support.memory import MemoryBlobs, MemoryStore
 from tests.support.samples import batch, batch_id, executor, succeeded, task
 from tests.support.store_writes import add_tasks, commit
-from tests.support.suites.blobs_suite import sweep
 from tests.support.wire import METHODS
 
 
@@ -157,7 +156,7 @@ def test_blob_deleted_during_backup_is_skipped(parts, tmp_path, monkeypatch):
 
     def digests():
         for digest in list(all_digests):
-            sweep(blobs, set(all_digests) - {deleted}, math.inf, 0.0)
+            blobs.remove([deleted], math.inf)
             yield digest
 
     monkeypatch.setattr(blobs, "digests", digests)
@@ -177,7 +176,7 @@ def test_backup_saves_the_rest_and_lists_what_it_lacks(parts, tmp_path):
     flipped = replace(inline_content(b"c"), inline=b"d")
     readers = [task_reading(2000 + n, c) for n, c in enumerate((rotten, rotten, gone, flipped))]
     add_tasks(store, readers)
-    sweep(blobs, set(blobs.digests()) - {gone.digest}, math.inf, 0.0)
+    blobs.remove([gone.digest], math.inf)
     blobs._blobs[rotten.digest] = (b"rotten", 0.0)  # unnoticed by the store, unlike damage()
     store.put_if_absent("problem/sum", b"")
     problem = ValueReferences(UserName("tina"), [gone.digest], "problem sum")

@@ -9,7 +9,6 @@ from typing import Any
 import msgspec
 import pytest
 
-from accord.config import JudicatorSettings
 from accord.core.lifecycle.batch import BatchSource, NewBatch
 from accord.core.lifecycle.state_machine import create_task
 from accord.core.lifecycle.status import Reason, Status, reason_of
@@ -482,15 +481,6 @@ def test_isolation_below_the_cluster_minimum_makes_a_task_unsendable(
 
 
 # -- blobs and output --------------------------------------------------------------------
-
-
-def test_unreferenced_blobs_are_swept_after_the_grace_period(world: JudicatorHarness) -> None:
-    _, named = world.blobs.put([b"named"]), world.blobs.put([b"unnamed"])
-    world.pass_time(1)
-    assert world.judicator.blob_size(named[0]) is not None
-    world.clock.advance(JudicatorSettings().blob_grace + 1)
-    world.work()
-    assert world.judicator.blob_size(named[0]) is None
 
 
 def test_blobs_referenced_by_a_result_stay(world: JudicatorHarness) -> None:
