@@ -22,8 +22,9 @@ import itertools
 import tarfile
 import tempfile
 import zlib
-from collections import Counter
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections import Counter, deque
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import closing, contextmanager
 from functools import partial
 from io import BytesIO
@@ -63,6 +64,8 @@ _GZIP_LEVEL = 1
 _MAX_IN_MEMORY_BLOB_BYTES = 8 << 20
 """Blobs larger than this are buffered in a temporary file."""
 _CHUNK_BYTES = 1 << 20
+_CONCURRENT_PUTS = 8
+"""A restore stores this many small blobs at once, because each mostly waits for its disk or server."""
 LEASE_SECONDS = 300.0
 """How long a backup that was killed keeps blobs from being deleted."""
 
@@ -334,22 +337,35 @@ def restore_backup(
 
     ``check_abort`` is called before each member and may raise to stop the restore.
     """
-    with _translate_archive_errors(path):
-        users: list[str] = []
+
+    def put_blob(digest: str, chunks: Iterable[bytes], users: Sequence[UserName]) -> None:
+        found, _ = blobs.put(chunks, users[0] if users else None)
+        if found != digest:
+            raise Corrupt(f"{path} changed during the restore. Run the restore again.")
+        for user in users[1:]:
+            blobs.allow(found, user)
+
+    with _translate_archive_errors(path), ThreadPoolExecutor(_CONCURRENT_PUTS) as pool:
+        users: list[UserName] = []
+        puts: deque[Future[None]] = deque()
         commit = partial(store.commit, _raise_fence(store))
-        for name, _, content in _iter_members(path):
+        for name, size, content in _iter_members(path):
             check_abort()
             if name.startswith(_USERS_PREFIX):
-                users = content.read().decode().split()
+                users = [*map(UserName, content.read().decode().split())]
             elif name.startswith(_BLOBS_PREFIX):
-                digest, _ = blobs.put(_read_chunks(content))
-                if digest != name.removeprefix(_BLOBS_PREFIX):
-                    raise Corrupt(f"{path} changed during the restore. Run the restore again.")
-                for user in users:
-                    blobs.allow(digest, UserName(user))
+                digest = name.removeprefix(_BLOBS_PREFIX)
+                if size > _CHUNK_BYTES:
+                    put_blob(digest, _read_chunks(content), users)
+                else:
+                    puts.append(pool.submit(put_blob, digest, [content.read()], users))
+                if len(puts) > _CONCURRENT_PUTS:
+                    puts.popleft().result()
                 users = []
             elif name.startswith(_RECORDS_PREFIX):
                 _restore_records(_read_record_chunk(content.read()).records, store, commit)
+        for put in puts:
+            put.result()
 
 
 def _raise_fence(store: Store) -> str:
