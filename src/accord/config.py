@@ -554,8 +554,6 @@ class AppSettings(msgspec.Struct, frozen=True, kw_only=True):
 
     TABLE: ClassVar[str]
     """The name of the table in the configuration file."""
-    FORMER_TABLE: ClassVar[str] = ""
-    """The table that had these settings in the previous version. They are still accepted there."""
     ROLES: ClassVar[tuple[str, ...]]
     """The roles of the nodes that use the table, and so offer its settings as options."""
     IN_BYTES: ClassVar[tuple[str, ...]] = ()
@@ -643,14 +641,10 @@ def _lift_app_tables(layer: Mapping[str, Any]) -> dict[str, Any]:
     """
     lifted = copy.deepcopy(dict(layer))
     moved: dict[str, Any] = {}
-    for name, table in app_tables().items():
+    for name in app_tables():
         dumped = lifted.get("apps")
         if isinstance(dumped, dict) and name in dumped:
             moved[name] = dumped.pop(name)
-        former = lifted.get(table.FORMER_TABLE)
-        for field in table.__struct_fields__:
-            if isinstance(former, dict) and field in former:
-                _merge(moved, {name: {field: former.pop(field)}})
     _merge(moved, lifted)
     return moved
 

@@ -8,7 +8,6 @@ import msgspec
 import pytest
 
 from accord.apps.autoscale.settings import ScalingSettings
-from accord.apps.problems.settings import CourseSettings
 from accord.apps.workspaces.settings import WorkspaceSettings
 from accord.cli.settings import iter_settings
 from accord.config import (
@@ -296,8 +295,3 @@ def test_the_settings_of_an_app_survive_a_dump_and_can_be_overridden(tmp_path):
     path.write_text(dump(load(None, {"ACCORD_WORKSPACES_DISK_BYTES": "1G"}, {})))
     settings = WorkspaceSettings.of(load(path, {}, {"workspaces": {"idle_seconds": "2m"}}))
     assert (settings.disk_bytes, settings.idle_seconds) == (1 << 30, 120)
-
-
-def test_a_setting_that_moved_to_an_app_is_accepted_in_its_former_table():
-    settings = load(None, {}, {"judicator": {"max_users_per_teacher": 7}})
-    assert CourseSettings.of(settings).max_users_per_teacher == 7

@@ -177,21 +177,8 @@ class DataLayout(msgspec.Struct, frozen=True):
         return self.log_dir / f"{service}.log"
 
     def config_file(self, service: str) -> Path:
-        """Return the file that Boot writes a service's settings to.
-
-        The name differs from that of version 0.2 on purpose. After a downgrade, version 0.2 would
-        fail to read the newer settings, and so could not restore a backup.
-        """
+        """Return the file that Boot writes a service's settings to."""
         return self.run_dir / f"{service}.settings.json"
-
-    def last_config_file(self, service: str) -> Path:
-        """Return the file with the settings that a service last ran with, in whichever version."""
-        former = self.former_config_file(service)
-        return former if former.exists() else self.config_file(service)
-
-    def former_config_file(self, service: str) -> Path:
-        """Return the settings file that exists only if version 0.2 was the last to run the service."""
-        return self.run_dir / f"{service}.json"
 
     @property
     def url_file(self) -> Path:

@@ -45,7 +45,6 @@ HEARTBEAT_TIMEOUT_SECONDS = 15.0
 def write_configuration(settings: Settings, layout: DataLayout, names: Sequence[str]) -> None:
     """Write each service's settings, as merged from file, environment and options."""
     for name in names:
-        layout.former_config_file(name).unlink(missing_ok=True)
         text = dump(settings, has_secrets=name not in ("gateway", "proxy", "executor"))
         replace_file(layout.config_file(name), text.encode())
 

@@ -213,7 +213,7 @@ def load_server_settings(
         raise CliError("This node is not a judicator. Run the command on a judicator node.")
     if create and settings.node.authority:
         _wait_for_node(layout)
-    judicator_config = layout.last_config_file("judicator")
+    judicator_config = layout.config_file("judicator")
     if _is_cluster_node(judicator_config):
         settings = load(judicator_config, {}, {})
     elif not store_path(settings).exists():

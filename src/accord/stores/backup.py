@@ -48,6 +48,7 @@ from accord.stores import s3
 from accord.stores.checked_blobs import hash_blob
 from accord.stores.common import chunk_by_size
 from accord.stores.damage import Damage, StoreScan
+from accord.stores.versions import OLDEST_BACKUP_FORMAT, OLDEST_RELEASE
 from accord.system import logs
 from accord.system.clock import BackgroundLoop, SystemClock, SystemIds
 
@@ -57,8 +58,6 @@ TASKS_PER_INSERT = 100
 """The number of tasks that a restore inserts at once. It is small enough for a slow MongoDB to
 commit them before the transaction expires.
 """
-_OLDEST_FORMAT_VERSION = 3
-"""The format that the previous minor version writes."""
 _GZIP_LEVEL = 1
 """The compression level of backups. Higher levels take several times as long and save little."""
 _MAX_IN_MEMORY_BLOB_BYTES = 8 << 20
@@ -294,10 +293,11 @@ def _parse_header(path: Path, data: bytes) -> BackupHeader:
         raise Corrupt(f"{path} is not an Accord backup.") from error
     if header.format > FORMAT_VERSION:
         raise Corrupt(f"{path} was made by Accord {header.version}. Upgrade this one first.")
-    if header.format < _OLDEST_FORMAT_VERSION:
+    if header.format < OLDEST_BACKUP_FORMAT:
         raise Corrupt(
             f"{path} was made by Accord {header.version}, which is too old. Nothing was restored. "
-            "Restore it with that version, and upgrade one minor version at a time."
+            "Restore it with that version, upgrade one minor version at a time to "
+            f"{OLDEST_RELEASE}, and make a new backup."
         )
     return _header_decoder.decode(data)
 

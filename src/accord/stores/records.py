@@ -15,7 +15,6 @@ from typing import Any, Generic, TypeVar
 import msgspec
 
 from accord.core.lifecycle.blobs import BlobRecord
-from accord.core.model.errors import Corrupt
 from accord.core.model.ids import Digest, TokenId, UserName
 from accord.core.model.serialization import Decoder, encode, preserve_unknown_fields
 from accord.core.model.user import NO_USER, Token, User
@@ -315,14 +314,6 @@ class RecordStore(ExecutorStore, AccountStore, KeyValueStore, BlobIndex, Generic
 
     def file_bytes_by_user(self) -> dict[UserName, int]:
         return {user: size for user, size in self._scan(FILE_BYTES) if size}
-
-
-def read_token_user(document: bytes) -> str:
-    """Return the user of a stored token, for the migration that indexes it. Empty if it is damaged."""
-    try:
-        return _read_token(document).user
-    except Corrupt:
-        return ""
 
 
 def take_page(rows: Iterable[Row]) -> list[Row]:

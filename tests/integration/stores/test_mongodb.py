@@ -12,18 +12,15 @@ import msgspec
 import pytest
 from pymongo.errors import OperationFailure
 
-from accord.core.lifecycle.batch import BatchCounters, due_thresholds
-from accord.core.lifecycle.status import Status, TaskQuery, index_of
+from accord.core.lifecycle.status import Status, TaskQuery
 from accord.core.model.errors import Corrupt, TooLarge, Unavailable
 from accord.core.model.ids import (
     ExecutorName,
     RegistrationId,
-    TokenId,
     UserName,
 )
 from accord.core.model.replica import Phase, Replica
 from accord.core.model.serialization import encode
-from accord.core.model.user import Role, Token
 from accord.core.scheduling.executor import Credit
 from accord.core.scheduling.reputation import Reliability
 from accord.ports.store import Chunk, Fence, ReplicaProgress, Writes
@@ -32,7 +29,6 @@ from accord.stores.mongodb.backup import RestoreMarker
 from accord.stores.mongodb.database import TRANSACTION_TIMEOUT_SECONDS, Database
 from accord.stores.mongodb.fence import advance_fence
 from accord.stores.mongodb.output import REPLICAS_PER_DELETE
-from accord.stores.mongodb.records import MongoRecordStore
 from accord.stores.mongodb.store import MongoStore
 from accord.system.clock import SystemClock
 from tests.support.clock import FakeClock
@@ -44,7 +40,6 @@ from tests.support.samples import (
     batch_id,
     executor,
     running,
-    succeeded,
     task,
     task_id,
 )
@@ -224,11 +219,20 @@ def test_a_database_that_needs_a_newer_accord_is_refused(stores, replica_set):
         collection.replace_one({"_id": "schema"}, original)
 
 
-def test_too_old_database_is_refused_and_left_untouched(replica_set):
+@pytest.mark.parametrize(
+    "versions",
+    [
+        {"version": 2, "needs": 1},
+        {"version": 3, "min_version": 3},
+        {"version": 4, "min_version": 5},
+    ],
+    ids=["pre-release", "0.3", "interrupted migration to 0.4"],
+)
+def test_too_old_database_is_refused_and_left_untouched(replica_set, versions):
     database = replica_set.client["old"]
-    document = {"_id": "schema", "version": 2, "needs": 1}
+    document = {"_id": "schema", **versions}
     database["schema"].insert_one(document)
-    with pytest.raises(Corrupt, match="one minor version at a time"):
+    with pytest.raises(Corrupt, match=r"run Accord 0\.4 on this data"):
         MongoStore(replica_set.client, SystemClock(), database="old")
     with pytest.raises(Corrupt, match="too old"):
         RestoreMarker(replica_set.client, "old").acquire()
@@ -248,72 +252,17 @@ def test_judicators_that_start_together_make_one_schema(replica_set):
     replica_set.client.drop_database("new")
 
 
-def write_counter_shards(database: Database, name: str, *shards: dict[str, object]) -> None:
-    """Store the parts of a counter as version 0.3 did."""
-    database["counters"].insert_many(
-        {"_id": f"{name}/{number}", "counter": name, **shard} for number, shard in enumerate(shards)
-    )
-
-
-def test_a_database_of_version_0_3_keeps_its_unfinished_tasks_and_counters(replica_set):
+def test_a_database_of_version_0_4_is_migrated(replica_set):
     client, clock = replica_set.client, FakeClock()
     database = Database(client, "previous")
-    held, pending = task(1, batch=BATCH_ID, replicas=(running(),)), task(2, batch=BATCH_ID)
-    unfinished, unflagged = (
-        batch(closed=START_TIME, total=3, generated=3),
-        batch(2, closed=START_TIME),
-    )
     with closing(MongoStore(client, clock, "previous", clock.now)) as store:
-        added = [succeeded(0, batch=BATCH_ID), held, pending]
-        commit(store, added_batches=[unfinished, unflagged], added=added)
-        usage = store.usage_by_user()
-    # Version 0.3 wrote the same tasks and batches, but had sharded counters and no fence.
-    for name in ("counters", "schema"):
-        database[name].delete_many({})
-    database["schema"].insert_one({"_id": "schema", "version": 3, "min_version": 3})
-    database["notices"].insert_one({"_id": 0, "notices": b""})
-    database["counters"].create_index("counter", name="counter")
-    for stored in (unfinished, unflagged):
-        name, thresholds = f"batch {stored.id}", due_thresholds(stored)
-        fields = {"open_threshold": thresholds.open, "pending_threshold": thresholds.pending}
-        database["counters"].insert_one(
-            {"_id": name, "counter": name, "has_thresholds": True, **fields}
-        )
-    first: dict[str, object] = {"counts": {"pending": 3}}
-    second: dict[str, object] = {"counts": {"pending": -2, "running": 1, "success": 1}}
-    write_counter_shards(
-        database, f"batch {BATCH_ID}", first, second | {"ended": {"000000000007": 1}}
-    )
-    sizes = [{"stored_bytes": usage[held.user] + 5}, {"stored_bytes": -5}]
-    write_counter_shards(database, "user alice", first | sizes[0], second | sizes[1])
-
-    run_concurrently([partial(schema.migrate_schema, database)] * 3)
-
+        add_tasks(store, [task(1)])
+    database["batches"].drop_index("expires_at")
+    database["schema"].replace_one({"_id": "schema"}, {"version": 5, "min_version": 5})
     with closing(MongoStore(client, clock, "previous", clock.now)) as store:
-        counts = {Status.PENDING: 1, Status.RUNNING: 1, Status.SUCCESS: 1}
-        assert store.batches([BATCH_ID])[BATCH_ID][1] == BatchCounters(counts=counts, ended={7: 1})
-        assert (store.counts(), store.usage_by_user()) == (counts, usage)
-        assert [due for due, _ in store.due_batches(9)] == [unflagged]
-        assert store.tasks_held_by(ExecutorName("e1")) == [held]
-        assert store.queued_ids(index_of(pending).ready or "", None, 9) == [pending.id]
-        finished = [succeeded(n, batch=BATCH_ID, version=2) for n in (1, 2)]
-        assert commit(store, updated=finished) == [BATCH_ID]
-    assert set(database["counters"].index_information()) == {"_id_", "due"}
-    assert "notices" not in database.raw.list_collection_names()
-    with pytest.raises(Corrupt, match="a newer Accord wrote it"):
-        schema.migrate_schema(database, {3: schema.MIGRATIONS[3]})
+        assert store.get([task_id(1)]) == {task_id(1): task(1)}
+    assert "expires_at" in database["batches"].index_information()
     client.drop_database("previous")
-
-
-def test_the_tokens_of_version_0_3_are_indexed_by_user(replica_set):
-    replica_set.client.drop_database("old")
-    database = Database(replica_set.client, "old")
-    schema.migrate_schema(database, {n: schema.MIGRATIONS[n] for n in (1, 2, 3)})
-    token = Token(id=TokenId("t"), user=UserName("bob"), role=Role.ADMIN, hash="h", created=1.0)
-    database["tokens"].insert_one({"_id": "t", "hash": "h", "document": encode(token)})
-    schema.migrate_schema(database)
-    assert MongoRecordStore(database).tokens_of([token.user]) == [token]
-    replica_set.client.drop_database("old")
 
 
 def write_as_other_version(

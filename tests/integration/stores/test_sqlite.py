@@ -14,15 +14,15 @@ import pytest
 from accord.core.lifecycle.batch import BatchCounters
 from accord.core.lifecycle.status import Status, TaskQuery, index_of
 from accord.core.model.errors import AccordError, Corrupt, NotDone, Unavailable
-from accord.core.model.ids import ExecutorName, TaskId, TokenId, UserName, index_and_attempt
+from accord.core.model.ids import ExecutorName, TaskId, index_and_attempt
 from accord.core.model.serialization import encode
-from accord.core.model.user import Role, Token
-from accord.ports.store import Chunk, Fence
+from accord.ports.store import Chunk
 from accord.stores.directory import Ballast
 from accord.stores.sqlite import SqliteStore, database
 from accord.stores.sqlite.database import connect, load_migrations, migrate
 from accord.stores.sqlite.queues import QUEUE_ID_TTL_SECONDS
 from accord.stores.sqlite.writer import GroupCommitWriter
+from accord.stores.versions import OLDEST_SCHEMA_VERSION
 from tests.support.clock import FakeClock
 from tests.support.concurrency import in_background, run_concurrently
 from tests.support.leaks import open_descriptors
@@ -538,29 +538,6 @@ def test_a_new_migration_is_applied_to_an_existing_store(path, tmp_path, monkeyp
     db.close()
 
 
-def test_a_store_of_version_0_3_keeps_its_unfinished_tasks_and_counters(store, path):
-    held = task(1, batch=BATCH_ID, replicas=(running(),))
-    pending = task(2, batch=BATCH_ID, key="k")
-    closed = batch(closed=START_TIME, total=3, generated=3)
-    commit(store, added_batches=[closed], added=[succeeded(0, batch=BATCH_ID), held, pending])
-    store.close()
-    # Version 0.3 wrote the same rows, but had no fence, and no index of tokens by user or of expiry.
-    tamper(path, "DROP TABLE fence")
-    tamper(path, "DROP INDEX tokens_user")
-    tamper(path, "ALTER TABLE tokens DROP COLUMN user")
-    tamper(path, "DROP INDEX batches_expiry")
-    tamper(path, "ALTER TABLE batches DROP COLUMN expires_at")
-    tamper(path, "DELETE FROM schema WHERE version > 3")
-    with closing(SqliteStore(path, FakeClock())) as upgraded:
-        assert upgraded.read_fence() == Fence()
-        assert upgraded.tasks_held_by(ExecutorName("e1")) == [held]
-        assert upgraded.queued_ids(index_of(pending).ready or "", None, 9) == [pending.id]
-        assert upgraded.tasks_by_key([(pending.user, "k")]) == [pending]
-        finished = [succeeded(n, batch=BATCH_ID, version=2) for n in (1, 2)]
-        assert commit(upgraded, updated=finished) == [BATCH_ID]
-        assert counters_of(upgraded).counts == upgraded.counts() == {Status.SUCCESS: 3}
-
-
 def test_non_database_file_is_rejected(path):
     path.parent.mkdir()
     path.write_bytes(b"hello, I am not a database" * 1000)
@@ -574,32 +551,47 @@ def test_unopenable_file_raises_unavailable(path):
         SqliteStore(path, FakeClock())
 
 
-def test_a_schema_older_than_the_previous_version_is_refused(tmp_path):
-    with closing(connect(tmp_path / "old.db", writable=True)) as db:
-        migrate(db, FakeClock(), {1: load_migrations()[1]})
-        with pytest.raises(Corrupt, match="one minor version at a time"):
-            migrate(db, FakeClock(), load_migrations())
+@pytest.mark.parametrize("version", [1, 3, 4])
+def test_a_store_older_than_version_0_4_is_refused_and_left_untouched(path, version):
+    path.parent.mkdir()
+    with closing(connect(path, writable=True)) as db:
+        db.execute("CREATE TABLE schema (version INTEGER PRIMARY KEY, applied REAL)")
+        db.execute("INSERT INTO schema VALUES (?, 0)", (version,))
+    before = path.read_bytes()
+    with pytest.raises(Corrupt, match=r"run Accord 0\.4 on this data"):
+        SqliteStore(path, FakeClock())
+    assert {file: file.read_bytes() for file in path.parent.iterdir()} == {path: before}
+
+
+def test_a_store_of_version_0_4_is_migrated(path):
+    path.parent.mkdir()
+    with closing(connect(path, writable=True)) as db:
+        migrate(db, FakeClock(), {5: load_migrations()[5]})
+    with closing(SqliteStore(path, FakeClock())) as store:
+        commit(store, added_batches=[batch()], added=[task(1, batch=BATCH_ID)])
+        assert store.counts() == {Status.PENDING: 1}
 
 
 def test_migrations_are_numbered_without_gaps():
-    assert list(load_migrations()) == list(range(1, len(load_migrations()) + 1))
+    versions = list(load_migrations())
+    assert versions == list(range(OLDEST_SCHEMA_VERSION, versions[-1] + 1))
 
 
 def test_a_migration_that_fails_changes_nothing(tmp_path):
-    one, two = tmp_path / "0002.sql", tmp_path / "0003.sql"
+    one, two = tmp_path / "0005.sql", tmp_path / "0006.sql"
     one.write_text("CREATE TABLE a (x);\n")
     two.write_text("CREATE TABLE b (x); -- and then\nCREATE TABLE a (x);\n")
     db = connect(tmp_path / "x.db", writable=True)
     with pytest.raises(sqlite3.OperationalError, match="already exists"):
-        migrate(db, FakeClock(), {2: one, 3: two})
+        migrate(db, FakeClock(), {5: one, 6: two})
     assert db.execute("SELECT name FROM sqlite_schema").fetchall() == []
     two.write_text("CREATE TABLE b (x);\n")
-    migrate(db, FakeClock(), {2: one})
-    migrate(db, FakeClock(), {2: one, 3: two})
-    migrate(db, FakeClock(), {2: one, 3: two})
+    migrate(db, FakeClock(), {5: one})
+    migrate(db, FakeClock(), {5: one, 6: two})
+    migrate(db, FakeClock(), {5: one, 6: two})
     assert db.execute("SELECT version, applied FROM schema").fetchall() == [
-        (2, START_TIME),
-        (3, START_TIME),
+        (5, START_TIME),
+        (6, START_TIME),
     ]
     db.close()
 
@@ -691,12 +683,3 @@ def test_an_empty_database_file_is_refused(tmp_path):
     with pytest.raises(Corrupt, match="is empty"):
         SqliteStore(tmp_path / "accord.db", FakeClock())
     assert not (tmp_path / "accord.db").stat().st_size
-
-
-def test_the_tokens_of_version_0_3_are_indexed_by_user(tmp_path):
-    token = Token(id=TokenId("t"), user=UserName("bob"), role=Role.ADMIN, hash="h", created=1.0)
-    with closing(connect(tmp_path / "old.sqlite", writable=True)) as db:
-        migrate(db, FakeClock(), {n: load_migrations()[n] for n in (1, 2, 3)})
-        db.execute("INSERT INTO tokens VALUES ('t', 'h', 1.0, ?)", [encode(token)])
-        migrate(db, FakeClock(), load_migrations())
-        assert db.execute("SELECT id FROM tokens WHERE user = 'bob'").fetchall() == [("t",)]

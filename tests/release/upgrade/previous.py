@@ -16,11 +16,13 @@ from tests.support.other_user import public_directory
 from tests.support.paths import ROOT
 from tests.support.running_server import clean_env
 
-VERSION = "0.3.0"
+VERSION = "0.4.0"
+PROTOCOL_REVISION = 2
+"""The revision of its judicator's Thrift service. Its nodes are refused only if ours differs."""
 REVISIONS = (
     f"v{VERSION}",
-    "55fa04de",
-    "HEAD^{/^docs: record the test times of slow days too}",
+    "7b5e0fd1",
+    "HEAD^{/^courses: count one added student in the singular}",
 )
 """The first that exists is used. A clone may lack the tag, and a rebase changes the hash."""
 PENDING_TAG = "after-upgrade"

@@ -11,8 +11,9 @@ import pytest
 import urllib3
 
 from accord.client import AccordClientError, Client
+from accord.ports.calls import KERNEL_SERVICE
 from accord.programs.locate import format_version, read_version
-from tests.release.upgrade.previous import PENDING_TAG, install_previous_release
+from tests.release.upgrade.previous import PENDING_TAG, PROTOCOL_REVISION, install_previous_release
 from tests.support.command_line import run_accord
 from tests.support.concurrency import in_background
 from tests.support.conda_programs import install_for_tests
@@ -61,7 +62,7 @@ def test_one_machine_is_upgraded_in_place_or_from_its_backup_and_never_downgrade
         server.start()
         subjects = previous.fill(server.url)
         before = previous.describe(server.url, subjects)
-        assert previous.accord("backup", old_backup, "--data", str(data)).returncode == 0
+        assert previous.accord("admin", "backup", old_backup, "--data", str(data)).returncode == 0
     finally:
         server.stop()
     # Late, excused, late and half right.
@@ -143,7 +144,7 @@ def read_error(url):
     return urllib3.request("GET", f"{url}/api/v1/tasks", retries=False).data.decode()
 
 
-def test_a_cluster_is_upgraded_as_a_whole_and_refuses_old_nodes(previous, tmp_path):
+def test_a_cluster_is_upgraded_as_a_whole_and_refuses_old_judicators(previous, tmp_path):
     cluster = RunningCluster(tmp_path / "cluster", executors=1)
     first_data = str(cluster.directory / JUDICATORS[0])
     cluster.python = previous.python
@@ -159,12 +160,15 @@ def test_a_cluster_is_upgraded_as_a_whole_and_refuses_old_nodes(previous, tmp_pa
             cluster.accord("down", name)
         cluster.python = sys.executable
         cluster.start()
-        wait_for_refusal(cluster, "executor-1", "executor")
-        poll_until(
-            lambda: "Stop all nodes, upgrade them" in read_error(cluster.url),
-            RECOVERY_TIMEOUT_SECONDS,
-            "the gateway tells its clients why it is refused",
-        )
+        if KERNEL_SERVICE.revision == PROTOCOL_REVISION:
+            assert find_changes(before, previous.describe(cluster.url, subjects)) == []
+        else:
+            wait_for_refusal(cluster, "executor-1", "executor")
+            poll_until(
+                lambda: "Stop all nodes, upgrade them" in read_error(cluster.url),
+                RECOVERY_TIMEOUT_SECONDS,
+                "the gateway tells its clients why it is refused",
+            )
 
         for name in ("gateway-1", "executor-1"):
             cluster.accord("down", name)

@@ -7,9 +7,7 @@ from pathlib import Path
 import pytest
 
 from accord.boot.data_dir import DataLayout
-from accord.boot.services import write_configuration
 from accord.cli.connection import load_server_settings
-from accord.config import Settings
 from accord.core.model.errors import Corrupt
 from accord.entrypoints.cli import build_app
 
@@ -57,8 +55,5 @@ def test_pre_release_data_directory_is_refused_and_left_untouched(tmp_path, comm
 def test_settings_of_a_newer_version_do_not_block_the_way_back(tmp_path: Path) -> None:
     layout = DataLayout(tmp_path)
     layout.create_dirs()
-    layout.former_config_file("judicator").touch()
-    write_configuration(Settings(), layout, ["judicator"])
-    assert not layout.former_config_file("judicator").exists()
     layout.config_file("judicator").write_text('{"node": {"role": ""}, "new_setting": 1}')
     assert load_server_settings(None, tmp_path, create=True).data == str(tmp_path)

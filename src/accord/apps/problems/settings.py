@@ -9,7 +9,6 @@ class CourseSettings(AppSettings, frozen=True, kw_only=True):
     """Settings of courses."""
 
     TABLE = "courses"
-    FORMER_TABLE = "judicator"
     ROLES = ("judicator",)
 
     max_users_per_teacher: int = 2000

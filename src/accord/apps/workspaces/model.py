@@ -109,7 +109,7 @@ class Workspace(msgspec.Struct, frozen=True, kw_only=True):
     id: str
     user: UserName
     secret: str
-    """Unused. Judicators of version 0.2 cannot read a document without it during an upgrade."""
+    """Unused. Nodes of version 0.4 cannot read a document without it."""
     template: str
     setup: Setup
     metadata: Mapping[str, str] = {}

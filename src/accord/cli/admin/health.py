@@ -42,9 +42,7 @@ def status(
     from accord.rpc.discovery import known_judicators
 
     layout = data_dir_layout(data)
-    config_paths = [
-        layout.last_config_file(service) for service in ("judicator", "executor", "gateway")
-    ]
+    config_paths = [layout.config_file(service) for service in ("judicator", "executor", "gateway")]
     existing = [path for path in config_paths if path.exists()]
     if not existing or layout.pid_file("boot").read_if_alive() is None:
         raise CliError(

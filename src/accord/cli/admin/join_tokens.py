@@ -40,7 +40,7 @@ _LONG_LIVED_TTL_SECONDS = 3650 * 86400.0
 def _load_judicator_settings(config: Path | None, data: Path | None) -> Settings:
     """Return the settings that the judicator last ran with, or the configured ones if it never ran."""
     settings = load_settings(config, data, {})
-    judicator_config = DataLayout(Path(settings.data)).last_config_file("judicator")
+    judicator_config = DataLayout(Path(settings.data)).config_file("judicator")
     return load(judicator_config, {}, {}) if judicator_config.exists() else settings
 
 

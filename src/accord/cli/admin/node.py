@@ -278,7 +278,7 @@ def leave(
     config_paths = [
         path
         for name in ("etcd", "executor", "gateway")
-        if (path := layout.last_config_file(name)).exists()
+        if (path := layout.config_file(name)).exists()
     ]
     settings = load(config_paths[0], {}, {}) if config_paths else None
     if settings is None or not settings.node.role:
@@ -325,14 +325,11 @@ def recover(
     from accord.boot import decommission
 
     layout = data_dir_layout(data)
-    if (
-        layout.pid_file("boot").read_if_alive() is None
-        or not layout.last_config_file("etcd").exists()
-    ):
+    if layout.pid_file("boot").read_if_alive() is None or not layout.config_file("etcd").exists():
         raise CliError(
             f"No cluster node is running in {layout.root}. Start it, or specify its directory with --data."
         )
-    settings = load(layout.last_config_file("etcd"), {}, {})
+    settings = load(layout.config_file("etcd"), {}, {})
     if not yes:
         raise CliError(
             f"{settings.node.name} would continue without the other judicators, which could never "

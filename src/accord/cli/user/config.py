@@ -135,7 +135,7 @@ def _load_running_settings(data: Path) -> server_config.Settings | None:
     layout = data_dir_layout(data)
     if layout.pid_file("boot").read_if_alive() is None:
         return None
-    paths = map(layout.last_config_file, ("judicator", "executor", "gateway"))
+    paths = map(layout.config_file, ("judicator", "executor", "gateway"))
     return next((server_config.load(path, {}, {}) for path in paths if path.exists()), None)
 
 

@@ -1,5 +1,7 @@
 """Converts the documents of version 0.3 and earlier, where defaults for new fields are not enough.
 
+Version 0.4 did not rewrite them, so its stores and backups still hold such documents.
+
 Their ``case_pack`` also held what is now ``Spec.problem``. Reading it as a ``CasePackRef`` would drop
 those fields, and so reveal hidden test cases. That cannot happen, because the required field ``pack`` was
 renamed: such a document decodes only after this conversion, and an older version cannot decode a new one.

@@ -7,27 +7,19 @@ field, which is true or absent and comes first in the index.
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Callable, Mapping
 from contextlib import suppress
-from functools import partial
 from typing import Any
 
 from msgspec.structs import asdict
-from pymongo import ASCENDING, DESCENDING, IndexModel, UpdateOne
-from pymongo.client_session import ClientSession
+from pymongo import ASCENDING, DESCENDING, IndexModel
 from pymongo.errors import OperationFailure
 
-from accord.core.lifecycle.batch import BatchCounters
-from accord.core.lifecycle.status import Status
 from accord.core.model.errors import Corrupt, Unavailable
 from accord.ports.store import Fence
-from accord.stores.mongodb.counters import USER_COUNTER_PREFIX, decode_counters, store_counters
-from accord.stores.mongodb.database import Database, Document
-from accord.stores.records import read_token_user
+from accord.stores.mongodb.database import Database
+from accord.stores.versions import OLD_STORE_ADVICE, OLDEST_SCHEMA_VERSION
 
-OLDEST_SCHEMA_VERSION = 2
-"""The schema of the previous minor version. The documents of older versions cannot be read."""
 MIN_COMPATIBLE_VERSION = 7
 """The oldest schema version whose code can work with what this version writes."""
 
@@ -128,53 +120,8 @@ def _create_collections(database: Database) -> None:
                 raise
         if indexes:
             database[name].create_indexes(list(indexes))
-
-
-def _merge_counter_shards(database: Database) -> None:
-    """Replace the shards of each counter, which share the field ``counter``, by one document."""
-    counters = database["counters"]
-
-    def merge(name: str, session: ClientSession) -> None:
-        shards = list(counters.find({"counter": name}, session=session))
-        if not shards:  # another judicator has merged them
-            return
-        counts: Counter[Status] = Counter()
-        ended: Counter[int] = Counter()
-        merged: Document = {"_id": name}
-        for shard in shards:
-            counts.update(decode_counters(shard).counts)
-            ended.update(decode_counters(shard).ended)
-            merged |= {key: value for key, value in shard.items() if key.endswith("_threshold")}
-        if name.startswith(USER_COUNTER_PREFIX):
-            merged["stored_bytes"] = sum(shard.get("stored_bytes", 0) for shard in shards)
-        store_counters(merged, BatchCounters(counts=counts, ended=ended))
-        counters.delete_many({"counter": name}, session=session)
-        counters.insert_one(merged, session=session)
-
-    while shard := counters.find_one({"counter": {"$gt": ""}}):
-        database.transact(partial(merge, shard["counter"]))
-    database["notices"].drop()
-    for index in {"counter", "has_thresholds"}.intersection(counters.index_information()):
-        with suppress(OperationFailure):  # another judicator has just dropped it
-            counters.drop_index(index)
-
-
-def _prepare_for_one_leader(database: Database) -> None:
-    """Create the fence, unless a restore has raised it already, and merge the counters."""
-    change = {"$setOnInsert": asdict(Fence())}
+    change = {"$setOnInsert": asdict(Fence())}  # a restore may have raised the fence already
     database[SCHEMA].update_one({"_id": FENCE_ID}, change, upsert=True)
-    _merge_counter_shards(database)
-
-
-def _index_tokens_by_user(database: Database) -> None:
-    tokens = database["tokens"]
-    changes = [
-        UpdateOne({"_id": token["_id"]}, {"$set": {"user": read_token_user(token["document"])}})
-        for token in tokens.find({"user": None})
-    ]
-    if changes:
-        tokens.bulk_write(changes, ordered=False)
-    tokens.create_indexes(list(TOKEN_INDEXES))
 
 
 def _index_batches_by_expiry(database: Database) -> None:
@@ -192,18 +139,11 @@ Migrations = Mapping[int, Callable[[Database], None]]
 
 
 MIGRATIONS: Migrations = {
-    1: _create_collections,
-    2: lambda _: None,
-    3: lambda _: None,
-    4: _prepare_for_one_leader,
-    5: _index_tokens_by_user,
+    5: _create_collections,
     6: _index_batches_by_expiry,
     7: _index_blob_references,
 }
-"""For each schema version, the function that migrates to it from the previous one.
-
-Versions 2 and 3 only keep an older Accord from starting, because it would misread the new documents.
-"""
+"""For each schema version, the function that migrates to it from the previous one."""
 
 
 def migrate_schema(
@@ -240,11 +180,10 @@ def migrate_schema(
 def read_schema(database: Database) -> Mapping[str, Any]:
     """Return the schema document, empty for a new database. Raises Corrupt if it is too old."""
     schema = database.read(lambda: database[SCHEMA].find_one({"_id": SCHEMA})) or {}
-    if schema and schema.get("min_version", 0) < OLDEST_SCHEMA_VERSION:
-        raise Corrupt(
-            "The MongoDB database is too old for this Accord, and was not "
-            "changed. Upgrade one minor version at a time."
-        )
+    # Both are checked, because an interrupted migration raises only ``min_version`` all the way.
+    oldest = min(schema.get("version", 0), schema.get("min_version", 0))
+    if schema and oldest < OLDEST_SCHEMA_VERSION:
+        raise Corrupt(f"The MongoDB database is too old, and was not changed. {OLD_STORE_ADVICE}")
     return schema
 
 

@@ -25,15 +25,13 @@ from accord.core.model.errors import AccordError, Corrupt, DiskFull, Unavailable
 from accord.core.model.user import FLOOR_DIVISOR
 from accord.ports.clock import Clock
 from accord.stores.directory import check_not_lost
-from accord.stores.records import read_token_user
+from accord.stores.versions import OLD_STORE_ADVICE, OLDEST_SCHEMA_VERSION
 from accord.system import disk
 
 APPLICATION_ID = int.from_bytes(b"Acrd")
 """The value in the SQLite file header that marks Accord's databases. Databases in the pre-release
 format do not have it.
 """
-OLDEST_SCHEMA_VERSION = 2
-"""The schema of the previous minor version. The documents of older versions cannot be read."""
 BUSY_TIMEOUT_SECONDS = 10.0
 """How long to wait for another process's write."""
 WAL_CHECKPOINT_BYTES = 64 << 20
@@ -147,17 +145,13 @@ def load_migrations() -> dict[int, Traversable]:
 
 def migrate(db: sqlite3.Connection, clock: Clock, migrations: dict[int, Traversable]) -> None:
     """Apply pending migrations in one transaction. Raises Corrupt if the schema is too new or too old."""
-    db.create_function("read_token_user", 1, read_token_user, deterministic=True)
     db.execute("BEGIN IMMEDIATE")  # lock first, to serialize processes that start together
     try:
         db.execute("CREATE TABLE IF NOT EXISTS schema (version INTEGER PRIMARY KEY, applied REAL)")
         current = db.execute("SELECT coalesce(max(version), 0) FROM schema").fetchone()[0]
         latest = max(migrations)
         if 0 < current < OLDEST_SCHEMA_VERSION:
-            raise Corrupt(
-                "The store is too old for this Accord, and was not changed. Upgrade one minor "
-                "version at a time."
-            )
+            raise Corrupt(f"The store is too old, and was not changed. {OLD_STORE_ADVICE}")
         if current > latest:
             raise Corrupt(
                 f"The store's schema is version {current}, but this Accord knows versions up to "

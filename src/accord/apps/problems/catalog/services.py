@@ -25,7 +25,7 @@ from accord.apps.problems.model.problem import (
 from accord.apps.problems.model.target import Target, problem_target
 from accord.core.grading.case_pack import PackReader
 from accord.core.grading.function_tests import PYTHON_PROTOCOL
-from accord.core.model.errors import Forbidden, Invalid, NotFound, NotSupported
+from accord.core.model.errors import Forbidden, Invalid, NotFound
 from accord.core.model.ids import UserName
 from accord.core.model.result import Content
 from accord.core.model.spec import ISOLATION_LEVELS, CasePackRef
@@ -163,10 +163,7 @@ def stored_problem_out(version: ProblemVersion) -> ProblemOut:
 
 def list_language_choices(version: ProblemVersion) -> list[LanguageChoice]:
     """Return the languages and variants that a problem offers, with their toolchains."""
-    try:
-        return list(problem_client().list_language_choices(version.name, version.number).items)
-    except NotSupported:  # a judicator of version 0.2, during a rolling upgrade
-        return []
+    return list(problem_client().list_language_choices(version.name, version.number).items)
 
 
 def problem_out(target: Target, version: ProblemVersion) -> ProblemOut:

@@ -55,7 +55,7 @@ _LEASE_INTERVAL_SECONDS = 10.0
 _MAX_UPDATES_PER_CALL = 20
 _MAX_CONCURRENT_DOWNLOADS = 4
 _RETRY_SECONDS = 0.2
-_UPGRADE_RETRY_SECONDS = 5.0
+_UNSUPPORTED_RETRY_SECONDS = 5.0
 _REFUSED_RETRY_SECONDS = 600.0
 _SELF_TEST_RETRY_SECONDS = 60.0
 _SAVE_TIMEOUT_SECONDS = 10.0
@@ -245,8 +245,8 @@ class WorkspaceHost:
             calls = self._judicators.poll(self._describe_offer())
         except Forbidden:  # volunteers' executors may not run workspaces
             return _REFUSED_RETRY_SECONDS
-        except NotSupported:  # the judicator has an older version
-            return _UPGRADE_RETRY_SECONDS
+        except NotSupported:  # the judicator does not have this app
+            return _UNSUPPORTED_RETRY_SECONDS
         except AccordError:  # the report loop logs outages
             return _RETRY_SECONDS
         for call in calls:
