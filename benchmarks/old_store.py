@@ -7,6 +7,7 @@ into SQLite and into MongoDB. Each then runs beside an empty store of the same k
 from __future__ import annotations
 
 import argparse
+import hashlib
 import statistics
 import subprocess
 import sys
@@ -22,11 +23,11 @@ from msgspec.structs import replace
 from accord import config
 from accord.boot.data_dir import DataLayout
 from accord.client import Client
-from accord.core.model.ids import TaskId
+from accord.core.model.ids import Digest, TaskId
 from accord.core.model.result import Content
 from accord.core.model.user import LOCAL_USER, MIN_CHARGED_FILE_BYTES
 from accord.ports.store import Writes
-from accord.stores.factory import open_storage
+from accord.stores.factory import find_local_blob, open_storage
 from accord.system.clock import SystemIds
 from benchmarks.capacity import start_cluster
 from benchmarks.server import read_service_cpu_seconds, start_server
@@ -52,19 +53,28 @@ def run_admin(command: str, backup: Path, data: Path) -> None:
         subprocess.run(argv, check=True)
 
 
+def write_blob(data: Path, content: bytes) -> Content:
+    """Write a blob's files as the blob store does, but without waiting for the disk."""
+    digest = Digest(hashlib.sha256(content).hexdigest())
+    path = find_local_blob(data, digest)
+    path.parent.mkdir(parents=True, exist_ok=True)
+    path.write_bytes(content)
+    path.with_suffix(f".{LOCAL_USER}").touch()
+    return Content(digest=digest, size=len(content))
+
+
 def fill_store(data: Path, blob_count: int) -> None:
     """Run one task, and store copies of it with other inputs."""
     with start_server(data=str(data)) as url, Client(url) as client:
         task_id = TaskId(client.run(execute="true").id)
     ids = SystemIds()
-    with open_storage(config.load(None, {}, {"data": str(data)})) as (store, blobs):
+    with open_storage(config.load(None, {}, {"data": str(data)})) as (store, _):
         model = store.get([task_id])[task_id]
         token = store.read_fence().token
         for first in range(0, blob_count, BLOBS_PER_COMMIT):
             tasks = []
             for number in range(first, min(first + BLOBS_PER_COMMIT, blob_count)):
-                digest, size = blobs.put([b"%d" % number], LOCAL_USER)
-                step = replace(model.spec.execute, stdin=Content(digest=digest, size=size))
+                step = replace(model.spec.execute, stdin=write_blob(data, b"%d" % number))
                 task = replace(model, spec=replace(model.spec, execute=step), key=None)
                 tasks += [
                     replace(task, id=ids.new_task_id(store.now())) for _ in range(TASKS_PER_BLOB)

@@ -79,10 +79,10 @@ class FileBlobStore(CheckedBlobStore):
             self._make_directory(path.parent)
         with self._lock():
             self._touch(descriptor)
-            os.fsync(descriptor)
             temporary.rename(path)
             if user:
                 _grant_path(path, user).touch()
+        os.fsync(descriptor)  # its new time
         sync_directory(path.parent)
         with suppress(Unavailable):  # the first read computes the checksums
             self._save_checksums(digest, info)
