@@ -191,7 +191,11 @@ class SearchStore(Protocol):
     """Lists and totals of tasks, read from indexes and counters rather than from whole documents."""
 
     def search(self, query: TaskQuery) -> TaskPage:
-        """Return a page of summaries, newest first by default. Uses keyset pagination by id."""
+        """Return a page of summaries, newest first by default. Uses keyset pagination by id.
+
+        It ends within about four seconds, if necessary with a short page (``TaskPage.next``). Raises Invalid
+        if that is not enough for ``slowest_first``.
+        """
 
     def task_scores(
         self, problems: Sequence[ProblemName], user: UserName | None = None

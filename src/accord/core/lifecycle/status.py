@@ -165,9 +165,17 @@ class TaskPage(msgspec.Struct, frozen=True, kw_only=True):
     total: int
     """The number of matching tasks, counted up to 10,000."""
     total_is_lower_bound: bool = False
-    """True if counting stopped at 10,000, so that more tasks may match."""
+    """True if counting stopped at 10,000 or ran out of time, so that more tasks may match."""
     next: str | None = None
-    """The cursor of the next page, or None on the last page."""
+    """The cursor of the next page, or None on the last page.
+
+    A search that runs out of time returns a short or empty page, and the cursor at which to continue.
+    """
+
+    @property
+    def remaining(self) -> int:
+        """How many tasks match beyond this first page. At least 1 if the search has not ended."""
+        return max(self.total - len(self.items), int(self.next is not None))
 
 
 # -- status and summary ------------------------------------------------------------------

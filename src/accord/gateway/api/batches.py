@@ -543,9 +543,7 @@ def replay(path: BatchPath, query: ReplayQuery) -> Response:
             batch.id, apply_edits(old_tasks, read_changes(request) or {})
         ).batch
         until = until or format_timestamp(updated_batch.last_added_at - TIME_RESOLUTION_SECONDS)
-    return json_response(
-        ReplayOut(tasks=new_ids, remaining=page.total - len(new_ids), until=until or "")
-    )
+    return json_response(ReplayOut(tasks=new_ids, remaining=page.remaining, until=until or ""))
 
 
 @api.post("/<batch_id>/purge", responses={204: None}, operation_id="purge_batch")

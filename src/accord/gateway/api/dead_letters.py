@@ -112,7 +112,7 @@ def replay(group: str, changes: object, caller: Caller, until: str | None = None
     new_tasks = [retry_task(services.judicator.get(item.id), changes) for item in page.items]
     return ReplayOut(
         tasks=[task.id for task in new_tasks],
-        remaining=page.total - len(new_tasks),
+        remaining=page.remaining,
         until=until or format_timestamp(new_tasks[0].add_time - TIME_RESOLUTION_SECONDS) or "",
     )
 

@@ -236,8 +236,12 @@ class PageOut(ApiDocument):
 
     items: list[SummaryOut]
     total: int = Field(description="The number of matching tasks, counted up to 10,000.")
-    total_is_lower_bound: bool = Field(description="Whether counting stopped at that limit.")
-    next: str | None = Field(description="The cursor of the next page; null on the last.")
+    total_is_lower_bound: bool = Field(
+        description="Whether counting stopped at that limit, or ran out of time."
+    )
+    next: str | None = Field(
+        description="The cursor of the next page; null on the last. A slow search may return a short or empty page that is not the last."
+    )
 
 
 @shares_fields(model.Reputation)

@@ -38,7 +38,12 @@ from accord.stores.mongodb.counters import (
     decode_counters,
     read_batch_documents,
 )
-from accord.stores.mongodb.database import Database, Document, insert_documents
+from accord.stores.mongodb.database import (
+    QUERY_TIMEOUT_MILLISECONDS,
+    Database,
+    Document,
+    insert_documents,
+)
 from accord.stores.mongodb.queues import batch_tasks_query
 from accord.stores.mongodb.search import text_conditions
 from accord.stores.mongodb.tasks import encode_label, scoped_key
@@ -91,7 +96,9 @@ class MongoBatchStore(BatchStore):
         """Return matching batches with their counters, newest first, from one snapshot."""
 
         def query(session: ClientSession) -> list[BatchWithCounters]:
-            cursor = self._database["batches"].find(condition, session=session, hint=hint)
+            cursor = self._database["batches"].find(
+                condition, session=session, hint=hint, max_time_ms=QUERY_TIMEOUT_MILLISECONDS
+            )
             documents = list(cursor.sort("_id", DESCENDING).limit(limit))
             counters = read_batch_documents(
                 self._database, [document["_id"] for document in documents], session

@@ -28,6 +28,7 @@ from pymongo.write_concern import WriteConcern
 from accord.core.model.errors import AccordError, Conflict, Corrupt, Unavailable
 from accord.core.model.failures import Backoff
 from accord.stores.mongodb.client import Client, discard_connections
+from accord.stores.paging import SearchTimeout
 from accord.system.clock import SystemClock, SystemIds
 
 T = TypeVar("T")
@@ -287,7 +288,7 @@ def _translate_error(error: PyMongoError) -> AccordError:
     if _is_conflict(error):
         return WriteConflict()
     if isinstance(error, ExecutionTimeout):
-        return Unavailable("The search took too long. Filter by user, batch or status.")
+        return SearchTimeout()
     is_doubtful = error.has_error_label(_UNKNOWN_COMMIT_LABEL)
     if isinstance(error, OperationFailure) and not (is_doubtful or _is_transient(error)):
         return Corrupt(f"MongoDB rejected the operation: {error}.")

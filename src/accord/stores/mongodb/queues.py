@@ -31,7 +31,9 @@ class IndexQuery(msgspec.Struct, frozen=True, kw_only=True):
     index: str
     order: tuple[tuple[str, int], ...] = ()
     limit: int = 0
+    skip: int = 0
     fields: tuple[str, ...] = ("document",)
+    timeout_milliseconds: int = QUERY_TIMEOUT_MILLISECONDS
 
     def run(self, database: Database, collection: str = "tasks") -> list[Document]:
         cursor = database[collection].find(
@@ -39,9 +41,10 @@ class IndexQuery(msgspec.Struct, frozen=True, kw_only=True):
             dict.fromkeys(self.fields, 1),
             sort=list(self.order) or None,
             limit=self.limit,
+            skip=self.skip,
             batch_size=UNLIMITED_BATCH_SIZE,
             hint=self.index,
-            max_time_ms=QUERY_TIMEOUT_MILLISECONDS,
+            max_time_ms=self.timeout_milliseconds,
         )
         return list(cursor)
 

@@ -7,7 +7,7 @@ excluded from the scans by status and fetched by ID.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 
 import msgspec
 
@@ -25,7 +25,15 @@ from accord.stores.mongodb.database import QUERY_TIMEOUT_MILLISECONDS, Database,
 from accord.stores.mongodb.output import ProgressBuffer
 from accord.stores.mongodb.queues import IndexQuery, get_tasks, status_values
 from accord.stores.mongodb.tasks import encode_label
-from accord.stores.paging import StatusOverrides, build_page, read_summary, status_overrides
+from accord.stores.paging import (
+    Row,
+    StatusOverrides,
+    TaskScanner,
+    build_page,
+    monotonic,
+    read_summary,
+    status_overrides,
+)
 
 _INDEXES_ORDERED_BY_ID = ("labels", "problem")
 _ID_PREFIX_PATTERN = re.compile(r"[0-7][0-9A-HJKMNP-TV-Z]{0,25}")
@@ -51,7 +59,7 @@ class MongoSearchStore(SearchStore):
     def search(self, query: TaskQuery) -> TaskPage:
         phases = self._progress.overriding_phases()
         overrides = status_overrides(get_tasks(self._database, phases), phases)
-        return self._database.read(lambda: read_page(self._database, query, overrides))
+        return build_page(query, overrides, _Scanner(self._database, query, overrides))
 
     def task_scores(
         self, problems: Sequence[ProblemName], user: UserName | None = None
@@ -124,16 +132,53 @@ class MongoSearchStore(SearchStore):
         return self._database.read(lambda: counters.read_status_counts(self._database, user))
 
 
-def read_page(database: Database, query: TaskQuery, overrides: StatusOverrides) -> TaskPage:
-    scans = _wall_time_scans(query) if query.slowest_first else plan_scans(query, overrides)
-    documents = (d for scan in scans for d in page_query(scan, query).run(database))
-    return build_page(
-        query,
-        overrides,
-        ((d.get("wall_time", 0.0), d["_id"], d["summary"]) for d in documents),
-        read_counters=lambda: counters.read_status_counts(database, query.user, query.batch),
-        count_rows=lambda: sum(count_matches(database, scan) for scan in scans),
-    )
+class _Scanner(TaskScanner):
+    def __init__(self, database: Database, query: TaskQuery, overrides: StatusOverrides) -> None:
+        self._database = database
+        self._query = query
+        self._scans = (
+            _wall_time_scans(query) if query.slowest_first else plan_scans(query, overrides)
+        )
+
+    def read_rows(self, query: TaskQuery, last_id: str | None, deadline: float) -> list[Row]:
+        scans = self._scans
+        if last_id is not None:
+            operator = "$lte" if query.oldest_first else "$gte"
+            scans = [scan.filter({"_id": {operator: last_id}}) for scan in scans]
+        documents = (d for scan in scans for d in self._find(page_query(scan, query), deadline))
+        return [(d.get("wall_time", 0.0), d["_id"], d["summary"]) for d in documents]
+
+    def find_range_end(self, query: TaskQuery, size: int, deadline: float) -> str | None:
+        all_tasks = page_query(IndexScan(index="_id_"), query)
+        find = msgspec.structs.replace(all_tasks, skip=size - 1, limit=1, fields=("_id",))
+        return next((document["_id"] for document in self._find(find, deadline)), None)
+
+    def _find(self, find: IndexQuery, deadline: float) -> list[Document]:
+        find = msgspec.structs.replace(find, timeout_milliseconds=_milliseconds_until(deadline))
+        return self._database.read(lambda: find.run(self._database))
+
+    def count_rows(self, deadline: float) -> int:
+        return sum(self._count(scan, _milliseconds_until(deadline)) for scan in self._scans)
+
+    def _count(self, scan: IndexScan, milliseconds: int) -> int:
+        return self._database.read(
+            lambda: self._database["tasks"].count_documents(
+                _combined_filter(scan),
+                hint=scan.index,
+                limit=MAX_EXACT_TOTAL + 1,
+                maxTimeMS=milliseconds,
+            )
+        )
+
+    def read_counters(self) -> Mapping[Status, int] | None:
+        query = self._query
+        return self._database.read(
+            lambda: counters.read_status_counts(self._database, query.user, query.batch)
+        )
+
+
+def _milliseconds_until(deadline: float) -> int:
+    return max(1, int(1000 * (deadline - monotonic())))  # 0 would mean no limit
 
 
 def page_query(scan: IndexScan, query: TaskQuery) -> IndexQuery:
@@ -152,16 +197,6 @@ def page_query(scan: IndexScan, query: TaskQuery) -> IndexQuery:
         order=order,
         limit=query.limit + 1,
         fields=fields,
-    )
-
-
-def count_matches(database: Database, scan: IndexScan) -> int:
-    """Count a scan's documents, stopping at ``MAX_EXACT_TOTAL`` + 1."""
-    return database["tasks"].count_documents(
-        _combined_filter(scan),
-        hint=scan.index,
-        limit=MAX_EXACT_TOTAL + 1,
-        maxTimeMS=QUERY_TIMEOUT_MILLISECONDS,
     )
 
 

@@ -25,6 +25,7 @@ from accord.core.model.errors import AccordError, Corrupt, DiskFull, Unavailable
 from accord.core.model.user import FLOOR_DIVISOR
 from accord.ports.clock import Clock
 from accord.stores.directory import check_not_lost
+from accord.stores.paging import SearchTimeout, monotonic
 from accord.stores.versions import OLD_STORE_ADVICE, OLDEST_SCHEMA_VERSION
 from accord.system import disk
 
@@ -40,6 +41,8 @@ MAX_IDLE_READERS = 32
 """The most idle read connections that are kept. Further connections are opened on demand and closed
 after use.
 """
+STEPS_PER_DEADLINE_CHECK = 50_000
+"""About a millisecond of SQLite's instructions. Each check must wait for the GIL."""
 TASK_DOCUMENT = (
     "coalesce((SELECT CAST(t.document || spec AS BLOB) FROM specs WHERE seq = t.seq), t.document)"
 )
@@ -178,6 +181,20 @@ def _split_statements(script: str) -> Iterator[str]:
             statement = ""
     if statement.strip():
         yield statement
+
+
+@contextmanager
+def stop_at(db: sqlite3.Connection, deadline: float) -> Iterator[None]:
+    """Stop a query that is still running at the monotonic time ``deadline``, and raise SearchTimeout."""
+    db.set_progress_handler(lambda: monotonic() >= deadline, STEPS_PER_DEADLINE_CHECK)
+    try:
+        yield
+    except sqlite3.OperationalError as error:
+        if error.sqlite_errorcode == sqlite3.SQLITE_INTERRUPT:
+            raise SearchTimeout from error
+        raise
+    finally:
+        db.set_progress_handler(None, 0)
 
 
 class ReaderPool:

@@ -6,7 +6,6 @@ excluded from the scans by status and fetched by ID.
 
 from __future__ import annotations
 
-import itertools
 import json
 import sqlite3
 from collections.abc import Mapping, Sequence
@@ -22,9 +21,18 @@ from accord.core.lifecycle.status import (
 )
 from accord.core.model.ids import BatchId, ProblemName, UserName
 from accord.ports.store import SearchStore, TaskScore
-from accord.stores.paging import StatusOverrides, build_page, read_summary, status_overrides
+from accord.stores.paging import (
+    MAX_QUERY_SECONDS,
+    Row,
+    StatusOverrides,
+    TaskScanner,
+    build_page,
+    monotonic,
+    read_summary,
+    status_overrides,
+)
 from accord.stores.sqlite import batches
-from accord.stores.sqlite.database import ReaderPool, json_array
+from accord.stores.sqlite.database import ReaderPool, json_array, stop_at
 from accord.stores.sqlite.output import ProgressCache
 from accord.stores.sqlite.queues import GET_TASKS_SQL
 from accord.stores.sqlite.rows import read_tasks
@@ -78,7 +86,8 @@ class SqliteSearchStore(SearchStore):
 
     def dead_letters(self, user: UserName | None, limit: int) -> list[DeadLetterGroup]:
         query, values = dead_letter_groups_sql(user, limit)
-        rows = self._readers.fetch_all(query, *values)
+        with self._readers.snapshot() as db, stop_at(db, monotonic() + MAX_QUERY_SECONDS):
+            rows = db.execute(query, values).fetchall()
         return [DeadLetterGroup(name=n, count=c, latest=read_summary(data)) for n, c, data in rows]
 
     def counts(self, user: UserName | None = None) -> dict[Status, int]:
@@ -89,16 +98,50 @@ class SqliteSearchStore(SearchStore):
 
 
 def read_page(db: sqlite3.Connection, query: TaskQuery, overrides: StatusOverrides) -> TaskPage:
-    def read_counters() -> Mapping[Status, int] | None:
-        counters = None if query.batch is None else batches.read_counters(db, query.batch)
+    return build_page(query, overrides, _Scanner(db, query, overrides))
+
+
+class _Scanner(TaskScanner):
+    def __init__(
+        self, db: sqlite3.Connection, query: TaskQuery, overrides: StatusOverrides
+    ) -> None:
+        self._db = db
+        self._batch = query.batch
+        self._scans = (
+            [_wall_time_scan(query)] if query.slowest_first else plan_scans(query, overrides)
+        )
+
+    def read_rows(self, query: TaskQuery, last_id: str | None, deadline: float) -> list[Row]:
+        scans = self._scans
+        if last_id is not None:
+            operator = "<=" if query.oldest_first else ">="
+            scans = [scan.filter(f"{scan.order} {operator} ?", last_id) for scan in scans]
+        with stop_at(self._db, deadline):
+            return [row for scan in scans for row in self._db.execute(*page_sql(scan, query))]
+
+    def find_range_end(self, query: TaskQuery, size: int, deadline: float) -> str | None:
+        scan = _filter_cursor(_index_scan("", "tasks_id"), query)
+        sql = (
+            f"SELECT t.id FROM {scan.from_clause} WHERE {scan.condition} "
+            f"ORDER BY t.id {'ASC' if query.oldest_first else 'DESC'} LIMIT 1 OFFSET ?"
+        )
+        with stop_at(self._db, deadline):
+            rows = self._db.execute(sql, (*scan.values, size - 1)).fetchall()
+        return str(rows[0][0]) if rows else None
+
+    def count_rows(self, deadline: float) -> int:
+        with stop_at(self._db, deadline):
+            return sum(self._db.execute(*count_sql(scan)).fetchone()[0] for scan in self._scans)
+
+    def read_counters(self) -> Mapping[Status, int] | None:
+        counters = None if self._batch is None else batches.read_counters(self._db, self._batch)
         return None if counters is None else counters.counts
 
-    def count_rows() -> int:
-        return sum(db.execute(*count_sql(scan)).fetchone()[0] for scan in scans)
 
-    scans = [_wall_time_scan(query)] if query.slowest_first else plan_scans(query, overrides)
-    rows = itertools.chain.from_iterable(db.execute(*page_sql(scan, query)) for scan in scans)
-    return build_page(query, overrides, rows, read_counters, count_rows)
+def _filter_cursor(scan: SqlScan, query: TaskQuery) -> SqlScan:
+    if query.cursor is None:
+        return scan
+    return scan.filter(f"{scan.order} {'>' if query.oldest_first else '<'} ?", query.cursor)
 
 
 def page_sql(scan: SqlScan, query: TaskQuery) -> tuple[str, tuple[object, ...]]:
@@ -106,8 +149,7 @@ def page_sql(scan: SqlScan, query: TaskQuery) -> tuple[str, tuple[object, ...]]:
     whether another page follows.
     """
     direction = "ASC" if query.oldest_first else "DESC"
-    if query.cursor is not None:
-        scan = scan.filter(f"{scan.order} {'>' if query.oldest_first else '<'} ?", query.cursor)
+    scan = _filter_cursor(scan, query)
     by_wall_time = scan.order == "t.wall_time"
     sort_columns = "t.wall_time, t.id" if by_wall_time else "t.id"
     order_by = f"t.wall_time {direction}, t.id" if by_wall_time else scan.order

@@ -26,6 +26,7 @@ from accord.ports.clock import Clock
 from accord.ports.store import Fence, Record, RecordKind, Store, Writes
 from accord.stores.common import CounterDeltas, StoreClock
 from accord.stores.directory import Ballast
+from accord.stores.paging import MAX_QUERY_SECONDS, monotonic
 from accord.stores.records import dump_records
 from accord.stores.sqlite import batches, queues, rows
 from accord.stores.sqlite.blob_index import SqliteBlobIndex
@@ -38,6 +39,7 @@ from accord.stores.sqlite.database import (
     load_migrations,
     lock_directory,
     migrate,
+    stop_at,
     translate_error,
 )
 from accord.stores.sqlite.output import SqliteOutputStore
@@ -182,7 +184,8 @@ class SqliteStore(SqliteSearchStore, SqliteQueueStore, SqliteOutputStore, Sqlite
 
     def search_batches(self, query: BatchQuery) -> list[tuple[Batch, BatchCounters]]:
         sql, values = batches.search_sql(query)
-        return self._batch_rows(sql, *values)
+        with self._readers.snapshot() as db, stop_at(db, monotonic() + MAX_QUERY_SECONDS):
+            return batches.query_batches(db, sql, *values)
 
     def due_batches(
         self, limit: int, after: BatchId | None = None

@@ -10,13 +10,14 @@ from urllib.parse import urlencode
 from flask import Blueprint, Response, render_template, request, url_for
 from msgspec.structs import replace
 
-from accord.core.lifecycle.status import Status, TaskPage, TaskQuery, TaskSummary
+from accord.core.lifecycle.status import MAX_EXACT_TOTAL, Status, TaskPage, TaskQuery, TaskSummary
 from accord.core.model.errors import AlreadyDone, Invalid, NotFound
 from accord.gateway.api.responses import SummaryOut
 from accord.gateway.api.tasks import ListQuery, get_task_for_update, retry_task, to_task_query
 from accord.gateway.http.auth import current_caller, current_services
 from accord.gateway.http.fairness import render_cooperatively, yield_to_others
 from accord.gateway.http.parsing import parse_timestamp
+from accord.gateway.http.slow_clients import IS_DISCONNECTED_KEY
 from accord.gateway.web.widgets.progress_bar import DONE_STATUSES, FAILED_STATUS_FILTER
 from accord.gateway.web.widgets.scatter_plot import build_scatter_plot
 from accord.system.clock import format_timestamp
@@ -40,14 +41,14 @@ def index() -> tuple[str, int]:
         page = current_services().judicator.search(search)
         scatter = build_scatter_plot(page.items)
         # If the page has only tasks that have not run yet, plot the finished tasks instead.
-        if not scatter and page.next and not search.status:
+        if not scatter and page.next and len(page.items) == search.limit and not search.status:
             scatter = build_scatter_plot(
                 current_services().judicator.search(replace(search, status=DONE_STATUSES)).items
             )
     except Invalid as invalid:  # shown with the form
         error = invalid.message
     rows = page.items[: query.limit]
-    has_more = query.order != "slowest" and (page.next or len(page.items) > len(rows))
+    cursor = rows[-1].id if len(page.items) > len(rows) else page.next
     backlog = (
         current_services().backlog("").for_user(query.user if principal.admin else principal.user)
     )
@@ -63,7 +64,8 @@ def index() -> tuple[str, int]:
         statuses=list(Status),
         stuck=[group for group in backlog if group.stuck and principal.sees_machines],
         list_url=cache(_list_url),
-        next=_list_url(cursor=rows[-1].id) if has_more else None,
+        next=_list_url(cursor=cursor) if cursor and query.order != "slowest" else None,
+        max_exact_total=MAX_EXACT_TOTAL,
         error=error,
     )
     return html, 422 if error else 200
@@ -150,13 +152,15 @@ def download() -> Response:
     """Stream all matching tasks as JSON Lines."""
     query = _bulk_query()
     judicator = current_services().judicator
+    # An empty page writes nothing, so no failed write would end the search.
+    is_disconnected = request.environ.get(IS_DISCONNECTED_KEY, lambda: False)
 
     def lines(page: TaskPage) -> Iterator[str]:
         while True:
             yield "".join(
                 f"{SummaryOut.from_sources(summary).model_dump_json()}\n" for summary in page.items
             )
-            if not page.next:
+            if not page.next or is_disconnected():
                 return
             page = judicator.search(replace(query, cursor=page.next))
 
