@@ -371,6 +371,11 @@ class MemoryStore(MemoryExecutors, MemoryAccounts, MemoryValues, MemoryOutput, S
             first = bisect.bisect_right(ids, after) if after else 0
             return self._tasks.documents(ids[first : first + limit])
 
+    def purge_keys(self, after: str, before: str, limit: int) -> list[str]:
+        with self._lock:
+            keys = [index.purge_key for _, index in self._tasks.by_id.values()]
+        return sorted(key for key in keys if key and after < key < before)[:limit]
+
     def tasks_held_by(self, holder: ExecutorName, limit: int = 0) -> list[Task]:
         with self._lock:
             task_ids = self._tasks.held.get(holder, _Sorted())

@@ -25,7 +25,7 @@ from accord.core.model.failures import (
     classify_replica,
     describe_failure,
 )
-from accord.core.model.ids import BatchId, ExecutorName, ProblemName, TaskId, UserName
+from accord.core.model.ids import BatchId, ExecutorName, ProblemName, TaskId, UserName, id_prefix_at
 from accord.core.model.replica import ComparisonState, Outcome, Phase, Replica, ReplicaState, Stage
 from accord.core.model.result import Result, StepResult, Verdict
 from accord.core.model.task import DependencyOutcome, ErrorMask, Scalar, Task
@@ -531,6 +531,19 @@ class TaskIndex(msgspec.Struct, frozen=True, kw_only=True):
     """The score. It is 0 for a submission that has no verdict, but counts toward its user's limit
     of attempts.
     """
+    purge_key: str | None
+    """The task's place in the order in which old tasks are deleted, or None if it must stay for now.
+
+    It has three parts, separated by spaces: ``TaskSummary.submitted_to`` or nothing, ``id_prefix_at`` of
+    the time when the task ended, and its ID. So the submissions to one assignment can be skipped together.
+    """
+
+
+def _purge_key(task: Task, summary: TaskSummary) -> str | None:
+    is_needed = task.batch or task.has_dependents or task.assimilate_state is not Stage.DONE
+    if is_needed or task.done_time is None:
+        return None
+    return f"{summary.submitted_to or ''} {id_prefix_at(task.done_time)} {task.id}"
 
 
 def _uses_attempt_without_verdict(task: Task) -> bool:
@@ -585,4 +598,5 @@ def index_of(task: Task) -> TaskIndex:
         batch=None if task.retried_by else task.batch,
         summary=summary,
         points=_indexed_points(task, summary),
+        purge_key=_purge_key(task, summary),
     )

@@ -7,9 +7,9 @@ from contextlib import suppress
 from msgspec.structs import replace
 
 from accord.core.lifecycle.batch import BatchQuery
-from accord.core.lifecycle.status import TaskQuery
 from accord.core.lifecycle.transitioner import is_purgeable
 from accord.core.model.errors import Invalid
+from accord.core.model.ids import TaskId, id_prefix_at
 from accord.core.model.task import Task
 from accord.core.scheduling.reputation import DAY_SECONDS
 from accord.judicator.context import JudicatorContext
@@ -18,6 +18,9 @@ from accord.judicator.scheduler.messages import CorrectCounters
 from accord.system import logs
 
 PURGE_PAGE_SIZE = 500
+PROBLEMS_PER_PASS = 20
+"""How many problems and assignments a pass checks for submissions that may be deleted."""
+_AFTER_ALL_KEYS = "~"
 EXPIRY_PAGE_SIZE = 50
 RECOUNT_PAGE_SIZE = 20
 MAX_RECOUNT_TASKS = 10_000
@@ -33,7 +36,11 @@ _log = logs.get_logger("jobs")
 
 
 class PurgeOldTasks:
-    """Deletes tasks that ended long enough ago, one page per pass. Tasks of batches are exempt."""
+    """Deletes tasks that ended long enough ago. Tasks of batches are exempt.
+
+    It reads them in the order of ``TaskIndex.purge_key``, so it meets neither batches nor recent tasks, and
+    only the oldest of the submissions that an assignment keeps.
+    """
 
     name = "purge"
     interval_seconds = 30.0
@@ -43,23 +50,44 @@ class PurgeOldTasks:
         self._store = context.store
         self._task_updater = context.task_updater
         self._policy = context.policy
-        self._cursor: str | None = None
+        self._cursors: dict[str, str] = {}
+        """For each problem whose last page was full, that page's last key. "" stands for no problem."""
+        self._last_problem = ""
 
     def run(self, now: float) -> int:
-        """Check one page of old tasks, and return how many were deleted."""
+        """Delete a page of submissions and one of other tasks. Returns 0 if nothing more is due."""
         if not self._policy.purge_after:
             return 0
-        cutoff = now - self._policy.purge_after
-        page = self._store.search(
-            TaskQuery(until=cutoff, oldest_first=True, limit=PURGE_PAGE_SIZE, cursor=self._cursor)
-        )
-        self._cursor = page.next
-        tasks = self._store.get([item.id for item in page.items])
-        expired_ids = [task.id for task in tasks.values() if self._should_purge(task, now)]
+        return self._purge_page("", now) + self._purge_submissions(now)
+
+    def _purge_submissions(self, now: float) -> int:
+        for _ in range(PROBLEMS_PER_PASS):
+            # "!" sorts after the space that ends a name, and before the characters of longer names.
+            keys = self._store.purge_keys(f"{self._last_problem}!", _AFTER_ALL_KEYS, 1)
+            if not keys:
+                self._last_problem = ""
+                break
+            problem = keys[0].partition(" ")[0]
+            is_kept = any(map(self._must_keep, self._load_tasks(keys)))
+            if not is_kept and (work := self._purge_page(problem, now)):
+                return work
+            self._last_problem = problem
+        return 0
+
+    def _purge_page(self, problem: str, now: float) -> int:
+        cutoff = f"{problem} {id_prefix_at(now - self._policy.purge_after)}{_AFTER_ALL_KEYS}"
+        after = self._cursors.pop(problem, f"{problem} ")
+        keys = self._store.purge_keys(after, cutoff, PURGE_PAGE_SIZE)
+        if has_more := len(keys) == PURGE_PAGE_SIZE:
+            self._cursors[problem] = keys[-1]
+        expired_ids = [task.id for task in self._load_tasks(keys) if self._should_purge(task, now)]
         removed_count = self._task_updater.purge(expired_ids)
         if removed_count:
             _log.info("Old tasks were removed", extra={"action": "purged", "tasks": removed_count})
-        return removed_count
+        return removed_count or int(has_more)
+
+    def _load_tasks(self, keys: list[str]) -> list[Task]:
+        return [*self._store.get([TaskId(key.rpartition(" ")[2]) for key in keys]).values()]
 
     def _should_purge(self, task: Task, now: float) -> bool:
         return (

@@ -83,6 +83,16 @@ class MongoQueueStore(QueueStore):
     def tasks_to_assimilate(self, limit: int, after: TaskId | None = None) -> list[Task]:
         return to_assimilate_query(after, limit).read_tasks(self._database)
 
+    def purge_keys(self, after: str, before: str, limit: int) -> list[str]:
+        query = IndexQuery(
+            where={"purge_key": {"$gt": after, "$lt": before}},
+            index="purge_key",
+            order=(("purge_key", 1),),
+            limit=limit,
+            fields=("purge_key",),
+        )
+        return [d["purge_key"] for d in self._database.read(lambda: query.run(self._database))]
+
     def tasks_held_by(self, holder: ExecutorName, limit: int = 0) -> list[Task]:
         return sorted(
             held_query(holder, limit).read_tasks(self._database), key=lambda task: task.id

@@ -15,12 +15,13 @@ from msgspec.structs import asdict
 from pymongo import ASCENDING, DESCENDING, IndexModel
 from pymongo.errors import OperationFailure
 
+from accord.core.lifecycle.status import Status
 from accord.core.model.errors import Corrupt, Unavailable
 from accord.ports.store import Fence
 from accord.stores.mongodb.database import Database
 from accord.stores.versions import OLD_STORE_ADVICE, OLDEST_SCHEMA_VERSION
 
-MIN_COMPATIBLE_VERSION = 7
+MIN_COMPATIBLE_VERSION = 8
 """The oldest schema version whose code can work with what this version writes."""
 
 MIGRATION_TIMEOUT_SECONDS = 3600.0
@@ -35,6 +36,7 @@ RESTORE_MARKER_ID = "restore"
 FENCE_ID = "fence"
 """The document that holds the fence. It is in this collection, because that outlives a restore."""
 _NAMESPACE_EXISTS_CODE = 48
+_MIGRATION_PAGE_SIZE = 2000
 
 
 def _index(name: str, *fields: str, flag: str = "", **options: Any) -> IndexModel:
@@ -55,6 +57,7 @@ TASK_INDEXES = (
     _index("assimilate", "_id", flag="assimilate"),
     _index("held_by", "held_by", sparse=True),
     BLOB_USERS_INDEX,
+    _index("purge_key", "purge_key", sparse=True),
     # Indexes for task lists. They include the fields that filters test.
     _index("status", "status", "_id", "add_time", "name"),
     _index("user_status", "user", "status", "_id", "add_time", "name"),
@@ -135,6 +138,26 @@ def _index_blob_references(database: Database) -> None:
             collection.drop_index("blobs")
 
 
+def _index_tasks_for_purging(database: Database) -> None:
+    """Give done tasks a ``purge_key``. The time in the ID stands in for the time of the task's end."""
+    tasks = database["tasks"]
+    done = [status.value for status in Status if status.done]
+    key = [{"$ifNull": ["$problem", ""]}, " ", {"$substrBytes": ["$_id", 0, 10]}, " ", "$_id"]
+    # In pages, because one command for all tasks would exceed the socket's timeout.
+    after = ""
+    while page := list(
+        tasks.find({"_id": {"$gt": after}}, ["_id"], sort=[("_id", 1)], limit=_MIGRATION_PAGE_SIZE)
+    ):
+        ids = {"$gt": after, "$lte": page[-1]["_id"]}
+        tasks.update_many(
+            {"_id": ids, "batch": None, "purge_key": None, "status": {"$in": done}},
+            [{"$set": {"purge_key": {"$concat": key}}}],
+            hint="_id_",
+        )
+        after = page[-1]["_id"]
+    tasks.create_indexes(list(TASK_INDEXES))
+
+
 Migrations = Mapping[int, Callable[[Database], None]]
 
 
@@ -142,6 +165,7 @@ MIGRATIONS: Migrations = {
     5: _create_collections,
     6: _index_batches_by_expiry,
     7: _index_blob_references,
+    8: _index_tasks_for_purging,
 }
 """For each schema version, the function that migrates to it from the previous one."""
 

@@ -43,7 +43,7 @@ MIN_TASKS_FOR_REINSERT = 6
 more round trip but half as much per task: for a replace in a transaction, MongoDB 6 reads its catalog
 twice per index.
 """
-TASK_SHAPE = f"{schema_fingerprint(Task)}-3"
+TASK_SHAPE = f"{schema_fingerprint(Task)}-4"
 """A fingerprint of this version's task fields. A document with another one may have unknown fields,
 which an update must preserve.
 
@@ -93,6 +93,7 @@ def prepare_task(task: Task) -> Document:
         "is_submission": index.summary.problem is not None or None,
         "problem_version": index.summary.problem_version,
         "points": index.points,
+        "purge_key": index.purge_key,
         "retry_of": task.retry_of if index.summary.problem else None,
         "summary": encode(index.summary),
         "size": len(document),

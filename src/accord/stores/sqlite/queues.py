@@ -19,6 +19,10 @@ from accord.stores.sqlite.database import TASK_DOCUMENT, ReaderPool, json_array
 from accord.stores.sqlite.rows import read_tasks
 from accord.stores.sqlite.writer import GroupCommitWriter
 
+PURGE_KEYS_SQL = (
+    "SELECT purge_key FROM tasks INDEXED BY tasks_purge WHERE purge_key > ? AND purge_key < ? "
+    "ORDER BY purge_key LIMIT ?"
+)
 GET_TASKS_SQL = (
     f"SELECT {TASK_DOCUMENT} FROM json_each(?) AS wanted "
     "CROSS JOIN tasks AS t INDEXED BY tasks_id ON t.id = wanted.value ORDER BY wanted.key"
@@ -94,6 +98,9 @@ class SqliteQueueStore(QueueStore):
 
     def tasks_to_assimilate(self, limit: int, after: TaskId | None = None) -> list[Task]:
         return read_tasks(self._readers.fetch_all(TO_ASSIMILATE_SQL, after or "", limit))
+
+    def purge_keys(self, after: str, before: str, limit: int) -> list[str]:
+        return [key for (key,) in self._readers.fetch_all(PURGE_KEYS_SQL, after, before, limit)]
 
     def tasks_held_by(self, holder: ExecutorName, limit: int = 0) -> list[Task]:
         return read_tasks(self._readers.fetch_all(HELD_TASKS_SQL, holder, limit or -1))
