@@ -111,6 +111,18 @@ def id_prefix_at(time: float) -> str:
     return _encode_base32(max(0, int(time * 1000)), 10)
 
 
+def first_id_after(prefix: str) -> str | None:
+    """Return the lowest id that sorts after all ids with this prefix, or None if there is none.
+
+    >>> first_id_after("01AZ"), first_id_after("")
+    ('01B00000000000000000000000', None)
+    """
+    if not (kept := prefix.rstrip(_BASE32_DIGITS[-1])):
+        return None
+    next_digit = min(digit for digit in _BASE32_DIGITS if digit > kept[-1])
+    return (kept[:-1] + next_digit).ljust(26, "0")
+
+
 def batch_task_id(batch: BatchId, index: int, attempt: int = 0) -> TaskId:
     """Return the id of the task at ``index`` in a batch; ``attempt`` counts its retries from 0.
 

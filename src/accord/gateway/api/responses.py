@@ -240,7 +240,8 @@ class PageOut(ApiDocument):
         description="Whether counting stopped at that limit, or ran out of time."
     )
     next: str | None = Field(
-        description="The cursor of the next page; null on the last. A slow search may return a short or empty page that is not the last."
+        description="The cursor of the next page; null on the last. After a slow search, a page may be "
+        "short or empty although it is not the last."
     )
 
 

@@ -18,7 +18,7 @@ from accord.core.lifecycle.batch import BatchQuery
 from accord.core.lifecycle.explain import explain_for_student
 from accord.core.lifecycle.status import Status, TaskQuery, status_of
 from accord.core.model.errors import Forbidden, Invalid, NotFound, Unavailable, Unschedulable
-from accord.core.model.ids import BatchId, TaskId, UserName, parse_task_id
+from accord.core.model.ids import BatchId, TaskId, UserName, first_id_after, parse_task_id
 from accord.core.model.spec import secrets_of
 from accord.core.model.task import NewTask, Task
 from accord.core.model.user import Role
@@ -391,8 +391,8 @@ def _parse_statuses(values: list[str]) -> tuple[Status, ...]:
 def resolve_id(reference: str, search_ids: Callable[[str, int], Iterable[TaskId]]) -> TaskId:
     """Resolve a full id, an id prefix, or ``last``.
 
-    ``search_ids(text, limit)`` returns the caller's newest ids whose id or name matches the text. Raises
-    NotFound, or Invalid if the prefix is ambiguous.
+    ``search_ids(text, limit)`` returns the caller's newest ids that begin with the text, and maybe others.
+    Raises NotFound, or Invalid if the prefix is ambiguous.
     """
     full_id = parse_task_id(reference)
     if full_id is not None:
@@ -422,10 +422,12 @@ def search_batch_ids(text: str, limit: int) -> list[TaskId]:
     return [TaskId(view.batch.id) for view in page.items]
 
 
-def _search_task_ids(text: str, limit: int) -> list[TaskId]:
-    page = current_services().judicator.search(
-        TaskQuery(user=current_caller().user, search=text, limit=limit)
+def _search_task_ids(prefix: str, limit: int) -> list[TaskId]:
+    # A text search would also read the names of all the user's tasks, and might not get far enough.
+    query = TaskQuery(
+        user=current_caller().user, cursor=first_id_after(prefix.upper()), limit=limit
     )
+    page = current_services().judicator.search(query)
     return [summary.id for summary in page.items]
 
 
