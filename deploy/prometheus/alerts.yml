@@ -6,7 +6,7 @@ groups:
     interval: 1s
     rules:
       - alert: AccordNotServing
-        expr: max by (problem) (accord_problem) == 1
+        expr: max by (problem) (accord_problem{problem!~"quota_full|requests_held"}) == 1
         labels:
           severity: critical
         annotations:
@@ -21,6 +21,20 @@ groups:
 
   - name: accord
     rules:
+      - alert: AccordQuotaFull
+        expr: max(accord_problem{problem="quota_full"}) == 1
+        labels:
+          severity: warning
+        annotations:
+          summary: "A user's storage quota stays full, so their requests are rejected or held"
+
+      - alert: AccordRequestsHeld
+        expr: max(accord_problem{problem="requests_held"}) == 1
+        labels:
+          severity: warning
+        annotations:
+          summary: "Some requests keep failing, and are held and retried"
+
       - alert: AccordTargetDown
         expr: up{job=~"accord-.*", job!="accord-problems"} == 0
         for: 2m

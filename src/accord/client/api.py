@@ -528,6 +528,14 @@ class Client(CourseMethods):
         usage: Storage = self._http.json("GET", "/api/v1/storage", idempotent=True)
         return usage
 
+    def mark_evictable(self, ids: Sequence[str]) -> Sequence[str]:
+        """Allow the deletion of up to 1,000 tasks and batches before their ``ttl``, once you near your quota.
+
+        Returns the IDs that were marked: your own that have a ``ttl``, except submissions to problems.
+        """
+        path = "/api/v1/storage/evictable"
+        return list(self._http.json("POST", path, idempotent=True, json={"ids": ids})["ids"])
+
     def judicators(self) -> Sequence[Judicator]:
         """Return all judicators. Raises Unreachable or Unavailable during an outage."""
         page = self._http.json("GET", "/api/v1/judicators", idempotent=True)

@@ -307,6 +307,7 @@ class AsyncClient:
     delete_toolchain = _wrap_method(Client.delete_toolchain)
     credit = _wrap_method(Client.credit)
     storage = _wrap_method(Client.storage)
+    mark_evictable = _wrap_method(Client.mark_evictable)
     judicators = _wrap_method(Client.judicators)
     status = _wrap_method(Client.status)
     servers = _wrap_method(Client.servers)

@@ -43,6 +43,7 @@ from accord.gateway.api.intake.uploaded_cases import UploadedCases
 from accord.gateway.api.intake.uploads import UPLOADED_CASES_KEY, parse_cases_json
 from accord.gateway.extension import EXTENSIONS_KEY, GatewayExtension
 from accord.gateway.http import auth, errors, middleware, parsing, status, urls
+from accord.gateway.http.deliveries import DeliveryReporter
 from accord.gateway.http.overview import fetch_overview
 from accord.gateway.http.parsing import Environ, StartResponse
 from accord.gateway.web import docs, site
@@ -192,6 +193,7 @@ def make_api(
         acquire_upload_slot=auth.make_upload_limiter(settings.gateway, shared_dir, clock),
         request_bodies=auth.make_body_budget(settings.gateway),
         response_bodies=auth.make_body_budget(settings.gateway),
+        deliveries=DeliveryReporter(judicator, clock),
         task_policies=[extension.task_policy for extension in extensions if extension.task_policy],
     )
     app.extensions[EXTENSIONS_KEY] = extensions

@@ -51,7 +51,10 @@ class Reward(msgspec.Struct, frozen=True, kw_only=True):
     code: str = ""
     """The code that was found in the reply."""
     task_id: str = ""
-    """The task that judged the code, for ``accord show``. Empty if nothing ran."""
+    """The task that judged the code, for ``accord show``. Empty if nothing ran.
+
+    Near your storage quota, the server deletes it before its TTL expires.
+    """
 
     def __repr__(self) -> str:
         return format_repr(self, "value", "status", "reason", "isolated", "task_id")
@@ -86,10 +89,11 @@ class RewardPipeline:
         lost_count = 0
         while True:
             try:
-                return self._grade_once(rows, replies)
+                with self._session.runner.evict_afterwards():
+                    return self._grade_once(rows, replies)
             except (Unreachable, Unavailable) as error:  # the runner has waited already
                 raise outage.explain_timeout(error.message) from error
-            except StorageFull as error:  # earlier tasks will expire
+            except StorageFull as error:  # earlier tasks will be evicted, or expire
                 outage.wait(error.message)
             except NotFound:
                 if (

@@ -2,21 +2,26 @@
 
 from __future__ import annotations
 
+import atexit
 import functools
 import logging
 import threading
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from typing import TypeVar
+from weakref import WeakSet
 
 from accord.client import AccordClientError, Batch, Client, Task, Unavailable, Unreachable
 from accord.client.transport import Transport, check_schedulable
 from accord.client.waiting import ExplainingClient
 from accord.core.model.failures import exponential_delay
+from accord.core.model.health import USER_PROBLEM_CODES
+from accord.core.model.user import MAX_EVICTABLE_IDS
 from accord.grader.errors import NoVerdict
 from accord.grader.outcomes import NOT_SUBMITTED, SampleResult, read_outcome, read_task_outcome
 from accord.grader.tasks import Fields
+from accord.system.batcher import Batcher
 from accord.system.clock import SystemClock
 
 DEFAULT_OUTAGE_TIMEOUT_SECONDS = 1800.0
@@ -27,11 +32,23 @@ _MIN_RETRY_SECONDS = 0.1
 _MAX_RETRY_SECONDS = 3.0
 _WARN_AFTER_SECONDS = 10.0
 
+_HARMLESS_PROBLEM_CODES = USER_PROBLEM_CODES | {"etcd_down"}
+"""Tasks still run despite these problems. A full quota may be another user's."""
+
 _Resource = TypeVar("_Resource", Task, Batch)
 
 log = logging.getLogger("accord.grader")
 call_cancelled: ContextVar[threading.Event] = ContextVar("call_cancelled")
 """In the thread of an async call, the event that is set when that call is cancelled."""
+_submitted_ids: ContextVar[list[str]] = ContextVar("submitted_ids")
+"""The tasks and batches that were submitted within ``TaskRunner.evict_afterwards``."""
+_batchers: WeakSet[Batcher[str]] = WeakSet()
+
+
+@atexit.register
+def _flush_batchers() -> None:
+    for batcher in list(_batchers):
+        batcher.flush()
 
 
 def _sleep(seconds: float) -> None:
@@ -109,6 +126,30 @@ class TaskRunner:
             else self._connect()
         )
         self.client.tolerate_outages(outage_timeout)
+        self._evictable: Batcher[str] = Batcher(self._mark_evictable, SystemClock())
+        _batchers.add(self._evictable)
+
+    @contextmanager
+    def evict_afterwards(self) -> Iterator[None]:
+        """After this block, let the server delete what the block has submitted if the quota gets full.
+
+        That holds after an error too, because another attempt submits new tasks.
+        """
+        ids: list[str] = []
+        token = _submitted_ids.set(ids)
+        try:
+            yield
+        finally:
+            _submitted_ids.reset(token)
+            self._evictable.add(*ids)
+
+    def _mark_evictable(self, ids: list[str]) -> None:
+        try:
+            with self._connect(timeout=_POLL_SECONDS) as client:
+                for start in range(0, len(ids), MAX_EVICTABLE_IDS):
+                    client.mark_evictable(ids[start : start + MAX_EVICTABLE_IDS])
+        except AccordClientError as error:
+            log.info("Some tasks will stay until their TTL expires. %s", error.message)
 
     def run(self, name: str, tasks: Sequence[Fields]) -> list[SampleResult]:
         """Return the outcome of each task. Several run as one batch with this name."""
@@ -142,6 +183,7 @@ class TaskRunner:
             batch = self.client.stream_batch(tasks, name=name, ttl=self._ttl)
         except AccordClientError as error:
             if batch_id := error.document.get("batch"):  # it has the tasks before the rejected one
+                _submitted_ids.get([]).append(batch_id)
                 self._cancel(Client.cancel_batch, batch_id)
             raise
         batch = self._wait(batch, self.client.batch, Client.cancel_batch)
@@ -161,6 +203,7 @@ class TaskRunner:
         cancel: Callable[[Client, str], object],
     ) -> _Resource:
         """Wait until a task or batch is done. A long queue or a slow program is not an outage."""
+        _submitted_ids.get([]).append(resource.id)
         outage = Outage(self._outage_timeout)
         try:
             while not resource.done:
@@ -185,7 +228,9 @@ class TaskRunner:
         except (Unreachable, Unavailable) as error:
             return error.message
         return " ".join(
-            problem["message"] for problem in problems if problem["code"] != "etcd_down"
+            problem["message"]
+            for problem in problems
+            if problem["code"] not in _HARMLESS_PROBLEM_CODES
         )
 
     def _cancel(self, cancel: Callable[[Client, str], object], resource_id: str) -> None:

@@ -20,6 +20,7 @@ from accord.judicator.monitoring.recent_runs import RecentRunTracker
 from accord.judicator.monitoring.run_history import RunCounter
 from accord.judicator.records.blob_ledger import BlobLedger
 from accord.judicator.records.executors import ExecutorCache
+from accord.judicator.records.holds import HoldTracker
 from accord.judicator.records.live_output import DropLiveOutput
 from accord.judicator.records.storage_quota import StorageQuota
 from accord.judicator.records.submissions import SubmissionGate
@@ -59,6 +60,7 @@ class JudicatorContext:
         self.executors = ExecutorCache(store)
         self.toolchains = ToolchainRegistry(store, self.executors, clock, settings.min_isolation)
         self.storage = StorageQuota(store, self.blobs, clock, settings)
+        self.holds = HoldTracker(store, self.storage)
         self.submissions = SubmissionGate()
         self.watchers = WatchRegistry(clock)
         self.drop_output = DropLiveOutput(store)

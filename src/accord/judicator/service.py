@@ -22,6 +22,7 @@ from accord.core.scheduling.reputation import AuditPolicy, TrustPolicy
 from accord.judicator.context import JudicatorContext
 from accord.judicator.daemons.assimilator import AppendAssimilator
 from accord.judicator.daemons.audits import Auditor
+from accord.judicator.daemons.eviction import EvictionHandler
 from accord.judicator.daemons.leader import LeaderJobs
 from accord.judicator.daemons.periodic import JobRunner
 from accord.judicator.extension import CompositeExtension, ExtensionFactory, Kernel
@@ -227,6 +228,7 @@ class JudicatorService(JudicatorStub):
                 context.drop_output,
                 LoadUserWeights(store, context.listener),
                 context.storage,
+                context.holds,
                 context.run_counter,
             ],
             store,
@@ -255,6 +257,8 @@ class JudicatorService(JudicatorStub):
                 EnvironmentHandler(context),
                 self._uploads,
                 context.storage,
+                context.holds,
+                EvictionHandler(store),
                 ReportHandler(context, max_limits.output),
                 executor_admin,
                 StatisticsHandler(context),

@@ -427,6 +427,28 @@ class StorageCalls(Protocol):
 
 
 @remote(KERNEL_SERVICE)
+class EvictionCalls(Protocol):
+    """The call that lets a user's answered requests make room for new ones."""
+
+    @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
+    def mark_evictable(self, user: str, ids: Sequence[str]) -> list[str]:
+        """Allow these tasks and batches to be deleted early, oldest first, once the user nears the quota.
+
+        Returns the IDs that were marked: those of the user that have a TTL, except submissions to
+        problems. Raises Invalid for more than 1,000 IDs.
+        """
+
+
+@remote(KERNEL_SERVICE)
+class HoldCalls(Protocol):
+    """The call by which gateways report requests that are retried without end."""
+
+    @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
+    def report_held_request(self, user: str, cause: str) -> None:
+        """Note that a request has failed again. If such reports go on, they become a health problem."""
+
+
+@remote(KERNEL_SERVICE)
 class AccountCalls(Protocol):
     """Calls about users and their tokens."""
 
@@ -576,6 +598,8 @@ class Judicator(
     EnvironmentCalls,
     UploadCalls,
     StorageCalls,
+    EvictionCalls,
+    HoldCalls,
     AccountCalls,
     ExecutorAdminCalls,
     ShareCalls,

@@ -602,6 +602,12 @@ service Judicator {
   /** A Storage document: the storage usage of all users. */
   binary all_storage() throws (1: Fault fault)
 
+  /** Let tasks and batches be deleted early if their user nears the quota. Returns the IDs that were marked. */
+  list<string> mark_evictable(1: string user, 2: list<string> ids) throws (1: Fault fault)
+
+  /** Note that a request which is retried without end has failed again. */
+  void report_held_request(1: string user, 2: string cause) throws (1: Fault fault)
+
   /** Waits up to `wait` seconds for the task to finish. */
   TaskView get(1: string task_id, 2: double wait) throws (1: Fault fault)
 

@@ -25,6 +25,12 @@ PROXY_KEY_PREFIX = "accord_proxy_"
 """The prefix of the idempotency keys that the proxy and ``accord mcp`` add to the requests that they
 forward. The original client does not know such a key, so it cannot send it again.
 """
+PROXY_RETRIED_STATUSES = frozenset({429, 500, 502, 503, 504, 507})
+"""The HTTP statuses after which the proxy retries a request that it holds. They describe the state of the
+server, never the outcome of the program.
+"""
+PROXY_HELD_HEADER = "Accord-Proxy-Held"
+"""The header that the proxy adds to a request that it has been retrying for some time."""
 PROXY_LOAD_HEADER = "Accord-Proxy-Load"
 PROXY_USER_HEADER = "Accord-User"
 """The header with which the proxy asks, in a health check, for the calling user. The gateway's response

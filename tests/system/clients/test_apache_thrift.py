@@ -415,6 +415,12 @@ class Examples:
     def all_storage(self) -> None:
         assert "users" in msgpack.decode(self.client.all_storage())
 
+    def mark_evictable(self) -> None:
+        assert self.client.mark_evictable("alice", [self.make_task()]) == []
+
+    def report_held_request(self) -> None:
+        assert self.client.report_held_request("alice", "HTTP 503") is None
+
     def list_courses(self) -> None:
         self.enroll()
         assert msgpack.decode(self.client.list_courses("ann"))["items"]

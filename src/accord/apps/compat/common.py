@@ -50,6 +50,7 @@ from accord.gateway.http.auth import (
     current_services,
     trade_upload_slot,
 )
+from accord.gateway.http.deliveries import evict_after_delivery
 from accord.ports.judicator import TaskView
 
 MAX_OUTPUT_BYTES = 32 * MIB
@@ -61,6 +62,8 @@ _MAX_POLLS_PER_SECOND = 100
 Each check also costs a remote call.
 """
 TASK_TTL_SECONDS = 3600.0
+_MIN_FAILURES_TO_REPORT = 2
+"""A request is reported as held once this many of its tasks have failed, each after its own retries."""
 
 _waiting_requests: set[object] = set()
 _image_probes: dict[tuple[str, str], list[tuple[str, str]]] = {}
@@ -106,6 +109,8 @@ def run_compat_task(api_name: str, document: Mapping[str, Any]) -> Task:
     instead of creating new ones. If the document has no memory limit, which is the default of the
     imitated services, a program that exceeds Accord's default runs again with as much memory as an
     executor has. Reserving that much for every program would let only a few programs run at a time.
+
+    The response must not refer to the task, which may be evicted after it.
     """
     task = _submit_and_wait(api_name, document)
     result = result_of(task)
@@ -128,7 +133,9 @@ def _submit_and_wait(api_name: str, document: Mapping[str, Any]) -> Task:
     if (request_key := idempotency_key(request)) is not None:  # one request may run several tasks
         key = hashlib.sha256(encode((request_key, new_task))).hexdigest()
         new_task = msgspec.structs.replace(new_task, key=key)
-    return _require_schedulable(_wait_with_retries(partial(submit_once, new_task)))
+    task = _require_schedulable(_wait_with_retries(partial(submit_once, new_task)))
+    evict_after_delivery(task)
+    return task
 
 
 def wait_for_result(task: Task) -> Task:
@@ -156,15 +163,23 @@ def wait_with_retries(task: Task) -> TaskView:
 
 def _wait_with_retries(poll: Callable[[float], TaskView]) -> TaskView:
     """Call ``poll`` with the seconds of the first long poll, and go on polling its task."""
+    failure_count = 0
+    cause = ""
     with _waiting():
         while True:
             seconds = max(DISCONNECT_CHECK_SECONDS, len(_waiting_requests) / _MAX_POLLS_PER_SECOND)
             view = poll(min(seconds, MAX_WAIT_SECONDS))
             task = view.task
             if view.status is Status.FAILED and reason_of(task) is not Reason.BAD_INPUT:
+                failure_count += 1
+                cause = (
+                    f"{failure_count} tasks of one request have failed. See: accord show {task.id}"
+                )
                 task = _retry(task)
             elif view.status.done or view.unschedulable:
                 return view
+            if failure_count >= _MIN_FAILURES_TO_REPORT:
+                current_services().deliveries.report_held(task.user, cause)
             check_client_connected(task)
             poll = partial(current_services().judicator.get, task.id)
 

@@ -14,7 +14,7 @@ from accord.cli.errors import CliError
 from accord.cli.options import Data
 from accord.cli.output import escape_unprintable
 from accord.config import Settings, load, local_judicator_address
-from accord.core.model.health import HealthProblem, describe_health_problem
+from accord.core.model.health import USER_PROBLEM_CODES, HealthProblem, describe_health_problem
 from accord.core.scheduling.toolchains import describe_host_differences
 from accord.system.clock import call_in_thread, map_with_timeout
 
@@ -54,9 +54,11 @@ def status(
     if not local and settings.node.role != "executor":
         addresses = known_judicators(settings) if settings.node.role == "gateway" else ()
         (problems,) = _ask(settings, addresses, methodcaller("problems"))
-        causes = list(
-            map(describe_health_problem, [_NO_JUDICATOR] if problems is None else problems)
-        )
+        causes = [
+            describe_health_problem(problem)
+            for problem in ([_NO_JUDICATOR] if problems is None else problems)
+            if problem.code not in USER_PROBLEM_CODES  # containers use this as their health check
+        ]
     causes += [
         f"The {name} {fault}; see {layout.log_file(name)}."
         for name, fault in faults.result().items()

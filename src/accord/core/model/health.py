@@ -20,12 +20,16 @@ HEALTH_PROBLEM_SUMMARIES = {
     "etcd_down": "etcd fails. Tasks still run, but nodes cannot join, and a failover takes longer.",
     "disk_full": "The disk of the server is full, so new tasks are rejected.",
     "no_executor": "No executor takes tasks.",
+    "quota_full": "A user's storage quota stays full, so their requests are rejected or held.",
+    "requests_held": "Some requests keep failing, and are held and retried.",
     "no_gateway": "No gateway responds.",
     "stopping": "This gateway is stopping. Use another one, or try again when it is back.",
 }
 """A one-sentence summary of each health problem, by its code. A summary names no machine, so anyone
 may see it.
 """
+USER_PROBLEM_CODES = frozenset({"quota_full", "requests_held"})
+"""The problems that affect single users. The cluster still serves the others, and so counts as ready."""
 _OUTAGE_CODES = frozenset({"no_judicator", "no_majority", "store_down"})
 
 

@@ -126,6 +126,8 @@ MAX_FLOOR_BYTES = 32 << 20
 """
 FLOOR_INODES = 50
 RESERVE_INODES = 200
+MAX_EVICTABLE_IDS = 1000
+"""The most tasks and batches that one call marks as evictable."""
 QUOTA_WARNING_RATIO = 0.8
 QUOTA_HOLD_RATIO = 1.25
 """Results may exceed the quota by a quarter. Beyond that, the user's tasks are not sent to executors."""

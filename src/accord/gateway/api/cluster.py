@@ -9,16 +9,20 @@ from urllib.parse import quote
 
 import msgspec
 from flask import Response, request
-from pydantic import BaseModel, Field
+from pydantic import BaseModel, ConfigDict, Field
 
 from accord import __version__
 from accord.core.model.errors import Unauthenticated, Unavailable
-from accord.core.model.health import HEALTH_PROBLEM_SUMMARIES, describe_health_problem
+from accord.core.model.health import (
+    HEALTH_PROBLEM_SUMMARIES,
+    USER_PROBLEM_CODES,
+    describe_health_problem,
+)
 from accord.core.model.ids import ExecutorName
 from accord.core.model.images import IMAGE_ARCHITECTURES
 from accord.core.model.languages import PRESETS
 from accord.core.model.spec import ISOLATION_LEVELS
-from accord.core.model.user import Role
+from accord.core.model.user import MAX_EVICTABLE_IDS, Role
 from accord.core.scheduling.executor import (
     Credit,
     Executor,
@@ -132,7 +136,7 @@ def live(query: NoQuery) -> Response:  # noqa: ARG001  # refuses parameters
 @api.get("/ready", responses={200: ProbeOut, 503: ProbeOut}, operation_id="get_readiness")
 def ready(query: NoQuery) -> Response:  # noqa: ARG001  # refuses parameters
     """Check that a new task would be accepted and run. Returns 503 and the problems if not."""
-    problems = problems_out(with_detail=False)
+    problems = [p for p in problems_out(with_detail=False) if p.code not in USER_PROBLEM_CODES]
     if is_stopping():
         problems.append(HealthProblemOut(code="stopping", message=_STOPPING_MESSAGE))
     return json_response(ProbeOut(problems=problems), 503 if problems else 200)
@@ -288,6 +292,24 @@ def visible_credit() -> Credit:
 def storage(query: NoQuery) -> Response:  # noqa: ARG001  # refuses parameters
     """Get your storage usage, as of a few seconds ago. Administrators see all users."""
     return json_response(storage_out())
+
+
+class EvictableIds(BaseModel):
+    """Tasks and batches that may be deleted before their TTL expires."""
+
+    model_config = ConfigDict(extra="forbid")
+
+    ids: list[str] = Field(max_length=MAX_EVICTABLE_IDS, description="Their full IDs.")
+
+
+@api.post("/storage/evictable", responses={200: EvictableIds}, operation_id="mark_evictable")
+def mark_evictable(body: EvictableIds, query: NoQuery) -> Response:  # noqa: ARG001  # refuses parameters
+    """Allow the deletion of tasks and batches whose results you have read, once you near your quota.
+
+    The response lists those that were marked: your own that have a 'ttl', except submissions to problems.
+    """
+    marked = current_services().judicator.mark_evictable(current_caller().user, body.ids)
+    return json_response(EvictableIds(ids=marked))
 
 
 def storage_out() -> StorageOut:

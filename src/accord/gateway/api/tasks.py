@@ -423,6 +423,8 @@ def search_batch_ids(text: str, limit: int) -> list[TaskId]:
 
 
 def _search_task_ids(prefix: str, limit: int) -> list[TaskId]:
+    if parse_task_id(prefix.ljust(26, "0")) is None:  # it has a letter that IDs do not use
+        return []
     # A text search would also read the names of all the user's tasks, and might not get far enough.
     query = TaskQuery(
         user=current_caller().user, cursor=first_id_after(prefix.upper()), limit=limit

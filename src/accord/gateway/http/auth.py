@@ -31,6 +31,7 @@ from accord.core.model.task import Task
 from accord.core.model.user import LOCAL_USER, Role, Token, hash_token
 from accord.core.scheduling.activity import Backlog
 from accord.gateway.buffers import MemoryBudget, OverBudget
+from accord.gateway.http.deliveries import DeliveryReporter
 from accord.gateway.http.overview import ClusterOverview
 from accord.gateway.http.parsing import estimate_body_memory, unwrap_proxy
 from accord.gateway.http.restricted_view import restrict_judicator
@@ -112,6 +113,7 @@ class Services(msgspec.Struct, frozen=True, kw_only=True):
     response_bodies: MemoryBudget
     """The budget for the large responses that clients have not read yet."""
     task_policies: Sequence[TaskPolicy]
+    deliveries: DeliveryReporter
 
 
 def current_services() -> Services:

@@ -80,7 +80,7 @@ _log = logs.get_logger("access")
 def install(app: Flask) -> None:
     """Register the hooks on ``app``."""
     app.before_request(_before_request)
-    app.after_request(_after_request)
+    app.after_request(_after_request)  # the first hook to be registered runs last
     app.after_request(disable_proxy_buffering)
     app.teardown_request(release_request_body)
 
@@ -159,6 +159,8 @@ def _after_request(response: Response) -> Response:
         response.call_on_close(record_request)
     else:  # a stream may last for hours
         record_request()
+    if user:
+        services.deliveries.observe_response(response, user)
     return response
 
 

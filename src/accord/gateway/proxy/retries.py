@@ -19,6 +19,7 @@ from __future__ import annotations
 
 import fcntl
 import hashlib
+import math
 import re
 import termios
 from collections import Counter
@@ -29,7 +30,7 @@ from weakref import WeakValueDictionary
 
 import gevent
 import gevent.socket
-from cachetools import LRUCache
+from cachetools import LRUCache, TTLCache
 from gevent import socket
 from gevent.lock import BoundedSemaphore
 from msgspec.structs import replace
@@ -51,11 +52,14 @@ from accord.gateway.proxy.messages import (
 )
 from accord.gateway.proxy.reader import READ_BYTES, MessageReader
 from accord.gateway.proxy.upstream import HEALTH_PATH, RETRY_DELAY_SECONDS, open_upstream
-from accord.system.clock import SystemIds
+from accord.system import logs
+from accord.system.clock import SystemClock, SystemIds
 from accord.tls.credentials import (
     GATEWAY_SOCKET_NAME,
+    PROXY_HELD_HEADER,
     PROXY_KEY_PREFIX,
     PROXY_LOAD_HEADER,
+    PROXY_RETRIED_STATUSES,
     PROXY_USER_HEADER,
 )
 
@@ -97,10 +101,9 @@ _MIN_SILENCE_SECONDS = 1.0
 """The time that the gateway always gets to refuse a request, so that the refusal keeps its status."""
 _MAX_SILENCE_SECONDS = 5.0
 """Half of the default ``run_timeout``. Some clients do not send the timeout that they apply."""
-_RETRYABLE_STATUSES = frozenset({429, 500, 502, 503, 504, 507})
-"""The HTTP statuses that are retried. They describe the state of the server, never the outcome of
-the program.
-"""
+_HELD_AFTER_SECONDS = 10.0
+"""From this time after its first failure, a request is reported as held."""
+_HELD_LOG_INTERVAL_SECONDS = 60.0
 _MAX_TRACKED_REQUESTS = 100_000
 _MAX_UNREAD_REQUESTS_PER_PROCESS = 10
 """The most buffered requests that were sent to the gateway and that it has not read yet. The rest of a
@@ -109,6 +112,8 @@ burst waits in the proxy, so that other users' requests and page loads do not qu
 _UNREAD_CHECK_SECONDS = 0.005
 
 _ids = SystemIds()
+_clock = SystemClock()
+_log = logs.get_logger("proxy")
 
 
 def max_silence(body: bytes | bytearray) -> float:
@@ -141,6 +146,9 @@ class RequestRetrier:
         self._buffered_requests: Counter[str] = Counter()
         self._users: LRUCache[bytes, str] = LRUCache(_MAX_TRACKED_REQUESTS)
         """The authenticated user, by the SHA-256 of a request's headers."""
+        self._logged_users: TTLCache[str, bool] = TTLCache(
+            _MAX_TRACKED_REQUESTS, _HELD_LOG_INTERVAL_SECONDS
+        )
         self._probe_locks: WeakValueDictionary[bytes, BoundedSemaphore] = WeakValueDictionary()
 
     def try_serve(self, client: ClientConnection, request: ProxyRequest) -> bool:
@@ -271,17 +279,34 @@ class RequestRetrier:
             request = request.with_header("Idempotency-Key", key)
         self._in_flight.acquire(user)
         try:
-            delays = _retry_delays()
-            while True:
-                response = self._send_in_turn(request, host, user)
-                if response and response.status not in _RETRYABLE_STATUSES:
-                    break
-                gevent.sleep(next(delays))
+            response = self._send_until_result(request, host, user)
         finally:
             self._in_flight.release(user)
         if response.status == HTTPStatus.UNAUTHORIZED:  # the token was revoked
             self._users.pop(probe_digest, None)
         return response
+
+    def _send_until_result(self, request: ProxyRequest, host: str, user: str) -> ProxyResponse:
+        delays = _retry_delays()
+        held_at = math.inf
+        while True:
+            response = self._send_in_turn(request, host, user)
+            if response and response.status not in PROXY_RETRIED_STATUSES:
+                return response
+            now = _clock.monotonic()
+            held_at = min(held_at, now + _HELD_AFTER_SECONDS)
+            if now >= held_at:
+                self._log_held(user, response)
+                if request.header(PROXY_HELD_HEADER) is None:
+                    request = request.with_header(PROXY_HELD_HEADER, "1")
+            gevent.sleep(next(delays))
+
+    def _log_held(self, user: str, response: ProxyResponse | None) -> None:
+        if user not in self._logged_users:
+            self._logged_users[user] = True
+            cause = f"HTTP {response.status}" if response else "The gateway does not respond."
+            extra = {"action": "request_held", "user": user, "cause": cause}
+            _log.warning("A request keeps failing, and is held and retried", extra=extra)
 
     def _send_in_turn(self, request: ProxyRequest, host: str, user: str) -> ProxyResponse | None:
         """Return the gateway's response, or None if the connection has failed."""
@@ -339,7 +364,7 @@ def _probe_user(probe: ProxyRequest, host: str) -> str:
         except OSError:  # an outage
             dropped_count = 0
         else:
-            if response and response.status not in _RETRYABLE_STATUSES:
+            if response and response.status not in PROXY_RETRIED_STATUSES:
                 return (response.header(PROXY_USER_HEADER) or b"").decode()
             # The probe's own headers may have caused these failures.
             is_dropped = response is None or response.status == HTTPStatus.INTERNAL_SERVER_ERROR

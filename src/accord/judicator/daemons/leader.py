@@ -10,6 +10,7 @@ from collections.abc import Collection, Mapping, Sequence
 from accord.core.scheduling.matching import Forecast
 from accord.judicator.context import JudicatorContext
 from accord.judicator.daemons.assimilator import AssimilateTasks
+from accord.judicator.daemons.eviction import EvictAnswered, ExpireEvictionMarks
 from accord.judicator.daemons.file_deleter import CleanUpBlobStore, CollectBlobs, RepairBlobRecords
 from accord.judicator.daemons.periodic import JobRunner, PeriodicJob
 from accord.judicator.daemons.purge import (
@@ -87,12 +88,14 @@ class LeaderJobs:
         """The jobs that advance batches. They have a separate loop, so that many batches do not
         delay the other jobs.
         """
+        self.eviction_jobs = self._make_runner(EvictAnswered(context), ExpireEvictionMarks(store))
         self.extension_runners = tuple(self._make_runner(job) for job in jobs)
         self.runners = (
             self.task_jobs,
             self.batch_jobs,
             self.slow_jobs,
             self.blob_jobs,
+            self.eviction_jobs,
             *self.extension_runners,
         )
 

@@ -97,7 +97,7 @@ class HealthChecker:
             problems.append(
                 HealthProblem(code="no_leader", detail="An election takes a few seconds.")
             )
-        return problems + read.result()
+        return problems + read.result() + self._context.holds.list_problems()
 
     def _find_store_problems(self, write_failure: str) -> Iterator[HealthProblem]:
         failing = self._failing_jobs()

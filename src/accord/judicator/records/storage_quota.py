@@ -104,6 +104,8 @@ class StorageQuota(StorageCalls):
         """Returns the bytes of unfinished uploads by user."""
         self.get_other_usage: Callable[[], Counter[UserName]] = Counter
         """Returns the bytes by user that are neither tasks nor blobs. They count as files."""
+        self.observe_refusal: Callable[[UserName, int], None] = lambda _user, _size: None
+        """Called with the user and the bytes, whenever a quota refuses them."""
         self._lock = threading.Lock()
         self._space: DiskSpace | None = None
         """The last measurement of the disk. None before the first measurement; nothing is rejected
@@ -219,9 +221,13 @@ class StorageQuota(StorageCalls):
         try:
             self._check_capacity(user, new_bytes, spooled_bytes)
         except StorageFull:
-            if not self._measure_if_stale():
+            self._measure_if_stale()
+            try:
+                self._check_capacity(user, new_bytes, spooled_bytes)
+            except StorageFull as error:
+                if "limit" in error.fields:  # the quota is full, not the disk
+                    self.observe_refusal(user, spooled_bytes + new_bytes)
                 raise
-            self._check_capacity(user, new_bytes, spooled_bytes)
 
     def _check_capacity(self, user: UserName, new_bytes: int, spooled_bytes: int) -> None:
         if self._space is None:

@@ -7,9 +7,10 @@ import hashlib
 import threading
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Any
+from typing import Any, cast
 
 import pytest
+from werkzeug.test import EnvironBuilder, run_wsgi_app
 
 from accord.apps.compat import cli, common, mcp
 from accord.apps.compat.scalebox import suites
@@ -61,6 +62,45 @@ def test_disabled_api_says_how_to_enable_it(shared_site: Site, path: str) -> Non
 def test_cors_preflight_needs_no_token(opened: Site, path: str) -> None:
     assert opened.call("OPTIONS", path).status_code == 200
     assert opened.post(path, json=CODE).status_code == 401
+
+
+def list_evictable(site: Site) -> list[str]:
+    site.app.extensions["accord"].deliveries.flush()
+    return [pair.name for pair in site.store.scan_prefix("evictable/")]
+
+
+@pytest.mark.parametrize(
+    ("path", "key", "is_evictable"),
+    [
+        ("/run_code", None, True),
+        ("/run_code", PROXY_KEY_PREFIX + "1", True),
+        ("/run_code", "the client's own", False),
+        ("/submissions?wait=true", None, False),
+    ],
+)
+def test_a_task_is_evictable_if_its_client_cannot_ask_for_it_again(opened, path, key, is_evictable):
+    token = opened.token("ann", Role.SUBMITTER)
+    body = CODE if path == "/run_code" else {"source_code": "1", "language_id": 71}
+    headers = {"Idempotency-Key": key} if key else {}
+    response, _ = call_with_executor(
+        opened, lambda: opened.post(path, json=body, token=token, headers=headers), make_result()
+    )
+    assert response.status_code < 300
+    assert bool(list_evictable(opened)) == is_evictable
+
+
+def test_a_task_whose_response_was_cut_off_is_not_evictable(opened: Site) -> None:
+    headers = {"Authorization": f"Bearer {opened.token('ann', Role.SUBMITTER)}"}
+    environ = EnvironBuilder("/run_code", method="POST", json=CODE, headers=headers).get_environ()
+
+    def fail_to_write() -> Any:
+        body, status, _ = run_wsgi_app(opened.app, environ)
+        next(iter(body))
+        cast(Any, body).close()
+        return status
+
+    assert call_with_executor(opened, fail_to_write, make_result())[0] == cast(Any, "200 OK")
+    assert list_evictable(opened) == []
 
 
 def test_identical_request_runs_again(opened: Site) -> None:

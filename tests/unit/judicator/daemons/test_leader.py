@@ -601,6 +601,20 @@ def test_d2_a_task_is_removed_when_its_files_are_gone_and_it_is_old_enough(
     assert world.judicator.get(waiting.id)
 
 
+def test_d2_purging_neither_reads_batches_nor_pauses_between_pages(world, monkeypatch) -> None:
+    monkeypatch.setattr("accord.judicator.daemons.purge.PURGE_PAGE_SIZE", 2)
+    world.policy = Policy(purge_after=5.0)
+    world.new_judicator()
+    batch = world.judicator.create_batch(NewBatch(user=ALICE, source=BatchSource.LIST))
+    world.judicator.extend_batch(batch.id, 0, [make_task_request()] * 10, True)
+    world.judicator.cancel_batch(batch.id)
+    ids = [world.judicator.cancel(world.add().id).task.id for _ in range(7)]
+    world.pass_time(1)
+    assert len(world.store.purge_keys("", "~", 100)) == 7
+    world.pass_time(35)
+    assert world.store.get(ids) == {}
+
+
 def test_d2_tasks_are_never_purged_by_default(world: JudicatorHarness) -> None:
     old = add_expired_task(world)
     world.pass_time(200)
