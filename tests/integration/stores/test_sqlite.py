@@ -18,8 +18,9 @@ from accord.core.model.ids import ExecutorName, TaskId, index_and_attempt
 from accord.core.model.serialization import encode
 from accord.ports.store import Chunk
 from accord.stores.directory import Ballast
+from accord.stores.paging import SearchTimeout
 from accord.stores.sqlite import SqliteStore, database
-from accord.stores.sqlite.database import connect, load_migrations, migrate
+from accord.stores.sqlite.database import connect, load_migrations, migrate, stop_at
 from accord.stores.sqlite.queues import QUEUE_ID_TTL_SECONDS
 from accord.stores.sqlite.writer import GroupCommitWriter
 from accord.stores.versions import OLDEST_SCHEMA_VERSION
@@ -570,6 +571,14 @@ def test_a_store_of_version_0_4_is_migrated(path):
     with closing(SqliteStore(path, FakeClock())) as store:
         commit(store, added_batches=[batch()], added=[task(1, batch=BATCH_ID)])
         assert store.counts() == {Status.PENDING: 1}
+
+
+def test_a_query_is_stopped_at_its_deadline_and_its_connection_still_works(tmp_path):
+    endless = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i FROM n) SELECT count(*) FROM n"
+    with closing(connect(tmp_path / "db", writable=True)) as db:
+        with pytest.raises(SearchTimeout), stop_at(db, 0.0):
+            db.execute(endless)
+        assert db.execute("SELECT 1").fetchall() == [(1,)]
 
 
 def test_migrations_are_numbered_without_gaps():

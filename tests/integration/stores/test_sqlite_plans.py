@@ -272,7 +272,7 @@ def test_output_is_appended_by_an_index(db):
 
 def test_a_list_reads_no_page_of_a_document(db):
     names = [row[1] for row in db.execute("PRAGMA table_info(tasks)")]
-    assert names[-2:] == ["summary", "document"]
+    assert names[-3:] == ["summary", "document", "purge_key"]  # the last is read from its index
 
 
 @pytest.mark.parametrize("user", [None, UserName("alice")])

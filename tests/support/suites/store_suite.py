@@ -50,6 +50,7 @@ from accord.ports.store import (
     TaskScore,
     Writes,
 )
+from accord.stores import paging
 from tests.support.builders import make_problem
 from tests.support.clock import FakeClock
 from tests.support.concurrency import run_concurrently
@@ -282,6 +283,17 @@ class StoreSuite(FencedStoreSuite, BatchStoreSuite, BlobIndexSuite):
             cursor = page.next
             if cursor is None:
                 return pages
+
+    def test_purge_keys_list_unneeded_tasks_by_problem_and_end(self) -> None:
+        done: dict[str, Any] = {"assimilate_state": Stage.DONE, "done_time": START_TIME + 9}
+        submission = _make_submission(1, replicas=(ended(),), canonical=0, **done)
+        early = succeeded(3, **done | {"done_time": START_TIME + 5})
+        needed = [task(4), succeeded(5, has_dependents=True, **done)]
+        add_tasks(self.store, [submission, succeeded(2, **done), early, *needed])
+        keys = self.store.purge_keys("", "~", 10)
+        assert [key.rpartition(" ")[2] for key in keys] == [task_id(3), task_id(2), task_id(1)]
+        assert self.store.purge_keys(keys[0], keys[2], 10) == keys[1:2]
+        assert self.store.purge_keys("", "~", 1) == keys[:1]
 
     def test_exactly_full_page_has_no_next_cursor(self) -> None:
         add_tasks(self.store, [task(1), task(2)])
@@ -1077,6 +1089,25 @@ class DurableStoreSuite(StoreSuite):
         """Close the store and open it again."""
         self.store.close()
         self.store = self.open_store(self.clock)
+
+    @pytest.mark.parametrize("oldest_first", [False, True])
+    @pytest.mark.parametrize(
+        "filters", [{}, {"status": (Status.PENDING,)}, {"labels": {"a": "b"}}, {"user": "alice"}]
+    )
+    def test_a_search_that_runs_out_of_time_continues_at_its_cursor(
+        self, monkeypatch: pytest.MonkeyPatch, filters: dict[str, Any], oldest_first: bool
+    ) -> None:
+        names = {n: "needle" if n in (3, 4, 12) else "hay" for n in range(1, 14)}
+        add_tasks(self.store, [task(n, name=names[n], labels={"a": "b"}) for n in names])
+        monkeypatch.setattr(paging, "_find_rows", paging._search_ranges)
+        monkeypatch.setattr(paging, "FIRST_RANGE_TASKS", 3)
+        monkeypatch.setattr(paging, "RANGE_SEARCH_SECONDS", 0.0)
+        query = TaskQuery(search="needle", oldest_first=oldest_first, **filters)
+        assert self.store.search(query).total_is_lower_bound
+        pages = self._pages(query)
+        assert [] in pages[:-1]
+        expected = sorted(map(task_id, (3, 4, 12)), reverse=not oldest_first)
+        assert [found for page in pages for found in page] == expected
 
     def test_everything_survives_reopening(self) -> None:
         changed = task(1, replicas=(running(), Replica(number=1)), transition_time=START_TIME + 5)
