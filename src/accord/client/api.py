@@ -532,6 +532,7 @@ class Client(CourseMethods):
         """Allow the deletion of up to 1,000 tasks and batches before their ``ttl``, once you near your quota.
 
         Returns the IDs that were marked: your own that have a ``ttl``, except submissions to problems.
+        The SHA-256 of an upload is accepted too. If nothing uses it, it is then kept for an hour at most.
         """
         path = "/api/v1/storage/evictable"
         return list(self._http.json("POST", path, idempotent=True, json={"ids": ids})["ids"])

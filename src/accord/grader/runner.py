@@ -6,7 +6,7 @@ import atexit
 import functools
 import logging
 import threading
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from typing import TypeVar
@@ -17,6 +17,7 @@ from accord.client.transport import Transport, check_schedulable
 from accord.client.waiting import ExplainingClient
 from accord.core.model.failures import exponential_delay
 from accord.core.model.health import USER_PROBLEM_CODES
+from accord.core.model.ids import is_digest
 from accord.core.model.user import MAX_EVICTABLE_IDS
 from accord.grader.errors import NoVerdict
 from accord.grader.outcomes import NOT_SUBMITTED, SampleResult, read_outcome, read_task_outcome
@@ -41,7 +42,7 @@ log = logging.getLogger("accord.grader")
 call_cancelled: ContextVar[threading.Event] = ContextVar("call_cancelled")
 """In the thread of an async call, the event that is set when that call is cancelled."""
 _submitted_ids: ContextVar[list[str]] = ContextVar("submitted_ids")
-"""The tasks and batches that were submitted within ``TaskRunner.evict_afterwards``."""
+"""The tasks, batches and uploads that were used within ``TaskRunner.evict_afterwards``."""
 _batchers: WeakSet[Batcher[str]] = WeakSet()
 
 
@@ -49,6 +50,16 @@ _batchers: WeakSet[Batcher[str]] = WeakSet()
 def _flush_batchers() -> None:
     for batcher in list(_batchers):
         batcher.flush()
+
+
+def _find_uploads(value: object) -> Iterator[str]:
+    """Yield the digest of each reference to an upload in the fields of tasks."""
+    if isinstance(value, Mapping):
+        if value.keys() == {"sha256"} and is_digest(str(value["sha256"])):
+            yield value["sha256"]
+        value = [*value.values()]
+    for item in value if isinstance(value, list | tuple) else ():
+        yield from _find_uploads(item)
 
 
 def _sleep(seconds: float) -> None:
@@ -133,15 +144,19 @@ class TaskRunner:
     def evict_afterwards(self) -> Iterator[None]:
         """After this block, let the server delete what the block has submitted if the quota gets full.
 
-        That holds after an error too, because another attempt submits new tasks.
+        That holds after an error too, because another attempt submits new tasks. Only the uploads stay,
+        for that attempt.
         """
         ids: list[str] = []
         token = _submitted_ids.set(ids)
         try:
             yield
+        except BaseException:
+            ids = [id_ for id_ in ids if not is_digest(id_)]
+            raise
         finally:
             _submitted_ids.reset(token)
-            self._evictable.add(*ids)
+            self._evictable.add(*dict.fromkeys(ids))
 
     def _mark_evictable(self, ids: list[str]) -> None:
         try:
@@ -153,6 +168,8 @@ class TaskRunner:
 
     def run(self, name: str, tasks: Sequence[Fields]) -> list[SampleResult]:
         """Return the outcome of each task. Several run as one batch with this name."""
+        if (ids := _submitted_ids.get(None)) is not None:
+            ids += _find_uploads(tasks)
         outcomes: dict[int, SampleResult] = {}
         outage = Outage(self._outage_timeout)
         while pending := [index for index in range(len(tasks)) if index not in outcomes]:

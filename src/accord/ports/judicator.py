@@ -435,7 +435,8 @@ class EvictionCalls(Protocol):
         """Allow these tasks and batches to be deleted early, oldest first, once the user nears the quota.
 
         Returns the IDs that were marked: those of the user that have a TTL, except submissions to
-        problems. Raises Invalid for more than 1,000 IDs.
+        problems. An ID may also be the digest of an upload, whose grace period then ends with the
+        eviction, or after an hour. Raises Invalid for more than 1,000 IDs.
         """
 
 

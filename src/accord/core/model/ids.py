@@ -37,9 +37,13 @@ _NAME_PATTERN = re.compile(rf"[A-Za-z0-9][A-Za-z0-9._@-]{{0,{MAX_NAME_CHARS - 1}
 _ULID_PATTERN = re.compile(r"[0-9A-HJKMNP-TV-Z]{26}")
 
 
+def is_digest(text: str) -> bool:
+    return bool(_DIGEST_PATTERN.fullmatch(text))
+
+
 def parse_digest(text: str) -> Digest:
     """Return ``text`` as a digest. Raises Invalid if it is not one."""
-    if not _DIGEST_PATTERN.fullmatch(text):
+    if not is_digest(text):
         raise Invalid("A digest is 64 lower-case hexadecimal digits.", field="digest")
     return Digest(text)
 

@@ -299,7 +299,9 @@ class EvictableIds(BaseModel):
 
     model_config = ConfigDict(extra="forbid")
 
-    ids: list[str] = Field(max_length=MAX_EVICTABLE_IDS, description="Their full IDs.")
+    ids: list[str] = Field(
+        max_length=MAX_EVICTABLE_IDS, description="Their full IDs, or the SHA-256 of an upload."
+    )
 
 
 @api.post("/storage/evictable", responses={200: EvictableIds}, operation_id="mark_evictable")

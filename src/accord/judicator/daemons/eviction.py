@@ -3,10 +3,14 @@
 Gateways and the grader say what has been answered. They send many IDs at a time, which are stored together
 in one key-value pair, so marking a task does not rewrite it. A pair is named by its user and its lowest ID,
 so a user's pairs sort by age.
+
+Uploads can be marked too. No task references an uploaded list of test cases, so evicting the tasks alone
+would leave it charged for the whole grace period.
 """
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterator, Sequence
 
 import msgspec
@@ -14,14 +18,16 @@ from cachetools import TTLCache
 from msgspec.structs import replace
 
 from accord.core.lifecycle.batch import batch_expires_at
+from accord.core.lifecycle.blobs import record_release
 from accord.core.lifecycle.transitioner import is_purgeable
 from accord.core.model.errors import Invalid
-from accord.core.model.ids import BatchId, TaskId, UserName
+from accord.core.model.ids import BatchId, Digest, TaskId, UserName, id_prefix_at, is_digest
 from accord.core.model.serialization import Decoder, encode
 from accord.core.model.task import Task, input_contents
 from accord.core.model.user import MAX_EVICTABLE_IDS, MIN_CHARGED_FILE_BYTES
 from accord.core.scheduling.reputation import DAY_SECONDS
 from accord.judicator.context import JudicatorContext
+from accord.judicator.records.blob_ledger import update_blob_records
 from accord.judicator.records.versioned import scan_all
 from accord.ports.judicator import EvictionCalls
 from accord.ports.store import KeyValue, Store
@@ -38,6 +44,10 @@ TASKS_PER_PAGE = 100
 """The most IDs in one pair, and the most tasks that are read at once."""
 MAX_MARK_SECONDS = 7 * DAY_SECONDS
 """A mark expires with its task, but at the latest after this time."""
+UPLOAD_MARK_SECONDS = 3600.0
+"""A marked upload is released after this time, even far from the quota."""
+MAX_MARKS_RATIO = 0.1
+"""Marks are not charged. Those beyond this part of their user's quota are dropped."""
 _PAIRS_PER_READ = 20
 _MAX_SETTLING_USERS = 10_000
 _PREFIX = "evictable/"
@@ -46,13 +56,38 @@ _log = logs.get_logger("jobs")
 
 
 class _Marks(msgspec.Struct, frozen=True, kw_only=True):
-    """Evictable tasks and batches of one user."""
+    """Evictable tasks and batches, or uploads, of one user."""
 
-    ids: tuple[str, ...]
+    user: UserName
+    ids: tuple[str, ...] = ()
+    uploads: tuple[Digest, ...] = ()
+    marked_at: float
     expires_at: float
 
 
 _read_marks = Decoder(_Marks)
+
+
+def _release_uploads(store: Store, marks: _Marks, now: float) -> int:
+    """End the grace period of the marked uploads, and return the bytes freed.
+
+    As when a task is deleted, references and later lookups still keep a blob.
+    """
+    if not marks.uploads:
+        return 0
+    user = marks.user
+    charges = {
+        digest: record.charges[user]
+        for digest, record in store.blob_records(marks.uploads).items()
+        if user in record.charges and record.holders[user].touched_at <= marks.marked_at
+    }
+    update_blob_records(store, charges, lambda r: record_release(r, user, marks.marked_at, now))
+    return _sum_unreferenced(store, user, charges)
+
+
+def _sum_unreferenced(store: Store, user: UserName, sizes: dict[Digest, int]) -> int:
+    referrers = store.find_referrers(sizes)
+    return sum(size for digest, size in sizes.items() if user not in referrers.get(digest, ()))
 
 
 class EvictionHandler(EvictionCalls):
@@ -64,18 +99,29 @@ class EvictionHandler(EvictionCalls):
     def mark_evictable(self, user: str, ids: Sequence[str]) -> list[str]:
         if len(ids) > MAX_EVICTABLE_IDS:
             raise Invalid(f"Send at most {MAX_EVICTABLE_IDS} IDs at once.", field="ids")
+        now = self._store.now()
+        uploads = tuple(sorted({Digest(id_) for id_ in ids if is_digest(id_)}))
+        if uploads:
+            expires_at = now + UPLOAD_MARK_SECONDS
+            marks = _Marks(
+                user=UserName(user), uploads=uploads, marked_at=now, expires_at=expires_at
+            )
+            # The name sorts after those of the tasks that have used the uploads.
+            name = f"{_PREFIX}{user}/{id_prefix_at(now)}_{uploads[0]}"
+            self._store.put_if_absent(name, encode(marks))
+        ids = [id_ for id_ in ids if not is_digest(id_)]
         ttls: dict[str, float] = {}
         for start in range(0, len(ids), TASKS_PER_PAGE):
             ttls |= self._read_ttls(user, ids[start : start + TASKS_PER_PAGE])
         remaining = sorted(ttls)
         while page := tuple(remaining[:TASKS_PER_PAGE]):
             seconds = min(max(ttls[id_] for id_ in page), MAX_MARK_SECONDS)
-            marks = _Marks(ids=page, expires_at=self._store.now() + seconds)
+            marks = _Marks(user=UserName(user), ids=page, marked_at=now, expires_at=now + seconds)
             # After a repeated call, the pair exists already, and may have other IDs.
             stored = self._store.put_if_absent(f"{_PREFIX}{user}/{page[0]}", encode(marks))
             stored_ids = {*_read_marks(stored).ids}
             remaining = [id_ for id_ in remaining if id_ not in stored_ids]
-        return sorted(ttls)
+        return [*sorted(ttls), *uploads]
 
     def _read_ttls(self, user: str, ids: Sequence[str]) -> dict[str, float]:
         """Return the TTL of each task and batch that the user may mark."""
@@ -146,10 +192,11 @@ class EvictAnswered:
 
     def _evict_marked(self, pair: KeyValue, now: float) -> int:
         """Evict what a pair names, and return the bytes freed. It stays while something is still needed."""
-        ids = _read_marks(pair.value).ids
+        marks = _read_marks(pair.value)
+        ids = marks.ids
         tasks = self._store.get([*map(TaskId, ids)])
         unneeded = [task for task in tasks.values() if is_purgeable(task, now, 0.0)]
-        freed_bytes = self._purge(unneeded)
+        freed_bytes = self._purge(unneeded) + _release_uploads(self._store, marks, now)
         is_finished = len(unneeded) == len(tasks)
         batches = self._store.batches([BatchId(id_) for id_ in ids if id_ not in tasks])
         for batch, _ in batches.values():
@@ -184,8 +231,7 @@ class EvictAnswered:
         sizes = {
             c.digest: max(c.size, MIN_CHARGED_FILE_BYTES) for c in contents if c.inline is None
         }
-        referrers = self._store.find_referrers(sizes)
-        file_bytes = sum(n for d, n in sizes.items() if tasks[0].user not in referrers.get(d, ()))
+        file_bytes = _sum_unreferenced(self._store, tasks[0].user, sizes)
         return file_bytes + sum(len(encode(task)) for task in tasks)
 
 
@@ -195,12 +241,19 @@ class ExpireEvictionMarks:
     name = "expire_eviction_marks"
     interval_seconds = 300.0
 
-    def __init__(self, store: Store) -> None:
-        self._store = store
+    def __init__(self, context: JudicatorContext) -> None:
+        self._store = context.store
+        self._storage = context.storage
 
     def run(self, now: float) -> int:
         """Check all marks. Returns 0, to wait for the next interval."""
+        sizes: Counter[UserName] = Counter()
         for pair in scan_all(self._store, _PREFIX):
-            if _read_marks(pair.value).expires_at <= now:
+            marks = _read_marks(pair.value)
+            max_bytes = MAX_MARKS_RATIO * self._storage.get_limit(marks.user)
+            if marks.expires_at <= now or 0 < max_bytes < sizes[marks.user]:
+                _release_uploads(self._store, marks, now)
                 self._store.compare_and_swap(pair.name, None, pair.value)
+            else:
+                sizes[marks.user] += len(pair.name) + len(pair.value)
         return 0

@@ -88,7 +88,7 @@ class LeaderJobs:
         """The jobs that advance batches. They have a separate loop, so that many batches do not
         delay the other jobs.
         """
-        self.eviction_jobs = self._make_runner(EvictAnswered(context), ExpireEvictionMarks(store))
+        self.eviction_jobs = self._make_runner(EvictAnswered(context), ExpireEvictionMarks(context))
         self.extension_runners = tuple(self._make_runner(job) for job in jobs)
         self.runners = (
             self.task_jobs,

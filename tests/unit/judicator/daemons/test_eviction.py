@@ -97,6 +97,18 @@ def test_a_marked_batch_is_evicted_once_it_is_done(world):
     assert [*world.store.batches([done, pending])] == [pending]
 
 
+def test_a_marked_upload_stops_counting_unless_it_was_looked_up_again(world):
+    digests = []
+    for number in range(8):
+        world.judicator.write_blob(f"user/ada/{number}", 0, bytes([number]) * TENTH)
+        digests.append(world.judicator.commit_blob(f"user/ada/{number}", ADA)[0])
+    world.judicator.mark_evictable(ADA, digests[:3])
+    world.clock.advance(1)
+    world.judicator.blob_size_for(digests[0], ADA)
+    world.pass_time(20)
+    assert world.judicator.storage(ADA).users[0].files == 6 * TENTH
+
+
 def test_only_own_tasks_with_a_ttl_can_be_marked(world):
     ids = [run_task(world, 0, user=BOB), run_task(world, 1, ttl=None), "unknown"]
     assert world.judicator.mark_evictable(ADA, ids) == []
@@ -105,7 +117,7 @@ def test_only_own_tasks_with_a_ttl_can_be_marked(world):
 def test_marks_expire_with_their_tasks(world):
     answer(world, 0)
     for seconds, count in ((3000, 1), (3700, 0)):
-        ExpireEvictionMarks(world.store).run(world.store.now() + seconds)
+        ExpireEvictionMarks(world.judicator.context).run(world.store.now() + seconds)
         assert len(world.store.scan_prefix("evictable/")) == count
 
 
