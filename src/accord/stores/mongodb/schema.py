@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from contextlib import suppress
+from functools import partial
 from typing import Any
 
 from msgspec.structs import asdict
@@ -143,19 +144,24 @@ def _index_tasks_for_purging(database: Database) -> None:
     tasks = database["tasks"]
     done = [status.value for status in Status if status.done]
     key = [{"$ifNull": ["$problem", ""]}, " ", {"$substrBytes": ["$_id", 0, 10]}, " ", "$_id"]
-    # In pages, because one command for all tasks would exceed the socket's timeout.
-    after = ""
-    while page := list(
-        tasks.find({"_id": {"$gt": after}}, ["_id"], sort=[("_id", 1)], limit=_MIGRATION_PAGE_SIZE)
-    ):
-        ids = {"$gt": after, "$lte": page[-1]["_id"]}
+    tasks.create_indexes(list(TASK_INDEXES))
+
+    def update_page(after: str) -> str:
+        """Return the page's last ID, or "" after the last page."""
+        page = tasks.find({"_id": {"$gt": after}}, ["_id"]).sort("_id").limit(_MIGRATION_PAGE_SIZE)
+        last_id: str = max((document["_id"] for document in page), default="")
+        ids = {"$gt": after, "$lte": last_id}
         tasks.update_many(
             {"_id": ids, "batch": None, "purge_key": None, "status": {"$in": done}},
             [{"$set": {"purge_key": {"$concat": key}}}],
             hint="_id_",
         )
-        after = page[-1]["_id"]
-    tasks.create_indexes(list(TASK_INDEXES))
+        return last_id
+
+    # One command for all tasks would exceed the socket's timeout. Each page is retried on its own.
+    cursor = ""
+    while cursor := database.write(partial(update_page, cursor)):
+        continue
 
 
 Migrations = Mapping[int, Callable[[Database], None]]
