@@ -121,7 +121,7 @@ class JudicatorHarness:
         self.judicator.context.loop.step()
         self.judicator.housekeeping.step()
         loops = (leader.task_jobs, leader.batch_jobs, leader.slow_jobs, leader.blob_jobs)
-        for loop in leader.extension_runners:
+        for loop in (leader.eviction_jobs, *leader.extension_runners):
             loop.step()
         while 0 in [loop.step() for loop in loops]:
             pass

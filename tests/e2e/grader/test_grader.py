@@ -5,13 +5,15 @@ from __future__ import annotations
 import asyncio
 import json
 import multiprocessing
+import queue
 import re
+from collections.abc import Sequence
 from concurrent.futures import ProcessPoolExecutor
 from typing import Any
 
 import pytest
 
-from accord.client import Invalid, NotFound
+from accord.client import Client, Invalid, NotFound
 from accord.grader import BrokenProblem, Grader, MissingField
 from accord.grader.verl import compute_score
 from tests.e2e.apps.evaluation.test_eval import evaluate
@@ -103,6 +105,16 @@ def test_a_reply_has_one_verdict_in_training_and_in_evaluation(server, tmp_path)
     expected = ["passed" if reward.value else f"failed: {reward.reason}" for reward in rewards]
     assert [line["result"] for line in lines] == expected
     assert (summary["isolated"], summary["no_code"]) == (len(lines), len(PROBLEMS))
+
+
+def test_a_graded_batch_is_marked_as_evictable(server, monkeypatch):
+    marked: queue.Queue[Sequence[str]] = queue.Queue()
+    mark = Client.mark_evictable
+    monkeypatch.setattr(Client, "mark_evictable", lambda client, ids: marked.put(mark(client, ids)))
+    rewards = grade(Grader(server.url), ROW, RIGHT, HALF_RIGHT)
+    with Client(server.url) as client:
+        batch_id = client.get(rewards[0].task_id).batch
+    assert any(batch_id in ids for ids in iter(lambda: marked.get(timeout=30), None))
 
 
 def test_partial_credit_is_the_share_of_passed_tests(server):

@@ -68,6 +68,11 @@ class _Marks(msgspec.Struct, frozen=True, kw_only=True):
 _read_marks = Decoder(_Marks)
 
 
+def _read_single_tasks(store: Store, ids: Sequence[str]) -> dict[TaskId, Task]:
+    """Return the tasks with these IDs, except those of batches."""
+    return {id_: task for id_, task in store.get([*map(TaskId, ids)]).items() if not task.batch}
+
+
 def _release_uploads(store: Store, marks: _Marks, now: float) -> int:
     """End the grace period of the marked uploads, and return the bytes freed.
 
@@ -125,13 +130,13 @@ class EvictionHandler(EvictionCalls):
 
     def _read_ttls(self, user: str, ids: Sequence[str]) -> dict[str, float]:
         """Return the TTL of each task and batch that the user may mark."""
-        tasks = self._store.get([*map(TaskId, ids)])
+        tasks = _read_single_tasks(self._store, ids)
         batch_ids = [BatchId(id_) for id_ in ids if id_ not in tasks]
         batches = self._store.batches(batch_ids).values() if batch_ids else ()
         ttls: dict[str, float] = {
             task.id: task.spec.ttl
             for task in tasks.values()
-            if task.user == user and task.spec.ttl and not (task.batch or task.spec.problem)
+            if task.user == user and task.spec.ttl and not task.spec.problem
         }
         return ttls | {b.id: b.ttl for b, _ in batches if b.user == user and b.ttl}
 
@@ -194,7 +199,7 @@ class EvictAnswered:
         """Evict what a pair names, and return the bytes freed. It stays while something is still needed."""
         marks = _read_marks(pair.value)
         ids = marks.ids
-        tasks = self._store.get([*map(TaskId, ids)])
+        tasks = _read_single_tasks(self._store, ids)
         unneeded = [task for task in tasks.values() if is_purgeable(task, now, 0.0)]
         freed_bytes = self._purge(unneeded) + _release_uploads(self._store, marks, now)
         is_finished = len(unneeded) == len(tasks)

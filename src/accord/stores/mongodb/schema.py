@@ -37,7 +37,7 @@ RESTORE_MARKER_ID = "restore"
 FENCE_ID = "fence"
 """The document that holds the fence. It is in this collection, because that outlives a restore."""
 _NAMESPACE_EXISTS_CODE = 48
-_MIGRATION_PAGE_SIZE = 2000
+_MIGRATION_PAGE_SIZE = 500
 
 
 def _index(name: str, *fields: str, flag: str = "", **options: Any) -> IndexModel:

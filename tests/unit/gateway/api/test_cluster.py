@@ -77,6 +77,16 @@ def test_a_submission_does_not_wait_for_a_slow_storage_measurement(site: Site, m
     has_responded.set()
 
 
+def test_held_requests_degrade_health_but_the_cluster_stays_ready(site: Site, monkeypatch) -> None:
+    monkeypatch.setattr("accord.judicator.records.holds.LASTING_HOLD_SECONDS", 0.0)
+    site.app.extensions["accord"].deliveries.report_held("ann", "HTTP 500.")
+    site.app.extensions["accord"].deliveries.flush()
+    site.judicator.context.holds.run(site.store.now())
+    assert (site.get("/api/v1/health").json or {})["status"] == "degraded"
+    assert 'accord_problem{problem="requests_held"} 1.0' in site.get("/metrics").text
+    assert site.get("/api/v1/ready").status_code == 200
+
+
 def test_status_names_the_cause_while_no_executor_takes_tasks(site: Site) -> None:
     site.submit()
     site.executor.take()

@@ -36,7 +36,7 @@ def run_task(world: JudicatorHarness, number: int, **changes: Any) -> TaskId:
 
 
 def finish_next(world: JudicatorHarness, number: int) -> None:
-    machine = world.machine()
+    machine = world.machine(f"e{number}")
     machine.finish(*machine.take(), end=make_result(bytes([number]) * TENTH))
     world.pass_time(0.5)
 
@@ -75,7 +75,7 @@ def test_only_the_oldest_answered_tasks_are_evicted_and_only_near_the_quota(worl
 def test_a_large_request_gets_room_although_the_quota_is_not_near(world):
     for number in range(6):
         answer(world, number)
-    large = make_task_request(user=ADA, stdin=inline_content(b"x" * (TENTH // 2)))
+    large = make_task_request(user=ADA, data=inline_content(b"x" * (TENTH // 2)))
     world.pass_time(5)
     with pytest.raises(StorageFull):
         world.judicator.add([large] * 10)
