@@ -40,6 +40,7 @@ from tests.support.samples import (
     batch_id,
     executor,
     running,
+    succeeded,
     task,
     task_id,
 )
@@ -250,6 +251,18 @@ def test_judicators_that_start_together_make_one_schema(replica_set):
         *(index.document["name"] for index in schema.TASK_INDEXES),
     }
     replica_set.client.drop_database("new")
+
+
+def test_the_migration_gives_done_tasks_a_purge_key(replica_set, monkeypatch):
+    monkeypatch.setattr(schema, "_MIGRATION_PAGE_SIZE", 2)
+    client, clock = replica_set.client, FakeClock()
+    done = [succeeded(number) for number in range(2, 6)]
+    with closing(MongoStore(client, clock, "unkeyed", clock.now)) as store:
+        add_tasks(store, [task(1), *done])
+        assert store.purge_keys("", "~", 10) == []
+        schema.MIGRATIONS[8](Database(client, "unkeyed"))
+        assert store.purge_keys("", "~", 10) == [f" {t.id[:10]} {t.id}" for t in done]
+    client.drop_database("unkeyed")
 
 
 def test_a_database_of_version_0_4_is_migrated(replica_set):
