@@ -91,7 +91,9 @@ def test_a_task_is_evictable_if_its_client_cannot_ask_for_it_again(opened, path,
 
 def test_a_task_whose_response_was_cut_off_is_not_evictable(opened: Site) -> None:
     headers = {"Authorization": f"Bearer {opened.token('ann', Role.SUBMITTER)}"}
-    environ = EnvironBuilder("/run_code", method="POST", json=CODE, headers=headers).get_environ()
+    environ = EnvironBuilder(
+        "/run_code", method="POST", json=CODE, headers=headers.items()
+    ).get_environ()
 
     def fail_to_write() -> Any:
         body, status, _ = run_wsgi_app(opened.app, environ)

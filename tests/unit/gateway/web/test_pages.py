@@ -12,6 +12,7 @@ import msgspec
 import pytest
 from markupsafe import Markup
 
+from accord.core.lifecycle.status import TaskPage
 from accord.core.model.result import CaseResult, ExceptionInfo, StepResult, Verdict, inline_content
 from accord.core.model.spec import NumbersComparator
 from accord.core.model.user import Role, hash_token
@@ -538,3 +539,11 @@ def test_timeline_draws_aggregates_as_columns_and_links_a_fault_to_its_retry(
     assert '<line x1="10.0%" x2="50.0%"' in page
     assert '<path class="ended-success" d="M20.00 2.00' in page
     assert "1,000</strong> runs per minute" in page
+
+
+def test_a_search_that_ran_out_of_time_offers_to_go_on(site, monkeypatch):
+    page = TaskPage(items=(), total=0, total_is_lower_bound=True, next="0" * 26)
+    monkeypatch.setattr(site.store, "search", lambda _: page)
+    text = site.get("/tasks?search=x").text
+    assert "No tasks found so far" in text
+    assert f"search=x&amp;cursor={page.next}" in text
