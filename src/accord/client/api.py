@@ -533,6 +533,7 @@ class Client(CourseMethods):
 
         Returns the IDs that were marked: your own that have a ``ttl``, except submissions to problems.
         The SHA-256 of an upload is accepted too. If nothing uses it, it is then kept for an hour at most.
+        Raises Invalid for more than 1,000 IDs.
         """
         path = "/api/v1/storage/evictable"
         return list(self._http.json("POST", path, idempotent=True, json={"ids": ids})["ids"])
