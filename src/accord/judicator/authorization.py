@@ -31,6 +31,7 @@ from accord.core.model.result import ErrorClass, Failure, Result
 from accord.core.model.task import Task
 from accord.core.model.user import DEFAULT_QUOTA_DIVISOR, MIN_CHARGED_FILE_BYTES
 from accord.core.scheduling.matching import blob_contents
+from accord.judicator.records.dependency_files import attach_dependency_files
 from accord.judicator.scheduler.assignment import make_assignment
 from accord.judicator.scheduler.reconciliation import runs_on_executor
 from accord.ports.calls import Callers, Channel, HandlerChannel, RemoteCall, remote_call_of, then
@@ -324,7 +325,11 @@ class _ExecutorAccess:
                 return True
         # Cache miss: the entry was evicted, or another judicator made the assignment.
         held_tasks = self._store.tasks_held_by(ExecutorName(name))
-        assigned = (t for task in held_tasks for t in _tasks_as_assigned(task, ExecutorName(name)))
+        assigned = (
+            attach_dependency_files(t, self._store)
+            for task in held_tasks
+            for t in _tasks_as_assigned(task, ExecutorName(name))
+        )
         return digest in self.record_assignment(name, assigned) or self._is_needed_by_app(
             ExecutorName(name), digest
         )

@@ -1,17 +1,18 @@
 """Task dependencies: when a dependent task starts, when it fails, and which files it receives.
 
-A task does not run until all its dependencies are done. It copies their outcomes and output files
-into its own document, so that it no longer needs them. Dependencies are immutable and must exist
-before the task does, so there can be no cycles.
+A task does not run until all its dependencies are done. It copies their outcomes into its own document, so
+that it no longer needs them. An outcome has the output files, or names a shared list of them.
+Dependencies are immutable and must exist before the task does, so there can be no cycles.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 
 import msgspec
 
 from accord.core.model.ids import ExecutorName
+from accord.core.model.replica import Stage
 from accord.core.model.result import Content
 from accord.core.model.spec import Dependency, Source, Spec
 from accord.core.model.task import DependencyOutcome, Task
@@ -23,7 +24,7 @@ RECHECK_INTERVAL_SECONDS = 86400.0
 dependency notifies its dependents when it ends.
 """
 MAX_DEPENDENCY_FILES_BYTES = 512 << 10
-"""The maximum total size of the dependencies' file entries in a task's document. The document must
+"""The maximum total size of the dependencies' file entries of one task. With them, the task must
 fit into one RPC message.
 """
 _FILE_ENTRY_OVERHEAD_BYTES = 100
@@ -62,18 +63,28 @@ def failed_dependency(task: Task) -> DependencyOutcome | None:
     )
 
 
+def count_entry_bytes(files: Mapping[str, Content]) -> int:
+    """Return about how many bytes these files add to a task. The contents of blobs do not count."""
+    return sum(
+        len(path.encode()) + len(file.inline or b"") + _FILE_ENTRY_OVERHEAD_BYTES
+        for path, file in files.items()
+    )
+
+
+def count_shared_bytes(task: Task) -> int:
+    """Return about how many bytes a task's shared lists of files add to it when it is sent."""
+    return sum(o.shared_files.entry_bytes for o in task.dependency_outcomes if o.shared_files)
+
+
 def fit_outcomes(outcomes: Iterable[DependencyOutcome]) -> tuple[DependencyOutcome, ...]:
-    """Fit outcomes into a task's document. One whose files do not fit loses them and counts as failed."""
+    """Fit outcomes into a task. One whose files do not fit loses them and counts as failed."""
     fitted = []
     remaining_bytes = MAX_DEPENDENCY_FILES_BYTES
     for outcome in outcomes:
-        files = outcome.files.items()
-        size = sum(
-            len(path.encode()) + len(file.inline or b"") + _FILE_ENTRY_OVERHEAD_BYTES
-            for path, file in files
-        )
+        shared = outcome.shared_files
+        size = shared.entry_bytes if shared else count_entry_bytes(outcome.files)
         if size > remaining_bytes:
-            outcome = msgspec.structs.replace(outcome, files={}, failed=TOO_MANY_FILES)
+            outcome = DependencyOutcome(id=outcome.id, failed=TOO_MANY_FILES)
         else:
             remaining_bytes -= size
         fitted.append(outcome)
@@ -88,21 +99,31 @@ def dependency_holder(dependency_id: str) -> ExecutorName:
     return ExecutorName(f"{NOTIFY_DEPENDENTS_HOLDER}{dependency_id}")
 
 
+def file_list_holder(key: str) -> ExecutorName:
+    """Return the marker under which the store indexes the tasks that need a shared list of files."""
+    return ExecutorName(f"files:{key}")
+
+
 def dependency_holders(task: Task, *, done: bool) -> set[ExecutorName]:
     """Return the dependency markers under which the store indexes the task, in place of executors'
     names.
     """
-    if done:
-        return {NOTIFY_DEPENDENTS_HOLDER} if task.has_dependents else set()
-    return (
-        {dependency_holder(dependency.id) for dependency in unfinished_dependencies(task)}
-        if is_blocked(task)
-        else set()
-    )
+    holders: set[ExecutorName] = set()
+    if task.dependency_outcomes and task.file_delete_state is not Stage.DONE:
+        lists = (outcome.shared_files for outcome in task.dependency_outcomes)
+        holders.update(file_list_holder(shared.key) for shared in lists if shared)
+    if done and task.has_dependents:
+        holders.add(NOTIFY_DEPENDENTS_HOLDER)
+    if not done and is_blocked(task):
+        holders.update(dependency_holder(d.id) for d in unfinished_dependencies(task))
+    return holders
 
 
 def spec_with_dependency_files(task: Task) -> Spec:
-    """Return the spec with its dependencies' output files added. The task's own files take precedence."""
+    """Return the spec with its dependencies' output files added. The task's own files take precedence.
+
+    Shared lists must have been read into the outcomes' ``files``.
+    """
     if not task.spec.after:
         return task.spec
     directories = {dependency.id: dependency.directory.strip("/") for dependency in task.spec.after}

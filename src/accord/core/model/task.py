@@ -52,6 +52,14 @@ class ErrorMask(enum.IntFlag):
     """A task or batch that this task depends on did not succeed."""
 
 
+class SharedFiles(msgspec.Struct, frozen=True, kw_only=True):
+    """Names a list of a dependency's output files, which is stored once for all dependents."""
+
+    key: str
+    entry_bytes: int
+    """The size of the list's entries, by ``dependencies.count_entry_bytes``."""
+
+
 class DependencyOutcome(msgspec.Struct, frozen=True, kw_only=True):
     """How a task or batch ended, as recorded in the tasks that depend on it."""
 
@@ -59,7 +67,8 @@ class DependencyOutcome(msgspec.Struct, frozen=True, kw_only=True):
     failed: str = ""
     """The dependency's status, such as run_failed; empty if it succeeded."""
     files: Mapping[str, Content] = {}
-    """The dependency's output files."""
+    """The dependency's output files, unless they are in ``shared_files``."""
+    shared_files: SharedFiles | None = None
 
 
 class ExplicitFields(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -167,7 +176,7 @@ def quorum_of(task: Task) -> int:
 
 
 def input_contents(task: Task) -> tuple[Content, ...]:
-    """Return the contents in the task's spec, and the output files of its dependencies."""
+    """Return the contents in the task's spec, and the files that it has copied from its dependencies."""
     if not task.dependency_outcomes:
         return task.spec.contents
     return (

@@ -17,7 +17,6 @@ from accord.core.lifecycle import validator
 from accord.core.lifecycle.events import Disputed
 from accord.core.lifecycle.state_machine import create_task
 from accord.core.lifecycle.transitioner import delay_bound
-from accord.core.model.dependencies import spec_with_dependency_files
 from accord.core.model.errors import Invalid
 from accord.core.model.ids import ExecutorName, TaskId
 from accord.core.model.replica import Stage, Validity
@@ -35,6 +34,7 @@ from accord.core.scheduling.reputation import (
     task_class,
 )
 from accord.judicator.context import JudicatorContext
+from accord.judicator.records.dependency_files import attach_dependency_files
 from accord.judicator.scheduler.messages import AddTasks, RecordReputation
 from accord.judicator.scheduler.reputation import AuditTrigger
 from accord.ports.assimilator import AUDIT_ASSIMILATOR, TaskCompletion
@@ -115,7 +115,10 @@ class Auditor:
             return False
         deadline = 2 * delay_bound(task, self._policy) + QUEUE_ALLOWANCE_SECONDS
         new_task = _make_audit_task(
-            task, min(len(candidates), self._audit_policy.sample), deadline, options
+            attach_dependency_files(task, self._store),
+            min(len(candidates), self._audit_policy.sample),
+            deadline,
+            options,
         )
         audit = create_task(new_task, self._ids.new_task_id(now), now, self._policy)
         audit = msgspec.structs.replace(audit, excluded_executors=barred, hr_class=task.hr_class)
@@ -259,7 +262,7 @@ def _make_audit_task(
         delay_bound=task.spec.redundancy.delay_bound,
     )
     spec = msgspec.structs.replace(
-        spec_with_dependency_files(task),
+        task.spec,
         redundancy=redundancy,
         deadline=deadline,
         assimilate=Assimilation(handler=AUDIT_ASSIMILATOR, options=options),

@@ -28,9 +28,9 @@ from accord.core.model.dependencies import (
 from accord.core.model.errors import Invalid, NotFound
 from accord.core.model.ids import MAX_ATTEMPTS_PER_INDEX, BatchId, TaskId, UserName
 from accord.core.model.spec import Dependency
-from accord.core.model.task import MAX_INLINE_STREAM_BYTES, DependencyOutcome, NewTask, Task
+from accord.core.model.task import DependencyOutcome, NewTask, Task
 from accord.judicator.loop.task_updater import TaskUpdater
-from accord.judicator.records.contents import inline_bytes, offload_content
+from accord.judicator.records.dependency_files import share_files
 from accord.judicator.records.versioned import cas_attempts
 from accord.ports.blobs import BlobStore
 from accord.ports.store import Store
@@ -75,8 +75,9 @@ class DependencyTracker:
         fully_notified = []
         for task in ended_tasks:
             if budget_by_user[task.user] > 0:
-                count = self._notify_page(self._compact_outcome(dependency_outcome_of(task)))
-                budget_by_user[task.user] -= count + 1
+                end = dependency_outcome_of(task)
+                count = self._notify_page(self._compact_outcome(end, task.user))
+                budget_by_user[task.user] -= count + len(end.files) + 1
                 fully_notified += [task] if count < NOTIFY_PAGE_SIZE else []
         self._task_updater.apply_events(
             {task.id: (DependentsNotified(),) for task in fully_notified}
@@ -84,8 +85,10 @@ class DependencyTracker:
         return len(ended_tasks)
 
     def notify_all_dependents(self, task: Task) -> None:
-        end = self._compact_outcome(dependency_outcome_of(task))
-        while task.has_dependents and self._notify_page(end) == NOTIFY_PAGE_SIZE:
+        if not task.has_dependents:
+            return
+        end = self._compact_outcome(dependency_outcome_of(task), task.user)
+        while self._notify_page(end) == NOTIFY_PAGE_SIZE:
             pass
 
     def notify_batch_dependents(self, batch: Batch, counters: BatchCounters) -> bool:
@@ -211,7 +214,7 @@ class DependencyTracker:
                 if not is_done(target) and not target.has_dependents:
                     target = self._task_updater.apply_event(target.id, DependentAdded())
                 return (
-                    self._compact_outcome(dependency_outcome_of(target))
+                    self._compact_outcome(dependency_outcome_of(target), user)
                     if is_done(target)
                     else None
                 )
@@ -229,7 +232,9 @@ class DependencyTracker:
         reduce_task = (
             self._store.get([reduce_task_id]).get(reduce_task_id) if reduce_task_id else None
         )
-        return self._compact_outcome(batch_dependency_outcome(batch, counters, reduce_task))
+        return self._compact_outcome(
+            batch_dependency_outcome(batch, counters, reduce_task), batch.user
+        )
 
     def _find_task_or_batch(
         self, id_: str, user: UserName
@@ -245,15 +250,10 @@ class DependencyTracker:
         task = self._store.get([TaskId(id_)]).get(TaskId(id_))
         return task if task and task.user == user else None
 
-    def _compact_outcome(self, end: DependencyOutcome) -> DependencyOutcome:
-        """Prepare an outcome for being copied into many task documents.
-
-        Moves large files to the blob store, and drops files whose paths are not valid in a task.
-        """
+    def _compact_outcome(self, end: DependencyOutcome, user: UserName) -> DependencyOutcome:
+        """Prepare an outcome for being copied into many tasks. Drops files with invalid paths."""
         files = {path: content for path, content in end.files.items() if _is_valid_path(path)}
-        if inline_bytes(tuple(files.values())) > MAX_INLINE_STREAM_BYTES:
-            files = {path: offload_content(content, self._blobs) for path, content in files.items()}
-        return _replace(end, files=files)
+        return share_files(_replace(end, files=files), user, self._store, self._blobs)
 
 
 def _is_valid_path(path: str) -> bool:

@@ -17,6 +17,10 @@ from accord.core.model.result import Content
 from accord.core.model.serialization import Decoder, encode
 from accord.core.model.spec import Environment, Environments
 from accord.judicator.context import JudicatorContext
+from accord.judicator.records.dependency_files import (
+    FILE_LIST_KEY_PREFIX,
+    read_file_list_references,
+)
 from accord.judicator.records.toolchains import INSTALLATIONS_KEY, read_toolchain_references
 from accord.judicator.records.versioned import scan_all, update_value
 from accord.ports.judicator import EnvironmentCalls
@@ -141,6 +145,7 @@ def _read_references(pair: KeyValue) -> ValueReferences:
 
 REFERENCE_READERS: ReferenceReaders = {
     ENVIRONMENT_KEY_PREFIX: _read_references,
+    FILE_LIST_KEY_PREFIX: read_file_list_references,
     INSTALLATIONS_KEY: read_toolchain_references,
 }
 """The kernel's key-value pairs that need blobs."""

@@ -45,6 +45,7 @@ from accord.judicator.context import JudicatorContext
 from accord.judicator.loop.reads import read_intact_tasks
 from accord.judicator.loop.runner import SchedulerLoop
 from accord.judicator.records.contents import inline_bytes, offload_large_outputs
+from accord.judicator.records.dependency_files import attach_dependency_files
 from accord.judicator.records.result_blobs import has_result_blobs
 from accord.judicator.scheduler.messages import Disconnect, HandleReport, ReplicaKey
 from accord.judicator.scheduler.registration import validate_hello
@@ -117,6 +118,7 @@ class ReportHandler(ReportCalls):
         is_output_stored: bool,
     ) -> Any:
         def finish(response: ReportResponse) -> ReportResponse:
+            response = self._attach_dependency_files(response)
             if is_output_stored:
                 return response
             return msgspec.structs.replace(response, output_stored=False)
@@ -137,6 +139,16 @@ class ReportHandler(ReportCalls):
 
         report = msgspec.structs.replace(report, finished=(), progress=(), output=())
         return then(self._loop.post(HandleReport(report, completions)), finish, recover)
+
+    def _attach_dependency_files(self, response: ReportResponse) -> ReportResponse:
+        """Complete the assignments. If this raises, the executor's next report gets them again."""
+        if not any(assignment.task.spec.after for assignment in response.assign):
+            return response
+        assignments = tuple(
+            msgspec.structs.replace(a, task=attach_dependency_files(a.task, self._store))
+            for a in response.assign
+        )
+        return msgspec.structs.replace(response, assign=assignments)
 
     def _check_completions(self, report: Report) -> list[tuple[ReplicaKey, Event]]:
         """Return the event for each finished run, except those whose outputs cannot be stored now."""

@@ -21,7 +21,7 @@ from accord.core.grading import compare
 from accord.core.lifecycle.events import Claimed, ComparisonClaimed
 from accord.core.model import failures
 from accord.core.model.comparison import full_spec
-from accord.core.model.dependencies import spec_with_dependency_files
+from accord.core.model.dependencies import count_shared_bytes
 from accord.core.model.errors import Corrupt
 from accord.core.model.ids import Digest, ExecutorName, RegistrationId, TaskId, UserName
 from accord.core.model.replica import (
@@ -265,7 +265,7 @@ class ReplicaClaimer:
             quota.sent_count += 1
         attempt.remaining_capacity = attempt.remaining_capacity.minus(size)
         assignment = make_assignment(claimed, number, attempt.session.registration)
-        attempt.report.add(assignment, size, task_bytes(assignment.task))
+        attempt.report.add(assignment, size, count_assignment_bytes(assignment))
         attempt.session.unconfirmed[task.id, number] = None
         self.evaluator.shares.record_started((task.id, number), task.user, size.slots, attempt.now)
         self._locality.record_sent(attempt.executor.name, task)
@@ -359,28 +359,29 @@ def make_assignment(task: Task, number: int, registration: RegistrationId) -> As
     """Build what the executor is sent: the task without other replicas' results, or its comparison run.
 
     Replicas on which the output checker failed are included, so that the executor can recognize a
-    repeated failure.
+    repeated failure. The files of dependencies need the store, so the report's handler attaches them.
     """
     own_replicas = tuple(r for r in task.replicas if r.number == number)
     checker_failures = tuple(r for r in task.replicas if r.error_class is ErrorClass.CHECKER_FAIL)
-    complete_spec = spec_with_dependency_files(task)
-    outgoing = msgspec.structs.replace(
-        task,
-        replicas=(*own_replicas, *checker_failures),
-        spec=complete_spec,
-        dependency_outcomes=(),
-    )
+    outgoing = msgspec.structs.replace(task, replicas=(*own_replicas, *checker_failures))
     if own_replicas and own_replicas[0].memory:
         outgoing = msgspec.structs.replace(
-            outgoing, spec=failures.with_memory(complete_spec, own_replicas[0].memory)
+            outgoing, spec=failures.with_memory(task.spec, own_replicas[0].memory)
         )
     if is_comparison_number(number) and task.comparison is not None:
         spec = full_spec(task, task.comparison, builtin_comparator_source())
-        outgoing = msgspec.structs.replace(outgoing, spec=spec, comparison=None)
+        outgoing = msgspec.structs.replace(
+            outgoing, spec=spec, comparison=None, dependency_outcomes=()
+        )
     may_repeat = not is_comparison_number(number) and failures.may_repeat_interrupted_run(task)
     return AssignedReplica(
         task=outgoing, number=number, registration=registration, may_repeat=may_repeat
     )
+
+
+def count_assignment_bytes(assignment: AssignedReplica) -> int:
+    """Return about how large an assignment is once it has the files of its dependencies."""
+    return task_bytes(assignment.task) + count_shared_bytes(assignment.task)
 
 
 @functools.cache

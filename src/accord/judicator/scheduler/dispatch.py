@@ -29,7 +29,11 @@ from accord.core.scheduling.matching import (
     free_resources,
 )
 from accord.core.scheduling.reputation import ReputationEventKind, task_class
-from accord.judicator.scheduler.assignment import ReplicaClaimer, make_assignment
+from accord.judicator.scheduler.assignment import (
+    ReplicaClaimer,
+    count_assignment_bytes,
+    make_assignment,
+)
 from accord.judicator.scheduler.evaluator import Evaluator
 from accord.judicator.scheduler.executors import ExecutorTable
 from accord.judicator.scheduler.loads import Loading
@@ -52,7 +56,7 @@ from accord.judicator.scheduler.reconciliation import (
 )
 from accord.judicator.scheduler.reputation import ReputationBook
 from accord.judicator.scheduler.sessions import HeldRun, OpenReport, Session
-from accord.judicator.scheduler.tasks import TaskTable, task_bytes
+from accord.judicator.scheduler.tasks import TaskTable
 from accord.ports.reports import HeldReplica, Report
 
 MAX_REPORT_WAIT_SECONDS = 60.0
@@ -293,7 +297,9 @@ class Dispatcher:
                 session.release((task_id, number))
                 continue
             assignment = make_assignment(task, number, session.registration)
-            report.add(assignment, _measure(executor, assignment.task), task_bytes(assignment.task))
+            report.add(
+                assignment, _measure(executor, assignment.task), count_assignment_bytes(assignment)
+            )
 
     def _extend_deadlines(self, session: Session, report: Report, now: float) -> Loading[None]:
         """Give long runs more time to report, because they wait for a CPU or for the blob store."""

@@ -7,16 +7,28 @@ from typing import Any
 
 import pytest
 
+from accord.core.cluster.node_identity import Peer
 from accord.core.lifecycle.batch import BatchSource
 from accord.core.lifecycle.status import Reason, Status, reason_of
 from accord.core.model.errors import Invalid, NotFound
 from accord.core.model.ids import UserName
 from accord.core.model.result import Verdict, inline_content
 from accord.core.model.spec import Dependency, Source
-from accord.core.model.task import Task
+from accord.core.model.task import DependencyOutcome, Task
+from accord.core.scheduling.matching import blob_contents
+from accord.judicator.authorization import Authorizer
+from accord.judicator.daemons import work_generator
 from accord.judicator.handlers import dependencies
+from accord.judicator.records.dependency_files import (
+    FILE_LIST_KEY_PREFIX,
+    UNUSED_LIST_TTL_SECONDS,
+    DeleteUnusedFileLists,
+    attach_dependency_files,
+    share_files,
+)
 from accord.judicator.scheduler.messages import AddTasks, Message
 from accord.judicator.scheduler.tasks import task_bytes
+from accord.ports.stub import JudicatorStub
 from accord.rpc.frames import MAX_FRAME_BYTES
 from tests.support.judicator_harness import JudicatorHarness
 from tests.support.judicator_helpers import (
@@ -124,9 +136,10 @@ def test_large_output_files_are_retained_as_blobs_for_dependents(
     world.work()
     world.judicator.purge(first.id)
     world.pass_time(86400 // 4000, machine)
-    (end,) = world.store.get([next_.id])[next_.id].dependency_outcomes
-    assert [file.inline for file in end.files.values()] == [None, None]
-    assert len(world.store.find_referrers([file.digest for file in end.files.values()])) == 2
+    source = attach_dependency_files(world.store.get([next_.id])[next_.id], world.store).spec.source
+    assert source
+    assert [file.inline for file in source.files.values()] == [None, None]
+    assert len(world.store.find_referrers([file.digest for file in source.files.values()])) == 2
 
 
 def test_a_task_waits_for_a_batch_and_a_batch_for_a_task(
@@ -289,6 +302,101 @@ def test_a_task_with_too_many_files_of_others_fails_and_can_still_be_sent(
     assert task_bytes(world.store.get([again.id])[again.id]) < MAX_FRAME_BYTES // 4
     assert run(world, machine) == ["few"]
     assert world.status(few) is Status.SUCCESS
+
+
+MANY_FILES = {f"file-{n}": inline_content(b"%100d" % n) for n in range(200)}
+
+
+def test_dependents_share_one_list_of_files_which_outlives_the_dependency(
+    world: JudicatorHarness, machine: FakeExecutor
+) -> None:
+    first = world.add(name="first")
+    early = world.add(**after(first, directory="in"))
+    run(world, machine, end=make_result(output_files=MANY_FILES))
+    world.clock.advance(2)
+    late = world.add(**after(first, directory="in"))
+    assert all(task_bytes(t) < 2000 for t in world.store.get([early.id, late.id]).values())
+    assert len(world.store.scan_prefix(FILE_LIST_KEY_PREFIX)) == 1
+
+    world.judicator.purge(first.id)
+    skip_grace_periods(world, machine)
+    assigned = machine.poll(vacant=2).assign
+    assert len(assigned) == 2
+    for assignment in assigned:
+        assert assignment.task.spec.source
+        files = assignment.task.spec.source.files
+        for path, content in MANY_FILES.items():
+            assert b"".join(world.blobs.read(files[f"in/{path}"].digest)) == content.inline
+
+    machine.finish(*assigned)
+    world.judicator.purge(early.id)
+    skip_grace_periods(world, machine)
+    assert world.store.scan_prefix(FILE_LIST_KEY_PREFIX)
+    world.judicator.purge(late.id)
+    skip_grace_periods(world, machine)
+    assert not world.store.scan_prefix(FILE_LIST_KEY_PREFIX)
+    assert world.blobs.size(MANY_FILES["file-0"].digest) is None
+
+
+def skip_grace_periods(world: JudicatorHarness, machine: FakeExecutor) -> None:
+    for _ in range(4):
+        world.clock.advance(2 * 3600)
+        machine.report()
+        world.work()
+
+
+def test_any_judicator_serves_shared_files_to_the_executor_of_a_dependent(
+    world: JudicatorHarness, machine: FakeExecutor
+) -> None:
+    world.add(**after(world.add()))
+    run(world, machine, end=make_result(output_files=MANY_FILES))
+    machine.take()
+    authorizer = Authorizer(world.judicator.served.channel, world.store, tuple)
+    executor = JudicatorStub.for_channel(authorizer.channel_for(Peer(role="executor", name="e1")))
+    file = MANY_FILES["file-0"]
+    assert executor.read_blob(file.digest, 0, file.size) == file.inline
+
+
+def test_list_of_files_waits_for_a_dependent_that_is_being_stored(world: JudicatorHarness) -> None:
+    outcome = DependencyOutcome(id="first", files=MANY_FILES)
+    for _ in range(2):
+        share_files(outcome, UserName("ann"), world.store, world.blobs)
+        world.clock.advance(UNUSED_LIST_TTL_SECONDS - 1)
+        assert DeleteUnusedFileLists(world.store).run(world.store.now()) == 0
+
+
+def test_dependent_is_not_sent_as_if_a_lost_list_were_empty(
+    world: JudicatorHarness, machine: FakeExecutor
+) -> None:
+    world.add(**after(world.add()))
+    run(world, machine, end=make_result(output_files=MANY_FILES))
+    (pair,) = world.store.scan_prefix(FILE_LIST_KEY_PREFIX)
+    world.store.compare_and_swap(pair.name, None, pair.value)
+    (assignment,) = machine.poll(vacant=1).assign
+    assert any(world.blobs.size(c.digest) is None for c in blob_contents(assignment.task.spec))
+
+
+def test_shared_files_count_toward_the_size_of_a_response(
+    world: JudicatorHarness, machine: FakeExecutor
+) -> None:
+    first = world.add()
+    world.judicator.add([make_task_request(**after(first)) for _ in range(100)])
+    files = {f"{n:0200}": inline_content(b"") for n in range(1000)}
+    run(world, machine, end=make_result(output_files=files))
+    assert 0 < sum(task_bytes(a.task) for a in machine.poll(vacant=100).assign) < MAX_FRAME_BYTES
+
+
+def test_a_step_of_a_sweep_counts_what_its_tasks_copy_from_dependencies(
+    world: JudicatorHarness, machine: FakeExecutor, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(work_generator, "MAX_BYTES_PER_TURN", 50_000)
+    others = [world.add() for _ in range(10)]
+    run(world, machine, end=make_result(output_files={"a": inline_content(b"a" * 900)}))
+    batch = world.judicator.create_batch(
+        make_sweep(50, template=make_task_request(**after(*others)))
+    )
+    world.judicator.leader.batch_jobs.step()
+    assert 0 < sum(map(task_bytes, world.store.batch_tasks(batch.id))) < 60_000
 
 
 def test_shared_dependencies_are_looked_up_once(
