@@ -87,6 +87,7 @@ class Node(Channel):
             leadership.step,
             judicator.context.loop.step,
             *job_steps,
+            *(workers.run_waiting for workers in judicator.leader.workers),
         ):
             with suppress(Unavailable):  # a thread logs it, and tries again
                 step()

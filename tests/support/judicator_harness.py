@@ -123,5 +123,11 @@ class JudicatorHarness:
         loops = (leader.task_jobs, leader.batch_jobs, leader.slow_jobs, leader.blob_jobs)
         for loop in (leader.eviction_jobs, *leader.extension_runners):
             loop.step()
-        while 0 in [loop.step() for loop in loops]:
+        while any([*(loop.step() == 0 for loop in loops), self.run_completion_jobs()]):
             pass
+
+    def run_completion_jobs(self) -> int:
+        """Call the assimilators and submit the reduce tasks that are due. Return the amount of work."""
+        leader = self.judicator.leader
+        leader.completion_jobs.step()
+        return sum(workers.run_waiting() for workers in leader.workers)

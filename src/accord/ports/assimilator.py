@@ -44,7 +44,10 @@ class TaskCompletion(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Assimilator(Protocol):
-    """A handler for done tasks. All handlers share one thread of the judicator, so they must be fast."""
+    """A handler for done tasks.
+
+    It gets one user's tasks one at a time, but those of different users concurrently, in several threads.
+    """
 
     def check(self, options: Mapping[str, str]) -> None:
         """Validate the options when a task is added. Raises ``core.model.errors.Invalid``."""

@@ -250,9 +250,14 @@ class QueueStore(Protocol):
     def next_due_time(self) -> float | None:
         """Return the earliest transition_time, or None if no task has one."""
 
-    def tasks_to_assimilate(self, limit: int, after: TaskId | None = None) -> list[Task]:
-        """Return finished tasks that are ready for their result handler, sorted by id, starting after
-        ``after``.
+    def users_to_assimilate(self) -> list[UserName]:
+        """Return the users with ``tasks_to_assimilate``, sorted. The cost depends only on their number."""
+
+    def tasks_to_assimilate(
+        self, user: UserName, limit: int, after: TaskId | None = None
+    ) -> list[Task]:
+        """Return a user's finished tasks that are ready for their result handler, sorted by id, starting
+        after ``after``.
         """
 
     def purge_keys(self, after: str, before: str, limit: int) -> list[str]:
@@ -266,8 +271,8 @@ class QueueStore(Protocol):
         """Return at most ``limit`` tasks (0 for all) that list ``holder`` in ``TaskIndex.held_by``.
 
         The holder is an executor with a replica in progress, or a marker: ``after:ID`` for the
-        tasks that wait for that task or batch, or ``after:`` for done tasks that have yet to notify
-        their dependents.
+        tasks that wait for that task or batch, ``after:`` for done tasks that have yet to notify
+        their dependents, or ``files:KEY`` for the tasks that need a shared list of files.
         """
 
 

@@ -353,7 +353,11 @@ class SideBySide(RuleBasedStateMachine):
                 store.due_tasks(NEVER, 99),
             ]
         )
-        self.on_both_stores(lambda store: store.tasks_to_assimilate(3))
+        self.on_both_stores(
+            lambda store: [
+                store.tasks_to_assimilate(user, 3) for user in store.users_to_assimilate()
+            ]
+        )
         self.on_both_stores(lambda store: store.executors())
 
     @invariant()

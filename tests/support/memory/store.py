@@ -365,11 +365,17 @@ class MemoryStore(MemoryExecutors, MemoryAccounts, MemoryValues, MemoryOutput, S
         with self._lock:
             return self._tasks.due[0][0] if self._tasks.due else None
 
-    def tasks_to_assimilate(self, limit: int, after: TaskId | None = None) -> list[Task]:
+    def users_to_assimilate(self) -> list[UserName]:
+        with self._lock:
+            return sorted({task.user for task in self._tasks.documents(self._tasks.assimilate[:])})
+
+    def tasks_to_assimilate(
+        self, user: UserName, limit: int, after: TaskId | None = None
+    ) -> list[Task]:
         with self._lock:
             ids = self._tasks.assimilate
             first = bisect.bisect_right(ids, after) if after else 0
-            return self._tasks.documents(ids[first : first + limit])
+            return [t for t in self._tasks.documents(ids[first:]) if t.user == user][:limit]
 
     def purge_keys(self, after: str, before: str, limit: int) -> list[str]:
         with self._lock:

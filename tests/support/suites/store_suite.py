@@ -235,7 +235,7 @@ class StoreSuite(FencedStoreSuite, BatchStoreSuite, BlobIndexSuite):
         assert self.store.queues() == {}
         assert self.store.tasks_held_by(ExecutorName("e1")) == []
         assert self.store.due_tasks(START_TIME + 9, 9) == []
-        assert self.store.tasks_to_assimilate(9) == []
+        assert self.store.users_to_assimilate() == []
         assert self.store.search(TaskQuery()) == TaskPage(items=(), total=0)
 
     def test_the_key_of_a_purged_task_is_free_again(self) -> None:
@@ -753,11 +753,14 @@ class StoreSuite(FencedStoreSuite, BatchStoreSuite, BlobIndexSuite):
     def test_to_assimilate_returns_ready_tasks(self) -> None:
         states = {1: Stage.INIT, 2: Stage.READY, 3: Stage.DONE, 4: Stage.READY}
         add_tasks(self.store, [succeeded(n, assimilate_state=s) for n, s in states.items()])
-        assert task_ids(self.store.tasks_to_assimilate(9)) == [task_id(2), task_id(4)]
-        assert task_ids(self.store.tasks_to_assimilate(1)) == [task_id(2)]
-        assert task_ids(self.store.tasks_to_assimilate(9, task_id(2))) == [task_id(4)]
+        user, other = succeeded(1).user, UserName("zed")
+        add_tasks(self.store, [succeeded(5, assimilate_state=Stage.READY, user=other)])
+        assert self.store.users_to_assimilate() == [user, other]
+        assert task_ids(self.store.tasks_to_assimilate(user, 9)) == [task_id(2), task_id(4)]
+        assert task_ids(self.store.tasks_to_assimilate(user, 1)) == [task_id(2)]
+        assert task_ids(self.store.tasks_to_assimilate(user, 9, task_id(2))) == [task_id(4)]
         update_tasks(self.store, [succeeded(2, assimilate_state=Stage.DONE)])
-        assert task_ids(self.store.tasks_to_assimilate(9)) == [task_id(4)]
+        assert task_ids(self.store.tasks_to_assimilate(user, 9)) == [task_id(4)]
 
     def test_held_by_returns_tasks_running_on_the_executor(self) -> None:
         e1, e2 = ExecutorName("e1"), ExecutorName("e2")

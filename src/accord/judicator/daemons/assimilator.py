@@ -7,7 +7,6 @@ handlers.
 from __future__ import annotations
 
 import os
-import threading
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
@@ -22,16 +21,15 @@ from accord.core.grading.redaction import redact_hidden_cases
 from accord.core.lifecycle.events import Assimilated, Tick
 from accord.core.model import ids
 from accord.core.model.errors import Invalid
-from accord.core.model.ids import TaskId
+from accord.core.model.ids import TaskId, UserName
 from accord.core.model.task import Task
 from accord.core.model.user import MIN_CHARGED_FILE_BYTES
 from accord.core.model.volunteers import withhold_unconfirmed
+from accord.judicator.context import JudicatorContext
 from accord.judicator.daemons.periodic import FailureBackoff
+from accord.judicator.daemons.user_workers import UserWorkers
 from accord.judicator.handlers.result_export import read_content, result_record
-from accord.judicator.loop.task_updater import TaskUpdater
 from accord.ports.assimilator import DEFAULT_ASSIMILATOR, Assimilator, TaskCompletion
-from accord.ports.blobs import BlobStore
-from accord.ports.store import QueueStore
 from accord.system import disk, logs
 
 ENTRY_POINT_GROUP = "accord.assimilators"
@@ -50,7 +48,6 @@ class AppendAssimilator:
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
-        self._lock = threading.Lock()
 
     def check(self, options: Mapping[str, str]) -> None:
         """Raise Invalid for an unknown option, or for a file name that could escape the directory."""
@@ -67,21 +64,20 @@ class AppendAssimilator:
         """Append the task's line and sync it to disk."""
         line = msgspec.json.encode({"token": completion.token, **completion.result}) + b"\n"
         path = self._file_path(completion)
-        with self._lock:
-            self._directory.mkdir(parents=True, exist_ok=True, mode=0o700)
-            path.parent.mkdir(exist_ok=True)
-            disk.require_room(path.parent, len(line))
-            with path.open("a+b") as file:
-                file.write(b"\n" + line if _ends_with_partial_line(file) else line)
-                file.flush()
-                os.fsync(file.fileno())
+        self._directory.mkdir(parents=True, exist_ok=True, mode=0o700)
+        path.parent.mkdir(exist_ok=True)
+        disk.require_room(path.parent, len(line))
+        with path.open("a+b") as file:
+            file.write(b"\n" + line if _ends_with_partial_line(file) else line)
+            file.flush()
+            os.fsync(file.fileno())
 
-    def storage_usage(self) -> Counter[ids.UserName]:
+    def storage_usage(self) -> Counter[UserName]:
         """Return the bytes of the files, by user."""
-        usage: Counter[ids.UserName] = Counter()
+        usage: Counter[UserName] = Counter()
         for path in self._directory.glob("*/*.jsonl"):
             with suppress(FileNotFoundError):  # an administrator has just removed it
-                usage[ids.UserName(path.parent.name)] += max(
+                usage[UserName(path.parent.name)] += max(
                     path.stat().st_size, MIN_CHARGED_FILE_BYTES
                 )
         return usage
@@ -118,49 +114,72 @@ def load_assimilators(directory: Path) -> dict[str, Assimilator]:
     return by_name
 
 
-READY_PAGE_SIZE = 500
-MAX_PAGES_PER_PASS = 20
-"""The most pages of tasks that one pass reads. A pass reads another page only if every task on the
-last one is backing off.
+READY_PAGE_SIZE = 50
+MAX_PAGES_PER_STEP = 20
+"""The most pages of a user's tasks that one step reads. A step reads another page only if every task on
+the last one is backing off.
 """
+MAX_STEP_SECONDS = 0.5
+"""After this time, a step calls no further handler, so that another user can have its thread."""
 
 
 class AssimilateTasks:
-    """Calls the handler of each finished task at least once."""
+    """Calls the handler of each finished task at least once. A user's tasks are handled one at a time."""
 
     name = "assimilate"
     interval_seconds = 0.0
 
     def __init__(
         self,
-        store: QueueStore,
-        blobs: BlobStore,
-        task_updater: TaskUpdater,
+        context: JudicatorContext,
         assimilators: Mapping[str, Assimilator],
+        workers: UserWorkers,
     ) -> None:
-        self._store = store
-        self._task_updater = task_updater
+        self._store = context.store
+        self._clock = context.clock
+        self._task_updater = context.task_updater
+        self._blobs = context.blobs
         self._assimilators = assimilators
-        self._blobs = blobs
+        self._workers = workers
         self._backoff: FailureBackoff[TaskId] = FailureBackoff()
         """The backoff for tasks whose handler raised."""
-        self._cursor: TaskId | None = None
-        """The last task read in this scan, so that tasks with failing handlers do not block the others."""
+        self._cursors: dict[UserName, TaskId] = {}
+        """Where each user's scan goes on, so that tasks with failing handlers do not block the others."""
 
-    def run(self, now: float) -> int:
-        """Assimilate one page of ready tasks, and return their number."""
-        for _ in range(MAX_PAGES_PER_PASS):
-            ready = self._store.tasks_to_assimilate(READY_PAGE_SIZE, self._cursor)
-            self._cursor = ready[-1].id if len(ready) == READY_PAGE_SIZE else None
-            due = [task for task in ready if not self._backoff.is_backing_off(task.id, now)]
-            if due:
-                return self._assimilate(due, now)
-            if self._cursor is None:
+    def run(self, now: float) -> int:  # noqa: ARG002  # required by PeriodicJob
+        """Hand each user with ready tasks to the workers. Returns 0, to wait for the next interval."""
+        users = self._store.users_to_assimilate()
+        for user in self._cursors.copy().keys() - users:
+            self._cursors.pop(user, None)
+        for user in users:
+            self._workers.submit(self.name, user, partial(self._assimilate_next, user))
+        self._workers.raise_error(self.name)
+        return 0
+
+    def _assimilate_next(self, user: UserName) -> int:
+        """Assimilate some of a user's ready tasks, and return their number."""
+        now = self._store.now()
+        for _ in range(MAX_PAGES_PER_STEP):
+            cursor = self._cursors.pop(user, None)
+            ready = self._store.tasks_to_assimilate(user, READY_PAGE_SIZE, cursor)
+            is_last_page = len(ready) < READY_PAGE_SIZE
+            if not is_last_page:
+                self._cursors[user] = ready[-1].id
+            if due := [task for task in ready if not self._backoff.is_backing_off(task.id, now)]:
+                return self._assimilate(due)
+            if is_last_page:
                 break
         return 0
 
-    def _assimilate(self, due: Sequence[Task], now: float) -> int:
-        handled = [task for task in due if self._try_handler(task, now)]
+    def _assimilate(self, due: Sequence[Task]) -> int:
+        end_at = self._clock.monotonic() + MAX_STEP_SECONDS
+        handled = []
+        for task in due:
+            if self._try_handler(task, self._store.now()):
+                handled.append(task)
+            if self._clock.monotonic() >= end_at:
+                self._cursors[task.user] = task.id
+                break
         # TaskUpdater marks a task with the built-in handler as handled on any event, so a Tick, which
         # only says that time has passed, is enough.
         events = {t.id: (Tick() if _uses_builtin_handler(t) else Assimilated(),) for t in handled}

@@ -23,13 +23,19 @@ from accord.judicator.daemons.transitioner import (
     FailUnsendable,
     TransitionDueTasks,
 )
+from accord.judicator.daemons.user_workers import UserWorkers
 from accord.judicator.daemons.work_generator import AdvanceBatches, FinalizeBatches
 from accord.judicator.handlers.dependencies import DependencyTracker
 from accord.judicator.handlers.tasks import TaskFactory
+from accord.judicator.records.dependency_files import DeleteUnusedFileLists
 from accord.ports.assimilator import Assimilator
 
 MAX_JOB_INTERVAL_SECONDS = 1.0
 """The leader's jobs run at least this often, even if nothing wakes them."""
+DELIVERY_THREADS = 16
+"""The threads that call webhooks and other assimilators. They mostly wait for receivers."""
+ARCHIVE_THREADS = 4
+"""The threads that archive results for reduce tasks. They need CPU time, so more would not help."""
 
 
 class LeaderJobs:
@@ -61,12 +67,27 @@ class LeaderJobs:
             wake_when_task_due=True,
         )
         """The jobs that handle task deadlines, and tasks that no executor can run."""
+        delivery_workers = UserWorkers(DELIVERY_THREADS, context.clock, self._may_run)
+        archive_workers = UserWorkers(ARCHIVE_THREADS, context.clock, self._may_run)
+        self.workers = (delivery_workers, archive_workers)
+        self.completion_jobs = self._make_runner(
+            AssimilateTasks(context, assimilators, delivery_workers),
+            FinalizeBatches(
+                context,
+                task_factory,
+                assimilators,
+                delivery_workers=delivery_workers,
+                archive_workers=archive_workers,
+            ),
+        )
+        """The jobs that find the webhooks, other assimilators and reduce tasks that are due. A user
+        decides how long these take, so ``workers`` run them.
+        """
         self.slow_jobs = self._make_runner(
-            AssimilateTasks(store, blobs, context.task_updater, assimilators),
-            FinalizeBatches(context, task_factory, assimilators),
             RecountBatches(context),
             PurgeOldTasks(context),
             PruneDepartedExecutors(context),
+            DeleteUnusedFileLists(store),
         )
         collector = CollectBlobs(
             store,
@@ -83,7 +104,9 @@ class LeaderJobs:
         self.batch_jobs = self._make_runner(
             dependencies,
             ExpireBatches(context),
-            AdvanceBatches(context, task_factory, dependencies, wake_finalizer=self.slow_jobs.kick),
+            AdvanceBatches(
+                context, task_factory, dependencies, wake_finalizer=self.completion_jobs.kick
+            ),
         )
         """The jobs that advance batches. They have a separate loop, so that many batches do not
         delay the other jobs.
@@ -93,6 +116,7 @@ class LeaderJobs:
         self.runners = (
             self.task_jobs,
             self.batch_jobs,
+            self.completion_jobs,
             self.slow_jobs,
             self.blob_jobs,
             self.eviction_jobs,
@@ -105,10 +129,13 @@ class LeaderJobs:
             jobs,
             context.store,
             context.clock,
-            lambda: context.loop.is_current,
+            self._may_run,
             MAX_JOB_INTERVAL_SECONDS,
             wake_when_task_due=wake_when_task_due,
         )
+
+    def _may_run(self) -> bool:
+        return self._context.loop.is_current
 
     def kick(self) -> None:
         for runner in self.runners:
@@ -118,7 +145,11 @@ class LeaderJobs:
         """Start the job runners, which stay idle while another judicator leads."""
         for runner in self.runners:
             runner.start()
+        for workers in self.workers:
+            workers.start()
 
     def stop(self) -> None:
         for runner in self.runners:
             runner.stop()
+        for workers in self.workers:
+            workers.stop()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import threading
 from collections.abc import Callable, Hashable, Sequence
 from typing import Generic, Protocol, TypeVar
 
@@ -137,10 +138,14 @@ class JobRunner:
 
 
 class FailureBackoff(Generic[K]):
-    """Exponential back-off per key, so that an item that keeps failing does not delay the others."""
+    """Exponential back-off per key, so that an item that keeps failing does not delay the others.
+
+    Thread-safe.
+    """
 
     def __init__(self, max_delay: float = MAX_JOB_BACKOFF_SECONDS) -> None:
         self._max_delay = max_delay
+        self._lock = threading.Lock()
         self._failures: LRUCache[K, tuple[int, float]] = LRUCache(MAX_BACKOFF_ENTRIES)
         """By key: the number of consecutive failures, and the time of the next attempt."""
 
@@ -155,23 +160,26 @@ class FailureBackoff(Generic[K]):
 
         ``on_failure`` gets the exception and the seconds until the next attempt.
         """
-        count, retry_at = self._failures.get(key, (0, 0.0))
-        if now < retry_at:
+        if self.is_backing_off(key, now):
             return 0
         try:
             result = work()
         except Exception as error:  # noqa: BLE001  # one item's failure must not stop the others
-            on_failure(error, self._record_failure(key, count, now))
+            on_failure(error, self._record_failure(key, now))
             return 0
-        self._failures.pop(key, None)
+        with self._lock:
+            self._failures.pop(key, None)
         return result
 
     def is_backing_off(self, key: K, now: float) -> bool:
-        return now < self._failures.get(key, (0, 0.0))[1]
+        with self._lock:
+            return now < self._failures.get(key, (0, 0.0))[1]
 
-    def _record_failure(self, key: K, count: int, now: float) -> float:
-        delay = exponential_delay(count + 1, INITIAL_BACKOFF_SECONDS, self._max_delay)
-        self._failures[key] = (count + 1, now + delay)
+    def _record_failure(self, key: K, now: float) -> float:
+        with self._lock:
+            count = self._failures.get(key, (0, 0.0))[0] + 1
+            delay = exponential_delay(count, INITIAL_BACKOFF_SECONDS, self._max_delay)
+            self._failures[key] = (count, now + delay)
         return delay
 
 

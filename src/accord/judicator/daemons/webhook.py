@@ -8,17 +8,22 @@ from __future__ import annotations
 
 import base64
 import hmac
+import socket
+import threading
 from collections.abc import Mapping, Sequence
+from contextlib import closing, suppress
 from functools import partial
 from typing import Any
 from urllib.parse import SplitResult, unquote, urlsplit
 
 import certifi
 import msgspec
-import urllib3
+from urllib3.connection import HTTPConnection, HTTPSConnection
+from urllib3.util import parse_url
 
 from accord import __version__
 from accord.core.model.errors import Invalid, Unavailable
+from accord.core.model.ids import UserName
 from accord.judicator.daemons.periodic import FailureBackoff
 from accord.ports.assimilator import TaskCompletion
 from accord.ports.clock import Clock
@@ -27,7 +32,7 @@ from accord.system.clock import format_timestamp
 
 WEBHOOK_ASSIMILATOR = "webhook"
 HTTP_TIMEOUT_SECONDS = 5.0
-"""The timeout of a webhook request. It applies to connecting, and again to waiting for the response."""
+"""The timeout of a webhook request. It applies to connecting, and again to all that follows."""
 MAX_DELIVERY_AGE_SECONDS = 3 * 86400.0
 """Delivery is abandoned this long after the task or batch ended."""
 _HTTP_GONE = 410
@@ -42,8 +47,11 @@ class WebhookAssimilator:
         self._key = base64.b64decode(secret.removeprefix("whsec_"))
         self._clock = clock
         self._allowed_prefixes = [urlsplit(prefix) for prefix in allowed_prefixes]
-        self._backoff: FailureBackoff[str] = FailureBackoff()
-        """The backoff for unreachable hosts, so that each delivery to them does not wait for a timeout."""
+        self._backoff: FailureBackoff[tuple[UserName, str]] = FailureBackoff()
+        """The backoff for unreachable hosts, so that each delivery to them does not wait for a timeout.
+
+        It is per user, because a host may hang for one user's URL only.
+        """
 
     def check(self, options: Mapping[str, str]) -> None:
         """Raise Invalid for a URL that is not allowed, or an unknown option."""
@@ -67,31 +75,24 @@ class WebhookAssimilator:
 
     def assimilate(self, completion: TaskCompletion) -> None:
         """Deliver ``task.done``. Raises Unavailable if the delivery should be retried."""
-        ended_at = completion.task.done_time or 0.0
-        self.deliver(
-            completion.options["url"], completion.token, ended_at, "task.done", completion.result
-        )
+        task = completion.task
+        ended_at = task.done_time or 0.0
+        body = encode_event("task.done", ended_at, completion.result)
+        self.send("POST", completion.options["url"], body, task.user, completion.token, ended_at)
 
-    def deliver(
-        self, url: str, token: str, ended_at: float, event_type: str, data: Mapping[str, Any]
+    def send(
+        self, method: str, url: str, body: bytes, user: UserName, token: str, ended_at: float
     ) -> None:
-        """Post one event to a URL. Raises Unavailable if the delivery should be retried."""
-        event = {"type": event_type, "timestamp": format_timestamp(ended_at), "data": data}
-        self.send("POST", url, token, ended_at, msgspec.json.encode(event))
-
-    def send(self, method: str, url: str, token: str, ended_at: float, body: bytes) -> None:
-        """Send signed JSON to a URL. Raises Unavailable if the delivery should be retried."""
+        """Send signed JSON to a user's URL. Raises Unavailable if the delivery should be retried."""
         now = self._clock.now()
         if now > ended_at + MAX_DELIVERY_AGE_SECONDS or not self._is_allowed(url):
             extra = {"action": "webhook_abandoned", "url": url, "token": token}
             _log.warning("A webhook delivery was abandoned", extra=extra)
             return
-        post = partial(
-            self._request, method, url, body, self._signed_headers(token, int(now), body)
-        )
+        post = partial(_request, method, url, body, self._signed_headers(token, int(now), body))
         host = urlsplit(url).netloc
-        status = self._backoff.attempt(host, now, post, partial(_log_failure, host))
-        # An error status does not back off the host: its other URLs may work, and belong to other users.
+        status = self._backoff.attempt((user, host), now, post, partial(_log_failure, host))
+        # An error status does not back off the host: its other URLs may work.
         if not 200 <= status < 300 and status != _HTTP_GONE:
             raise Unavailable(f"{host} did not accept the webhook: {status or 'no response'}.")
 
@@ -105,20 +106,38 @@ class WebhookAssimilator:
             "webhook-signature": f"v1,{base64.b64encode(signature).decode()}",
         }
 
-    def _request(self, method: str, url: str, body: bytes, headers: Mapping[str, str]) -> int:
-        with urllib3.PoolManager(ca_certs=certifi.where()) as http:
-            response = http.request(
-                method,
-                url,
-                body=body,
-                headers=headers,
-                timeout=HTTP_TIMEOUT_SECONDS,
-                retries=False,
-                redirect=False,  # a redirect could bypass the allowlist
-                preload_content=False,  # do not download the response body
-            )
-            response.close()
-        return response.status
+
+def encode_event(event_type: str, ended_at: float, data: Mapping[str, Any]) -> bytes:
+    """Return the body of a webhook."""
+    event = {"type": event_type, "timestamp": format_timestamp(ended_at), "data": data}
+    return msgspec.json.encode(event)
+
+
+def _request(method: str, url: str, body: bytes, headers: Mapping[str, str]) -> int:
+    """Send one request, and return its status. A redirect could bypass the allowlist, so none is followed."""
+    target = parse_url(url)
+    host = (target.host or "").strip("[]")
+    connection = (
+        HTTPSConnection(host, target.port, timeout=HTTP_TIMEOUT_SECONDS, ca_certs=certifi.where())
+        if target.scheme == "https"
+        else HTTPConnection(host, target.port, timeout=HTTP_TIMEOUT_SECONDS)
+    )
+    with closing(connection):
+        connection.connect()
+        # A socket's timeout applies to each read, so it does not end a response that trickles in.
+        deadline = threading.Timer(HTTP_TIMEOUT_SECONDS, _shut_down, [connection.sock])
+        deadline.start()
+        try:
+            connection.request(method, target.request_uri, body, headers, preload_content=False)
+            with closing(connection.getresponse()) as response:  # its body is not downloaded
+                return response.status
+        finally:
+            deadline.cancel()
+
+
+def _shut_down(link: socket.socket) -> None:
+    with suppress(OSError):  # the request has just ended
+        link.shutdown(socket.SHUT_RDWR)
 
 
 def _is_under_prefix(url: SplitResult, prefix: SplitResult) -> bool:

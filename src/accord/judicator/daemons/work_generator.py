@@ -7,6 +7,7 @@ and that page's tasks are written in one commit, so the next pass resumes exactl
 
 from __future__ import annotations
 
+from collections import defaultdict, deque
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial
 
@@ -28,6 +29,7 @@ from accord.core.model.errors import Corrupt, Forbidden, NotFound
 from accord.core.model.ids import (
     BatchId,
     TaskId,
+    UserName,
     batch_task_id,
     has_next_attempt_id,
     next_attempt_id,
@@ -40,7 +42,8 @@ from accord.core.model.spec import Assimilation
 from accord.core.model.task import NewTask, Scalar, Task
 from accord.judicator.context import JudicatorContext
 from accord.judicator.daemons.periodic import FailureBackoff
-from accord.judicator.daemons.webhook import WebhookAssimilator
+from accord.judicator.daemons.user_workers import UserWorkers
+from accord.judicator.daemons.webhook import WebhookAssimilator, encode_event
 from accord.judicator.handlers.dependencies import DependencyTracker
 from accord.judicator.handlers.result_export import ResultsArchive
 from accord.judicator.handlers.tasks import TaskFactory, copy_for_retry
@@ -147,7 +150,7 @@ class AdvanceBatches:
         count = min(
             batch.cushion - counters.pending,
             batch.total - batch.generated,
-            _count_tasks_per_step([template]),
+            _count_tasks_per_step([(template, self._dependencies.known_ends(template))]),
         )
         values, offset = self._sweep_reader.next_values(batch, count)
         tasks = [
@@ -194,7 +197,7 @@ class AdvanceBatches:
         tasks = self._store.batch_tasks(batch.id, _RETRYABLE_STATUSES, cursor, MAX_TASKS_PER_STEP)
         if not tasks:
             return self._end_retry(batch)
-        tasks = tasks[: _count_tasks_per_step([task.spec for task in tasks])]
+        tasks = tasks[: _count_tasks_per_step([(t.spec, t.dependency_outcomes) for t in tasks])]
         to_retry = [
             t for t in tasks if (t.done_time or 0.0) <= requested_at and has_next_attempt_id(t.id)
         ]
@@ -361,7 +364,14 @@ class FinalizeBatches:
         context: JudicatorContext,
         task_factory: TaskFactory,
         assimilators: Mapping[str, Assimilator],
+        *,
+        delivery_workers: UserWorkers,
+        archive_workers: UserWorkers,
     ) -> None:
+        self._workers = {
+            BatchStep.CALL_ASSIMILATOR: delivery_workers,
+            BatchStep.REDUCE: archive_workers,
+        }
         self._assimilators = assimilators
         self._task_updater = context.task_updater
         self._store = context.store
@@ -371,29 +381,47 @@ class FinalizeBatches:
         self._backoff: FailureBackoff[BatchId] = FailureBackoff()
 
     def run(self, now: float) -> int:
-        """Handle the reduce tasks and webhooks that are due, and return their number."""
-        submitted = 0
+        """Hand the reduce tasks and webhooks that are due to the workers. Returns 0, to wait for the next
+        interval.
+        """
+        due: defaultdict[tuple[BatchStep, UserName], deque[BatchId]] = defaultdict(deque)
         cursor: BatchId | None = None
-        while True:
-            due = self._store.due_batches(BATCH_PAGE_SIZE, cursor)
-            submitted += sum(
-                self._step_with_backoff(batch, counters, now) for batch, counters in due
-            )
-            if len(due) < BATCH_PAGE_SIZE:
-                return submitted
-            cursor = due[-1][0].id
+        while page := self._store.due_batches(BATCH_PAGE_SIZE, cursor):
+            for batch, counters in page:
+                # Whether a reduce task is done does not matter for the workers' steps.
+                step = next_step(batch, counters, reduce_done=False)
+                if step is BatchStep.REDUCE and self._storage.hold_reason(batch.user):
+                    continue
+                if step in self._workers and not self._backoff.is_backing_off(batch.id, now):
+                    due[step, batch.user].append(batch.id)
+            if len(page) < BATCH_PAGE_SIZE:
+                break
+            cursor = page[-1][0].id
+        for (step, user), ids in due.items():
+            self._workers[step].submit(self.name, user, partial(self._finalize_next, step, ids))
+        for workers in self._workers.values():
+            workers.raise_error(self.name)
+        return 0
 
-    def _step_with_backoff(self, batch: Batch, counters: BatchCounters, now: float) -> int:
-        step = next_step(batch, counters, reduce_done=is_reduce_task_done(self._store, batch))
+    def _finalize_next(self, step: BatchStep, ids: deque[BatchId]) -> int:
+        """Remove the first batch from ``ids``, and perform its step if that is still due. Return 0 if
+        there is no batch left.
+        """
+        if not ids:
+            return 0
+        for batch, counters in self._store.batches([ids.popleft()]).values():
+            if next_step(batch, counters, reduce_done=False) is step:
+                self._step_with_backoff(step, batch, counters)
+        return 1
+
+    def _step_with_backoff(self, step: BatchStep, batch: Batch, counters: BatchCounters) -> None:
         if step is BatchStep.CALL_ASSIMILATOR and batch.on_finish is not None:
             work = partial(self._deliver_webhook, batch, counters, batch.on_finish)
-        elif (
-            step is BatchStep.REDUCE and batch.reduce and not self._storage.hold_reason(batch.user)
-        ):
+        elif step is BatchStep.REDUCE and batch.reduce:
             work = partial(self._submit_reduce_task, batch, batch.reduce)
         else:
-            return 0
-        return self._backoff.attempt(batch.id, now, work, partial(_log_batch_failure, batch))
+            return
+        self._backoff.attempt(batch.id, self._store.now(), work, partial(_log_batch_failure, batch))
 
     def _deliver_webhook(
         self, batch: Batch, counters: BatchCounters, assimilation: Assimilation
@@ -407,7 +435,8 @@ class FinalizeBatches:
             payload |= {"status": status_of_batch(batch, counters), "counts": counters.counts}
             ended_at = batch.done or 0.0
             token = f"{batch.id}-{ended_at:.0f}"
-            handler.deliver(assimilation.options["url"], token, ended_at, "batch.done", payload)
+            body = encode_event("batch.done", ended_at, payload)
+            handler.send("POST", assimilation.options["url"], body, batch.user, token, ended_at)
         return int(self._task_updater.update_batch(_replace(batch, on_finish_notified=True)))
 
     def _submit_reduce_task(self, batch: Batch, reduce_task: NewTask) -> int:

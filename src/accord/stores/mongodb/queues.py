@@ -80,8 +80,20 @@ class MongoQueueStore(QueueStore):
         documents = self._database.read(lambda: next_due_query().run(self._database))
         return documents[0]["due"] if documents else None
 
-    def tasks_to_assimilate(self, limit: int, after: TaskId | None = None) -> list[Task]:
-        return to_assimilate_query(after, limit).read_tasks(self._database)
+    def users_to_assimilate(self) -> list[UserName]:
+        users: list[UserName] = []
+
+        def read_next() -> list[Document]:
+            return next_user_to_assimilate_query(users[-1] if users else "").run(self._database)
+
+        while documents := self._database.read(read_next):
+            users.append(documents[0]["user"])
+        return users
+
+    def tasks_to_assimilate(
+        self, user: UserName, limit: int, after: TaskId | None = None
+    ) -> list[Task]:
+        return to_assimilate_query(user, after, limit).read_tasks(self._database)
 
     def purge_keys(self, after: str, before: str, limit: int) -> list[str]:
         query = IndexQuery(
@@ -118,9 +130,16 @@ def next_due_query() -> IndexQuery:
     return IndexQuery(where=where, index="due", order=(("due", 1),), limit=1, fields=("due",))
 
 
-def to_assimilate_query(after: TaskId | None, limit: int) -> IndexQuery:
-    where = {"assimilate": True, "_id": {"$gt": after or ""}}
-    return IndexQuery(where=where, index="assimilate", order=(("_id", 1),), limit=limit)
+def next_user_to_assimilate_query(after: str) -> IndexQuery:
+    where = {"assimilate": True, "user": {"$gt": after}}
+    return IndexQuery(
+        where=where, index="user_assimilate", order=(("user", 1),), limit=1, fields=("user",)
+    )
+
+
+def to_assimilate_query(user: UserName, after: TaskId | None, limit: int) -> IndexQuery:
+    where = {"assimilate": True, "user": user, "_id": {"$gt": after or ""}}
+    return IndexQuery(where=where, index="user_assimilate", order=(("_id", 1),), limit=limit)
 
 
 def held_query(holder: ExecutorName, limit: int = 0) -> IndexQuery:

@@ -22,7 +22,7 @@ from accord.ports.store import Fence
 from accord.stores.mongodb.database import Database
 from accord.stores.versions import OLD_STORE_ADVICE, OLDEST_SCHEMA_VERSION
 
-MIN_COMPATIBLE_VERSION = 8
+MIN_COMPATIBLE_VERSION = 9
 """The oldest schema version whose code can work with what this version writes."""
 
 MIGRATION_TIMEOUT_SECONDS = 3600.0
@@ -55,7 +55,7 @@ TASK_INDEXES = (
     _index("key", "key", unique=True, sparse=True),
     _index("ready", "ready", "-priority", "_id", flag="is_ready"),
     _index("due", "due", "_id", flag="has_deadline"),
-    _index("assimilate", "_id", flag="assimilate"),
+    _index("user_assimilate", "user", "_id", flag="assimilate"),
     _index("held_by", "held_by", sparse=True),
     BLOB_USERS_INDEX,
     _index("purge_key", "purge_key", sparse=True),
@@ -164,6 +164,12 @@ def _index_tasks_for_purging(database: Database) -> None:
         continue
 
 
+def _index_assimilation_by_user(database: Database) -> None:
+    database["tasks"].create_indexes(list(TASK_INDEXES))
+    with suppress(OperationFailure):  # a new database does not have it
+        database["tasks"].drop_index("assimilate")
+
+
 Migrations = Mapping[int, Callable[[Database], None]]
 
 
@@ -172,6 +178,7 @@ MIGRATIONS: Migrations = {
     6: _index_batches_by_expiry,
     7: _index_blob_references,
     8: _index_tasks_for_purging,
+    9: _index_assimilation_by_user,
 }
 """For each schema version, the function that migrates to it from the previous one."""
 

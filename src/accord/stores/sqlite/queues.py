@@ -10,7 +10,7 @@ import sqlite3
 import threading
 from collections.abc import Collection
 
-from accord.core.model.ids import ExecutorName, TaskId
+from accord.core.model.ids import ExecutorName, TaskId, UserName
 from accord.core.model.task import Task
 from accord.core.scheduling.matching import Queue
 from accord.ports.clock import Clock
@@ -59,9 +59,13 @@ DUE_TASKS_SQL = (
     "ORDER BY transition_time, id LIMIT ?"
 )
 NEXT_DUE_SQL = "SELECT min(transition_time) FROM tasks WHERE transition_time IS NOT NULL"
+NEXT_USER_TO_ASSIMILATE_SQL = (
+    "SELECT user FROM tasks INDEXED BY tasks_assimilate WHERE assimilate = 1 AND user > ? "
+    "ORDER BY user LIMIT 1"
+)
 TO_ASSIMILATE_SQL = (
-    f"SELECT {TASK_DOCUMENT} FROM tasks AS t INDEXED BY tasks_assimilate WHERE assimilate = 1 AND id > ? "
-    "ORDER BY id LIMIT ?"
+    f"SELECT {TASK_DOCUMENT} FROM tasks AS t INDEXED BY tasks_assimilate "
+    "WHERE assimilate = 1 AND user = ? AND id > ? ORDER BY id LIMIT ?"
 )
 HELD_TASKS_SQL = (
     f"SELECT {TASK_DOCUMENT} FROM assignments CROSS JOIN tasks AS t INDEXED BY tasks_id "
@@ -96,8 +100,18 @@ class SqliteQueueStore(QueueStore):
         earliest: float | None = self._readers.fetch_all(NEXT_DUE_SQL)[0][0]
         return earliest
 
-    def tasks_to_assimilate(self, limit: int, after: TaskId | None = None) -> list[Task]:
-        return read_tasks(self._readers.fetch_all(TO_ASSIMILATE_SQL, after or "", limit))
+    def users_to_assimilate(self) -> list[UserName]:
+        users: list[UserName] = []
+        while rows := self._readers.fetch_all(
+            NEXT_USER_TO_ASSIMILATE_SQL, users[-1] if users else ""
+        ):
+            users.append(rows[0][0])
+        return users
+
+    def tasks_to_assimilate(
+        self, user: UserName, limit: int, after: TaskId | None = None
+    ) -> list[Task]:
+        return read_tasks(self._readers.fetch_all(TO_ASSIMILATE_SQL, user, after or "", limit))
 
     def purge_keys(self, after: str, before: str, limit: int) -> list[str]:
         return [key for (key,) in self._readers.fetch_all(PURGE_KEYS_SQL, after, before, limit)]

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import base64
 import json
+import socket
 import threading
 from collections.abc import Iterator
+from contextlib import suppress
 from datetime import UTC, datetime
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from pathlib import Path
@@ -15,9 +17,11 @@ import pytest
 from standardwebhooks import Webhook
 
 from accord.core.lifecycle.status import Status
-from accord.core.model.errors import Invalid
+from accord.core.model.errors import Invalid, Unavailable
+from accord.core.model.ids import UserName
 from accord.core.model.replica import Stage
 from accord.core.model.spec import Assimilation
+from accord.judicator.daemons import webhook
 from accord.judicator.daemons.webhook import WEBHOOK_ASSIMILATOR, WebhookAssimilator
 from tests.support.judicator_harness import JudicatorHarness
 from tests.support.suites.batch_suite import make_sweep
@@ -169,6 +173,32 @@ def test_batch_completion_is_delivered_again_after_a_retry(
     world.work()
     assert json.loads(receiver.calls[1][1])["data"]["counts"] == {Status.SUCCESS: 2}
     assert receiver.calls[1][0]["webhook-id"] != headers["webhook-id"]
+
+
+def test_response_that_never_ends_times_out_and_backs_off_only_its_user(
+    world: JudicatorHarness, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(webhook, "HTTP_TIMEOUT_SECONDS", 0.5)
+
+    def serve(listener: socket.socket) -> None:
+        with listener.accept()[0] as link, suppress(OSError):
+            while True:  # a client skips any number of these
+                link.sendall(b"HTTP/1.1 100 Continue\r\n\r\n")
+        with listener.accept()[0] as link:
+            link.sendall(b"HTTP/1.1 204 No Content\r\n\r\n")
+            while link.recv(1 << 16):
+                pass
+
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        thread = threading.Thread(target=serve, args=(listener,), daemon=True)
+        thread.start()
+        url = f"http://127.0.0.1:{listener.getsockname()[1]}/"
+        webhooks = WebhookAssimilator(SECRET, world.clock, [url])
+        for _ in range(2):  # the second call is not made
+            with pytest.raises(Unavailable):
+                webhooks.send("POST", url, b"{}", UserName("bob"), "token", world.clock.now())
+        webhooks.send("POST", url, b"{}", UserName("ann"), "token", world.clock.now())
+        thread.join()
 
 
 def test_failing_url_does_not_delay_others_on_its_host(

@@ -19,7 +19,6 @@ from accord.core.model.policy import Policy
 from accord.core.model.replica import Outcome, ReplicaState, Stage
 from accord.core.model.result import ErrorClass, Failure
 from accord.core.model.spec import NumbersComparator, Redundancy, Requirements
-from accord.core.model.task import Task
 from accord.core.scheduling.executor import ExecutorState, Isolation
 from accord.core.scheduling.reputation import DAY_SECONDS
 from accord.judicator.daemons.assimilator import AssimilateTasks
@@ -42,7 +41,7 @@ def world(tmp_path: Path) -> JudicatorHarness:
 class FlakyStore(MemoryStore):
     """A store in which the assimilator's query fails."""
 
-    def tasks_to_assimilate(self, limit: int, after: TaskId | None = None) -> list[Task]:
+    def users_to_assimilate(self) -> list[UserName]:
         raise Unavailable
 
 
@@ -531,7 +530,7 @@ def test_failing_job_backs_off_without_stopping_the_others(tmp_path: Path) -> No
     world = JudicatorHarness(tmp_path, FlakyStore)
     task = world.add(deadline=5.0)
     world.pass_time(10)
-    counters = world.judicator.leader.slow_jobs.counters
+    counters = world.judicator.leader.completion_jobs.counters
     assert 1 < counters[AssimilateTasks.name].failures < 10
     assert counters[FinalizeBatches.name].passes >= 10
     assert world.status(task) is Status.FAILED

@@ -100,7 +100,7 @@ def test_large_tasks_are_generated_in_commits_of_bounded_size(
     world: JudicatorHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     sweep = make_sweep(20)
-    monkeypatch.setattr(work_generator, "MAX_BYTES_PER_TURN", 4 * len(encode(sweep.template)))
+    monkeypatch.setattr(work_generator, "MAX_BYTES_PER_TURN", 9 * len(encode(sweep.template)) // 2)
     added_counts = []
     store_commit = world.store.commit
 
@@ -176,7 +176,7 @@ def test_a_generator_that_is_killed_at_random_makes_no_task_twice_and_leaves_non
         machine = world.machine(registration=f"s{len(ran)}")
         for _ in range(3):
             world.judicator.leader.batch_jobs.step()
-            world.judicator.leader.slow_jobs.step()
+            world.run_completion_jobs()
             world.clock.advance(10)
         assignments = machine.poll(vacant=9).assign
         machine.finish(*assignments)
@@ -605,7 +605,7 @@ def batch_before_reduce(tmp_path: Path) -> tuple[JudicatorHarness, FakeExecutor,
 def test_retry_during_result_collection_reduces_the_new_results(tmp_path: Path) -> None:
     world, machine, batch = batch_before_reduce(tmp_path)
     world.store.meanwhile = lambda: world.judicator.retry_batch(batch.id)
-    world.judicator.leader.slow_jobs.step()
+    world.run_completion_jobs()
     assert [t.name for t in run_all(world, machine)] == ["n=1", "last"]
     task_id = world.judicator.batch(batch.id).batch.reduce_task
     assert task_id is not None
@@ -621,7 +621,7 @@ def test_nothing_runs_of_a_batch_that_is_cancelled_while_results_are_gathered(
 ) -> None:
     world, machine, batch = batch_before_reduce(tmp_path)
     world.store.meanwhile = lambda: world.judicator.cancel_batch(batch.id)
-    world.judicator.leader.slow_jobs.step()
+    world.run_completion_jobs()
     assert run_all(world, machine) == []
     assert world.judicator.batch(batch.id).status is BatchStatus.CANCELLED
 
@@ -753,7 +753,7 @@ def test_crash_before_recording_assimilation_repeats_the_call(tmp_path: Path) ->
     machine = world.machine()
     machine.finish(*machine.take())
     with refusing_task_updates(world):
-        world.judicator.leader.slow_jobs.step()
+        world.run_completion_jobs()
     world.new_judicator()
     world.work()
     assert len(notes.completions) == 2

@@ -41,7 +41,7 @@ class CallbackAssimilator:
         values = describe_outcome(task, lambda: str(result["error"] or result["status"]))
         body = msgspec.json.encode(select_fields(values, DEFAULT_FIELDS, read, in_base64=True))
         url = completion.options["url"]
-        self._webhooks.send("PUT", url, completion.token, task.done_time or 0.0, body)
+        self._webhooks.send("PUT", url, body, task.user, completion.token, task.done_time or 0.0)
 
 
 def create_assimilators(webhooks: WebhookAssimilator) -> Mapping[str, Assimilator]:
