@@ -55,7 +55,7 @@ def find_local_blob(data_dir: Path, digest: Digest) -> Path:
 
 def open_local_blobs(settings: Settings, store: Store) -> TieredBlobStore:
     """Open the blobs of a single machine."""
-    files = FileBlobStore(Path(settings.data, _BLOBS_DIR), SystemClock())
+    files = FileBlobStore(Path(settings.data, _BLOBS_DIR), store.now)
     return TieredBlobStore(files, store, identify_place("", store_path(settings).parent))
 
 

@@ -45,5 +45,5 @@ class TestOverSqlite(JudicatorSuite):
     @pytest.fixture
     def judicator(self, clock: FakeClock, tmp_path: Path) -> Iterator[JudicatorService]:
         store = SqliteStore(tmp_path / "accord.db", clock)
-        blobs = FileBlobStore(tmp_path / "blobs", clock)
+        blobs = FileBlobStore(tmp_path / "blobs", clock.now)
         yield from run_service(store, blobs, clock, tmp_path / "uploads")

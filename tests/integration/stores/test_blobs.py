@@ -14,14 +14,17 @@ from pathlib import Path
 import gridfs
 import pytest
 
+from accord.config import Settings
 from accord.core.model.errors import Corrupt, Invalid, Unavailable
 from accord.core.model.ids import Digest
 from accord.stores import s3
 from accord.stores.bucket_owner import RENEW_OWNER_SECONDS, identify_place
 from accord.stores.checked_blobs import compute_crc, hash_blob
+from accord.stores.factory import open_local_blobs
 from accord.stores.mongodb.blobs import GridFsBlobStore
 from accord.stores.sqlite import FileBlobStore
 from accord.stores.tiered_blobs import TieredBlobStore
+from accord.system.clock import SystemClock
 from tests.support.clock import FakeClock
 from tests.support.memory import MemoryBlobs, MemoryStore
 from tests.support.mongodb_server import ReplicaSet
@@ -40,6 +43,14 @@ from tests.support.suites.blobs_suite import (
 class TestMemoryBlobs(BlobsSuite):
     def open_blobs(self, clock):
         return MemoryBlobs(clock)
+
+
+def test_local_blobs_age_by_the_stores_clock(tmp_path):
+    """That clock stays ahead of the system's after the latter is set back."""
+    store = MemoryStore(FakeClock(SystemClock().now() + 3600))
+    blobs = open_local_blobs(Settings(data=str(tmp_path)), store)
+    digest, _ = blobs.put([b"hello"])
+    assert blobs.remove([digest], store.now() - 300) == set()
 
 
 class DamageSuite(BlobsSuite):
@@ -77,7 +88,7 @@ class RacingPutBlobs(FileBlobStore):
 
     @contextmanager
     def _lock(self):
-        FileBlobStore(self._root, self._clock).put([b"hello"])
+        FileBlobStore(self._root, self._now).put([b"hello"])
         with super()._lock():
             yield
 
@@ -91,7 +102,7 @@ class TestFileBlobs(DamageSuite):
         shutil.rmtree(self.directory)
 
     def open_blobs(self, clock):
-        return FileBlobStore(self.directory / "blobs", clock)
+        return FileBlobStore(self.directory / "blobs", clock.now)
 
     def overwrite_end(self, digest, data):
         path = self.directory / "blobs" / digest[:2] / digest[2:4] / digest
@@ -136,7 +147,7 @@ class TestFileBlobs(DamageSuite):
             yield b"slow "
             for path in (self.directory / "blobs" / "tmp").iterdir():
                 os.utime(path, (0, 0))
-            other = FileBlobStore(self.directory / "blobs", self.clock)
+            other = FileBlobStore(self.directory / "blobs", self.clock.now)
             assert sweep(other, [], self.clock.now(), GRACE_SECONDS) == 0
             assert len(self.files()) == 1
             yield b"upload"
@@ -147,7 +158,7 @@ class TestFileBlobs(DamageSuite):
     def test_a_blob_that_is_renewed_before_it_can_be_removed_is_kept(self):
         digest = self.put(b"hello")
         self.clock.advance(GRACE_SECONDS + 1)
-        late = RacingPutBlobs(self.directory / "blobs", self.clock)
+        late = RacingPutBlobs(self.directory / "blobs", self.clock.now)
         assert sweep(late, [], self.clock.now(), GRACE_SECONDS) == 0
         assert self.blobs.size(digest) == 5
 
@@ -159,7 +170,7 @@ class TestFileBlobs(DamageSuite):
 
     def test_blobs_survive_a_restart(self):
         digest = self.put(b"hello")
-        reopened = FileBlobStore(self.directory / "blobs", FakeClock())
+        reopened = FileBlobStore(self.directory / "blobs", FakeClock().now)
         assert b"".join(reopened.read(digest)) == b"hello"
 
     def test_full_disk_raises_unavailable(self):
@@ -170,7 +181,7 @@ from accord.stores.sqlite import FileBlobStore
 from accord.system.clock import SystemClock
 from accord.core.model.errors import Unavailable
 from accord.core.model.ids import Digest
-blobs = FileBlobStore(Path(sys.argv[1]), SystemClock())
+blobs = FileBlobStore(Path(sys.argv[1]), SystemClock().now)
 signal.signal(signal.SIGXFSZ, signal.SIG_IGN)
 resource.setrlimit(resource.RLIMIT_FSIZE, (4096, 4096))
 try:
@@ -198,7 +209,7 @@ import sys
 from pathlib import Path
 from accord.stores.sqlite import FileBlobStore
 from accord.system.clock import SystemClock
-blobs = FileBlobStore(Path(sys.argv[1]), SystemClock())
+blobs = FileBlobStore(Path(sys.argv[1]), SystemClock().now)
 for number in range(1_000_000):
     digest, _ = blobs.put([b"%d " % number * 1000] * 20)
     print(digest, flush=True)
@@ -334,7 +345,7 @@ class TestBucketBlobs(DamageSuite):
 
     def open_blobs(self, clock):
         self.directory = Path(tempfile.mkdtemp(prefix="accord-"))
-        self.files, self.store = FileBlobStore(self.directory, clock), MemoryStore(clock)
+        self.files, self.store = FileBlobStore(self.directory, clock.now), MemoryStore(clock)
         self.location = s3.BucketLocation.parse(
             f"s3://accord/{self.directory.name}", self.server.url
         )

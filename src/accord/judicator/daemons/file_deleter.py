@@ -26,7 +26,8 @@ from accord.judicator.records.blob_ledger import RECORDS_PER_WRITE, update_blob_
 from accord.judicator.records.storage_quota import LEFTOVER_TTL_SECONDS
 from accord.judicator.records.versioned import scan_all
 from accord.ports.blobs import BACKUP_LEASE_PREFIX, COLLECTOR_PREFIX, BlobStore
-from accord.ports.store import Store
+from accord.ports.clock import Clock
+from accord.ports.store import KeyValue, Store
 
 DELETION_DELAY_SECONDS = 300.0
 """If the disk is short of space, ``LEFTOVER_TTL_SECONDS`` applies instead."""
@@ -57,18 +58,22 @@ class CollectBlobs:
         self,
         store: Store,
         blobs: BlobStore,
+        clock: Clock,
         grace: float,
         value_prefixes: Collection[str],
         is_short_of_space: Callable[[], bool],
     ) -> None:
         self._store = store
         self._blobs = blobs
+        self._clock = clock
         self._grace = grace
         self._is_short_of_space = is_short_of_space
         self._unindexed = dict.fromkeys(value_prefixes, "")
         """For each prefix that may have pairs which the index lacks, the last pair that was indexed."""
         self._early_cursor: BlobRecord | None = None
         self._next_early_check_at = -math.inf
+        self._lease_seen_at: dict[KeyValue, float] = {}
+        """When each backup's lease was first seen with its present value, by the monotonic clock."""
 
     @property
     def is_index_complete(self) -> bool:
@@ -199,25 +204,36 @@ class CollectBlobs:
         unchanged = [record for d, record in deletable.items() if current.get(d) == stored[d]]
         removed: set[Digest] = set()
         if not self._is_backup_running(now):
-            # A record can lack a lookup, so the blob store checks the whole grace period where it can.
-            unused = {record.digest for record in unchanged if not record.released_at}
-            released = {record.digest for record in unchanged} - unused
-            removed = self._blobs.remove(unused, now - retention.output_grace)
-            removed |= self._blobs.remove(released, now - retention.delay)
-        later = now + retention.delay
-        changes = {
-            record.digest: None if record.digest in removed else replace(record, check_at=later)
-            for record in unchanged
-        }
+            # A record can lack a lookup, so one since the last release gets a whole grace period.
+            by_cutoff: dict[float, list[Digest]] = {}
+            for record in unchanged:
+                cutoff = max(record.released_at, now - retention.output_grace)
+                by_cutoff.setdefault(cutoff, []).append(record.digest)
+            for cutoff, digests in by_cutoff.items():
+                removed |= self._blobs.remove(digests, cutoff)
+        changes: dict[Digest, BlobRecord | None] = dict.fromkeys(removed)
+        for record in unchanged:
+            # A candidate that was checked early keeps its place, or the same scan would meet it again.
+            if record.digest not in removed and _is_deletable(stored[record.digest], now):
+                changes[record.digest] = replace(record, check_at=now + retention.delay)
         self._store.replace_blob_records(changes, stored)
 
     def _is_backup_running(self, now: float) -> bool:
-        for lease in scan_all(self._store, BACKUP_LEASE_PREFIX):
-            if float(lease.value) > now or not self._store.compare_and_swap(
-                lease.name, None, lease.value
-            ):
-                return True
-        return False
+        """Delete the expired leases, and return whether one is left.
+
+        A backup's clock may be behind, so a lease must also have gone unrenewed for a while.
+        """
+        seen_at = self._clock.monotonic()
+        self._lease_seen_at = {
+            lease: self._lease_seen_at.get(lease, seen_at)
+            for lease in scan_all(self._store, BACKUP_LEASE_PREFIX)
+        }
+        return any(
+            float(lease.value) > now
+            or seen_at < first_seen_at + DELETION_DELAY_SECONDS
+            or not self._store.compare_and_swap(lease.name, None, lease.value)
+            for lease, first_seen_at in self._lease_seen_at.items()
+        )
 
 
 def _is_deletable(record: BlobRecord, now: float) -> bool:

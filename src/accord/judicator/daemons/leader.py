@@ -92,6 +92,7 @@ class LeaderJobs:
         collector = CollectBlobs(
             store,
             blobs,
+            context.clock,
             settings.blob_grace,
             value_prefixes,
             lambda: context.storage.is_short_of_space,

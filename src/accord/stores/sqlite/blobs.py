@@ -13,7 +13,7 @@ import errno
 import fcntl
 import os
 import tempfile
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from functools import partial
 from itertools import islice
@@ -24,7 +24,6 @@ from accord.core.model.errors import DiskFull, Unavailable
 from accord.core.model.ids import Digest, UserName
 from accord.core.model.user import find_payer
 from accord.ports.blobs import RENEW_INTERVAL_SECONDS
-from accord.ports.clock import Clock
 from accord.stores.checked_blobs import BLOCK_BYTES, BlobInfo, CheckedBlobStore, hash_blob
 from accord.system import disk
 from accord.system.disk import sync_directory
@@ -37,12 +36,15 @@ def find_blob_file(root: Path, digest: Digest) -> Path:
 
 
 class FileBlobStore(CheckedBlobStore):
-    """Stores blobs under ``root``, which is created if missing. A blob's age is its file's mtime."""
+    """Stores blobs under ``root``, which is created if missing. A blob's age is its file's mtime.
 
-    def __init__(self, root: Path, clock: Clock) -> None:
+    ``now`` must be the store's clock, because the collector compares those times with it.
+    """
+
+    def __init__(self, root: Path, now: Callable[[], float]) -> None:
         super().__init__()
         self._root = root
-        self._clock = clock
+        self._now = now
         self._temp_dir = root / "tmp"
         root.mkdir(parents=True, exist_ok=True, mode=0o700)
         self._temp_dir.mkdir(exist_ok=True, mode=0o700)
@@ -110,7 +112,7 @@ class FileBlobStore(CheckedBlobStore):
 
     def renew(self, digest: Digest) -> int | None:
         path = self._path(digest)
-        if _is_older(path, _nanoseconds(self._clock.now() - RENEW_INTERVAL_SECONDS)):
+        if _is_older(path, _nanoseconds(self._now() - RENEW_INTERVAL_SECONDS)):
             with _translate_os_errors(), self._lock():
                 if path.exists():
                     self._renew(path)
@@ -128,7 +130,7 @@ class FileBlobStore(CheckedBlobStore):
             os.close(descriptor)
 
     def _touch(self, descriptor: int) -> None:
-        now = _nanoseconds(self._clock.now())
+        now = _nanoseconds(self._now())
         os.utime(descriptor, ns=(now, now))
 
     def _make_directory(self, path: Path) -> None:

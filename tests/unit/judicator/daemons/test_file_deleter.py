@@ -206,6 +206,29 @@ def test_a_backup_that_was_killed_stops_nothing_for_long(world: World) -> None:
     assert (world.has(blob), world.store.scan_prefix("collector/backup/")) == (False, [])
 
 
+def test_a_backup_whose_clock_is_behind_still_stops_deletion(world: World) -> None:
+    blob = make_due(world)
+    lease = None
+    for _ in range(12):
+        renewed = b"%f" % (world.store.now() - 3600)
+        assert world.store.compare_and_swap("collector/backup/1", renewed, lease)
+        lease = renewed
+        world.wait(backup.LEASE_SECONDS / 5)
+        assert world.has(blob)
+
+
+def test_a_full_disk_during_a_backup_does_not_keep_the_collector_busy(world: World) -> None:
+    make_due(world)
+    world.store.put_if_absent("collector/backup/1", b"%f" % (world.store.now() + 3600))
+    world.store.disk = DiskSpace(free=0, size=1 << 30)
+    world.judicator.housekeeping.step()
+    pauses = []
+    for _ in range(5):
+        world.clock.advance(0.001)
+        pauses.append(world.judicator.leader.blob_jobs.step())
+    assert pauses[-1] > 0
+
+
 def test_a_restored_store_is_indexed_before_anything_is_deleted(
     world: World, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -243,6 +266,19 @@ def test_the_repair_finds_an_upload_whose_judicator_crashed(world: World) -> Non
     assert (world.charged(), world.has(blob)) == (SIZE, True)
     world.wait(DAY_SECONDS)
     assert (world.charged(), world.has(blob)) == (0, False)
+
+
+def test_a_released_blob_that_is_uploaded_again_survives_a_crash(world: World) -> None:
+    blob = world.upload()
+    world.judicator.purge(world.use(blob).id)
+    world.wait(60)
+    world.upload()
+    world.judicator.leadership.stop()
+    world.new_judicator()
+    world.wait(DAY_SECONDS - 60)
+    assert world.has(blob)
+    world.wait(DELETION_DELAY_SECONDS)
+    assert not world.has(blob)
 
 
 def test_an_idle_collector_looks_at_no_stored_blob(world: World) -> None:
