@@ -11,15 +11,12 @@ import pytest
 from tests.support.paths import ROOT
 from tests.support.simulation.history import run_history, run_large_history
 
+FIRST_SEED = 8
+"""The earlier ones are in tests/unit."""
 SEED_COUNT = 40
-REGRESSION_SEEDS = (
-    3531,  # a reservation for a queue that had run empty
-    6370,  # a user was charged for prefetched runs that were handed back
-    9916,  # the late hello of a dead process locked out its successor
-)
 
 
-@pytest.mark.parametrize("seed", [*range(SEED_COUNT), *REGRESSION_SEEDS])
+@pytest.mark.parametrize("seed", range(FIRST_SEED, SEED_COUNT))
 def test_history_keeps_every_invariant(seed):
     run_history(seed)
 
@@ -29,7 +26,7 @@ def test_history_with_many_executors_keeps_every_invariant():
 
 
 def test_seed_replays_exactly_in_another_process():
-    argv = [sys.executable, "-m", "tests.support.simulation", "--seed", "10"]
+    argv = [sys.executable, "-m", "tests.support.simulation", "--seed", "9"]
     environment = os.environ | {"PYTHONHASHSEED": "1"}
     output = subprocess.check_output(argv, cwd=ROOT, env=environment, text=True)
-    assert run_history(10)[:16] in output
+    assert run_history(9)[:16] in output

@@ -1,4 +1,4 @@
-"""The machines of a simulation, and the check that their slots do not stay idle."""
+"""The machines of a simulation, and the checks that they start and stop programs in time."""
 
 from __future__ import annotations
 
@@ -16,12 +16,10 @@ from tests.support.simulation.executor import Machine
 from tests.support.simulation.judicator import JudicatorProcess, Servers
 from tests.support.simulation.network import Client
 from tests.support.simulation.users import TAG, User
-from tests.support.simulation.world import World
+from tests.support.simulation.world import RECOVERY_SECONDS, World
 
 MAX_IDLE_SECONDS = 2.0
 IDLE_CHECK_SECONDS = 0.25
-RECOVERY_SECONDS = 10.0
-"""How long after the end of a fault slots may stay idle."""
 LOSS_SECONDS = 40.0
 """How long after its own fault an executor may still be declared lost."""
 INSPECTED_TASKS_PER_QUEUE = 4
@@ -33,6 +31,7 @@ class Cluster:
     Args:
         slot_counts: The size of each executor. The first two have the tag, and need two slots.
         commit_seconds: The longest time that a commit takes without a fault.
+        lease: The seconds without a report after which an executor is lost.
     """
 
     def __init__(
@@ -44,12 +43,12 @@ class Cluster:
         slot_counts: Sequence[int],
         user_count: int,
         commit_seconds: float,
+        lease: float = 15.0,
     ) -> None:
         self.world = world
-        self.servers = servers = Servers(world, spool, commit_seconds)
+        self.servers = servers = Servers(world, spool, commit_seconds, lease)
         self.store = servers.store
-        self.faulty_until = -RECOVERY_SECONDS + MAX_IDLE_SECONDS
-        """The end of the last fault of a judicator or the store."""
+        self.has_lost_judicator = False
         self.judicators: dict[str, JudicatorProcess] = {}
         for number in range(judicator_count):
             self.start_judicator(f"j{number}")
@@ -76,18 +75,18 @@ class Cluster:
         return self.judicators.get(self.store.read_fence().holder)
 
     def record_fault(self, seconds: float) -> None:
-        self.faulty_until = max(self.faulty_until, self.world.time + seconds)
+        self.world.faulty_until = max(self.world.faulty_until, self.world.time + seconds)
 
     def _check_idle_slots(self) -> None:
         world = self.world
         world.call_later(IDLE_CHECK_SECONDS, self._check_idle_slots)
-        is_hung = any(process.is_hung for process in self.judicators.values())
-        if is_hung or self._is_recovering(self.faulty_until):
+        if world.time < MAX_IDLE_SECONDS or world.is_recovering_at(world.time):
             self._idle_since.clear()
             return
         for machine in self.machines.values():
             if not self._is_recovering(machine.faulty_until):
                 self._check_deliveries(machine)
+                self._check_cancellations(machine)
         queues = self.store.queues()
         ids = [i for q in queues for i in self.store.queued_ids(q, None, INSPECTED_TASKS_PER_QUEUE)]
         tasks = [*self.store.get(ids).values()]
@@ -110,6 +109,14 @@ class Cluster:
                 is_recent = self.world.now() - run.sent_time <= MAX_IDLE_SECONDS
                 is_held = (task.id, run.number) in held
                 self.world.check(is_recent or is_held, f"{name} has not received {task.id}")
+
+    def _check_cancellations(self, machine: Machine) -> None:
+        """Check that the executor has been told to stop the programs of cancelled tasks."""
+        for (task_id, _), activity in machine.process.activities.items():
+            cancelled_at = self.store.all_tasks[task_id].cancel_requested_at
+            if cancelled_at and not activity.stop_reason:
+                is_recent = self.world.now() - cancelled_at <= MAX_IDLE_SECONDS
+                self.world.check(is_recent, f"{task_id} runs on after it was cancelled")
 
     def _is_recovering(self, faulty_until: float) -> bool:
         return self.world.time < faulty_until + RECOVERY_SECONDS

@@ -5,15 +5,18 @@ from __future__ import annotations
 import math
 import threading
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from typing import Any
 
 from msgspec.structs import replace
 
 from accord.config import ExecutorSettings
-from accord.core.model.errors import AccordError
-from accord.core.model.ids import RegistrationId
+from accord.core.lifecycle.status import is_done, result_of
+from accord.core.model.errors import AccordError, Unavailable
+from accord.core.model.ids import Digest, RegistrationId
 from accord.core.model.replica import ReplicaState
+from accord.core.model.result import Result
 from accord.core.model.task import Task
 from accord.core.scheduling.executor import ExecutorInfo
 from accord.core.scheduling.matching import ExecutorResources
@@ -25,13 +28,15 @@ from accord.executor.spool import ReplicaKey, SpoolEntry
 from accord.judicator.scheduler.messages import Disconnect
 from accord.ports.calls import remote_call_of
 from accord.ports.reports import FinishedReplica, Report, ReportCalls, ReportResponse
-from tests.support.judicator_helpers import make_result
+from tests.support.simulation.blobs import DELETION_DELAY_SECONDS
 from tests.support.simulation.judicator import JudicatorProcess, Servers
-from tests.support.simulation.network import Client
+from tests.support.simulation.network import Client, Needs
+from tests.support.simulation.programs import Program, identify_file, make_file
 from tests.support.simulation.world import Timer
 
 KILL_CHECK_SECONDS = 1.0
-RESULT = make_result()
+UPLOAD_TTL_SECONDS = DELETION_DELAY_SECONDS / 2
+"""An output that is older than this is uploaded again before it is reported."""
 _REPORT_CALL = remote_call_of(ReportCalls.report)
 
 
@@ -48,7 +53,16 @@ class Machine:
         self.faulty_until = -math.inf
         """The end of the last fault of this machine or its network."""
         self.observe_run: Callable[[Task, float], None] = lambda _task, _slot_seconds: None
+        self._uploaded_at: dict[Digest, float] = {}
         self.process = ExecutorProcess(self)
+
+    def upload_outputs(self, result: Result, judicator: JudicatorProcess) -> None:
+        """Raises Unavailable."""
+        now = self.servers.world.time
+        for content in result.output_files.values():
+            if now > self._uploaded_at.get(content.digest, -math.inf) + UPLOAD_TTL_SECONDS:
+                judicator.upload(f"executor/{self.info.name}", make_file(identify_file(content)))
+                self._uploaded_at[content.digest] = now
 
     def restart(self) -> None:
         self.process.crash()
@@ -65,7 +79,7 @@ class _SimulatedCondition(threading.Condition):
 
 
 class ExecutorProcess:
-    """One registration. A task runs for as many seconds as its name says."""
+    """One registration. A task runs the ``Program`` in its name."""
 
     def __init__(self, machine: Machine) -> None:
         self.is_alive = True
@@ -79,9 +93,12 @@ class ExecutorProcess:
         self._dispatcher = SlotDispatcher(jobs, world)
         outbox = Outbox(jobs, self._discard, world)
         on_fatal = partial(world.check, False)
+        settings = ExecutorSettings(lease=machine.servers.lease)
         self._reporter = Reporter(
-            info, jobs, outbox, ExecutorSettings(), world, world.jitter, on_fatal, lambda: 1
+            info, jobs, outbox, settings, world, world.jitter, on_fatal, lambda: 1
         )
+        self.activities: dict[ReplicaKey, SlotActivity] = {}
+        """The programs that are running."""
         self._idle_threads = REPORT_THREADS
         self._max_offered_slots = 0
         self._report_timer = Timer(world, self._send_due_report)
@@ -116,7 +133,20 @@ class ExecutorProcess:
         self._idle_threads -= 1
         offered = self.jobs.queue.reserved.slots + report.vacant
         self._max_offered_slots = max(self._max_offered_slots, offered)
-        self._machine.client.call(partial(_begin_report, report), partial(self._receive, report))
+        # The response to these makes the executor discard a result, or stop a run that it has listed.
+        is_decisive = report.finished or report.held_replicas is not None
+        self._machine.client.call(
+            partial(self._begin_report, report),
+            partial(self._receive, report),
+            Needs.LEADER | Needs.FENCE if is_decisive else Needs.LEADER,
+        )
+
+    def _begin_report(self, report: Report, leader: JudicatorProcess, is_forwarded: bool) -> Any:
+        for finished in report.finished:
+            if isinstance(finished.end, Result):
+                self._machine.upload_outputs(finished.end, leader)
+        report = replace(report, is_forwarded=is_forwarded)
+        return leader.service.served.channel.begin(_REPORT_CALL, (report,))
 
     def _receive(self, report: Report, reply: ReportResponse | AccordError) -> None:
         if not self.is_alive:
@@ -136,14 +166,14 @@ class ExecutorProcess:
     def _check_response(self, report: Report, response: ReportResponse) -> None:
         check = self._world.check
         for task_id, number in response.acknowledged:
-            replica = self._store.get([task_id])[task_id].replica(number)
+            replica = self._store.all_tasks[task_id].replica(number)
             is_open = replica and replica.state is ReplicaState.IN_PROGRESS
             check(
                 not (replica and is_open and replica.executor == report.executor),
                 f"the end of {task_id} was acknowledged, but is not stored",
             )
         for assignment in response.assign:
-            task = self._store.get([assignment.task.id]).get(assignment.task.id)
+            task = self._store.all_tasks.get(assignment.task.id)
             replica = task.replica(assignment.number) if task else None
             check(
                 task and (replica is None or replica.executor == report.executor),
@@ -158,7 +188,22 @@ class ExecutorProcess:
                 return
             key = activity.job.key
             self._world.check(key not in self._machine.finished, f"{key} runs for a second time")
-            self._run(activity, float(activity.job.required_assignment.task.name))
+            task = activity.job.required_assignment.task
+            self._check_inputs(task)
+            self.activities[key] = activity
+            self._run(activity, Program.of(task).seconds)
+
+    def _check_inputs(self, task: Task) -> None:
+        """Check that a task was sent its own files and those of its dependencies, and can fetch them."""
+        stored = self._store.all_tasks[task.id]
+        if is_done(stored):
+            return
+        expected = {*stored.spec.contents}
+        for dependency in stored.spec.after:
+            earlier = self._store.all_tasks[dependency.id]
+            if (result := result_of(earlier)) and self._store.get([earlier.id]):
+                expected.update(result.output_files.values())
+        self._world.check(expected <= {*task.spec.contents}, f"{task.id} was sent too few files")
 
     def _run(self, activity: SlotActivity, seconds: float) -> None:
         step = min(seconds, KILL_CHECK_SECONDS)
@@ -173,18 +218,19 @@ class ExecutorProcess:
             task=job.key[0], number=job.key[1], registration=job.registration
         )
         if activity.stop_reason:
+            del self.activities[job.key]
             self._dispatcher.finish(activity, replace(finished, killed=True))
         elif remaining > 0:
             self._run(activity, remaining)
         else:
+            del self.activities[job.key]
+            result = Program.of(job.required_assignment.task).make_result()
+            if not (judicator := self._machine.client.judicator).is_hung:
+                with suppress(Unavailable):  # the report uploads them instead
+                    self._machine.upload_outputs(result, judicator)
             entry = self._machine.spool[job.key] = SpoolEntry(
-                finished=replace(finished, end=RESULT)
+                finished=replace(finished, end=result)
             )
             self._machine.finished.add(job.key)
             self._dispatcher.finish(activity, entry.finished, entry)
         self._fill_slots()
-
-
-def _begin_report(report: Report, leader: JudicatorProcess, is_forwarded: bool) -> Any:
-    report = replace(report, is_forwarded=is_forwarded)
-    return leader.service.served.channel.begin(_REPORT_CALL, (report,))

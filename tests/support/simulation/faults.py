@@ -14,6 +14,7 @@ from tests.support.simulation.cluster import Cluster
 from tests.support.simulation.judicator import JudicatorProcess
 
 MAX_FAULT_SECONDS = 20.0
+MAX_COMMIT_DELAY_SECONDS = 3.0
 Commit = Callable[[], list[BatchId]]
 
 
@@ -49,6 +50,7 @@ def _restart_later(cluster: Cluster, process: JudicatorProcess) -> None:
             cluster.start_judicator(process.name)
 
     seconds = _draw_duration(cluster)
+    cluster.has_lost_judicator = True
     cluster.record_fault(seconds)
     cluster.world.call_later(seconds, restart)
 
@@ -85,10 +87,15 @@ def stop_registry(cluster: Cluster) -> None:
 
 
 def depose_leader(cluster: Cluster) -> None:
-    """Free the fence behind the back of a leader that goes on."""
-    fence = cluster.store.read_fence()
-    cluster.store.replace_fence(replace(fence, token="", holder=""), fence)
-    cluster.record_fault(0)
+    """Free the fence behind the back of a leader that goes on, just before it gets its next call."""
+
+    def depose() -> None:
+        fence = cluster.store.read_fence()
+        cluster.store.replace_fence(replace(fence, token="", holder=""), fence)
+        cluster.record_fault(0)
+
+    if leader := cluster.leader:
+        leader.before_next_call = depose
 
 
 # -- commits -----------------------------------------------------------------------------
@@ -100,18 +107,25 @@ def _break_next_commit(
     def arm(cluster: Cluster) -> None:
         if leader := cluster.leader:
             leader.commit_fault = partial(fault, cluster, leader)
+            leader.spares_empty_commits = cluster.world.happens(0.8)
 
     return arm
 
 
 @_break_next_commit
 def fail_commit(cluster: Cluster, _leader: JudicatorProcess, commit: Commit) -> list[BatchId]:
-    """The commit is not stored, is stored, or is stored after the leader has given up."""
+    """The commit is not stored, or is stored although the leader is told that it has failed."""
     cluster.record_fault(0)
-    if cluster.world.happens(1 / 3):
+    if cluster.world.happens(0.5):
         commit()
-    elif cluster.world.happens(1 / 2):
-        cluster.store.commit_late(commit, cluster.world.jitter())
+    raise Unavailable
+
+
+@_break_next_commit
+def delay_commit(cluster: Cluster, _leader: JudicatorProcess, commit: Commit) -> list[BatchId]:
+    """The commit is stored after the leader has given up, so its next reads do not show it yet."""
+    cluster.record_fault(0)
+    cluster.store.commit_late(commit, MAX_COMMIT_DELAY_SECONDS * cluster.world.jitter())
     raise Unavailable
 
 
@@ -170,6 +184,7 @@ FAULTS: tuple[Callable[[Cluster], None], ...] = (
     stop_registry,
     depose_leader,
     fail_commit,
+    delay_commit,
     crash_in_commit,
     hang_in_commit,
     crash_executor,

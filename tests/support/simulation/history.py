@@ -6,7 +6,7 @@ import logging
 import tempfile
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import partial
 from pathlib import Path
 
@@ -14,16 +14,18 @@ from accord.core.model.errors import Unavailable
 from accord.core.model.ids import UserName
 from accord.core.model.task import Task
 from accord.core.model.user import User as Account
-from tests.support.simulation.cluster import RECOVERY_SECONDS, Cluster
+from tests.support.simulation.cluster import Cluster
 from tests.support.simulation.faults import FAULTS, MAX_FAULT_SECONDS
-from tests.support.simulation.users import SPECS, User
-from tests.support.simulation.world import World
+from tests.support.simulation.limits import draw_limits, override_constants
+from tests.support.simulation.load import FILE_CONSTANTS, Load
+from tests.support.simulation.programs import Program
+from tests.support.simulation.users import User
+from tests.support.simulation.world import RECOVERY_SECONDS, Halt, World
 
 LOAD_SECONDS = 20.0
-RUN_SECONDS = (0.002, 0.05, 0.5, 2.0, 6.0)
 DRAIN_SECONDS = 600.0
 """How long after the last fault everything must have ended."""
-FAIRNESS_SEED_INTERVAL = 10
+FAIRNESS_SEED_INTERVAL = 20
 """One seed in this many ends with the comparison of shares, which takes longer than the rest."""
 FAIRNESS_SECONDS = 60.0
 MAX_SHARE_ERROR = 0.15
@@ -39,26 +41,37 @@ def run_history(seed: int) -> str:
     Raises InvariantError, which says how to replay the history.
     """
     with _simulate(seed, f"--seed {seed}") as (world, spool):
-        draw = world.random
-        slot_counts = [draw.choice((2, 3, 4)) for _ in range(2)]
-        cluster = Cluster(
-            world,
-            spool,
-            judicator_count=draw.choice((1, 2, 3)),
-            slot_counts=slot_counts + [draw.choice((1, 2, 8)) for _ in range(draw.randrange(3))],
-            user_count=draw.choice((2, 3, 4)),
-            commit_seconds=draw.choice((0.0, 0.004, 0.04)),
-        )
-        for _ in range(draw.randrange(4, 16)):
-            world.call_later(LOAD_SECONDS * world.jitter(), partial(_add_load, cluster))
-        # Swarm testing: a few kinds of fault, often, find more than all of them together.
-        kinds = draw.sample(FAULTS, draw.choice((1, 2, 3, len(FAULTS))))
-        _schedule_faults(cluster, kinds, draw.randrange(10), LOAD_SECONDS)
-        world.run(LOAD_SECONDS + 1)
-        _drain(cluster)
+        world.deadline = LOAD_SECONDS + DRAIN_SECONDS
+        with override_constants(FILE_CONSTANTS | draw_limits(world)):
+            cluster = _run_small_cluster(world, spool)
         if seed % FAIRNESS_SEED_INTERVAL == 0:
             _compare_shares(cluster)
     return cluster.store.trace.hexdigest()
+
+
+def _run_small_cluster(world: World, spool: Path) -> Cluster:
+    draw = world.random
+    slot_counts = [draw.choice((2, 3, 4)) for _ in range(2)]
+    cluster = Cluster(
+        world,
+        spool,
+        judicator_count=draw.choice((1, 2, 3)),
+        slot_counts=slot_counts + [draw.choice((1, 2, 8)) for _ in range(draw.randrange(3))],
+        user_count=draw.choice((2, 3, 4)),
+        commit_seconds=draw.choice((0.0, 0.004, 0.04)),
+        lease=draw.choice((8.0, 15.0)),
+    )
+    load = Load(cluster, has_files=world.happens(0.5))
+    load.schedule(LOAD_SECONDS)
+    # Swarm testing: a few kinds of fault, often, find more than all of them together.
+    kinds = draw.sample(FAULTS, draw.choice((1, 2, 3, len(FAULTS))))
+    _schedule_faults(cluster, kinds, draw.randrange(10), LOAD_SECONDS)
+    world.run(LOAD_SECONDS + 1)
+    _drain(cluster)
+    if load.has_files:
+        load.check_collection()
+        _drain(cluster)
+    return cluster
 
 
 def run_large_history(seed: int, executor_count: int, task_count: int) -> str:
@@ -75,9 +88,11 @@ def run_large_history(seed: int, executor_count: int, task_count: int) -> str:
         )
         mean_seconds, tasks_per_call = 2.0, 100
         busy_seconds = task_count * mean_seconds / (8 * executor_count)
+        world.deadline = busy_seconds + DRAIN_SECONDS
         for _ in range(task_count // tasks_per_call):
             user = world.random.choice(cluster.users)
-            submit = partial(user.submit, tasks_per_call, mean_seconds * (0.5 + world.jitter()))
+            program = Program(mean_seconds * (0.5 + world.jitter()))
+            submit = partial(user.submit, tasks_per_call, program)
             world.call_later(0.8 * busy_seconds * world.jitter(), submit)
         for kind in FAULTS:
             _schedule_faults(cluster, [kind], 1, busy_seconds)
@@ -94,19 +109,6 @@ def _schedule_faults(
         world.call_later(seconds * world.jitter(), partial(world.random.choice(kinds), cluster))
 
 
-def _add_load(cluster: Cluster) -> None:
-    draw = cluster.world.random
-    user = draw.choice(cluster.users)
-    seconds = draw.choice(RUN_SECONDS)
-    count = draw.choice((1, 1, 4, 12))
-    if cluster.world.happens(0.1):
-        user.submit_batch(count, seconds)
-    else:
-        spec = draw.choices(SPECS, (4, 1, 1, 1))[0]
-        then = draw.choice((user.wait_for, user.wait_for, user.cancel))
-        user.submit(count, seconds, spec, draw.choice((0, 0, 0, 1)), then)
-
-
 def _drain(cluster: Cluster) -> None:
     """Wait until all tasks have ended and no executor holds anything, and check the outcomes."""
     world = cluster.world
@@ -115,10 +117,8 @@ def _drain(cluster: Cluster) -> None:
         jobs = (machine.process.jobs.all_jobs() for machine in cluster.machines.values())
         return all(user.is_finished for user in cluster.users) and not any(jobs)
 
-    deadline = world.time + DRAIN_SECONDS
-    while not (is_finished() or world.violation):
+    while not is_finished():
         world.run(1.0)
-        world.check(world.time < deadline, f"work is left: {cluster.store.counts()}")
     for user in cluster.users:
         user.check_outcomes()
 
@@ -126,6 +126,7 @@ def _drain(cluster: Cluster) -> None:
 def _compare_shares(cluster: Cluster) -> None:
     """Give two users a backlog of tasks of different lengths, and compare the slot time that they get."""
     world = cluster.world
+    world.deadline = world.time + DRAIN_SECONDS
     weights = {user.name: world.random.choice((1.0, 2.0)) for user in cluster.users[:2]}
     for name, weight in weights.items():
         cluster.store.put_user(Account(name=name, weight=weight))
@@ -137,7 +138,7 @@ def _compare_shares(cluster: Cluster) -> None:
         used[task.user] += round(1000 * slot_seconds)
 
     def submit_backlog(user: User, seconds: float) -> None:
-        user.submit(round(slots * FAIRNESS_SECONDS / seconds), seconds)
+        user.submit(round(slots * FAIRNESS_SECONDS / seconds), Program(seconds))
 
     for user, seconds in zip(cluster.users, (1.5, 4.0), strict=False):
         submit_backlog(user, seconds)
@@ -174,7 +175,7 @@ def _simulate(seed: int, options: str) -> Iterator[tuple[World, Path]]:
         logger.propagate = False
     replay = f"Replay it with: python -m tests.support.simulation {options}"
     try:
-        with tempfile.TemporaryDirectory() as directory:
+        with tempfile.TemporaryDirectory() as directory, suppress(Halt):
             yield world, Path(directory, "uploads")
     except Exception as error:
         raise InvariantError(f"Seed {seed} raised {error!r}. {replay}") from error

@@ -2,20 +2,22 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+import math
+from collections.abc import Callable, Collection
 from pathlib import Path
 from typing import Any, NoReturn, cast
 from unittest import mock
 
 from accord.config import JudicatorSettings
 from accord.core.model.errors import AccordError, Unavailable
-from accord.core.model.ids import BatchId
+from accord.core.model.ids import BatchId, Digest, UserName
 from accord.judicator.service import JudicatorService
+from accord.ports.blobs import BlobStore
 from accord.ports.registry import Registry
 from accord.ports.store import Store, Writes
 from accord.system.clock import BackgroundLoop
-from tests.support.memory.blobs import MemoryBlobs
 from tests.support.memory.registry import MemoryRegistry
+from tests.support.simulation.blobs import GRACE_SECONDS, CheckedBlobs
 from tests.support.simulation.store import CheckedStore
 from tests.support.simulation.world import Timer, World
 
@@ -28,14 +30,17 @@ CommitFault = Callable[[Callable[[], list[BatchId]]], list[BatchId]]
 class Servers:
     """What all judicators share."""
 
-    def __init__(self, world: World, spool: Path, commit_seconds: float) -> None:
+    def __init__(self, world: World, spool: Path, commit_seconds: float, lease: float) -> None:
         self.world = world
         self.spool = spool
         self.commit_seconds = commit_seconds
-        self.store = CheckedStore(world)
-        self.blobs = MemoryBlobs(world)
+        self.lease = lease
+        self.blobs = CheckedBlobs(world)
+        self.store = CheckedStore(world, self.blobs)
         self.registry = MemoryRegistry(world)
         self.is_registry_down = False
+        self.interrupt_collector: Callable[[Collection[Digest]], None] = lambda _: None
+        """Called between two steps of the blob collector, with the blobs that it is deciding on."""
 
 
 class _Link:
@@ -66,6 +71,9 @@ class JudicatorProcess:
         self.reaches_store = True
         self.reaches_registry = True
         self.commit_fault: CommitFault | None = None
+        self.spares_empty_commits = False
+        """Whether ``commit_fault`` waits for a commit that changes something."""
+        self.before_next_call: Callable[[], None] | None = None
         self.is_committing = False
         self.open_calls: dict[Callable[[AccordError], None], None] = {}
         """For each call that it has not answered, the function that fails it."""
@@ -73,18 +81,24 @@ class JudicatorProcess:
         self._world = world = servers.world
         self._postponed: list[Callable[[], object]] = []
         store = _Link(servers.store, self._check_store)
-        vars(store).update(now=world.now, commit=self._commit)
+        vars(store).update(now=world.now, commit=self._commit, find_referrers=self._find_referrers)
+        blobs = _Link(servers.blobs, self._check_store)
+        vars(blobs).update(has_outage=servers.blobs.has_outage, remove=self._remove_blobs)
         self.service = JudicatorService(
             store=cast(Store, store),
-            blobs=servers.blobs,
+            blobs=cast(BlobStore, blobs),
             registry=cast(Registry, _Link(servers.registry, self._check_registry)),
             clock=world,
             ids=world,
             spool=servers.spool,
-            settings=JudicatorSettings(name=name),
+            settings=JudicatorSettings(name=name, lease=servers.lease, blob_grace=GRACE_SECONDS),
             connect_peer=_refuse_connection,
         )
         self.loop = self.service.context.loop
+
+    @property
+    def holds_fence(self) -> bool:
+        return self._servers.store.read_fence().holder == self.name
 
     def start(self) -> None:
         with mock.patch.object(
@@ -111,7 +125,10 @@ class JudicatorProcess:
     def hang(self, seconds: float) -> None:
         """Do nothing for a while, in the middle of whatever has called this."""
         self.is_hung = True
+        outer_hang = self._world.hung_until == math.inf
+        self._world.hung_until = math.inf
         self._world.run(seconds)
+        self._world.hung_until = math.inf if outer_hang else self._world.time
         self.is_hung = False
         postponed, self._postponed = self._postponed, []
         for action in postponed:
@@ -124,6 +141,14 @@ class JudicatorProcess:
         elif self.is_alive:
             action()
 
+    def upload(self, owner: str, data: bytes, user: UserName | None = None) -> None:
+        """Store a blob as a client does. Raises Unavailable."""
+        self._check_store()
+        name = f"{owner}/{self._world.random_string()}"
+        self.service.write_blob(name, 0, data)
+        digest, _ = self.service.commit_blob(name, user or "")
+        self._servers.blobs.record_lookup(digest, user)
+
     def _check_store(self) -> None:
         if not (self.is_alive and self.reaches_store):
             raise Unavailable
@@ -132,9 +157,24 @@ class JudicatorProcess:
         if self._servers.is_registry_down or not (self.is_alive and self.reaches_registry):
             raise Unavailable
 
+    def _find_referrers(self, digests: Collection[Digest]) -> dict[Digest, set[UserName]]:
+        self._check_store()
+        referrers = self._servers.store.find_referrers(digests)
+        self._servers.interrupt_collector(digests)
+        return referrers
+
+    def _remove_blobs(self, digests: Collection[Digest], written_before: float) -> set[Digest]:
+        self._servers.interrupt_collector(digests)
+        self._check_store()
+        removed = self._servers.blobs.remove(digests, written_before)
+        self._servers.interrupt_collector(removed)
+        return removed
+
     def _commit(self, token: str, writes: Writes) -> list[BatchId]:
         self._check_store()
-        fault, self.commit_fault = self.commit_fault, None
+        fault = None
+        if self.commit_fault and not (self.spares_empty_commits and writes == Writes()):
+            fault, self.commit_fault = self.commit_fault, None
         self.is_committing = True
         try:
             self._world.run(self._servers.commit_seconds * self._world.jitter())

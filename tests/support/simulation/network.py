@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import enum
 from collections.abc import Callable
 from concurrent.futures import Future
 from typing import Any
 
 from accord.core.model.errors import AccordError, NotLeader, Unavailable
 from accord.judicator.loop.election import ANNOUNCEMENT_TTL_SECONDS
-from tests.support.simulation.judicator import JudicatorProcess, Servers
+from tests.support.simulation.judicator import STORE_BUSY_SECONDS, JudicatorProcess, Servers
 
 LATENCY_SECONDS = 0.002
 MAX_DELAY_SECONDS = 4.0
@@ -20,6 +21,17 @@ OnReply = Callable[[Any], None]
 """Takes the result of a call, or its AccordError."""
 
 
+class Needs(enum.Flag):
+    """What a call needs of the judicator that serves it. Any judicator serves a call without needs."""
+
+    NOTHING = 0
+    LEADER = enum.auto()
+    FENCE = enum.auto()
+    """Its reply is a promise, so it must not come from a leader that has been replaced."""
+    THREAD = enum.auto()
+    """It blocks until the loop has replied."""
+
+
 class Client:
     """Keeps to one judicator until a call fails. A follower forwards calls to the holder of the fence."""
 
@@ -27,24 +39,24 @@ class Client:
         self.fault_rate = 0.0
         """The probability of each of a message being lost, late or repeated."""
         self._servers = servers
-        self._world = servers.world
+        self.world = servers.world
         self._judicators = judicators
-        self._name = self._world.random.choice([*judicators])
+        self._name = self.world.random.choice([*judicators])
 
     @property
     def judicator(self) -> JudicatorProcess:
         return self._judicators[self._name]
 
-    def call(self, invoke: Invoke, on_reply: OnReply) -> None:
+    def call(self, invoke: Invoke, on_reply: OnReply, needs: Needs) -> None:
         """Send a call. ``on_reply`` is called exactly once."""
-        call = _Call(self, invoke, on_reply)
+        call = _Call(self, invoke, on_reply, needs)
         self.transmit(call.arrive, call.fail)
-        if self._world.happens(self.fault_rate):
-            repeated = _Call(self, invoke, lambda _: None)
-            self._world.call_later(MAX_DELAY_SECONDS * self._world.jitter(), repeated.arrive)
+        if self.world.happens(self.fault_rate):
+            repeated = _Call(self, invoke, lambda _: None, needs)
+            self.world.call_later(MAX_DELAY_SECONDS * self.world.jitter(), repeated.arrive)
 
     def transmit(self, deliver: Callable[[], None], fail: Callable[[AccordError], None]) -> None:
-        world = self._world
+        world = self.world
         delay = LATENCY_SECONDS * world.jitter()
         if world.happens(self.fault_rate):
             delay += MAX_DELAY_SECONDS * world.jitter() ** 3
@@ -70,12 +82,14 @@ class Client:
         return self._judicators.get(follower.service.leadership.fence.holder)
 
     def call_later(self, seconds: float, action: Callable[[], object]) -> None:
-        self._world.call_later(seconds, action)
+        self.world.call_later(seconds, action)
 
 
 class _Call:
-    def __init__(self, client: Client, invoke: Invoke, on_reply: OnReply) -> None:
+    def __init__(self, client: Client, invoke: Invoke, on_reply: OnReply, needs: Needs) -> None:
         self._client = client
+        self._needs = needs
+        self._began_with_fence = False
         self._invoke = invoke
         self._on_reply: OnReply | None = on_reply
         self._path = [client.judicator]
@@ -92,7 +106,14 @@ class _Call:
         process.execute(lambda: self._serve(process))
 
     def _serve(self, process: JudicatorProcess) -> None:
-        if process.loop.is_leader:
+        if Needs.THREAD in self._needs and process.is_committing:
+            # That commit could not return before this call has.
+            self._client.call_later(STORE_BUSY_SECONDS, self.arrive)
+        elif process.loop.is_leader or Needs.LEADER not in self._needs:
+            if fault := process.before_next_call:
+                process.before_next_call = None
+                fault()
+            self._began_with_fence = process.holds_fence
             try:
                 reply = self._invoke(process, len(self._path) > 1)
             except AccordError as error:
@@ -108,6 +129,12 @@ class _Call:
             self._client.call_later(NO_LEADER_SECONDS, lambda: self.fail(NotLeader()))
 
     def _reply(self, reply: object) -> None:
+        if Needs.FENCE in self._needs and not isinstance(reply, AccordError):
+            server = self._path[-1]
+            self._client.world.check(
+                self._began_with_fence or server.holds_fence,
+                f"{server.name} has acknowledged a call after it was replaced",
+            )
         if all(process.is_alive for process in self._path):
             self._client.transmit(lambda: self._end(reply), self.fail)
 

@@ -14,6 +14,12 @@ from tests.support.clock import FakeIds
 EPOCH = 1_700_000_000.0
 TICK_SECONDS = 1e-5
 """Added to every delay, so that rounding never lets a timer fire just before it is due."""
+RECOVERY_SECONDS = 10.0
+"""How long after the end of a fault the cluster may still be slow."""
+
+
+class Halt(BaseException):
+    """Ends a history that has broken an invariant. The code under test would catch an Exception."""
 
 
 class World(FakeIds):
@@ -27,7 +33,15 @@ class World(FakeIds):
         self.random = random.Random(seed)
         self.time = 0.0
         self.violation = ""
-        """The first broken invariant. It is not raised, because the code under test would catch it."""
+        """The first broken invariant."""
+        self.deadline = math.inf
+        """When the history must have ended. A call that blocks forever would otherwise never return."""
+        self.faulty_until = -math.inf
+        """The end of the last fault of a judicator or the store."""
+        self.hung_until = -math.inf
+        """The end of the last hang of a judicator, or infinity during one."""
+        self.depth = 0
+        """The number of calls of ``run`` in progress. Only the innermost can return."""
         self._events: list[tuple[float, int, Callable[[], object]]] = []
         self._order = itertools.count()
 
@@ -47,20 +61,34 @@ class World(FakeIds):
         if not condition and not self.violation:
             self.violation = f"at {self.time:.3f} s: {violation}"
 
+    def has_hung_since(self, time: float) -> bool:
+        return self.hung_until >= time
+
+    def is_recovering_at(self, time: float) -> bool:
+        """Return whether a judicator or the store has had a fault shortly before this time, or since."""
+        return time < max(self.faulty_until, self.hung_until) + RECOVERY_SECONDS
+
     def call_later(self, seconds: float, action: Callable[[], object]) -> None:
         event = self.time + seconds + TICK_SECONDS, next(self._order), action
         heapq.heappush(self._events, event)
 
     def run(self, seconds: float, is_done: Callable[[], object] = lambda: False) -> None:
-        """Let time pass. Return early once ``is_done``."""
+        """Let time pass. Return early once ``is_done``. Raises Halt after a violation."""
         until = self.time + seconds
-        while not is_done():
-            if self.violation or not self._events or self._events[0][0] > until:
-                self.time = max(self.time, until)
-                return
-            due_at, _, action = heapq.heappop(self._events)
-            self.time = max(self.time, due_at)
-            action()
+        self.check(self.time < self.deadline, "the work has not ended")
+        self.depth += 1
+        try:
+            while not (self.violation or is_done()):
+                if not self._events or self._events[0][0] > until:
+                    self.time = max(self.time, until)
+                    return
+                due_at, _, action = heapq.heappop(self._events)
+                self.time = max(self.time, due_at)
+                action()
+        finally:
+            self.depth -= 1
+        if self.violation:
+            raise Halt
 
     def wait_event(self, event: threading.Event, timeout: float | None) -> bool:
         assert timeout is not None
