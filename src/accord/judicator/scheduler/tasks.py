@@ -92,7 +92,7 @@ class TaskTable:
         self._changed: dict[TaskId, _Entry] = {}
         self._changed_bytes = 0
         self._added: set[TaskId] = set()
-        self._purged: dict[TaskId, None] = {}
+        self._purged: dict[TaskId, Task] = {}
         self._ids_by_key: dict[IdempotencyKey, TaskId | None] = {}
         """The idempotency keys that were looked up or added in this turn."""
 
@@ -132,14 +132,17 @@ class TaskTable:
         return len(ids)
 
     def load_keys(self, keys: Collection[IdempotencyKey]) -> Loading[dict[IdempotencyKey, Task]]:
-        """Return the tasks that have these idempotency keys."""
+        """Return the tasks that have these idempotency keys.
+
+        A task that this turn deletes keeps its key until the commit, which could not store the key again.
+        """
         if missing := [key for key in keys if key not in self._ids_by_key]:
             stored: list[Task] = yield LoadTasksByKey(missing)
             self._remember(stored)
             self._ids_by_key.update(dict.fromkeys(missing))
             self._ids_by_key.update(((task.user, task.key or ""), task.id) for task in stored)
         ids = {key: id_ for key in keys if (id_ := self._ids_by_key[key])}
-        tasks = yield from self.load(ids.values())
+        tasks = self._purged | (yield from self.load(ids.values()))
         return {key: tasks[id_] for key, id_ in ids.items() if id_ in tasks}
 
     def load_held(self, executor: ExecutorName, limit: int = 0) -> Loading[list[Task]]:
@@ -207,7 +210,7 @@ class TaskTable:
 
     def purge(self, task: Task, now: float) -> None:
         """Delete a task that was just loaded."""
-        self._purged[task.id] = None
+        self._purged[task.id] = task
         self._replace(task.id, None, now)
 
     def _replace(self, task_id: TaskId, new: _Entry | None, now: float) -> None:

@@ -15,7 +15,13 @@ from accord.core.lifecycle.status import Status, status_of
 from accord.core.model.errors import AccordError, Corrupt, DiskFull, NotFound, TooLarge, Unavailable
 from accord.core.model.ids import BatchId, Digest, ExecutorName, TaskId, UserName
 from accord.core.scheduling.executor import MAX_PREFETCH_PER_SLOT, Executor, ExecutorState
-from accord.judicator.scheduler.messages import AddTasks, ChangeExecutor, FlushRecords, Message
+from accord.judicator.scheduler.messages import (
+    AddTasks,
+    ChangeExecutor,
+    FlushRecords,
+    Message,
+    PurgeTasks,
+)
 from accord.ports.calls import remote_call_of
 from accord.ports.clock import Clock
 from accord.ports.judicator import Judicator
@@ -116,6 +122,19 @@ def test_messages_of_a_turn_share_a_commit_and_are_answered_after_it(
     loop.step()
     assert answered_early == [0]
     assert [reply.result(0)[0] for reply in replies] == [*world.store.commits[-1].added]
+
+
+def test_deleting_a_task_and_repeating_its_key_do_not_fail_their_turn(
+    world: JudicatorHarness,
+) -> None:
+    task = world.add(key="once")
+    now = world.store.now()
+    repeated = create_task(
+        make_task_request(key="once"), world.ids.new_task_id(now), now, world.policy
+    )
+    deletion, addition = post_together(world, PurgeTasks([task.id]), AddTasks([repeated]))
+    assert deletion.result() == [True]
+    assert [added.id for added in addition.result()] == [task.id]
 
 
 def test_results_of_one_report_are_stored_in_one_commit(world: JudicatorHarness) -> None:
