@@ -1,4 +1,4 @@
-"""About ten minutes of simulated histories, and the proof that they notice a missing safeguard."""
+"""About twenty minutes of simulated histories, and the proof that they notice a missing safeguard."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from tests.support.simulation.history import InvariantError, run_history, run_la
 pytestmark = pytest.mark.timeout(600)
 
 FIRST_SEED = 40
-"""The earlier ones are in tests/integration."""
+"""The earlier ones are in tests/unit and tests/integration."""
 SEEDS_PER_TEST = 100
 TEST_COUNT = 40
 MAX_SEEDS_TO_NOTICE = 300

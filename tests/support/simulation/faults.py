@@ -5,8 +5,6 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import partial
 
-from msgspec.structs import replace
-
 from accord.core.model.errors import Unavailable
 from accord.core.model.ids import BatchId
 from accord.judicator.loop.election import ANNOUNCEMENT_TTL_SECONDS
@@ -87,15 +85,8 @@ def stop_registry(cluster: Cluster) -> None:
 
 
 def depose_leader(cluster: Cluster) -> None:
-    """Free the fence behind the back of a leader that goes on, just before it gets its next call."""
-
-    def depose() -> None:
-        fence = cluster.store.read_fence()
-        cluster.store.replace_fence(replace(fence, token="", holder=""), fence)
-        cluster.record_fault(0)
-
-    if leader := cluster.leader:
-        leader.before_next_call = depose
+    """For a while, leaders lose the fence without knowing it, just as they are asked for a promise."""
+    cluster.record_fault(_set_for_a_while(cluster, cluster.servers, "deposal_rate", 0.3))
 
 
 # -- commits -----------------------------------------------------------------------------

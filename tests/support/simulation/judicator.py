@@ -8,6 +8,8 @@ from pathlib import Path
 from typing import Any, NoReturn, cast
 from unittest import mock
 
+from msgspec.structs import replace
+
 from accord.config import JudicatorSettings
 from accord.core.model.errors import AccordError, Unavailable
 from accord.core.model.ids import BatchId, Digest, UserName
@@ -39,6 +41,8 @@ class Servers:
         self.store = CheckedStore(world, self.blobs)
         self.registry = MemoryRegistry(world)
         self.is_registry_down = False
+        self.deposal_rate = 0.0
+        """The probability that the fence is freed just before a call that needs it."""
         self.interrupt_collector: Callable[[Collection[Digest]], None] = lambda _: None
         """Called between two steps of the blob collector, with the blobs that it is deciding on."""
 
@@ -73,7 +77,6 @@ class JudicatorProcess:
         self.commit_fault: CommitFault | None = None
         self.spares_empty_commits = False
         """Whether ``commit_fault`` waits for a commit that changes something."""
-        self.before_next_call: Callable[[], None] | None = None
         self.is_committing = False
         self.open_calls: dict[Callable[[AccordError], None], None] = {}
         """For each call that it has not answered, the function that fails it."""
@@ -99,6 +102,12 @@ class JudicatorProcess:
     @property
     def holds_fence(self) -> bool:
         return self._servers.store.read_fence().holder == self.name
+
+    def risk_deposal(self) -> None:
+        """Perhaps lose the fence, and go on without knowing it."""
+        if self._world.happens(self._servers.deposal_rate) and self.holds_fence:
+            fence = self._servers.store.read_fence()
+            self._servers.store.replace_fence(replace(fence, token="", holder=""), fence)
 
     def start(self) -> None:
         with mock.patch.object(

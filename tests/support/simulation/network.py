@@ -110,9 +110,8 @@ class _Call:
             # That commit could not return before this call has.
             self._client.call_later(STORE_BUSY_SECONDS, self.arrive)
         elif process.loop.is_leader or Needs.LEADER not in self._needs:
-            if fault := process.before_next_call:
-                process.before_next_call = None
-                fault()
+            if Needs.FENCE in self._needs:
+                process.risk_deposal()
             self._began_with_fence = process.holds_fence
             try:
                 reply = self._invoke(process, len(self._path) > 1)
