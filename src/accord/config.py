@@ -82,6 +82,7 @@ computes. Only code that builds the structs itself, such as a test, can vary the
 """
 
 _SETTINGS_IN_BYTES = {
+    "policy": ("min_transfer_rate",),
     "judicator": ("upload_space", "user_storage"),
     "executor": ("cache_bytes", "environment_bytes"),
     "sandbox": ("max_archive_bytes", "max_output_bytes"),
@@ -93,7 +94,7 @@ _SETTINGS_IN_SECONDS = {
     "executor": ("drain",),
     "gateway": ("shutdown_delay", "drain"),
     "caps": ("wall", "cpu"),
-    "policy": ("unsendable_after", "delete_delay", "purge_after"),
+    "policy": ("unsendable_after", "delete_delay", "purge_after", "max_transfer_delay"),
 }
 _SIZE_UNITS = {
     **{(group, name): "" for group, names in _SETTINGS_IN_BYTES.items() for name in names},

@@ -79,7 +79,7 @@ class Replica(StepUsage):
     state: str = ""
     """The replica's state: unsent, in_progress or over."""
     phase: Nullable[str] = ""
-    """While it runs: fetching, compiling, running or checking."""
+    """While it runs: fetching, compiling, running, checking or uploading."""
     outcome: Nullable[str] = ""
     """How it ended: success, client_error, no_reply, couldnt_send, didnt_need, validate_error, aborted,
     detached or retried. With success the program got a verdict, good or bad.

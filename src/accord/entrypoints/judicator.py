@@ -168,6 +168,7 @@ def run(settings: Settings, stop: threading.Event) -> None:
             lambda: tls.revocations.revoked,
             tls.gateways.record_call,
             judicator.extensions.may_read_blob,
+            judicator.transfers.record_chunk,
         )
         security = ServerTls(tls.credentials.server_context, permissions.channel_for)
     servers = []

@@ -67,6 +67,31 @@ class SlotActivity:
             self.worker.interrupt(message)
 
 
+class TransferTimer:
+    """Adds up the time during which a job waits for at least one transfer. Times are monotonic.
+
+    >>> timer = TransferTimer()
+    >>> timer.start(10.0), timer.start(11.0), timer.stop(12.0), timer.read(13.0)
+    (None, None, None, 3.0)
+    """
+
+    def __init__(self) -> None:
+        self._open_count = 0
+        self._since = 0.0
+        self._seconds = 0.0
+
+    def start(self, now: float) -> None:
+        self._seconds, self._since = self.read(now), now
+        self._open_count += 1
+
+    def stop(self, now: float) -> None:
+        self._seconds, self._since = self.read(now), now
+        self._open_count -= 1
+
+    def read(self, now: float) -> float:
+        return self._seconds + (now - self._since if self._open_count > 0 else 0.0)
+
+
 class Job:
     """A replica on this executor. The job table's lock guards all fields."""
 
@@ -112,6 +137,7 @@ class Job:
         """When (monotonic) the store first had no room for the job's outputs."""
         self.upload_at = 0.0
         """The earliest time (monotonic) for the next attempt to upload the job's outputs."""
+        self.transfer_timer = TransferTimer()
         self.refusals = 0
         self.retry_at = 0.0
 
@@ -143,7 +169,7 @@ class Job:
     def report_due_at(self) -> float:
         """When (monotonic) the job needs a report, or infinity."""
         if self.finished is not None:
-            return self.retry_at if self.is_ready_to_report else math.inf
+            return self.retry_at if self.is_ready_to_report else self.phase_due_at
         output_due_at = self.next_output_at if self.has_unsent_output else math.inf
         due_at = min(self.phase_due_at, output_due_at)
         return due_at if self.is_followed else due_at + UNFOLLOWED_SLACK_SECONDS
@@ -153,6 +179,8 @@ class Job:
         """When (monotonic) a report may carry the job's phase, or infinity."""
         if self.unsent_phase is None:
             return math.inf
+        if self.unsent_phase is Phase.UPLOADING:  # most uploads end before it is worth a report
+            return self.next_output_at
         if self.is_followed:
             return 0.0
         if self.unsent_phase in STATUS_NEUTRAL_PHASES and not self.has_sent_phase:

@@ -9,21 +9,25 @@ from __future__ import annotations
 
 import math
 import threading
-from collections.abc import Callable, Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from contextlib import contextmanager
 
 from cachetools import LRUCache
 
 from accord.core.model.ids import RegistrationId, TaskId
+from accord.core.model.replica import Phase
 from accord.core.scheduling.matching import ExecutorResources
-from accord.executor.job import Job
+from accord.executor.job import NEUTRAL_PHASE_DELAY_SECONDS, Job
 from accord.executor.run.context import StopReason
 from accord.executor.run_queue import Demand, RunQueue
 from accord.executor.spool import ReplicaKey, SpoolEntry
 from accord.ports.clock import Clock
-from accord.ports.reports import AssignedReplica, FinishedReplica, HeldReplica
+from accord.ports.reports import AssignedReplica, FinishedReplica, HeldReplica, TransferWait
 
 MAX_SETTLED_KEYS = 10_000
 """How many delivered replicas are remembered, so that a late response does not run them again."""
+MIN_TRANSFER_WAIT_SECONDS = 1.0
+"""A job that has waited less than this for transfers needs no later deadline."""
 
 
 class IdleSlots:
@@ -158,6 +162,27 @@ class JobTable:
                 for (task, number), job in self._jobs.items()
             )
 
+    @contextmanager
+    def time_transfer(self, job: Job) -> Iterator[None]:
+        """Count the time in this context as a job's wait for a transfer."""
+        with self.lock:
+            job.transfer_timer.start(self._clock.monotonic())
+        try:
+            yield
+        finally:
+            with self.lock:
+                job.transfer_timer.stop(self._clock.monotonic())
+
+    def list_transfer_waits(self) -> tuple[TransferWait, ...]:
+        """Return how long jobs have waited for transfers, for those that have waited noticeably."""
+        with self.lock:
+            now = self._clock.monotonic()
+            return tuple(
+                TransferWait(task=task, number=number, seconds=seconds)
+                for (task, number), job in self._jobs.items()
+                if (seconds := job.transfer_timer.read(now)) >= MIN_TRANSFER_WAIT_SECONDS
+            )
+
     # -- arrival -------------------------------------------------------------------------
 
     def restore(self, entries: Sequence[SpoolEntry]) -> None:
@@ -257,9 +282,12 @@ class JobTable:
         job.spooled = spooled
         self.outgoing[job.key] = job
         if job.needs_upload:
+            now = self._clock.monotonic()
+            job.transfer_timer.start(now)
+            job.phase = job.unsent_phase = Phase.UPLOADING
+            job.next_output_at = now + NEUTRAL_PHASE_DELAY_SECONDS
             self.upload_ready.notify()
-        else:
-            self.schedule_report(job.retry_at)
+        self.schedule_report(job.report_due_at)
 
     def schedule_report(self, at: float) -> None:
         """Wake the report loop at monotonic time ``at``, unless it wakes earlier. Requires the lock."""

@@ -16,6 +16,7 @@ import os
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from threading import Event, Lock
+from typing import TypeVar
 
 import msgspec
 
@@ -26,6 +27,7 @@ from accord.core.model.failures import Backoff, exponential_delay
 from accord.core.scheduling.executor import ExecutorInfo
 from accord.executor.job import UNFOLLOWED_INTERVAL_SECONDS, Job
 from accord.executor.job_table import JobTable
+from accord.executor.link import ByteLimit, is_link_failure
 from accord.executor.spool import ReplicaKey
 from accord.ports.clock import Clock
 from accord.ports.reports import (
@@ -49,6 +51,8 @@ MAX_RESULT_WAIT_SECONDS = 1.0
 """How long the acknowledgement of an idle executor's last results may wait for its next task."""
 HELD_REPLICAS_INTERVAL_SECONDS = 60.0
 """How often a report lists all held replicas, in case the two sides disagree."""
+TRANSFER_WAITS_INTERVAL_SECONDS = 2.0
+"""At most this often, a report lists the replicas that have waited for transfers."""
 _CPU_COUNT = os.cpu_count() or 1
 
 _log = logs.get_logger("executor.report_loop")
@@ -102,6 +106,7 @@ class Reporter:
         self._offer_at = 0.0
         self._list_at = 0.0
         """When the next report must list all held replicas."""
+        self._list_waits_at = 0.0
 
     def update_info(self, info: ExecutorInfo) -> None:
         """Send the executor's changed description with the next report. Running replicas continue."""
@@ -159,6 +164,9 @@ class Reporter:
             must_list = now >= self._list_at
             if must_list:
                 self._list_at = now + HELD_REPLICAS_INTERVAL_SECONDS * (0.5 + self._jitter())
+            must_list_waits = now >= self._list_waits_at
+            if must_list_waits:
+                self._list_waits_at = now + TRANSFER_WAITS_INTERVAL_SECONDS
             self._sequence += 1
             self._latest = Report(
                 executor=self.info.name,
@@ -170,6 +178,7 @@ class Reporter:
                 progress=content.progress,
                 output=content.output,
                 held_replicas=self._jobs.held_replicas() if must_list else None,
+                transfer_waits=self._jobs.list_transfer_waits() if must_list_waits else (),
                 vacant=self._jobs.demand.tasks_to_request(),
                 memory=self._jobs.demand.memory_to_offer(),
                 reserved_disk=self._jobs.queue.reserved.disk,
@@ -199,9 +208,9 @@ class Reporter:
             now = self.last_response_at = self._clock.monotonic()
             if not self._end_report(report):
                 return
-            self._jobs.demand.prefetch.record_round_trip(
-                now - self._sent_at - response.held_seconds
-            )
+            round_trip = now - self._sent_at - response.held_seconds
+            self._jobs.demand.prefetch.record_round_trip(round_trip)
+            self._outbox.record_delivery(round_trip)
             self._backoff.reset()
             self._consecutive_failures = 0
             self._last_response = response.number
@@ -236,6 +245,8 @@ class Reporter:
             if self._consecutive_failures:
                 self._outbox.restart_output(report)
             self._consecutive_failures += 1
+            if is_link_failure(error):
+                self._outbox.record_failure()
             if isinstance(error, NotRegistered):
                 self.is_registered = False
             if not isinstance(error, NotRegistered) or report.hello is not None:
@@ -301,11 +312,10 @@ class ReportLoop:
 
 
 MAX_STREAM_BYTES_PER_REPORT = 64 << 10
-MAX_OUTPUT_BYTES_PER_REPORT = 1 << 20
-MAX_RESULT_BYTES_PER_REPORT = 2 << 20
-"""A soft limit on the results in one report.
+MAX_CONTENT_BYTES_PER_REPORT = 2 << 20
+"""A soft limit on the results and live output in one report. On a slow link the limit is lower.
 
-The result that crosses it is still included, so it is far below the maximum size of an RPC message.
+The item that crosses it is still included, so it is far below the maximum size of an RPC message.
 """
 MIN_OUTPUT_INTERVAL_SECONDS = 0.1
 """Limits how often a run's live output is sent, because that costs a store write."""
@@ -327,6 +337,7 @@ class ReportContent(msgspec.Struct, frozen=True, kw_only=True):
 
 
 _NO_CONTENT = ReportContent()
+_Item = TypeVar("_Item", FinishedReplica, Chunk)
 
 
 class Outbox:
@@ -336,6 +347,9 @@ class Outbox:
         self._jobs = jobs
         self._discard = discard
         self._clock = clock
+        self._limit = ByteLimit(MAX_CONTENT_BYTES_PER_REPORT)
+        self._collected_bytes = 0
+        """The size of the latest report's content."""
 
     def next_due_at(self) -> float:
         """Return when (monotonic) something is next due, or infinity."""
@@ -365,20 +379,40 @@ class Outbox:
                     registration=j.registration,
                     phase=j.unsent_phase,
                 )
-                for j in running
-                if j.phase_due_at <= now
+                for j in jobs
+                if not j.is_ready_to_report and j.phase_due_at <= now
             )
             chunks = (c for j in running if j.next_output_at <= now for c in _unsent_chunks(j))
+            self._collected_bytes = 0
             return ReportContent(
-                finished=tuple(_limit_results(results)),
+                finished=self._take(
+                    itertools.islice(results, MAX_FINISHED_PER_REPORT),
+                    lambda finished: len(serialization.encode(finished)),
+                ),
                 progress=tuple(phases),
-                output=tuple(_limit_chunks(chunks)),
+                output=self._take(chunks, lambda chunk: len(chunk.data)),
             )
+
+    def _take(self, items: Iterator[_Item], measure: Callable[[_Item], int]) -> tuple[_Item, ...]:
+        taken = []
+        while self._collected_bytes < self._limit.size and (item := next(items, None)) is not None:
+            self._collected_bytes += measure(item)
+            taken.append(item)
+        return tuple(taken)
+
+    def record_delivery(self, seconds: float) -> None:
+        """Adapt the size of reports to the time that the latest one took. Requires the table's lock."""
+        self._limit.record_call(self._collected_bytes, seconds)
+
+    def record_failure(self) -> None:
+        """Make reports smaller, in case the latest was too large for the link. Requires the table's lock."""
+        self._limit.record_failure()
 
     def _expire_uploads(self, now: float) -> None:
         for job in self._jobs.outgoing.values():
             if job.uploaded_at is not None and job.uploaded_at + UPLOAD_TTL_SECONDS < now:
                 job.uploaded_at = None
+                job.transfer_timer.start(now)
                 self._jobs.upload_ready.notify()
 
     def handle_response(self, report: Report, response: ReportResponse) -> None:
@@ -450,24 +484,6 @@ def _unsent_chunks(job: Job) -> Iterator[Chunk]:
         offset = job.acknowledged_bytes.get(name, 0)
         if data := stream.read(offset, MAX_STREAM_BYTES_PER_REPORT):
             yield Chunk(task=job.key[0], number=job.key[1], stream=name, offset=offset, data=data)
-
-
-def _limit_results(results: Iterator[FinishedReplica]) -> Iterator[FinishedReplica]:
-    total = 0
-    for finished in itertools.islice(results, MAX_FINISHED_PER_REPORT):
-        total += len(serialization.encode(finished))
-        yield finished
-        if total > MAX_RESULT_BYTES_PER_REPORT:
-            return
-
-
-def _limit_chunks(chunks: Iterator[Chunk]) -> Iterator[Chunk]:
-    total = 0
-    for chunk in chunks:
-        total += len(chunk.data)
-        if total > MAX_OUTPUT_BYTES_PER_REPORT:
-            return
-        yield chunk
 
 
 RECONNECT_AFTER_LEASES = 3

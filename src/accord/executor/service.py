@@ -2,8 +2,8 @@
 
 Start reading here. A task arrives in the response to a report (``report_loop``). A slot takes it from the
 ``job_table`` and hands it to its worker process (``workers``), which runs it in a sandbox (``run.replica``,
-``sandbox.linux``). The slot writes the result to disk (``spool``). The ``Uploader`` sends large outputs
-first, and a report delivers the rest.
+``sandbox.linux``). The slot writes the result to disk (``spool``). Large outputs are sent first
+(``uploads``), and a report delivers the rest.
 """
 
 from __future__ import annotations
@@ -18,31 +18,28 @@ from pathlib import Path
 from msgspec.structs import replace
 
 from accord.config import Settings
-from accord.core.model.errors import AccordError, Corrupt, SandboxError, StorageFull, TooLarge
-from accord.core.model.failures import Backoff
-from accord.core.model.ids import Digest, RegistrationId
+from accord.core.model.errors import SandboxError
+from accord.core.model.ids import RegistrationId
 from accord.core.model.languages import PRESETS, Preset
-from accord.core.model.result import ErrorClass, Failure
 from accord.core.scheduling.executor import SETUP_SLOT, ExecutorInfo, Isolation, update_languages
 from accord.core.scheduling.matching import ExecutorResources
 from accord.executor import host_info
 from accord.executor.cache.disk import CacheIndex, DiskCache, SingleFlight
 from accord.executor.cache.environments import EnvironmentCache
-from accord.executor.cache.inputs import InputFetcher, LiveInputFeeder
+from accord.executor.cache.inputs import InputFetcher, LiveInputFeeder, PacedBlobSource
 from accord.executor.cache.precompiled import LibraryCache
 from accord.executor.containers import list_features, open_containers
 from accord.executor.exposure_board import ExposureBoard
 from accord.executor.exposure_gate import ExposureGate
 from accord.executor.extension import ExecutorKernel
-from accord.executor.job import Job
 from accord.executor.job_table import JobTable
 from accord.executor.network_guard import check_firewall
 from accord.executor.report_loop import REPORT_THREADS, Outbox, Reporter, ReportLoop, Watchdog
-from accord.executor.run.failures import internal_failure
 from accord.executor.slots.dispatcher import SlotDispatcher
 from accord.executor.slots.slot import Slot, SlotParts
-from accord.executor.spool import Spool, read_file_chunks
+from accord.executor.spool import Spool
 from accord.executor.toolchains import SETTLE_SECONDS, Toolchains, merge_presets
+from accord.executor.uploads import BlobSender, Uploader
 from accord.executor.workers.launcher import WorkerLauncher
 from accord.executor.workers.messages import WorkerSetup
 from accord.executor.workers.shared import SharedParts
@@ -50,115 +47,10 @@ from accord.metrics import catalog
 from accord.metrics.catalog import MetricSample
 from accord.metrics.counters import SampleCollector
 from accord.ports.clock import Clock, IdGenerator
-from accord.ports.reports import ExecutorCalls, FinishedReplica
+from accord.ports.reports import ExecutorCalls
 from accord.ports.sandbox import SandboxProvider
 from accord.system import logs
 from accord.system.user_data import find_toolchains_dir
-
-UPLOAD_CHUNK_BYTES = 1 << 20
-NO_SPACE_RETRY_SECONDS = 2.0
-NO_SPACE_TIMEOUT_SECONDS = 45.0
-"""How long a result may wait for room in the store before it is dropped.
-
-It cannot wait forever, because its own files may be what fills the disk. The timeout leaves the
-judicator time to delete unused files.
-"""
-
-
-class Uploader:
-    """Uploads the blobs of spooled results, one at a time. Its thread calls ``run``."""
-
-    def __init__(
-        self, judicator: ExecutorCalls, jobs: JobTable, spool: Spool, clock: Clock, ids: IdGenerator
-    ) -> None:
-        self._judicator = judicator
-        self._jobs = jobs
-        self._spool = spool
-        self._clock = clock
-        self._name_prefix = ids.random_string()
-        self._backoff = Backoff(ids.jitter)
-
-    def run(self) -> None:
-        while (job := self._wait_for_job()) is not None:
-            try:
-                self._upload_files(job)
-                self._backoff.reset()
-            except (Corrupt, OSError) as error:
-                self._fail_damaged_result(job, error)
-            except (StorageFull, TooLarge) as error:
-                self._postpone_or_drop(job, error)
-            except AccordError as error:
-                _log.warning(
-                    "An output upload failed and will be retried",
-                    extra={"action": "upload_retry", "task": job.key[0], "reason": error.message},
-                )
-                self._clock.wait_event(self._jobs.closed_event, self._backoff.next())
-
-    def _wait_for_job(self) -> Job | None:
-        with self._jobs.upload_ready:
-            while not self._jobs.closed:
-                waiting = (j for j in self._jobs.outgoing.values() if j.needs_upload)
-                job = min(waiting, key=lambda j: (not j.is_cancelled, j.upload_at), default=None)
-                delay = None if job is None else job.upload_at - self._clock.monotonic()
-                if job is not None and (job.is_cancelled or (delay or 0.0) <= 0):
-                    return job
-                self._clock.wait(self._jobs.upload_ready, delay)
-        return None
-
-    def _upload_files(self, job: Job) -> None:
-        files = job.spooled.blob_files if job.spooled else {}
-        for digest, name in files.items():
-            self._upload_blob(job, digest, self._spool.file_path(job.key, name))
-        if job.is_cancelled:
-            killed = replace(job.ended_unstarted(killed=True), started=True)
-            self._replace_result(job, killed)
-            return
-        with self._jobs.lock:
-            job.uploaded_at = self._clock.monotonic()
-            self._jobs.schedule_report(0.0)
-
-    def _upload_blob(self, job: Job, digest: Digest, path: Path) -> None:
-        upload_id = f"{self._name_prefix}-{digest}"  # a retry reuses the space of the last attempt
-        offset = 0
-        for chunk in read_file_chunks(path, UPLOAD_CHUNK_BYTES):
-            if job.is_cancelled:
-                return
-            self._judicator.write_blob(upload_id, offset, chunk)
-            offset += len(chunk)
-        if offset == 0 or self._judicator.commit_blob(upload_id)[0] != digest:
-            raise Corrupt("A stored output was damaged on the disk of the executor.")
-
-    def _postpone_or_drop(self, job: Job, error: AccordError) -> None:
-        """Postpone a result that the store has no room for, or drop it after a timeout.
-
-        Other results go first, since they may be smaller.
-        """
-        now = self._clock.monotonic()
-        if job.no_space_since is None:
-            job.no_space_since = now
-        job.upload_at = now + NO_SPACE_RETRY_SECONDS
-        if isinstance(error, TooLarge) or now - job.no_space_since >= NO_SPACE_TIMEOUT_SECONDS:
-            _log.warning(
-                "The store has no room for an output; its replica fails",
-                extra={"action": "result_dropped", "task": job.key[0], "reason": error.message},
-            )
-            message = f"The output could not be stored. {error.message}"
-            failure = Failure(error_class=ErrorClass.NO_SPACE, message=message, started=True)
-            self._replace_result(job, job.failed_with(failure))
-
-    def _fail_damaged_result(self, job: Job, error: Exception) -> None:
-        _log.error(
-            "A spooled output is damaged; its replica will run again",
-            extra={"action": "spool_damaged", "task": job.key[0], "reason": str(error)},
-        )
-        message = "The executor's disk damaged the result before it was stored."
-        self._replace_result(job, job.failed_with(internal_failure(message)))
-
-    def _replace_result(self, job: Job, finished: FinishedReplica) -> None:
-        self._spool.remove(job.key)
-        with self._jobs.lock:
-            self._jobs.record_outcome(job, finished)
-
 
 KILL_TIMEOUT_SECONDS = 10.0
 """How long shutdown waits for the processes of killed runs to exit."""
@@ -231,6 +123,7 @@ class ExecutorService:
         self._reconnect = reconnect
         self._judicators = judicators
         self._slots = host_info.slot_count(settings.executor)
+        self._sender = BlobSender(judicator, clock, ids)
         self._spool = Spool(data / "spool")
         resources = ExecutorResources(self._slots, host_info.core_count(), host_info.memory_bytes())
         self._jobs = JobTable(clock, resources, lambda: self._spool.is_full)
@@ -434,7 +327,8 @@ class ExecutorService:
         ledger = CacheIndex(self._data / "cache", settings.cache_bytes)
         calls = SingleFlight(clock)
         cache = DiskCache(self._data / "cache", settings.cache_bytes, ledger)
-        inputs = InputFetcher(self._judicator, cache, calls, clock, self._ids)
+        blobs = PacedBlobSource(self._judicator, clock)
+        inputs = InputFetcher(blobs, cache, calls, clock, self._ids)
         environments = EnvironmentCache(
             self._data / "environments",
             settings.environment_bytes,
@@ -457,7 +351,8 @@ class ExecutorService:
             is_in_grace_period=self._is_in_grace_period,
         )
         return SharedParts(
-            blobs=self._judicator,
+            blobs=blobs,
+            inputs=inputs,
             live_input=LiveInputFeeder(self._judicator, clock, self._ids),
             ledger=ledger,
             calls=calls,
@@ -482,7 +377,7 @@ class ExecutorService:
         )
         watchdog = Watchdog(self._clock, settings.lease, self._reconnect, self._on_hang)
         self._report_loop = ReportLoop(reporter, self._jobs, self._judicator, watchdog, self._clock)
-        uploader = Uploader(self._judicator, self._jobs, self._spool, self._clock, self._ids)
+        uploader = Uploader(self._sender, self._jobs, self._spool, self._clock)
         for number in range(self._slots):
             self._start_thread(f"slot-{number}", Slot(number, slot_parts).run)
         for number in range(REPORT_THREADS):

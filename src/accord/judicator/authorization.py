@@ -54,6 +54,7 @@ _FOREIGN_BLOB_FAILURE = Failure(
 )
 _SECONDS_PER_DAY = 86400.0
 _replace = msgspec.structs.replace
+ChunkListener = Callable[[ExecutorName, str, int, int], None]
 
 
 _REPORT = remote_call_of(ExecutorCalls.report)
@@ -86,7 +87,8 @@ class Authorizer:
 
     ``get_revoked_serials`` returns the serial numbers of revoked certificates. ``on_call`` receives
     the node of each authorized call. ``may_read_blob`` returns whether an executor needs a blob for
-    something other than a task.
+    something other than a task. ``on_chunk`` receives the executor, the blob's digest or the upload's name,
+    the offset and the size of each chunk that an executor transfers.
     """
 
     def __init__(
@@ -96,7 +98,9 @@ class Authorizer:
         get_revoked_serials: Callable[[], Collection[str]],
         on_call: Callable[[Peer], None] = lambda _: None,
         may_read_blob: Callable[[ExecutorName, Digest], bool] = lambda _executor, _digest: False,
+        on_chunk: ChunkListener = lambda _executor, _name, _offset, _size: None,
     ) -> None:
+        self._on_chunk = on_chunk
         self._on_call = on_call
         self._inner = inner
         self._judicator = JudicatorStub.for_channel(inner)
@@ -107,7 +111,7 @@ class Authorizer:
         """Return the channel for a node. ``peer`` is None if it has no certificate."""
         guards: list[object] = [_CertificateGuard(self._judicator, peer)]
         if peer is not None and (peer.role == EXECUTOR or peer.owner):
-            guards.append(_ExecutorGuard(self._judicator, self._access, peer))
+            guards.append(_ExecutorGuard(self._judicator, self._access, peer, self._on_chunk))
         return _AuthorizedChannel(
             self._inner, peer, self._get_revoked_serials, guards, self._on_call
         )
@@ -195,7 +199,10 @@ class _CertificateGuard(NodeCalls):
 class _ExecutorGuard(ExecutorCalls):
     """Confines one executor to its own tasks and uploads."""
 
-    def __init__(self, inner: Judicator, access: _ExecutorAccess, peer: Peer) -> None:
+    def __init__(
+        self, inner: Judicator, access: _ExecutorAccess, peer: Peer, on_chunk: ChunkListener
+    ) -> None:
+        self._on_chunk = on_chunk
         self._inner = inner
         self._access = access
         self._name = ExecutorName(peer.name)
@@ -237,6 +244,7 @@ class _ExecutorGuard(ExecutorCalls):
         if self._owner:
             self._access.charge_upload(self._owner, max(len(data), MIN_CHARGED_FILE_BYTES))
         self._inner.write_blob(self._namespace_upload(upload), offset, data)
+        self._on_chunk(self._name, upload, offset, len(data))
 
     def commit_blob(self, upload: str, user: str = "", expected: str = "") -> tuple[Digest, int]:  # noqa: ARG002  # see below
         # Ignore ``user``: an executor must not charge an upload to somebody's quota.
@@ -247,7 +255,9 @@ class _ExecutorGuard(ExecutorCalls):
 
     def read_blob(self, digest: Digest, offset: int, size: int) -> bytes:
         self._check_readable(digest)
-        return self._inner.read_blob(digest, offset, size)
+        data = self._inner.read_blob(digest, offset, size)
+        self._on_chunk(self._name, digest, offset, len(data))
+        return data
 
     def blob_size(self, digest: Digest) -> int | None:
         self._check_readable(digest)

@@ -47,6 +47,7 @@ from accord.judicator.loop.listener import LoopListener
 from accord.judicator.loop.routing import LeaderRouter, PeerChannel
 from accord.judicator.records.executors import ExecutorCache
 from accord.judicator.records.storage_quota import UploadSpool
+from accord.judicator.records.transfer_meter import TransferMeter
 from accord.metrics import catalog
 from accord.metrics.catalog import MetricSample
 from accord.metrics.counters import SampleCollector
@@ -54,7 +55,13 @@ from accord.ports.assimilator import AUDIT_ASSIMILATOR, Assimilator
 from accord.ports.blobs import BlobStore
 from accord.ports.calls import HandlerChannel, remote_call_of
 from accord.ports.clock import Clock, IdGenerator
-from accord.ports.judicator import JudicatorEndpoint, ServerStatus, ShareCalls
+from accord.ports.judicator import (
+    JudicatorEndpoint,
+    ServerStatus,
+    ShareCalls,
+    TransferCalls,
+    TransferProgress,
+)
 from accord.ports.nodes import NodeCalls
 from accord.ports.registry import RegisteredJudicator, Registry
 from accord.ports.store import AccountStore, Store
@@ -219,8 +226,10 @@ class JudicatorService(JudicatorStub):
         self._uploads = UploadSpool(
             context.blobs, clock, spool, settings.upload_space, context.storage
         )
+        self.transfers = TransferMeter(self._try_record_transfers)
         self.housekeeping = JobRunner(
             [
+                self.transfers,
                 context.presence,
                 RefreshExecutors(context.executors),
                 auditor,
@@ -323,6 +332,10 @@ class JudicatorService(JudicatorStub):
     def _try_charge_usage(self, user: UserName, slot_seconds: float) -> None:
         """Charge usage without waiting. A charge that meets no leader is lost, as is all usage then."""
         self._router.begin(remote_call_of(ShareCalls.charge_usage), (user, slot_seconds))
+
+    def _try_record_transfers(self, transfers: Sequence[TransferProgress]) -> None:
+        """Tell the leader without waiting. If there is none, ``policy.grace`` covers the lost seconds."""
+        self._router.begin(remote_call_of(TransferCalls.record_transfers), (transfers,))
 
     def _failing_jobs(self) -> dict[str, tuple[type[Exception], str]]:
         runners = (*self.leader.runners, self.housekeeping)

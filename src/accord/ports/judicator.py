@@ -544,6 +544,29 @@ class ShareCalls(Protocol):
         """Add to a user's usage. The unit is one slot for one second."""
 
 
+class TransferProgress(msgspec.Struct, frozen=True, kw_only=True):
+    """The bytes of one blob that a judicator has recently sent to an executor, or received from it."""
+
+    executor: ExecutorName
+    name: str
+    """The digest of a download, or the name of an upload."""
+    size: int
+    """The number of bytes, including repeated ones."""
+    end_offset: int
+    """The offset that follows the furthest byte."""
+
+
+@remote(KERNEL_SERVICE)
+class TransferCalls(Protocol):
+    """The call by which a judicator tells the leader about the transfers that it serves."""
+
+    @rpc(
+        callers=JUDICATORS, retry=never, visibility=HIDDEN, needs_leader=always, is_multiplexed=True
+    )
+    def record_transfers(self, transfers: Sequence[TransferProgress]) -> None:
+        """Let this progress extend the deadlines of the replicas that wait for their executor's link."""
+
+
 @remote(KERNEL_SERVICE)
 class StatisticsCalls(Protocol):
     """The call that counts tasks and executors."""
@@ -604,6 +627,7 @@ class Judicator(
     AccountCalls,
     ExecutorAdminCalls,
     ShareCalls,
+    TransferCalls,
     StatisticsCalls,
     ClusterCalls,
     NodeCalls,

@@ -27,6 +27,8 @@ from accord.ports.store import Chunk
 LIVE_OUTPUT_STREAMS = ("compile_stdout", "compile_stderr", "stdout", "stderr")
 MAX_FINISHED_PER_REPORT = 256
 """A judicator reads no more of a report's ``finished``, and leaves the rest unacknowledged."""
+MAX_UPLOAD_LEAD_BYTES = 4 << 20
+"""How far a chunk of an executor's upload may end beyond the first missing byte."""
 LIVE_INPUT_REPLICA = -1
 """The replica number under which the store keeps a task's live input. Only the runs that compare
 replicas' results have negative numbers, and a task with live input has no such run.
@@ -62,6 +64,16 @@ class HeldReplica(msgspec.Struct, frozen=True, kw_only=True):
     phase: Phase | None = None
 
 
+class TransferWait(msgspec.Struct, frozen=True, kw_only=True):
+    """How long a replica has waited for downloads and uploads, according to its executor."""
+
+    task: TaskId
+    number: int
+    """The replica's number within the task."""
+    seconds: float
+    """The total since the replica arrived."""
+
+
 class Report(msgspec.Struct, frozen=True, kw_only=True):
     """An executor's message to a judicator: what has changed, and how much work it accepts."""
 
@@ -83,6 +95,8 @@ class Report(msgspec.Struct, frozen=True, kw_only=True):
     output: tuple[Chunk, ...] = ()
     held_replicas: tuple[HeldReplica, ...] | None = None
     """All replicas that the executor holds. Sent on connecting, on request, and on a slow timer."""
+    transfer_waits: tuple[TransferWait, ...] = ()
+    """Sent every few seconds. It extends deadlines only as far as the judicators have seen bytes move."""
     vacant: int = 0
     """How many more replicas the executor accepts: those that it can start now, plus those that it
     wants to queue.
@@ -167,10 +181,11 @@ class BlobCalls(Protocol):
 
         Bytes may be resent, and replace what is stored if they differ. An upload expires after an hour
         without writes. The part of its name before the last slash is its owner, whose share of the space
-        is limited.
+        is limited. An executor sends several chunks at once, so after the first one its uploads may have
+        gaps, within ``MAX_UPLOAD_LEAD_BYTES``.
 
-        Raises Invalid for a gap, TooLarge above that share, or Unavailable if other uploads must finish
-        first.
+        Raises Invalid for any other gap, TooLarge above that share, or Unavailable if other uploads must
+        finish first.
         """
 
     @rpc(callers=ALL_NODES, retry=never, visibility=VISIBLE)

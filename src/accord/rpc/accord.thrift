@@ -23,7 +23,7 @@
 namespace * accord
 
 /** The phase of a replica in progress. */
-enum Phase { FETCHING = 1, COMPILING = 2, RUNNING = 3, CHECKING = 4 }
+enum Phase { FETCHING = 1, COMPILING = 2, RUNNING = 3, CHECKING = 4, UPLOADING = 5 }
 
 /** How a program's run was judged. */
 enum Verdict {
@@ -292,6 +292,24 @@ struct HeldReplica {
   4: optional Phase phase
 }
 
+/** The total seconds for which a replica has waited for downloads and uploads. */
+struct TransferWait {
+  1: required string task
+  2: required i32 number
+  3: required double seconds
+}
+
+/** The bytes of one blob that a judicator has recently sent to an executor, or received from it. */
+struct TransferProgress {
+  1: required string executor
+  /** The digest of a download, or the name of an upload. */
+  2: required string name
+  /** The number of bytes, including repeated ones. */
+  3: required i64 size
+  /** The offset that follows the furthest byte. */
+  4: required i64 end_offset
+}
+
 /** A chunk of live output. `stream`: stdout, stderr, compile_stdout or compile_stderr. */
 struct Chunk {
   1: required string task
@@ -421,6 +439,8 @@ struct Report {
   16: optional bool is_forwarded
   /** Workspaces run on the executor, so exams should go to another. */
   17: optional bool has_workspaces
+  /** Sent every few seconds. It extends deadlines only as far as the judicators have seen bytes move. */
+  18: optional list<TransferWait> transfer_waits
   /** The bytes of the executor's `disk` that its replicas have reserved. */
   50: optional i64 reserved_disk
 }
@@ -628,6 +648,9 @@ service Judicator {
   /** Add to a user's fair-share usage. */
   void charge_usage(1: string user, 2: double slot_seconds) throws (1: Fault fault)
 
+  /** Tell the leader about the transfers that another judicator serves. They extend report deadlines. */
+  void record_transfers(1: list<TransferProgress> transfers) throws (1: Fault fault)
+
   Credit credit() throws (1: Fault fault)
 
   Executor drain_executor(1: string name) throws (1: Fault fault)
@@ -680,7 +703,7 @@ service Judicator {
 
   list<Token> tokens() throws (1: Fault fault)
 
-  /** Write up to 1 MiB to an upload, whose ID the caller chooses. There must be no gap before `offset`. */
+  /** Write up to 1 MiB to an upload, whose ID the caller chooses. Only executors may leave a gap before `offset`. */
   void write_blob(1: string upload, 2: i64 offset, 3: binary data) throws (1: Fault fault)
 
   /** The bytes received so far of an unfinished upload. */

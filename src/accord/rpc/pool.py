@@ -189,6 +189,7 @@ class SharedConnection:
         self._response_timeout = response_timeout
         self._calls: dict[int, _OpenCall] = {}
         self._response_count = 0
+        self._received_bytes = 0
         self._is_retired = False
         self._send_lock = threading.Lock()
         self._lock = threading.Lock()
@@ -220,11 +221,14 @@ class SharedConnection:
         if call.answered.acquire(timeout=wait):
             return
         response_count = self._response_count
-        if call.answered.acquire(timeout=self._response_timeout):
-            return
-        if self._response_count == response_count:
-            raise TimeoutError
-        raise ResponseLost("timed out", timed_out=True)
+        while True:  # on a slow link, a large response may still be arriving
+            received_bytes = self._received_bytes
+            if call.answered.acquire(timeout=self._response_timeout):
+                return
+            if self._response_count != response_count:
+                raise ResponseLost("timed out", timed_out=True)
+            if self._received_bytes == received_bytes:
+                raise TimeoutError
 
     def _send(self, frame: bytes) -> None:
         remaining = memoryview(frame)
@@ -283,6 +287,7 @@ class SharedConnection:
             return b""
         if not data:
             raise ConnectionClosed
+        self._received_bytes += len(data)
         return data
 
     def close(self) -> None:

@@ -213,6 +213,7 @@ def test_add_without_key_is_not_retried_and_reports_unknown_outcome():
         ("purge", [ID]),
         ("submit", [make_new_task(key=None), 1.0]),
         ("charge_usage", ["ann", 1.0]),
+        ("record_transfers", [[]]),
         ("commit_blob", ["upload", "", ""]),
         ("purge_batch", [ID]),
         ("create_batch", [A_BATCH]),

@@ -244,6 +244,10 @@ class Examples:
     def charge_usage(self) -> None:
         assert self.client.charge_usage("alice", 1.5) is None
 
+    def record_transfers(self) -> None:
+        progress = self.types.TransferProgress(executor="e1", name="a", size=5, end_offset=5)
+        assert self.client.record_transfers([progress]) is None
+
     def cancel(self) -> None:
         assert self.client.cancel(self.make_task(), "").status == self.types.Status.CANCELLED
 

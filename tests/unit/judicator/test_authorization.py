@@ -41,6 +41,7 @@ def test_a_gateway_reports_nothing_and_makes_no_tokens():
         "report",
         "read_input",
         "charge_usage",
+        "record_transfers",
         "put_token",
         "tokens",
     }

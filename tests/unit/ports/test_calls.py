@@ -96,6 +96,7 @@ def test_a_stub_sends_keyword_arguments_and_defaults_by_position():
 def test_only_idempotent_calls_are_always_retried():
     assert {call.name for call in CALLS if call.retry is not always} == {
         "copy_course",
+        "record_transfers",  # never
         *("retry_task", "purge", "purge_batch", "commit_blob", "enroll", "charge_usage"),  # never
         *("finish_sign_in", "accept_launch", "choose_assignment", "rotate_tool_key"),  # never
         *(

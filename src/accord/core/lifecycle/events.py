@@ -53,6 +53,16 @@ class Delayed(msgspec.Struct, frozen=True, kw_only=True, tag=True):
     """The number of runnable threads per CPU on the executor's machine."""
 
 
+class Transferring(msgspec.Struct, frozen=True, kw_only=True, tag=True):
+    """A replica or comparison run waits for transfers that advance, so it gets more time to report
+    (rule S1).
+    """
+
+    number: int
+    seconds: float
+    """The total wait since it was sent."""
+
+
 class Killed(msgspec.Struct, frozen=True, kw_only=True, tag=True):
     """An executor confirms that a replica's sandbox was killed, on request or at shutdown, and is empty."""
 
@@ -170,6 +180,7 @@ Event = (
     Claimed
     | Reported
     | Delayed
+    | Transferring
     | Killed
     | HandedBack
     | Lost

@@ -512,6 +512,7 @@ _PHASE_LABELS = {
     Phase.COMPILING: "Compiling",
     Phase.RUNNING: "Running",
     Phase.CHECKING: "Checking its output",
+    Phase.UPLOADING: "Uploading its output",
     None: "Starting",
 }
 
@@ -525,8 +526,15 @@ def _describe_running_replica(task: Task, replica: Replica, cluster: ClusterSnap
         phase_label += f" and the toolchain {toolchain.name} ({size}, once per executor)"
     elapsed = cluster.now - (replica.sent_time or cluster.now)
     seconds_left = (replica.report_deadline or cluster.now) - cluster.now
+    transfer_note = ""
+    if replica.transfer_delay:
+        is_fixed = task.spec.redundancy.delay_bound is not None
+        effect = "count towards its delay_bound" if is_fixed else "get more time while they advance"
+        duration = format_rough_duration(replica.transfer_delay)
+        transfer_note = f" Transfers have taken {duration}, and {effect}."
     return (
         f"{phase_label} on {replica.executor}, sent {format_rough_duration(elapsed)} ago."
+        f"{transfer_note}"
         f" If it does not end within {format_rough_duration(seconds_left)}, it is tried again."
     )
 

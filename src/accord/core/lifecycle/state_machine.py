@@ -40,6 +40,7 @@ from accord.core.lifecycle.events import (
     Replayed,
     Reported,
     Tick,
+    Transferring,
     Unsendable,
 )
 from accord.core.lifecycle.status import is_done
@@ -320,6 +321,25 @@ def _on_delayed(task: Task, event: Delayed, _now: float, policy: Policy) -> Task
     return transitioner.replace_replicas(task, [replace(replica, report_deadline=deadline)])
 
 
+def _on_transferring(task: Task, event: Transferring, _now: float, policy: Policy) -> Task | str:
+    """Extend a run's report deadline by the time that it has waited for transfers (rule S1).
+
+    A task's own ``delay_bound`` is never extended. The wait is still recorded, to excuse the executor.
+    """
+    current = transitioner.find_transfer_extension(task, event.number)
+    delay = min(event.seconds, policy.max_transfer_delay)
+    if current is None or delay <= current.delay:
+        return "its report deadline cannot be extended"
+    deadline = current.deadline + delay - current.delay
+    if replica := task.replica(event.number):
+        if task.spec.redundancy.delay_bound is not None:
+            deadline = current.deadline
+        extended = replace(replica, report_deadline=deadline, transfer_delay=delay)
+        return transitioner.replace_replicas(task, [extended])
+    run = task.comparison
+    return replace(task, comparison=run and replace(run, deadline=deadline, transfer_delay=delay))
+
+
 def _on_killed(task: Task, event: Killed, now: float, _policy: Policy) -> Task | str:
     """Record that a replica was killed and none of its processes remain (rule F2).
 
@@ -552,6 +572,7 @@ _HANDLERS: dict[type, Callable[[Task, Any, float, Policy], Task | str]] = {
     Claimed: _on_claimed,
     Reported: _on_reported,
     Delayed: _on_delayed,
+    Transferring: _on_transferring,
     Killed: _on_killed,
     HandedBack: _on_handed_back,
     Lost: _on_lost,

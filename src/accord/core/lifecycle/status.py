@@ -210,6 +210,7 @@ _STATUS_BY_PHASE = {
     Phase.COMPILING: Status.COMPILING,
     Phase.RUNNING: Status.RUNNING,
     Phase.CHECKING: Status.VALIDATING,
+    Phase.UPLOADING: Status.RUNNING,
 }
 
 _CANCELLED = int(ErrorMask.CANCELLED)
@@ -408,7 +409,13 @@ def _open_status(task: Task, phases: Mapping[int, Phase]) -> Status:
     return Status.RETRYING if faulty else Status.PENDING
 
 
-_PHASE_RANK = list(Phase).index
+_PHASE_RANK = (
+    Phase.FETCHING,
+    Phase.COMPILING,
+    Phase.RUNNING,
+    Phase.UPLOADING,
+    Phase.CHECKING,
+).index
 
 
 # -- dead letters ------------------------------------------------------------------------

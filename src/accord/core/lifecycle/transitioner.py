@@ -16,6 +16,7 @@ Rule numbers such as T15 refer to docs/reference/redundancy.md.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
+from typing import NamedTuple
 
 import msgspec
 
@@ -38,6 +39,7 @@ from accord.core.model.replica import (
     ReplicaState,
     Stage,
     Validity,
+    is_comparison_number,
 )
 from accord.core.model.result import TRANSIENT_ERROR_CLASSES, ErrorClass
 from accord.core.model.task import NEVER, ErrorMask, Task, quorum_of
@@ -188,8 +190,30 @@ def extended_deadline(task: Task, replica: Replica, load: int, policy: Policy) -
     if is_fixed or replica.state is not ReplicaState.IN_PROGRESS:
         return None
     factor = min(load, MAX_DEADLINE_FACTOR)
-    deadline = (replica.sent_time or 0.0) + factor * delay_bound(task, policy)
+    deadline = (
+        (replica.sent_time or 0.0) + factor * delay_bound(task, policy) + replica.transfer_delay
+    )
     return deadline if deadline > (replica.report_deadline or 0.0) else None
+
+
+class TransferExtension(NamedTuple):
+    """A run's report deadline, and the seconds for which it is known to have waited for transfers."""
+
+    deadline: float
+    delay: float
+
+
+def find_transfer_extension(task: Task, number: int) -> TransferExtension | None:
+    """Return the deadline and delay of a replica or comparison run, or None if it is not in progress."""
+    if is_comparison_number(number):
+        run = task.comparison
+        if run and run.number == -number and run.state is ComparisonState.IN_PROGRESS:
+            return TransferExtension(run.deadline or 0.0, run.transfer_delay)
+        return None
+    replica = task.replica(number)
+    if replica is None or replica.state is not ReplicaState.IN_PROGRESS:
+        return None
+    return TransferExtension(replica.report_deadline or 0.0, replica.transfer_delay)
 
 
 # -- the stages, in their order ----------------------------------------------------------

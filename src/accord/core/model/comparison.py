@@ -96,6 +96,7 @@ def mark_sent(
         registration=registration,
         sent_time=now,
         deadline=now + policy.comparison_timeout,
+        transfer_delay=0.0,
     )
 
 

@@ -19,6 +19,12 @@ class Policy(msgspec.Struct, frozen=True, kw_only=True):
     """The maximum random fraction added to each delay, so that failed tasks do not all retry at once."""
     grace: float = 60.0
     """Extra time for an executor to report the result, in addition to the limits of the task."""
+    min_transfer_rate: int = 16 << 10
+    """While an executor's downloads and uploads advance by this many bytes per second, the time that tasks
+    wait for them does not count towards their deadlines. Slower transfers earn part of that time.
+    """
+    max_transfer_delay: float = 6 * 3600.0
+    """The most time that downloads and uploads can add to the deadline of one replica."""
     unsendable_after: float = 3600.0
     """A task fails as unsendable if no executor can run it for this long."""
     anti_starvation_after: float = 600.0

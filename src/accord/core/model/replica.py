@@ -86,9 +86,10 @@ class Phase(enum.StrEnum):
     COMPILING = "compiling"
     RUNNING = "running"
     CHECKING = "checking"
+    UPLOADING = "uploading"
 
 
-STATUS_NEUTRAL_PHASES = (Phase.FETCHING, Phase.RUNNING)
+STATUS_NEUTRAL_PHASES = (Phase.FETCHING, Phase.RUNNING, Phase.UPLOADING)
 """The phases that do not change the status derived from the task's document."""
 
 
@@ -124,6 +125,10 @@ class Replica(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     registration: RegistrationId | None = None
     sent_time: float | None = None
     report_deadline: float | None = None
+    transfer_delay: float = 0.0
+    """The seconds for which it has waited for downloads and uploads. They extend ``report_deadline``, unless
+    the task has its own ``delay_bound``.
+    """
     received_time: float | None = None
     """When the executor reported the replica's end, with any outcome. None if the replica was
     merely lost.
@@ -195,6 +200,8 @@ class ComparisonRun(msgspec.Struct, frozen=True, kw_only=True):
     registration: RegistrationId | None = None
     sent_time: float | None = None
     deadline: float | None = None
+    transfer_delay: float = 0.0
+    """The seconds by which downloads have extended ``deadline``."""
     result: ComparisonResult | None = None
     """The groups of equal results. This is set only if the run is over and produced a result."""
     message: str = ""

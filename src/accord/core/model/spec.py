@@ -626,7 +626,7 @@ class Redundancy(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The task fails once more than this many replicas have been lost with their executors."""
     delay_bound: Annotated[float | None, constraint(exclusiveMinimum=0, maximum=30 * 86400)] = None
     """Seconds from sending a replica until its result is due. Defaults to the time limits plus a grace
-    period, and the time to fetch an environment.
+    period, and the time to transfer files.
     """
     distinct: Annotated[str, constraint(enum=("executor", "owner", "none"))] = "executor"
     """Run on different executors, on executors of different owners, or anywhere (none)."""

@@ -463,7 +463,9 @@ def _replica_events(
     """Return the events caused by the change of one replica."""
     if earlier is replica or replica.state is not ReplicaState.OVER or replica.executor is None:
         return ()
-    return tuple([_build_event(task, replica, kind) for kind in _event_kinds(earlier, replica)])
+    return tuple(
+        [_build_event(task, replica, kind) for kind in _event_kinds(task, earlier, replica)]
+    )
 
 
 def _confirmation_events(before: Task, after: Task) -> list[ReputationEvent]:
@@ -577,11 +579,13 @@ _EVENT_HANDLERS: Mapping[
 }
 
 
-def _event_kinds(earlier: Replica | None, replica: Replica) -> list[ReputationEventKind]:
+def _event_kinds(
+    task: Task, earlier: Replica | None, replica: Replica
+) -> list[ReputationEventKind]:
     """Return the kinds of event that a replica's change causes.
 
     The executor is not blamed if the program failed, or if the replica was aborted or returned
-    unstarted.
+    unstarted. Nor is it blamed if transfers took some of the time that the task's own ``delay_bound`` allows.
     """
     kinds = []
     was_in_progress = earlier is not None and earlier.state is ReplicaState.IN_PROGRESS
@@ -589,7 +593,8 @@ def _event_kinds(earlier: Replica | None, replica: Replica) -> list[ReputationEv
         if replica.outcome is Outcome.SUCCESS:
             kinds.append(ReputationEventKind.SUCCESS)
         elif replica.outcome is Outcome.NO_REPLY:
-            kinds.append(ReputationEventKind.TIMEOUT)
+            is_excused = replica.transfer_delay and task.spec.redundancy.delay_bound is not None
+            kinds.append(ReputationEventKind.EXCUSED if is_excused else ReputationEventKind.TIMEOUT)
         elif _is_executor_error(replica):
             kinds.append(ReputationEventKind.ERROR)
         elif was_in_progress and replica.outcome is not Outcome.VALIDATE_ERROR:

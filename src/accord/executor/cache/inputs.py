@@ -1,7 +1,8 @@
 """Streams a task's input files to the run that needs them.
 
 Small inputs are embedded in the task. Larger ones are blobs. They come from the executor's disk cache or
-from the judicator.
+from the judicator. The executor's process downloads them into the cache, also for its workers. To save round
+trips, it requests several chunks of a large blob at once, and several of a task's small blobs.
 """
 
 from __future__ import annotations
@@ -10,8 +11,9 @@ import hashlib
 import os
 import threading
 import weakref
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
+from functools import partial
 from typing import Protocol
 
 from cachetools import LRUCache
@@ -22,11 +24,17 @@ from accord.core.model.failures import Backoff
 from accord.core.model.ids import Digest, TaskId
 from accord.core.model.result import Content, is_damaged
 from accord.executor.cache.disk import CallGroup, DiskCache, Stopped, read_fd_chunks
+from accord.executor.link import MAX_CONCURRENT_CALLS, TransferWindow, run_ahead, run_concurrently
 from accord.ports.clock import Clock, IdGenerator
 from accord.ports.reports import InputReadCalls
 from accord.sandbox.guest.unzip import write_all
 
 CHUNK_BYTES = 1 << 20
+MAX_PREFETCH_BYTES = 4 << 20
+"""With an input that a run needs now, this many bytes of its further small inputs are downloaded.
+
+It is limited because the run may end before it needs them.
+"""
 _LIVE_INPUT_POLL_SECONDS = 20.0
 """The long-poll timeout of a request for live input, which a user sends to a running program."""
 _MAX_OPEN_PACKS = 8
@@ -42,8 +50,24 @@ class BlobSource(Protocol):
         """Return at most ``size`` bytes of a blob; empty at its end. Raises NotFound or Unavailable."""
 
 
+class PacedBlobSource:
+    """Reads blobs from a judicator, in calls that are small enough for the link. Thread-safe."""
+
+    def __init__(self, judicator: BlobSource, clock: Clock) -> None:
+        self._judicator = judicator
+        self._window = TransferWindow(clock)
+
+    def read_blob(self, digest: Digest, offset: int, size: int) -> bytes:
+        with self._window.reserve(size) as allowed:
+            return self._judicator.read_blob(digest, offset, min(size, allowed))
+
+
 class InputFetcher:
-    """Fetches input contents for an executor's runs. Thread-safe."""
+    """Fetches input contents for an executor's runs. Thread-safe.
+
+    Args:
+        delegate: In a worker, the function that has the executor's process call ``cache_blobs``.
+    """
 
     def __init__(
         self,
@@ -52,8 +76,10 @@ class InputFetcher:
         calls: CallGroup,
         clock: Clock,
         ids: IdGenerator,
+        delegate: Callable[[Content], None] | None = None,
     ) -> None:
         self._judicator = judicator
+        self._delegate = delegate
         self._cache = cache
         self._calls = calls
         self._clock = clock
@@ -70,9 +96,7 @@ class InputFetcher:
             return PackReader(lambda offset, size: inline[offset : offset + size])
         fd = self._open_cached(content, stop)
         if fd is None:  # too large for the cache
-            return PackReader(
-                lambda offset, size: self._download_chunk(content, offset, stop, size)
-            )
+            return PackReader(partial(self._download_range, content, stop))
         pack = _pack_from_fd(fd)
         with self._lock:
             self._packs[content.digest] = pack
@@ -122,6 +146,9 @@ class InputFetcher:
             return None
         if (fd := self._cache.open(name)) is not None:
             return fd
+        if self._delegate is not None:
+            self._delegate(content)
+            return self._cache.open(name)
         with self._calls.join(name, stop) as call:
             if not call.is_first:
                 return self._cache.open(name)
@@ -131,34 +158,66 @@ class InputFetcher:
             call.has_result = fd is not None
             return fd
 
+    def cache_blobs(self, needed: Content, later: Sequence[Content], stop: threading.Event) -> None:
+        """Download a blob into the cache, if it fits, and with it the first small ones of ``later``.
+
+        Raises the errors of ``chunks``, but only for ``needed``.
+        """
+
+        def cache_blob(content: Content) -> None:
+            try:
+                if (fd := self._open_cached(content, stop)) is not None:
+                    os.close(fd)
+            except AccordError:  # a later input raises again if the run gets as far as reading it
+                if content is needed:
+                    raise
+
+        batch = {needed.digest: needed}
+        room = min(MAX_PREFETCH_BYTES, self._cache.max_item_bytes)
+        for content in later:
+            if content.size <= CHUNK_BYTES and content.digest not in batch:
+                room -= content.size
+                if room < 0:
+                    break
+                batch[content.digest] = content
+        run_concurrently(cache_blob, batch.values(), MAX_CONCURRENT_CALLS)
+
     def download(self, content: Content, stop: threading.Event) -> Iterator[bytes]:
         """Yield a blob's bytes from the judicator, without adding the blob to the cache."""
+        read = partial(self._download_range, content, stop)
+        reads = [partial(read, at, CHUNK_BYTES) for at in range(0, content.size, CHUNK_BYTES)]
+        # A worker can make only one call at a time.
+        is_serial = self._delegate is not None
         digest = hashlib.sha256()
-        offset = 0
-        while offset < content.size:
-            chunk = self._download_chunk(content, offset, stop)
+        for chunk in (read() for read in reads) if is_serial else run_ahead(reads, stop):
             digest.update(chunk)
-            offset += len(chunk)
             yield chunk
         if digest.hexdigest() != content.digest:
             raise Corrupt("An input file is damaged: its digest is wrong.")
 
-    def _download_chunk(
-        self, content: Content, offset: int, stop: threading.Event, size: int = CHUNK_BYTES
+    def _download_range(
+        self, content: Content, stop: threading.Event, offset: int, size: int
     ) -> bytes:
+        """Return ``size`` bytes, or fewer at the blob's end. After an outage, continue at the same byte."""
+        end = min(offset + size, content.size)
         backoff = Backoff(self._ids.jitter)
-        while not stop.is_set():
+        parts = []
+        while offset < end:
+            if stop.is_set():
+                raise Stopped
             try:
-                chunk = self._judicator.read_blob(content.digest, offset, size)
+                part = self._judicator.read_blob(content.digest, offset, end - offset)
             except Unavailable:
                 self._clock.wait_event(stop, backoff.next())
                 continue
             except Corrupt as error:
                 raise DamagedInput from error
-            if not chunk:
+            if not part:
                 raise DamagedInput
-            return chunk
-        raise Stopped
+            backoff.reset()
+            parts.append(part)
+            offset += len(part)
+        return b"".join(parts)
 
 
 class LiveInputFeeder:

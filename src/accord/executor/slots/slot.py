@@ -238,7 +238,8 @@ class Slot:
             message = f"The executor could not start a slot worker: {reason}"
             return Failure(error_class=ErrorClass.RESOURCE_FAIL, message=message, started=False)
         wait_for_privacy = partial(self._enter_gate, activity, confidential=True)
-        calls = SharedCalls(self._parts.shared, worker.work, activity.stop, wait_for_privacy)
+        spec = activity.job.required_assignment.task.spec
+        calls = SharedCalls(self._parts.shared, spec, worker.work, activity.stop, wait_for_privacy)
         try:
             return self._serve_worker(activity, worker, calls)
         except Exception as error:  # noqa: BLE001 - otherwise the slot would stay busy forever
@@ -277,10 +278,13 @@ class Slot:
                     self._record_progress(job, message)
                 elif isinstance(message, CaseCutoff):
                     self._dispatcher.cancel_cases_from(job, message.case_index)
-                else:
-                    # This thread cannot receive the worker's phase while it fetches an environment.
-                    if message.method in FETCHING_CALLS and job.phase is Phase.FETCHING:
+                elif message.method in FETCHING_CALLS:
+                    # This thread cannot receive the worker's phase while it fetches.
+                    if job.phase is Phase.FETCHING and not job.has_sent_phase:
                         self._record_progress(job, Progress(Phase.FETCHING, {}, offers_cases=False))
+                    with self._jobs.time_transfer(job):
+                        calls.serve(message)
+                else:
                     calls.serve(message)
         finally:
             with self._jobs.lock:

@@ -19,11 +19,13 @@ import msgspec
 
 from accord.core.model.errors import SandboxError
 from accord.core.model.ids import Digest, TaskId
-from accord.core.model.spec import Environment
+from accord.core.model.result import Content
+from accord.core.model.spec import Environment, Spec
 from accord.core.scheduling.executor import SETUP_SLOT
+from accord.core.scheduling.matching import blob_contents
 from accord.executor.cache.disk import CacheLedger, CallGroup, SharedCall
 from accord.executor.cache.environments import EnvironmentSource, UnpackedEnvironment
-from accord.executor.cache.inputs import BlobSource, LiveInputFeeder
+from accord.executor.cache.inputs import BlobSource, InputFetcher, LiveInputFeeder
 from accord.executor.cache.precompiled import LibraryCache, LibraryRequest
 from accord.executor.workers.messages import SharedCallReply, SharedCallRequest
 from accord.ports.clock import Clock
@@ -34,14 +36,15 @@ if TYPE_CHECKING:  # slow to import, and only autograders need them
     from accord.sandbox.container.id_ranges import IdRange
     from accord.sandbox.container.runtime import Runtime
 
-FETCHING_CALLS = ("acquire_environment", "acquire_container_image")
-"""The calls that may take minutes, because they download and unpack archives."""
+FETCHING_CALLS = ("acquire_environment", "acquire_container_image", "cache_input", "read_blob")
+"""The calls that may take minutes, because they download or unpack files."""
 
 
 class SharedParts(msgspec.Struct, frozen=True):
     """The components that exist once, in the executor's process."""
 
     blobs: BlobSource
+    inputs: InputFetcher
     live_input: LiveInputFeeder
     ledger: CacheLedger
     calls: CallGroup
@@ -59,12 +62,14 @@ class SharedCalls:
     def __init__(
         self,
         parts: SharedParts,
+        spec: Spec,
         connection: Connection,
         stop: threading.Event,
         wait_for_privacy: Callable[[], bool],
     ) -> None:
         self.wait_for_privacy = wait_for_privacy
         self._parts = parts
+        self._spec = spec
         self._connection = connection
         self._stop = stop
         self._held = ExitStack()
@@ -94,6 +99,9 @@ class SharedCalls:
 
     def read_blob(self, digest: Digest, offset: int, size: int) -> bytes:
         return self._parts.blobs.read_blob(digest, offset, size)
+
+    def cache_input(self, content: Content) -> None:
+        self._parts.inputs.cache_blobs(content, _list_later_inputs(self._spec, content), self._stop)
 
     def open_live_input(self, task: TaskId) -> int:
         return self._held.enter_context(self._parts.live_input.open(task))
@@ -153,6 +161,15 @@ class SharedCalls:
         return image, containers.runtime.ids, containers.runtime.directory
 
 
+def _list_later_inputs(spec: Spec, current: Content) -> list[Content]:
+    """Return a task's other input blobs, starting with those that follow ``current``."""
+    environments = [spec.environment, *(t.environment for t in spec.installed_toolchains)]
+    layers = {layer.digest for e in environments if e for layer in e.contents}
+    inputs = [content for content in blob_contents(spec) if content.digest not in layers]
+    index = inputs.index(current) if current in inputs else -1
+    return inputs[index + 1 :] + inputs[: max(index, 0)]
+
+
 class ExecutorLink:
     """A worker's ``work`` connection, and its stand-in for the ``SharedParts``. Thread-safe.
 
@@ -181,6 +198,9 @@ class ExecutorLink:
     def read_blob(self, digest: Digest, offset: int, size: int) -> bytes:
         data: bytes = self._call("read_blob", digest, offset, size)
         return data
+
+    def cache_input(self, content: Content) -> None:
+        self._call("cache_input", content)
 
     @contextmanager
     def open_live_input(self, task: TaskId) -> Iterator[int]:

@@ -74,7 +74,7 @@ class Worker:
         self._containers = SlotContainers(slot, link, provider, clock)
         self._context = RunContext(
             sandbox_provider=provider,
-            inputs=InputFetcher(link, cache, link, clock, ids),
+            inputs=InputFetcher(link, cache, link, clock, ids, link.cache_input),
             compile_cache=CompileCache(cache, link, setup.toolchains),
             toolchains=setup.toolchains,
             libraries=LibraryCache(setup.data / "libraries", provider, clock, link.request_library),

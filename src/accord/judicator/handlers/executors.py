@@ -6,7 +6,7 @@ deletes the record of an executor that has stopped reporting.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 
 import msgspec
 
@@ -14,15 +14,20 @@ from accord.core.model.errors import Invalid
 from accord.core.model.ids import ExecutorName, UserName
 from accord.core.scheduling.executor import Credit, Executor, ExecutorState
 from accord.judicator.context import JudicatorContext
-from accord.judicator.scheduler.messages import ChangeExecutor, ChargeUsage, ForgetExecutor
-from accord.ports.judicator import ExecutorAdminCalls, ShareCalls
+from accord.judicator.scheduler.messages import (
+    ChangeExecutor,
+    ChargeUsage,
+    ForgetExecutor,
+    RecordTransfers,
+)
+from accord.ports.judicator import ExecutorAdminCalls, ShareCalls, TransferCalls, TransferProgress
 from accord.system import logs
 
 _log = logs.get_logger("judicator")
 _replace = msgspec.structs.replace
 
 
-class ExecutorAdminHandler(ExecutorAdminCalls, ShareCalls):
+class ExecutorAdminHandler(ExecutorAdminCalls, ShareCalls, TransferCalls):
     """Manages executors. A drain ends when the executor restarts; a manual quarantine lasts until
     released.
     """
@@ -37,6 +42,9 @@ class ExecutorAdminHandler(ExecutorAdminCalls, ShareCalls):
 
     def charge_usage(self, user: UserName, slot_seconds: float) -> None:
         self._loop.post(ChargeUsage(user, slot_seconds), may_take_turn=False)
+
+    def record_transfers(self, transfers: Sequence[TransferProgress]) -> None:
+        self._loop.post(RecordTransfers(transfers), may_take_turn=False)
 
     def credit(self) -> Credit:
         return self._store.credit()

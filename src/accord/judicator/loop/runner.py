@@ -430,7 +430,9 @@ def _is_safe_without_fence(message: Message) -> bool:
     """
     if isinstance(message, m.HandleReport):
         return not message.completions and message.report.held_replicas is None
-    return isinstance(message, (m.WaitForTask, m.FollowTask, m.Disconnect, m.ChargeUsage))
+    return isinstance(
+        message, (m.WaitForTask, m.FollowTask, m.Disconnect, m.ChargeUsage, m.RecordTransfers)
+    )
 
 
 def _fail_all(replies: Sequence[Future[Any]], error: AccordError) -> None:

@@ -21,6 +21,7 @@ from pathlib import Path
 from cachetools import LRUCache
 
 from accord.config import JudicatorSettings
+from accord.core.cluster.node_identity import EXECUTOR, PUBLIC_ROLE
 from accord.core.model import ids
 from accord.core.model.errors import DiskFull, Invalid, NotFound, StorageFull, TooLarge, Unavailable
 from accord.core.model.ids import Digest, UserName
@@ -40,7 +41,7 @@ from accord.core.model.user import (
 from accord.judicator.records.blob_ledger import BlobLedger
 from accord.ports.clock import Clock
 from accord.ports.judicator import StorageCalls, UploadCalls
-from accord.ports.reports import BlobCalls
+from accord.ports.reports import MAX_UPLOAD_LEAD_BYTES, BlobCalls
 from accord.ports.store import Store
 from accord.system import disk
 
@@ -322,6 +323,7 @@ MAX_UPLOAD_NAME_CHARS = 300
 MAX_OPEN_UPLOADS = 1_000
 MAX_OPEN_UPLOADS_PER_OWNER = 100
 """The most unfinished uploads of one owner. One more evicts the owner's least recently used upload."""
+MAX_EARLY_CHUNKS = 512
 MAX_REMEMBERED_COMMITS = 10_000
 """Commits are remembered so that a caller whose response was lost can repeat the call."""
 UPLOAD_IDLE_TTL_SECONDS = 3600.0
@@ -339,8 +341,30 @@ class _Upload:
         self.path = path
         self.lock = threading.Lock()
         self.size = 0
+        """The number of bytes before the first gap."""
+        self.early_chunks: dict[int, int] = {}
+        """The end of each chunk that has arrived after a gap, by its offset."""
         self.last_write_at = now
         self.is_discarded = False
+
+    def accepts(self, offset: int, length: int) -> bool:
+        return offset <= self.size or (
+            self.owner.partition("/")[0] in (EXECUTOR, PUBLIC_ROLE)
+            and offset + length <= self.size + MAX_UPLOAD_LEAD_BYTES
+            and len(self.early_chunks) < MAX_EARLY_CHUNKS
+        )
+
+    def write(self, offset: int, data: bytes) -> None:
+        if offset <= self.size and not self.early_chunks:
+            self.size = _write_chunk(self.path, offset, data)
+            return
+        with os.fdopen(os.open(self.path, os.O_WRONLY | os.O_CREAT, 0o600), "wb") as file:
+            file.seek(offset)
+            file.write(data)
+        self.early_chunks[offset] = max(offset + len(data), self.early_chunks.get(offset, 0))
+        for start in sorted(self.early_chunks):
+            if start <= self.size:
+                self.size = max(self.size, self.early_chunks.pop(start))
 
 
 class UploadSpool(UploadCalls, BlobCalls):
@@ -389,7 +413,7 @@ class UploadSpool(UploadCalls, BlobCalls):
         # The per-upload lock serializes the writes of concurrent chunks.
         with entry.lock:
             entry.last_write_at = self._clock.monotonic()
-            if entry.is_discarded or offset > entry.size:
+            if entry.is_discarded or not entry.accepts(offset, len(data)):
                 raise _gap_error(0 if entry.is_discarded else entry.size, offset)
             new_bytes = offset + len(data) - entry.size
             self._check_spool_space(entry, new_bytes)
@@ -399,7 +423,7 @@ class UploadSpool(UploadCalls, BlobCalls):
                 )
                 # In a cluster, the store is on another disk than the spool.
                 disk.require_room(self._directory, new_bytes)
-                entry.size = _write_chunk(entry.path, offset, data)
+                entry.write(offset, data)
         self._storage.record_disk_write(len(data))
 
     @contextlib.contextmanager
@@ -427,6 +451,8 @@ class UploadSpool(UploadCalls, BlobCalls):
         with entry.lock:
             if entry.is_discarded:
                 return self._committed_blob(upload)
+            if entry.early_chunks:
+                raise _gap_error(entry.size, min(entry.early_chunks))
             try:
                 with self._discard_if_full(upload, entry):
                     blob = self._blobs.put(

@@ -14,8 +14,12 @@ from contextlib import suppress
 
 from msgspec.structs import replace
 
-from accord.core.lifecycle.events import Delayed, Lost
-from accord.core.lifecycle.transitioner import MAX_DEADLINE_FACTOR, extended_deadline
+from accord.core.lifecycle.events import Delayed, Lost, Transferring
+from accord.core.lifecycle.transitioner import (
+    MAX_DEADLINE_FACTOR,
+    extended_deadline,
+    find_transfer_extension,
+)
 from accord.core.model.errors import AccordError, Corrupt, Invalid, NotRegistered, Superseded
 from accord.core.model.ids import ExecutorName, TaskId
 from accord.core.model.policy import Policy
@@ -57,6 +61,7 @@ from accord.judicator.scheduler.reconciliation import (
 from accord.judicator.scheduler.reputation import ReputationBook
 from accord.judicator.scheduler.sessions import HeldRun, OpenReport, Session
 from accord.judicator.scheduler.tasks import TaskTable
+from accord.ports.judicator import TransferProgress
 from accord.ports.reports import HeldReplica, Report
 
 MAX_REPORT_WAIT_SECONDS = 60.0
@@ -66,6 +71,8 @@ deadlines of short runs would cost too many writes.
 """
 DEADLINE_CHECK_SECONDS = 1.0
 """How often the deadlines of an overloaded executor's runs are checked."""
+TRANSFER_STORE_SECONDS = 15.0
+"""The time that a run earns by transfers is stored once it is this much, or its deadline is this close."""
 FOLLOW_SECONDS = 90.0
 """How long a task counts as followed. A follower asks again within a minute."""
 MAX_STRAYS = 256
@@ -162,6 +169,7 @@ class Dispatcher:
         if report.held_replicas is not None and not is_repeated:
             yield from self._reconcile(session, report.held_replicas, acknowledged, now)
         yield from self._extend_deadlines(session, report, now)
+        yield from self._extend_for_transfers(session, report, now)
 
         vacant = max(0, report.vacant) if session.is_reconciled else 0
         capacity = free_resources(executor.info, vacant, report.memory, report.reserved_disk)
@@ -316,6 +324,42 @@ class Dispatcher:
             if task and replica and extended_deadline(task, replica, load, self._policy):
                 self._tasks.apply(task, (Delayed(number=number, load=load),), now)
 
+    def record_transfers(self, transfers: Iterable[TransferProgress]) -> None:
+        for transfer in transfers:
+            if session := self._sessions.get(transfer.executor):
+                session.transfers.record_progress(
+                    transfer.name,
+                    size=transfer.size,
+                    # Each run may have to download a blob that is too large for the cache.
+                    max_size=transfer.end_offset * len(session.runs),
+                    min_rate=self._policy.min_transfer_rate,
+                )
+
+    def _extend_for_transfers(self, session: Session, report: Report, now: float) -> Loading[None]:
+        """Give the runs that wait for transfers the time that the executor's progress has earned."""
+        waits = {
+            key: finite_or_zero(wait.seconds)
+            for wait in report.transfer_waits
+            if (key := (wait.task, wait.number)) in session.runs
+        }
+        if not waits:
+            return
+        earned = session.transfers.take_seconds(now)
+        yield from self._tasks.load([task_id for task_id, _ in waits])
+        for key, waited in waits.items():
+            task_id, number = key
+            task = self._tasks.peek(task_id)
+            if task is None or (stored := find_transfer_extension(task, number)) is None:
+                continue
+            granted = session.transfer_delays.get(key, stored.delay) + earned
+            delay = session.transfer_delays[key] = min(
+                granted, waited, self._policy.max_transfer_delay
+            )
+            is_urgent = stored.deadline - now <= TRANSFER_STORE_SECONDS
+            is_due = delay - stored.delay > (0.0 if is_urgent else TRANSFER_STORE_SECONDS)
+            if is_due and not self._tasks.is_turn_full:
+                self._tasks.apply(task, (Transferring(number=number, seconds=delay),), now)
+
     def take_report_times(self) -> dict[ExecutorName, float]:
         """Return when executors last reported, for those that have since the last call."""
         times, self._report_times = self._report_times, {}
@@ -352,6 +396,7 @@ class Dispatcher:
         if key not in session.runs:
             session.runs[key] = HeldRun(run, task_class(task))
             session.strays.discard(key)
+            session.transfers.allow_repeats()
             self.run_count += 1
             if task.id in self._followed_until:
                 session.new_followers[task.id] = None
@@ -360,6 +405,7 @@ class Dispatcher:
         self, session: Session, key: ReplicaKey, now: float, *, is_handed_back: bool = False
     ) -> None:
         if session.runs.pop(key, None):
+            session.transfer_delays.pop(key, None)
             self.run_count -= 1
             shares = self._claimer_for(session.name).evaluator.shares
             shares.record_ended(key, now, is_handed_back=is_handed_back)

@@ -14,6 +14,7 @@ from accord.core.model.ids import BatchId, ExecutorName, RegistrationId, TaskId,
 from accord.core.model.task import Task
 from accord.core.scheduling.executor import Executor
 from accord.core.scheduling.reputation import ReputationEvent
+from accord.ports.judicator import TransferProgress
 from accord.ports.reports import Report
 
 Ticket = NewType("Ticket", int)
@@ -146,6 +147,12 @@ class ChargeUsage(msgspec.Struct, frozen=True):
     slot_seconds: float
 
 
+class RecordTransfers(msgspec.Struct, frozen=True):
+    """Count the progress of executors' transfers towards their deadlines. Replies with None."""
+
+    transfers: Sequence[TransferProgress]
+
+
 Message = (
     AddTasks
     | ApplyEvents
@@ -163,6 +170,7 @@ Message = (
     | RecordReputation
     | FlushRecords
     | ChargeUsage
+    | RecordTransfers
 )
 
 

@@ -12,6 +12,7 @@ from accord.core.model.ids import ExecutorName, RegistrationId, TaskId
 from accord.core.scheduling.matching import Resources
 from accord.judicator.scheduler.messages import ReplicaKey, Ticket
 from accord.judicator.scheduler.reconciliation import Run
+from accord.judicator.scheduler.transfers import TransferAccount
 from accord.ports.reports import AssignedReplica, ReportResponse
 
 MAX_ASSIGNMENT_BYTES = 4 << 20
@@ -79,6 +80,9 @@ class Session:
         """The runs that the executor must stop, each with the first response that said so."""
         self.new_followers: dict[TaskId, None] = {}
         self.deadlines_checked_at = 0.0
+        self.transfers = TransferAccount(now)
+        self.transfer_delays: dict[ReplicaKey, float] = {}
+        """The seconds that runs have been granted for transfers, which their tasks may not have yet."""
         # A report may still name a response of an earlier session, which must confirm nothing here.
         self._response_number = self._confirmed_number = int(now * _MAX_RESPONSES_PER_SECOND)
 

@@ -365,7 +365,8 @@ class Scheduler:
         | m.ChangeExecutor
         | m.RecordReputation
         | m.FlushRecords
-        | m.ChargeUsage,
+        | m.ChargeUsage
+        | m.RecordTransfers,
         now: float,
     ) -> object:
         match message:
@@ -380,6 +381,8 @@ class Scheduler:
                 return self._dispatcher.take_report_times()
             case m.ChargeUsage():
                 self._dispatcher.shares.charge(message.user, message.slot_seconds, now)
+            case m.RecordTransfers():
+                self._dispatcher.record_transfers(message.transfers)
             case _:
                 assert_never(message)
         return None

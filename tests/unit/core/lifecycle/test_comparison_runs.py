@@ -16,6 +16,7 @@ from accord.core.lifecycle.events import (
     Lost,
     Reported,
     Tick,
+    Transferring,
     Unsendable,
 )
 from accord.core.lifecycle.status import Reason, Status, index_of, reason_of, status_of
@@ -177,6 +178,13 @@ def test_timed_out_comparison_counts_as_an_attempt_and_is_stopped() -> None:
     late = decide(task, Tick(), NOW + POLICY.comparison_timeout + 1, POLICY)
     assert run_of(late.task).attempts == 1
     assert StopRun(**ON_E9, task=task.id, number=1, comparison=True) in late.effects
+
+
+def test_downloads_extend_the_deadline_of_a_comparison() -> None:
+    task = apply_events(task_being_compared(), Transferring(number=-1, seconds=40.0))
+    for delay, attempts in ((39, 0), (41, 1)):
+        later = apply_events(task, Tick(), now=NOW + POLICY.comparison_timeout + delay)
+        assert run_of(later).attempts == attempts
 
 
 def test_unrelated_loss_does_not_affect_the_comparison() -> None:

@@ -51,6 +51,7 @@ class Slots:
         self.launcher.configure(WorkerSetup(Settings(), root, bench.tools.toolchains, SLOTS))
         shared = SharedParts(
             blobs=bench.blobs,
+            inputs=bench.tools.inputs,
             live_input=bench.live_input,
             ledger=bench.cache_index,
             calls=bench.calls,

@@ -26,6 +26,7 @@ def test_the_calls_about_machines_are_hidden():
             "activity",
             "backlog",
             "charge_usage",
+            "record_transfers",
             "credit",
             "put_toolchain",
             "delete_toolchain",

@@ -18,6 +18,7 @@ from accord.judicator.records.storage_quota import (
     StorageQuota,
     UploadSpool,
 )
+from accord.ports.reports import MAX_UPLOAD_LEAD_BYTES
 from tests.support.clock import FakeClock
 from tests.support.memory import MemoryStore
 from tests.support.memory.blobs import MemoryBlobs
@@ -172,3 +173,15 @@ def test_user_uploads_leave_space_for_results(
     with pytest.raises(Unavailable):
         uploads.write_blob("user/eve/1", 0, b"x")
     uploads.write_blob("executor/e1/1", 0, b"x")
+
+
+def test_an_executors_chunks_may_arrive_out_of_order(uploads: UploadSpool) -> None:
+    name = "executor/e1/output"
+    for offset, chunk in ((0, b"ab"), (6, b"gh"), (4, b"e"), (4, b"ef")):
+        uploads.write_blob(name, offset, chunk)
+    with pytest.raises(Invalid, match="Continue from 2"):
+        uploads.commit_blob(name)
+    with pytest.raises(Invalid, match="gap"):
+        uploads.write_blob(name, 2 + MAX_UPLOAD_LEAD_BYTES, b"x")
+    uploads.write_blob(name, 2, b"cd")
+    assert uploads.read_blob(uploads.commit_blob(name)[0], 0, 9) == b"abcdefgh"

@@ -9,16 +9,17 @@ from typing import IO, TypeVar
 from accord.apps.workspaces.executor.fair_semaphore import FairSemaphore
 from accord.apps.workspaces.interface import RelayCalls, WorkspaceCalls
 from accord.apps.workspaces.protocol import Call, Host, Leases, Placement, Reply, Update, Updates
-from accord.core.model.errors import Invalid, NotFound, SandboxError, StorageFull, Unavailable
+from accord.core.model.errors import SandboxError, StorageFull, Unavailable
 from accord.core.model.failures import Backoff
 from accord.core.model.result import Content
+from accord.executor.cache.disk import Stopped
+from accord.executor.uploads import BlobSender
 from accord.ports.calls import Channel
 from accord.ports.clock import Clock, IdGenerator
 from accord.ports.stub import JudicatorStub
 
 T = TypeVar("T")
 _OUTAGE_TIMEOUT_SECONDS = 60.0
-_UPLOAD_CHUNK_BYTES = 1 << 20
 _POLL_SECONDS = 3.0
 _MAX_CONCURRENT_STORE_CALLS = 8
 """The most concurrent calls that store state. Further calls wait on the executor.
@@ -41,6 +42,7 @@ class Judicators:
     ) -> None:
         self._relay = relay
         self._store = store
+        self._sender = BlobSender(store, clock, ids)
         self._name = name
         self._store_permits = FairSemaphore(_MAX_CONCURRENT_STORE_CALLS, clock)
         self._upload_permits = FairSemaphore(_MAX_CONCURRENT_STORE_CALLS, clock)
@@ -48,14 +50,9 @@ class Judicators:
         self._clock = clock
         self._ids = ids
         self.stop = threading.Event()
-        """Setting this event ends all retries."""
+        """Setting this event ends all retries, except those of uploads, which end with their workspace."""
 
-    def _outlast_outage(
-        self,
-        call: Callable[[], T],
-        permits: FairSemaphore,
-        cancel: threading.Event | None = None,
-    ) -> T:
+    def _outlast_outage(self, call: Callable[[], T], cancel: threading.Event | None = None) -> T:
         """Retry a call while the judicators are unavailable.
 
         Retries end when ``cancel`` is set or, if it is None, after a timeout.
@@ -64,7 +61,7 @@ class Judicators:
         backoff = Backoff(self._ids.jitter)
         while True:
             try:
-                with permits:
+                with self._store_permits:
                     return call()
             except Unavailable as error:
                 is_late = self._clock.monotonic() > deadline
@@ -83,14 +80,12 @@ class Judicators:
         arguments = self._name, workspace_id, generation
         return self._outlast_outage(
             lambda: self._store.channel.call(WorkspaceCalls.open_workspace, *arguments),
-            self._store_permits,
         )
 
     def update(self, *updates: Update, cancel: threading.Event | None = None) -> Leases:
         arguments = self._name, Updates(updates)
         return self._outlast_outage(
             lambda: self._store.channel.call(WorkspaceCalls.update_workspaces, *arguments),
-            self._store_permits,
             cancel,
         )
 
@@ -103,19 +98,9 @@ class Judicators:
             raise SandboxError("The server has rejected its checkpoint.")
 
     def upload(self, file: IO[bytes], cancel: threading.Event) -> Content:
-        upload = self._ids.random_string()  # a retry reuses the space of the last attempt
-
-        def send() -> Content:
-            offset = file.seek(0)
-            try:
-                while chunk := file.read(_UPLOAD_CHUNK_BYTES):
-                    if cancel.is_set():
-                        raise SandboxError("Its sandbox has ended.")
-                    self._store.write_blob(upload, offset, chunk)
-                    offset += len(chunk)
-                digest, size = self._store.commit_blob(upload)
-            except (Invalid, NotFound) as error:
-                raise Unavailable("The judicator has restarted during the upload.") from error
-            return Content(digest=digest, size=size)
-
-        return self._outlast_outage(send, self._upload_permits, cancel)
+        """Upload a layer, outlasting any outage. Raises SandboxError once ``cancel`` is set."""
+        try:
+            with self._upload_permits:
+                return self._sender.send(file, cancel)
+        except Stopped:
+            raise SandboxError("Its sandbox has ended.") from None

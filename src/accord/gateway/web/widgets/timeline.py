@@ -30,6 +30,7 @@ _KIND_BY_PHASE = {
     Phase.COMPILING: "compile",
     Phase.RUNNING: "run",
     Phase.CHECKING: "check",
+    Phase.UPLOADING: "run",
 }
 
 

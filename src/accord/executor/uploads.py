@@ -1,0 +1,287 @@
+"""Uploads the output files of spooled results. A result is reported once the judicator has all its files.
+
+``Uploader`` decides which results are uploaded, several at a time. ``BlobSender`` sends one file, and
+resumes it after an interruption.
+"""
+
+from __future__ import annotations
+
+import os
+import threading
+from collections import Counter
+from collections.abc import Callable
+from functools import partial
+from typing import IO, TypeVar
+
+from msgspec.structs import replace
+
+from accord.core.cluster.node_identity import EXECUTOR
+from accord.core.model.errors import (
+    AccordError,
+    Corrupt,
+    Invalid,
+    NotFound,
+    StorageFull,
+    TooLarge,
+    Unavailable,
+)
+from accord.core.model.failures import Backoff
+from accord.core.model.ids import Digest
+from accord.core.model.result import EMPTY_CONTENT, Content, ErrorClass, Failure
+from accord.executor.cache.disk import Stopped
+from accord.executor.job import Job
+from accord.executor.job_table import JobTable
+from accord.executor.link import (
+    MAX_CHUNK_BYTES,
+    MAX_CONCURRENT_CALLS,
+    TransferWindow,
+    is_link_failure,
+    run_ahead,
+    run_concurrently,
+)
+from accord.executor.run.failures import internal_failure
+from accord.executor.spool import Spool
+from accord.ports.clock import Clock, IdGenerator
+from accord.ports.reports import BlobCalls, FinishedReplica
+from accord.system import logs
+from accord.system.clock import call_in_thread
+
+REFUSED_RETRY_SECONDS = 2.0
+NO_SPACE_TIMEOUT_SECONDS = 45.0
+"""How long a result may wait for room in the store before it is dropped.
+
+It cannot wait forever, because its own files may be what fills the disk. The timeout leaves the
+judicator time to delete unused files.
+"""
+LARGE_FILE_BYTES = 256 << 10
+MAX_LARGE_UPLOADS = 3
+"""If a result's files average over ``LARGE_FILE_BYTES``, this many such results are uploaded at once, and
+this many files of each. That fills the link, and leaves room for small results to pass them.
+"""
+
+_Result = TypeVar("_Result")
+_log = logs.get_logger("executor.uploads")
+
+
+class BlobSender:
+    """Uploads files as blobs, at the pace of the link. Thread-safe."""
+
+    def __init__(self, judicator: BlobCalls, clock: Clock, ids: IdGenerator) -> None:
+        self._judicator = judicator
+        self._clock = clock
+        self._ids = ids
+        self._window = TransferWindow(clock)
+        self._permits = threading.Semaphore(MAX_CONCURRENT_CALLS)
+
+    def send(self, file: IO[bytes], stop: threading.Event) -> Content:
+        """Upload a file and return its digest and size. After an outage, continue where it was interrupted.
+
+        Raises Stopped if ``stop`` is set, OSError if the file cannot be read, or the error with which
+        the judicator refuses it, such as StorageFull.
+        """
+        backoff = Backoff(self._ids.jitter)
+        refusals: list[AccordError] = []
+        with self._permits:
+            while (blob := self._try_send(file, stop, refusals)) is None:
+                self._clock.wait_event(stop, backoff.next())
+                if refusals:
+                    raise refusals[0]
+        return Content(digest=blob[0], size=blob[1])
+
+    def _try_send(
+        self, file: IO[bytes], stop: threading.Event, refusals: list[AccordError]
+    ) -> tuple[Digest, int] | None:
+        """Return None if the part that was already sent is lost.
+
+        A judicator without room discards the upload, so the other chunks in flight find it lost too.
+        Its reason is added to ``refusals``.
+        """
+        upload = f"{EXECUTOR}/{self._ids.random_string()}"
+        size = file.seek(0, os.SEEK_END)
+        file_lock = threading.Lock()
+
+        def write_chunk(offset: int, end: int) -> int:
+            with self._window.reserve(end - offset) as allowed:
+                with file_lock:
+                    file.seek(offset)
+                    chunk = file.read(allowed)
+                if offset < end and not chunk:
+                    raise OSError("the file has shrunk")
+                self._judicator.write_blob(upload, offset, chunk)
+            return len(chunk)
+
+        def write_range(offset: int) -> None:
+            end = min(offset + MAX_CHUNK_BYTES, size)
+            try:
+                while offset < end:
+                    offset += self._retry(partial(write_chunk, offset, end), stop)
+            except StorageFull as error:
+                refusals.append(error)
+                raise
+
+        try:
+            # The first chunk goes alone, because it selects the judicator for the others.
+            first_size = self._retry(partial(write_chunk, 0, size), stop)
+            writes = [partial(write_range, at) for at in range(first_size, size, MAX_CHUNK_BYTES)]
+            list(run_ahead(writes, stop))
+            return self._retry(partial(self._judicator.commit_blob, upload), stop)
+        except (Invalid, NotFound, _JudicatorGone) as error:
+            extra = {"action": "upload_restarted", "reason": str(error)}
+            _log.warning("The judicator has lost an upload; it starts again", extra=extra)
+            return None
+
+    def _retry(self, call: Callable[[], _Result], stop: threading.Event) -> _Result:
+        """Repeat a call of an upload until it succeeds.
+
+        Only the judicator that has the first chunk can take the rest. If it stays unreachable while
+        another one answers, raise _JudicatorGone.
+        """
+        backoff = Backoff(self._ids.jitter)
+        failures = 0
+        has_alternative = False
+        while not stop.is_set():
+            try:
+                return call()
+            except StorageFull:
+                raise
+            except Unavailable as error:
+                extra = {"action": "upload_retry", "reason": error.message}
+                _log.warning("An upload was interrupted and will be resumed", extra=extra)
+                is_unreachable = is_link_failure(error)
+                if is_unreachable and has_alternative:
+                    raise _JudicatorGone(error.message) from error
+                failures += 1
+                has_alternative = is_unreachable and failures > 1 and self._can_reach_any()
+                self._clock.wait_event(stop, backoff.next())
+        raise Stopped
+
+    def _can_reach_any(self) -> bool:
+        try:
+            self._judicator.blob_size(EMPTY_CONTENT.digest)
+        except AccordError as error:  # a refusal is an answer too
+            return not isinstance(error, Unavailable)
+        return True
+
+
+class _JudicatorGone(Exception):
+    """The judicator that has the first part of an upload cannot be reached, but another can."""
+
+
+class Uploader:
+    """Uploads the blobs of spooled results, oldest first. Its thread calls ``run``."""
+
+    def __init__(self, sender: BlobSender, jobs: JobTable, spool: Spool, clock: Clock) -> None:
+        self._sender = sender
+        self._jobs = jobs
+        self._spool = spool
+        self._clock = clock
+        self._active: dict[Job, threading.Event] = {}
+        """The jobs being uploaded, each with the event that stops it. Guarded by the job table's lock."""
+
+    def run(self) -> None:
+        """Start a thread for each upload that is due. Return when the table is closed and all have ended."""
+        with self._jobs.upload_ready:
+            while self._active or not self._jobs.closed:
+                for job, stop in self._active.items():
+                    if job.is_cancelled or self._jobs.closed:
+                        stop.set()
+                delay = None if self._jobs.closed else self._start_due_uploads()
+                self._clock.wait(self._jobs.upload_ready, delay)
+
+    def _start_due_uploads(self) -> float | None:
+        """Return the seconds until a postponed upload is due, or None if there is none."""
+        now = self._clock.monotonic()
+        delays = []
+        counts = Counter(map(_count_parallel_uploads, self._active))
+        for job in [*self._jobs.outgoing.values()]:
+            if not job.needs_upload or job in self._active:
+                continue
+            limit = _count_parallel_uploads(job)
+            if job.upload_at > now and not job.is_cancelled:
+                delays.append(job.upload_at - now)
+            elif counts[limit] < limit or job.is_cancelled:
+                counts[limit] += 1
+                stop = threading.Event()
+                call_in_thread(partial(self._run_upload, job, stop), "upload")
+                self._active[job] = stop
+        return min(delays, default=None)
+
+    def _run_upload(self, job: Job, stop: threading.Event) -> None:
+        try:
+            self._upload(job, stop)
+        except Exception as error:  # noqa: BLE001 - top-level handler of the upload's thread
+            _log.warning(
+                "An output upload failed and will be retried",
+                extra={"action": "upload_retry", "task": job.key[0], "reason": str(error)},
+                exc_info=not isinstance(error, AccordError),
+            )
+            job.upload_at = self._clock.monotonic() + REFUSED_RETRY_SECONDS
+        with self._jobs.lock:
+            del self._active[job]
+            self._jobs.upload_ready.notify()
+
+    def _upload(self, job: Job, stop: threading.Event) -> None:
+        files = job.spooled.blob_files if job.spooled and not job.is_cancelled else {}
+
+        def send(digest: Digest) -> None:
+            with self._spool.file_path(job.key, files[digest]).open("rb") as file:
+                if self._sender.send(file, stop).digest != digest:
+                    raise Corrupt("A stored output was damaged on the disk of the executor.")
+
+        try:
+            run_concurrently(send, files, _count_parallel_uploads(job))
+        except Stopped:
+            return  # the next pass reports a cancelled job, and a closed table leaves it in the spool
+        except (Corrupt, OSError) as error:
+            self._fail_damaged_result(job, error)
+        except (StorageFull, TooLarge) as error:
+            self._postpone_or_drop(job, error)
+        else:
+            self._release_result(job)
+
+    def _release_result(self, job: Job) -> None:
+        with self._jobs.lock:
+            if not job.is_cancelled:
+                job.uploaded_at = self._clock.monotonic()
+                job.transfer_timer.stop(job.uploaded_at)
+                self._jobs.schedule_report(0.0)
+                return
+        self._replace_result(job, replace(job.ended_unstarted(killed=True), started=True))
+
+    def _postpone_or_drop(self, job: Job, error: AccordError) -> None:
+        """Postpone a result that the store has no room for, or drop it after a timeout.
+
+        Other results go first, since they may be smaller.
+        """
+        now = self._clock.monotonic()
+        if job.no_space_since is None:
+            job.no_space_since = now
+        job.upload_at = now + REFUSED_RETRY_SECONDS
+        if isinstance(error, TooLarge) or now - job.no_space_since >= NO_SPACE_TIMEOUT_SECONDS:
+            _log.warning(
+                "The store has no room for an output; its replica fails",
+                extra={"action": "result_dropped", "task": job.key[0], "reason": error.message},
+            )
+            message = f"The output could not be stored. {error.message}"
+            failure = Failure(error_class=ErrorClass.NO_SPACE, message=message, started=True)
+            self._replace_result(job, job.failed_with(failure))
+
+    def _fail_damaged_result(self, job: Job, error: Exception) -> None:
+        _log.error(
+            "A spooled output is damaged; its replica will run again",
+            extra={"action": "spool_damaged", "task": job.key[0], "reason": str(error)},
+        )
+        message = "The executor's disk damaged the result before it was stored."
+        self._replace_result(job, job.failed_with(internal_failure(message)))
+
+    def _replace_result(self, job: Job, finished: FinishedReplica) -> None:
+        self._spool.remove(job.key)
+        with self._jobs.lock:
+            self._jobs.record_outcome(job, finished)
+
+
+def _count_parallel_uploads(job: Job) -> int:
+    """Return how many results like this job's are uploaded at once, and how many files of each."""
+    entry = job.spooled
+    is_large = entry is not None and entry.blob_bytes > LARGE_FILE_BYTES * len(entry.blob_files)
+    return MAX_LARGE_UPLOADS if is_large else MAX_CONCURRENT_CALLS

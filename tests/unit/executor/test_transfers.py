@@ -1,0 +1,210 @@
+"""Transfers fit the link, run side by side, and continue after an interruption."""
+
+from __future__ import annotations
+
+import hashlib
+import io
+import threading
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from accord.core.model.errors import Unavailable
+from accord.core.model.ids import Digest, RegistrationId
+from accord.core.model.replica import Phase
+from accord.core.model.result import Content
+from accord.core.model.spec import Case
+from accord.core.scheduling.matching import ExecutorResources
+from accord.executor.cache.inputs import PacedBlobSource
+from accord.executor.job_table import JobTable
+from accord.executor.link import MAX_CHUNK_BYTES
+from accord.executor.report_loop import Outbox
+from accord.executor.spool import SpoolEntry
+from accord.executor.uploads import BlobSender
+from accord.judicator.service import JudicatorService
+from accord.ports.reports import FinishedReplica
+from tests.support.builders import make_spec, make_step, make_task_id
+from tests.support.clock import FakeClock, FakeIds
+from tests.support.judicator_helpers import make_result
+from tests.support.scripted_sandbox import ScriptedProgram
+from tests.support.virtual_cluster import TIMEOUT_SECONDS, FaultyLink, VirtualCluster
+
+DATA = hashlib.shake_128().digest(1_000_000)
+"""Small enough to travel one call at a time, so that the fake clock measures each call."""
+CALL_TIMEOUT_SECONDS = 5.0
+
+
+@pytest.fixture
+def cluster(tmp_path: Path) -> Iterator[VirtualCluster]:
+    instance = VirtualCluster(tmp_path)
+    yield instance
+    instance.close()
+
+
+def store_blob(cluster: VirtualCluster, data: bytes) -> Content:
+    digest, size = cluster.blobs.put([data], "alice")  # type: ignore[arg-type]
+    return Content(digest=digest, size=size)
+
+
+class SkippingClock(FakeClock):
+    def wait_event(self, event: threading.Event, timeout: float | None) -> bool:
+        self.advance(timeout or 0.0)
+        return event.is_set()
+
+
+class NarrowLink(FaultyLink):
+    """Takes the time that its rate requires, and loses a call that takes too long."""
+
+    def __init__(self, judicator: JudicatorService, bytes_per_second: float) -> None:
+        super().__init__(judicator)
+        self.clock = SkippingClock()
+        self.rate = bytes_per_second
+        self.sizes: list[int] = []
+
+    def carry(self, size: int) -> None:
+        self.sizes.append(size)
+        self.clock.advance(size / self.rate)
+        assert size / self.rate < CALL_TIMEOUT_SECONDS
+
+    def read_blob(self, digest: Digest, offset: int, size: int) -> bytes:
+        self.carry(size)
+        return super().read_blob(digest, offset, size)
+
+    def write_blob(self, upload: str, offset: int, data: bytes) -> None:
+        self.carry(len(data))
+        super().write_blob(upload, offset, data)
+
+    def blob_size(self, digest: Digest) -> int | None:
+        self.carry(0)
+        return None
+
+    def send(self, data: bytes = DATA) -> Content:
+        sender = BlobSender(self, self.clock, FakeIds())  # type: ignore[arg-type]
+        return sender.send(io.BytesIO(data), threading.Event())
+
+
+class InterruptedLink(NarrowLink):
+    """Fails some calls once half of ``DATA`` has passed."""
+
+    failures = 0
+
+    def carry(self, size: int) -> None:
+        if self.failures and sum(self.sizes) > len(DATA) // 2:
+            self.failures -= 1
+            raise Unavailable(tried="timed out")
+        super().carry(size)
+
+
+class LinkToDyingJudicator(NarrowLink):
+    """The judicator that has the first upload dies halfway."""
+
+    first_upload = ""
+
+    def write_blob(self, upload: str, offset: int, data: bytes) -> None:
+        self.first_upload = self.first_upload or upload
+        if upload == self.first_upload and offset > len(DATA) // 2:
+            raise Unavailable(tried="connection refused")
+        super().write_blob(upload, offset, data)
+
+
+def test_no_call_is_too_large_for_a_slow_link(cluster: VirtualCluster) -> None:
+    link = NarrowLink(cluster.judicator, 50_000)
+    blob = link.send()
+    source, received = PacedBlobSource(link, link.clock), b""
+    while part := source.read_blob(blob.digest, len(received), MAX_CHUNK_BYTES):
+        received += part
+    assert received == DATA
+
+
+def test_a_fast_link_gets_the_largest_chunks(cluster: VirtualCluster) -> None:
+    link = NarrowLink(cluster.judicator, 1e8)
+    assert link.send(DATA * 20) == store_blob(cluster, DATA * 20)
+    assert MAX_CHUNK_BYTES in link.sizes
+
+
+def test_an_interrupted_upload_sends_no_byte_twice(cluster: VirtualCluster) -> None:
+    link = InterruptedLink(cluster.judicator, 1e5)
+    link.failures = 9
+    assert link.send() == store_blob(cluster, DATA)
+    assert (link.failures, sum(link.sizes)) == (0, len(DATA))
+
+
+def test_an_upload_moves_to_another_judicator_if_its_own_is_gone(cluster: VirtualCluster) -> None:
+    assert LinkToDyingJudicator(cluster.judicator, 1e5).send() == store_blob(cluster, DATA)
+
+
+class GatheringLink(FaultyLink):
+    """Lets transfers pass only once four are in flight."""
+
+    def __init__(self, judicator: JudicatorService) -> None:
+        super().__init__(judicator)
+        self._barrier = threading.Barrier(4, timeout=TIMEOUT_SECONDS)
+
+    def read_blob(self, *arguments: Any) -> bytes:
+        self._barrier.wait()
+        return super().read_blob(*arguments)
+
+    def write_blob(self, *arguments: Any) -> None:
+        self._barrier.wait()
+        super().write_blob(*arguments)
+
+
+@pytest.mark.parametrize(("task_count", "file_count"), [(4, 1), (1, 4)])
+def test_outputs_are_uploaded_at_once(
+    cluster: VirtualCluster, task_count: int, file_count: int
+) -> None:
+    files = {f"{number}.bin": bytes([number]) * 20_000 for number in range(file_count)}
+    link = GatheringLink(cluster.judicator)
+    cluster.executor({"/bin/echo": ScriptedProgram(files=files)}, link=link)
+    for task_id in [cluster.add(spec=make_spec(outputs=("*.bin",))) for _ in range(task_count)]:
+        result = cluster.done(task_id).replicas[0].result
+        assert result
+        assert result.output_files.keys() == files.keys()
+
+
+def test_the_small_inputs_of_a_task_are_downloaded_at_once(cluster: VirtualCluster) -> None:
+    cases = tuple(Case(stdin=store_blob(cluster, bytes([n]) * 10_000)) for n in range(4))
+    cluster.executor({"cat": ScriptedProgram()}, link=GatheringLink(cluster.judicator))
+    task = cluster.done(
+        cluster.add(spec=make_spec(execute=make_step(command=("cat",)), cases=cases))
+    )
+    assert task.replicas[0].result
+
+
+def make_outbox(results: int) -> tuple[FakeClock, JobTable, Outbox]:
+    """Return an executor's state with results that embed 4 KB each. The first also has a file."""
+    clock = FakeClock()
+    jobs = JobTable(clock, ExecutorResources(1, 1, 1 << 30))
+    end = make_result(bytes(4000))
+    jobs.restore(
+        [
+            SpoolEntry(
+                finished=FinishedReplica(
+                    task=make_task_id(n), number=0, registration=RegistrationId("s1"), end=end
+                ),
+                blob_files={} if n else {Digest("0" * 64): "stdout"},
+            )
+            for n in range(results)
+        ]
+    )
+    return clock, jobs, Outbox(jobs, lambda _key: None, clock)
+
+
+def test_reports_shrink_after_a_timeout_and_grow_on_a_fast_link() -> None:
+    _, _, outbox = make_outbox(200)
+    outbox.record_failure()
+    assert len(outbox.collect().finished) < 10
+    for _ in range(6):
+        outbox.record_delivery(0.01)
+        finished = outbox.collect().finished
+    assert len(finished) == 199
+
+
+def test_a_long_upload_is_reported_as_a_phase_and_a_wait() -> None:
+    clock, jobs, outbox = make_outbox(1)
+    assert not outbox.collect().progress
+    clock.advance(6)
+    assert [held.phase for held in outbox.collect().progress] == [Phase.UPLOADING]
+    assert [wait.seconds for wait in jobs.list_transfer_waits()] == [6]
