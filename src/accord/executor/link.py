@@ -16,7 +16,7 @@ from contextlib import contextmanager
 from typing import TypeVar
 
 from accord.core.model.errors import AccordError
-from accord.executor.cache.disk import Stopped
+from accord.executor.stopping import Stopped
 from accord.ports.clock import Clock
 from accord.ports.reports import MAX_UPLOAD_LEAD_BYTES
 from accord.system.clock import call_in_thread

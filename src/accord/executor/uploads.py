@@ -28,7 +28,6 @@ from accord.core.model.errors import (
 from accord.core.model.failures import Backoff
 from accord.core.model.ids import Digest
 from accord.core.model.result import EMPTY_CONTENT, Content, ErrorClass, Failure
-from accord.executor.cache.disk import Stopped
 from accord.executor.job import Job
 from accord.executor.job_table import JobTable
 from accord.executor.link import (
@@ -41,6 +40,7 @@ from accord.executor.link import (
 )
 from accord.executor.run.failures import internal_failure
 from accord.executor.spool import Spool
+from accord.executor.stopping import Stopped
 from accord.ports.clock import Clock, IdGenerator
 from accord.ports.reports import BlobCalls, FinishedReplica
 from accord.system import logs

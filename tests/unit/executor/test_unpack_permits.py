@@ -5,8 +5,8 @@ from contextlib import ExitStack
 
 import pytest
 
-from accord.executor.cache.disk import Stopped
 from accord.executor.cache.unpacking import UnpackPermits
+from accord.executor.stopping import Stopped
 from tests.support.clock import FakeClock
 
 

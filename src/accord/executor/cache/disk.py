@@ -20,6 +20,7 @@ from pathlib import Path
 from typing import Protocol
 
 from accord.core.model.user import RESERVE_INODES
+from accord.executor.stopping import Stopped
 from accord.ports.clock import Clock
 from accord.sandbox.guest.unzip import write_all
 from accord.system import disk, logs
@@ -301,10 +302,6 @@ def _verify_checksum(fd: int) -> bool:
 
 
 _STOP_CHECK_INTERVAL_SECONDS = 0.1
-
-
-class Stopped(Exception):
-    """The run was stopped externally. Never propagates beyond the run."""
 
 
 class SharedCall:

@@ -23,8 +23,9 @@ from accord.core.model.errors import AccordError, Corrupt, DamagedInput, Unavail
 from accord.core.model.failures import Backoff
 from accord.core.model.ids import Digest, TaskId
 from accord.core.model.result import Content, is_damaged
-from accord.executor.cache.disk import CallGroup, DiskCache, Stopped, read_fd_chunks
+from accord.executor.cache.disk import CallGroup, DiskCache, read_fd_chunks
 from accord.executor.link import MAX_CONCURRENT_CALLS, TransferWindow, run_ahead, run_concurrently
+from accord.executor.stopping import Stopped
 from accord.ports.clock import Clock, IdGenerator
 from accord.ports.reports import InputReadCalls
 from accord.sandbox.guest.unzip import write_all

@@ -17,8 +17,8 @@ import msgspec
 from accord.core.model.errors import Invalid, NoSpace, SandboxError, Starved
 from accord.core.model.limits import MIB, MIN_LIMITS, Limits
 from accord.core.scheduling.executor import SETUP_SLOT
-from accord.executor.cache.disk import Stopped
 from accord.executor.cache.precompiled import mount_for
+from accord.executor.stopping import Stopped
 from accord.executor.toolchains import sandbox_env
 from accord.ports.clock import Clock
 from accord.ports.sandbox import Command, CommandResult, Mount, OutputSink, SandboxProvider

@@ -18,9 +18,9 @@ from accord.core.model.errors import (
     ToolchainBroken,
 )
 from accord.core.model.result import ErrorClass, Failure
-from accord.executor.cache.disk import Stopped
 from accord.executor.run.context import Run
 from accord.executor.run.machine_faults import find_machine_fault
+from accord.executor.stopping import Stopped
 from accord.system import disk, logs
 
 _RESOURCE_ERRNOS = frozenset({errno.ENOMEM, errno.EMFILE, errno.ENFILE, errno.EAGAIN})

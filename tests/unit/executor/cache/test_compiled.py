@@ -18,7 +18,8 @@ from accord.core.model.limits import Limits
 from accord.core.model.result import Content, ErrorClass, Verdict, inline_content
 from accord.core.model.spec import Source, Spec
 from accord.executor.cache.compiled import FIELDS_NOT_IN_KEY, CompileCache
-from accord.executor.cache.disk import DiskCache, Stopped
+from accord.executor.cache.disk import DiskCache
+from accord.executor.stopping import Stopped
 from accord.executor.toolchains import SandboxSetup, Toolchains
 from accord.ports.sandbox import Command, Mount
 from tests.support.builders import make_compile_step, make_spec, make_step, make_task, make_task_id

@@ -14,9 +14,9 @@ from accord.executor.cache.disk import (
     CacheIndex,
     DiskCache,
     SingleFlight,
-    Stopped,
     read_fd_chunks,
 )
+from accord.executor.stopping import Stopped
 from tests.support.clock import FakeClock
 
 HEADER_BYTES = 32

@@ -40,9 +40,9 @@ from accord.core.model.errors import (
     SandboxError,
     Unavailable,
 )
-from accord.executor.cache.disk import Stopped
 from accord.executor.containers import ContainerLayers, Containers
 from accord.executor.extension import ExecutorKernel
+from accord.executor.stopping import Stopped
 from accord.ports.clock import Clock
 from accord.sandbox.disk_budget import DiskBudget, count_spare_bytes
 from accord.sandbox.guest.process_tree import descendants

@@ -12,7 +12,7 @@ from accord.apps.workspaces.protocol import Call, Host, Leases, Placement, Reply
 from accord.core.model.errors import SandboxError, StorageFull, Unavailable
 from accord.core.model.failures import Backoff
 from accord.core.model.result import Content
-from accord.executor.cache.disk import Stopped
+from accord.executor.stopping import Stopped
 from accord.executor.uploads import BlobSender
 from accord.ports.calls import Channel
 from accord.ports.clock import Clock, IdGenerator
