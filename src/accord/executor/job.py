@@ -81,11 +81,13 @@ class TransferTimer:
         self._seconds = 0.0
 
     def start(self, now: float) -> None:
-        self._seconds, self._since = self.read(now), now
+        self._seconds = self.read(now)
+        self._since = now
         self._open_count += 1
 
     def stop(self, now: float) -> None:
-        self._seconds, self._since = self.read(now), now
+        self._seconds = self.read(now)
+        self._since = now
         self._open_count -= 1
 
     def read(self, now: float) -> float:
