@@ -9,8 +9,10 @@ decides which blobs to remove.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from typing import Protocol
+
+import msgspec
 
 from accord.core.model.ids import Digest, UserName
 
@@ -22,6 +24,13 @@ COLLECTOR_PREFIX = "collector/"
 """The prefix of the collector's key-value pairs. They describe one store, and are not in its backups."""
 BACKUP_LEASE_PREFIX = COLLECTOR_PREFIX + "backup/"
 """No blob is deleted while a pair with this prefix holds a time in the future, as a decimal number."""
+
+
+class SmallBlob(msgspec.Struct, frozen=True):
+    """The content of a blob, and the users with access to it."""
+
+    data: bytes
+    users: Sequence[UserName]
 
 
 class BlobStore(Protocol):
@@ -36,6 +45,13 @@ class BlobStore(Protocol):
         damaged. Raises Invalid if the digest is not the ``expected`` one, or DiskFull. Nothing is left
         behind in these cases, or if the iterator raises.
         """
+
+    def put_all(self, blobs: Sequence[SmallBlob]) -> None:
+        """Store blobs of a few MiB in total, as ``put`` and ``allow`` do. This is not atomic."""
+        for blob in blobs:
+            digest, _ = self.put([blob.data], blob.users[0] if blob.users else None)
+            for user in blob.users[1:]:
+                self.allow(digest, user)
 
     def allow(self, digest: Digest, user: UserName) -> int | None:
         """Grant a user access and renew the blob. Return the size in bytes, or None if not found."""

@@ -23,7 +23,7 @@ import tarfile
 import tempfile
 import zlib
 from collections import Counter, deque
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import closing, contextmanager
 from functools import partial
@@ -42,7 +42,7 @@ from accord.core.model.task import Task
 from accord.core.model.user import Token, User
 from accord.core.scheduling.executor import Credit, Executor, ExecutorState
 from accord.core.scheduling.reputation import Reliability
-from accord.ports.blobs import BACKUP_LEASE_PREFIX, COLLECTOR_PREFIX, BlobStore
+from accord.ports.blobs import BACKUP_LEASE_PREFIX, COLLECTOR_PREFIX, BlobStore, SmallBlob
 from accord.ports.store import Fence, KeyValue, Record, RecordKind, ReferenceReaders, Store, Writes
 from accord.stores import s3
 from accord.stores.checked_blobs import hash_blob
@@ -64,7 +64,8 @@ _MAX_IN_MEMORY_BLOB_BYTES = 8 << 20
 """Blobs larger than this are buffered in a temporary file."""
 _CHUNK_BYTES = 1 << 20
 _CONCURRENT_PUTS = 8
-"""A restore stores this many small blobs at once, because each mostly waits for its disk or server."""
+"""A restore stores this many pages of small blobs at once, because each mostly waits for I/O."""
+_MAX_BLOBS_PER_PUT = 100
 LEASE_SECONDS = 300.0
 """How long a backup that was killed keeps blobs from being deleted."""
 
@@ -337,35 +338,45 @@ def restore_backup(
 
     ``check_abort`` is called before each member and may raise to stop the restore.
     """
-
-    def put_blob(digest: str, chunks: Iterable[bytes], users: Sequence[UserName]) -> None:
-        found, _ = blobs.put(chunks, users[0] if users else None)
-        if found != digest:
-            raise Corrupt(f"{path} changed during the restore. Run the restore again.")
-        for user in users[1:]:
-            blobs.allow(found, user)
-
     with _translate_archive_errors(path), ThreadPoolExecutor(_CONCURRENT_PUTS) as pool:
-        users: list[UserName] = []
         puts: deque[Future[None]] = deque()
-        commit = partial(store.commit, _raise_fence(store))
-        for name, size, content in _iter_members(path):
-            check_abort()
-            if name.startswith(_USERS_PREFIX):
-                users = [*map(UserName, content.read().decode().split())]
-            elif name.startswith(_BLOBS_PREFIX):
-                digest = name.removeprefix(_BLOBS_PREFIX)
-                if size > _CHUNK_BYTES:
-                    put_blob(digest, _read_chunks(content), users)
-                else:
-                    puts.append(pool.submit(put_blob, digest, [content.read()], users))
-                if len(puts) > _CONCURRENT_PUTS:
-                    puts.popleft().result()
-                users = []
-            elif name.startswith(_RECORDS_PREFIX):
-                _restore_records(_read_record_chunk(content.read()).records, store, commit)
+        small_blobs = _restore_members(path, store, blobs, check_abort)
+        for page in chunk_by_size(small_blobs, _measure_small_blob, _CHUNK_BYTES):
+            puts.append(pool.submit(blobs.put_all, page))
+            if len(puts) > _CONCURRENT_PUTS:
+                puts.popleft().result()
         for put in puts:
             put.result()
+
+
+def _measure_small_blob(blob: SmallBlob) -> int:
+    return max(len(blob.data), _CHUNK_BYTES // _MAX_BLOBS_PER_PUT)
+
+
+def _restore_members(
+    path: Path, store: Store, blobs: BlobStore, check_abort: Callable[[], None]
+) -> Iterator[SmallBlob]:
+    """Restore the records and the large blobs. Yield the small ones, which are best stored many at a time."""
+    users: list[UserName] = []
+    commit = partial(store.commit, _raise_fence(store))
+    for name, size, content in _iter_members(path):
+        check_abort()
+        if name.startswith(_USERS_PREFIX):
+            users = [*map(UserName, content.read().decode().split())]
+        elif name.startswith(_BLOBS_PREFIX):
+            if size > _CHUNK_BYTES:
+                digest, _ = blobs.put(_read_chunks(content))
+                for user in users:
+                    blobs.allow(digest, user)
+            else:
+                data = content.read()
+                digest, _ = hash_blob([data])
+                yield SmallBlob(data, users)
+            if digest != name.removeprefix(_BLOBS_PREFIX):
+                raise Corrupt(f"{path} changed during the restore. Run the restore again.")
+            users = []
+        elif name.startswith(_RECORDS_PREFIX):
+            _restore_records(_read_record_chunk(content.read()).records, store, commit)
 
 
 def _raise_fence(store: Store) -> str:

@@ -9,14 +9,14 @@ from __future__ import annotations
 
 import itertools
 import math
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from heapq import merge
 from io import BytesIO
 
 from accord.core.model.errors import Corrupt, Invalid, NotFound, Unavailable
 from accord.core.model.ids import Digest, UserName
 from accord.core.model.serialization import Decoder, encode
-from accord.ports.blobs import BlobStore
+from accord.ports.blobs import BlobStore, SmallBlob
 from accord.ports.store import Store
 from accord.stores.bucket_owner import BucketOwnership, Place
 from accord.stores.checked_blobs import CheckedBlobStore
@@ -134,6 +134,9 @@ class TieredBlobStore(BlobStore):
         self, chunks: Iterable[bytes], user: UserName | None = None, expected: Digest | None = None
     ) -> tuple[Digest, int]:
         return (self._find_remote() or self._local).put(chunks, user, expected)
+
+    def put_all(self, blobs: Sequence[SmallBlob]) -> None:
+        (self._find_remote() or self._local).put_all(blobs)
 
     def has_outage(self) -> bool:
         return self._remote is not None and self._remote.has_outage()

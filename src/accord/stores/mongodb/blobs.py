@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from datetime import UTC, datetime
+from io import BytesIO
 from itertools import islice
 from typing import IO
 
@@ -18,9 +19,15 @@ from pymongo.client_session import ClientSession
 from accord.core.model import ids
 from accord.core.model.errors import Conflict
 from accord.core.model.ids import Digest, UserName
-from accord.ports.blobs import RENEW_INTERVAL_SECONDS
+from accord.ports.blobs import RENEW_INTERVAL_SECONDS, SmallBlob
 from accord.ports.clock import Clock
-from accord.stores.checked_blobs import BLOCK_BYTES, BlobInfo, CheckedBlobStore, spool_blob
+from accord.stores.checked_blobs import (
+    BLOCK_BYTES,
+    BlobInfo,
+    CheckedBlobStore,
+    hash_blob,
+    spool_blob,
+)
 from accord.stores.common import chunk_by_size
 from accord.stores.mongodb.client import Client
 from accord.stores.mongodb.database import (
@@ -71,6 +78,36 @@ class GridFsBlobStore(CheckedBlobStore):
                 self._repair(digest, info, spool)
         return digest, info.size
 
+    def put_all(self, blobs: Sequence[SmallBlob]) -> None:
+        self._time.sync_if_due()
+        files = []
+        chunks: list[Document] = []
+        for blob in blobs:
+            digest, info = hash_blob([blob.data])
+            files.append(self._make_file(digest, info, blob.users))
+            chunks += _chunk_documents(digest, BytesIO(blob.data))
+
+        def work(session: ClientSession) -> None:
+            insert_documents(self._files, files, session)
+            insert_documents(self._chunks, chunks, session)
+
+        try:
+            self._database.transact(work)
+        except Conflict:  # one of them exists
+            super().put_all(blobs)
+
+    def _make_file(self, digest: Digest, info: BlobInfo, users: Sequence[UserName]) -> Document:
+        now = self._time.now()
+        return {
+            "_id": digest,
+            "length": info.size,
+            "checksums": info.checksums,
+            "chunkSize": BLOCK_BYTES,
+            "uploadDate": datetime.fromtimestamp(now, UTC),
+            "touched_at": now,
+            "users": list(users),
+        }
+
     def _repair(self, digest: Digest, info: BlobInfo, spool: IO[bytes]) -> None:
         self._write_chunks(digest, spool)
         change = {"$set": {"length": info.size, "checksums": info.checksums}}
@@ -116,19 +153,10 @@ class GridFsBlobStore(CheckedBlobStore):
         self, digest: Digest, info: BlobInfo, spool: IO[bytes], user: UserName | None
     ) -> bool:
         """Store the blob. Return False if ``clean_up`` or another put interfered."""
-        now = self._time.now()
-        file = {
-            "_id": digest,
-            "length": info.size,
-            "checksums": info.checksums,
-            "chunkSize": BLOCK_BYTES,
-            "uploadDate": datetime.fromtimestamp(now, UTC),
-            "touched_at": now,
-            "users": [user] if user else [],
-        }
+        file = self._make_file(digest, info, [user] if user else [])
         if info.size <= BLOCK_BYTES:
             return self._try_publish(file, list(_chunk_documents(digest, spool)))
-        registration = {"$max": {"touched_at": now}}
+        registration = {"$max": {"touched_at": file["touched_at"]}}
         self._database.write(
             lambda: self._uploads.update_one({"_id": digest}, registration, upsert=True)
         )
