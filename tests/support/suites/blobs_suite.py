@@ -9,7 +9,7 @@ from functools import partial
 
 from accord.core.model.errors import Invalid, NotFound
 from accord.core.model.ids import Digest, UserName
-from accord.ports.blobs import BlobStore
+from accord.ports.blobs import BlobStore, SmallBlob
 from accord.ports.clock import Clock
 from tests.support.clock import FakeClock
 from tests.support.concurrency import in_background, run_concurrently
@@ -52,6 +52,15 @@ class BlobsSuite:
 
     def exists(self, digest: Digest) -> bool:
         return self.blobs.size(digest) is not None
+
+    def test_put_all_stores_new_blobs_and_adds_users_to_existing_ones(self) -> None:
+        contents = [b"", b"small", b"x" * MIB]
+        self.blobs.put_all([SmallBlob(data, [ANN]) for data in contents])
+        self.blobs.put_all([SmallBlob(b"small", [BOB]), SmallBlob(b"new", [ANN, BOB])])
+        for data in [*contents, b"new"]:
+            assert b"".join(self.blobs.read(digest_of(data))) == data
+            is_shared = data in (b"small", b"new")
+            assert self.blobs.users(digest_of(data)) == ([ANN, BOB] if is_shared else [ANN])
 
     # -- put and read --------------------------------------------------------------------
 

@@ -23,6 +23,7 @@ from accord.ports.reports import AssignedReplica
 from accord.tls.credentials import PROXY_KEY_PREFIX
 from tests.support.builders import make_result, make_step_result
 from tests.support.site import Site, open_site
+from tests.support.waiting import poll_until
 from tests.unit.apps.problems.catalog.test_api import (
     assign,
     finish_with_points,
@@ -255,11 +256,14 @@ def test_api_runs_programs_in_its_environment(tmp_path: Path) -> None:
     assert job.task.spec.environment.name == "bench"
 
 
-def test_internal_failure_is_retried(opened: Site) -> None:
+def test_internal_failure_is_retried_and_reported(
+    opened: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(common, "_MIN_FAILURES_TO_REPORT", 1)  # more would quarantine the executor
     token = opened.token("ann", Role.SUBMITTER)
 
     def run() -> None:
-        while len(failed) < 3:
+        while len(failed) < 4:  # the last one fails the task
             failed.append(opened.executor.take())
             opened.executor.finish(failed[-1], FAULT)
             opened.pass_time(4)  # the longest of the three retry delays
@@ -271,6 +275,8 @@ def test_internal_failure_is_retried(opened: Site) -> None:
     response = opened.post("/run_code", json=CODE, token=token)
     runner.join(30)
     assert (response.json or {})["status"] == "Success"
+    opened.app.extensions["accord"].deliveries.flush()
+    poll_until(lambda: opened.store.get_value("holds/requests_held/ann"))
 
 
 @pytest.mark.parametrize(
