@@ -347,9 +347,13 @@ class _Upload:
         self.last_write_at = now
         self.is_discarded = False
 
+    @property
+    def is_from_executor(self) -> bool:
+        return self.owner.partition("/")[0] in (EXECUTOR, PUBLIC_ROLE)
+
     def accepts(self, offset: int, length: int) -> bool:
         return offset <= self.size or (
-            self.owner.partition("/")[0] in (EXECUTOR, PUBLIC_ROLE)
+            self.is_from_executor
             and offset + length <= self.size + MAX_UPLOAD_LEAD_BYTES
             and len(self.early_chunks) < MAX_EARLY_CHUNKS
         )
@@ -416,7 +420,12 @@ class UploadSpool(UploadCalls, BlobCalls):
             if entry.is_discarded or not entry.accepts(offset, len(data)):
                 raise _gap_error(0 if entry.is_discarded else entry.size, offset)
             new_bytes = offset + len(data) - entry.size
-            self._check_spool_space(entry, new_bytes)
+            try:
+                self._check_spool_space(entry, new_bytes)
+            except Unavailable:
+                if self._must_give_way(entry):
+                    self._discard(upload, entry)
+                raise
             with self._discard_if_full(upload, entry):
                 self._storage.check_capacity(
                     _owner_to_user(entry.owner), new_bytes, spooled_bytes=entry.size
@@ -425,6 +434,20 @@ class UploadSpool(UploadCalls, BlobCalls):
                 disk.require_room(self._directory, new_bytes)
                 entry.write(offset, data)
         self._storage.record_disk_write(len(data))
+
+    def _must_give_way(self, upload: _Upload) -> bool:
+        """Return whether an upload that lacks space should start again, so that a larger one can finish.
+
+        An executor sends several files at once. If all kept their space, they could wait for each other
+        forever.
+        """
+        active_since = upload.last_write_at - LEFTOVER_TTL_SECONDS
+        with self._lock:
+            return upload.is_from_executor and any(
+                other.size >= upload.size and other.last_write_at > active_since
+                for other in self._open_uploads.values()
+                if other.owner == upload.owner and other is not upload
+            )
 
     @contextlib.contextmanager
     def _discard_if_full(self, name: str, upload: _Upload) -> Iterator[None]:

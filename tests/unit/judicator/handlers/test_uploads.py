@@ -185,3 +185,13 @@ def test_an_executors_chunks_may_arrive_out_of_order(uploads: UploadSpool) -> No
         uploads.write_blob(name, 2 + MAX_UPLOAD_LEAD_BYTES, b"x")
     uploads.write_blob(name, 2, b"cd")
     assert uploads.read_blob(uploads.commit_blob(name)[0], 0, 9) == b"abcdefgh"
+
+
+def test_an_executors_uploads_do_not_wait_for_each_others_space(uploads: UploadSpool) -> None:
+    uploads.write_blob("executor/e1/ahead", 0, b"123456")
+    uploads.write_blob("executor/e1/behind", 0, b"1234")
+    for name, offset in (("ahead", 6), ("behind", 4)):
+        with pytest.raises(Unavailable):
+            uploads.write_blob(f"executor/e1/{name}", offset, b"xx")
+    uploads.write_blob("executor/e1/ahead", 6, b"xx")
+    assert uploads.commit_blob("executor/e1/ahead")[1] == 8
