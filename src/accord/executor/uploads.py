@@ -81,15 +81,27 @@ class BlobSender:
         """
         backoff = Backoff(self._ids.jitter)
         refusals: list[AccordError] = []
+        size = file.seek(0, os.SEEK_END)
+        file_lock = threading.Lock()  # threads of a lost attempt may still read during the next
+
+        def read(offset: int, length: int) -> bytes:
+            with file_lock:
+                file.seek(offset)
+                return file.read(length)
+
         with self._permits:
-            while (blob := self._try_send(file, stop, refusals)) is None:
+            while (blob := self._try_send(read, size, stop, refusals)) is None:
                 self._clock.wait_event(stop, backoff.next())
                 if refusals:
                     raise refusals[0]
         return Content(digest=blob[0], size=blob[1])
 
     def _try_send(
-        self, file: IO[bytes], stop: threading.Event, refusals: list[AccordError]
+        self,
+        read: Callable[[int, int], bytes],
+        size: int,
+        stop: threading.Event,
+        refusals: list[AccordError],
     ) -> tuple[Digest, int] | None:
         """Return None if the part that was already sent is lost.
 
@@ -97,14 +109,10 @@ class BlobSender:
         Its reason is added to ``refusals``.
         """
         upload = f"{EXECUTOR}/{self._ids.random_string()}"
-        size = file.seek(0, os.SEEK_END)
-        file_lock = threading.Lock()
 
         def write_chunk(offset: int, end: int) -> int:
             with self._window.reserve(end - offset) as allowed:
-                with file_lock:
-                    file.seek(offset)
-                    chunk = file.read(allowed)
+                chunk = read(offset, allowed)
                 if offset < end and not chunk:
                     raise OSError("the file has shrunk")
                 self._judicator.write_blob(upload, offset, chunk)

@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from accord.core.model.errors import Unavailable
+from accord.core.model.errors import Invalid, Unavailable
 from accord.core.model.ids import Digest, RegistrationId
 from accord.core.model.replica import Phase
 from accord.core.model.result import Content
@@ -208,3 +208,42 @@ def test_a_long_upload_is_reported_as_a_phase_and_a_wait() -> None:
     clock.advance(6)
     assert [held.phase for held in outbox.collect().progress] == [Phase.UPLOADING]
     assert [wait.seconds for wait in jobs.list_transfer_waits()] == [6]
+
+
+def test_a_restarted_upload_does_not_read_while_its_last_attempt_does(
+    cluster: VirtualCluster,
+) -> None:
+    data = DATA * 3
+    is_reading, was_moved = threading.Event(), threading.Event()
+
+    class SlowFile(io.BytesIO):
+        is_slow_read_open = False
+
+        def seek(self, *arguments: Any) -> int:
+            if self.is_slow_read_open:
+                was_moved.set()
+            return super().seek(*arguments)
+
+        def read(self, size: int | None = -1) -> bytes:
+            if self.tell() > 2 * MAX_CHUNK_BYTES and not is_reading.is_set():
+                self.is_slow_read_open = True
+                is_reading.set()
+                was_moved.wait(0.2)
+                self.is_slow_read_open = False
+            return super().read(size)
+
+    class ForgetfulLink(FaultyLink):
+        """Loses the first upload while its last part is being read."""
+
+        first_upload = ""
+
+        def write_blob(self, upload: str, offset: int, data: bytes) -> None:
+            self.first_upload = self.first_upload or upload
+            if upload == self.first_upload and 0 < offset < MAX_CHUNK_BYTES:
+                is_reading.wait(TIMEOUT_SECONDS)
+                raise Invalid("The upload is lost.")
+            super().write_blob(upload, offset, data)
+
+    sender = BlobSender(ForgetfulLink(cluster.judicator), SkippingClock(), FakeIds())  # type: ignore[arg-type]
+    assert sender.send(SlowFile(data), threading.Event()) == store_blob(cluster, data)
+    assert not was_moved.is_set()
