@@ -81,6 +81,7 @@ from accord.gateway.api.tasks import (
     resolve_id,
     resolve_user_filter,
     search_batch_ids,
+    search_full_page,
     to_task_query_in_batch,
 )
 from accord.gateway.http.auth import (
@@ -526,7 +527,7 @@ def replay(path: BatchPath, query: ReplayQuery) -> Response:
     """Rerun up to 100 unsuccessful tasks, optionally with changes. Each keeps its index in the batch."""
     batch = get_batch_for_update(path.batch_id).batch
     judicator = current_services().judicator
-    page = judicator.search(
+    page = search_full_page(
         TaskQuery(
             batch=batch.id,
             status=tuple(RETRYABLE_STATUSES),

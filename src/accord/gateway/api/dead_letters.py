@@ -10,7 +10,13 @@ from accord.core.model.errors import NotFound
 from accord.core.model.user import Role
 from accord.gateway.api.documents import ApiDocument, format_timestamp
 from accord.gateway.api.responses import API_PREFIX, SummaryOut, json_response
-from accord.gateway.api.tasks import EDIT_OPENAPI, read_changes, resolve_user_filter, retry_task
+from accord.gateway.api.tasks import (
+    EDIT_OPENAPI,
+    read_changes,
+    resolve_user_filter,
+    retry_task,
+    search_full_page,
+)
 from accord.gateway.http.auth import Caller, current_caller, current_services
 from accord.gateway.http.errors import api_blueprint
 from accord.gateway.http.parsing import QueryModel, parse_timestamp
@@ -106,7 +112,7 @@ def replay(group: str, changes: object, caller: Caller, until: str | None = None
         limit=MAX_TASKS_PER_REPLAY,
         oldest_first=True,
     )
-    page = services.judicator.search(query)
+    page = search_full_page(query)
     if not page.items:
         raise NotFound("There is no group of dead letters with this name. List the groups.")
     new_tasks = [retry_task(services.judicator.get(item.id), changes) for item in page.items]

@@ -16,7 +16,7 @@ from werkzeug.exceptions import TooManyRequests
 from accord.core.grading.redaction import has_hidden_cases
 from accord.core.lifecycle.batch import BatchQuery
 from accord.core.lifecycle.explain import explain_for_student
-from accord.core.lifecycle.status import Status, TaskQuery, status_of
+from accord.core.lifecycle.status import Status, TaskPage, TaskQuery, status_of
 from accord.core.model.errors import Forbidden, Invalid, NotFound, Unavailable, Unschedulable
 from accord.core.model.ids import BatchId, TaskId, UserName, first_id_after, parse_task_id
 from accord.core.model.spec import secrets_of
@@ -412,6 +412,16 @@ def resolve_id(reference: str, search_ids: Callable[[str, int], Iterable[TaskId]
     if not ids:
         raise NotFound
     return ids[0]
+
+
+def search_full_page(query: TaskQuery) -> TaskPage:
+    """Return a page that is short only if it is the last, for requests that have no cursor."""
+    search = current_services().judicator.search
+    page = search(query)
+    while page.next and (missing := query.limit - len(page.items)) > 0:
+        rest = search(msgspec.structs.replace(query, cursor=page.next, limit=missing))
+        page = msgspec.structs.replace(rest, items=(*page.items, *rest.items))
+    return page
 
 
 def search_batch_ids(text: str, limit: int) -> list[TaskId]:

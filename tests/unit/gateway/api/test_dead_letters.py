@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 
+from accord.core.lifecycle.status import TaskPage, TaskQuery
 from accord.core.model.result import ErrorClass, ExceptionInfo, StepResult, Verdict
 from accord.core.model.user import Role
 from accord.gateway.api import dead_letters
@@ -207,3 +208,26 @@ def test_binary_or_multi_file_input_is_not_editable_on_the_page(site: Site) -> N
     page = site.get(f"/tasks/{task['id']}/retry").text
     assert "not a single text file" in page
     assert 'name="stdin"' not in page
+
+
+def stop_searches_early(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Let each search run out of time on its first page, before it has found anything."""
+    search = site.store.search
+
+    def search_slowly(query: TaskQuery) -> TaskPage:
+        if query.cursor:
+            return search(query)
+        start = ("0" if query.oldest_first else "7").ljust(26, "0")
+        return TaskPage(items=(), total=0, total_is_lower_bound=True, next=start)
+
+    monkeypatch.setattr(site.store, "search", search_slowly)
+
+
+def test_a_replay_continues_a_search_that_ran_out_of_time(
+    site: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    submit_and_fail(site)
+    (group,) = (site.get(DEAD_LETTERS_URL).json or {})["items"]
+    stop_searches_early(site, monkeypatch)
+    replay = site.post(f"{DEAD_LETTERS_URL}/{group['name']}/replay").json or {}
+    assert (len(replay["tasks"]), replay["remaining"]) == (1, 0)
