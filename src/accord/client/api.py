@@ -48,6 +48,7 @@ from accord.client.transport import (
     wait_until_done,
 )
 
+_MAX_EXACT_COUNT = 10_000
 _ENVIRONMENTS_PATH = "/api/v1/environments"
 _MAX_INLINE_BYTES = 1 << 20
 """Content larger than this is uploaded separately instead of being embedded in the task."""
@@ -392,7 +393,13 @@ class Client(CourseMethods):
         Raises Invalid for a filter that is not valid.
         """
         query = {**filters, "limit": 1}
-        return int(self._http.json("GET", "/api/v1/tasks", idempotent=True, params=query)["total"])
+        page = self._http.json("GET", "/api/v1/tasks", idempotent=True, params=query)
+        if page.get("total_is_lower_bound") and page["total"] < _MAX_EXACT_COUNT:
+            # The server ran out of time, so the search must go on page by page.
+            in_any_order = {**filters, "order": None}
+            items = paginate(self._http, "/api/v1/tasks", _MAX_EXACT_COUNT, in_any_order)
+            return sum(1 for _ in items)
+        return int(page["total"])
 
     # -- environments ----------------------------------------------------------------------
 
