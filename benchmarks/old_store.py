@@ -127,8 +127,10 @@ def compare(url: str, old: Path, empty: Path, blob_count: int) -> None:
 def compare_on_sqlite(root: Path, backup: Path, blob_count: int) -> None:
     old, empty = root / "old-server", root / "empty-server"
     run_admin("restore", backup, old)
-    with start_server(data=str(old)) as url, start_server(data=str(empty)):
-        compare(url, old, empty, blob_count)
+    # The first scan fills SQLite's page cache, so compare again after a restart.
+    for count in (blob_count, blob_count - 1):
+        with start_server(data=str(old)) as url, start_server(data=str(empty)):
+            compare(url, old, empty, count)
 
 
 def compare_on_mongodb(root: Path, backup: Path, blob_count: int) -> None:
