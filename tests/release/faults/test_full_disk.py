@@ -148,8 +148,11 @@ def test_large_outputs_leave_room_to_cancel_and_purge(small_disk):
         assert requests.delete(f"{batches}/{batch}", timeout=60).ok
         assert requests.get(f"{batches}/{batch}?wait=50", timeout=60).json()["done"]
         client.purge_batch(batch)
-        poll_until(lambda: shutil.disk_usage(small_disk).free > 100 * MIB, 60.0, "space is freed")
-        poll_until(lambda: is_accepted(client), 30.0, "tasks run again")
+        poll_until(lambda: is_accepted(client), 60.0, "tasks run again")
+        # These fit only in the space of the purged outputs, which a shortage frees early.
+        batch = client.create_batch(tasks=[task] * 5).id
+        client.wait_batch(batch)
+        assert [result["status"] for result in client.batch_results(batch)] == ["success"] * 5
 
 
 def test_a_disk_without_inodes_is_full(small_disk):
