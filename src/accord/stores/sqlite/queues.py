@@ -20,8 +20,8 @@ from accord.stores.sqlite.rows import read_tasks
 from accord.stores.sqlite.writer import GroupCommitWriter
 
 PURGE_KEYS_SQL = (
-    "SELECT purge_key FROM tasks INDEXED BY tasks_purge WHERE purge_key > ? AND purge_key < ? "
-    "ORDER BY purge_key LIMIT ?"
+    "SELECT purge_order FROM tasks INDEXED BY tasks_purge "
+    "WHERE purge_order > ? AND purge_order < ? ORDER BY purge_order LIMIT ?"
 )
 GET_TASKS_SQL = (
     f"SELECT {TASK_DOCUMENT} FROM json_each(?) AS wanted "
