@@ -120,5 +120,5 @@ def test_verification_names_what_uses_a_missing_file(tmp_path, capsys):
             store.put_if_absent(key, encode(document))
     with pytest.raises(CliError, match="damaged"):
         accord("admin", "verify-store", "--data", tmp_path)
-    users = "environment numpy of ann, problem sum, workspace w1 of ann, snapshot base of ann"
+    users = "environment numpy of ann, problem sum, snapshot base of ann, workspace w1 of ann"
     assert capsys.readouterr().out == f"File {lost.digest} is missing. Used by: {users}\n"

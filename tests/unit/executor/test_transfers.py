@@ -225,7 +225,7 @@ def test_a_restarted_upload_does_not_read_while_its_last_attempt_does(
             return super().seek(*arguments)
 
         def read(self, size: int | None = -1) -> bytes:
-            if self.tell() > 2 * MAX_CHUNK_BYTES and not is_reading.is_set():
+            if self.tell() >= 2 * MAX_CHUNK_BYTES and not is_reading.is_set():
                 self.is_slow_read_open = True
                 is_reading.set()
                 was_moved.wait(0.2)
@@ -235,15 +235,18 @@ def test_a_restarted_upload_does_not_read_while_its_last_attempt_does(
     class ForgetfulLink(FaultyLink):
         """Loses the first upload while its last part is being read."""
 
-        first_upload = ""
+        first_upload = "none"
 
         def write_blob(self, upload: str, offset: int, data: bytes) -> None:
             self.first_upload = self.first_upload or upload
-            if upload == self.first_upload and 0 < offset < MAX_CHUNK_BYTES:
+            if upload == self.first_upload and 0 < offset <= MAX_CHUNK_BYTES:
                 is_reading.wait(TIMEOUT_SECONDS)
                 raise Invalid("The upload is lost.")
             super().write_blob(upload, offset, data)
 
-    sender = BlobSender(ForgetfulLink(cluster.judicator), SkippingClock(), FakeIds())  # type: ignore[arg-type]
+    link = ForgetfulLink(cluster.judicator)
+    sender = BlobSender(link, SkippingClock(), FakeIds())  # type: ignore[arg-type]
+    sender.send(io.BytesIO(data), threading.Event())  # widens the window to several chunks
+    link.first_upload = ""
     assert sender.send(SlowFile(data), threading.Event()) == store_blob(cluster, data)
     assert not was_moved.is_set()

@@ -24,7 +24,7 @@ class Policy(msgspec.Struct, frozen=True, kw_only=True):
     wait for them does not count towards their deadlines. Slower transfers earn part of that time.
     """
     max_transfer_delay: float = 6 * 3600.0
-    """The most time that downloads and uploads can add to the deadline of one replica."""
+    """The most seconds that downloads and uploads can add to the deadline of one replica."""
     unsendable_after: float = 3600.0
     """A task fails as unsendable if no executor can run it for this long."""
     anti_starvation_after: float = 600.0

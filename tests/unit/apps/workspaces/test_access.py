@@ -134,6 +134,7 @@ def test_a_signed_address_allows_only_its_own_operation_and_user(site):
 
 
 def test_an_anonymous_signature_check_reads_no_workspace(site):
+    site.store.index_values({})  # the index would refuse an unreadable value
     site.store.put_if_absent("workspace/unreadable", b"\xc1")
     assert site.get("/files?signature=v1_x").status_code == 401
 
