@@ -53,7 +53,14 @@ class _LocalConnection:
 
     @contextmanager
     def request(
-        self, method: str, target: str, headers: Mapping[str, str], body: Body, _timeout: float
+        self,
+        method: str,
+        target: str,
+        headers: Mapping[str, str],
+        body: Body,
+        _timeout: float,
+        *,
+        is_retried: bool = False,  # noqa: ARG002  # it concerns only the reuse of connections
     ) -> Iterator[BaseHTTPResponse]:
         yield_to_others()
         with tempfile.SpooledTemporaryFile(_MAX_IN_MEMORY_BYTES) as stream:
