@@ -180,7 +180,7 @@ def test_an_expired_transaction_is_retried_and_applied_once(stores, replica_set,
 
 def test_search_timeout_gives_advice(stores, replica_set):
     late = fail_commands(replica_set, 1, failCommands=["find"], errorCode=50)
-    with late, pytest.raises(Unavailable, match="Filter by user"):
+    with late, pytest.raises(Unavailable, match="Add filters"):
         stores[0].search(TaskQuery(search="x"))
 
 
