@@ -180,10 +180,14 @@ def test_response_that_never_ends_times_out_and_backs_off_only_its_user(
 ) -> None:
     monkeypatch.setattr(webhook, "HTTP_TIMEOUT_SECONDS", 0.5)
 
-    def serve(listener: socket.socket) -> None:
-        with listener.accept()[0] as link, suppress(OSError):
+    def send_forever(link: socket.socket) -> None:
+        with link, suppress(OSError):
             while True:  # a client skips any number of these
                 link.sendall(b"HTTP/1.1 100 Continue\r\n\r\n")
+
+    def serve(listener: socket.socket) -> None:
+        # A sender whose window is full may learn only seconds later that the client has left.
+        threading.Thread(target=send_forever, args=(listener.accept()[0],), daemon=True).start()
         with listener.accept()[0] as link:
             link.sendall(b"HTTP/1.1 204 No Content\r\n\r\n")
             while link.recv(1 << 16):
