@@ -189,9 +189,6 @@ def _check_finite(value: float) -> float:
 def load_service(service: ThriftService) -> Any:
     """Register a service's documents, and return its class, with ``NAME_args`` and ``NAME_result`` per
     call.
-
-    Make the first call before other threads start, because msgspec can crash if decoders are
-    created concurrently.
     """
     for type_, extra_values in service.request_documents.items():
         _codecs[type_] = _document_codec(type_, BASE_VALUE_ALLOWANCE + extra_values)

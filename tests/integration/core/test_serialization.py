@@ -4,27 +4,18 @@ import subprocess
 import sys
 
 AT_ONCE = """
-import sys, threading
-from tests.support import wire  # and with it all that travels
-from accord.core.model.serialization import encode
-from accord.core.lifecycle.status import summary_of
-from tests.support.samples import succeeded
-from accord.stores import paging
-from accord.stores.sqlite import rows
+import sys, msgspec
+from tests.support.concurrency import run_concurrently
 sys.setswitchinterval(1e-6)
-together = threading.Barrier(8)
-task = succeeded(1)
-kinds = [(rows._read_task, encode(task)), (paging.read_summary, encode(summary_of(task, {})))]
-def read(reader, document):
-    together.wait()
-    reader(document)
-threads = [threading.Thread(target=read, args=kind) for kind in kinds * 4]
-for thread in threads: thread.start()
-for thread in threads: thread.join()
+# Annotations that are strings are evaluated by Python code, during which another thread can run.
+fields = [(f"field_{number}", "list[int] | None", None) for number in range(30)]
+for _ in range(100):
+    inner = msgspec.defstruct("Inner", fields, module="__main__")
+    outer = msgspec.defstruct("Outer", [("inner", inner)])
+    run_concurrently([lambda: msgspec.convert({"inner": {"field_29": [1]}}, outer)] * 4)
 """
 
 
 def test_concurrent_first_decodes_do_not_crash():
-    """The process crashes if two threads build msgspec's type information at once."""
-    for _ in range(3):
-        subprocess.run([sys.executable, "-W", "ignore", "-c", AT_ONCE], check=True, timeout=60)
+    """The threads of a gateway or of a trainer may all be the first to decode a type."""
+    subprocess.run([sys.executable, "-c", AT_ONCE], check=True, timeout=60)

@@ -43,7 +43,7 @@ def encode(value: object) -> bytes:
 
 
 class Decoder(Generic[T]):
-    """Decodes documents of one type. Create it at import time: concurrent creation crashes msgspec."""
+    """Decodes documents of one type."""
 
     def __init__(self, type_: type[T]) -> None:
         self.type = type_
