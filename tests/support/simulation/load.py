@@ -184,7 +184,8 @@ class Load:
         """Forget the position of the daily scan, as a restore does."""
         store = self._cluster.store
         for pair in store.scan_prefix(COLLECTOR_PREFIX, "", 100):
-            store.compare_and_swap(pair.name, None, pair.value)
+            if not pair.name.startswith(BACKUP_LEASE_PREFIX):  # a backup may still be running
+                store.compare_and_swap(pair.name, None, pair.value)
 
     def _find_storage_problem(self) -> str:
         cluster = self._cluster
