@@ -10,6 +10,7 @@ from accord.core.model.task import Task
 from accord.core.scheduling.executor import ExecutorInfo, Isolation
 from accord.core.scheduling.matching import should_avoid
 from accord.core.scheduling.reputation import is_probing, sendable_count, task_class
+from accord.judicator.scheduler import tasks as scheduler_tasks
 from accord.judicator.scheduler.reconciliation import runs_on_executor
 from accord.judicator.scheduler.turn import Scheduler
 from tests.support.simulation.executor import Machine
@@ -61,6 +62,7 @@ class Cluster:
             world.time < self.machines[name].faulty_until + LOSS_SECONDS
         )
         self._idle_since: dict[ExecutorName, float] = {}
+        self._seen_jobs: set[object] = set()
         self._check_idle_slots()
 
     def _connect(self) -> Client:
@@ -90,6 +92,7 @@ class Cluster:
         queues = self.store.queues()
         ids = [i for q in queues for i in self.store.queued_ids(q, None, INSPECTED_TASKS_PER_QUEUE)]
         tasks = [*self.store.get(ids).values()]
+        self._excuse_saturated_leader()
         self._idle_since = {
             name: self._idle_since.get(name, world.time)
             for name, machine in (self.machines.items() if tasks else ())
@@ -97,6 +100,19 @@ class Cluster:
         }
         for name, since in self._idle_since.items():
             world.check(world.time - since <= MAX_IDLE_SECONDS, f"{name} is idle while tasks wait")
+
+    def _excuse_saturated_leader(self) -> None:
+        """With one task per commit, the leader cannot fill slots as fast as they become vacant.
+
+        An executor then counts as idle only since it last received a run.
+        """
+        if min(scheduler_tasks.MAX_TASKS_PER_TURN, scheduler_tasks.MAX_BYTES_PER_TURN) > 1:
+            return
+        for name, machine in self.machines.items():
+            keys = {job.key for job in machine.process.jobs.all_jobs()}
+            if not keys <= self._seen_jobs:
+                self._seen_jobs |= keys
+                self._idle_since.pop(name, None)
 
     def _check_deliveries(self, machine: Machine) -> None:
         """Check that the executor has the runs that the store has assigned to it."""

@@ -233,9 +233,10 @@ class User:
 
     def _check_refusal(self, error: AccordError, may_raise: tuple[type[AccordError], ...]) -> None:
         self._world.check(isinstance(error, may_raise), f"a call was refused: {error!r}")
-        if isinstance(error, NotFound) and (
-            task := self._store.all_tasks.get(str(error.fields.get("id")))
-        ):
+        missing_id = str(error.fields.get("id"))
+        # A batch has the id of its first task, and is not found while its tasks are being deleted.
+        task = None if missing_id in self.batch_sizes else self._store.all_tasks.get(missing_id)
+        if isinstance(error, NotFound) and task:
             self._world.check(not self._store.get([task.id]), f"{task.id} was not found")
 
     @property
