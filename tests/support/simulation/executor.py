@@ -166,7 +166,8 @@ class ExecutorProcess:
     def _check_response(self, report: Report, response: ReportResponse) -> None:
         check = self._world.check
         for task_id, number in response.acknowledged:
-            replica = self._store.all_tasks[task_id].replica(number)
+            stored = self._store.get([task_id]).get(task_id)  # None if it has been deleted
+            replica = stored.replica(number) if stored else None
             is_open = replica and replica.state is ReplicaState.IN_PROGRESS
             check(
                 not (replica and is_open and replica.executor == report.executor),

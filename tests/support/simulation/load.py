@@ -104,7 +104,10 @@ class Load:
         """Delete this share of the user's batches, and of the other objects that have blobs."""
         happens, store = self._world.happens, self._cluster.store
         for task in store.get(user.task_ids).values():
-            if happens(share if referenced_blobs(task) else SHARE_OF_PLAIN_TASKS_DELETED):
+            is_chosen = happens(share if referenced_blobs(task) else SHARE_OF_PLAIN_TASKS_DELETED)
+            # Deleting frees the idempotency key. A delayed copy of the request would then add an
+            # endless program that nobody cancels.
+            if is_chosen and Program.of(task).seconds < math.inf:
                 user.delete(task.id)
         for batch_id in user.batch_sizes:
             if happens(share):
