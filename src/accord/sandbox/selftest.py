@@ -39,11 +39,13 @@ from accord.sandbox.launch.mounts import SYSTEM_DIRS
 from accord.system import syscalls, user_cache
 
 _TIMEOUT_SECONDS = 10.0
-"""The time limit for running all attacks, inside or outside the sandbox. They normally take 50 ms."""
+"""How long to wait for a process outside the sandbox. All attacks together normally take 50 ms."""
 _MAX_PROCESSES = 8
-_LIMITS = Limits(
-    wall=_TIMEOUT_SECONDS, cpu=5.0, memory=128 * MIB, processes=_MAX_PROCESSES, disk=MIB
-)
+_LIMITS = Limits(wall=120.0, cpu=120.0, memory=128 * MIB, processes=_MAX_PROCESSES, disk=MIB)
+"""The time limits only end a test that hangs, because a slow machine is no less safe.
+
+One attack reaches the process limit, so a run that times out later is reported with that limit.
+"""
 _UNUSED_PID = (1 << 22) - 1
 """The highest possible pid, which is almost never in use."""
 _PACKAGE_DIR = Path(__file__).parent

@@ -284,7 +284,8 @@ class _CgroupAccount(abc.ABC):
         cpu = self._read_cpu_seconds()  # read first, so that ``is_idle`` misses no later change
         memory = self._read_billable_memory(file_bytes)
         self._peak_memory = max(self._peak_memory, memory)
-        processes = self._pids.read_int("pids.current")
+        # The kernel counts a fork before it refuses it, so the counter can briefly exceed the limit.
+        processes = min(self._pids.read_int("pids.current"), self._process_limit + _INIT_PROCESSES)
         self._peak_processes = max(self._peak_processes, processes)
         return UsageSample(
             cpu=cpu,
