@@ -6,14 +6,16 @@ Their images keep the owners of the files, so they are cached apart from those o
 from __future__ import annotations
 
 import contextlib
+import functools
 import sys
-import threading
 from collections.abc import Sequence
 from pathlib import Path
 
+import msgspec
+
 from accord.config import Settings
 from accord.core.model.errors import AccordError, Invalid, NoSpace, SandboxError
-from accord.core.scheduling.executor import ContainerFeature, ExecutorInfo
+from accord.core.scheduling.executor import ContainerFeature
 from accord.executor.cache.environments import EnvironmentCache, LayerFiles
 from accord.executor.cache.inputs import InputFetcher
 from accord.executor.cache.unpacking import ARCHIVE_NAME, FILES_NAME, DiskNeed, Unpacker
@@ -23,13 +25,11 @@ from accord.sandbox.container.id_ranges import IdRange, choose_single_id, find_i
 from accord.sandbox.container.runtime import Runtime
 from accord.sandbox.container.self_test import run_self_test
 from accord.sandbox.guest.unpack_layer import EXIT_NO_SPACE
+from accord.sandbox.launch.bwrap import BwrapLauncher
 from accord.sandbox.linux import LinuxSandboxProvider
-from accord.system import logs
 
 DIRECTORY_NAME = "workspaces"
 """The containers' directory within the executor's. Version 0.3 has left images under this name."""
-
-_log = logs.get_logger("executor")
 
 
 class ContainerLayers(LayerFiles):
@@ -98,92 +98,96 @@ class ContainerLayers(LayerFiles):
 
 
 class Containers:
-    """A runtime, and the cache of its images. Thread-safe. Creating it raises SandboxError or OSError."""
+    """A tested runtime, and the cache of its images. Thread-safe. Creating it raises OSError."""
 
     def __init__(
         self,
         settings: Settings,
-        directory: Path,
+        runtime: Runtime,
         provider: SandboxProvider,
-        ids: IdRange,
         inputs: InputFetcher,
         clock: Clock,
     ) -> None:
-        self.directory = directory = directory.resolve()
-        directory.mkdir(0o700, exist_ok=True)
-        self.runtime = create_runtime(provider, ids, directory / "sandboxes", clock)
+        self.directory = runtime.directory.parent
+        self.runtime = runtime
         self.images = EnvironmentCache(
-            directory / "images",
+            self.directory / "images",
             settings.executor.environment_bytes,
             provider,
             inputs,
             clock,
-            files=ContainerLayers(self.runtime),
+            files=ContainerLayers(runtime),
         )
-        self._clock = clock
-        self._self_test_lock = threading.Lock()
-        self._has_passed_self_test = False
 
-    def verify(self) -> None:
-        """Run the self-test, unless it has passed before. Raises SandboxError."""
-        with self._self_test_lock:
-            if not self._has_passed_self_test:
-                try:
-                    run_self_test(self.runtime, self._clock)
-                except (AccordError, OSError) as error:
-                    raise SandboxError(str(error)) from error
-                self._has_passed_self_test = True
+
+class ContainerSupport(msgspec.Struct, frozen=True):
+    """Which containers an executor can run."""
+
+    runtime: Runtime | None
+    """None if it can run none."""
+    reason: str = ""
+    """Why it can run none, or only those with a single user. Empty if it has a range of ids."""
+
+    def list_features(self, *, has_route: bool) -> tuple[str, ...]:
+        """Return the values of ``ContainerFeature`` that the executor has."""
+        if self.runtime is None:
+            return ()
+        offered = {
+            ContainerFeature.ROOT: True,
+            ContainerFeature.USERS: not self.runtime.is_single_user,
+            ContainerFeature.NETWORK: has_route,
+        }
+        return tuple(feature.value for feature, is_offered in offered.items() if is_offered)
 
 
 def create_runtime(
     provider: SandboxProvider, ids: IdRange, directory: Path, clock: Clock
 ) -> Runtime:
     """Return a runtime whose containers' files are in ``directory``. Raises SandboxError or OSError."""
+    linux, launcher = _require_namespaces(provider)
+    return Runtime(launcher, linux.accounting, ids, directory, clock)
+
+
+def _require_namespaces(provider: SandboxProvider) -> tuple[LinuxSandboxProvider, BwrapLauncher]:
     if not isinstance(provider, LinuxSandboxProvider) or provider.namespace_launcher is None:
         raise SandboxError("It cannot create user namespaces. Run accord doctor on it for a fix.")
-    return Runtime(provider.namespace_launcher, provider.accounting, ids, directory, clock)
+    return provider, provider.namespace_launcher
 
 
-def _choose_ids(provider: SandboxProvider, settings: Settings) -> IdRange | None:
-    """Return the ids for an executor's containers: a range, or else one. None if it can run none."""
-    if not isinstance(provider, LinuxSandboxProvider) or provider.namespace_launcher is None:
-        return None
-    with contextlib.suppress(SandboxError):  # a workspace that needs a range says why there is none
-        return find_id_range()
-    with contextlib.suppress(SandboxError):
-        return choose_single_id(provider.namespace_launcher, settings.executor.first_uid)
-    return None
-
-
-def list_features(
-    provider: SandboxProvider, settings: Settings, *, has_route: bool
-) -> tuple[str, ...]:
-    """Return the values of ``ContainerFeature`` that an executor has, if it can run images."""
-    if (ids := _choose_ids(provider, settings)) is None:
-        return ()
-    offered = {
-        ContainerFeature.ROOT: True,
-        ContainerFeature.USERS: ids.count > 1,
-        ContainerFeature.NETWORK: has_route,
-    }
-    return tuple(feature.value for feature, is_offered in offered.items() if is_offered)
-
-
-def open_containers(
+def open_runtime(
     settings: Settings,
-    data: Path,
+    directory: Path,
     provider: SandboxProvider,
-    info: ExecutorInfo,
-    inputs: InputFetcher,
     clock: Clock,
-) -> Containers | None:
-    """Return the containers of the executor whose directory is ``data``, or None if it can run none."""
-    if not info.image_architecture or (ids := _choose_ids(provider, settings)) is None:
-        return None
+    *,
+    is_single_user: bool,
+) -> Runtime:
+    """Return a runtime in which a container has passed the self-test. Raises SandboxError."""
+    _, launcher = _require_namespaces(provider)
+    first_uid = settings.executor.first_uid
     try:
-        return Containers(settings, data / DIRECTORY_NAME, provider, ids, inputs, clock)
-    except (SandboxError, OSError) as error:  # ordinary tasks can still run
-        _log.warning(
-            "No container can run", extra={"action": "no_containers", "reason": str(error)}
-        )
-        return None
+        ids = choose_single_id(launcher, first_uid) if is_single_user else find_id_range()
+        directory.mkdir(0o700, parents=True, exist_ok=True)
+        with contextlib.ExitStack() as on_failure:
+            runtime = create_runtime(provider, ids, directory / "sandboxes", clock)
+            on_failure.callback(runtime.close)
+            run_self_test(runtime, clock)
+            on_failure.pop_all()
+    except (AccordError, OSError) as error:
+        raise SandboxError(str(error)) from error
+    return runtime
+
+
+def try_containers(
+    settings: Settings, directory: Path, provider: SandboxProvider, clock: Clock
+) -> ContainerSupport:
+    """Try a container with a range of ids, and otherwise with one id. The caller closes the runtime."""
+    open_with = functools.partial(open_runtime, settings, directory, provider, clock)
+    try:
+        return ContainerSupport(open_with(is_single_user=False))
+    except SandboxError as error:
+        reason = error.message
+    try:
+        return ContainerSupport(open_with(is_single_user=True), reason)
+    except SandboxError as error:
+        return ContainerSupport(None, " ".join(dict.fromkeys([reason, error.message])))

@@ -21,6 +21,8 @@ class ExecutorKernel(msgspec.Struct, frozen=True, kw_only=True):
     environments: EnvironmentCache
     containers: Containers | None
     """None if the executor can run no containers."""
+    no_range_reason: str
+    """Why ``containers`` is None or has a single user. Empty if it has a range of ids."""
     gate: ExposureGate
     """The gate that keeps other runs apart from hidden test cases. An app that runs users' code
     must enter it, as a task does.

@@ -28,7 +28,7 @@ from accord.executor.cache.disk import CacheIndex, DiskCache, SingleFlight
 from accord.executor.cache.environments import EnvironmentCache
 from accord.executor.cache.inputs import InputFetcher, LiveInputFeeder, PacedBlobSource
 from accord.executor.cache.precompiled import LibraryCache
-from accord.executor.containers import list_features, open_containers
+from accord.executor.containers import DIRECTORY_NAME, Containers, ContainerSupport, try_containers
 from accord.executor.exposure_board import ExposureBoard
 from accord.executor.exposure_gate import ExposureGate
 from accord.executor.extension import ExecutorKernel
@@ -50,6 +50,7 @@ from accord.ports.clock import Clock, IdGenerator
 from accord.ports.reports import ExecutorCalls
 from accord.ports.sandbox import SandboxProvider
 from accord.system import logs
+from accord.system.clock import call_in_thread
 from accord.system.user_data import find_toolchains_dir
 
 KILL_TIMEOUT_SECONDS = 10.0
@@ -144,6 +145,7 @@ class ExecutorService:
         self._hung = False
         self._disk_estimates: deque[int] = deque(maxlen=_DISK_ESTIMATE_COUNT)
         self._caches: Sequence[CacheIndex | EnvironmentCache] = ()
+        self._container_support = ContainerSupport(None)
         self.kernel: ExecutorKernel | None = None
         """The parts of the executor that apps may use, once it has started."""
 
@@ -233,8 +235,8 @@ class ExecutorService:
             if self._threads:
                 self._shut_down()
             self._workers.close()
-            if self.kernel and self.kernel.containers:
-                self.kernel.containers.runtime.close()
+            if self._container_support.runtime is not None:
+                self._container_support.runtime.close()
             self._sandbox_provider.close()
             self._directory_lock.release()
             self._terminated.set()
@@ -247,7 +249,10 @@ class ExecutorService:
         self._check_firewall()
         no_route_reason = self._check_allowed_hosts()
         has_route = bool(self._settings.sandbox.allowed_hosts) and not no_route_reason
+        no_images_reason = self._sandbox_provider.check_images(str(self._data / "environments"))
+        container_trial = call_in_thread(lambda: self._check_containers(no_images_reason))
         self._toolchains.probe(self._sandbox_provider, self._slots)
+        self._container_support = container_trial.result()
         info = host_info.executor_info(
             self._settings.executor,
             key=host_info.load_instance_key(self._data, self._ids),
@@ -258,10 +263,8 @@ class ExecutorService:
             isolation=isolation,
             network=self._settings.sandbox.network or has_route,
             no_route_reason=no_route_reason,
-            container_features=list_features(
-                self._sandbox_provider, self._settings, has_route=has_route
-            ),
-            no_images_reason=self._sandbox_provider.check_images(str(self._data / "environments")),
+            container_features=self._container_support.list_features(has_route=has_route),
+            no_images_reason=no_images_reason,
         )
         self._jobs.queue.machine = replace(self._jobs.queue.machine, disk=info.disk)
         self._jobs.restore(self._spool.restore())
@@ -312,6 +315,20 @@ class ExecutorService:
             )
         return reason
 
+    def _check_containers(self, no_images_reason: str) -> ContainerSupport:
+        """Try a container, so that the executor is offered only autograders that it can run."""
+        if no_images_reason:
+            return ContainerSupport(None, f"It lacks support for images. {no_images_reason}")
+        support = try_containers(
+            self._settings, self._data / DIRECTORY_NAME, self._sandbox_provider, self._clock
+        )
+        if support.reason:
+            _log.info(
+                "This executor runs no containers with several users",
+                extra={"action": "no_id_range", "reason": support.reason},
+            )
+        return support
+
     def _check_firewall(self) -> None:
         sandbox_settings = self._settings.sandbox
         if sandbox_settings.network and not sandbox_settings.network_unguarded:
@@ -339,13 +356,16 @@ class ExecutorService:
             toolchains_dir=find_toolchains_dir(),
         )
         self._caches = ledger, environments
-        if containers := open_containers(self._settings, self._data, provider, info, inputs, clock):
+        containers = None
+        if (runtime := self._container_support.runtime) is not None:
+            containers = Containers(self._settings, runtime, provider, inputs, clock)
             self._caches = *self._caches, containers.images
         self.kernel = ExecutorKernel(
             info=info,
             inputs=inputs,
             environments=environments,
             containers=containers,
+            no_range_reason=self._container_support.reason,
             gate=self._gate,
             withhold_memory=self._jobs.withhold_memory,
             is_in_grace_period=self._is_in_grace_period,

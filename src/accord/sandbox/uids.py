@@ -64,6 +64,14 @@ def _read_status(pid: int | str) -> dict[bytes, list[bytes]]:
     return {name: value.split() for name, _, value in (line.partition(b":") for line in lines)}
 
 
+def can_gain_capabilities(*capabilities: Capability) -> bool:
+    """Return whether a privileged program that this process starts can get all of these capabilities."""
+    status = _read_status("self")
+    bounding_set = int(status[b"CapBnd"][0], 16)
+    is_forbidden = status.get(b"NoNewPrivs") == [b"1"]
+    return not is_forbidden and all(bounding_set >> bit & 1 for bit in capabilities)
+
+
 def can_mount() -> bool:
     """Return whether this process may mount without creating a user namespace."""
     return has_capabilities(Capability.SYS_ADMIN)
@@ -91,12 +99,17 @@ def can_stage_paths() -> bool:
 
 def _is_mapped(kind: str, first_id: int, count: int) -> bool:
     """Return whether these uids or gids exist in this process's user namespace."""
+    return any(first_id in ids and first_id + count <= ids.stop for ids in list_mapped_ids(kind))
+
+
+def list_mapped_ids(kind: str) -> list[range]:
+    """Return the ids that exist in this process's user namespace. ``kind`` is ``uid`` or ``gid``."""
     try:
         lines = Path(f"/proc/self/{kind}_map").read_text().splitlines()
     except FileNotFoundError:  # the kernel has no user namespaces
-        return True
-    ranges = (map(int, line.split()) for line in lines)
-    return any(first <= first_id <= first + length - count for first, _, length in ranges)
+        return [range(1 << 32)]
+    extents = (map(int, line.split()) for line in lines)
+    return [range(first, first + length) for first, _, length in extents]
 
 
 def is_host_root() -> bool:

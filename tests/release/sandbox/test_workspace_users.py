@@ -13,6 +13,7 @@ from tests.e2e.apps.workspaces.test_workspaces import Workspace
 from tests.support.command_line import accord
 from tests.support.images import build_image, entry
 from tests.support.other_user import public_directory
+from tests.support.pod import POD_UID, enter_pod
 from tests.support.running_server import RunningServer
 from tests.support.unprivileged import UID, find_python, install_server
 from tests.support.waiting import poll_until
@@ -36,10 +37,19 @@ def test_the_executor_of_an_ordinary_user_has_real_users(tmp_path):
     check_ordinary_user("range", tmp_path)
 
 
-def check_ordinary_user(mode, tmp_path):
+@pytest.mark.requires("root", "newuidmap")
+@pytest.mark.parametrize(
+    ("mode", "options"), [("range", []), ("single user", ["--no-new-privs"])], ids=str
+)
+def test_a_pod_that_is_not_root_runs_workspaces_and_autograders(mode, options, tmp_path):
+    check_ordinary_user(mode, tmp_path, options)
+
+
+def check_ordinary_user(mode, tmp_path, pod_options=None):
     """Use a server without root or cgroups. The mode is "range", "single user" or "neither"."""
+    uid = UID if pod_options is None else POD_UID
     with public_directory() as directory, contextlib.ExitStack() as stack:
-        os.chown(directory, UID, UID)
+        os.chown(directory, uid, uid)
         (directory / "subids").write_text(f"{UID}:3000000:65536\n" if mode == "range" else "")
         server = RunningServer(
             directory / "data",
@@ -57,6 +67,8 @@ def check_ordinary_user(mode, tmp_path):
             *("setpriv", f"--reuid={UID}", f"--regid={UID}", "--clear-groups"),
             find_python(),
         ]
+        if pod_options is not None:
+            server.python = [*enter_pod(directory, *pod_options), find_python()]
         server.start()
         stack.callback(server.stop)
         api = WorkspaceClient(stack.enter_context(Client(server.url)))
@@ -90,6 +102,20 @@ def check_ordinary_user(mode, tmp_path):
             with pytest.raises(AccordClientError, match="only the user root"):
                 api.start(workspace.id, "true", user="7")
         check_autograder(stack.enter_context(Client(server.url)), mode)
+        if mode == "range" and pod_options is not None:
+            check_missing_ids(server, api, workspace, tmp_path)
+
+
+def check_missing_ids(server, api, workspace, tmp_path):
+    workspace.run("chown 65534:65534 /own; ! chown 50000 /own; ! chgrp 50000 /own")
+    assert workspace.run("stat -c %u:%g /own") == "65534:65534\n"
+    for user in ("50000", "7:50000"):
+        with pytest.raises(AccordClientError, match="0 to 46995 and 57000 to 65535"):
+            api.start(workspace.id, "true", user=user)
+    image = build_image(tmp_path, [entry("airflow", uid=50_000)])
+    assert accord(server, "env", "create", "gap", "--image", image).returncode == 0
+    with pytest.raises(AccordClientError, match=r"airflow.* belongs to 50000:0"):
+        api.start(api.call("POST", "workspaces", template="gap", memory=32 << 20)["id"], "true")
 
 
 def check_autograder(client, mode):
@@ -99,6 +125,8 @@ def check_autograder(client, mode):
         task = client.submit_to("strict", {"answer": ""})
         assert "--allow-single-user" in client.explain(task.id)
         problem["requires"] = {"allow_single_user": True}
+    with pytest.raises(AccordClientError, match="No executor uses cgroups"):
+        client.put_autograder("exam", {**problem, "exam": True})
     client.put_autograder("homework", problem)
     task = client.wait(client.submit_to("homework", {"answer": ""}).id)
     assert task.score == (7 if mode == "range" else 0)

@@ -6,6 +6,7 @@ import os
 import pkgutil
 import shutil
 import sys
+import tempfile
 from collections.abc import Iterator, Sequence
 from contextlib import closing
 from pathlib import Path
@@ -23,6 +24,7 @@ from accord.cli.output import escape_unprintable, print_json
 from accord.core.model.errors import SandboxError, Unavailable
 from accord.core.model.languages import PRESETS, install_hint
 from accord.core.model.units import format_size
+from accord.executor.containers import try_containers
 from accord.executor.probe import create_sandbox_provider, probe_languages
 from accord.programs.locate import (
     ETCD,
@@ -35,6 +37,7 @@ from accord.programs.locate import (
     read_version,
 )
 from accord.sandbox.diagnose import Diagnosis, diagnose
+from accord.sandbox.guest.container.id_map import describe_ids
 from accord.system.clock import SystemClock
 
 if TYPE_CHECKING:
@@ -161,7 +164,9 @@ def _check_sandbox(settings: Settings, app_checks: Sequence[str]) -> Iterator[Di
         yield Diagnosis("mounts", "error", "are not safe", error.message)
         return
     with closing(provider):
-        yield _check_images(settings, provider)
+        yield (images := _check_images(settings, provider))
+        if images.state == "ok":
+            yield _check_containers(settings, provider)
         if settings.sandbox.allowed_hosts:
             yield _check_allowed_hosts(provider)
         yield from _check_languages(settings, provider.isolation().level)
@@ -179,6 +184,24 @@ def _check_images(settings: Settings, provider: SandboxProvider) -> Diagnosis:
     if reason:
         return Diagnosis("images", "warning", "tasks in an image cannot run here", reason)
     return Diagnosis("images", "ok", f"tasks can run in images that are kept under {directory}")
+
+
+def _check_containers(settings: Settings, provider: SandboxProvider) -> Diagnosis:
+    """Try a container on the data directory's file system, as an executor does."""
+    parent = _find_nearest_existing(Path(settings.data))
+    with tempfile.TemporaryDirectory(prefix="self-test-", dir=parent) as directory:
+        support = try_containers(settings, Path(directory), provider, SystemClock())
+        if support.runtime is not None:
+            support.runtime.close()
+    if support.runtime is None:
+        detail = "workspaces and autograders cannot run here"
+    elif support.runtime.is_single_user:
+        detail = "workspaces and autograders can have only the user root"
+    else:
+        detail = (
+            f"workspaces and autograders have the ids {describe_ids(support.runtime.ids.count)}"
+        )
+    return Diagnosis("containers", "warning" if support.reason else "ok", detail, support.reason)
 
 
 def _check_allowed_hosts(provider: SandboxProvider) -> Diagnosis:

@@ -190,7 +190,7 @@ def _suggest_remedy(requirement: str, isolation: str, no_route_reason: str) -> s
             return "Start an executor with sandbox.allowed_hosts set."
         case ["a", "range", *_]:
             return (
-                "Run an executor as root, or give its account a range in /etc/subuid and /etc/subgid. "
+                "Run accord doctor on an executor, which says how to give it one. "
                 "Or push the autograder with --allow-single-user."
             )
         case ["support" | "containers", *_] if isolation in WEAK_ISOLATION_NOTICES:

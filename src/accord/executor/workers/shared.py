@@ -155,7 +155,6 @@ class SharedCalls:
         """Return an image, the ids that own it, and a directory for the files of containers."""
         if (containers := self._parts.containers) is None:
             raise SandboxError("The executor can run no containers. See its log for the reason.")
-        containers.verify()
         image = containers.images.acquire(requested, SETUP_SLOT, self._stop, user)
         self._environments.callback(containers.images.release, image)
         return image, containers.runtime.ids, containers.runtime.directory

@@ -1,4 +1,4 @@
-"""Checks that a container is safe, before the executor runs its first one.
+"""Checks that a container is safe, before the executor offers any.
 
 It repeats the escape attempts with which the sandboxes of tasks are tested, because a container has
 more privileges than a task.

@@ -43,7 +43,7 @@ _MAX_SYMLINKS = 40
 _MAX_MTIME = 1 << 33
 _MAX_OUTPUT_CHARS = 1000
 ID_COUNT = 65_536
-"""How many uids, and how many gids, a container has."""
+"""How many uids, and how many gids, a container has at most."""
 _XATTR_PREFIX = "SCHILY.xattr."
 MTIME_HEADER = "ACCORD.mtime_ns"
 """The exact modification time of an entry. tarfile rounds times, but build tools compare them exactly."""
@@ -483,7 +483,18 @@ def _decode_xattr_name(key: str) -> str:
 
 def restore_attributes(path: str, entry: tarfile.TarInfo) -> None:
     """Give a file the owner, mode, extended attributes and time of an archive's entry. Raises OSError."""
-    os.lchown(path, entry.uid, entry.gid)  # first, because it clears setuid bits and capabilities
+    try:
+        os.lchown(
+            path, entry.uid, entry.gid
+        )  # first, because it clears setuid bits and capabilities
+    except OSError as error:
+        if error.errno != errno.EINVAL:
+            raise
+        raise OSError(
+            error.errno,
+            f"{_quote(entry.name)} belongs to {entry.uid}:{entry.gid}, and this executor's range of "
+            "ids is too small for that. Use ids below 2000, or an executor with 65,536 ids",
+        ) from error
     if not entry.issym():
         # It may have attributes from an earlier layer, or from its directory's default ACL.
         for name in filter(is_portable_xattr, os.listxattr(path)):

@@ -12,16 +12,19 @@ from accord.apps.workspaces.interface import SERVICE
 from accord.apps.workspaces.settings import WorkspaceSettings
 from accord.config import Settings
 from accord.core.model.errors import SandboxError
-from accord.executor.containers import DIRECTORY_NAME, Containers
+from accord.executor.containers import DIRECTORY_NAME, Containers, open_runtime
 from accord.executor.extension import ExecutorKernel
 from accord.rpc.codec import load_service
 from accord.rpc.discovery import connect
-from accord.sandbox.container.id_ranges import choose_single_id, find_id_range
 from accord.sandbox.linux import LinuxSandboxProvider
 from accord.system.clock import SystemClock, SystemIds
 
 load_service(SERVICE)  # at import, before there are other threads
 _MAX_OVERCOMMIT = 100
+_SINGLE_USER_HINT = (
+    "Or restart it with --workspaces-single-user, which needs no set-up: "
+    "every process in a workspace is then that workspace's root."
+)
 _RELAY_TIMEOUT_SECONDS = 3.0
 """The timeout for fetching gateways' calls from a judicator, and for replying to them.
 
@@ -41,25 +44,27 @@ def serve(
     own = WorkspaceSettings.of(settings)
 
     def choose_containers() -> Containers:
-        launcher = provider.namespace_launcher
         if own.memory_share <= 0:
             raise SandboxError("Its setting workspaces.memory_share is 0.")
         if not 1 <= own.memory_overcommit <= _MAX_OVERCOMMIT:
             raise SandboxError(
                 f"Its setting workspaces.memory_overcommit must be between 1 and {_MAX_OVERCOMMIT}."
             )
-        if launcher is None:
+        if provider.namespace_launcher is None:
             raise SandboxError(
                 "It cannot create user namespaces. Run accord doctor on it for a fix."
             )
-        if not kernel.info.image_architecture:
-            raise SandboxError("It lacks support for images. Run accord doctor on it to see why.")
-        first_uid = settings.executor.first_uid
-        ids = choose_single_id(launcher, first_uid) if own.single_user else find_id_range()
-        if kernel.containers is not None and kernel.containers.runtime.ids == ids:
+        if kernel.containers is None:
+            raise SandboxError(kernel.no_range_reason)
+        if kernel.containers.runtime.is_single_user == own.single_user:
             return kernel.containers
+        if not own.single_user:
+            raise SandboxError(f"{kernel.no_range_reason} {_SINGLE_USER_HINT}")
         # The executor has a range of uids, which the setting withholds from workspaces.
-        return Containers(settings, directory / "single-user", provider, ids, kernel.inputs, clock)
+        runtime = open_runtime(
+            settings, directory / "single-user", provider, clock, is_single_user=True
+        )
+        return Containers(settings, runtime, provider, kernel.inputs, clock)
 
     relay = connect(settings, response_timeout=_RELAY_TIMEOUT_SECONDS, max_idle=16)
     store = connect(settings, max_idle=16)

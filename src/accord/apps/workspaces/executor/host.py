@@ -11,7 +11,6 @@ performs the calls in the container.
 from __future__ import annotations
 
 import contextlib
-import math
 import resource
 import threading
 from collections import Counter
@@ -57,7 +56,6 @@ _MAX_CONCURRENT_DOWNLOADS = 4
 _RETRY_SECONDS = 0.2
 _UNSUPPORTED_RETRY_SECONDS = 5.0
 _REFUSED_RETRY_SECONDS = 600.0
-_SELF_TEST_RETRY_SECONDS = 60.0
 _SAVE_TIMEOUT_SECONDS = 10.0
 """How long a stopping executor may go on storing files after the grace period."""
 _RELEASE_TIMEOUT_SECONDS = 1.0
@@ -101,14 +99,17 @@ class WorkspaceHost:
         self._directory = directory
         self._containers: Containers | None = None
         self._refusal = ""
-        self._refuses_until = 0.0
         max_memory = int(self._settings.memory_share * kernel.info.memory)
         try:
             self._containers = choose_containers()
             if self._settings.memory_overcommit > 1:
                 self._containers.runtime.cap_memory(max_memory)
         except (SandboxError, OSError) as error:
-            self._refuse(error, math.inf)
+            self._refusal = str(error)
+            _log.info(
+                "This executor runs no workspaces",
+                extra={"action": "no_workspaces", "reason": self._refusal},
+            )
         max_descriptors = int(_DESCRIPTOR_SHARE * resource.getrlimit(resource.RLIMIT_NOFILE)[0])
         max_image_bytes = settings.executor.environment_bytes
         if disk_size := disk.measure(directory).size:
@@ -118,7 +119,7 @@ class WorkspaceHost:
             kernel=kernel,
             judicators=judicators,
             clock=clock,
-            get_containers=self._get_tested_containers,
+            get_containers=self._get_containers,
             memory=SharedPool(
                 "memory",
                 int(max_memory * self._settings.memory_overcommit) if self._containers else 0,
@@ -199,22 +200,9 @@ class WorkspaceHost:
             sending = call_in_thread(partial(self._judicators.update, *updates))
             futures.wait([sending], _RELEASE_TIMEOUT_SECONDS)
 
-    def _refuse(self, error: Exception, until: float) -> None:
-        self._refusal = str(error)
-        self._refuses_until = until
-        _log.info(
-            "This executor runs no workspaces",
-            extra={"action": "no_workspaces", "reason": self._refusal},
-        )
-
-    def _get_tested_containers(self) -> Containers:
-        if self._containers is None or self._clock.monotonic() < self._refuses_until:
+    def _get_containers(self) -> Containers:
+        if self._containers is None or self._refusal:
             raise Unavailable(self._refusal)
-        try:
-            self._containers.verify()
-        except SandboxError as error:
-            self._refuse(error, self._clock.monotonic() + _SELF_TEST_RETRY_SECONDS)
-            raise Unavailable(self._refusal) from error
         return self._containers
 
     # -- calls -------------------------------------------------------------------------------
@@ -224,7 +212,7 @@ class WorkspaceHost:
 
     def _describe_offer(self) -> Host:
         info = self._kernel.info
-        refusal = self._refusal if self._clock.monotonic() < self._refuses_until else ""
+        refusal = self._refusal
         if not refusal and self._is_short_of_disk():
             refusal = "Its disk is almost full. Free some space."
         return Host(

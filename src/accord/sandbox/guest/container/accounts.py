@@ -9,6 +9,7 @@ from __future__ import annotations
 import os
 import stat
 
+from accord.sandbox.guest.container.id_map import describe_ids, list_id_blocks
 from accord.sandbox.guest.unpack_layer import ID_COUNT
 
 DEFAULT_USER = "user"
@@ -25,10 +26,10 @@ _MAX_FILE_BYTES = 4 << 20
 class UnixAccount:
     """The identity of a process. ``name`` is ``USER`` or ``USER:GROUP``, each a name or a number.
 
-    Creating it raises OSError if the container has no such user or group.
+    Creating it raises OSError if the container has no such user or group among its ``id_count`` ids.
     """
 
-    def __init__(self, name: str) -> None:
+    def __init__(self, name: str, id_count: int = ID_COUNT) -> None:
         user, _, group = name.partition(":")
         if user == DEFAULT_USER and not _find_entry("/etc/passwd", user):
             _create_default_user()
@@ -37,15 +38,16 @@ class UnixAccount:
             entry = [user, "", "0" if user == "root" else user, "0", "", "/"]
         self.name = entry[0]
         self.home = entry[5] or "/"
-        self.uid = _parse_id(entry[2], "user")
+        self.uid = _parse_id(entry[2], "user", id_count)
         if group:
             group_entry = _find_entry("/etc/group", group)
-            self.gid = _parse_id(group_entry[2] if group_entry else group, "group")
+            self.gid = _parse_id(group_entry[2] if group_entry else group, "group", id_count)
             self.groups = [self.gid]
         else:
-            self.gid = _parse_id(entry[3], "group")
+            self.gid = _parse_id(entry[3], "group", id_count)
             memberships = [e for e in _read_entries("/etc/group") if self.name in e[3].split(",")]
-            self.groups = sorted({self.gid, *(_parse_id(e[2], "group") for e in memberships)})
+            gids = (_parse_id(e[2], "group", id_count) for e in memberships)
+            self.groups = sorted({self.gid, *gids})
 
     def expand_home(self, path: str) -> str:
         """Replace a leading ``~`` with the home directory, or with / if that does not exist."""
@@ -73,14 +75,15 @@ def find_single_account(name: str, *, is_default: bool) -> UnixAccount:
     return UnixAccount("root")
 
 
-def _parse_id(text: str, kind: str) -> int:
+def _parse_id(text: str, kind: str, id_count: int) -> int:
     if not (text.isascii() and text.isdigit()):
         raise OSError(
             f"The workspace has no {kind} {text!r}. Create it first, for example with {kind}add"
         )
-    if len(text) > 5 or int(text) >= ID_COUNT:
+    if len(text) > 5 or not any(int(text) in block for block in list_id_blocks(id_count)):
         raise OSError(
-            f"The {kind} {text} cannot be used, because a workspace's ids end at {ID_COUNT - 1}"
+            f"The {kind} {text} cannot be used, because this workspace has only the ids "
+            f"{describe_ids(id_count)}"
         )
     return int(text)
 

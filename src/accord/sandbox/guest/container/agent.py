@@ -70,12 +70,10 @@ _NAME_FILES = {
 class Agent:
     """Serves the executor's requests, one at a time."""
 
-    def __init__(
-        self, connection: FrameSocket, max_processes: int, *, is_single_user: bool
-    ) -> None:
+    def __init__(self, connection: FrameSocket, max_processes: int, id_count: int) -> None:
         self._connection = connection
         self._max_processes = max_processes
-        self._is_single_user = is_single_user
+        self._id_count = id_count
         self._status_fd_by_pid: dict[int, int] = {}
         self._response_fds: list[int] = []
         """The descriptors that go with the next response."""
@@ -184,10 +182,10 @@ class Agent:
         The response has a pipe that receives the wait status, and a terminal or the three standard streams.
         With ``log_path``, it has that new file instead, which receives both outputs.
         """
-        if self._is_single_user:
+        if self._id_count == 1:
             account = find_single_account(options["user"], is_default=options["is_default_user"])
         else:
-            account = UnixAccount(options["user"])
+            account = UnixAccount(options["user"], self._id_count)
         options["cwd"] = account.expand_home(options["cwd"])
         # Clients assume that the default home exists, and Docker creates a WORKDIR that an image lacks.
         directory = os.path.normpath(options["cwd"])

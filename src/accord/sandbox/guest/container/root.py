@@ -18,6 +18,7 @@ import struct
 
 from accord.sandbox.guest.container.accounts import DEFAULT_USER_ID
 from accord.sandbox.guest.container.agent import set_dumpable
+from accord.sandbox.guest.container.id_map import list_id_blocks
 from accord.sandbox.guest.container.network import MISSING_NETWORK_MESSAGE, RouterNamespace
 from accord.sandbox.guest.image_init import MS_RECURSIVE_BIND, call_libc, pivot_root
 from accord.system.linux_constants import O_PATH
@@ -314,7 +315,8 @@ def _configure_namespaces(memory_bytes: int, id_count: int) -> None:
     with contextlib.closing(_socket.socket()) as sock:
         fcntl.ioctl(sock, _SIOCSIFFLAGS, struct.pack("16sH22x", b"lo", _IFF_UP))
     write_file(f"{_ROOT}/proc/sys/net/ipv4/ip_unprivileged_port_start", "0")
-    write_file(f"{_ROOT}/proc/sys/net/ipv4/ping_group_range", f"0 {id_count - 1}")
+    last_gid = list_id_blocks(id_count)[-1][-1]
+    write_file(f"{_ROOT}/proc/sys/net/ipv4/ping_group_range", f"0 {last_gid}")
     # Limit System V messages and semaphores, because their memory is not counted without a cgroup.
     ipc_limits = {"msgmni": str(min(32_000, memory_bytes >> 22)), "sem": "32000 64000 500 1024"}
     for name, value in ipc_limits.items():

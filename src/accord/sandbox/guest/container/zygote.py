@@ -32,6 +32,7 @@ from accord.sandbox.guest.container.agent import (
     replace_name_files,
     set_dumpable,
 )
+from accord.sandbox.guest.container.id_map import list_id_blocks
 from accord.sandbox.guest.container.layers import index_files, write_layer
 from accord.sandbox.guest.container.root import (
     BUILD_DIR,
@@ -99,8 +100,10 @@ def _start_container(connection: FrameSocket, fds: list[int], options: dict[str,
         return
     child_end.close()
     if parent_end.recv(1):  # otherwise the child has failed, and reports why
+        blocks = list_id_blocks(options["id_count"])
+        mapping = "\n".join(f"{block.start} {block.start} {len(block)}" for block in blocks)
         for name in ("uid_map", "gid_map"):
-            write_file(f"/proc/{pid}/{name}", f"0 0 {options['id_count']}")
+            write_file(f"/proc/{pid}/{name}", mapping)
         parent_end.send(b"!")
 
 
@@ -134,7 +137,7 @@ def _run_init(
     os.closerange(own_fd + 1, max(map(int, os.listdir("/proc/self/fd"))) + 1)
     if not options["keeps_name_files"]:
         replace_name_files()
-    Agent(connection, options["max_processes"], is_single_user=options["id_count"] == 1).serve()
+    Agent(connection, options["max_processes"], options["id_count"]).serve()
 
 
 def _rename_process(name: bytes) -> None:
