@@ -75,17 +75,20 @@ services:
     environment:
       ACCORD_NODE_JOIN: /srv/executor/token
       ACCORD_NODE_JUDICATORS: *judicators
-    volumes: [executor:/srv/executor:ro]
+    # Each executor gets a volume of its own, because images cannot be unpacked on a container's file system.
+    volumes: [executor:/srv/executor:ro, /var/lib/accord]
     deploy:
       replicas: 2
     # Bubblewrap creates sandboxes as an unprivileged user, so it must be allowed to create namespaces and to
-    # mount its own /proc. seccomp.json is Docker's default profile plus the six system calls that this needs.
+    # mount its own /proc. seccomp.json is Docker's default profile plus the nine system calls that this needs.
     # Programs run under Accord's own, stricter filter.
     security_opt:
-      - no-new-privileges
       - seccomp=deploy/seccomp.json
       - apparmor=unconfined
       - systempaths=unconfined
+    # Only newuidmap and newgidmap get these, to give workspaces and autograders their users. They could not with
+    # no-new-privileges. If you need neither feature, remove this line, and add that option above.
+    cap_add: [SETUID, SETGID]
 
   gateway:
     <<: *node

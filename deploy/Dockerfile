@@ -61,7 +61,14 @@ ARG TOOLCHAINS="gcc g++ make python3"
 # They convert the LaTeX and PDF statements of uploaded problem packages, and take 200 MB.
 ARG CONVERTERS="pandoc poppler-utils"
 RUN apt-get update \
- && apt-get install -y --no-install-recommends bubblewrap ${TOOLCHAINS} ${CONVERTERS} \
+ && apt-get install -y --no-install-recommends bubblewrap libcap2-bin uidmap ${TOOLCHAINS} ${CONVERTERS} \
  && rm -rf /var/lib/apt/lists/*
+# The ids for the users in workspaces and autograders. An executor takes the first range if its container has
+# those ids. A pod with a user namespace has only 0 to 65535, so it takes the second.
+# An executor that uses them runs without no-new-privileges. No program is therefore setuid, and the two that
+# map the ids get one capability each.
+RUN printf 'accord:%s\n' 1878982656:65536 10002:55532 | tee /etc/subuid > /etc/subgid \
+ && find / -xdev -type f -perm /6000 -exec chmod ug-s {} + \
+ && /usr/sbin/setcap cap_setuid=ep /usr/bin/newuidmap cap_setgid=ep /usr/bin/newgidmap
 COPY --from=build /opt/accord /opt/accord
 USER 10001:10001

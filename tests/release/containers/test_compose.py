@@ -13,7 +13,10 @@ import yaml
 
 from accord import __version__
 from accord.client import AccordClientError, Client
+from accord.client.workspaces import WorkspaceClient
+from tests.e2e.apps.workspaces.test_workspaces import Workspace
 from tests.release.docker_engine import SCALERS, Engine
+from tests.support.images import build_image, entry
 from tests.support.waiting import poll_until
 
 pytestmark = pytest.mark.timeout(2400)  # the first waits for the image
@@ -161,10 +164,35 @@ def test_containers_run_with_least_privilege(engine, cluster):
     for container in engine.docker("ps", "--quiet").split():
         options = engine.docker("inspect", "--format", "{{json .HostConfig}}", container)
         assert '"CapDrop":["ALL"]' in options
-        assert "no-new-privileges" in options
+        if "seccomp=" in options:  # an executor
+            assert re.search(r'"CapAdd":\[("(CAP_)?SET[UG]ID",?){2}\]', options)
+        else:
+            assert "no-new-privileges" in options
         assert "seccomp=unconfined" not in options
-    anonymous = re.compile(r"^[0-9a-f]{64}$", re.M)
-    assert not anonymous.search(engine.docker("volume", "ls", "--quiet")), "nobody would remove it"
+    unused = engine.docker("volume", "ls", "--quiet", "--filter=dangling=true")
+    assert not re.search(r"^[0-9a-f]{64}$", unused, re.M), "nobody would remove it"
+    search = ["/usr", "-type", "f", "-perm", "/6000"]
+    assert not engine.docker("run", "--rm", "--user=0", "--entrypoint=find", "accord", *search)
+
+
+def test_workspaces_and_autograders_have_users(engine, welcome, cluster, tmp_path):
+    script = """#!/bin/sh
+chown 50000 submission/answer
+echo '{"score":' $(stat -c %u submission/answer) '}' > results/results.json
+"""
+    image = build_image(tmp_path, [entry("autograder/run_autograder", script, mode=0o755)])
+    command = [sys.executable, "-m", "accord", "env", "create", "box", "--image", image]
+    token = find_printed(r"ACCORD_TOKEN=(\S+)", welcome)
+    address = {"ACCORD_URL": f"http://{engine.host}:{TEST_PORT}", "ACCORD_TOKEN": token}
+    subprocess.run(command, env=engine.env | address, check=True)
+    cluster.put_autograder("homework", {"environment": "box", "points": 50_000})
+    assert cluster.wait(cluster.submit_to("homework", {"answer": ""}).id, 120).score == 50_000
+    api = WorkspaceClient(cluster)
+    workspace = Workspace(api, api.call("POST", "workspaces", memory=64 << 20)["id"])
+    assert (
+        workspace.run("sudo -u root sh -c 'touch /n; chown 65534 /n'; stat -c %u /n") == "65534\n"
+    )
+    workspace.call("DELETE")
 
 
 def test_doctor_advice_improves_isolation_in_a_container(engine):

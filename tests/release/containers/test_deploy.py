@@ -185,7 +185,7 @@ def test_every_node_gets_its_join_credentials():
 
 def test_executors_see_no_other_token_than_theirs():
     mounted = COMPOSE["services"]["executor"]["volumes"]
-    assert [item.split(":")[0] for item in mounted] == ["executor"]
+    assert [item.split(":")[0] for item in mounted if ":" in item] == ["executor"]
     assert [item["source"] for item in STACK["services"]["executor"]["secrets"]] == ["executor"]
 
 
@@ -201,6 +201,7 @@ def test_containers_have_no_more_rights_than_they_need():
     require(published)
     first, *others = _seccomp_rules(DEPLOY / "seccomp.json")
     added = {"clone", "mount", "pivot_root", "sethostname", "umount2", "unshare"}
+    added |= {"chroot", "mount_setattr", "setns"}  # for containers, and for sandbox.allowed_hosts
     assert first == (added, ["SCMP_ACT_ALLOW"])
     usual = [
         ({name for name in names if not name.startswith("io_uring_")}, conditions)
