@@ -171,7 +171,7 @@ class NodeCertificateManager:
         """Join again if the token is new to this node, whose certificate may have been revoked.
 
         If the token is refused, the node continues with its certificate. Raises the refusal instead
-        if the token is for another cluster or owner, because the node would otherwise silently keep
+        if the token is for another cluster, owner or pool, because the node would otherwise silently keep
         working for the old one.
         """
         last_token_file = credentials.directory / _USED_TOKEN_FILE
@@ -390,11 +390,11 @@ def read_join_token(settings: Settings) -> str:
 
 
 def is_token_foreign(token: JoinToken, credentials: Credentials) -> bool:
-    """Return whether the token is for another cluster or owner than the node's existing certificate."""
+    """Return whether the token is for another cluster, owner or pool than the node's existing certificate."""
     holder = certificate_peer(credentials.node_pem.read_bytes())
     return (
         holder is None
-        or holder.owner != token.owner
+        or (holder.owner, holder.pool) != (token.owner, token.pool)
         or ca_fingerprint(credentials.ca_pem.read_bytes()) != token.authority
     )
 

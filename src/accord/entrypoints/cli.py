@@ -147,7 +147,7 @@ _SHORT_HELP = {
     "batch list": "--live --label --user --since --search --limit --json",
     "problem submit": "--language --for --json",
     "course scores": "--problem --section --csv --json",
-    "token create": "--user --role --expires --node --public --data",
+    "token create": "--user --role --expires --node --pool --public --data",
     "cluster up": "--judicators --executors --gateways --dir --port --config",
     "node logs": "--service --level --lines --follow --data",
     "course assignment adjust": "--extension --extra-attempts --points --comment --clear",

@@ -192,7 +192,7 @@ class _CertificateGuard(NodeCalls):
             raise Forbidden(f"The {peer.role} {peer.name} can renew only its own certificate.")
         fields = msgspec.structs.asdict(request)
         return self._inner.issue_certificate(
-            RenewalRequest(**fields, serial=peer.serial, owner=peer.owner)
+            RenewalRequest(**fields, serial=peer.serial, owner=peer.owner, pool=peer.pool)
         )
 
 

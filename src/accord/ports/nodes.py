@@ -37,6 +37,8 @@ class RenewalRequest(CertificateRequest, frozen=True, kw_only=True):
     """The serial number of the current certificate."""
     owner: str = ""
     """The volunteer who owns the executor, as named in the current certificate. Empty for other nodes."""
+    pool: str = ""
+    """The executor's pool, as named in the current certificate."""
 
 
 class NodeCredentials(msgspec.Struct, frozen=True, kw_only=True):
@@ -66,5 +68,6 @@ class NodeCalls(Protocol):
 
         Raises Forbidden if the token is from another cluster, expired, revoked, for another role or
         already used by another node, or if the certificate to renew was revoked. Raises NameTaken if
-        another node with this role and name has a valid certificate, and Invalid for a malformed request.
+        another node with this role and name has a valid certificate or the name belongs to another
+        pool, and Invalid for a malformed request.
         """

@@ -47,6 +47,8 @@ class IssuedCertificate(msgspec.Struct, frozen=True, kw_only=True):
     """The fingerprint of the certificate's key."""
     token: JoinToken | None = None
     """The token with which the node joined."""
+    pool: str = ""
+    """The pool that the certificate names."""
 
 
 class CertifiedNode(msgspec.Struct, frozen=True, kw_only=True):
@@ -63,6 +65,10 @@ class CertifiedNode(msgspec.Struct, frozen=True, kw_only=True):
         """
         token = self.certificates[-1].token
         return token.owner if token else ""
+
+    @property
+    def pool(self) -> str:
+        return self.certificates[-1].pool
 
 
 _decoder = msgspec.json.Decoder(CertifiedNode)
@@ -127,6 +133,8 @@ class NodeRecords:
         """Maps a certificate's serial number to its revocation time."""
         self._tokens_prefix = f"{prefix}/tokens/"
         """Maps a token's ID to the fingerprint of the key that used it, or to ``_TOKEN_REVOKED``."""
+        self._retired_prefix = f"{prefix}/retired/"
+        """Maps ``role/name`` of a revoked node to its last entry, until its certificates would expire."""
 
     def nodes(self) -> list[CertifiedNode]:
         return [_decoder.decode(value) for value in self._entries.list(self._nodes_prefix).values()]
@@ -140,6 +148,26 @@ class NodeRecords:
 
     def certificates(self, peer: Peer) -> tuple[IssuedCertificate, ...]:
         return self._unexpired_certificates(self._entries.get(self._node_key(peer)))
+
+    def check_name_available(self, peer: Peer, key: str) -> None:
+        """Raise NameTaken unless the node with this key may join under this name."""
+        self._check_name(peer, self.certificates(peer), key)
+
+    def _check_name(self, peer: Peer, certificates: Sequence[IssuedCertificate], key: str) -> None:
+        # Replicas and workspaces refer to their executor by name, so not even a revocation passes a
+        # name on to another pool.
+        retired = self._unexpired_certificates(self._entries.get(self._retired_key(peer)))
+        if any(issued.pool != peer.pool for issued in (*certificates, *retired)):
+            raise NameTaken(
+                f"The name {peer.name} belongs to an executor that joined with the token of another "
+                "pool. Give this node another name (--node-name)."
+            )
+        if certificates and all(issued.key_fingerprint != key for issued in certificates):
+            raise NameTaken(
+                f"There is already a node {peer.name} ({peer.role}) with a valid certificate. Give this node "
+                "another name (--node-name). If the old one does not exist any more: accord node revoke "
+                f"{peer.name}"
+            )
 
     def _unexpired_certificates(self, entry: bytes | None) -> tuple[IssuedCertificate, ...]:
         now = self._clock.now()
@@ -174,7 +202,7 @@ class NodeRecords:
             if any(issued.serial == serial for issued in certificates):
                 return
             if token:
-                _check_name_available(peer, certificates, key)
+                self._check_name(peer, certificates, key)
             if (
                 renewed_serial
                 and self._entries.get(self._revoked_prefix + renewed_serial) is not None
@@ -188,7 +216,11 @@ class NodeRecords:
                 )
             joined_with = token or (certificates[-1].token if certificates else None)
             issued = IssuedCertificate(
-                serial=serial, expires_at=expires_at, key_fingerprint=key, token=joined_with
+                serial=serial,
+                expires_at=expires_at,
+                key_fingerprint=key,
+                token=joined_with,
+                pool=peer.pool,
             )
             node = CertifiedNode(
                 role=peer.role, name=peer.name, certificates=(*certificates, issued)
@@ -206,7 +238,11 @@ class NodeRecords:
         node_key = self._node_key(peer)
         tokens: set[JoinToken] = set()
         while (stored := self._entries.get(node_key)) is not None:
-            for issued in _decoder.decode(stored).certificates:
+            certificates = _decoder.decode(stored).certificates
+            if peer.role == EXECUTOR:
+                expires_at = certificates[-1].expires_at + _CLOCK_SKEW_MARGIN_SECONDS
+                self._entries.put(self._retired_key(peer), stored, expires_at)
+            for issued in certificates:
                 revocation_key = self._revoked_prefix + issued.serial
                 self._entries.put(
                     revocation_key,
@@ -258,6 +294,9 @@ class NodeRecords:
     def _node_key(self, peer: Peer) -> str:
         return f"{self._nodes_prefix}{peer.role}/{peer.name}"
 
+    def _retired_key(self, peer: Peer) -> str:
+        return f"{self._retired_prefix}{peer.role}/{peer.name}"
+
 
 class CertificateIssuer(NodeCalls):
     """Issues node certificates that are valid for ``days``. ``members`` returns the etcd members'
@@ -285,12 +324,12 @@ class CertificateIssuer(NodeCalls):
         now = self._clock.now()
         peer = node_identity.validate_peer(request.role, request.name)
         key = request_key_fingerprint(request.csr)
-        renewal = request if isinstance(request, RenewalRequest) else None
-        renewed_serial = renewal.serial if renewal else ""
-        token = None if renewal else self._admit(peer, request.token, key, now)
-        token_owner = token.owner if token else ""
-        owner = renewal.owner if renewal else token_owner
-        peer = msgspec.structs.replace(peer, owner=owner)
+        if isinstance(request, RenewalRequest):
+            token, renewed_serial = None, request.serial
+            peer = msgspec.structs.replace(peer, owner=request.owner, pool=request.pool)
+        else:
+            token, renewed_serial = self._admit(peer, request.token, key, now), ""
+            peer = msgspec.structs.replace(peer, owner=token.owner, pool=token.pool)
         certificate = self._authority.issue(
             peer, request.csr, request.hosts, now, self._lifetime_seconds
         )
@@ -316,19 +355,9 @@ class CertificateIssuer(NodeCalls):
                 f"{token.owner}-{peer.name}."
             )
         # Check the name before the token is used up.
-        _check_name_available(peer, self._records.certificates(peer), key)
+        self._records.check_name_available(msgspec.structs.replace(peer, pool=token.pool), key)
         self._records.redeem(token, key)
         return token
-
-
-def _check_name_available(peer: Peer, certificates: Sequence[IssuedCertificate], key: str) -> None:
-    """Raise NameTaken if all of the name's certificates belong to other keys."""
-    if certificates and all(issued.key_fingerprint != key for issued in certificates):
-        raise NameTaken(
-            f"There is already a node {peer.name} ({peer.role}) with a valid certificate. Give this node "
-            "another name (--node-name). If the old one does not exist any more: accord node revoke "
-            f"{peer.name}"
-        )
 
 
 class RevocationWatcher:

@@ -595,3 +595,48 @@ def test_an_entry_that_was_expected_to_be_absent_is_not_deleted(with_etcd):
     entries.put("unexpected", b"value", with_etcd.clock.now() + 60)
     assert not entries.compare_and_swap("unexpected", None, None)
     assert entries.get("unexpected") == b"value"
+
+
+def _read_pool(credentials: Credentials) -> str:
+    peer = certificate_peer(credentials.node_pem.read_bytes())
+    assert peer is not None
+    return peer.pool
+
+
+def test_certificate_names_the_pool_of_its_token_and_renewal_keeps_it(
+    cluster: JudicatorServer,
+) -> None:
+    credentials = cluster.start("in-exam", cluster.token(pool="exam"))
+    assert _read_pool(credentials) == "exam"
+    cluster.renew("in-exam")
+    issued = cluster.records.certificates(Peer(role="executor", name="in-exam"))
+    assert [certificate.pool for certificate in issued] == ["exam", "exam"]
+
+
+@pytest.mark.parametrize(("pool", "other"), [("exam", ""), ("exam", "lab"), ("", "exam")])
+def test_name_never_passes_to_another_pool(cluster: JudicatorServer, pool: str, other: str) -> None:
+    name = f"from-{pool}-to-{other}"
+    cluster.start(name, cluster.token(pool=pool))
+    with pytest.raises(NameTaken, match="another pool"):  # not even the node itself can move
+        cluster.start(name, cluster.token(pool=other))
+    cluster.records.revoke(Peer(role="executor", name=name))
+    with pytest.raises(NameTaken, match="another pool"):
+        cluster.start(name, cluster.token(pool=other), data=f"{name}-thief")
+    assert _read_pool(cluster.start(name, cluster.token(pool=pool))) == pool
+
+
+def test_tokens_of_pools_are_made_from_the_authority_alone(tmp_path: Path) -> None:
+    data, tokens = str(tmp_path / "authority"), tmp_path / "tokens"
+    init = ("cluster", "init", "--data", data, "--tokens", str(tokens), "--pool", "exam")
+    assert accord(None, *init).returncode == 0
+    first = (tokens / "executor-exam").read_text()
+    assert accord(None, *init, "--pool", "lab").returncode == 0
+    assert (tokens / "executor-exam").read_text() == first
+    pools = {p.name: join_token.decode_unverified(p.read_text()).pool for p in tokens.iterdir()}
+    assert pools == {"gateway": "", "executor": "", "executor-exam": "exam", "executor-lab": "lab"}
+    create = ("token", "create", "--data", data, "--pool")
+    assert (
+        join_token.decode_unverified(accord(None, *create, "exam").stdout.decode()).pool == "exam"
+    )
+    for wrong in (("Exam",), ("",), ("exam", "--node", "gateway"), ("exam", "--public", "ada")):
+        assert accord(None, *create, *wrong).returncode != 0

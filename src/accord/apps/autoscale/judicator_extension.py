@@ -98,5 +98,5 @@ def _create_slurm_scaler(pool: PoolSettings, settings: Settings) -> Scaler:
         SystemClock(),
         SystemIds(),
         cluster_id=fingerprint.hex()[:12],
-        create_token=partial(create_executor_join_token, settings, ttl),
+        create_token=partial(create_executor_join_token, settings, ttl, pool.name),
     )

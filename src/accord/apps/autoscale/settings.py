@@ -9,8 +9,8 @@ import re
 import msgspec
 
 from accord.config import AppSettings, Settings, config_error
+from accord.core.cluster.node_identity import POOL_NAME_RULE, is_pool_name
 
-_POOL_NAME_PATTERN = re.compile(r"[a-z]([a-z0-9-]{0,38}[a-z0-9])?")
 _SCALER_TARGET_PATTERN = re.compile(r"([a-z0-9-]+/)?[A-Za-z0-9][A-Za-z0-9._-]*")
 SCALER_MODULES = {
     "local": "",
@@ -35,7 +35,7 @@ class PoolSettings(msgspec.Struct, frozen=True, kw_only=True):
     """Settings of an autoscaled pool of executors."""
 
     name: str
-    """The unique name of the pool. The names of its executors begin with it."""
+    """The unique name of the pool. The join token of its executors must name it too."""
     scaler: str = "local"
     """``local`` starts processes on this machine. ``kubernetes``, ``swarm`` and ``slurm`` use a cluster.
     With ``none``, an external autoscaler such as KEDA reads the desired size, and starts and stops the
@@ -123,8 +123,8 @@ class ScalingSettings(AppSettings, frozen=True, kw_only=True):
 
 def _pool_problem(pool: PoolSettings, *, in_cluster: bool) -> str:
     """Describe what is wrong with a pool's settings, or return an empty string."""
-    if not _POOL_NAME_PATTERN.fullmatch(pool.name):
-        return "name must be at most 40 lowercase letters, digits and -, and begin with a letter"
+    if not is_pool_name(pool.name):
+        return f"name must be {POOL_NAME_RULE}"
     if pool.scaler not in SCALER_MODULES:
         return f"scaler must be one of {', '.join(SCALER_MODULES)}"
     if not 0 <= pool.minimum <= pool.maximum:

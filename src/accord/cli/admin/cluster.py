@@ -21,7 +21,7 @@ from accord.cli.admin.log_viewer import (
     print_logs,
 )
 from accord.cli.connection import default_data_dir, load_settings, print_progress
-from accord.cli.errors import CliError
+from accord.cli.errors import EXIT_USAGE, CliError
 from accord.cli.options import Config, Data, Json
 from accord.cli.output import print_json, print_json_or_table
 from accord.core.model.health import describe_health_problem
@@ -80,6 +80,14 @@ def init(
             "Existing files are kept.",
         ),
     ] = None,
+    pool: Annotated[
+        list[str] | None,
+        Option(
+            metavar="NAME",
+            help="With --tokens: also write the token of this pool, in the file executor-NAME. Can be "
+            "repeated.",
+        ),
+    ] = None,
     data: Data = None,
 ) -> None:
     """Create the certificate authority of a new cluster. The nodes need it to trust each other.
@@ -89,13 +97,17 @@ def init(
     Examples:
       accord cluster init --data /var/lib/accord
 
-      accord cluster init --data ./authority --tokens ./tokens
+      accord cluster init --data ./authority --tokens ./tokens --pool exam
     """
     from accord.boot.data_dir import DataLayout, make_private_dir
     from accord.cli.admin.join_tokens import write_token_files
+    from accord.core.cluster.node_identity import validate_pool_name
     from accord.tls.authority import create_authority
     from accord.tls.credentials import Credentials
 
+    pools = [validate_pool_name(name) for name in pool or ()]
+    if pools and tokens is None:
+        raise CliError("--pool writes a token file. Name its directory with --tokens.", EXIT_USAGE)
     data_dir = Path(load_settings(None, data, {}).data)
     make_private_dir(data_dir)
     authority_dir = data_dir / "node"
@@ -110,7 +122,7 @@ def init(
         "secret: it can add any node."
     )
     if tokens is not None:
-        write_token_files(authority_dir, tokens)
+        write_token_files(authority_dir, tokens, pools)
         print(f"Its executors and gateways join with the tokens in {tokens}")
         return
     data_option = f" --data {data}" if data else ""

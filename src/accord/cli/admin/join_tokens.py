@@ -6,7 +6,7 @@ These functions need the cluster's certificate authority, which is in the data d
 from __future__ import annotations
 
 import socket
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import closing, contextmanager
 from pathlib import Path
 
@@ -19,11 +19,17 @@ from accord.cli.output import print_json, print_json_or_table
 from accord.config import Settings, format_address, load, outbound_ip_address
 from accord.core.cluster import join_token
 from accord.core.cluster.join_token import JoinToken
-from accord.core.cluster.node_identity import EXECUTOR, GATEWAY, PUBLIC_ROLE, ROLES
+from accord.core.cluster.node_identity import (
+    EXECUTOR,
+    GATEWAY,
+    PUBLIC_ROLE,
+    ROLES,
+    validate_pool_name,
+)
 from accord.core.model import ids
 from accord.core.model.errors import Invalid, Unavailable
 from accord.rpc.discovery import KnownNodes, open_judicator_discovery
-from accord.stores.nodes import NodeRecords, StoreExpiringMap, find_node
+from accord.stores.nodes import CertifiedNode, NodeRecords, StoreExpiringMap, find_node
 from accord.system.clock import SystemClock, SystemIds
 from accord.tls.authority import load_authority
 from accord.tls.credentials import Credentials, node_directory
@@ -74,15 +80,23 @@ def print_join_token(
     data: Path | None,
     *,
     owner: str = "",
+    pool: str | None = None,
     reusable: bool,
     json: bool,
 ) -> None:
-    """Print a join token for a node of ``role``, or for an executor of ``owner``.
+    """Print a join token for a node of ``role``, or for an executor of ``owner`` or in ``pool``.
 
     Needs the certificate authority, but not a running cluster.
     """
     if role not in ROLES:
         raise CliError(f"A node is a {', '.join(ROLES[:-1])} or {ROLES[-1]}, not {role!r}.")
+    if pool is not None:
+        if role != EXECUTOR or owner:
+            raise CliError(
+                "Only your own executors can be in a pool. Use --pool with --node executor.",
+                EXIT_USAGE,
+            )
+        validate_pool_name(pool)
     settings = _load_judicator_settings(config, data)
     if not (settings.node.role or Credentials(node_directory(settings)).ca_key.exists()):
         raise CliError(
@@ -98,35 +112,58 @@ def print_join_token(
             PUBLIC_ROLE, ttl or 30 * _DAY_SECONDS, addresses, reusable=reusable, owner=owner
         )
     else:
-        token = _new_join_token(role, ttl or _HOUR_SECONDS, addresses, reusable=reusable)
+        token = _new_join_token(
+            role, ttl or _HOUR_SECONDS, addresses, reusable=reusable, pool=pool or ""
+        )
     text = load_authority(node_directory(settings)).sign_join_token(token)
     make_private_dir(Path(settings.data))
     if json:
-        print_json({"id": token.name, "role": role, "expires": token.expires, "token": text})
+        print_json(
+            {
+                "id": token.name,
+                "role": role,
+                "pool": token.pool,
+                "expires": token.expires,
+                "token": text,
+            }
+        )
     else:
         print(text)
 
 
-def create_executor_join_token(settings: Settings, ttl: float = _DAY_SECONDS) -> str:
+def create_executor_join_token(
+    settings: Settings, ttl: float = _DAY_SECONDS, pool: str = ""
+) -> str:
     """Return a token that lets one executor join the judicator with these settings for ``ttl`` seconds."""
-    token = _new_join_token(EXECUTOR, ttl, _judicator_addresses(settings), reusable=False)
+    token = _new_join_token(
+        EXECUTOR, ttl, _judicator_addresses(settings), reusable=False, pool=pool
+    )
     return load_authority(node_directory(settings)).sign_join_token(token)
 
 
-def write_token_files(authority_dir: Path, directory: Path) -> None:
-    """Write long-lived token files for unattended nodes that already know the judicators' addresses."""
+def write_token_files(authority_dir: Path, directory: Path, pools: Sequence[str] = ()) -> None:
+    """Write long-lived token files for unattended nodes that already know the judicators' addresses.
+
+    The files are ``gateway``, ``executor``, and ``executor-POOL`` for each pool. Existing ones are kept.
+    """
     directory.mkdir(parents=True, exist_ok=True)
-    for role in (EXECUTOR, GATEWAY):
-        path = directory / role
+    for role, pool in ((GATEWAY, ""), *((EXECUTOR, pool) for pool in ("", *pools))):
+        path = directory / (f"{role}-{pool}" if pool else role)
         if not path.exists():
             token = load_authority(authority_dir).sign_join_token(
-                _new_join_token(role, _LONG_LIVED_TTL_SECONDS, (), reusable=True)
+                _new_join_token(role, _LONG_LIVED_TTL_SECONDS, (), reusable=True, pool=pool)
             )
             Credentials(directory).install({path: f"{token}\n".encode()})
 
 
 def _new_join_token(
-    role: str, ttl: float, judicators: tuple[str, ...], *, reusable: bool, owner: str = ""
+    role: str,
+    ttl: float,
+    judicators: tuple[str, ...],
+    *,
+    reusable: bool,
+    owner: str = "",
+    pool: str = "",
 ) -> JoinToken:
     return JoinToken(
         id=bytes.fromhex(SystemIds().new_token()[0]),
@@ -135,6 +172,7 @@ def _new_join_token(
         judicators=judicators,
         reusable=reusable,
         owner=owner,
+        pool=pool,
     )
 
 
@@ -195,18 +233,30 @@ def print_nodes(config: Path | None, data: Path | None, *, json: bool) -> None:
             if node.certificates
         ]
     documents = [
-        {"name": node.name, "role": node.role, "owner": node.owner, "expires": until}
+        {
+            "name": node.name,
+            "role": node.role,
+            "owner": node.owner,
+            "pool": node.pool,
+            "expires": until,
+        }
         for node, until in nodes
     ]
     rows = [
         (
             node.name,
-            f"{node.role} of {node.owner}" if node.owner else node.role,
+            _describe_role(node),
             f"valid for {(until - now) / 86400:.0f} more days",
         )
         for node, until in nodes
     ]
     print_json_or_table(documents, ("name", "role", "certificate"), rows, json=json)
+
+
+def _describe_role(node: CertifiedNode) -> str:
+    if node.pool:
+        return f"{node.role} in pool {node.pool}"
+    return f"{node.role} of {node.owner}" if node.owner else node.role
 
 
 def revoke_node(name: str, config: Path | None, data: Path | None) -> None:

@@ -201,8 +201,8 @@ def _refuse_server_data(settings: Settings) -> None:
 def _with_node_name(settings: Settings) -> Settings:
     """Fill in the node name: the one in the existing certificate, or a new unique one.
 
-    A join token for another cluster or owner gets a new name. The old certificate is kept until the
-    node has joined under the new name.
+    A join token for another cluster, owner or pool gets a new name. The old certificate is kept until
+    the node has joined under the new name.
     """
     from accord.boot.enrollment import is_token_foreign, read_join_token
     from accord.tls import authority

@@ -48,6 +48,9 @@ def create(
     node: Annotated[
         str | None, Option(metavar="ROLE", help="Create a join token for a node with this role.")
     ] = None,
+    pool: Annotated[
+        str | None, Option(metavar="NAME", help="With --node executor: the pool that it joins.")
+    ] = None,
     reusable: Annotated[
         bool, Option("--reusable", help="Several nodes can join with this token until it expires.")
     ] = False,
@@ -68,13 +71,13 @@ def create(
     Examples:
       accord token create --user ada --role admin --expires 90d
 
-      accord token create --node executor
+      accord token create --node executor --pool exam
 
       accord token create --public grace
     """
     if expires is not None and expires <= 0:
         raise CliError("--expires must be more than 0. Leave it out for the default.", EXIT_USAGE)
-    if node is not None or public is not None:
+    if node is not None or public is not None or pool is not None:
         from accord.cli.admin.join_tokens import print_join_token
 
         if user is not None or role is not None or note:
@@ -84,7 +87,7 @@ def create(
         node_role = node or EXECUTOR
         owner = public or ""
         print_join_token(
-            node_role, expires, config, data, owner=owner, reusable=reusable, json=json
+            node_role, expires, config, data, owner=owner, pool=pool, reusable=reusable, json=json
         )
         return
     if user is None:

@@ -1,7 +1,7 @@
 """The signed token with which a node joins a cluster.
 
-It carries the node's role, an expiry time, and the fingerprint of the cluster's certificate authority
-(CA), so that nobody can impersonate the cluster to the new node.
+It carries the node's role and pool, an expiry time, and the fingerprint of the cluster's certificate
+authority (CA), so that nobody can impersonate the cluster to the new node.
 """
 
 from __future__ import annotations
@@ -37,6 +37,8 @@ class JoinToken(msgspec.Struct, frozen=True, kw_only=True, array_like=True):
 
     owner: str = ""
     """The name of the volunteer, if the token is for an untrusted executor that a volunteer contributes."""
+    pool: str = ""
+    """The pool that the executor joins. Empty for none, and for other roles."""
 
     @property
     def name(self) -> str:

@@ -1,7 +1,11 @@
-"""The identity of a node: the URI ``accord://ROLE/NAME`` in its TLS certificate."""
+"""The identity of a node: the URI ``accord://ROLE/NAME`` in its TLS certificate.
+
+That of an executor in a pool is ``accord://executor/POOL/NAME``.
+"""
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
 from typing import Any
 from urllib.parse import quote, unquote
@@ -21,6 +25,8 @@ get only tasks that are marked public.
 
 _SCHEME = "accord://"
 _MAX_NAME_CHARS = 128
+_POOL_NAME_PATTERN = re.compile(r"[a-z]([a-z0-9-]{0,38}[a-z0-9])?")
+POOL_NAME_RULE = "at most 40 lowercase letters, digits and -, and begin with a letter"
 
 
 class Peer(msgspec.Struct, frozen=True, kw_only=True):
@@ -34,6 +40,8 @@ class Peer(msgspec.Struct, frozen=True, kw_only=True):
     """The volunteer's name, if the node is a volunteer's executor. Such an executor gets only
     public tasks.
     """
+    pool: str = ""
+    """The executor's pool, or empty if it has none. A volunteer's executor never has one."""
 
     @property
     def uri(self) -> str:
@@ -43,9 +51,22 @@ class Peer(msgspec.Struct, frozen=True, kw_only=True):
         'accord://executor/lab%207'
         >>> Peer(role="executor", name="pi", owner="ada").uri
         'accord://public/ada/pi'
+        >>> Peer(role="executor", name="lab-1", pool="exam").uri
+        'accord://executor/exam/lab-1'
         """
-        parts = (PUBLIC_ROLE, self.owner, self.name) if self.owner else (self.role, self.name)
-        return _SCHEME + "/".join(quote(part, safe="") for part in parts)
+        parts = (PUBLIC_ROLE, self.owner) if self.owner else (self.role, self.pool)
+        return _SCHEME + "/".join(quote(part, safe="") for part in (*parts, self.name) if part)
+
+
+def is_pool_name(name: str) -> bool:
+    return _POOL_NAME_PATTERN.fullmatch(name) is not None
+
+
+def validate_pool_name(name: str) -> str:
+    """Return the name. Raises Invalid if no pool can have it."""
+    if not is_pool_name(name):
+        raise Invalid(f"The name of a pool must be {POOL_NAME_RULE}.", field="pool")
+    return name
 
 
 def validate_peer(role: str, name: str) -> Peer:
@@ -70,9 +91,9 @@ def peer_from_certificate(certificate: Mapping[str, Any] | None) -> Peer | None:
 
     >>> names = (("DNS", "localhost"), ("URI", "accord://executor/lab%207"))
     >>> peer_from_certificate({"serialNumber": "0A", "subjectAltName": names})
-    Peer(role='executor', name='lab 7', serial='0A', owner='')
+    Peer(role='executor', name='lab 7', serial='0A', owner='', pool='')
     >>> peer_from_certificate({"subjectAltName": (("URI", "accord://public/ada/pi"),)})
-    Peer(role='executor', name='pi', serial='', owner='ada')
+    Peer(role='executor', name='pi', serial='', owner='ada', pool='')
     >>> peer_from_certificate({"subjectAltName": (("URI", "accord://root/x"),)}), peer_from_certificate(None)
     (None, None)
     """
@@ -84,6 +105,8 @@ def peer_from_certificate(certificate: Mapping[str, Any] | None) -> Peer | None:
         serial = fields.get("serialNumber", "")
         if role in ROLES and len(names) == 1:
             return Peer(role=role, name=names[0], serial=serial)
+        if role == EXECUTOR and len(names) == 2:  # the pool and the name
+            return Peer(role=role, name=names[1], serial=serial, pool=names[0])
         if role == PUBLIC_ROLE and len(names) == 2:  # the owner and the name
             return Peer(role=EXECUTOR, name=names[1], serial=serial, owner=names[0])
     return None
