@@ -901,6 +901,10 @@ def outbound_ip_address(*, ipv6: bool = False) -> str:
         return str(probe.getsockname()[0])
 
 
+LOCAL_POOL_FILE = "pool"
+"""The file in the data directory of a local pool's executor that holds the pool's name."""
+
+
 def local_judicator_address(settings: Settings) -> str:
     """Return the address of this machine's judicator: a socket path or, in a cluster, ``host:port``.
 

@@ -120,7 +120,13 @@ class JudicatorHarness:
         self.judicator.leadership.step()
         self.judicator.context.loop.step()
         self.judicator.housekeeping.step()
-        loops = (leader.task_jobs, leader.batch_jobs, leader.slow_jobs, leader.blob_jobs)
+        loops = (
+            leader.pool_jobs,
+            leader.task_jobs,
+            leader.batch_jobs,
+            leader.slow_jobs,
+            leader.blob_jobs,
+        )
         for loop in (leader.eviction_jobs, *leader.extension_runners):
             loop.step()
         while any([*(loop.step() == 0 for loop in loops), self.run_completion_jobs()]):

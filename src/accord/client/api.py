@@ -7,7 +7,7 @@ import os
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import IO, Any, Self, Unpack, cast
+from typing import IO, Any, Literal, Self, Unpack, cast
 from urllib.parse import quote
 
 from accord.client.batches import encode_changes
@@ -28,6 +28,7 @@ from accord.client.options import (
     UploadRef,
 )
 from accord.client.responses import (
+    AssignedPool,
     Credit,
     DeadLetterGroup,
     Environment,
@@ -605,6 +606,34 @@ class Client(CourseMethods):
         method, path = ("DELETE", path) if size is None else ("PUT", f"{path}/{size}")
         pool: Pool = self._http.json(method, path, idempotent=True)
         return pool
+
+    def pool_assignments(self) -> Sequence[AssignedPool]:
+        """Return the pools that have assignments or executors.
+
+        Raises Forbidden unless you are an administrator.
+        """
+        listing = self._http.json("GET", "/api/v1/pool-assignments", idempotent=True)
+        pools: Sequence[AssignedPool] = listing["items"]
+        return pools
+
+    def assign_to_pool(
+        self, pool: str, kind: Literal["user", "course"], name: str, *, force: bool = False
+    ) -> None:
+        """Let the work of a user or course run only in a pool, which then runs only assigned work.
+
+        Raises Forbidden unless you are an administrator. Raises NotFound if the pool, user or course does
+        not exist yet, unless ``force`` is set.
+        """
+        path = f"/api/v1/pool-assignments/{quote(pool, safe='')}/{kind}s/{quote(name, safe='')}"
+        self._http.json("PUT", path, params={"force": "true"} if force else None, idempotent=True)
+
+    def unassign_from_pool(self, pool: str, kind: Literal["user", "course"], name: str) -> None:
+        """End the assignment of a user or course to a pool, if it exists.
+
+        Raises Forbidden unless you are an administrator, and Invalid if the assignment is to another pool.
+        """
+        path = f"/api/v1/pool-assignments/{quote(pool, safe='')}/{kind}s/{quote(name, safe='')}"
+        self._http.json("DELETE", path, idempotent=True)
 
     def mcp(self, message: str, *, idempotent: bool = False) -> str:
         """Send a Model Context Protocol message and return the response, empty for a notification.

@@ -779,6 +779,10 @@ class Executor(_ApiModel):
     """The result of each attack in the sandbox self-test: blocked, or why it was not run."""
     public: bool = False
     """Whether it is a volunteer's machine, which gets only public tasks."""
+    pool: str = ""
+    """The pool that its certificate names, or empty."""
+    is_dedicated: bool = False
+    """Whether it runs only the work of the users and courses that are assigned to its pool."""
     version: str = ""
     """The version of Accord that the executor runs."""
     benchmark: float = 0.0

@@ -262,6 +262,15 @@ class Pool(_PoolSize):
     """The last 50 decisions, the latest first."""
 
 
+class AssignedPool(TypedDict):
+    """A pool with the names of its users, courses and executors."""
+
+    name: str
+    users: Sequence[str]
+    courses: Sequence[str]
+    executors: Sequence[str]
+
+
 class AutograderTest(TypedDict):
     """One test in an autograder's report."""
 

@@ -6,6 +6,7 @@ Idempotent requests are retried while the gateway is unreachable or unavailable.
 from __future__ import annotations
 
 import base64
+import copy
 import functools
 import hashlib
 import io
@@ -14,7 +15,7 @@ import math
 import os
 import threading
 import warnings
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import AbstractContextManager
 from dataclasses import dataclass
 from typing import IO, TYPE_CHECKING, Any, TypeVar
@@ -78,6 +79,10 @@ class Response:
         return self.content.decode("utf-8", "replace")
 
 
+COURSES_HEADER = "Accord-Courses"
+"""The header with which a teacher names the courses whose hidden test cases a request's work has."""
+
+
 class Transport:
     """Sends requests to one gateway. Thread-safe and picklable. ``timeout`` is in seconds."""
 
@@ -93,6 +98,13 @@ class Transport:
     def __getstate__(self) -> dict[str, object]:
         """Leave out the connections. A copy opens its own."""
         return {name: value for name, value in vars(self).copy().items() if name != "_pool"}
+
+    def copy_for_courses(self, courses: Iterable[str]) -> Transport:
+        """Return a transport on the same connections whose work runs in the pool of these courses."""
+        other = copy.copy(self)
+        other._pool = self._pool
+        other._headers = {**self._headers, COURSES_HEADER: ",".join(courses)}
+        return other
 
     def retry_delays(self) -> Iterator[float]:
         """Yield the seconds to wait before each retry of one request."""

@@ -169,6 +169,7 @@ def run(settings: Settings, stop: threading.Event) -> None:
             tls.gateways.record_call,
             judicator.extensions.may_read_blob,
             judicator.transfers.record_chunk,
+            judicator.context.executors.get,
         )
         security = ServerTls(tls.credentials.server_context, permissions.channel_for)
     servers = []

@@ -36,6 +36,7 @@ from accord.gateway.api import (
     files,
     languages,
     metrics,
+    pools,
     tasks,
 )
 from accord.gateway.api.intake.schemas import request_schemas
@@ -212,6 +213,7 @@ def make_api(
         dead_letters,
         environments,
         languages,
+        pools,
     ):
         app.register_api(module.api)
     for extension in extensions:

@@ -1,9 +1,9 @@
 """Authorize the remote calls that each node makes to a judicator.
 
 Each call declares its allowed callers (``ports.calls``). In addition, an executor may report only
-for itself and read only the blobs of its own tasks. An untrusted executor that a volunteer contributes
-also has a daily upload limit, may reference only its owner's uploads in results, and cannot choose its
-owner.
+for itself, read only the blobs of its own tasks, and reference only its pool's uploads in results. Its
+certificate decides its pool. An untrusted executor that a volunteer contributes also has a daily upload
+limit, may reference only its owner's uploads, and cannot choose its owner.
 """
 
 from __future__ import annotations
@@ -29,15 +29,28 @@ from accord.core.model.errors import Forbidden
 from accord.core.model.ids import Digest, ExecutorName, TaskId
 from accord.core.model.result import ErrorClass, Failure, Result
 from accord.core.model.task import Task
-from accord.core.model.user import DEFAULT_QUOTA_DIVISOR, MIN_CHARGED_FILE_BYTES
+from accord.core.model.user import (
+    DEFAULT_QUOTA_DIVISOR,
+    MIN_CHARGED_FILE_BYTES,
+    name_upload_account,
+)
+from accord.core.scheduling.executor import Executor
 from accord.core.scheduling.matching import blob_contents
 from accord.judicator.records.dependency_files import attach_dependency_files
 from accord.judicator.scheduler.assignment import make_assignment
 from accord.judicator.scheduler.reconciliation import runs_on_executor
+from accord.judicator.scheduler.registration import explain_foreign_name
 from accord.ports.calls import Callers, Channel, HandlerChannel, RemoteCall, remote_call_of, then
 from accord.ports.judicator import ClusterCalls, Judicator
 from accord.ports.nodes import CertificateRequest, NodeCalls, NodeCredentials, RenewalRequest
-from accord.ports.reports import ExecutorCalls, FinishedReplica, LiveInput, Report, ReportResponse
+from accord.ports.reports import (
+    MAX_FINISHED_PER_REPORT,
+    ExecutorCalls,
+    FinishedReplica,
+    LiveInput,
+    Report,
+    ReportResponse,
+)
 from accord.ports.store import Store
 from accord.ports.stub import JudicatorStub
 
@@ -49,7 +62,7 @@ blobs are kept for a day.
 _MAX_TRACKED_UPLOADS_PER_OWNER = 50_000
 _FOREIGN_BLOB_FAILURE = Failure(
     error_class=ErrorClass.INTERNAL_FAIL,
-    message="The result names a file that its executor did not upload to this judicator.",
+    message="The result names a file that its executor did not upload.",
     started=True,
 )
 _SECONDS_PER_DAY = 86400.0
@@ -88,7 +101,8 @@ class Authorizer:
     ``get_revoked_serials`` returns the serial numbers of revoked certificates. ``on_call`` receives
     the node of each authorized call. ``may_read_blob`` returns whether an executor needs a blob for
     something other than a task. ``on_chunk`` receives the executor, the blob's digest or the upload's name,
-    the offset and the size of each chunk that an executor transfers.
+    the offset and the size of each chunk that an executor transfers. ``find_executor`` returns the record
+    that is stored under a name.
     """
 
     def __init__(
@@ -99,7 +113,9 @@ class Authorizer:
         on_call: Callable[[Peer], None] = lambda _: None,
         may_read_blob: Callable[[ExecutorName, Digest], bool] = lambda _executor, _digest: False,
         on_chunk: ChunkListener = lambda _executor, _name, _offset, _size: None,
+        find_executor: Callable[[ExecutorName], Executor | None] = lambda _name: None,
     ) -> None:
+        self._find_executor = find_executor
         self._on_chunk = on_chunk
         self._on_call = on_call
         self._inner = inner
@@ -113,8 +129,19 @@ class Authorizer:
         if peer is not None and (peer.role == EXECUTOR or peer.owner):
             guards.append(_ExecutorGuard(self._judicator, self._access, peer, self._on_chunk))
         return _AuthorizedChannel(
-            self._inner, peer, self._get_revoked_serials, guards, self._on_call
+            self._inner, peer, self._get_revoked_serials, guards, self._admit_call
         )
+
+    def _admit_call(self, peer: Peer) -> None:
+        """Raise Forbidden if an executor of another pool has the caller's name.
+
+        The authority gives a name to one pool only. But it does not know the names of executors without a
+        certificate, and its records are not in a backup.
+        """
+        executor = self._find_executor(ExecutorName(peer.name)) if peer.role == EXECUTOR else None
+        if executor is not None and executor.info.pool != peer.pool:
+            raise Forbidden(explain_foreign_name(peer.name))
+        self._on_call(peer)
 
 
 class _AuthorizedChannel(Channel):
@@ -206,7 +233,9 @@ class _ExecutorGuard(ExecutorCalls):
         self._inner = inner
         self._access = access
         self._name = ExecutorName(peer.name)
+        self._peer = peer
         self._owner = peer.owner
+        self._upload_account = name_upload_account(peer.pool)
 
     def report(self, report: Report) -> ReportResponse:
         return self._record_assignments(self._inner.report(self._confine(report)))
@@ -219,19 +248,39 @@ class _ExecutorGuard(ExecutorCalls):
     def _confine(self, report: Report) -> Report:
         if report.executor != self._name:
             raise Forbidden(f"The executor {self._name} cannot report for {report.executor}.")
-        if self._owner:
-            complete = self._access.reject_foreign_blobs(self._owner, report.finished)
-            report = _replace(report, finished=complete)
+        finished = report.finished[:MAX_FINISHED_PER_REPORT]
+        report = _replace(report, finished=tuple(map(self._fail_if_foreign_blob, finished)))
         if report.hello is not None:  # the certificate decides whose executor it is
-            owner = self._owner or report.hello.owner
-            hello = _replace(report.hello, owner=owner, public=bool(self._owner))
+            hello = _replace(
+                report.hello,
+                owner=self._owner or report.hello.owner,
+                public=bool(self._owner),
+                pool=self._peer.pool,
+                has_certificate=True,
+            )
             report = _replace(report, hello=hello)
         return report
+
+    def _fail_if_foreign_blob(self, finished: FinishedReplica) -> FinishedReplica:
+        """Replace a result with a failure if it references a blob that others have uploaded.
+
+        Otherwise the task's user would gain read access to that blob.
+        """
+        contents = finished.end.contents() if isinstance(finished.end, Result) else ()
+        if all(c.inline is not None or self._has_uploaded(c.digest) for c in contents):
+            return finished
+        return _replace(finished, end=_FOREIGN_BLOB_FAILURE)
+
+    def _has_uploaded(self, digest: Digest) -> bool:
+        if self._owner:
+            return self._access.has_uploaded(self._owner, digest)
+        # The upload may have gone to another judicator.
+        return self._inner.blob_size_for(digest, self._upload_account) is not None
 
     def _record_assignments(self, response: ReportResponse) -> ReportResponse:
         if response.assign:
             self._access.record_assignment(
-                self._name, (assigned.task for assigned in response.assign)
+                self._peer, (assigned.task for assigned in response.assign)
             )
         return response
 
@@ -248,7 +297,8 @@ class _ExecutorGuard(ExecutorCalls):
 
     def commit_blob(self, upload: str, user: str = "", expected: str = "") -> tuple[Digest, int]:  # noqa: ARG002  # see below
         # Ignore ``user``: an executor must not charge an upload to somebody's quota.
-        digest, size = self._inner.commit_blob(self._namespace_upload(upload), "", expected)
+        account = "" if self._owner else self._upload_account
+        digest, size = self._inner.commit_blob(self._namespace_upload(upload), account, expected)
         if self._owner:
             self._access.record_upload(self._owner, digest)
         return digest, size
@@ -264,7 +314,7 @@ class _ExecutorGuard(ExecutorCalls):
         return self._inner.blob_size(digest)
 
     def _check_readable(self, digest: Digest) -> None:
-        if not self._access.can_read_blob(self._name, digest):
+        if not self._access.can_read_blob(self._peer, digest):
             raise Forbidden(f"The executor {self._name} has no task that needs this file.")
 
     def _namespace_upload(self, upload: str) -> str:
@@ -284,7 +334,7 @@ class _ExecutorAccess:
         self._store = store
         self._is_needed_by_app = is_needed_by_app
         self._lock = threading.Lock()
-        self._assigned_blobs: defaultdict[str, LRUCache[Digest, None]] = defaultdict(
+        self._assigned_blobs: defaultdict[tuple[str, str], LRUCache[Digest, None]] = defaultdict(
             lambda: LRUCache(MAX_ASSIGNED_BLOBS_PER_EXECUTOR)
         )
         self._upload_allowance: dict[str, tuple[float, int]] = {}
@@ -318,20 +368,14 @@ class _ExecutorAccess:
         with self._lock:
             self._uploaded_blobs[owner][digest] = None
 
-    def reject_foreign_blobs(
-        self, owner: str, finished_runs: Iterable[FinishedReplica]
-    ) -> tuple[FinishedReplica, ...]:
-        """Replace each result that references a blob which this owner did not upload with a failure.
-
-        Otherwise the task's user would gain read access to that blob.
-        """
+    def has_uploaded(self, owner: str, digest: Digest) -> bool:
         with self._lock:
-            uploaded = self._uploaded_blobs.get(owner, ())
-            return tuple(_fail_if_foreign_blob(finished, uploaded) for finished in finished_runs)
+            return digest in self._uploaded_blobs.get(owner, ())
 
-    def can_read_blob(self, name: str, digest: Digest) -> bool:
+    def can_read_blob(self, peer: Peer, digest: Digest) -> bool:
+        name = peer.name
         with self._lock:
-            if digest in self._assigned_blobs.get(name, ()):
+            if digest in self._assigned_blobs.get((peer.pool, name), ()):
                 return True
         # Cache miss: the entry was evicted, or another judicator made the assignment.
         held_tasks = self._store.tasks_held_by(ExecutorName(name))
@@ -340,25 +384,16 @@ class _ExecutorAccess:
             for task in held_tasks
             for t in _tasks_as_assigned(task, ExecutorName(name))
         )
-        return digest in self.record_assignment(name, assigned) or self._is_needed_by_app(
+        return digest in self.record_assignment(peer, assigned) or self._is_needed_by_app(
             ExecutorName(name), digest
         )
 
-    def record_assignment(self, name: str, tasks: Iterable[Task]) -> Collection[Digest]:
+    def record_assignment(self, peer: Peer, tasks: Iterable[Task]) -> Collection[Digest]:
         """Let an executor read the blobs of these tasks, and return their digests."""
         digests = dict.fromkeys(c.digest for task in tasks for c in blob_contents(task.spec))
         with self._lock:
-            self._assigned_blobs[name].update(digests)
+            self._assigned_blobs[peer.pool, peer.name].update(digests)
         return digests
-
-
-def _fail_if_foreign_blob(
-    finished: FinishedReplica, uploaded: Collection[Digest]
-) -> FinishedReplica:
-    contents = finished.end.contents() if isinstance(finished.end, Result) else ()
-    if all(content.inline is not None or content.digest in uploaded for content in contents):
-        return finished
-    return _replace(finished, end=_FOREIGN_BLOB_FAILURE)
 
 
 def _tasks_as_assigned(task: Task, name: ExecutorName) -> Iterable[Task]:

@@ -22,6 +22,7 @@ from accord.judicator.records.blob_ledger import BlobLedger
 from accord.judicator.records.executors import ExecutorCache
 from accord.judicator.records.holds import HoldTracker
 from accord.judicator.records.live_output import DropLiveOutput
+from accord.judicator.records.pools import PoolRegistry
 from accord.judicator.records.storage_quota import StorageQuota
 from accord.judicator.records.submissions import SubmissionGate
 from accord.judicator.records.toolchains import ToolchainRegistry
@@ -58,10 +59,13 @@ class JudicatorContext:
         self.settings = settings
         self.policy = policy
         self.executors = ExecutorCache(store)
-        self.toolchains = ToolchainRegistry(store, self.executors, clock, settings.min_isolation)
+        self.submissions = SubmissionGate()
+        self.pools = PoolRegistry(store, clock, self.submissions)
+        self.toolchains = ToolchainRegistry(
+            store, self.executors, self.pools, clock, settings.min_isolation
+        )
         self.storage = StorageQuota(store, self.blobs, clock, settings)
         self.holds = HoldTracker(store, self.storage)
-        self.submissions = SubmissionGate()
         self.watchers = WatchRegistry(clock)
         self.drop_output = DropLiveOutput(store)
         self.run_counter = RunCounter(store)

@@ -69,6 +69,8 @@ class JudicatorExtension(msgspec.Struct, frozen=True, kw_only=True):
     """
     forecast: Forecast | None = None
     """Reports the sets of task requirements for which the app will start an executor."""
+    pools: Sequence[str] = ()
+    """The names of the pools whose executors the app starts."""
     close: Callable[[], None] = lambda: None
     """Called before the judicator stops, while executors can still report."""
 
@@ -89,6 +91,7 @@ class CompositeExtension:
         ]
         rules = (extension.submission_rules for extension in self._extensions)
         self.submission_rules = next(filter(None, rules), None)
+        self.pools = [pool for extension in self._extensions for pool in extension.pools]
         self.leader_jobs = [job for extension in self._extensions for job in extension.leader_jobs]
         self.reference_readers = {
             prefix: read

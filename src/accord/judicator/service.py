@@ -37,6 +37,7 @@ from accord.judicator.handlers.environments import (
 )
 from accord.judicator.handlers.executors import ExecutorAdminHandler
 from accord.judicator.handlers.live_input import LiveInputHandler
+from accord.judicator.handlers.pools import PoolAssignmentHandler
 from accord.judicator.handlers.reports import ExecutorConnections, ReportHandler
 from accord.judicator.handlers.schedulability import Schedulability
 from accord.judicator.handlers.statistics import StatisticsHandler
@@ -270,6 +271,7 @@ class JudicatorService(JudicatorStub):
                 EvictionHandler(store),
                 ReportHandler(context, max_limits.output),
                 executor_admin,
+                PoolAssignmentHandler(context, extensions.pools, self.leader.pool_jobs.kick),
                 StatisticsHandler(context),
                 accounts,
                 ClusterHandler(

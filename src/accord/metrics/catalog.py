@@ -292,6 +292,8 @@ def format_requirements(requirements: RequirementClass) -> str:
     words = [requirements.language or "any"]
     if requirements.version:
         words[0] += f"@{requirements.version}"
+    if requirements.pool:
+        words.append(f"pool:{requirements.pool}")
     if requirements.cpus > 1:
         words.append(f"{requirements.cpus}cpu")
     if requirements.memory > 512 * MIB:

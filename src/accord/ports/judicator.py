@@ -25,6 +25,7 @@ from accord.core.model.task import NewTask, Task
 from accord.core.model.user import Accounts, Storage, Token, User
 from accord.core.scheduling.activity import Activity, Backlog
 from accord.core.scheduling.executor import Credit, Executor
+from accord.core.scheduling.pools import PoolAssignments, PoolChange
 from accord.ports.calls import (
     ALL_NODES,
     GATEWAYS,
@@ -534,6 +535,24 @@ class ExecutorAdminCalls(Protocol):
 
 
 @remote(KERNEL_SERVICE)
+class PoolAssignmentCalls(Protocol):
+    """Calls by which administrators assign users and courses to pools."""
+
+    @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
+    def pool_assignments(self) -> PoolAssignments:
+        """Return the pool of each assigned user and course."""
+
+    @rpc(callers=GATEWAYS, retry=always, visibility=HIDDEN, needs_leader=always)
+    def change_pool_assignment(self, change: PoolChange) -> PoolAssignments:
+        """Change an assignment durably, and return all of them. Idempotent.
+
+        Every replica that is sent after the call follows the new assignments. Raises NotFound for an
+        unknown pool, user or course, unless the change is forced. Raises Invalid for a bad name, or if
+        the assignment to end is to another pool.
+        """
+
+
+@remote(KERNEL_SERVICE)
 class ShareCalls(Protocol):
     """The call by which a judicator charges work that is not a task to a fair share."""
 
@@ -626,6 +645,7 @@ class Judicator(
     HoldCalls,
     AccountCalls,
     ExecutorAdminCalls,
+    PoolAssignmentCalls,
     ShareCalls,
     TransferCalls,
     StatisticsCalls,

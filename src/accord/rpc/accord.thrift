@@ -366,6 +366,10 @@ struct ExecutorInfo {
   60: optional list<string> container_features
   /** Why its sandboxes cannot reach the hosts that its settings allow. */
   61: optional string no_route_reason
+  /** The executor's pool. The judicator takes it from the certificate, and ignores what was sent. */
+  70: optional string pool
+  /** Whether the executor has connected with a certificate. The judicator sets this too. */
+  71: optional bool has_certificate
 }
 
 /** An executor's reputation for one task class, which is usually a language. */
@@ -409,6 +413,8 @@ struct Executor {
   10: optional bool departed
   /** True if the executor's disk is too full to start tasks. */
   11: optional bool disk_full
+  /** True if users or courses are assigned to the executor's pool. */
+  12: optional bool is_dedicated
 }
 
 /** An executor's report. It says what has changed, and how much work the executor accepts. */
@@ -682,6 +688,12 @@ service Judicator {
 
   /** Set a user's weight and storage quota from a User document. */
   void set_quotas(1: binary user) throws (1: Fault fault)
+
+  /** A PoolAssignments document: the pool of each assigned user and course. */
+  binary pool_assignments() throws (1: Fault fault)
+
+  /** Apply a PoolChange document, and return the PoolAssignments document. */
+  binary change_pool_assignment(1: binary change) throws (1: Fault fault)
 
   void revoke_token(1: string token_id) throws (1: Fault fault)
 

@@ -31,6 +31,7 @@ from accord.core.model.task import NewTask, Task
 from accord.core.model.units import format_size
 from accord.core.model.user import Accounts, Storage, Token, User
 from accord.core.scheduling.activity import Activity, Backlog
+from accord.core.scheduling.pools import PoolAssignments, PoolChange
 from accord.ports.calls import KERNEL_SERVICE, ThriftService
 from accord.ports.reports import FinishedReplica
 from accord.rpc import binary
@@ -124,6 +125,7 @@ _REQUEST_DOCUMENTS = {
     NewBatch: BASE_VALUE_ALLOWANCE + MAX_PARAMETER_VALUES,
     Environment: BASE_VALUE_ALLOWANCE,
     Installation: BASE_VALUE_ALLOWANCE,
+    PoolChange: BASE_VALUE_ALLOWANCE,
 }
 """Document types that callers send, with the value allowance of each."""
 _RESPONSE_DOCUMENTS = (
@@ -140,6 +142,7 @@ _RESPONSE_DOCUMENTS = (
     Storage,
     Task,
     Installations,
+    PoolAssignments,
 )
 """The document types in responses. They are limited only by the frame size."""
 _EMBEDDED_DOCUMENTS = (EncodedCases, SpilledCases, ExceptionInfo)

@@ -716,6 +716,14 @@ class Examples:
     def set_quotas(self) -> None:
         self.client.set_quotas(msgpack.encode({"name": "heavy", "weight": 2.0}))
 
+    def pool_assignments(self) -> None:
+        assert isinstance(msgpack.decode(self.client.pool_assignments()), dict)
+
+    def change_pool_assignment(self) -> None:
+        change = {"pool": "exam", "kind": "course", "name": "final", "is_forced": True}
+        changed = self.client.change_pool_assignment(msgpack.encode(change))
+        assert msgpack.decode(changed)["courses"] == {"final": "exam"}
+
     def revoke_token(self) -> None:
         token = self.make_token()
         self.client.revoke_token(token.id)

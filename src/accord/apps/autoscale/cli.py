@@ -5,16 +5,13 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Annotated, Any
 
-from typer import Argument, Typer
+from typer import Argument
 
 from accord.cli.connection import connect
 from accord.cli.errors import EXIT_USAGE, CliError
 from accord.cli.options import Json, Token, Url
 from accord.cli.output import escape_unprintable, print_json_or_table
 
-app = Typer(
-    help="Manage pools. A pool starts and stops executors automatically.", no_args_is_help=True
-)
 PoolName = Annotated[str, Argument(help="The name of the pool.")]
 
 
@@ -30,14 +27,12 @@ def _pool_row(pool: Mapping[str, Any]) -> tuple[object, ...]:
     return pool["name"], pool["scaler"], pool["desired_size"], bounds, pool["error"] or last
 
 
-@app.command(name="list")
 def list_pools(json: Json = False, url: Url = None, token: Token = None) -> None:
-    """List the pools of executors, each with its last decision or its error."""
+    """List the autoscaled pools, each with its last decision or its error."""
     with connect(url, token) as client:
         _print_pools(client.pools(), json=json)
 
 
-@app.command()
 def show(name: PoolName, json: Json = False, url: Url = None, token: Token = None) -> None:
     """Show the latest decisions about a pool, with their reasons.
 
@@ -79,7 +74,6 @@ def _format_counts(counts: Mapping[str, int]) -> str:
     return ", ".join(f"{number} {name}" for name, number in counts.items())
 
 
-@app.command()
 def pin(
     name: PoolName,
     number: Annotated[

@@ -6,6 +6,7 @@ interrupted one.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
 
@@ -19,6 +20,7 @@ from accord.apps.autoscale.planner import (
     PoolSnapshot,
     ScalingPlan,
     ScalingTimers,
+    explain_wrong_token,
     plan_pool,
 )
 from accord.apps.autoscale.settings import PoolSettings
@@ -26,7 +28,7 @@ from accord.core.model.errors import AccordError
 from accord.core.model.ids import ExecutorName, id_prefix_at
 from accord.core.model.replica import ComparisonState, ReplicaState
 from accord.core.model.task import Task
-from accord.core.scheduling.executor import ExecutorState, own_executors
+from accord.core.scheduling.executor import ExecutorState
 from accord.core.scheduling.matching import (
     Queue,
     RequirementClass,
@@ -43,7 +45,8 @@ MIN_PENDING_SECONDS = 0.5
 capacity may be about to claim them.
 """
 MAX_COUNTED_QUEUES = 500
-"""Each pass counts the tasks of this many queues, oldest first. Every other queue counts as one task.
+"""Each pass counts the tasks of this many queues per pool, oldest first. Every other queue counts as one
+task.
 
 A queue holds the pending tasks that have the same requirements.
 """
@@ -77,6 +80,7 @@ class AutoscaleJob:
         """Returns what runs on executors besides tasks, such as workspaces."""
         self._store = context.store
         self._executors = context.executors
+        self._assignments = context.pools
         self._executor_admin = executor_admin
         self._pool_handler = pool_handler
         self._pools = pools
@@ -118,11 +122,13 @@ class AutoscaleJob:
         queues = sorted(
             (first, key) for key, first in self._store.queues().items() if first < cutoff
         )
-        for index, (_, key) in enumerate(queues):
+        queues_by_pool: Counter[str] = Counter()
+        for _, key in queues:
             needs = Queue.parse(key).needs
+            queues_by_pool[needs.pool] += 1
             count = (
                 self._store.count_queued(key, limit=MAX_COUNT_PER_QUEUE)
-                if index < MAX_COUNTED_QUEUES
+                if queues_by_pool[needs.pool] <= MAX_COUNTED_QUEUES
                 else 1
             )
             counts[needs] = counts.get(needs, 0) + count
@@ -131,23 +137,17 @@ class AutoscaleJob:
     def _collect_machines(
         self, pool: PoolSettings, record: PoolRecord, names: list[ExecutorName]
     ) -> None:
-        """Append the pool's machines to ``names``. Without a scaler, match executors by name prefix."""
+        """Append the pool's machines to ``names``. Without a scaler, these are its live executors."""
         scaler = self._scalers.get(pool.name)
         if scaler is not None:
             names += scaler.list_machines()
             return
-        live = [
+        names += [
             e.name
-            for e in own_executors(self._executors.refresh_if_stale())
-            if e.state is not ExecutorState.LOST
+            for e in self._executors.refresh_if_stale()
+            if e.info.pool == pool.name and e.state is not ExecutorState.LOST
         ]
-        names += [name for name in live if self._pool_of(name) == pool.name]
         names += [ExecutorName("")] * (record.desired_size - len(names))
-
-    def _pool_of(self, name: ExecutorName) -> str:
-        """Return the longest pool name that prefixes the executor's name, or ""."""
-        names = [pool.name for pool in self._pools if name.startswith(f"{pool.name}-")]
-        return max(names, key=len, default="")
 
     def _plan(
         self,
@@ -171,6 +171,7 @@ class AutoscaleJob:
             executors={executor.name: executor.state for executor in self._executors.all()},
             pending=pending,
             min_isolation=self._min_isolation,
+            assignments=self._assignments.read_cached(),
             drain_settle_seconds=self._drain_settle_seconds,
             can_remove_by_name=pool.name in self._scalers,
             can_grow=not self._backoff.is_backing_off((pool.name, "grow"), now),
@@ -224,6 +225,7 @@ class AutoscaleJob:
         if scaler is not None and plan.grow_to and not (plan.remove and succeeded[-1]):
             succeeded.append(self._try_step(pool, "grow", partial(scaler.grow, plan.grow_to)))
         error = scaler.last_error() if scaler else ""
+        error = error or explain_wrong_token(plan.record, self._assignments.read_cached())
         if all(succeeded) and plan.record.error != error:
             self._save_error(pool, error)
 

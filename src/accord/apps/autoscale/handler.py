@@ -12,6 +12,7 @@ from accord.apps.autoscale.settings import PoolSettings
 from accord.core.model.errors import Invalid, NotFound
 from accord.core.model.serialization import Decoder, encode
 from accord.core.scheduling.matching import RequirementClass
+from accord.judicator.records.pools import read_assignments
 from accord.judicator.records.versioned import update_value
 from accord.ports.store import KeyValueStore
 
@@ -51,7 +52,9 @@ class PoolHandler(PoolCalls):
         # A new pool has no record until the autoscaling job has run once.
         stored = self.list_pools()
         records = [stored.get(pool.name) or PoolRecord(pool=pool) for pool in pools]
-        return forecast(records, classes, min_isolation)
+        if not records:
+            return {}
+        return forecast(records, classes, min_isolation, read_assignments(self._store))
 
     def replace_if_unchanged(self, record: PoolRecord, expected: PoolRecord | None) -> bool:
         """Store ``record`` if the pool's stored record equals ``expected``. Return whether it was stored."""

@@ -57,6 +57,7 @@ def extend_with_scalers(
         forecast=partial(
             records.forecast, pools=pools, min_isolation=context.settings.min_isolation
         ),
+        pools=[pool.name for pool in pools],
         close=close,
     )
 

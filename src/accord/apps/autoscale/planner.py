@@ -19,10 +19,12 @@ from accord.core.model.ids import ExecutorName, RegistrationId
 from accord.core.scheduling.executor import Executor, ExecutorInfo, ExecutorState, Isolation
 from accord.core.scheduling.matching import (
     RequirementClass,
+    is_in_pool,
     resources_for,
     unmet_requirement,
     violates_anti_affinity,
 )
+from accord.core.scheduling.pools import PoolAssignments
 from accord.metrics.catalog import count_by_requirements
 
 MAX_DECISION_HISTORY = 50
@@ -30,6 +32,9 @@ PROFILE_TTL_SECONDS = 86_400.0
 """How long a pool's next executor is assumed to resemble its last one."""
 _EPSILON = 1e-9
 _UNNAMED = ExecutorName("")
+_UNKNOWN_EXECUTOR = ExecutorInfo(
+    name=_UNNAMED, instance_key="", registration=RegistrationId(""), isolation=Isolation(level="")
+)
 
 _replace = msgspec.structs.replace
 
@@ -143,6 +148,7 @@ class PoolSnapshot(msgspec.Struct, frozen=True, kw_only=True):
     """The number of runnable but unassigned tasks, by requirements."""
     min_isolation: str
     """The cluster's lowest isolation level."""
+    assignments: PoolAssignments = PoolAssignments()
     drain_settle_seconds: float
     """How long a drain takes to reach every judicator.
 
@@ -358,7 +364,18 @@ def _strip_identity(info: ExecutorInfo) -> ExecutorInfo:
 
 
 def _same_capabilities(first: ExecutorInfo, second: ExecutorInfo) -> bool:
-    fields = ("slots", "cores", "memory", "tags", "languages", "owner", "network", "os", "cpu")
+    fields = (
+        "slots",
+        "cores",
+        "memory",
+        "tags",
+        "languages",
+        "owner",
+        "network",
+        "os",
+        "cpu",
+        "pool",
+    )
     same = all(getattr(first, name) == getattr(second, name) for name in fields)
     return same and first.isolation.level == second.isolation.level
 
@@ -486,7 +503,11 @@ def _estimate_demand(
     pool = record.pool
     profile = record.executor_profile
     if profile is None:
-        pending_count = sum(snapshot.pending.values())
+        pending_count = sum(
+            count
+            for needs, count in snapshot.pending.items()
+            if can_serve(record, needs, snapshot.min_isolation, snapshot.assignments)
+        )
         return _Demand(
             int(pending_count > 0 and not active),
             min(len(active), pending_count),
@@ -502,7 +523,7 @@ def _estimate_demand(
     pending_count = 0
     unserved = {}
     for needs, count in snapshot.pending.items():
-        if not can_serve(record, needs, snapshot.min_isolation):
+        if not can_serve(record, needs, snapshot.min_isolation, snapshot.assignments):
             unserved[needs] = count
             continue
         pending_count += count
@@ -538,25 +559,47 @@ def _machine_share(needs: RequirementClass, info: ExecutorInfo) -> float:
     return 1.0 / max(1, min(info.slots // size.slots, by_memory, by_disk))
 
 
-def can_serve(record: PoolRecord, needs: RequirementClass, min_isolation: str) -> bool:
-    """Return whether the pool's next executor could run such tasks. True if its capabilities are unknown."""
+def can_serve(
+    record: PoolRecord, needs: RequirementClass, min_isolation: str, assignments: PoolAssignments
+) -> bool:
+    """Return whether the pool's next executor could run such tasks.
+
+    While its capabilities are unknown, it is assumed to run all the work that its pool may take.
+    """
     profile = record.executor_profile
     if profile is None:
-        return True
+        info = _replace(_UNKNOWN_EXECUTOR, pool=record.pool.name)
+        return is_in_pool(assignments.mark_executor(Executor(info=info)), needs.pool)
+    executor = assignments.mark_executor(Executor(info=profile))
     return profile.owner not in needs.owners and not unmet_requirement(
-        Executor(info=profile), needs, min_isolation
+        executor, needs, min_isolation
+    )
+
+
+def explain_wrong_token(record: PoolRecord, assignments: PoolAssignments) -> str:
+    """Return an error if the pool's machines join another pool, and so take the wrong work. Else ""."""
+    name = record.pool.name
+    joined = record.executor_profile.pool if record.executor_profile else name
+    if joined == name or assignments.dedicated_pools.isdisjoint((name, joined)):
+        return ""
+    return (
+        f"Its executors join with a token that does not name the pool {name}. Give them one from accord "
+        f"token create --node executor --pool {name} --reusable, and pin the pool to start one."
     )
 
 
 def forecast(
-    pools: Iterable[PoolRecord], classes: Collection[RequirementClass], min_isolation: str
+    pools: Iterable[PoolRecord],
+    classes: Collection[RequirementClass],
+    min_isolation: str,
+    assignments: PoolAssignments = PoolAssignments(),
 ) -> dict[RequirementClass, str]:
     """For each set of task requirements, describe the first pool that would start an executor for it."""
     sentences: dict[RequirementClass, str] = {}
     for record in pools:
         if record.pool.maximum and not record.pool.dry_run:
             for needs in classes:
-                if needs not in sentences and can_serve(record, needs, min_isolation):
+                if needs not in sentences and can_serve(record, needs, min_isolation, assignments):
                     sentences[needs] = _describe_start(record)
     return sentences
 

@@ -135,6 +135,8 @@ class Recipe(msgspec.Struct, frozen=True, kw_only=True):
     template: str
     steps: Sequence[BuildStep]
     start_commands: tuple[str, ...]
+    courses: tuple[str, ...] = ()
+    """The courses whose hidden test cases the build has."""
     skips_cache: bool = False
     """True if the image must be pulled again, and all steps must run again."""
 
@@ -306,6 +308,7 @@ class Build:
             self._snapshot.user,
             f"{self._snapshot.name} (build)",
             self._apply_resources(setup),
+            courses=self._recipe.courses,
             network=True,
             timeout=LEASE_SECONDS,
         )

@@ -20,7 +20,12 @@ from accord.core.model.errors import Invalid, NotFound
 from accord.core.scheduling.executor import own_executors
 from accord.gateway.api.intake.uploads import new_pending_blobs
 from accord.gateway.api.responses import API_PREFIX, json_response
-from accord.gateway.http.auth import Services, current_caller, current_services
+from accord.gateway.http.auth import (
+    Services,
+    current_caller,
+    current_services,
+    read_request_courses,
+)
 from accord.gateway.http.errors import api_blueprint
 from accord.gateway.http.parsing import NoQuery
 
@@ -125,6 +130,7 @@ def start(path: BuildsPath, body: BuildIn) -> Response:
             builds.BuildStep(kind="RUN", args=(body.script,)),
         ],
         start_commands=(),
+        courses=read_request_courses(),
     )
     snapshot = Snapshot(
         user=user,

@@ -112,6 +112,10 @@ class Workspace(msgspec.Struct, frozen=True, kw_only=True):
     """Unused. Nodes of version 0.4 cannot read a document without it."""
     template: str
     setup: Setup
+    courses: tuple[str, ...] = ()
+    """The courses whose autograder the workspace builds. They decide its pool."""
+    pool: str = ""
+    """The dedicated pool of its user or courses when it was last read, or empty. Judicators set it."""
     metadata: Mapping[str, str] = {}
     network: bool = False
     """Whether the workspace may reach the hosts in ``sandbox.allowed_hosts``."""

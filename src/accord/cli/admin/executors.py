@@ -30,7 +30,8 @@ def list_executors(json: Json = False, url: Url = None, token: Token = None) -> 
         print_json([executor.raw for executor in listed])
     else:
         credit = ["credit"] if any(executor.public for executor in listed) else []
-        columns = ("name", "state", "slots", "memory", "isolation", *credit, "languages")
+        pool = ["pool"] if any(executor.pool for executor in listed) else []
+        columns = ("name", *pool, "state", "slots", "memory", "isolation", *credit, "languages")
         rows = [[cells[column] for column in columns] for cells in map(_format_cells, listed)]
         print_table(columns, rows, overflow="fold")
         for line in _idle_warnings(listed):
@@ -54,6 +55,7 @@ def _idle_warnings(listed: Sequence[Executor]) -> list[str]:
 def _format_cells(executor: Executor) -> dict[str, object]:
     return {
         "name": executor.name,
+        "pool": executor.pool,
         "state": f"{executor.state}, disk full" if executor.disk_full else executor.state,
         "slots": executor.slots,
         "memory": format_size(executor.memory),

@@ -127,7 +127,8 @@ def owner_of_content(new_task: NewTask, path: str) -> UserName:
 
 def is_same_submission(new_task: NewTask, stored: Task) -> bool:
     """Return whether a request repeats the one that made ``stored``."""
-    fields = (name for name in NewTask.__struct_fields__ if name not in ("spec", "explicit"))
+    derived = ("spec", "explicit", "courses")
+    fields = (name for name in NewTask.__struct_fields__ if name not in derived)
     return _as_requested(stored.spec) == _as_requested(new_task.spec) and all(
         getattr(stored, name) == getattr(new_task, name) for name in fields
     )

@@ -57,6 +57,7 @@ from accord.core.scheduling.matching import (
     RequirementClass,
     accepts_work,
     comparison_class,
+    is_in_pool,
     pending_since,
     requirement_class,
     satisfies,
@@ -64,6 +65,7 @@ from accord.core.scheduling.matching import (
     unmet_requirement,
     violates_anti_affinity,
 )
+from accord.core.scheduling.pools import describe_executors, explain_empty_pool
 from accord.core.scheduling.reputation import task_class
 
 MAX_LISTED_NAMES = 3
@@ -128,6 +130,19 @@ def explain_unschedulable(
     """
     if not executors or any(satisfies(executor, needs, min_isolation) for executor in executors):
         return ""
+    executors = [executor for executor in executors if is_in_pool(executor, needs.pool)]
+    if not executors:
+        return explain_empty_pool(needs.pool)
+    return _explain_lack(needs, executors, min_isolation) + _pool_note(needs)
+
+
+def _pool_note(needs: RequirementClass) -> str:
+    return f" Only executors {describe_executors(needs.pool)} may run it." if needs.pool else ""
+
+
+def _explain_lack(
+    needs: RequirementClass, executors: Sequence[Executor], min_isolation: str
+) -> str:
     if not needs.public:
         executors = own_executors(executors) or executors
     unmet = [unmet_requirement(executor, needs, min_isolation) for executor in executors]
@@ -337,7 +352,11 @@ def _explain_scheduling(task: Task, needs: RequirementClass, cluster: ClusterSna
     """Say which executors can run the task and when, or that one will be started for it."""
     if needs in cluster.forecasts and is_stuck(needs, cluster):
         return cluster.forecasts[needs]
-    return _explain_matching(task, needs, cluster)
+    executors = tuple(e for e in cluster.executors if is_in_pool(e, needs.pool))
+    if not executors and (needs.pool or cluster.executors):
+        return f"{explain_empty_pool(needs.pool)}.{_unsendable_warning(task, cluster)}"
+    text = _explain_matching(task, needs, msgspec.structs.replace(cluster, executors=executors))
+    return text if _pool_note(needs) in text else text + _pool_note(needs)
 
 
 def _explain_matching(task: Task, needs: RequirementClass, cluster: ClusterSnapshot) -> str:

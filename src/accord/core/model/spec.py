@@ -441,6 +441,11 @@ class ProblemRef(msgspec.Struct, frozen=True, kw_only=True):
     """What the app that made the task needs to remember. The kernel stores it without reading it."""
 
     @property
+    def course(self) -> str:
+        """The name of the assignment's course, or empty if there is no assignment."""
+        return self.assignment.partition("/")[0]
+
+    @property
     def submitted_to(self) -> str:
         """The assignment, or the problem if there is no assignment."""
         return self.assignment or self.name

@@ -112,6 +112,14 @@ class Task(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     retry_of: TaskId | None = None
     explicit: ExplicitFields | None = None
     """None in tasks of version 0.3 and earlier."""
+    courses: tuple[str, ...] = ()
+    """The courses whose hidden test cases the task has, although it is not a submission to them."""
+    audited_user: UserName | None = None
+    """For an audit: the user of the task that it repeats."""
+    pool: str = ""
+    """The pool whose executors get the task's next runs, or empty for the shared executors. Only the
+    scheduler sets it, by ``PoolAssignments.find_task_pool``.
+    """
     version: int = 1
     start_time: float | None = None
     done_time: float | None = None
@@ -168,6 +176,8 @@ class NewTask(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     key: str | None = None
     retry_of: TaskId | None = None
     explicit: ExplicitFields | None = None
+    courses: tuple[str, ...] = ()
+    """The courses for which the user, who teaches them, runs the task."""
 
 
 def quorum_of(task: Task) -> int:

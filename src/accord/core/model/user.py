@@ -259,6 +259,7 @@ def check_space(space: DiskSpace, reserve: int, extra_bytes: int) -> None:
 
 
 _HIDDEN_SUFFIX = "+hidden"
+_UPLOADS_SUFFIX = "+uploads"
 """No user's name has a plus sign."""
 
 
@@ -271,10 +272,22 @@ def name_hidden_account(user: UserName) -> UserName:
     return UserName(user + _HIDDEN_SUFFIX)
 
 
+def name_upload_account(pool: str) -> UserName:
+    """Return the name that holds the blobs which the executors of a pool, or of none, have uploaded."""
+    return UserName(f"pool-{pool}{_UPLOADS_SUFFIX}")
+
+
+def strip_account_suffix(name: UserName) -> str:
+    """Return the plain name from which the name of a hidden or upload account was made."""
+    return name.removesuffix(_HIDDEN_SUFFIX).removesuffix(_UPLOADS_SUFFIX)
+
+
 def find_payer(name: UserName) -> UserName:
     """Return the user toward whose quota the blobs of this name count.
 
     >>> find_payer(name_hidden_account("ann")), find_payer("ann")
     ('ann', 'ann')
     """
-    return UserName(name.removesuffix(_HIDDEN_SUFFIX))
+    return (
+        NO_USER if name.endswith(_UPLOADS_SUFFIX) else UserName(name.removesuffix(_HIDDEN_SUFFIX))
+    )

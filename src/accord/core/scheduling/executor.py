@@ -111,6 +111,10 @@ class ExecutorInfo(msgspec.Struct, frozen=True, kw_only=True):
     """True if the executor belongs to a volunteer and gets only public tasks. Taken from its
     certificate.
     """
+    pool: str = ""
+    """The executor's pool, or empty if it has none. Taken from its certificate."""
+    has_certificate: bool = False
+    """False if the executor is trusted without one, because it uses a judicator's local socket."""
     benchmark: float = 1.0
     """The relative speed of one core; a typical core is 1. Used to compute credit."""
 
@@ -163,6 +167,8 @@ class Executor(msgspec.Struct, frozen=True, kw_only=True):
     """True if the executor was drained and then stopped. It is not listed until it returns."""
     disk_full: bool = False
     """True if the executor's last poll said that its disk is too full to start tasks."""
+    is_dedicated: bool = False
+    """True if users or courses are assigned to the executor's pool. The scheduler keeps it current."""
     reputations: tuple[Reputation, ...] = ()
     """One per task class, filled in when executors are listed. The underlying records are stored
     separately.
@@ -176,6 +182,11 @@ class Executor(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def name(self) -> ExecutorName:
         return self.info.name
+
+    @property
+    def served_pool(self) -> str:
+        """The pool whose work the executor takes, or empty if it takes the shared work."""
+        return self.info.pool if self.is_dedicated else ""
 
 
 def own_executors(executors: Iterable[Executor]) -> list[Executor]:

@@ -83,6 +83,8 @@ class RequirementClass(msgspec.Struct, frozen=True, kw_only=True):
     """Owners whose executors are excluded."""
     public: bool = False
     """True if the task may run on volunteers' machines."""
+    pool: str = ""
+    """The dedicated pool in which the task must run, or empty if it runs on the shared executors."""
 
     @property
     def key(self) -> str:
@@ -113,6 +115,7 @@ def _key_fields(needs: RequirementClass) -> dict[str, object]:
         "is_pinned",
         "disk",
         "container_features",
+        "pool",
     ):
         if not fields[name]:
             del fields[name]  # the stored keys of earlier versions lack it
@@ -134,7 +137,9 @@ def requirement_class(task: Task) -> RequirementClass:
     platform = task.hr_class or ("" if homogeneous == "none" else homogeneous)
     retry_memory = failures.needed_memory(task) if task.spec.retry else 0
     needs = class_from_spec(
-        failures.with_memory(task.spec, retry_memory) if retry_memory else task.spec, platform
+        failures.with_memory(task.spec, retry_memory) if retry_memory else task.spec,
+        platform,
+        task.pool,
     )
     return (
         _with_exclusions(needs, task, excludes_its_executor)
@@ -146,7 +151,7 @@ def requirement_class(task: Task) -> RequirementClass:
 def comparison_class(task: Task) -> RequirementClass:
     """Return the requirement class of the task's comparison run."""
     return _with_exclusions(
-        class_from_spec(base_spec(task), ""), task, lambda r: r.result is not None
+        class_from_spec(base_spec(task), "", task.pool), task, lambda r: r.result is not None
     )
 
 
@@ -200,7 +205,7 @@ def _with_exclusions(
     )
 
 
-def class_from_spec(spec: Spec, platform: str) -> RequirementClass:
+def class_from_spec(spec: Spec, platform: str, pool: str = "") -> RequirementClass:
     """Return the requirement class of a spec, without any excluded executors."""
     steps = [s for s in (spec.compile, spec.execute) if s]
     required_memory = max(
@@ -232,6 +237,7 @@ def class_from_spec(spec: Spec, platform: str) -> RequirementClass:
         network=spec.network,
         platform=platform,
         public=spec.public,
+        pool=pool,
     )
 
 
@@ -274,10 +280,19 @@ def _concurrent_memory(spec: Spec) -> int:
     return spec.execute.limits.memory + interactor_memory
 
 
+def is_in_pool(executor: Executor, pool: str) -> bool:
+    """Return whether the executor takes a pool's work. An empty ``pool`` stands for the shared work."""
+    return executor.served_pool == pool
+
+
 def unmet_requirement(executor: Executor, needs: RequirementClass, min_isolation: str) -> list[str]:
     """Describe each requirement that the executor does not meet. The list is empty if it meets all."""
     info = executor.info
     unmet = []
+    if not is_in_pool(executor, needs.pool):
+        unmet.append(
+            f"a place in pool {needs.pool}" if needs.pool else "permission for shared work"
+        )
     unmet += _unmet_language(info.languages, needs.language, needs.version)
     for language in needs.checker_languages:
         unmet += _unmet_language(info.languages, language, "")

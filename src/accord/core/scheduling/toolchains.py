@@ -26,7 +26,8 @@ from accord.core.scheduling.executor import (
     own_executors,
     toolchain_for,
 )
-from accord.core.scheduling.matching import accepts_work, class_from_spec, satisfies
+from accord.core.scheduling.matching import accepts_work, class_from_spec, is_in_pool, satisfies
+from accord.core.scheduling.pools import SHARED
 
 Pins = MutableMapping[str, ToolchainInfo]
 """The pinned toolchains by ``pin_key``."""
@@ -71,7 +72,7 @@ def select_installed(
 
 class ToolchainChooser:
     """Chooses among the ``installed`` toolchains, newest first, and the host toolchains of the
-    executors that are not volunteers'.
+    executors that are not volunteers'. With ``pool``, only the executors that take its work count.
     """
 
     def __init__(
@@ -79,7 +80,9 @@ class ToolchainChooser:
         installed: Sequence[Toolchain],
         list_executors: Callable[[], Iterable[Executor]],
         min_isolation: str,
+        pool: str | None = None,
     ) -> None:
+        self._pool = pool
         self._installed = installed
         self._list_executors = list_executors
         self._min_isolation = min_isolation
@@ -89,7 +92,8 @@ class ToolchainChooser:
         """The executors that are not volunteers'. They are listed on first use, because most
         choices do not need them.
         """
-        return own_executors(self._list_executors())
+        executors = own_executors(self._list_executors())
+        return [e for e in executors if self._pool is None or is_in_pool(e, self._pool)]
 
     @property
     def has_executors(self) -> bool:
@@ -175,7 +179,7 @@ class ToolchainChooser:
         if selector == ANY_HOST or spec.public or (selector[:1].isdigit() and not spec.problem):
             is_present = self._has_host_toolchain(language, selector)
             return ToolchainInfo(name=language) if is_present else None
-        needs = replace(class_from_spec(spec, ""), checker_languages=())
+        needs = replace(class_from_spec(spec, "", self._pool or SHARED), checker_languages=())
         suitable = [e for e in self._executors if satisfies(e, needs, self._min_isolation)]
         quorum = 1 if spec.redundancy.distinct == "none" else spec.redundancy.min_quorum
         # A task's quorum may need several executors. If no version is on enough executors, none is pinned,

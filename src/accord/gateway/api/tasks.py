@@ -46,6 +46,7 @@ from accord.gateway.http.auth import (
     current_caller,
     current_services,
     get_authorized,
+    read_request_courses,
     trade_upload_slot,
 )
 from accord.gateway.http.errors import api_blueprint
@@ -204,6 +205,8 @@ def parse_task(
     """Validate a task for the caller, and upload its large contents. ``key`` is the idempotency key."""
     parser = _task_parser(caller.user)
     new_task = parser.parse(document, key, lax=lax)
+    if courses := read_request_courses():
+        new_task = msgspec.structs.replace(new_task, courses=courses)
     parser.blobs.send([new_task])
     return new_task
 
@@ -575,7 +578,10 @@ def apply_edits(tasks: Sequence[Task], changes: object) -> list[NewTask]:
         for task in tasks
     ]
     parser.blobs.send(new_tasks)
-    return new_tasks
+    return [
+        msgspec.structs.replace(new_task, courses=task.courses)
+        for new_task, task in zip(new_tasks, tasks, strict=True)
+    ]
 
 
 def _check_problem_retry(task: Task, changes: object) -> None:

@@ -19,14 +19,22 @@ from cachetools import TTLCache
 from flask import Request, current_app, g, has_request_context, request
 from werkzeug.exceptions import TooManyRequests
 
+from accord.client.transport import COURSES_HEADER
 from accord.config import GatewaySettings, Settings
 from accord.core.grading.redaction import has_hidden_cases, is_problem_author, redact_hidden_cases
 from accord.core.lifecycle.batch import Batch, BatchView
 from accord.core.lifecycle.explain import redact_executors
 from accord.core.lifecycle.status import status_of
-from accord.core.model.errors import AccordError, Forbidden, NotFound, Unauthenticated, Unavailable
+from accord.core.model.errors import (
+    AccordError,
+    Forbidden,
+    Invalid,
+    NotFound,
+    Unauthenticated,
+    Unavailable,
+)
 from accord.core.model.health import HealthProblem
-from accord.core.model.ids import UserName
+from accord.core.model.ids import UserName, validate_name
 from accord.core.model.task import Task
 from accord.core.model.user import LOCAL_USER, Role, Token, hash_token
 from accord.core.scheduling.activity import Backlog
@@ -222,6 +230,27 @@ class TaskPolicy(Protocol):
 
     def find_sender(self, task: Task) -> str:
         """Return who submitted the task on behalf of its user, or an empty string."""
+
+    def check_courses(self, caller: Caller, courses: Sequence[str]) -> None:
+        """Raise Invalid unless the caller, who is a teacher, may run work for these courses."""
+
+
+def read_request_courses() -> tuple[str, ...]:
+    """Return the courses in whose pool the request's work must run. Raises Forbidden or Invalid."""
+    header = unwrap_proxy(request).headers.get(COURSES_HEADER, "")
+    if not header:
+        return ()
+    caller = current_caller()
+    caller.require_role(Role.TEACHER)
+    courses = tuple(validate_name(name.strip(), COURSES_HEADER) for name in header.split(","))
+    policies = current_services().task_policies
+    if not policies:
+        raise Invalid(
+            f"This server has no courses. Leave out {COURSES_HEADER}.", field=COURSES_HEADER
+        )
+    for policy in policies:
+        policy.check_courses(caller, courses)
+    return courses
 
 
 def current_caller() -> Caller:

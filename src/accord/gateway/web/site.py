@@ -42,6 +42,7 @@ from accord.gateway.api.cluster import (
     visible_executors,
 )
 from accord.gateway.api.languages import current_installations, list_executor_languages
+from accord.gateway.api.pools import list_assigned_pools
 from accord.gateway.api.responses import StoreMemberOut, executor_out, judicator_out
 from accord.gateway.api.tasks import get_task, get_task_for_update, send_input
 from accord.gateway.extension import current_extensions
@@ -253,6 +254,7 @@ def executors() -> PageResponse:
     return render_template(
         "executors.html",
         executors=rows,
+        assigned_pools=list_assigned_pools() if current_caller().manages_cluster else [],
         differences=describe_host_differences(visible, current_installations().toolchains)
         if len(visible) > 1
         else [],

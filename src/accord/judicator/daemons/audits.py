@@ -66,14 +66,15 @@ class Auditor:
         self._task_updater = context.task_updater
         self._executors = context.executors
         self._loop = context.loop
+        self._pools = context.pools
         self._triggers = context.listener.audit_triggers
         self._ids = ids
         self._policy = context.policy
         self._audit_policy = audit_policy
         self._min_isolation = context.settings.min_isolation
         self._lock = threading.Lock()
-        self._cooldown_until: dict[str, float] = {}
-        """The time until which each task class is not audited."""
+        self._cooldown_until: dict[tuple[str, str], float] = {}
+        """The time until which a task class is not audited, by pool and task class."""
 
     def run(self, now: float) -> int:
         """Open an audit for each executor that was caught, and return how many were opened."""
@@ -95,7 +96,7 @@ class Auditor:
         no cooldown applies.
         """
         with self._lock:
-            in_cooldown = now < self._cooldown_until.get(task_class(task), 0.0)
+            in_cooldown = now < self._cooldown_until.get((task.pool, task_class(task)), 0.0)
         try:
             _group_results(task)
         except _ComparisonRunRequired:
@@ -109,7 +110,7 @@ class Auditor:
         responders = (r.executor for r in previous_round.replicas if r.executor and r.result)
         barred = tuple(sorted({*previous_round.excluded_executors, *responders}))
         candidates = self._capable_executors(
-            msgspec.structs.replace(task, excluded_executors=barred)
+            msgspec.structs.replace(self._pools.read().place_task(task), excluded_executors=barred)
         )
         if not candidates:
             return False
@@ -121,7 +122,9 @@ class Auditor:
             options,
         )
         audit = create_task(new_task, self._ids.new_task_id(now), now, self._policy)
-        audit = msgspec.structs.replace(audit, excluded_executors=barred, hr_class=task.hr_class)
+        audit = msgspec.structs.replace(
+            audit, excluded_executors=barred, hr_class=task.hr_class, audited_user=task.user
+        )
         (stored,) = self._loop.call(AddTasks([audit]))
         is_new: bool = stored.id == audit.id
         if is_new:
@@ -166,7 +169,7 @@ class Auditor:
         caught = ExecutorName(completion.options["caught"])
         if findings.majority_result is None:
             with self._lock:
-                self._cooldown_until[class_name] = now + NONDETERMINISM_COOLDOWN_SECONDS
+                self._cooldown_until[task.pool, class_name] = now + NONDETERMINISM_COOLDOWN_SECONDS
         has_enough_results = len(result_groups) >= reputation.LARGE_AUDIT_RESULTS
         if caught in findings.right or (findings.majority_result is None and has_enough_results):
             acquittal = ReputationEvent(
@@ -272,6 +275,7 @@ def _make_audit_task(
         spec=spec,
         name=f"audit of {task.id}, round {options['round']}",
         labels=task.labels,
+        courses=task.courses,
         priority=AUDIT_PRIORITY,
         key=f"{task.id} {options['round']}",
     )

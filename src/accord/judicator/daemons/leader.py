@@ -13,6 +13,7 @@ from accord.judicator.daemons.assimilator import AssimilateTasks
 from accord.judicator.daemons.eviction import EvictAnswered, ExpireEvictionMarks
 from accord.judicator.daemons.file_deleter import CleanUpBlobStore, CollectBlobs, RepairBlobRecords
 from accord.judicator.daemons.periodic import JobRunner, PeriodicJob
+from accord.judicator.daemons.pool_mover import MoveTasksToPools
 from accord.judicator.daemons.purge import (
     ExpireBatches,
     PruneDepartedExecutors,
@@ -113,6 +114,7 @@ class LeaderJobs:
         delay the other jobs.
         """
         self.eviction_jobs = self._make_runner(EvictAnswered(context), ExpireEvictionMarks(context))
+        self.pool_jobs = self._make_runner(MoveTasksToPools(context))
         self.extension_runners = tuple(self._make_runner(job) for job in jobs)
         self.runners = (
             self.task_jobs,
@@ -121,6 +123,7 @@ class LeaderJobs:
             self.slow_jobs,
             self.blob_jobs,
             self.eviction_jobs,
+            self.pool_jobs,
             *self.extension_runners,
         )
 

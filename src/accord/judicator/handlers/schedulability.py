@@ -105,7 +105,9 @@ class Schedulability:
             return ""  # the usual case, which must not read the store
         reason = explain_unschedulable(needs, self._list_known_executors(), self._min_isolation)
         if reason and needs.language and not needs.is_pinned:
-            present = self._toolchains.create_chooser().select(needs.language, needs.version)
+            present = self._toolchains.create_chooser(needs.pool).select(
+                needs.language, needs.version
+            )
             if present and present.digest:
                 reason = (
                     f"The toolchain {present.name} was installed after this task was submitted. Cancel "

@@ -71,6 +71,7 @@ class TaskFactory:
         dependencies: DependencyTracker,
     ) -> None:
         self._toolchains = context.toolchains
+        self._pools = context.pools
         self._dependencies = dependencies
         self._charge_storage = context.storage.charge_tasks
         self._store = context.store
@@ -104,7 +105,7 @@ class TaskFactory:
             new_task = self._dependencies.point_to_latest_attempts(new_task)
         if dependency_ends := self._dependencies.known_ends(new_task):
             origin = msgspec.structs.replace(origin, ended=dependency_ends)
-        return create_task(new_task, task_id, now, self._policy, origin)
+        return create_task(self._pools.add_courses(new_task), task_id, now, self._policy, origin)
 
     def from_template(
         self,

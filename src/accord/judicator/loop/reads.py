@@ -8,6 +8,7 @@ from accord.core.model.errors import Corrupt
 from accord.core.model.ids import TaskId
 from accord.core.model.task import Task
 from accord.core.scheduling.reputation import Reliability
+from accord.judicator.records.pools import read_assignments
 from accord.judicator.scheduler import loads
 from accord.ports.store import ExecutorStore, Store, TaskStore
 from accord.system import logs
@@ -33,6 +34,8 @@ def answer_load(load: loads.Load, store: Store) -> object:
             answer = next((batch for batch, _ in store.batches([load.id]).values()), None)
         case loads.LoadBatchByKey():
             answer = store.batch_by_key(load.user, load.key)
+        case loads.LoadPoolAssignments():
+            answer = read_assignments(store)
     return answer
 
 

@@ -307,7 +307,7 @@ class StorageQuota(StorageCalls):
 
     def record_blob(self, user: UserName, digest: Digest, size: int) -> None:
         """Charge a committed upload to its user, only once if it is uploaded repeatedly."""
-        if user != NO_USER and (user, digest) not in self._counted_blobs:
+        if find_payer(user) != NO_USER and (user, digest) not in self._counted_blobs:
             self._counted_blobs.add((user, digest))
             self._file_bytes.add(find_payer(user), max(size, MIN_CHARGED_FILE_BYTES))
 

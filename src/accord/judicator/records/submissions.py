@@ -13,6 +13,7 @@ from typing import Protocol
 
 from accord.core.lifecycle.batch import Batch
 from accord.core.model.ids import UserName
+from accord.core.model.spec import ProblemRef
 from accord.core.model.task import Task
 
 
@@ -50,6 +51,12 @@ class SubmissionRules(Protocol):
 
     def must_keep(self, task: Task) -> bool:
         """Return whether a submission is still needed, so that it is not purged for its age."""
+
+    def has_course(self, name: str) -> bool:
+        """Return whether a course exists."""
+
+    def uses_problem(self, course: str, problem: ProblemRef) -> bool:
+        """Return whether one of a course's assignments is this problem."""
 
 
 def _is_submission(task: Task) -> bool:

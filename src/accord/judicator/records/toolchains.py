@@ -26,6 +26,7 @@ from accord.core.model.user import NO_USER
 from accord.core.scheduling.executor import Executor
 from accord.core.scheduling.toolchains import Pins, ToolchainChooser
 from accord.judicator.records.executors import ExecutorCache
+from accord.judicator.records.pools import PoolRegistry
 from accord.judicator.records.versioned import cas_attempts, update_value
 from accord.ports.clock import Clock
 from accord.ports.store import KeyValue, KeyValueStore, ValueReferences
@@ -46,10 +47,16 @@ class ToolchainRegistry:
     """Stores the installations, and gives new tasks their toolchains. Thread-safe."""
 
     def __init__(
-        self, store: KeyValueStore, executors: ExecutorCache, clock: Clock, min_isolation: str
+        self,
+        store: KeyValueStore,
+        executors: ExecutorCache,
+        pools: PoolRegistry,
+        clock: Clock,
+        min_isolation: str,
     ) -> None:
         self._store = store
         self._executors = executors
+        self._pools = pools
         self._clock = clock
         self._min_isolation = min_isolation
         self._lock = threading.Lock()
@@ -75,11 +82,13 @@ class ToolchainRegistry:
         update_value(self._store, INSTALLATIONS_KEY, apply, subject="list of toolchains")
         self.read()
 
-    def create_chooser(self) -> ToolchainChooser:
-        """Return a chooser for the present toolchains and executors."""
+    def create_chooser(self, pool: str | None = None) -> ToolchainChooser:
+        """Return a chooser for the present toolchains, and for all executors or those that serve ``pool``."""
         if self._clock.monotonic() - self._cached_at >= _CACHE_TTL_SECONDS:
             self.read()
-        return ToolchainChooser(self._cached.toolchains, self._list_executors, self._min_isolation)
+        return ToolchainChooser(
+            self._cached.toolchains, self._list_executors, self._min_isolation, pool
+        )
 
     def _list_executors(self) -> list[Executor]:
         self._executors.refresh_if_stale()
@@ -90,15 +99,16 @@ class ToolchainRegistry:
 
         Raises Invalid if a language is unknown, or a pinned toolchain has been removed.
         """
+        pool = self._pools.read_cached().find_task_pool(self._pools.add_courses(new_task))
         try:
-            spec = self._bind_spec(new_task.spec, batch_pins)
+            spec = self._bind_spec(new_task.spec, pool, batch_pins)
         except Invalid:  # another judicator may have installed the toolchain a moment ago
             self.read()
-            spec = self._bind_spec(new_task.spec, batch_pins)
+            spec = self._bind_spec(new_task.spec, pool, batch_pins)
         return new_task if spec is new_task.spec else msgspec.structs.replace(new_task, spec=spec)
 
-    def _bind_spec(self, spec: Spec, batch_pins: Pins | None) -> Spec:
-        chooser = self.create_chooser()
+    def _bind_spec(self, spec: Spec, pool: str, batch_pins: Pins | None) -> Spec:
+        chooser = self.create_chooser(pool)
         if not spec.problem:
             return chooser.bind(spec, batch_pins)
         key = _PINS_KEY_PREFIX + spec.problem.name

@@ -168,6 +168,9 @@ class ReplicaClaimer:
             for task, key in candidates:
                 if not self._has_room(attempt):
                     break
+                if self._tasks.move_to_pool(task, attempt.now):
+                    declined_count += 1
+                    continue
                 quota = attempt.quotas.for_task(task)
                 if quota.remaining <= 0:
                     user = task.user if quota.blamed else None

@@ -21,7 +21,7 @@ from accord.core.lifecycle.transitioner import (
     find_transfer_extension,
 )
 from accord.core.model.errors import AccordError, Corrupt, Invalid, NotRegistered, Superseded
-from accord.core.model.ids import ExecutorName, TaskId
+from accord.core.model.ids import ExecutorName, TaskId, UserName
 from accord.core.model.policy import Policy
 from accord.core.model.serialization import finite_or_zero
 from accord.core.model.task import Task
@@ -32,6 +32,7 @@ from accord.core.scheduling.matching import (
     accepts_work,
     free_resources,
 )
+from accord.core.scheduling.pools import PoolAssignments
 from accord.core.scheduling.reputation import ReputationEventKind, task_class
 from accord.judicator.scheduler.assignment import (
     ReplicaClaimer,
@@ -111,18 +112,12 @@ class Dispatcher:
         self._reputations = reputations
         self._policy = policy
         self._reply = reply
-        # Work for volunteers' machines does not count against a user's share of the cluster's own.
-        self._own_claimer, self._volunteer_claimer = (
-            ReplicaClaimer(
-                tasks,
-                executors.records,
-                reputations,
-                Evaluator(tasks.queues, policy, min_isolation),
-                draw_random,
-            )
-            for _ in range(2)
-        )
-        self.shares = self._own_claimer.evaluator.shares
+        self._min_isolation = min_isolation
+        self._draw_random = draw_random
+        self._claimers: dict[tuple[str, bool], ReplicaClaimer] = {}
+        """By pool, and by whether the executors are volunteers'. Each has its own fair shares, so work on
+        one group of executors does not count against a user's share of another.
+        """
         self._waiting: dict[ExecutorName, Session] = {}
         """The sessions whose open report has capacity, longest waiting first."""
         self._waiting_without_workspaces: dict[ExecutorName, Session] = {}
@@ -142,13 +137,48 @@ class Dispatcher:
     def set_conditions(self, conditions: Conditions) -> None:
         if conditions != self.conditions:
             self.conditions = conditions
-            for claimer in (self._own_claimer, self._volunteer_claimer):
+            for claimer in self._claimers.values():
                 claimer.evaluator.shares.weights = conditions.weights
             self.offer_all_queues()
 
+    def set_pools(self, assignments: PoolAssignments) -> None:
+        """Follow these assignments from now on."""
+        self._tasks.pools = assignments
+        for executor in [*self._executors.records.values()]:
+            if assignments.mark_executor(executor) is not executor:
+                self._claimer_for(executor.name).evaluator.end_reservation(executor.name)
+                self._put_executor(executor)
+        self.offer_all_queues()
+
     def _claimer_for(self, name: ExecutorName) -> ReplicaClaimer:
-        is_public = self._executors.records[name].info.public
-        return self._volunteer_claimer if is_public else self._own_claimer
+        executor = self._executors.records[name]
+        return self._ensure_claimer(executor.served_pool, is_public=executor.info.public)
+
+    def _ensure_claimer(self, pool: str, *, is_public: bool = False) -> ReplicaClaimer:
+        if (pool, is_public) not in self._claimers:
+            evaluator = Evaluator(self._tasks.queues, self._policy, self._min_isolation, pool)
+            evaluator.shares.weights = self.conditions.weights
+            self._claimers[pool, is_public] = ReplicaClaimer(
+                self._tasks,
+                self._executors.records,
+                self._reputations,
+                evaluator,
+                self._draw_random,
+            )
+        return self._claimers[pool, is_public]
+
+    def charge_usage(self, pool: str, user: UserName, slot_seconds: float, now: float) -> None:
+        """Add to a user's usage of the cluster's own executors that take a pool's work."""
+        self._ensure_claimer(pool).evaluator.shares.charge(user, slot_seconds, now)
+
+    def list_past_usage(self) -> dict[tuple[str, UserName], float]:
+        """Return the slot-seconds of ended runs on the cluster's own executors, by pool and user."""
+        return {
+            (pool, user): slot_seconds
+            for (pool, is_public), claimer in self._claimers.items()
+            if not is_public
+            for user, slot_seconds in claimer.evaluator.shares.past_usage().items()
+        }
 
     # -- reports -------------------------------------------------------------------------
 
@@ -201,7 +231,7 @@ class Dispatcher:
         return self._sessions[name]
 
     def _put_executor(self, executor: Executor) -> None:
-        self._executors.put(executor)
+        self._executors.put(self._tasks.pools.mark_executor(executor))
         if not accepts_work(executor) or executor.disk_full:
             self._claimer_for(executor.name).evaluator.end_reservation(executor.name)
 
@@ -407,8 +437,9 @@ class Dispatcher:
         if session.runs.pop(key, None):
             session.transfer_delays.pop(key, None)
             self.run_count -= 1
-            shares = self._claimer_for(session.name).evaluator.shares
-            shares.record_ended(key, now, is_handed_back=is_handed_back)
+            # The executor may have served another pool when the run started.
+            for claimer in self._claimers.values():
+                claimer.evaluator.shares.record_ended(key, now, is_handed_back=is_handed_back)
 
     def _check_stray(self, session: Session, key: ReplicaKey, task: Task | None) -> None:
         if should_cancel_stray(task, key[1], session.name):
@@ -508,7 +539,7 @@ class Dispatcher:
     def assign(self, now: float) -> Loading[None]:
         """Match pending replicas with the capacity of the open reports."""
         queues = self._tasks.queues
-        for claimer in (self._own_claimer, self._volunteer_claimer):
+        for claimer in self._claimers.values():
             # Until its head is loaded a queue seems endless, so every executor would reserve for it.
             for key in claimer.evaluator.reserved_queues():
                 with suppress(Corrupt):

@@ -25,6 +25,7 @@ from accord.core.scheduling.matching import (
     Resources,
     ShareLookup,
     Turn,
+    is_in_pool,
     plan_fair_turns,
     plan_turns,
     resources_for,
@@ -32,6 +33,7 @@ from accord.core.scheduling.matching import (
     unmet_requirement,
     violates_anti_affinity,
 )
+from accord.core.scheduling.pools import SHARED
 from accord.judicator.scheduler.fair_share import FairShareTracker
 from accord.judicator.scheduler.queues import QueueHeads
 
@@ -99,9 +101,15 @@ class PendingWork(msgspec.Struct, frozen=True):
 
 
 class Evaluator:
-    """Chooses queues by priority and fair share."""
+    """Chooses among the queues of one pool by priority and fair share.
 
-    def __init__(self, heads: QueueHeads, policy: Policy, min_isolation: str) -> None:
+    Only ``task_size`` may be asked about an executor that does not take the work of that pool.
+    """
+
+    def __init__(
+        self, heads: QueueHeads, policy: Policy, min_isolation: str, pool: str = SHARED
+    ) -> None:
+        self._pool = pool
         self.shares = FairShareTracker()
         self._heads = heads
         self._policy = policy
@@ -124,7 +132,7 @@ class Evaluator:
         """Return the resources that a task of the queue needs on the executor, or None if it cannot run
         there.
         """
-        if violates_anti_affinity(executor, queue.needs):
+        if not is_in_pool(executor, self._pool) or violates_anti_affinity(executor, queue.needs):
             return None
         return self._cached_task_size(executor, self._executor_class(executor), queue)
 
@@ -156,9 +164,13 @@ class Evaluator:
         """Return the pending work that the executor can run, except that of ``held_users``."""
         heads = self._heads.oldest
         executor_class = self._executor_class(executor)
-        if self._queues_version != (self._heads.version, held_users):
-            self._queues_version = self._heads.version, held_users
-            keys = (key for key in heads if Queue.parse(key).user not in held_users)
+        if self._queues_version != (version := (self._heads.versions[self._pool], held_users)):
+            self._queues_version = version
+            keys = (
+                key
+                for key in self._heads.list_keys(self._pool)
+                if Queue.parse(key).user not in held_users
+            )
             self._queues = sorted(keys, key=heads.__getitem__)
             users = frozenset(Queue.parse(key).user for key in self._queues)
             self.shares.set_pending_users(users, now)

@@ -7,7 +7,14 @@ from collections.abc import Iterable
 from cachetools import LRUCache
 from msgspec.structs import replace
 
-from accord.core.model.errors import NameTaken, NotFound, NotRegistered, Superseded, Unavailable
+from accord.core.model.errors import (
+    Forbidden,
+    NameTaken,
+    NotFound,
+    NotRegistered,
+    Superseded,
+    Unavailable,
+)
 from accord.core.model.ids import ExecutorName, RegistrationId
 from accord.core.scheduling.executor import (
     Executor,
@@ -17,7 +24,11 @@ from accord.core.scheduling.executor import (
     LeaseTimeouts,
     is_lost,
 )
-from accord.judicator.scheduler.registration import apply_hello, check_volunteer_limit
+from accord.judicator.scheduler.registration import (
+    apply_hello,
+    check_volunteer_limit,
+    explain_foreign_name,
+)
 from accord.judicator.scheduler.sessions import Session
 from accord.ports.reports import Report
 
@@ -72,6 +83,8 @@ class ExecutorTable:
         """
         name = report.executor
         executor = self.records.get(name)
+        if executor and report.hello and report.hello.pool != executor.info.pool:
+            raise Forbidden(explain_foreign_name(name))
         if session := self.sessions.get(name):
             is_current = report.registration == session.registration
             if is_current and report.sequence < session.last_sequence:

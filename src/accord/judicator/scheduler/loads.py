@@ -60,6 +60,10 @@ class LoadBatchByKey(msgspec.Struct, frozen=True):
     key: str
 
 
+class LoadPoolAssignments(msgspec.Struct, frozen=True):
+    """Answered with the ``PoolAssignments``."""
+
+
 Load = (
     LoadTasks
     | LoadTasksByKey
@@ -68,6 +72,7 @@ Load = (
     | LoadQueuePage
     | LoadBatch
     | LoadBatchByKey
+    | LoadPoolAssignments
 )
 Loading = Generator[Load, Any, T]
 """A computation that returns ``T`` once its loads are answered."""

@@ -127,6 +127,10 @@ class ForgetExecutor(msgspec.Struct, frozen=True):
     name: ExecutorName
 
 
+class ReloadPools(msgspec.Struct, frozen=True):
+    """Read the assignments of pools from the store again. Replies with None."""
+
+
 class RecordReputation(msgspec.Struct, frozen=True):
     """Apply a finding of an audit to an executor's reliability. Replies with None."""
 
@@ -167,6 +171,7 @@ Message = (
     | Disconnect
     | ChangeExecutor
     | ForgetExecutor
+    | ReloadPools
     | RecordReputation
     | FlushRecords
     | ChargeUsage

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import bisect
 import sys
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Iterable, Mapping, Sequence
 
 from accord.core.model.errors import TooLarge
@@ -39,8 +39,8 @@ class QueueHeads:
     def __init__(self) -> None:
         self.oldest: dict[str, TaskId] = {}
         """The oldest task of each queue, as last known."""
-        self.version = 0
-        """Changes whenever a queue appears or disappears."""
+        self.versions: Counter[str] = Counter()
+        """For each pool, a number that changes whenever one of its queues appears or disappears."""
         self.woken: set[str] = set()
         """The queues with tasks that the waiting executors have not been offered."""
         self.with_exams: set[str] = set()
@@ -49,6 +49,7 @@ class QueueHeads:
         """True if there is room again for queues that wait in the store."""
         self._users_over_limit: set[UserName] = set()
         self._heads: dict[str, _Head] = {}
+        self._keys_by_pool: defaultdict[str, dict[str, None]] = defaultdict(dict)
         self._emptied: set[str] = set()
         self._count_by_user: Counter[UserName] = Counter()
         self._id_count = 0
@@ -70,8 +71,14 @@ class QueueHeads:
         head = self._heads[key] = _Head(is_complete=is_new and user not in self._users_over_limit)
         self.oldest[key] = oldest
         self._count_by_user[user] += 1
-        self.version += 1
+        pool = Queue.parse(key).needs.pool
+        self._keys_by_pool[pool][key] = None
+        self.versions[pool] += 1
         return head
+
+    def list_keys(self, pool: str) -> Iterable[str]:
+        """Return the keys of a pool's queues."""
+        return self._keys_by_pool[pool].keys()
 
     def check_room(self, keys: Iterable[str]) -> None:
         """Raise TooLarge if creating these queues would give a user too many."""
@@ -157,7 +164,9 @@ class QueueHeads:
                 del self._heads[key], self.oldest[key]
                 self.woken.discard(key)
                 self.with_exams.discard(key)
-                self.version += 1
+                pool = Queue.parse(key).needs.pool
+                del self._keys_by_pool[pool][key]
+                self.versions[pool] += 1
                 user = Queue.parse(key).user
                 self._count_by_user[user] -= 1
                 if self._count_by_user[user] <= MAX_QUEUES_PER_USER // 2:

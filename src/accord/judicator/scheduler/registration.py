@@ -55,6 +55,10 @@ def validate_hello(report: Report, info: ExecutorInfo) -> None:
         )
 
 
+def explain_foreign_name(name: str) -> str:
+    return f"The name {name} belongs to an executor of another pool. Join under another name."
+
+
 def check_volunteer_limit(info: ExecutorInfo, executors: Iterable[Executor]) -> None:
     """Raise Forbidden if the owner of a volunteer's executor has too many others."""
     others = [e for e in executors if e.info.public and e.name != info.name]

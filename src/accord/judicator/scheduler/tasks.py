@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from accord.core.grading.exposure import runs_alone
 from accord.core.lifecycle.events import Assimilated, Event, Reported
 from accord.core.lifecycle.state_machine import decide
-from accord.core.lifecycle.status import ready_queue_of
+from accord.core.lifecycle.status import is_done, ready_queue_of
 from accord.core.model.errors import InvalidTransition
 from accord.core.model.ids import ExecutorName, TaskId, UserName
 from accord.core.model.policy import Policy
@@ -18,6 +18,7 @@ from accord.core.model.replica import Stage
 from accord.core.model.result import ErrorClass, Failure, Result
 from accord.core.model.serialization import encode
 from accord.core.model.task import Task
+from accord.core.scheduling.pools import PoolAssignments
 from accord.core.scheduling.reputation import grant_credit
 from accord.judicator.scheduler.loads import (
     LoadHeldTasks,
@@ -81,6 +82,8 @@ class TaskTable:
         self, policy: Policy, benchmarks: Mapping[ExecutorName, float], on_change: ChangeListener
     ) -> None:
         self.queues = QueueHeads()
+        self.pools = PoolAssignments()
+        """Decides the pool of every task that is added or changed."""
         self.errors: list[InvalidTransition] = []
         """The bugs that the state machine has detected in this turn."""
         self._policy = policy
@@ -187,7 +190,7 @@ class TaskTable:
 
     def add(self, tasks: Sequence[Task], now: float) -> None:
         """Add tasks whose ids and idempotency keys are new. Raises TooLarge, and then adds none."""
-        entries = [_Entry(task) for task in tasks]
+        entries = [_Entry(self.pools.place_task(task)) for task in tasks]
         self.queues.check_room(entry.queue for entry in entries if entry.queue)
         for entry in entries:
             task = entry.task
@@ -199,14 +202,27 @@ class TaskTable:
     def apply(
         self, task: Task, events: Sequence[Event], now: float
     ) -> tuple[Task, tuple[str, ...]]:
-        """Apply events to a task that was just loaded. Return it, and why events were refused."""
+        """Apply events to a task that was just loaded, and put it into its pool unless it is done.
+
+        Return the task, and why events were refused.
+        """
         refusals: list[str] = []
         decided = self._decide(task, events, now, refusals)
+        placed = self.pools.place_task(decided)
+        if placed is not decided and not is_done(decided):
+            decided = placed
         if decided is not task:
             if task.id not in self._changed:
                 decided = replace(decided, version=task.version + 1)
             self._replace(task.id, _Entry(decided), now)
         return decided, tuple(refusals)
+
+    def move_to_pool(self, task: Task, now: float) -> bool:
+        """Move a queued task whose assignment has changed to its pool. Return whether it had to move."""
+        is_misplaced = self.pools.find_task_pool(task) != task.pool
+        if is_misplaced:
+            self.apply(task, (), now)
+        return is_misplaced
 
     def purge(self, task: Task, now: float) -> None:
         """Delete a task that was just loaded."""

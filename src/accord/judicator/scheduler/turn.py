@@ -27,7 +27,13 @@ from accord.core.scheduling.reputation import Reliability, TrustPolicy
 from accord.judicator.scheduler import messages as m
 from accord.judicator.scheduler.dispatch import Dispatcher
 from accord.judicator.scheduler.executors import ExecutorChange, ExecutorTable
-from accord.judicator.scheduler.loads import LoadBatch, LoadBatchByKey, Loading, LoadQueues
+from accord.judicator.scheduler.loads import (
+    LoadBatch,
+    LoadBatchByKey,
+    Loading,
+    LoadPoolAssignments,
+    LoadQueues,
+)
 from accord.judicator.scheduler.messages import Conditions, Message, Ticket, UpdateResult
 from accord.judicator.scheduler.reputation import AuditTrigger, ReputationBook
 from accord.judicator.scheduler.tasks import IdempotencyKey, TaskTable
@@ -55,8 +61,8 @@ class Rules(msgspec.Struct, frozen=True, kw_only=True):
 class Carryover(msgspec.Struct, frozen=True, kw_only=True):
     """What survives a failed turn. Otherwise repeated failures would renew a dead executor's lease."""
 
-    usage: Mapping[UserName, float] = {}
-    """Each user's fair-share usage, in slot-seconds."""
+    usage: Mapping[tuple[str, UserName], float] = {}
+    """The fair-share usage by pool and user, in slot-seconds."""
     up_since: float | None = None
     last_turn_at: float | None = None
     last_reports: Mapping[ExecutorName, float] = {}
@@ -118,8 +124,8 @@ class Scheduler:
             self._reply,
             draw_random,
         )
-        for user, slot_seconds in carryover.usage.items():
-            self._dispatcher.shares.charge(user, slot_seconds, now)
+        for (pool, user), slot_seconds in carryover.usage.items():
+            self._dispatcher.charge_usage(pool, user, slot_seconds, now)
         self.earliest_deadline = math.inf
         """When the first open report or waiter must be answered."""
         self._outage_gap = max(rules.lease.lease / 2, MIN_OUTAGE_SECONDS)
@@ -162,6 +168,7 @@ class Scheduler:
         self._dispatcher.set_conditions(conditions)
         if now >= self._next_scan_at or self.tasks.queues.needs_discovery:
             self._next_scan_at = now + QUEUE_SCAN_INTERVAL_SECONDS
+            self._dispatcher.set_pools((yield LoadPoolAssignments()))
             self.tasks.queues.discover((yield LoadQueues()))
 
         postponed_count = yield from self._handle_messages(messages, now)
@@ -180,7 +187,7 @@ class Scheduler:
         """Return what the next ``Scheduler`` of this term should know, because the store does not."""
         executors = self.executors
         return Carryover(
-            usage=self._dispatcher.shares.past_usage(),
+            usage=self._dispatcher.list_past_usage(),
             up_since=executors.up_since,
             last_turn_at=self._last_turn_at,
             last_reports={name: executors.last_report(e) for name, e in executors.records.items()},
@@ -232,6 +239,9 @@ class Scheduler:
                 self._reply(ticket, None)
             case m.AddBatch() | m.UpdateBatch() | m.PurgeBatch() | m.CorrectCounters():
                 self._reply(ticket, (yield from self._change_batch(message, now)))
+            case m.ReloadPools():
+                self._dispatcher.set_pools((yield LoadPoolAssignments()))
+                self._reply(ticket, None)
             case m.ForgetExecutor():
                 self._reply(
                     ticket, (yield from self._dispatcher.forget_executor(message.name, now))
@@ -380,7 +390,8 @@ class Scheduler:
                 self.reputations.is_flush_due = True
                 return self._dispatcher.take_report_times()
             case m.ChargeUsage():
-                self._dispatcher.shares.charge(message.user, message.slot_seconds, now)
+                pool = self.tasks.pools.find_pool(message.user)
+                self._dispatcher.charge_usage(pool, message.user, message.slot_seconds, now)
             case m.RecordTransfers():
                 self._dispatcher.record_transfers(message.transfers)
             case _:

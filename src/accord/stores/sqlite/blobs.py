@@ -22,7 +22,7 @@ from pathlib import Path
 from accord.core.model import ids
 from accord.core.model.errors import DiskFull, Unavailable
 from accord.core.model.ids import Digest, UserName
-from accord.core.model.user import find_payer
+from accord.core.model.user import strip_account_suffix
 from accord.ports.blobs import RENEW_INTERVAL_SECONDS
 from accord.stores.checked_blobs import BLOCK_BYTES, BlobInfo, CheckedBlobStore, hash_blob
 from accord.system import disk
@@ -233,7 +233,7 @@ class FileBlobStore(CheckedBlobStore):
 
 def _grant_path(path: Path, user: UserName) -> Path:
     """Return the path of the file that lets ``user`` reference the blob at ``path``."""
-    ids.validate_name(find_payer(user), "user")
+    ids.validate_name(strip_account_suffix(user), "user")
     return path.with_name(f"{path.name}.{user}")
 
 

@@ -25,6 +25,7 @@ from accord.ports.reports import AssignedReplica
 from tests.support.judicator_harness import JudicatorHarness
 from tests.support.judicator_helpers import FakeExecutor
 from tests.support.memory.scaler import MemoryScaler
+from tests.support.pools import assign
 
 COOLDOWN_SECONDS = 30.0
 LEASE_SECONDS = 15.0
@@ -295,7 +296,7 @@ def test_tasks_do_not_fail_while_a_pool_could_start_an_executor(lab: Lab) -> Non
     assert lab.world.status(task).done
 
 
-def test_external_pool_counts_by_name_and_shrinks_only_when_all_are_idle(
+def test_external_pool_counts_its_executors_and_shrinks_only_when_all_are_idle(
     tmp_path: Path,
 ) -> None:
     lab = Lab(tmp_path)
@@ -305,7 +306,7 @@ def test_external_pool_counts_by_name_and_shrinks_only_when_all_are_idle(
     lab.world.add()
     lab.pass_time(SCALE_UP_SECONDS)
     assert lab.record.desired_size == 1
-    first, second = (lab.world.machine(f"lab-{n}", slots=2) for n in "ab")
+    first, second = (lab.world.machine(f"lab-{n}", slots=2, pool="lab") for n in "ab")
     lab.running = {"a": first, "b": second}
     held, done = first.take(), second.take()
     lab.pass_time(SCALE_UP_SECONDS)
@@ -328,7 +329,7 @@ def test_external_pool_keeps_a_manually_drained_executor_until_its_task_ends(
     lab.world.new_judicator()
     lab.world.add()
     lab.pass_time(SCALE_UP_SECONDS)
-    lab.running = {"a": lab.world.machine("lab-a", slots=2)}
+    lab.running = {"a": lab.world.machine("lab-a", slots=2, pool="lab")}
     held = lab.running["a"].take()
     lab.world.judicator.drain_executor(lab.running["a"].info.name)
     lab.pass_time(50)  # it may run for a minute
@@ -336,24 +337,25 @@ def test_external_pool_keeps_a_manually_drained_executor_until_its_task_ends(
     lab.world.add()
     lab.pass_time(2 * SCALE_UP_SECONDS)
     assert lab.record.desired_size == 2  # the drained one is one of them
-    lab.running["b"] = lab.world.machine("lab-b", slots=2)
+    lab.running["b"] = lab.world.machine("lab-b", slots=2, pool="lab")
     lab.running["b"].finish(*lab.running["b"].take())
     lab.running["a"].finish(*held)
     lab.pass_time(COOLDOWN_SECONDS + 3)
     assert lab.record.desired_size == 0
 
 
-def test_pools_with_a_common_name_prefix_count_only_their_own_executors(tmp_path: Path) -> None:
+def test_external_pools_count_executors_by_their_pool_and_not_by_name(tmp_path: Path) -> None:
     lab = Lab(tmp_path)
     lab.world.pools.append(PoolSettings(name="lab-gpu"))
     lab.world.scalers = {}
     lab.world.new_judicator()
-    lab.running = {"a": lab.world.machine("lab-gpu-a"), "b": lab.world.machine("lab-b")}
+    pools = {"lab-gpu-a": "lab-gpu", "lab-gpu-b": "lab", "lab-c": ""}
+    lab.running = {name: lab.world.machine(name, pool=pool) for name, pool in pools.items()}
     lab.pass_time(SCALE_UP_SECONDS)
     assert [
         record.machine_names for record in PoolStub(lab.world.judicator.channel).list_pools().items
     ] == [
-        ("lab-b",),
+        ("lab-gpu-b",),
         ("lab-gpu-a",),
     ]
 
@@ -570,3 +572,30 @@ def test_random_scaling_never_kills_a_running_task(
         last = now
     assert killed == 0
     assert len(lab.scaler.removed) > decisions / 12
+
+
+@pytest.mark.parametrize(
+    ("pool", "wanted", "other"), [("lab", "ada", "bob"), ("exam", "bob", "ada")]
+)
+def test_pool_grows_only_for_the_work_that_it_may_run(
+    lab: Lab, pool: str, wanted: str, other: str
+) -> None:
+    assign(lab.world.judicator, pool, "ada", is_forced=True)
+    lab.world.add(user=other)
+    lab.pass_time(SCALE_UP_SECONDS)
+    assert lab.scaler.list_machines() == []
+    task = lab.world.add(user=wanted)
+    lab.pass_time(SCALE_UP_SECONDS)
+    assert len(lab.scaler.list_machines()) == 1
+    assert "Pool lab starts an executor" in lab.world.judicator.explain(task.id)
+
+
+def test_dedicated_pool_whose_machines_have_another_token_reports_that(lab: Lab) -> None:
+    assign(lab.world.judicator, "lab", "alice")
+    for _ in range(9):
+        lab.world.add()
+    lab.pass_time(SCALE_UP_SECONDS)
+    lab.boot()
+    lab.pass_time(SCALE_UP_SECONDS)
+    assert "token that does not name the pool lab" in lab.record.error
+    assert len(lab.scaler.list_machines()) == 1

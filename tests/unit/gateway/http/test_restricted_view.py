@@ -38,6 +38,7 @@ def test_the_calls_about_machines_are_hidden():
             "quarantine_executor",
             "release_executor",
             "forget_executor",
+            "change_pool_assignment",
         ),
         *("list_pools", "pin_pool_size"),
         *(

@@ -25,7 +25,7 @@ from accord.boot.errors import BootError
 from accord.boot.signals import ShutdownSignalHandler
 from accord.boot.startup import read_failure_cause
 from accord.boot.supervisor import Supervisor
-from accord.config import Settings, dump, load, local_judicator_address
+from accord.config import LOCAL_POOL_FILE, Settings, dump, load, local_judicator_address
 from accord.core.model.errors import Unavailable
 from accord.core.model.failures import exponential_delay
 from accord.core.model.ids import ExecutorName
@@ -106,6 +106,7 @@ class LocalScaler:
         name = f"{self._pool.name}-{self._ids.random_string()[-8:]}"
         layout = DataLayout(self._pool_dir / name)
         layout.create_dirs()
+        (layout.root / LOCAL_POOL_FILE).write_text(self._pool.name, encoding="ascii")
         config = layout.root / "machine.json"
         config.write_text(dump(self._machine_settings(layout)), encoding="utf-8")
         argv = [sys.executable, "-m", __name__, str(config)]

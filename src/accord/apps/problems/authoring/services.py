@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import base64
+import copy
 import json
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
 from typing import Any
+from urllib.parse import quote
 
 from accord.apps.problems.authoring.gradescope import push_autograder
 from accord.apps.problems.authoring.input_validation import validate_inputs
@@ -42,6 +44,7 @@ def push_package(
     is set. If neither ``audience`` nor the package gives an audience, the current one is kept. ``report``
     receives lines of progress.
     """
+    client = _bind_to_courses(client, name, audience or package.problem.get("audience"))
     resolve_files = partial(_resolve_files, client, report, {})
     problem = resolve_files(convert_pdf_pictures(client, package.problem, report))
     if audience is not None:
@@ -117,6 +120,24 @@ def push_package(
     for warning in stored.warnings:
         report(warning.removesuffix("."))
     return stored, trials
+
+
+def _bind_to_courses(client: Client, name: str, audience: object) -> Client:
+    """Return a client whose trials, validators and builds run in the pool of the problem's courses.
+
+    They have the hidden test cases before the server knows which problem those belong to.
+    """
+    named = audience.get("courses") if isinstance(audience, Mapping) else None
+    courses = [str(course) for course in named] if isinstance(named, list | tuple) else []
+    # Invalid means that the user has no such problem, but several assignments match the name.
+    with suppress(NotFound, Invalid):
+        assignments = client.problem(name).raw.get("assignments") or ()
+        courses += sorted(reference.partition("/")[0] for reference in assignments)
+    if not courses:
+        return client
+    bound = copy.copy(client)
+    bound._http = client._http.copy_for_courses(dict.fromkeys(quote(c, safe="@") for c in courses))
+    return bound
 
 
 def _read_pinned_choices(client: Client, name: str) -> list[dict[str, Any]]:

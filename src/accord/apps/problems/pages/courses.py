@@ -42,7 +42,7 @@ from accord.core.model.errors import AccordError, Invalid
 from accord.core.model.ids import UserName
 from accord.core.model.ids import validate_name as checked_name
 from accord.core.model.user import Role
-from accord.gateway.http.auth import current_caller
+from accord.gateway.http.auth import current_caller, current_services
 from accord.gateway.http.errors import STATUS_BY_CODE
 from accord.gateway.http.fairness import run_in_thread
 
@@ -249,6 +249,7 @@ def _render_course(
     return render_template(
         "course.html",
         course=course,
+        pool=current_services().judicator.pool_assignments().courses.get(course.name),
         contest=course.contest,
         assignments=visible_assignments(course),
         own_problems=[short_name(entry.name, user) for entry in problems if entry.owner == user],

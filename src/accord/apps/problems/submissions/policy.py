@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 from accord.apps.problems.client import problem_client
 from accord.apps.problems.gradescope.report import list_released
 from accord.apps.problems.model.problem import read_record
 from accord.apps.problems.model.submissions import find_hidden_score, reveal_score
 from accord.apps.problems.model.target import assignment_key
+from accord.core.model.errors import Invalid
 from accord.core.model.task import Task
 from accord.core.model.user import Role
 from accord.gateway.http.auth import Caller, TaskPolicy
@@ -35,6 +38,14 @@ class SubmissionPolicy(TaskPolicy):
             if result and result.score_visibility in list_released(task)
             else None
         )
+
+    def check_courses(self, caller: Caller, courses: Sequence[str]) -> None:
+        # A course that does not exist passes: a push creates it last, and any teacher may create it.
+        for course in problem_client().list_all_courses().items:
+            if course.name in courses and not (caller.admin or course.is_taught_by(caller.user)):
+                raise Invalid(
+                    f"{caller.user} does not teach the course {course.name}.", field="audience"
+                )
 
     def find_sender(self, task: Task) -> str:
         return read_record(task.spec).submitted_by

@@ -32,6 +32,7 @@ from accord.core.lifecycle.status import Status, status_of
 from accord.core.model.errors import Forbidden, NotFound
 from accord.core.model.ids import TaskId, UserName
 from accord.core.model.serialization import Decoder, encode
+from accord.core.model.spec import ProblemRef
 from accord.core.model.task import Task
 from accord.core.model.user import LOCAL_USER, Role
 from accord.judicator.records.submissions import Change, SubmissionRules
@@ -123,6 +124,17 @@ class ProblemRules(SubmissionRules):
             raise problem_not_found(problem.rpartition("/")[0] or problem)
         _check_version(target.entry, [task])
 
+    def has_course(self, name: str) -> bool:
+        return self._courses.find_course(name) is not None
+
+    def uses_problem(self, course: str, problem: ProblemRef) -> bool:
+        found = self._courses.find_course(course)
+        return (
+            found is not None
+            and found.is_taught_by(problem.access.owner)
+            and any(assignment.problem == problem.name for assignment in found.assignments)
+        )
+
     def must_keep(self, task: Task) -> bool:
         """Return whether a submission must be kept, which is so while its course exists.
 
@@ -131,7 +143,7 @@ class ProblemRules(SubmissionRules):
         problem = task.spec.problem
         if problem is None or not problem.assignment:
             return False
-        course = self._courses.find_course(problem.assignment.partition("/")[0])
+        course = self._courses.find_course(problem.course)
         return course is not None and course.created <= task.add_time
 
     def _refusal_reason(

@@ -47,7 +47,7 @@ from accord.core.model.user import Role
 from accord.core.scheduling.toolchains import explain_missing_pin, pin_key
 from accord.gateway.api.intake.task import TaskParser
 from accord.gateway.api.intake.uploads import new_pending_blobs
-from accord.gateway.http.auth import current_caller, current_services
+from accord.gateway.http.auth import current_caller, current_services, read_request_courses
 from accord.gateway.http.fairness import run_in_thread
 
 _MAX_COMPARED_ZIP_BYTES = 4 << 20
@@ -124,6 +124,7 @@ def _upload_program(
         current_services().settings, new_pending_blobs(user), user, admin=current_caller().admin
     )
     new_task = _build_submission(intake, version, problem, document)
+    new_task = msgspec.structs.replace(new_task, courses=read_request_courses())
     intake.blobs.send([new_task])
     spec = new_task.spec
     archive = spec.source.zip if spec.source else None

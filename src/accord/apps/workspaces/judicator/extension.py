@@ -16,6 +16,7 @@ from accord.apps.workspaces.judicator.relay import Relay
 from accord.apps.workspaces.protocol import Host
 from accord.config import Settings
 from accord.core.model.ids import ExecutorName, UserName
+from accord.core.scheduling.matching import is_in_pool
 from accord.judicator.extension import JudicatorExtension, Kernel
 from accord.ports.calls import Channel
 from accord.rpc.discovery import connect_to
@@ -46,7 +47,10 @@ def extend(settings: Settings, kernel: Kernel) -> JudicatorExtension:
         seconds = min(now - charged_at.get(host.name, now), _MAX_CHARGED_SECONDS)
         charged_at[host.name] = now
         if executor := context.executors.get(ExecutorName(host.name)):
+            assignments = context.pools.read_cached()
             for user, memory in host.memory_by_user.items():
+                if not is_in_pool(executor, assignments.find_pool(UserName(user))):
+                    continue  # an executor must not lower a user's share of another pool
                 slots = executor.info.slots * memory / executor.info.memory
                 kernel.charge_usage(UserName(user), slots * seconds)
 

@@ -35,8 +35,9 @@ from accord.core.model.ids import Digest, ExecutorName, UserName
 from accord.core.model.network import NetworkRules
 from accord.core.model.result import Content
 from accord.core.model.serialization import Decoder, encode
+from accord.core.model.user import name_upload_account
 from accord.core.scheduling.executor import ExecutorState
-from accord.core.scheduling.matching import RequirementClass
+from accord.core.scheduling.matching import RequirementClass, is_in_pool
 from accord.judicator.context import JudicatorContext
 from accord.judicator.handlers.document_quota import DocumentQuota
 from accord.judicator.records.versioned import cas_attempts, scan_all, update_value
@@ -103,7 +104,11 @@ class WorkspaceHandler(WorkspaceCalls):
         workspace = _decode_workspace(stored) if stored else None
         if workspace is None or workspace.deleted_at <= self._store.now():
             raise NotFound(f"The workspace {workspace_id} was not found. It may have timed out.")
-        return _migrate_user(workspace)
+        return self._put_in_pool(_migrate_user(workspace))
+
+    def _put_in_pool(self, workspace: Workspace) -> Workspace:
+        pool = self._context.pools.read_cached().find_pool(workspace.user, workspace.courses)
+        return workspace if pool == workspace.pool else replace(workspace, pool=pool)
 
     def _change(self, workspace_id: str, change: Callable[[Workspace], Workspace]) -> Workspace:
         """Apply a change to a workspace, and return the result.
@@ -180,7 +185,9 @@ class WorkspaceHandler(WorkspaceCalls):
         now = self._store.now()
         if workspace.executor or workspace.is_lost or workspace.is_paused(now):
             return workspace
-        executors = self._context.executors.all()
+        assignments = self._context.pools.read()  # the cache may lack a change of the last second
+        workspace = self._put_in_pool(workspace)
+        executors = [*map(assignments.mark_executor, self._context.executors.all())]
         hosts = self._relay.find_all_hosts()
         host = placement.choose_host(workspace, executors, hosts, self._min_isolation)
         if host is not None:
@@ -211,6 +218,7 @@ class WorkspaceHandler(WorkspaceCalls):
         if not workspace.executor or not self._explain_eviction(workspace):
             return workspace
         self._context.executors.refresh()  # the cache may not know a new registration yet
+        self._context.pools.read()
         return self._preview_eviction(workspace)
 
     def _preview_eviction(self, workspace: Workspace) -> Workspace:
@@ -222,6 +230,13 @@ class WorkspaceHandler(WorkspaceCalls):
         executor = self._context.executors.get(ExecutorName(workspace.executor))
         if executor is None or executor.info.registration != workspace.session:
             return "Its executor was lost."
+        assignments = self._context.pools.read_cached()
+        executor = assignments.mark_executor(executor)
+        workspace = replace(
+            workspace, pool=assignments.find_pool(workspace.user, workspace.courses)
+        )
+        if not is_in_pool(executor, workspace.pool):
+            return "An administrator has changed the assignments of pools, so it cannot stay on its executor."
         if reason := placement.explain_ineligible(workspace, executor, self._min_isolation):
             return f"Its executor {reason}"
         # Under load, an executor can report late and be declared lost while it still serves calls.
@@ -240,7 +255,10 @@ class WorkspaceHandler(WorkspaceCalls):
                 and workspace.deleted_at > now
                 and not self._explain_eviction(workspace)
             ):
-                yield ExecutorName(workspace.executor), placement.describe_requirements(workspace)
+                yield (
+                    ExecutorName(workspace.executor),
+                    placement.describe_requirements(self._put_in_pool(workspace)),
+                )
 
     # -- executors ---------------------------------------------------------------------------
 
@@ -262,7 +280,7 @@ class WorkspaceHandler(WorkspaceCalls):
         # The executor may have opened the workspace through another judicator.
         if (executor, digest) not in self._grants:
             for workspace in scan_workspaces(self._store):
-                if workspace.executor == executor:
+                if workspace.executor == executor and not self._explain_eviction(workspace):
                     self._grant(workspace)
         return (executor, digest) in self._grants
 
@@ -310,11 +328,14 @@ class WorkspaceHandler(WorkspaceCalls):
     def _replace_layers(self, workspace: Workspace, layers: tuple[Content, ...]) -> Workspace:
         """Return the workspace with these layers as its stored files.
 
-        Raises StorageFull, or NotFound for a missing blob.
+        Raises StorageFull, or NotFound for a blob that is missing or that others have uploaded.
         """
         user = workspace.user
         blobs = self._context.blobs
         for layer in {*layers} - {*workspace.setup.layers}:
+            # The executor may read the workspace's layers, so it must not name another pool's files.
+            if not self._may_reference(workspace.executor, layer.digest):
+                raise NotFound(f"There is no blob {layer.digest}.")
             if blobs.size_for(layer.digest, user) is None:
                 self._context.storage.check_capacity(user, layer.size)
                 if blobs.allow(layer.digest, user) is None:
@@ -325,6 +346,13 @@ class WorkspaceHandler(WorkspaceCalls):
             setup=replace(workspace.setup, layers=layers),
             checkpoint_at=self._store.now(),
         )
+
+    def _may_reference(self, executor_name: str, digest: Digest) -> bool:
+        executor = self._context.executors.get(ExecutorName(executor_name))
+        if executor is None or not executor.info.has_certificate:
+            return executor is not None
+        account = name_upload_account(executor.info.pool)
+        return self._context.blobs.size_for(digest, account) is not None
 
     # -- snapshots ---------------------------------------------------------------------------
 

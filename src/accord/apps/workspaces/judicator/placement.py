@@ -12,7 +12,13 @@ from accord.apps.workspaces.model import Workspace, count_available
 from accord.apps.workspaces.protocol import Host
 from accord.core.model.units import format_size
 from accord.core.scheduling.executor import Executor, ExecutorState, own_executors
-from accord.core.scheduling.matching import RequirementClass, accepts_work, unmet_requirement
+from accord.core.scheduling.matching import (
+    RequirementClass,
+    accepts_work,
+    is_in_pool,
+    unmet_requirement,
+)
+from accord.core.scheduling.pools import explain_empty_pool
 
 _RESTART_SECONDS = 60.0
 """An executor that has reported this recently may only be restarting, so it still counts as a candidate."""
@@ -27,6 +33,7 @@ def describe_requirements(workspace: Workspace) -> RequirementClass:
         cpus=setup.cpus or 1,
         reserved_memory=setup.memory,
         image_architecture=image.architecture if image else "",
+        pool=workspace.pool,
     )
 
 
@@ -101,9 +108,13 @@ def explain_unplaceable(
     now: float,
 ) -> str:
     """Return why no executor can run a workspace, or an empty string if waiting could help."""
+    known = own_executors(executors)
+    candidates = [executor for executor in known if is_in_pool(executor, workspace.pool)]
+    if known and not candidates:
+        return explain_empty_pool(workspace.pool)
     reasons = {
         _explain_unfit(workspace, executor, _find_offer(executor, hosts), min_isolation)
-        for executor in own_executors(executors)
+        for executor in candidates
         if executor.state is not ExecutorState.LOST or now < executor.last_report + _RESTART_SECONDS
     }
     if not reasons or "" in reasons:

@@ -18,7 +18,7 @@ from cachetools import TTLCache
 from accord.apps.workspaces.interface import RelayCalls
 from accord.apps.workspaces.model import get_owner_key
 from accord.apps.workspaces.protocol import Call, Calls, CallState, Host, Hosts, Reply
-from accord.core.model.errors import Unavailable
+from accord.core.model.errors import Forbidden, Unavailable
 from accord.judicator.monitoring.probe import Probe
 from accord.ports.calls import Channel
 from accord.ports.clock import Clock
@@ -118,6 +118,8 @@ class Relay(RelayCalls):
     # -- executors ---------------------------------------------------------------------------
 
     def poll_calls(self, executor: str, host: Host, wait: float) -> Calls:
+        if host.name != executor:  # placement, routing and fair shares go by the name in the offer
+            raise Forbidden(f"The executor {executor} cannot speak for another one.")
         self._on_poll(host)
         with self._lock:
             if self._is_closed:

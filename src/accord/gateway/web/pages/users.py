@@ -40,6 +40,7 @@ def index(error: str = "") -> str:
         users=[users[name] for name in sorted(users) if name != AUDIT_USER],
         accounts=accounts,
         stored=usage_by_user,
+        pools=judicator.pool_assignments().users,
         search=search,
         error=error,
     )

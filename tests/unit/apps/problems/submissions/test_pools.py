@@ -1,0 +1,125 @@
+"""Whatever has a course's hidden test cases runs in the pool of that course."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from accord.apps.problems.authoring.local_client import make_local_client
+from accord.apps.problems.authoring.packages.package import read_package
+from accord.apps.problems.authoring.services import push_package
+from accord.apps.problems.authoring.starter import write_starter_package
+from accord.core.lifecycle.status import TaskQuery
+from accord.core.model.user import Role
+from accord.system.clock import call_in_thread
+from tests.support import pools
+from tests.support.site import BASE_URL, Site
+from tests.unit.apps.problems.catalog.test_api import (
+    PROBLEMS,
+    PROGRAM,
+    assign,
+    finish_with_points,
+    put_problem,
+    submit,
+)
+from tests.unit.gateway.http.test_auth import ACCEPT_HTML
+
+ASSIGNMENT = "/api/v1/pool-assignments/exam/courses/algo"
+
+
+@pytest.fixture
+def tina(auth_site: Site) -> str:
+    token = auth_site.token("tina", Role.TEACHER)
+    assign(auth_site, token)
+    return token
+
+
+@pytest.fixture
+def sam(auth_site: Site) -> str:
+    return auth_site.token("sam", Role.SUBMITTER)
+
+
+def newest_pool(site: Site) -> str:
+    (summary,) = site.judicator.search(TaskQuery(limit=1)).items
+    return site.judicator.get(summary.id).task.pool
+
+
+def test_everything_with_the_hidden_cases_follows_the_course(
+    auth_site: Site, tina: str, sam: str
+) -> None:
+    pools.assign(auth_site.judicator, "lab", "sam")
+    submit(auth_site, sam)
+    assert newest_pool(auth_site) == "", "the pool of the student does not count"
+    finish_with_points(auth_site, 40)
+    pools.assign(auth_site.judicator, "exam", "algo", "course")
+    put_problem(auth_site, tina, audience={}, limits={"cpu": 3})
+    assert auth_site.post(f"{PROBLEMS}/sum/rejudge", json={}, token=tina).status_code < 300
+    assert newest_pool(auth_site) == "exam"
+    for token in (sam, tina):
+        auth_site.submit(token)
+        assert newest_pool(auth_site) == ("lab" if token == sam else "")
+        submit(auth_site, token)
+        assert newest_pool(auth_site) == "exam"
+
+
+def test_only_its_teachers_can_run_a_task_for_a_course(
+    auth_site: Site, tina: str, sam: str
+) -> None:
+    pools.assign(auth_site.judicator, "exam", "algo", "course")
+    tom = auth_site.token("tom", Role.TEACHER)
+    for token, status in ((sam, 403), (tom, 422), (tina, 201)):
+        response = auth_site.post(
+            "/api/v1/tasks", json=PROGRAM, headers={"Accord-Courses": "algo"}, token=token
+        )
+        assert response.status_code == status
+    assert newest_pool(auth_site) == "exam"
+
+
+@pytest.mark.parametrize(("name", "audience"), [("new", {"courses": ["algo"]}), ("sum", None)])
+def test_push_runs_in_the_pool_of_the_course(
+    auth_site: Site, tina: str, tmp_path: Path, name: str, audience: dict[str, list[str]] | None
+) -> None:
+    pools.assign(auth_site.judicator, "exam", "algo", "course")
+    exam = pools.join(auth_site.judicator, "e", "exam", languages={"python": "Python 3.11"})
+    write_starter_package(tmp_path / "package")
+    headers = {"Authorization": f"Bearer {tina}"}
+    with auth_site.app.test_request_context(base_url=BASE_URL, headers=headers):
+        client = make_local_client()
+    package = read_package(tmp_path / "package")
+    push = call_in_thread(lambda: push_package(client, name, package, audience))
+    trials = []
+    while not push.done():
+        for run in exam.poll(vacant=1, wait=0.05).assign:
+            trials.append(run.task.id)
+            auth_site.judicator.cancel(run.task.id)
+            exam.finish(run, killed=True)
+    assert trials
+    assert {task.id for task in auth_site.judicator.search(TaskQuery()).items} <= {*trials}
+
+
+def test_administrator_assigns_a_course_and_the_website_shows_it(
+    auth_site: Site, tina: str
+) -> None:
+    root = auth_site.token("root", Role.ADMIN)
+    assert auth_site.call("PUT", ASSIGNMENT, token=root).status_code == 404
+    pools.join(auth_site.judicator, "e", "exam")
+    for method, path in (
+        ("PUT", ASSIGNMENT),
+        ("DELETE", ASSIGNMENT),
+        ("GET", "/api/v1/pool-assignments"),
+    ):
+        assert auth_site.call(method, path, token=tina).status_code == 403
+    auth_site.call("PUT", "/api/v1/pool-assignments/exam/users/tina", token=root)
+    listed = auth_site.call("PUT", ASSIGNMENT, token=root).json
+    assert listed == {
+        "items": [{"name": "exam", "users": ["tina"], "courses": ["algo"], "executors": ["e"]}]
+    }
+    for page, text in (
+        ("/executors", "course algo"),
+        ("/users", "Pool exam"),
+        ("/courses/algo", "pool exam"),
+    ):
+        assert text in auth_site.get(page, token=root, headers=ACCEPT_HTML).text
+    assert auth_site.call("DELETE", ASSIGNMENT, token=root).status_code == 200
+    assert not auth_site.judicator.pool_assignments().courses
