@@ -483,10 +483,9 @@ def _decode_xattr_name(key: str) -> str:
 
 def restore_attributes(path: str, entry: tarfile.TarInfo) -> None:
     """Give a file the owner, mode, extended attributes and time of an archive's entry. Raises OSError."""
+    # The owner comes first, because changing it clears setuid bits and capabilities.
     try:
-        os.lchown(
-            path, entry.uid, entry.gid
-        )  # first, because it clears setuid bits and capabilities
+        os.lchown(path, entry.uid, entry.gid)
     except OSError as error:
         if error.errno != errno.EINVAL:
             raise
