@@ -182,7 +182,9 @@ class ExecutorSettings(msgspec.Struct, frozen=True, kw_only=True):
     owner: str = ""
     """The owner of the machine. Tasks can ask for redundant runs on machines of different owners."""
     slots: int = 0
-    """How many tasks run at the same time, at most 1,000. 0 means one per core."""
+    """How many tasks run at the same time, at most 1,000. 0 means one per CPU, as far as the memory allows.
+    Under the memory limit of a container or a Slurm job, a higher number is lowered to what fits.
+    """
     tags: tuple[str, ...] = ()
     """Tags, such as ``gpu``. Tasks can ask for them."""
     poll: float = 5.0

@@ -21,8 +21,8 @@ from accord.core.model.ids import ExecutorName, RegistrationId
 from accord.core.model.images import IMAGE_ARCHITECTURES
 from accord.core.model.installations import MIN_GLIBC_VERSION
 from accord.core.scheduling.executor import ExecutorInfo, Isolation
+from accord.core.scheduling.matching import ExecutorResources
 from accord.ports.clock import IdGenerator
-from accord.sandbox.accounting.hierarchy import read_memory_limits
 from accord.system.disk import replace_file
 
 _BENCHMARK_RUNS = 5
@@ -92,29 +92,6 @@ def executor_name(settings: ExecutorSettings) -> ExecutorName:
         return ExecutorName("executor")
 
 
-def slot_count(settings: ExecutorSettings) -> int:
-    return settings.slots or core_count()
-
-
-def core_count() -> int:
-    """Return the number of CPUs that this process may use."""
-    return len(os.sched_getaffinity(0))
-
-
-def memory_bytes() -> int:
-    """Return the lowest of the host's memory, the limits of the executor's cgroups and its Slurm job's."""
-    physical = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
-    return min([physical, *read_memory_limits(), *_read_slurm_memory_limits()])
-
-
-def _read_slurm_memory_limits() -> list[int]:
-    """Return the job's memory in bytes, from the variables of sbatch(1). Not every cluster uses cgroups."""
-    names = ("SLURM_MEM_PER_NODE", "SLURM_MEM_PER_CPU", "SLURM_CPUS_ON_NODE")
-    values = (os.environ.get(name, "") for name in names)
-    per_node, per_cpu, cpus = (int(value) if value.isdecimal() else 0 for value in values)
-    return [megabytes << 20 for megabytes in (per_node, per_cpu * cpus) if megabytes]
-
-
 def read_local_pool(data: Path) -> str:
     """Return the pool for which the server on this machine has started the executor, or an empty string.
 
@@ -126,6 +103,7 @@ def read_local_pool(data: Path) -> str:
 
 def executor_info(
     settings: ExecutorSettings,
+    capacity: ExecutorResources,
     *,
     key: str,
     registration: RegistrationId,
@@ -152,10 +130,10 @@ def executor_info(
         languages=dict(languages),
         os=_os_description(),
         cpu=_cpu_model(),
-        cores=core_count(),
-        memory=memory_bytes(),
+        cores=capacity.cores,
+        memory=capacity.memory,
         disk=disk,
-        slots=slot_count(settings),
+        slots=capacity.slots,
         isolation=isolation,
         version=__version__,
         network=network,

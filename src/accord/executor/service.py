@@ -22,12 +22,13 @@ from accord.core.model.errors import SandboxError
 from accord.core.model.ids import RegistrationId
 from accord.core.model.languages import PRESETS, Preset
 from accord.core.scheduling.executor import SETUP_SLOT, ExecutorInfo, Isolation, update_languages
-from accord.core.scheduling.matching import ExecutorResources
+from accord.core.scheduling.matching import SMALL_TASK_MEMORY_BYTES
 from accord.executor import host_info
 from accord.executor.cache.disk import CacheIndex, DiskCache, SingleFlight
 from accord.executor.cache.environments import EnvironmentCache
 from accord.executor.cache.inputs import InputFetcher, LiveInputFeeder, PacedBlobSource
 from accord.executor.cache.precompiled import LibraryCache
+from accord.executor.capacity import measure_capacity
 from accord.executor.containers import DIRECTORY_NAME, Containers, ContainerSupport, try_containers
 from accord.executor.exposure_board import ExposureBoard
 from accord.executor.exposure_gate import ExposureGate
@@ -123,10 +124,10 @@ class ExecutorService:
         self._delivery_timeout = delivery_timeout
         self._reconnect = reconnect
         self._judicators = judicators
-        self._slots = host_info.slot_count(settings.executor)
+        resources = measure_capacity(settings, is_standalone=not settings.node.role)
+        self._slots = resources.slots
         self._sender = BlobSender(judicator, clock, ids)
         self._spool = Spool(data / "spool")
-        resources = ExecutorResources(self._slots, host_info.core_count(), host_info.memory_bytes())
         self._jobs = JobTable(clock, resources, lambda: self._spool.is_full)
         self._dispatcher = SlotDispatcher(self._jobs, clock)
         self.metrics_registry = self._dispatcher.metrics_registry
@@ -247,6 +248,7 @@ class ExecutorService:
         self._workers.warm_up()
         isolation = self._verify_isolation()
         self._check_firewall()
+        self._warn_of_little_memory()
         no_route_reason = self._check_allowed_hosts()
         has_route = bool(self._settings.sandbox.allowed_hosts) and not no_route_reason
         no_images_reason = self._sandbox_provider.check_images(str(self._data / "environments"))
@@ -255,6 +257,7 @@ class ExecutorService:
         self._container_support = container_trial.result()
         info = host_info.executor_info(
             self._settings.executor,
+            self._jobs.queue.machine,
             key=host_info.load_instance_key(self._data, self._ids),
             directory_id=host_info.identify_directory(self._data),
             pool=host_info.read_local_pool(Path(self._settings.data)),
@@ -286,6 +289,7 @@ class ExecutorService:
                 "action": "ready",
                 "executor": info.name,
                 "slots": self._slots,
+                "memory": info.memory,
                 "isolation": isolation.level,
                 "languages": sorted(info.languages),
             },
@@ -306,6 +310,19 @@ class ExecutorService:
                 f"The sandbox is not secure on this machine, so no program runs: {details}."
             )
         return isolation
+
+    def _warn_of_little_memory(self) -> None:
+        machine = self._jobs.queue.machine
+        if machine.slots < (self._settings.executor.slots or machine.cores):
+            message = "The executor has fewer slots, because its memory is too small. Give it more"
+        elif machine.memory < machine.slots * SMALL_TASK_MEMORY_BYTES:
+            message = (
+                "Not every slot has the default memory limit. Add memory, or lower executor.slots"
+            )
+        else:
+            return
+        fields = {"action": "little_memory", "slots": machine.slots, "memory": machine.memory}
+        _log.warning(message, extra=fields)
 
     def _check_allowed_hosts(self) -> str:
         """Return why sandboxes cannot reach the allowed hosts. Work without a network can still run."""

@@ -362,7 +362,7 @@ def _choose_limits(
 
     Memory has a lower default, because the scheduler reserves a task's whole memory limit. ``machines``
     has each executor's bytes of memory and its slots. The default is the smallest share per slot. It is
-    rounded down to a power of two, because the scheduler would round it up.
+    rounded down to a power of two, which the scheduler does not round up.
 
     >>> _choose_limits({"wall": 9, "cpu": 9, "memory": 8 << 30}, [(23 << 30, 8)], {"wall": 5})
     {'wall': 5, 'cpu': 9, 'memory': 2147483648}

@@ -9,7 +9,8 @@ from typing import Any
 import msgspec
 
 from accord.client import Task
-from accord.core.model.failures import FAILURE_KINDS
+from accord.core.lifecycle.status import Reason
+from accord.core.model.failures import FAILURE_KINDS, KILLS_EXECUTORS_MESSAGE
 from accord.core.model.result import TestIsolation
 
 LANGUAGE_LABEL = "language"
@@ -54,6 +55,8 @@ class SampleResult(msgspec.Struct, frozen=True, kw_only=True):
     """True if the test or its checker could not finish. Once the problem is known to be sound, that is the
     sample's fault.
     """
+    kills_executors: bool = False
+    """True if the sample has failed because its executors kept dying. It must not run again."""
     has_code: bool = True
     toolchain: Mapping[str, str] | None = None
     """The name, version and digest of the toolchain that ran the sample."""
@@ -79,6 +82,8 @@ class SampleResult(msgspec.Struct, frozen=True, kw_only=True):
             return "no code"
         if self.is_bad_input:
             return "bad input"
+        if self.kills_executors:
+            return "kills executors"
         if self.isolation.unsupported:
             return "unsupported"
         return "time limit" if self.timed_out else (self.verdict or "").replace("_", " ")
@@ -125,6 +130,8 @@ def read_outcome(line: Mapping[str, Any]) -> SampleResult:
     if isolation.unsupported:
         reason = f"unsupported: {reason}"
     is_bad_input = line["error_class"] == "bad_input"
+    if kills_executors := line.get("reason") == Reason.KILLS_EXECUTORS:
+        reason = KILLS_EXECUTORS_MESSAGE
     return SampleResult(
         task_id=line["id"],
         tests=labels.get(TESTS_LABEL, ""),
@@ -134,7 +141,7 @@ def read_outcome(line: Mapping[str, Any]) -> SampleResult:
         language=labels.get(LANGUAGE_LABEL, ""),
         difficulty=labels.get(DIFFICULTY_LABEL, ""),
         verdict=line["verdict"],
-        has_verdict=line["verdict"] is not None or is_bad_input,
+        has_verdict=line["verdict"] is not None or is_bad_input or kills_executors,
         passed=line["verdict"] == "ok",
         points=line["score"] or 0.0,
         timed_out=line["verdict"] == "time_limit" or f" raised {CALL_TIMEOUT_ERROR}" in reason,
@@ -142,6 +149,7 @@ def read_outcome(line: Mapping[str, Any]) -> SampleResult:
         reason=labels.get(REFUSAL_LABEL, reason),
         has_code=REFUSAL_LABEL not in labels,
         is_bad_input=is_bad_input,
+        kills_executors=kills_executors,
         isolation=isolation,
         toolchain=line.get("toolchain"),
         sandbox=line.get("isolation"),

@@ -41,8 +41,8 @@ class Reward(msgspec.Struct, frozen=True, kw_only=True):
     value: float | None
     """From 0 to 1. It is None only if the problem was skipped."""
     status: str
-    """``passed``, ``no_code``, ``unsupported``, ``bad_input``, ``skipped``, or a verdict such as
-    ``wrong_answer``, ``runtime_error`` or ``time_limit``.
+    """``passed``, ``no_code``, ``unsupported``, ``bad_input``, ``kills_executors``, ``skipped``, or a
+    verdict such as ``wrong_answer``, ``runtime_error`` or ``time_limit``.
     """
     reason: str
     """Why the reply got this value. It may quote the hidden tests."""

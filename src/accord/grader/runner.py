@@ -184,7 +184,7 @@ class TaskRunner:
         return [outcomes[index] for index in range(len(tasks))]
 
     def run_task(self, fields: Fields, key: str = "") -> Task:
-        """Return a task that has a verdict, or whose input is bad. ``key`` is for the first attempt."""
+        """Return a task that has a verdict, or that would fail again. ``key`` is for the first attempt."""
         arguments = fields | {"source": fields.get("source", {}).get("files")}
         outage = Outage(self._outage_timeout)
         while True:

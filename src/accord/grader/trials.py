@@ -237,7 +237,7 @@ def _cannot_run(reason: str) -> Decision:
 
 
 def _decide_by_solution(program: ProgramToJudge, outcome: SampleResult) -> Decision:
-    if outcome.is_bad_input:
+    if outcome.is_bad_input or outcome.kills_executors:
         return _cannot_run(outcome.reason)
     isolation = program.isolation or outcome.isolation
     if outcome.passed:
@@ -253,6 +253,8 @@ def _correct_by_empty_program(
     if outcome.passed:
         subject = "A function that does nothing" if program.code.text else "An empty program"
         return replace(decision, flaw=Flaw.EMPTY_PASSES, reason=f"{subject} passes its tests.")
+    if outcome.kills_executors:
+        return _cannot_run(outcome.reason)
     # A checker may crash on an empty output. That fails such a program, as it should.
     if outcome.is_bad_input and not isinstance(program.problem.tests, StdinTests):
         return _cannot_run(outcome.reason)

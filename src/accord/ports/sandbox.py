@@ -13,7 +13,7 @@ from typing import Protocol
 
 import msgspec
 
-from accord.core.model.limits import Limits
+from accord.core.model.limits import MAX_IN_MEMORY_DISK_BYTES, Limits
 from accord.core.scheduling.executor import Isolation
 
 OutputSink = Callable[[bytes], None]
@@ -41,12 +41,29 @@ class ImageRoot(msgspec.Struct, frozen=True, kw_only=True):
     """
 
 
+class MemoryBudget(msgspec.Struct, frozen=True):
+    """The bytes of memory that an executor can give a command, whatever its limits are."""
+
+    offered: int
+    """The memory that the executor offers to all its tasks."""
+    reserved: int
+    """A command may use more memory than this only while the machine has some to spare. Otherwise it is
+    killed, and ``Sandbox.run`` raises MemoryShortage.
+    """
+
+    @property
+    def maximum(self) -> int:
+        """A command whose memory and files in memory together exceed this has hit its memory limit."""
+        return self.offered + min(MAX_IN_MEMORY_DISK_BYTES, self.offered // 2)
+
+
 class Command(msgspec.Struct, frozen=True, kw_only=True):
     """A command to run in a sandbox."""
 
     argv: tuple[str, ...]
     env: Mapping[str, str]
     limits: Limits
+    memory_budget: MemoryBudget | None = None
     stdin: int | None = None
     """A readable file descriptor, which the caller closes; None for empty input.
 
@@ -115,6 +132,8 @@ class CommandResult(msgspec.Struct, frozen=True, kw_only=True):
     """True if the kernel's OOM killer struck during the command, and no cgroup records which
     process it killed.
     """
+    exceeded_budget: bool = False
+    """True if ``limit`` is memory only because of ``MemoryBudget.maximum``."""
     stdout_truncated: bool = False
     stderr_truncated: bool = False
     crash_record: bytes = b""

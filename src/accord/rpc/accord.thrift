@@ -40,7 +40,8 @@ enum Outcome {
 /** Why the infrastructure failed a replica. */
 enum ErrorClass {
   NETWORK_FAIL = 1, INTERNAL_FAIL = 2, RESOURCE_FAIL = 3, LOST = 4, BAD_INPUT = 5, CHECKER_FAIL = 6,
-  STARVED = 7, NO_SPACE = 8, DAMAGED_INPUT = 9, INTERRUPTED = 10, TOOLCHAIN_FAIL = 11
+  STARVED = 7, NO_SPACE = 8, DAMAGED_INPUT = 9, INTERRUPTED = 10, TOOLCHAIN_FAIL = 11,
+  MEMORY_SHORTAGE = 12
 }
 
 /** A task's status as users see it. */

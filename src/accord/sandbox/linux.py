@@ -727,6 +727,9 @@ class LinuxSandbox:
         memory_limits = command.limits
         if self._started.disk_meter.is_on_data_disk:  # the files then need only some page cache
             memory_limits = msgspec.structs.replace(memory_limits, disk=MAX_IN_MEMORY_DISK_BYTES)
+        budget = command.memory_budget
+        if budget and budget.offered < memory_limits.memory:  # a meter is exact only near its limit
+            memory_limits = msgspec.structs.replace(memory_limits, memory=budget.offered)
         meter = self._running.account.create_meter(memory_limits)
         started_at = self._clock.monotonic()
         cpus = self._cpu_allocator.acquire(

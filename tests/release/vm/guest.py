@@ -33,9 +33,8 @@ from accord.core.model.limits import MIB
 from accord.core.model.network import HostRules, NetworkRules
 from accord.executor.cache.unpacking import ARCHIVE_NAME, FILES_NAME, Unpacker
 from accord.executor.containers import ContainerLayers, create_runtime
-from accord.executor.host_info import memory_bytes
 from accord.ports.sandbox import Command
-from accord.sandbox.accounting.hierarchy import pid_namespace
+from accord.sandbox.accounting.hierarchy import pid_namespace, read_memory_limits
 from accord.sandbox.container.container import Container, ContainerSpec
 from accord.sandbox.container.id_ranges import find_id_range
 from accord.sandbox.container.runtime import Runtime
@@ -316,7 +315,7 @@ def an_executor_without_memory_is_not_the_programs_failure() -> None:
     service = enter_service("small", "-pDelegate=yes -pMemoryMax=150M")
     with open_provider() as provider:
         assert read_cgroup().parent == service
-        assert memory_bytes() == 150 * MIB
+        assert min(read_memory_limits()) == 150 * MIB
         with open_sandbox(provider) as sandbox:
             allocate = partial(bash, sandbox, _ALLOCATE.format(200), memory=256 * MIB)
             assert_raises(SandboxError, allocate, "ran out of memory")

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
+from accord.core.model.failures import must_run_alone
 from accord.core.model.ids import ExecutorName, RegistrationId
 from accord.core.model.task import Task
 from accord.core.scheduling.executor import ExecutorInfo, Isolation
@@ -149,6 +150,10 @@ class Cluster:
         vacant = machine.process.jobs.demand.vacant_slots()
         if any(task.spec.requires.cpus > vacant for task in suitable):
             return False  # the free slots may be reserved for the larger task
+        held = [job.assignment.task for job in machine.process.jobs.all_jobs() if job.assignment]
+        runs_alone = any(replica.alone for task in held for replica in task.replicas)
+        if runs_alone or (held and any(map(must_run_alone, suitable))):
+            return False  # all slots are reserved for a task that may kill its executor
         return any(not any(self._find_withholding_rules(machine, task)) for task in suitable)
 
     def _find_withholding_rules(self, machine: Machine, task: Task) -> Iterator[str]:

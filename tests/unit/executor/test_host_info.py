@@ -10,8 +10,11 @@ from accord.config import ExecutorSettings
 from accord.core.model.errors import Corrupt, Invalid, NameTaken
 from accord.core.model.ids import RegistrationId
 from accord.core.scheduling.executor import Isolation
+from accord.core.scheduling.matching import ExecutorResources
 from accord.executor import host_info
 from tests.support.clock import FakeIds
+
+CAPACITY = ExecutorResources(slots=3, cores=4, memory=1 << 30)
 
 
 def test_the_key_is_made_once_and_only_its_owner_reads_it(tmp_path):
@@ -57,6 +60,7 @@ def test_the_benchmark_is_the_configured_one_else_measured_once():
     def benchmark_of(**settings):
         return host_info.executor_info(
             ExecutorSettings(name="one", **settings),
+            CAPACITY,
             key="k",
             registration=RegistrationId("s"),
             languages={},
@@ -70,30 +74,15 @@ def test_the_benchmark_is_the_configured_one_else_measured_once():
 
 def test_executor_info_describes_this_machine():
     info = host_info.executor_info(
-        ExecutorSettings(name="one", slots=3, tags=("gpu",), owner="me"),
+        ExecutorSettings(name="one", tags=("gpu",), owner="me"),
+        CAPACITY,
         key="k",
         registration=RegistrationId("s"),
         languages={"c": "gcc 12"},
         isolation=Isolation(level="bwrap+cgv2"),
     )
     assert (info.name, info.slots, info.tags, info.owner) == ("one", 3, ("gpu",), "me")
-    assert info.cores >= 1
-    assert info.memory > 64 << 20
+    assert (info.cores, info.memory) == (4, 1 << 30)
     assert "Linux" in info.os
     assert info.cpu
     assert info.version
-    assert host_info.slot_count(ExecutorSettings()) == host_info.core_count()
-
-
-@pytest.mark.parametrize(
-    "variables",
-    [
-        {"MEM_PER_NODE": "64"},
-        {"MEM_PER_CPU": "16", "CPUS_ON_NODE": "4"},
-        {"MEM_PER_NODE": "0", "MEM_PER_CPU": "64", "CPUS_ON_NODE": "1"},  # 0 means all
-    ],
-)
-def test_an_executor_offers_only_the_memory_of_its_slurm_job(monkeypatch, variables):
-    for name, value in variables.items():
-        monkeypatch.setenv(f"SLURM_{name}", value)
-    assert host_info.memory_bytes() == 64 << 20

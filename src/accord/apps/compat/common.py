@@ -29,6 +29,7 @@ from accord.core.scheduling.executor import (
     own_executors,
     toolchain_language,
 )
+from accord.core.scheduling.matching import largest_memory_limit
 from accord.gateway.api.abandoned import (
     DISCONNECT_CHECK_SECONDS,
     cancel_unless_done,
@@ -64,6 +65,8 @@ Each check also costs a remote call.
 TASK_TTL_SECONDS = 3600.0
 _MIN_FAILURES_TO_REPORT = 2
 """A request is reported as held once this many of its tasks have failed, each after its own retries."""
+_FINAL_REASONS = (Reason.BAD_INPUT, Reason.KILLS_EXECUTORS)
+"""A task that has failed for one of these would fail again."""
 
 _waiting_requests: set[object] = set()
 _image_probes: dict[tuple[str, str], list[tuple[str, str]]] = {}
@@ -108,7 +111,7 @@ def run_compat_task(api_name: str, document: Mapping[str, Any]) -> Task:
     A request with the Idempotency-Key of an earlier one waits for the earlier request's tasks
     instead of creating new ones. If the document has no memory limit, which is the default of the
     imitated services, a program that exceeds Accord's default runs again with as much memory as an
-    executor has. Reserving that much for every program would let only a few programs run at a time.
+    executor offers. Reserving that much for every program would let only a few programs run at a time.
 
     The response must not refer to the task, which may be evicted after it.
     """
@@ -118,10 +121,9 @@ def run_compat_task(api_name: str, document: Mapping[str, Any]) -> Task:
         return task
     if Verdict.MEMORY_LIMIT not in (result.verdict, *(case.verdict for case in result.cases)):
         return task
-    available = max((info.memory for info in executor_infos()), default=1)
+    available = largest_memory_limit(max((info.memory for info in executor_infos()), default=0))
     available -= task.spec.interactor.execute.limits.memory if task.spec.interactor else 0
-    # The scheduler rounds a limit up to a power of two.
-    memory = min(current_services().settings.caps.memory, 1 << max(0, available.bit_length() - 1))
+    memory = min(current_services().settings.caps.memory, available)
     if memory <= task.spec.execute.limits.memory:
         return task
     limits = {**document["limits"], "memory": memory}
@@ -170,7 +172,7 @@ def _wait_with_retries(poll: Callable[[float], TaskView]) -> TaskView:
             seconds = max(DISCONNECT_CHECK_SECONDS, len(_waiting_requests) / _MAX_POLLS_PER_SECOND)
             view = poll(min(seconds, MAX_WAIT_SECONDS))
             task = view.task
-            if view.status is Status.FAILED and reason_of(task) is not Reason.BAD_INPUT:
+            if view.status is Status.FAILED and reason_of(task) not in _FINAL_REASONS:
                 failure_count += 1
                 cause = (
                     f"{failure_count} tasks of one request have failed. See: accord show {task.id}"

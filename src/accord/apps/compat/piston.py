@@ -25,6 +25,7 @@ from accord.apps.compat.common import (
     require_authentication,
     run_compat_task,
 )
+from accord.apps.compat.results import reported_result
 from accord.apps.compat.runner import (
     CSHARP_PROJECT,
     NODE_ENV,
@@ -33,7 +34,6 @@ from accord.apps.compat.runner import (
     iter_presets,
     split_command,
 )
-from accord.core.lifecycle.status import result_of
 from accord.core.model.errors import Invalid, Unschedulable
 from accord.core.model.languages import PRESETS, CommandLine, PistonEntry, Preset, install_hint
 from accord.core.model.result import Result, StepResult
@@ -187,7 +187,7 @@ def execute() -> Response:
         "args": body.args,
     }
     task = run_compat_task(_API_NAME, document)
-    if (result := result_of(task)) is None:
+    if (result := reported_result(task)) is None:
         return plain_json_response({"message": explain_missing_result(task)}, 500)
     return plain_json_response(
         {**_stage_results(runner, result), "language": language, "version": _to_semver(version)}

@@ -408,7 +408,7 @@ def temporary_server(
     start, when its logs are needed. Raises SandboxRefusal, and like ``Launcher.start``.
     """
     from accord.cli.admin.users import create_token
-    from accord.executor.host_info import slot_count
+    from accord.executor.capacity import measure_capacity
     from accord.sandbox.uids import reserve_uids
     from accord.stores.factory import open_store
 
@@ -425,7 +425,7 @@ def temporary_server(
     try:
         with ExitStack() as stack:
             # Reserve one uid for each slot, and one below those for the services that drop root.
-            uid_count = slot_count(settings.executor) + 1
+            uid_count = measure_capacity(settings).slots + 1
             uid = stack.enter_context(reserve_uids(settings.executor.first_uid, uid_count))
             executor = replace(settings.executor, first_uid=uid + 1)
             launcher = Launcher(replace(settings, executor=executor))

@@ -50,6 +50,7 @@ from accord.executor.cache.environments import (
 )
 from accord.executor.cache.inputs import InputFetcher
 from accord.executor.cache.precompiled import LibraryCache
+from accord.executor.capacity import compute_budget, measure_capacity
 from accord.executor.run.context import Run, RunContext, RunObserver, StopReason
 from accord.executor.run.replica import RunOutcome, run_replica
 from accord.executor.spool import OutputCapture
@@ -191,6 +192,7 @@ def run_task(
             assignment=AssignedReplica(task=task, number=0, registration=_REGISTRATION),
             directory=directory / "replica",
             cpu_count=machine.cpus_for(machine.required_by(task.spec)),
+            memory_budget=compute_budget(replace(machine, slots=1), task),
             observer=streams,
         )
         outcome = _run_and_stream(run, streams, write_output)
@@ -243,6 +245,7 @@ def _describe_machine(
     info = host_info.executor_info(
         # Skip the CPU benchmark: it is slow, and only a server's usage accounting needs it.
         replace(settings.executor, benchmark=1.0),
+        measure_capacity(settings),
         key="",
         registration=_REGISTRATION,
         languages=toolchains.versions,

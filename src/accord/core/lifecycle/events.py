@@ -88,12 +88,14 @@ class Lost(msgspec.Struct, frozen=True, kw_only=True, tag=True):
     registration. ``numbers`` restricts it to those replicas; None means all of them and the
     comparison run. With ``numbers``, set ``comparison`` if the comparison run is lost too.
     ``not_started`` lists the replicas known not to have started; all others count as started.
+    ``was_draining`` means that the stop was planned, so that no task is suspected of causing it.
     """
 
     executor: ExecutorName
     registration: RegistrationId | None = None
     numbers: tuple[int, ...] | None = None
     detached: bool = False
+    was_draining: bool = False
     not_started: tuple[int, ...] = ()
     comparison: bool = False
 

@@ -25,9 +25,11 @@ from accord.core.model.comparison import is_abandoned
 from accord.core.model.dependencies import failed_dependency, is_blocked, unfinished_dependencies
 from accord.core.model.failures import (
     FAILED_OUTCOMES,
+    KILLS_EXECUTORS_MESSAGE,
     NETWORK_OFF,
     classify_result,
     count_failed_attempts,
+    must_run_alone,
 )
 from accord.core.model.ids import ExecutorName
 from accord.core.model.languages import install_hint
@@ -197,6 +199,11 @@ def _suggest_remedy(requirement: str, isolation: str, no_route_reason: str) -> s
             )
         case ["tag", *_]:
             return "Start an executor with the tag in executor.tags."
+        case [_, "MiB", "of", "memory"]:
+            return (
+                "An executor keeps part of its memory for itself. Lower the task's memory limit, or "
+                "start an executor with more memory."
+            )
         case ["network"] | ["allowed", "hosts"] if no_route_reason:
             return no_route_reason
         case ["network"]:
@@ -219,12 +226,10 @@ def _suggest_remedy(requirement: str, isolation: str, no_route_reason: str) -> s
 def explain_for_student(task: Task, status: Status) -> str:
     """Explain a task's status without revealing anything about the executors."""
     if status in _STUDENT_EXPLANATIONS:
-        is_bad_input = reason_of(task) is Reason.BAD_INPUT
-        return (
-            _FAILURE_EXPLANATIONS[Reason.BAD_INPUT][0]
-            if is_bad_input
-            else _STUDENT_EXPLANATIONS[status]
-        )
+        reason = reason_of(task)
+        if reason is Reason.BAD_INPUT or reason is Reason.KILLS_EXECUTORS:
+            return _FAILURE_EXPLANATIONS[reason][0]
+        return _STUDENT_EXPLANATIONS[status]
     return _explain_completed(
         redact_executors(redact_hidden_cases(task)), ClusterSnapshot(now=0.0, min_isolation="")
     )
@@ -397,6 +402,7 @@ def _explain_matching(task: Task, needs: RequirementClass, cluster: ClusterSnaps
     return (
         f"{_matching_count_note(len(online), cluster)} {_queue_position_note(cluster)}"
         f"{_restricted_executors_note(task, online)}"
+        f"{' It must run alone, so it waits until an executor is idle.' if must_run_alone(task) else ''}"
     )
 
 
@@ -467,7 +473,7 @@ def _explain_unmet_requirements(
 
 
 def _alternatives_note(requirement: str, executors: Sequence[Executor]) -> str:
-    """List the available alternatives to an unmet language, tag, isolation or image requirement."""
+    """List the available alternatives to an unmet language, tag, isolation, memory or image requirement."""
     kind, *rest = requirement.split(" ")
     if kind == "language" and len(rest) > 1:
         available = sorted(
@@ -481,6 +487,8 @@ def _alternatives_note(requirement: str, executors: Sequence[Executor]) -> str:
         available = sorted({tag for executor in executors for tag in executor.info.tags})
     elif kind == "isolation":
         available = sorted({executor.info.isolation.level for executor in executors})
+    elif rest == ["MiB", "of", "memory"]:
+        return f" The largest offers {max(e.info.memory for e in executors) >> 20} MiB."
     elif kind == "support":
         return "".join(f" {_explain_image_support(e.info)}" for e in executors[:MAX_LISTED_NAMES])
     else:
@@ -843,6 +851,10 @@ _FAILURE_EXPLANATIONS: Mapping[Reason, tuple[str, str]] = {
     Reason.TOO_MANY_LOST: (
         "Failed: {lost} stopped responding while it ran there. The program may crash its machine.",
         "Check what the program does, and lower its limits before you retry.",
+    ),
+    Reason.KILLS_EXECUTORS: (
+        f"Failed. {KILLS_EXECUTORS_MESSAGE}",
+        "Correct the program. If the executors died for another reason, retry the task.",
     ),
     Reason.TOO_MANY_REPLICAS: (
         "Failed: {attempts} gave no result, and no more attempts are allowed.",

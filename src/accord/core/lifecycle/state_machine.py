@@ -216,6 +216,7 @@ def _on_claimed(task: Task, event: Claimed, now: float, policy: Policy) -> Task 
         executor=event.executor,
         owner=event.owner,
         volunteer=event.volunteer,
+        alone=failures.must_run_alone(task),
         registration=event.registration,
         sent_time=now,
         report_deadline=now + transitioner.delay_bound(task, policy),
@@ -400,6 +401,7 @@ def _on_lost(task: Task, event: Lost, now: float, policy: Policy) -> Task | str:
                 error_class=ErrorClass.LOST,
                 message=message,
                 started=r.number not in event.not_started,
+                executor_died=not event.was_draining and not r.volunteer,
                 report_deadline=min(now, r.report_deadline or now),
             )
             for r in lost_replicas

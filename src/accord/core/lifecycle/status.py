@@ -73,6 +73,7 @@ class Reason(enum.StrEnum):
 
     TOO_MANY_ERRORS = "too_many_errors"
     TOO_MANY_LOST = "too_many_lost"
+    KILLS_EXECUTORS = "kills_executors"
     TOO_MANY_REPLICAS = "too_many_replicas"
     NO_CONSENSUS = "no_consensus"
     UNSENDABLE = "unsendable"
@@ -185,6 +186,7 @@ MAX_SUMMARY_PARAMETER_CHARS = 1024
 """The maximum total length of the string parameters in a task's summary."""
 _REASONS_BY_PRECEDENCE: tuple[tuple[int, Reason], ...] = (
     (ErrorMask.BAD_INPUT, Reason.BAD_INPUT),
+    (ErrorMask.KILLS_EXECUTORS, Reason.KILLS_EXECUTORS),
     (ErrorMask.COULDNT_SEND, Reason.UNSENDABLE),
     (ErrorMask.TOO_MANY_LOST, Reason.TOO_MANY_LOST),
     (ErrorMask.TOO_MANY_ERRORS, Reason.TOO_MANY_ERRORS),

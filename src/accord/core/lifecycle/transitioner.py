@@ -271,7 +271,7 @@ def request_validation(task: Task, _now: float, _policy: Policy) -> Task:
 
 def fail_if_hopeless(task: Task, now: float, _policy: Policy) -> Task:
     """Fail a task that can no longer produce a result, or whose deadline has passed
-    (rules T6, T7, T9).
+    (rules T6, T7, T9, F6).
 
     Skipped if there is a canonical result, because a finished task cannot fail afterward (Q1). Also
     skipped once the task is done, so that its failure reason never changes.
@@ -280,6 +280,8 @@ def fail_if_hopeless(task: Task, now: float, _policy: Policy) -> Task:
         return task
     mask = error_mask_for(task, tally(counted_replicas(task)))
     mask |= failures.exhausted_retries_mask(task)
+    if failures.kills_executors(task):
+        mask |= ErrorMask.KILLS_EXECUTORS
     if now >= task_deadline(task):
         mask |= ErrorMask.DEADLINE
     if failed_dependency(task):

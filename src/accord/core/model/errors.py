@@ -160,6 +160,10 @@ class Starved(SandboxError):
     """Other programs left the run too little CPU time for a verdict. Accord runs it again."""
 
 
+class MemoryShortage(SandboxError):
+    """The executor lacked the memory for this run beside its other runs. Accord runs it again, alone."""
+
+
 class Interrupted(SandboxError):
     """A signal, a pause or a clock change may have made the run fail. Accord runs it again."""
 

@@ -10,6 +10,7 @@ become the task's result.
 from __future__ import annotations
 
 import enum
+import itertools
 import zlib
 from collections.abc import Callable, Collection, Iterable, Mapping
 
@@ -259,6 +260,12 @@ FAILURE_KINDS: tuple[FailureKind, ...] = (
                 "The machine was too busy, paused or short of disk space for a verdict.",
             ),
             (
+                "memory",
+                ErrorClass.MEMORY_SHORTAGE,
+                "memory_shortage",
+                "The executor's other runs left too little memory for a compiler or checker.",
+            ),
+            (
                 "interruption",
                 ErrorClass.INTERRUPTED,
                 "interrupted",
@@ -502,6 +509,42 @@ def may_repeat_interrupted_run(task: Task) -> bool:
     replicas_left = task.spec.redundancy.max_total_replicas - len(replicas)
     # All replicas that are not over may be interrupted at once.
     return retries_left > 0 and replicas_left >= sum(r.outcome is None for r in replicas)
+
+
+# -- tasks that kill executors -----------------------------------------------------------
+
+
+KILLS_EXECUTORS_MESSAGE = (
+    "The program repeatedly killed its executor, also when it ran alone. It may use up the memory."
+)
+_DEATHS_BEFORE_RUNNING_ALONE = 2
+"""One death is usually the machine's fault. Giving each of its tasks a whole executor would cost too much."""
+
+
+def list_executor_deaths(task: Task) -> list[Replica]:
+    """Return the replicas whose executor died. One that was reported later had only been cut off."""
+    return [r for r in task.replicas if r.executor_died and r.started and r.received_time is None]
+
+
+def must_run_alone(task: Task) -> bool:
+    """Return whether the task's next replica needs an executor to itself (rule F5)."""
+    return len(list_executor_deaths(task)) >= _DEATHS_BEFORE_RUNNING_ALONE or any(
+        r.error_class is ErrorClass.MEMORY_SHORTAGE for r in task.replicas
+    )
+
+
+def kills_executors(task: Task) -> bool:
+    """Return whether the task has been shown to kill its executors (rule F6)."""
+    deaths = list_executor_deaths(task)
+    if len(deaths) <= task.spec.redundancy.max_lost_replicas:
+        return False
+    alone = [r for r in deaths if r.alone]
+    # Replicas that ran at the same time may have died in one outage.
+    died_in_turn = any(
+        (earlier.over_time or 0.0) <= (later.sent_time or 0.0)
+        for earlier, later in itertools.permutations(alone, 2)
+    )
+    return died_in_turn and not any(r.result for r in task.replicas)
 
 
 # -- a task's retry rules ----------------------------------------------------------------

@@ -144,6 +144,10 @@ class Replica(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """True if the program is known to have started. A killed submission counts as started only if
     it had reached a hidden test case.
     """
+    alone: bool = False
+    """True if the replica was sent as its executor's only run (rule F5)."""
+    executor_died: bool = False
+    """True if the replica was lost because its executor vanished or restarted without having drained."""
     killed_at: float | None = None
     """When the replica's sandbox was reported empty after a kill."""
     validity: Validity = Validity.INIT

@@ -69,6 +69,8 @@ class ErrorClass(enum.StrEnum):
     """The machine was too busy, or paused, for a verdict. This does not count against the executor
     or the task.
     """
+    MEMORY_SHORTAGE = "memory_shortage"
+    """A compiler or checker needed more memory than the executor's other runs left. The retry runs alone."""
     INTERRUPTED = "interrupted"
     """The run failed after a signal, a pause or a clock change. If the retries are interrupted too,
     the last verdict is accepted.
@@ -85,7 +87,12 @@ class ErrorClass(enum.StrEnum):
     """The task's own archive or files are unusable, so a retry would fail too."""
 
 
-TRANSIENT_ERROR_CLASSES = (ErrorClass.STARVED, ErrorClass.INTERRUPTED, ErrorClass.TOOLCHAIN_FAIL)
+TRANSIENT_ERROR_CLASSES = (
+    ErrorClass.STARVED,
+    ErrorClass.MEMORY_SHORTAGE,
+    ErrorClass.INTERRUPTED,
+    ErrorClass.TOOLCHAIN_FAIL,
+)
 """The error classes that count neither against the executor's reputation nor toward
 ``max_error_replicas``.
 """

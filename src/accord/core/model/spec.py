@@ -462,7 +462,7 @@ class Requirements(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True
     cpus: Annotated[int, constraint(minimum=1, maximum=1024)] = 1
     """The minimum number of CPUs of the machine."""
     memory: Annotated[int, constraint(minimum=0, maximum=1 << 50, is_size=True)] = 0
-    """The minimum memory of the machine, in bytes. The steps' memory limits always apply as well."""
+    """The memory that the executor must offer, in bytes. The steps' memory limits always apply as well."""
     isolation: Annotated[str, constraint(enum=("", *ISOLATION_LEVELS))] = ""
     """The minimum isolation level. The cluster's own minimum applies too."""
     language_version: Annotated[str, constraint(maxLength=100)] = ""

@@ -50,6 +50,7 @@ class ErrorMask(enum.IntFlag):
     BAD_INPUT = 256
     DEPENDENCY = 512
     """A task or batch that this task depends on did not succeed."""
+    KILLS_EXECUTORS = 1024
 
 
 class SharedFiles(msgspec.Struct, frozen=True, kw_only=True):

@@ -84,6 +84,7 @@ class ExecutorInfo(msgspec.Struct, frozen=True, kw_only=True):
     cpu: str = ""
     cores: int = 1
     memory: int = 0
+    """The bytes that the memory limits of its tasks may add up to. It excludes the executor's reserve."""
     disk: int | None = None
     """The bytes of disk space for large working directories. None if the executor keeps all working
     directories in memory.

@@ -54,7 +54,7 @@ class RequirementClass(msgspec.Struct, frozen=True, kw_only=True):
     tags: tuple[str, ...] = ()
     cpus: int = 1
     memory: int = 0
-    """Bytes that a machine must have, rounded up to a power of two of at least 512 MiB."""
+    """The highest memory limit of any step in bytes, rounded up to a power of two of at least 512 MiB."""
     reserved_memory: int = 0
     """Bytes of memory reserved while the task runs, rounded up by at most a quarter."""
     disk: int = 0
@@ -85,6 +85,8 @@ class RequirementClass(msgspec.Struct, frozen=True, kw_only=True):
     """True if the task may run on volunteers' machines."""
     pool: str = ""
     """The dedicated pool in which the task must run, or empty if it runs on the shared executors."""
+    alone: bool = False
+    """True if the executor must have no other run meanwhile (rule F5)."""
 
     @property
     def key(self) -> str:
@@ -116,6 +118,7 @@ def _key_fields(needs: RequirementClass) -> dict[str, object]:
         "disk",
         "container_features",
         "pool",
+        "alone",
     ):
         if not fields[name]:
             del fields[name]  # the stored keys of earlier versions lack it
@@ -141,6 +144,8 @@ def requirement_class(task: Task) -> RequirementClass:
         platform,
         task.pool,
     )
+    if len(task.replicas) > 1 and failures.must_run_alone(task):
+        needs = msgspec.structs.replace(needs, alone=True)
     return (
         _with_exclusions(needs, task, excludes_its_executor)
         if len(task.replicas) > 1 or task.excluded_executors
@@ -273,6 +278,16 @@ def _round_up(size: int) -> int:
     return (size + step - 1) // step * step
 
 
+def largest_memory_limit(offered_bytes: int) -> int:
+    """Return the highest memory limit, in bytes, whose reservation fits an executor's offer.
+
+    >>> largest_memory_limit(3264 * MIB) // MIB
+    3072
+    """
+    step = 1 << max(0, offered_bytes.bit_length() - 3)
+    return offered_bytes // step * step
+
+
 def _concurrent_memory(spec: Spec) -> int:
     """Return the combined memory limit of the program and its interactor, in bytes."""
     interactor_memory = spec.interactor.execute.limits.memory if spec.interactor else 0
@@ -299,8 +314,8 @@ def unmet_requirement(executor: Executor, needs: RequirementClass, min_isolation
     unmet += [f"tag {tag}" for tag in needs.tags if tag not in info.tags]
     if needs.cpus > info.cores:
         unmet.append(f"{needs.cpus} cores")
-    if needs.memory > info.memory:
-        unmet.append(f"{needs.memory // MIB} MiB of memory")
+    if (memory := _min_offered_memory(needs)) > info.memory:
+        unmet.append(f"{memory // MIB} MiB of memory")
     max_disk = info.memory - needs.reserved_memory if info.disk is None else info.disk
     if needs.disk > max(0, max_disk):
         unmet.append(f"{needs.disk // MIB} MiB of space for limits.disk")
@@ -320,6 +335,16 @@ def unmet_requirement(executor: Executor, needs: RequirementClass, min_isolation
     if needs.platform and not _matches_platform(info.os, info.cpu, needs.platform):
         unmet.append(_UNCOMMITTED_PLATFORM_LABELS.get(needs.platform, f"platform {needs.platform}"))
     return unmet
+
+
+def _min_offered_memory(needs: RequirementClass) -> int:
+    """Return the bytes that an executor must offer to run a task.
+
+    Few programs and compilers need their default limit, so a quarter of it is enough. Otherwise small
+    containers could run nothing.
+    """
+    is_small = needs.reserved_memory <= SMALL_TASK_MEMORY_BYTES
+    return needs.memory // 4 if is_small else needs.reserved_memory
 
 
 def _unmet_language(languages: Mapping[str, str], language: str, version: str) -> list[str]:
@@ -648,17 +673,15 @@ class ExecutorResources(msgspec.Struct, frozen=True):
         >>> ExecutorResources(8, 2, 2048 * MIB).compute_resources(1, 512 * MIB, 0)  # a slot's share
         Resources(slots=1, memory=268435456, disk=0)
         >>> ExecutorResources(4, 8, 8192 * MIB).compute_resources(3, 3840 * MIB, 0)  # 2 cores a slot
-        Resources(slots=2, memory=4294967296, disk=0)
+        Resources(slots=2, memory=4026531840, disk=0)
         """
         slots = max(1, self.slots)
         slots_needed = 1 if cpus <= 1 else min(slots, -(-cpus * slots // max(1, self.cores)))
         if disk_bytes and self.disk is None:
             return Resources(slots_needed, memory_bytes + disk_bytes)
-        max_memory = self.memory // slots
-        if memory_bytes > SMALL_TASK_MEMORY_BYTES:
-            max_memory = max(self.memory, memory_bytes)
-        file_bytes = 0 if disk_bytes else MAX_IN_MEMORY_DISK_BYTES
-        return Resources(slots_needed, min(memory_bytes + file_bytes, max_memory), disk_bytes)
+        if memory_bytes <= SMALL_TASK_MEMORY_BYTES:
+            memory_bytes = min(memory_bytes, self.memory // slots)
+        return Resources(slots_needed, memory_bytes, disk_bytes)
 
     def cpus_for(self, size: Resources) -> int:
         """Return the number of CPUs that correspond to these resources, at least one.

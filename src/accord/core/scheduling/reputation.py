@@ -585,7 +585,8 @@ def _event_kinds(
     """Return the kinds of event that a replica's change causes.
 
     The executor is not blamed if the program failed, or if the replica was aborted or returned
-    unstarted. Nor is it blamed if transfers took some of the time that the task's own ``delay_bound`` allows.
+    unstarted. Nor is it blamed if transfers took some of the time that the task's own ``delay_bound`` allows,
+    or if it died, which the task may have caused.
     """
     kinds = []
     was_in_progress = earlier is not None and earlier.state is ReplicaState.IN_PROGRESS
@@ -593,7 +594,9 @@ def _event_kinds(
         if replica.outcome is Outcome.SUCCESS:
             kinds.append(ReputationEventKind.SUCCESS)
         elif replica.outcome is Outcome.NO_REPLY:
-            is_excused = replica.transfer_delay and task.spec.redundancy.delay_bound is not None
+            is_excused = replica.executor_died or (
+                replica.transfer_delay and task.spec.redundancy.delay_bound is not None
+            )
             kinds.append(ReputationEventKind.EXCUSED if is_excused else ReputationEventKind.TIMEOUT)
         elif _is_executor_error(replica):
             kinds.append(ReputationEventKind.ERROR)

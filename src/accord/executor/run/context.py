@@ -27,7 +27,7 @@ from accord.executor.stopping import Stopped
 from accord.executor.toolchains import Toolchains
 from accord.ports.clock import Clock
 from accord.ports.reports import AssignedReplica
-from accord.ports.sandbox import ImageRoot, Sandbox, SandboxProvider
+from accord.ports.sandbox import ImageRoot, MemoryBudget, Sandbox, SandboxProvider
 
 if TYPE_CHECKING:  # slow to import, and only autograders need it
     from accord.sandbox.container.runtime import Runtime
@@ -197,6 +197,7 @@ class Run(msgspec.Struct, kw_only=True):
     slot: int = 0
     cpu_count: int = 0
     """The CPUs that the program may use; 0 for all."""
+    memory_budget: MemoryBudget | None = None
     control: RunControl = msgspec.field(default_factory=RunControl)
     observer: RunObserver = msgspec.field(default_factory=RunObserver)
     pack: PackReader | None = None

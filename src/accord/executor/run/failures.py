@@ -11,6 +11,7 @@ from accord.core.model.errors import (
     DamagedInput,
     Interrupted,
     Invalid,
+    MemoryShortage,
     NoSpace,
     NotFound,
     SandboxError,
@@ -26,6 +27,7 @@ from accord.system import disk, logs
 _RESOURCE_ERRNOS = frozenset({errno.ENOMEM, errno.EMFILE, errno.ENFILE, errno.EAGAIN})
 _CLASS_BY_ERROR: dict[type[Exception], ErrorClass] = {
     Starved: ErrorClass.STARVED,
+    MemoryShortage: ErrorClass.MEMORY_SHORTAGE,
     Interrupted: ErrorClass.INTERRUPTED,
     ToolchainBroken: ErrorClass.TOOLCHAIN_FAIL,
     CheckerFailed: ErrorClass.CHECKER_FAIL,

@@ -19,6 +19,10 @@ from accord.executor.run.context import Run
 from accord.executor.spool import OutputCapture
 from accord.ports.sandbox import CommandResult
 
+SMALL_EXECUTOR_MESSAGE = (
+    "The program was stopped below its memory limit, because the executor has less memory than that. "
+    "Give the executor more."
+)
 _KILL_SIGNALS = (signal.SIGKILL, signal.SIGTERM)
 """The signals that out-of-memory killers, service managers and administrators send."""
 _SHELL_SIGNAL_OFFSET = 128
@@ -51,6 +55,8 @@ def note_interruption(run: Run, result: CommandResult, *messages: OutputCapture)
         run.interruption = (
             "The machine ran out of memory during the run, and the kernel killed a process."
         )
+    elif result.exceeded_budget:  # a larger executor may give the program its whole limit
+        run.interruption = SMALL_EXECUTOR_MESSAGE
     elif result.was_stopped and result.limit == "wall":
         run.interruption = "A process of the run was stopped by a signal."
     elif not result.limit and (

@@ -25,7 +25,7 @@ from accord.executor.cache.environments import UnpackedEnvironment
 from accord.executor.cache.unpacking import package_variables
 from accord.executor.run.context import Run
 from accord.executor.run.interactor import Pipes
-from accord.executor.run.machine_faults import note_interruption
+from accord.executor.run.machine_faults import SMALL_EXECUTOR_MESSAGE, note_interruption
 from accord.executor.run.outputs import COMPILE_PREFIX, ContentReader, Outputs
 from accord.executor.run.step import (
     build_argv,
@@ -404,6 +404,8 @@ class ProgramRunner:
         if result.killed:
             self._run.raise_if_stopped()
             raise SandboxError("Another program on the machine killed the run.")
+        if result.exceeded_budget:
+            streams[1].append(f"\nAccord: {SMALL_EXECUTOR_MESSAGE}\n".encode())
         for stream in streams:
             stream.raise_write_error()  # an incomplete output must not be judged
         may_redirect = phase is Phase.COMPILING or isinstance(step.command, str)  # with 2>&1
@@ -443,6 +445,7 @@ class ProgramRunner:
             argv=argv,
             env=env,
             limits=step.limits,
+            memory_budget=self._run.memory_budget,
             stdin=stdin,
             # Perl and Ruby need this too, to get the signal that flushes their output at a time limit.
             record_crash=recorded or argv[0] in ("perl", "ruby"),

@@ -19,6 +19,7 @@ from accord.core.grading.exposure import exposure_of, starts_confidential
 from accord.core.model import serialization
 from accord.core.model.replica import Phase
 from accord.core.model.result import ErrorClass, Failure, Result
+from accord.executor.capacity import compute_budget
 from accord.executor.exposure_gate import ExposureGate, GatePass
 from accord.executor.job import Job, SlotActivity
 from accord.executor.job_table import JobTable
@@ -257,6 +258,7 @@ class Slot:
             progress_delay=progress_delay(job.required_assignment.task),
             has_idle_slots=len(self._jobs.idle_slots) > 0,
             chunk=chunk,
+            memory_budget=compute_budget(self._jobs.queue.machine, job.required_assignment.task),
         )
         if self._worker is not None:
             try:

@@ -19,6 +19,7 @@ from accord.config import Settings
 from accord.core.model.replica import Phase
 from accord.executor.run.context import CaseChunk, StopReason
 from accord.executor.toolchains import Toolchains
+from accord.ports.sandbox import MemoryBudget
 
 
 class WorkerSockets(NamedTuple):
@@ -55,6 +56,7 @@ class Work(NamedTuple):
     has_idle_slots: bool
     """If True, test cases are offered to other slots at once."""
     chunk: CaseChunk | None = None
+    memory_budget: MemoryBudget | None = None
 
 
 class StopWarmWorker(NamedTuple):

@@ -142,6 +142,7 @@ class Worker:
             directory=self._spool.replica_directory((assignment.task.id, assignment.number)),
             slot=self._slot,
             cpu_count=work.cpu_count,
+            memory_budget=work.memory_budget,
             control=self._control_for(work.sequence) or RunControl(),
         )
         if work.chunk is not None:

@@ -139,6 +139,7 @@ class ReplicaClaimer:
     def _has_room(self, attempt: ClaimAttempt) -> bool:
         return (
             attempt.remaining_capacity.slots > 0
+            and not attempt.session.is_exclusive
             and attempt.report.remaining_bytes > 0
             and not self._tasks.is_turn_full
         )
@@ -241,6 +242,8 @@ class ReplicaClaimer:
             return True
         if not _may_have_run_before(task):
             return False
+        if attempt.session.runs and Queue.parse(key).needs.alone:
+            return True
         if key not in attempt.alternatives:
             queue = Queue.parse(key)
             attempt.alternatives[key] = [

@@ -228,6 +228,9 @@ class Dispatcher:
             self._lost.pop(name, None)  # reconciliation ends the runs that it no longer has
             self._sessions[name] = Session(name, executor.info.registration, now)
             self._sessions[name].predecessor = session.registration if session else None
+            self._sessions[name].follows_drain = before is not None and (
+                before.departed or before.state is ExecutorState.DRAINING
+            )
         return self._sessions[name]
 
     def _put_executor(self, executor: Executor) -> None:
@@ -294,7 +297,8 @@ class Dispatcher:
                 if key not in session.cancels:
                     session.unconfirmed[key] = None
             elif task := self._tasks.peek(key[0]):
-                self._tasks.apply(task, (detach_event(run),), now)
+                lost = detach_event(run, was_draining=session.follows_drain)
+                self._tasks.apply(task, (lost,), now)
         session.strays = set(strays)
         session.cancels = {
             key: first
@@ -525,9 +529,8 @@ class Dispatcher:
     def _end_runs(self, name: ExecutorName, limit: int, now: float) -> Loading[bool]:
         """Return whether the executor may have more runs."""
         tasks = yield from self._tasks.load_held(name, limit)
-        ended = [
-            self._tasks.apply(task, (Lost(executor=name),), now)[0] is not task for task in tasks
-        ]
+        lost = Lost(executor=name, was_draining=self._executors.records[name].departed)
+        ended = [self._tasks.apply(task, (lost,), now)[0] is not task for task in tasks]
         return any(ended)
 
     # -- the end of a turn ---------------------------------------------------------------

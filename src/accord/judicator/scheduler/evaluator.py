@@ -70,6 +70,7 @@ class EligibleQueues:
     def __init__(self, matches: Sequence[_MatchedQueue]) -> None:
         self.matches = matches
         self.sizes = {match.size for match in matches}
+        self.has_alone = any(match.queue.needs.alone for match in matches)
         priorities = {match.queue.priority for match in matches}
         self.has_single_priority = len(priorities) <= 1
         self.top_priority_by_user: dict[UserName, dict[str, _MatchedQueue]] = {}
@@ -98,6 +99,12 @@ class PendingWork(msgspec.Struct, frozen=True):
     queue_heads: Mapping[str, TaskId]
     """The oldest task of each queue."""
     eligible: EligibleQueues
+
+
+def _require_idle_if_alone(offer: CandidateQueue, capacity: Resources) -> CandidateQueue:
+    """Make a task that must run alone too large for a busy executor, which then reserves all for it."""
+    too_large = Resources(capacity.slots + 1, offer.size.memory, offer.size.disk)
+    return offer._replace(size=too_large) if offer.queue.needs.alone else offer
 
 
 class Evaluator:
@@ -224,6 +231,7 @@ class Evaluator:
         all_fit = executor not in self._reservations and all(
             map(capacity.can_fit, pending.eligible.sizes)
         )
+        all_fit = all_fit and not pending.eligible.has_alone
         if should_skip is None and all_fit and not starvation_check_due:
             # Fast path: only the top-priority queues of the next few users can matter.
             offers_by_user = self._next_offers(
@@ -237,6 +245,8 @@ class Evaluator:
                 if (should_skip is None or not should_skip(match.key, match.queue))
                 and (not is_idle or capacity.can_fit(match.size))
             ]
+            if not is_idle:
+                offers = [_require_idle_if_alone(offer, capacity) for offer in offers]
             planned = self._plan_from_all_offers(executor, offers, capacity, now)
         self._sent_in_order += sum(turn.number for turn in planned)
         return planned

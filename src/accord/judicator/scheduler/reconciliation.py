@@ -27,12 +27,13 @@ class Run(NamedTuple):
     number: int
     registration: RegistrationId
     sent_time: float
+    alone: bool = False
 
 
 def list_runs(task: Task) -> list[Run]:
     """Return the task's runs in progress."""
     runs = [
-        Run(r.executor, r.number, r.registration, r.sent_time or 0.0)
+        Run(r.executor, r.number, r.registration, r.sent_time or 0.0, r.alone)
         for r in task.replicas
         if r.state is ReplicaState.IN_PROGRESS and r.executor and r.registration
     ]
@@ -59,7 +60,7 @@ def needs_no_more_results(task: Task) -> bool:
     return bool(task.error_mask) or task.canonical is not None or bool(task.cancel_requested_at)
 
 
-def detach_event(run: Run) -> Lost:
+def detach_event(run: Run, *, was_draining: bool) -> Lost:
     """Return the event for a run that its executor no longer has after a restart."""
     is_comparison = is_comparison_number(run.number)
     return Lost(
@@ -67,6 +68,7 @@ def detach_event(run: Run) -> Lost:
         registration=run.registration,
         numbers=() if is_comparison else (run.number,),
         detached=True,
+        was_draining=was_draining,
         comparison=is_comparison,
     )
 

@@ -62,6 +62,8 @@ class Session:
         self.registration = registration
         self.predecessor: RegistrationId | None = None
         """The registration that this one replaced."""
+        self.follows_drain = False
+        """True if the executor's previous process was draining when it ended."""
         self.has_confirmed = False
         """True once a report has confirmed a response. That shows that the process outlived its hello."""
         self.last_report = now
@@ -105,6 +107,11 @@ class Session:
         self.strays.discard(key)
         self.unconfirmed.pop(key, None)
         self.cancels.pop(key, None)
+
+    @property
+    def is_exclusive(self) -> bool:
+        """True while the executor has a run that must be alone."""
+        return len(self.runs) == 1 and next(iter(self.runs.values())).run.alone
 
     @property
     def has_news(self) -> bool:

@@ -30,6 +30,8 @@ _SYSTEMD_TIMEOUT_SECONDS = 30.0
 _MAX_ENABLE_ATTEMPTS = 200
 _RETRY_SECONDS = 0.002
 _DELEGATION_LOCK = threading.Lock()
+_PROC_SELF = Path("/proc/self")
+_MEMINFO_PATH = Path("/proc/meminfo")
 
 
 class CgroupUnavailable(Exception):
@@ -238,15 +240,57 @@ def _pause(clock: Clock) -> None:
 
 def read_memory_limits() -> Iterator[int]:
     """Yield the memory limits, in bytes, of this process's cgroup and its ancestors."""
-    mounts, cgroups = (_read_if_exists(Path("/proc/self", name)) for name in ("mounts", "cgroup"))
-    for fs_type, controller, name in (
-        ("cgroup2", "", "memory.max"),
-        ("cgroup", "memory", "memory.limit_in_bytes"),
-    ):
-        if mount := _find_mount(fs_type, controller, mounts):
-            own = _find_own_cgroup(controller, cgroups)
-            values = (_read_if_exists(mount / cgroup / name) for cgroup in (own, *own.parents))
-            yield from (int(value) for value in values if value.isdigit())
+    return (limit for _, limit in _list_memory_limits())
+
+
+def _list_memory_limits() -> Iterator[tuple[Path, int]]:
+    for cgroup in _list_own_cgroups("memory"):
+        for name in ("memory.max", "memory.limit_in_bytes"):
+            if (value := _read_if_exists(cgroup / name)).isdigit():
+                yield cgroup, int(value)
+
+
+def read_cpu_quotas() -> Iterator[float]:
+    """Yield the CPU quotas, in CPUs, of this process's cgroup and its ancestors."""
+    for cgroup in _list_own_cgroups("cpu"):
+        quota, period = _read_if_exists(cgroup / "cpu.max").split() or (
+            _read_if_exists(cgroup / name) for name in ("cpu.cfs_quota_us", "cpu.cfs_period_us")
+        )
+        if quota.isdigit():  # "max" or -1 if there is none
+            yield int(quota) / int(period)
+
+
+def read_available_memory() -> int:
+    """Return the bytes that can be allocated until the machine or one of this process's cgroups runs out."""
+    machine = _read_counters(_MEMINFO_PATH)
+    available = [machine.get("MemAvailable:", machine["MemTotal:"]) << 10]
+    for cgroup, limit in _list_memory_limits():
+        if limit < machine["MemTotal:"] << 10:
+            used = _read_if_exists(cgroup / "memory.current") or _read_if_exists(
+                cgroup / "memory.usage_in_bytes"
+            )
+            stat = _read_counters(cgroup / "memory.stat")
+            # The page cache can be reclaimed. In v1, only the "total" counters include child cgroups.
+            cached = sum(
+                stat.get(f"total_{name}", stat.get(name, 0))
+                for name in ("active_file", "inactive_file")
+            )
+            available.append(limit - int(used or 0) + cached)
+    return min(available)
+
+
+def _list_own_cgroups(controller: str) -> Iterator[Path]:
+    """Yield the directories of this process's cgroup and its visible ancestors, in v2 and in v1."""
+    mounts, cgroups = (_read_if_exists(_PROC_SELF / name) for name in ("mounts", "cgroup"))
+    for fs_type, name in (("cgroup2", ""), ("cgroup", controller)):
+        if mount := _find_mount(fs_type, name, mounts):
+            own = _find_own_cgroup(name, cgroups)
+            yield from (mount / cgroup for cgroup in (own, *own.parents))
+
+
+def _read_counters(path: Path) -> dict[str, int]:
+    rows = map(str.split, _read_if_exists(path).splitlines())
+    return {row[0]: int(row[1]) for row in rows}
 
 
 def _read_if_exists(path: Path) -> str:

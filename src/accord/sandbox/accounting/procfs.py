@@ -20,6 +20,7 @@ import msgspec
 
 from accord.core.model.limits import Limits
 from accord.sandbox.accounting.base import Account, Meter, UsageSample, UsageTotal, WriteCounter
+from accord.sandbox.accounting.hierarchy import read_available_memory
 from accord.sandbox.guest.process_tree import descendants
 from accord.sandbox.uids import act_as_owner
 
@@ -30,6 +31,8 @@ _PAUSE_TIMEOUT_SECONDS = 0.25
 and a hostile one can resume itself with a timer.
 """
 _PAUSE_POLL_SECONDS = 0.0005
+_LOW_MEMORY_BYTES = 384 << 20
+"""With less available memory than this, a program must not go on allocating while its PSS is read."""
 _HALTED_STATES = frozenset("TtZX")
 _VMSTAT_PATH = Path("/proc/vmstat")
 
@@ -78,6 +81,7 @@ class _ProcMeter:
         self._write_counter = write_counter
         self._balancer = CpuBalancer()
         self._peak_memory = 0
+        self._last_rss = 0
         self._peak_threads = 0
         self._cpu_by_process: dict[tuple[int, int], float] = {}
         """CPU seconds at the last sample, by (pid, start time)."""
@@ -93,6 +97,7 @@ class _ProcMeter:
         cpu = max(0.0, self._reaped_cpu() - self._reaped_cpu_before - 2 / _TICKS_PER_SECOND)
         threads = 0
         pids = list(descendants(self._init_pid))
+        self._balancer.rebalance_if_grown(pids)
         cpu_by_process: dict[tuple[int, int], float] = {}
         for pid in pids:
             stats = _read_process_stats(pid)
@@ -105,12 +110,22 @@ class _ProcMeter:
             for process, seconds in cpu_by_process.items()
         )
         self._cpu_by_process = cpu_by_process
-        memory = measure_memory(pids, self._limits.memory, file_bytes, shm_bytes)
+        memory = self._measure_memory(pids, file_bytes, shm_bytes)
         if threads > 1:
             self._balancer.rebalance(pids)
         self._peak_memory = max(self._peak_memory, memory)
         self._peak_threads = max(self._peak_threads, threads)
         return UsageSample(cpu=max(cpu, self._sampled_cpu), memory=memory, processes=threads)
+
+    def _measure_memory(self, pids: Sequence[int], file_bytes: int, shm_bytes: int) -> int:
+        """Like ``measure_memory``. Processes that could use up the executor's memory are paused meanwhile."""
+        rss = _total_memory(pids, _read_rss, file_bytes, shm_bytes)
+        growth, self._last_rss = rss - self._last_rss, rss
+        if rss <= self._limits.memory:
+            return rss
+        must_pause = len(pids) > 1 and growth > 0 and read_available_memory() < _LOW_MEMORY_BYTES
+        with pause_descendants(self._init_pid) if must_pause else contextlib.nullcontext():
+            return _total_memory(pids, _read_pss, file_bytes, shm_bytes)
 
     def finish(self) -> UsageTotal:
         return UsageTotal(
@@ -157,6 +172,12 @@ def pause_descendants(init_pid: int) -> Iterator[None]:
     finally:
         for pid in reversed(paused):
             _send_signal(pid, signal.SIGCONT)
+
+
+def kill_descendants(init_pid: int) -> None:
+    """Kill all descendants of the init, without waiting until it gets a CPU to do that."""
+    for pid in list(descendants(init_pid)):
+        _send_signal(pid, signal.SIGKILL)
 
 
 def _is_halted(pid: int) -> bool:
@@ -280,12 +301,21 @@ class CpuBalancer:
 
     def __init__(self) -> None:
         self._samples = 0
+        self._balanced_processes = 1
         self._applied_nice: dict[tuple[Callable[[int, int], None], int], int] = {}
 
     def rebalance(self, pids: Sequence[int]) -> None:
         self._samples += 1
-        if self._samples % _SAMPLES_PER_REBALANCE:
-            return
+        if not self._samples % _SAMPLES_PER_REBALANCE:
+            self._rebalance_now(pids)
+
+    def rebalance_if_grown(self, pids: Sequence[int]) -> None:
+        """Rebalance at once after a burst of forks, which would otherwise keep the sampler from its CPU."""
+        if len(pids) > 2 * self._balanced_processes + 2:
+            self._rebalance_now(pids)
+
+    def _rebalance_now(self, pids: Sequence[int]) -> None:
+        self._balanced_processes = len(pids)
         session_by_thread = dict(thread for pid in pids for thread in _running_threads(pid))
         self._renice_all(_renice_thread, {tid: tid for tid in session_by_thread})
         self._renice_all(

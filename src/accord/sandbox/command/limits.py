@@ -2,21 +2,25 @@
 
 from __future__ import annotations
 
+import math
 import os
 import signal
+import sys
 import termios
 import threading
 from collections.abc import Sequence
 
 import msgspec
 
-from accord.core.model.errors import SandboxError, Starved
-from accord.core.model.limits import Limits
+from accord.core.model.errors import MemoryShortage, SandboxError, Starved
+from accord.core.model.limits import MIB, Limits
 from accord.ports.clock import Clock
-from accord.ports.sandbox import Command, CommandResult
+from accord.ports.sandbox import Command, CommandResult, MemoryBudget
 from accord.sandbox.accounting.base import Meter, UsageTotal
 from accord.sandbox.accounting.disk import INODE_OVERHEAD_BYTES, DiskUsage
+from accord.sandbox.accounting.hierarchy import read_available_memory
 from accord.sandbox.accounting.pauses import PauseMeter
+from accord.sandbox.accounting.procfs import kill_descendants
 from accord.sandbox.accounting.wall_time import WallMeter
 from accord.sandbox.command.io import count_bytes
 from accord.sandbox.command.program import FLUSH_SIGNAL, Program
@@ -28,7 +32,7 @@ _POLL_INTERVAL_SECONDS = 0.02
 _SAMPLE_INTERVAL_SECONDS = 0.02
 """The usual time between two samples of a command's resource usage."""
 _FAST_SAMPLE_INTERVAL_SECONDS = 0.005
-"""The time between two samples at the start of a command that no cgroup limits."""
+"""The time between two samples at the start of a command that no cgroup limits, and near the memory limit."""
 _SLEEPING_CPU_SHARE = 0.1
 """A program that used less than this fraction of a CPU since the last sample is sampled less often,
 if it is far from its limits. Each sample wakes this process, which would cost more than the program
@@ -37,11 +41,14 @@ itself.
 _MAX_MEMORY_BYTES_PER_SECOND = 4 << 30
 _MAX_DISK_BYTES_PER_SECOND = 2 << 30
 """How fast one CPU is assumed to fill fresh memory and to write files."""
+_MIN_SPARE_MEMORY_BYTES = 256 * MIB
+"""A program may exceed its reserved memory while this much is available. The others grow meanwhile."""
 _CPU_LIMIT_LEAD_SECONDS = 0.05
 """A program this close to its CPU limit gets this much more wall time, so that the CPU limit is reported."""
 _STARVED_MESSAGE = (
     "The machine was too busy to measure the program's time. Reduce its load, or executor.slots."
 )
+_UNLIMITED_BUDGET = MemoryBudget(sys.maxsize, sys.maxsize)
 _CPU_COUNT = os.cpu_count() or 1
 _LIMIT_PRIORITY = ("memory", "output", "file", "disk", "processes", "cpu", "wall")
 """If several limits were exceeded, the first of these is reported."""
@@ -57,6 +64,8 @@ class _SampleSchedule:
         self.next_at = 0.0
         self.seconds_to_limit = 0.0
         """The least time in which the program could get from the last sample to a limit other than wall."""
+        self.seconds_to_memory_limit = math.inf
+        """The same for memory, if the kernel would not stop the program in time."""
 
     def start(self, now: float) -> None:
         self._started_at = self._sampled_at = now
@@ -74,6 +83,7 @@ class _SampleSchedule:
             # Exceeding a limit is still noticed within one ordinary interval.
             longest = min(interval + self.seconds_to_limit, wall_meter.seconds_until_due)
             interval = max(interval, longest)
+        interval = min(interval, max(_FAST_SAMPLE_INTERVAL_SECONDS, self.seconds_to_memory_limit))
         self._sampled_at = now
         self.next_at = now + interval
 
@@ -112,6 +122,8 @@ class LimitEnforcer:
         self._peak_memory = 0
         """The highest sample since the limits were last renewed."""
         self._stopped = False
+        self._exceeded_budget = False
+        self._is_memory_short = False
         self._wall_at_kill = 0.0
         self._exceeded_limits: set[str] = set()
 
@@ -176,9 +188,8 @@ class LimitEnforcer:
                 self._enforce_wall_limit(self._sampled_cpu)
             return
         file_bytes, shm_bytes, over_disk_limit = self._measure_disk(fresh=False)
-        sample = self._meter.sample(
-            file_bytes if self._sandbox.disk_meter.in_memory else 0, shm_bytes
-        )
+        memory_file_bytes = file_bytes if self._sandbox.disk_meter.in_memory else 0
+        sample = self._meter.sample(memory_file_bytes, shm_bytes)
         self._sampled_cpu = sample.cpu
         free_memory = self._limits.memory - sample.memory - self._preloaded_bytes
         seconds_on_one_cpu = min(
@@ -188,10 +199,23 @@ class LimitEnforcer:
         )
         self.schedule.seconds_to_limit = seconds_on_one_cpu / self._cpu_count
         self._peak_memory = max(self._peak_memory, sample.memory)
+        budget = self._command.memory_budget or _UNLIMITED_BUDGET
+        free_budget = budget.maximum - sample.memory - memory_file_bytes
+        free_reserved = budget.reserved - sample.memory
+        # Only samples enforce these. A cgroup would also stop the program soon after its own limit.
+        headroom = min(free_budget, free_reserved, math.inf if self._has_cgroup else free_memory)
+        busy_cpus = min(self._cpu_count, max(1, sample.processes))
+        self.schedule.seconds_to_memory_limit = headroom / _MAX_MEMORY_BYTES_PER_SECOND / busy_cpus
         if over_disk_limit:
             self.on_limit_exceeded("disk")
         elif sample.out_of_memory or free_memory < 0:
             self.on_limit_exceeded("memory")
+        elif free_budget < 0:
+            self._exceeded_budget = True
+            self.on_limit_exceeded("memory")
+        elif free_reserved < 0 and read_available_memory() < _MIN_SPARE_MEMORY_BYTES:
+            self._is_memory_short = True
+            self.program.kill()
         elif sample.cpu >= self._limits.cpu * self._command.overtime:
             self.on_limit_exceeded("cpu")
         elif sample.processes > self._limits.processes:  # if the kernel does not limit them
@@ -254,11 +278,15 @@ class LimitEnforcer:
             self.program.ask_to_flush()
         else:
             self.program.kill()
+        if limit == "memory" and not self._has_cgroup:  # its children would go on allocating
+            kill_descendants(self._sandbox.pid)
 
     def build_result(self, done: DoneFrame) -> CommandResult:
         """Return how the command ended, apart from its output. Raises Starved or SandboxError."""
         file_bytes, _, over_disk_limit = self._measure_disk(fresh=True)
         total = self._meter.finish()
+        if self._is_memory_short:
+            raise MemoryShortage("The executor's other runs left too little memory for this one.")
         elapsed = min(self.wall_meter.elapsed, max(0.0, done.ended_at - done.started_at))
         cpu, peak_memory = self._resolve_usage(done, total, elapsed)
         wall = self._wall_at_kill or self.wall_meter.finish(
@@ -298,6 +326,7 @@ class LimitEnforcer:
             disturbed_seconds=self.pause_meter.reset(),
             was_stopped=self.wall_meter.was_stopped,
             saw_oom_kill=total.saw_oom_kill,
+            exceeded_budget=self._exceeded_budget,
         )
 
     def _has_truncated_file(self, used_bytes: int, exit_code: int) -> bool:

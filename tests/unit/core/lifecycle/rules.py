@@ -52,6 +52,10 @@ def replica_to_dict(replica: Any) -> Workunit:
         "started": replica.started,
         "where": replica.executor,
         "bad_input": replica.error_class == "bad_input",
+        "died": replica.executor_died and replica.received_time is None,
+        "alone": replica.alone,
+        "span": (replica.sent_time or 0, replica.over_time or 0) if replica.executor_died else None,
+        "has_result": result is not None,
         "was_sent": replica.sent_time is not None,
         "priority": replica.priority,
         "returns": replica.handbacks,
@@ -102,6 +106,11 @@ def transition(wu: Workunit, now: float, policy: Policy) -> None:
             wu["mask"] |= 256
         if len(lost) > wu["max_lost"]:
             wu["mask"] |= 64
+        died = [r for r in results if r["died"] and r["started"]]  # F6
+        spans = sorted(r["span"] for r in died if r["alone"])
+        in_turn = any(a[1] <= b[0] for i, a in enumerate(spans) for b in spans[i + 1 :])
+        if len(died) > wu["max_lost"] and in_turn and not any(r["has_result"] for r in results):
+            wu["mask"] |= 1024
         if nerr > 0 and nsucc == inprog == silent == 0:  # T8
             wu["hr"] = ""
         # Q10: BOINC fails a task though what still runs may give its quorum
@@ -193,6 +202,10 @@ def _create(wu: Workunit, need: int, nover: int, nerr: int, now: float, policy: 
                 "started": False,
                 "where": None,
                 "bad_input": False,
+                "died": False,
+                "alone": False,
+                "span": None,
+                "has_result": False,
                 "was_sent": False,
                 "priority": bump,
                 "returns": returns,

@@ -111,7 +111,8 @@ def test_invariants_hold_on_long_random_walks(quorum: int, walks: int) -> None:
         random_walk(seed + number, quorum, coverage)
     assert coverage["runs of 40 steps"] == walks // quorum
     assert quorum == 1 or coverage["comparison runs"] >= 10
-    exempt = {Reason.NO_CONSENSUS, Reason.DEPENDENCY_FAILED}  # rare, and not of a single task
+    # These are rare, or not of a single task.
+    exempt = {Reason.NO_CONSENSUS, Reason.KILLS_EXECUTORS, Reason.DEPENDENCY_FAILED}
     for end in {"success", "cancelled", *Reason} - exempt:  # an unreached outcome is untested
         assert coverage[end] >= 1, (end, coverage)
 

@@ -71,6 +71,11 @@ BAD_INPUT: dict[str, tuple[Any, ...]] = {
     "error_class": (ErrorClass.BAD_INPUT,),
     "executor": ("e0", "e1", "e2", "e3", "e3", None),
 }
+DEATH: dict[str, tuple[Any, ...]] = {
+    "executor_died": (True, True, True, False),
+    "alone": (True, True, False),
+    "received_time": (None, None, None, NOW - 10),
+}
 
 
 PROGRAM_COMPARATOR = ProgramComparator(execute=make_step())
@@ -113,9 +118,19 @@ def make_replica_of_any_state(sampler: Sampler, number: int) -> Replica:
     return make_coded_replica(number, code, **facts)
 
 
+def make_lost_replica(sampler: Sampler, number: int) -> Replica:
+    sent_time = NOW - sampler.choose((50, 45, 40, 20))
+    facts = sampler.choose_each(DEATH)
+    return make_coded_replica(number, "N", sent_time=sent_time, over_time=sent_time + 10, **facts)
+
+
 def make_task_of_any_state(sampler: Sampler) -> Task:
     count = sampler.choose(range(7))
-    replicas = tuple(make_replica_of_any_state(sampler, n) for n in range(count))
+    lost_count = sampler.choose((0, 0, 0, 3))
+    replicas = tuple(
+        (make_lost_replica if n < lost_count else make_replica_of_any_state)(sampler, n)
+        for n in range(count)
+    )
     fields = {**sampler.choose_each(POLICIES), **sampler.choose_each(FIELDS)}
     canonical = sampler.choose((None, None, None, *range(count), 99))
     return make_task_from_codes("", replicas=replicas, canonical=canonical, **fields)

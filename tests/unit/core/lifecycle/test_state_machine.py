@@ -319,7 +319,7 @@ def test_bad_input_ends_the_task_at_once() -> None:
 
 def test_t4_lost_replicas_are_no_errors() -> None:
     task = running_task(max_error_replicas=1)
-    for number in range(4):
+    for number in range(3):
         task = apply_events(task, Lost(executor=E1))
         now = task.replicas[-1].not_before
         task = apply_events(task, Tick(), claim("e1", number + 1), at=now)

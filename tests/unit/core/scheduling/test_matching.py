@@ -282,6 +282,23 @@ def test_class_memory_covers_the_larger_step() -> None:
     assert class_for_spec(requires=Requirements(memory=3000 * MIB)).memory == 4096 * MIB
 
 
+@pytest.mark.parametrize(
+    ("spec", "needed"),
+    [
+        ({}, 128),
+        ({"compile": make_compile_step()}, 512),
+        ({"execute": make_step(limits=Limits(memory=3072 * MIB))}, 3072),
+    ],
+)
+def test_only_default_limits_may_exceed_an_executors_offer(
+    spec: dict[str, Any], needed: int
+) -> None:
+    needs = class_for_spec(**spec)
+    assert not unmet_requirement(make_executor(memory=needed * MIB), needs, "none")
+    too_small = make_executor(memory=needed * MIB - 1)
+    assert unmet_requirement(too_small, needs, "none") == [f"{needed} MiB of memory"]
+
+
 def test_class_key_round_trips() -> None:
     class_ = class_for_spec(language="cpp", requires=Requirements(tags=("b", "a", "a"), cpus=2))
     assert RequirementClass.parse(class_.key) == class_

@@ -25,7 +25,7 @@ def add_task(world, **limits):
     [
         (25 * GIB, {"disk": 10 * GIB}, 2),
         (None, {"disk": 3 * GIB}, 2),
-        (25 * GIB, {"memory": 2 * GIB}, 3),
+        (25 * GIB, {"memory": 3 * GIB}, 2),
         (25 * GIB, {"memory": 8 * GIB}, 1),
         (0, {}, 4),
     ],

@@ -74,12 +74,12 @@ def test_legacy_queue_key_has_no_user() -> None:
 @pytest.mark.parametrize(
     ("requires", "limits", "size"),
     [
-        (Requirements(), Limits(), Resources(1, 768 * MIB)),
-        (Requirements(cpus=2), Limits(), Resources(2, 768 * MIB)),
-        (Requirements(cpus=4), Limits(), Resources(4, 768 * MIB)),
-        (Requirements(memory=4 * GIB), Limits(), Resources(1, 4352 * MIB)),
-        (Requirements(), Limits(memory=3 * GIB), Resources(1, 3328 * MIB)),
-        (Requirements(memory=600 * MIB), Limits(), Resources(1, 896 * MIB)),
+        (Requirements(), Limits(), Resources(1, 512 * MIB)),
+        (Requirements(cpus=2), Limits(), Resources(2, 512 * MIB)),
+        (Requirements(cpus=4), Limits(), Resources(4, 512 * MIB)),
+        (Requirements(memory=4 * GIB), Limits(), Resources(1, 4096 * MIB)),
+        (Requirements(), Limits(memory=3 * GIB), Resources(1, 3072 * MIB)),
+        (Requirements(memory=600 * MIB), Limits(), Resources(1, 640 * MIB)),
     ],
 )
 def test_a_task_takes_what_it_asks_for(
@@ -102,7 +102,7 @@ def test_an_ordinary_task_takes_one_slot_however_small_the_slots_are() -> None:
 def test_a_compile_step_counts_where_more_than_the_default_is_asked_for_it() -> None:
     limits = Limits(memory=2 * DEFAULT_COMPILE_LIMITS.memory)
     spec = make_spec(compile=make_compile_step(limits=limits))
-    assert ExecutorResources(4, 4, 8 * GIB).required_by(spec) == Resources(1, 4352 * MIB)
+    assert ExecutorResources(4, 4, 8 * GIB).required_by(spec) == Resources(1, 4096 * MIB)
 
 
 def test_unreported_free_memory_is_proportional_to_vacant_slots() -> None:

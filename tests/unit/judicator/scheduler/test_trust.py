@@ -129,7 +129,8 @@ def test_task_withheld_by_quarantine_goes_to_another_executor(world: JudicatorHa
     assert poll_names(good) == ["a"]
 
 
-def test_a_power_cut_is_one_failure(world: JudicatorHarness) -> None:
+def test_a_power_cut_is_no_failure(world: JudicatorHarness) -> None:
+    """A task may have caused it."""
     machine = world.machine(slots=8)
     other = world.machine("e2")
     for _ in range(8):
@@ -138,7 +139,7 @@ def test_a_power_cut_is_one_failure(world: JudicatorHarness) -> None:
     world.pass_time(16, other)
     machine.hello()
     (reputation,) = world.executor().reputations
-    assert (reputation.failures, reputation.note) == (1, "")
+    assert (reputation.failures, reputation.note) == (0, "")
 
 
 def test_release_ends_a_quarantine(world: JudicatorHarness) -> None:

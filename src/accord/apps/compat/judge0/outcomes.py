@@ -7,7 +7,8 @@ import statistics
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
-from accord.core.lifecycle.status import Status, result_of, status_of
+from accord.apps.compat.results import reported_result
+from accord.core.lifecycle.status import Status, status_of
 from accord.core.model.result import (
     CaseResult,
     Content,
@@ -91,7 +92,7 @@ def to_spans(*contents: Content | None) -> list[_Span]:
 
 def describe_outcome(task: Task, explain_missing_result: Callable[[], str]) -> dict[str, Any]:
     """Return the fields of a submission that say how it has ended, for ``select_fields``."""
-    result = result_of(task)
+    result = reported_result(task)
     status = status_of(task)
     if result:
         status_id = _status_id(result)

@@ -22,6 +22,7 @@ from accord.apps.compat.common import (
     read_output_text,
     run_compat_task,
 )
+from accord.apps.compat.results import reported_result
 from accord.apps.compat.runner import Runner
 from accord.apps.compat.sandboxfusion.responses import (
     Json,
@@ -30,7 +31,6 @@ from accord.apps.compat.sandboxfusion.responses import (
     run_response,
 )
 from accord.apps.compat.sandboxfusion.runners import RequestLimits, build_program, check_language
-from accord.core.lifecycle.status import result_of
 from accord.core.model.errors import Invalid, NotSupported, Unschedulable
 from accord.core.model.languages import HELPER_DIR
 from accord.core.model.result import Result, StepResult, Verdict
@@ -155,7 +155,7 @@ def run_code() -> Response:
     # 0.
     except Unschedulable as error:
         raise Invalid(error.message, field="language") from error
-    if (result := result_of(task)) is None:
+    if (result := reported_result(task)) is None:
         return plain_json_response(error_response(explain_missing_result(task)))
     fetched = {
         path: base64.b64encode(read_output(content)).decode()

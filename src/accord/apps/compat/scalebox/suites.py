@@ -20,6 +20,7 @@ from accord.apps.compat.sandboxfusion.runners import Program
 from accord.core.grading.function_tests import ASSERTION_CHECK, has_function_tests
 from accord.core.lifecycle.status import Reason, Status, reason_of, result_of, status_of
 from accord.core.model.errors import Invalid, NoResult
+from accord.core.model.failures import KILLS_EXECUTORS_MESSAGE
 from accord.core.model.limits import MIB
 from accord.core.model.result import CaseResult, Content, Result, StepResult, Verdict
 from accord.core.model.spec import YEAR_SECONDS
@@ -109,6 +110,9 @@ def _iter_tests(suite: Suite, schedule: Schedule) -> Iterator[Json]:
             raise NoResult(f"Task {task.id} was cancelled. Send a new request.")
         if reason_of(task) is Reason.BAD_INPUT and has_function_tests(task.spec):
             raise Invalid(explain_missing_result(task), field="config.provided_data.test_cases")
+        if reason_of(task) is Reason.KILLS_EXECUTORS:
+            rest = error_response(KILLS_EXECUTORS_MESSAGE) | {"status": "Failed"}
+            break
         result = result_of(task)
         if result is None:
             rest = error_response(explain_missing_result(task))

@@ -38,6 +38,7 @@ _HEADLINE_BY_VERDICT = {
 _LABEL_BY_REASON = {
     Reason.TOO_MANY_ERRORS: "could not be run",
     Reason.TOO_MANY_LOST: "lost too often",
+    Reason.KILLS_EXECUTORS: "kills its executors",
     Reason.TOO_MANY_REPLICAS: "tried too often",
     Reason.NO_CONSENSUS: "results disagree",
     Reason.UNSENDABLE: "nowhere to run",
