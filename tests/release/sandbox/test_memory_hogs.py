@@ -73,9 +73,9 @@ def run_code(server: RunningServer, language: str, code: str) -> str:
 
 
 # A standalone server takes 256 MiB more than an executor alone.
-@pytest.mark.parametrize(("mebibytes", "slots"), [(768, 1), (1280, 1), (2304, 4)])
+@pytest.mark.parametrize(("mebibytes", "slots"), [(1024, 1), (1280, 1), (2304, 4)])
 def test_hogs_get_memory_limit_and_their_neighbours_succeed(tmp_path, mebibytes, slots):
-    hogs = {name: hog for name, hog in HOGS.items() if mebibytes > 768 or hog[0] == "python"}
+    hogs = {name: hog for name, hog in HOGS.items() if mebibytes > 1024 or hog[0] == "python"}
     with serve_in_cgroup(tmp_path / "data", mebibytes, "--slots", str(slots)) as server:
         programs = {**hogs, "honest": ("python", "bytearray(b'x') * (100 << 20)")}
         with ThreadPoolExecutor(slots) as pool:

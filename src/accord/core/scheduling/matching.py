@@ -340,11 +340,12 @@ def unmet_requirement(executor: Executor, needs: RequirementClass, min_isolation
 def _min_offered_memory(needs: RequirementClass) -> int:
     """Return the bytes that an executor must offer to run a task.
 
-    Few programs and compilers need their default limit, so a quarter of it is enough. Otherwise small
-    containers could run nothing.
+    A small executor has half as much again for files, which a program may use instead. So two thirds of a
+    small limit are enough. Few compilers need their default limit, so a quarter of that is enough.
     """
-    is_small = needs.reserved_memory <= SMALL_TASK_MEMORY_BYTES
-    return needs.memory // 4 if is_small else needs.reserved_memory
+    if needs.reserved_memory > SMALL_TASK_MEMORY_BYTES:
+        return needs.reserved_memory
+    return max(needs.memory // 4, needs.reserved_memory * 2 // 3)
 
 
 def _unmet_language(languages: Mapping[str, str], language: str, version: str) -> list[str]:
