@@ -27,7 +27,7 @@ def server(tmp_path):
     running.stop()
 
 
-def kill_executor_with_killer(server: RunningServer, call: Future[object]) -> int:
+def kill_executor_with_killer(server: RunningServer, call: Future[Any]) -> int:
     """Kill the executor whenever it runs ``KILLER``, until the call ends. Return the number of kills."""
 
     def runs_killer() -> bool:

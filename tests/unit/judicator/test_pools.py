@@ -204,11 +204,12 @@ def test_backlog_of_another_pool_is_not_read(
     task = world.add()
     world.reload()
     queued_ids, read_queues = world.store.queued_ids, []
-    monkeypatch.setattr(
-        world.store,
-        "queued_ids",
-        lambda key, *rest: read_queues.append(key) or queued_ids(key, *rest),
-    )
+
+    def record_read(key, *rest):
+        read_queues.append(key)
+        return queued_ids(key, *rest)
+
+    monkeypatch.setattr(world.store, "queued_ids", record_read)
     assert poll_ids(join(world.judicator, "e", "exam")) == [task.id]
     assert read_queues == [ready_queue_of(task)]
 
