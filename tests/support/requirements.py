@@ -93,6 +93,7 @@ _MACHINE_FEATURES: Mapping[str, tuple[Callable[[], bool], str]] = {
         "root and loop devices",
     ),
     "landlock": (lambda: landlock_version() >= MIN_LANDLOCK_VERSION, "Landlock of Linux 6.1"),
+    "cgroup v1": (Path("/sys/fs/cgroup/memory").is_dir, "the memory controller of cgroup v1"),
     "uid range": (_has_uid_range, "root, or a range in /etc/subuid and newuidmap"),
     "file locks": (_has_file_locks, "open file description locks, which older gVisor lacks"),
     "ipv6": (_has_ipv6, "an IPv6 loopback address"),

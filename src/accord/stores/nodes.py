@@ -325,10 +325,12 @@ class CertificateIssuer(NodeCalls):
         peer = node_identity.validate_peer(request.role, request.name)
         key = request_key_fingerprint(request.csr)
         if isinstance(request, RenewalRequest):
-            token, renewed_serial = None, request.serial
+            token = None
+            renewed_serial = request.serial
             peer = msgspec.structs.replace(peer, owner=request.owner, pool=request.pool)
         else:
-            token, renewed_serial = self._admit(peer, request.token, key, now), ""
+            token = self._admit(peer, request.token, key, now)
+            renewed_serial = ""
             peer = msgspec.structs.replace(peer, owner=token.owner, pool=token.pool)
         certificate = self._authority.issue(
             peer, request.csr, request.hosts, now, self._lifetime_seconds

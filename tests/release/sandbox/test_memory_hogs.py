@@ -17,8 +17,7 @@ from tests.support.waiting import poll_until
 
 MEMORY_ROOT = Path("/sys/fs/cgroup/memory")
 pytestmark = [
-    pytest.mark.requires("root", "gcc"),
-    pytest.mark.skipif(not MEMORY_ROOT.is_dir(), reason="needs cgroup v1"),
+    pytest.mark.requires("root", "gcc", "cgroup v1"),
     pytest.mark.timeout(600),
 ]
 

@@ -37,7 +37,8 @@ class MoveTasksToPools:
             return 0
         if assignments.revision != self._revision:
             self._loop.call(ReloadPools())  # the call that changed them may have failed midway
-            self._revision, self._cursor = assignments.revision, None
+            self._revision = assignments.revision
+            self._cursor = None
         query = TaskQuery(
             status=tuple(OPEN_STATUSES),
             limit=MOVE_PAGE_SIZE,

@@ -120,7 +120,8 @@ class _ProcMeter:
     def _measure_memory(self, pids: Sequence[int], file_bytes: int, shm_bytes: int) -> int:
         """Like ``measure_memory``. Processes that could use up the executor's memory are paused meanwhile."""
         rss = _total_memory(pids, _read_rss, file_bytes, shm_bytes)
-        growth, self._last_rss = rss - self._last_rss, rss
+        growth = rss - self._last_rss
+        self._last_rss = rss
         if rss <= self._limits.memory:
             return rss
         must_pause = len(pids) > 1 and growth > 0 and read_available_memory() < _LOW_MEMORY_BYTES

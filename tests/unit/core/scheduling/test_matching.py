@@ -285,18 +285,18 @@ def test_class_memory_covers_the_larger_step() -> None:
 @pytest.mark.parametrize(
     ("spec", "needed"),
     [
-        ({}, 128),
-        ({"compile": make_compile_step()}, 512),
-        ({"execute": make_step(limits=Limits(memory=3072 * MIB))}, 3072),
+        ({}, 512 * MIB * 2 // 3),
+        ({"compile": make_compile_step()}, 512 * MIB),
+        ({"execute": make_step(limits=Limits(memory=3072 * MIB))}, 3072 * MIB),
     ],
 )
 def test_only_default_limits_may_exceed_an_executors_offer(
     spec: dict[str, Any], needed: int
 ) -> None:
     needs = class_for_spec(**spec)
-    assert not unmet_requirement(make_executor(memory=needed * MIB), needs, "none")
-    too_small = make_executor(memory=needed * MIB - 1)
-    assert unmet_requirement(too_small, needs, "none") == [f"{needed} MiB of memory"]
+    assert not unmet_requirement(make_executor(memory=needed), needs, "none")
+    too_small = make_executor(memory=needed - 1)
+    assert unmet_requirement(too_small, needs, "none") == [f"{needed // MIB} MiB of memory"]
 
 
 def test_class_key_round_trips() -> None:

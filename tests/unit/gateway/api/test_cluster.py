@@ -23,6 +23,7 @@ from accord.core.model.result import ErrorClass, Failure, Result, StepResult, Ve
 from accord.core.model.user import LOCAL_USER, User
 from accord.core.scheduling.activity import Activity
 from accord.core.scheduling.executor import Credit, Executor, ExecutorInfo, Isolation
+from accord.core.scheduling.pools import PoolAssignments
 from accord.gateway.api.intake.schemas import request_schemas
 from accord.gateway.app import make_app
 from accord.judicator.records.storage_quota import StorageQuota
@@ -250,6 +251,9 @@ class DegradedCluster(BrokenJudicator):
 
     def list_toolchains(self) -> Installations:
         return Installations()
+
+    def pool_assignments(self) -> PoolAssignments:
+        return PoolAssignments()
 
     def credit(self) -> Credit:
         return Credit(owners={"ada": 3.25, "bob": 70.0})
