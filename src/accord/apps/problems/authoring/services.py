@@ -44,7 +44,7 @@ def push_package(
     is set. If neither ``audience`` nor the package gives an audience, the current one is kept. ``report``
     receives lines of progress.
     """
-    client = _bind_to_courses(client, name, audience or package.problem.get("audience"))
+    client = bind_to_courses(client, name, audience or package.problem.get("audience"))
     resolve_files = partial(_resolve_files, client, report, {})
     problem = resolve_files(convert_pdf_pictures(client, package.problem, report))
     if audience is not None:
@@ -122,7 +122,7 @@ def push_package(
     return stored, trials
 
 
-def _bind_to_courses(client: Client, name: str, audience: object) -> Client:
+def bind_to_courses(client: Client, name: str, audience: object) -> Client:
     """Return a client whose trials, validators and builds run in the pool of the problem's courses.
 
     They have the hidden test cases before the server knows which problem those belong to.

@@ -23,7 +23,7 @@ from werkzeug.datastructures import FileStorage
 from accord.apps.problems.authoring.gradescope import AutograderOptions, apply_options
 from accord.apps.problems.authoring.local_client import make_local_client
 from accord.apps.problems.authoring.reader import read_in_sandbox
-from accord.apps.problems.authoring.services import push_package
+from accord.apps.problems.authoring.services import bind_to_courses, push_package
 from accord.apps.problems.authoring.trials import Trial
 from accord.apps.problems.courses.services import (
     caller_teaches_course,
@@ -186,6 +186,8 @@ def _push(
 
     directory = Path(tempfile.mkdtemp(dir=archive.parent))
     try:
+        # The task that reads the package sees its hidden test cases, and could replace them.
+        client = bind_to_courses(client, archive.name, {"courses": [course]} if course else None)
         with archive.open("rb") as file:
             package = apply_options(read_in_sandbox(client, file, directory, settings), options)
         for note in package.notes:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import io
 from pathlib import Path
 
 import pytest
@@ -123,3 +124,17 @@ def test_administrator_assigns_a_course_and_the_website_shows_it(
         assert text in auth_site.get(page, token=root, headers=ACCEPT_HTML).text
     assert auth_site.call("DELETE", ASSIGNMENT, token=root).status_code == 200
     assert not auth_site.judicator.pool_assignments().courses
+
+
+def test_uploaded_package_is_read_in_the_pool_of_the_course(auth_site: Site, tina: str) -> None:
+    pools.assign(auth_site.judicator, "exam", "algo", "course")
+    executor = pools.join(auth_site.judicator, "e", "exam", languages={"python": "Python 3.11"})
+    form = {"course": "algo", "packages": (io.BytesIO(b"hidden cases"), "new.zip")}
+    upload = call_in_thread(lambda: auth_site.post("/upload-problem", data=form, token=tina).text)
+    while not (tasks := auth_site.judicator.search(TaskQuery()).items):
+        assert not upload.done()
+        executor.poll(vacant=0, wait=0.05)
+    pool = newest_pool(auth_site)
+    auth_site.judicator.cancel(tasks[0].id)
+    upload.result()
+    assert pool == "exam"
