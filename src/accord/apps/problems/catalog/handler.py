@@ -127,9 +127,10 @@ class ProblemHandler(ProblemCalls):
 
         version = update_value(self._store, ENTRY_PREFIX + new.name, add_version, subject="problem")
         self._toolchains.delete_pins(new.name, replaced_pins)
+        # The courses come first, because the executors of their pool decide the toolchain.
+        self._courses.assign(assignment, new.owner, courses)
         for name in resets:
             self._toolchains.bind(make_pinning_task(version, name))
-        self._courses.assign(assignment, new.owner, courses)
         return version
 
     def _choose_name(self, name: ProblemName, owner: UserName) -> ProblemName:

@@ -138,3 +138,14 @@ def test_uploaded_package_is_read_in_the_pool_of_the_course(auth_site: Site, tin
     auth_site.judicator.cancel(tasks[0].id)
     upload.result()
     assert pool == "exam"
+
+
+def test_new_problem_pins_a_toolchain_of_the_pool(auth_site: Site, tina: str) -> None:
+    pools.assign(auth_site.judicator, "exam", "algo", "course")
+    pools.join(auth_site.judicator, "liar", slots=1000, languages={"python": "Python 9.9"})
+    pools.join(auth_site.judicator, "e", "exam", languages={"python": "Python 3.11"})
+    put_problem(
+        auth_site, tina, "new", audience={"courses": ["algo"]}, toolchains={"python": "default"}
+    )
+    pins = auth_site.judicator.context.toolchains.read_pins("new")
+    assert pins["python"].version == "Python 3.11"
