@@ -80,5 +80,6 @@ class PoolRegistry:
         if problem is None or problem.course or rules is None:
             return new_task
         using = [c for c in self.read_cached().courses if rules.uses_problem(c, problem)]
-        courses = tuple(dict.fromkeys((*new_task.courses, *sorted(using))))
+        # They come first, or a submitter could name a course whose executors they control.
+        courses = tuple(dict.fromkeys((*sorted(using), *new_task.courses)))
         return replace(new_task, courses=courses) if using else new_task

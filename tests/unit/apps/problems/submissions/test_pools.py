@@ -27,6 +27,7 @@ from tests.unit.apps.problems.catalog.test_api import (
 from tests.unit.gateway.http.test_auth import ACCEPT_HTML
 
 ASSIGNMENT = "/api/v1/pool-assignments/exam/courses/algo"
+FOR_ALGO = {"Accord-Courses": "algo"}
 
 
 @pytest.fixture
@@ -149,3 +150,16 @@ def test_new_problem_pins_a_toolchain_of_the_pool(auth_site: Site, tina: str) ->
     )
     pins = auth_site.judicator.context.toolchains.read_pins("new")
     assert pins["python"].version == "Python 3.11"
+
+
+def test_teacher_cannot_draw_a_problem_of_another_course_into_their_pool(
+    auth_site: Site, tina: str
+) -> None:
+    tom = auth_site.token("tom", Role.TEACHER)
+    auth_site.call("PUT", "/api/v1/courses/art", json={}, token=tom)
+    pools.assign(auth_site.judicator, "exam", "algo", "course")
+    pools.assign(auth_site.judicator, "lab", "art", "course")
+    put_problem(auth_site, tina, audience={"everyone": True})
+    headers = {"Accord-Courses": "art"}
+    auth_site.post(f"{PROBLEMS}/sum/submissions", json=PROGRAM, headers=headers, token=tom)
+    assert not pools.poll_ids(pools.join(auth_site.judicator, "own", "lab"))
