@@ -59,8 +59,8 @@ class JudicatorContext:
         self.settings = settings
         self.policy = policy
         self.executors = ExecutorCache(store)
-        self.submissions = SubmissionGate()
-        self.pools = PoolRegistry(store, clock, self.submissions)
+        self.submissions = SubmissionGate(lambda: self.pools.read_cached())
+        self.pools: PoolRegistry = PoolRegistry(store, clock, self.submissions)
         self.toolchains = ToolchainRegistry(
             store, self.executors, self.pools, clock, settings.min_isolation
         )

@@ -82,6 +82,12 @@ class PoolAssignments(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=T
         audited_user = task.audited_user if isinstance(task, Task) else None
         return self.find_pool(audited_user or task.user, task.courses)
 
+    def find_task_course(self, task: Task) -> str:
+        """Return the course in whose pool a task must run, or an empty string."""
+        problem = task.spec.problem
+        courses = (problem.course,) if problem and problem.course else task.courses
+        return next((course for course in courses if course in self.courses), "")
+
     def place_task(self, task: Task) -> Task:
         """Return the task in its pool, or ``task`` itself if it is there already."""
         pool = self.find_task_pool(task)

@@ -7,7 +7,7 @@ attempts and visibility.
 from __future__ import annotations
 
 import enum
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from typing import Protocol
 
@@ -15,6 +15,7 @@ from accord.core.lifecycle.batch import Batch
 from accord.core.model.ids import UserName
 from accord.core.model.spec import ProblemRef
 from accord.core.model.task import Task
+from accord.core.scheduling.pools import PoolAssignments
 
 
 class Change(enum.StrEnum):
@@ -55,6 +56,9 @@ class SubmissionRules(Protocol):
     def has_course(self, name: str) -> bool:
         """Return whether a course exists."""
 
+    def check_pool_access(self, course: str, actor: UserName, *, is_retry: bool) -> None:
+        """Raise Forbidden unless the actor may run a task in the pool of this course."""
+
     def uses_problem(self, course: str, problem: ProblemRef) -> bool:
         """Return whether one of a course's assignments is this problem."""
 
@@ -70,19 +74,36 @@ def problems_of(tasks: Iterable[Task]) -> set[str]:
 
 
 class SubmissionGate:
-    """Applies ``rules`` to submissions. Other tasks pass. An empty ``actor`` is the owning user."""
+    """Applies ``rules`` to submissions, and to whatever else runs in the pool of a course.
 
-    def __init__(self) -> None:
+    Other tasks pass. An empty ``actor`` is the owning user.
+    """
+
+    def __init__(self, read_assignments: Callable[[], PoolAssignments]) -> None:
+        self._read_assignments = read_assignments
         self.rules: SubmissionRules | None = None
 
     def admit(self, tasks: Sequence[Task], actor: str = "") -> AbstractContextManager[None]:
         """Return the context in which to store new tasks. Entering it raises Forbidden or NotFound."""
+        self._check_pool_access(tasks, actor)
         for task in tasks:
             problem = task.spec.problem
             if self.rules and task.retry_of and problem and problem.is_test_run:
                 self.rules.check_test_run(task, problem.submitted_to, UserName(actor or task.user))
         submissions = [*filter(_is_submission, tasks)]
         return self.rules.admit(submissions, actor) if submissions and self.rules else nullcontext()
+
+    def _check_pool_access(self, tasks: Sequence[Task], actor: str) -> None:
+        if self.rules is None:
+            return
+        assignments = self._read_assignments()
+        requests = {
+            (course, UserName(actor or task.user), task.retry_of is not None)
+            for task in tasks
+            if (course := assignments.find_task_course(task))
+        }
+        for course, user, is_retry in requests:
+            self.rules.check_pool_access(course, user, is_retry=is_retry)
 
     def must_keep(self, task: Task) -> bool:
         """Return whether the task is a submission that must not be purged for its age."""

@@ -127,6 +127,17 @@ class ProblemRules(SubmissionRules):
     def has_course(self, name: str) -> bool:
         return self._courses.find_course(name) is not None
 
+    def check_pool_access(self, course: str, actor: UserName, *, is_retry: bool) -> None:
+        found = self._courses.find_course(course)
+        if found is None and not is_retry:  # a push creates its course last
+            return
+        is_member = found is not None and (actor in found.students or found.has_staff(actor))
+        if not (is_member or self._is_admin(actor)):
+            raise Forbidden(
+                "This would run on executors that are reserved for a course, and only its members may "
+                "use them. Ask the course's teacher to add you, or for a copy of the problem."
+            )
+
     def uses_problem(self, course: str, problem: ProblemRef) -> bool:
         found = self._courses.find_course(course)
         return (
@@ -194,14 +205,16 @@ class ProblemRules(SubmissionRules):
 
     def _is_exempt(self, target: Target, user: UserName, *, assistants: bool = True) -> bool:
         """Return whether the user is staff or an administrator."""
-        if user in (LOCAL_USER, target.entry.owner) or any(
+        is_staff = user == target.entry.owner or any(
             course.name == target.course
             and (course.has_staff(user) if assistants else course.is_taught_by(user))
             for course in self._courses.list_courses(user).items
-        ):
-            return True
+        )
+        return is_staff or self._is_admin(user)
+
+    def _is_admin(self, user: UserName) -> bool:
         now = self._store.now()
-        return any(
+        return user == LOCAL_USER or any(
             token.role is Role.ADMIN and token.is_valid(now)
             for token in self._store.tokens_of([user])
         )

@@ -163,3 +163,35 @@ def test_teacher_cannot_draw_a_problem_of_another_course_into_their_pool(
     headers = {"Accord-Courses": "art"}
     auth_site.post(f"{PROBLEMS}/sum/submissions", json=PROGRAM, headers=headers, token=tom)
     assert not pools.poll_ids(pools.join(auth_site.judicator, "own", "lab"))
+
+
+def test_outsider_cannot_enter_the_pool_through_a_shared_problem(
+    auth_site: Site, tina: str, sam: str
+) -> None:
+    eve = auth_site.token("eve", Role.SUBMITTER)
+    put_problem(auth_site, tina, audience={"everyone": True})
+    submit(auth_site, eve)
+    pools.assign(auth_site.judicator, "exam", "algo", "course")
+    response = auth_site.post(f"{PROBLEMS}/sum/submissions", json=PROGRAM, token=eve)
+    assert response.status_code == 403
+    assert "only its members" in response.text
+    for token in (sam, auth_site.token("root", Role.ADMIN)):
+        submit(auth_site, token)
+        assert newest_pool(auth_site) == "exam"
+
+
+@pytest.mark.parametrize("is_submission", [False, True], ids=["task", "submission"])
+def test_former_teacher_cannot_enter_the_pool_by_a_retry(
+    auth_site: Site, is_submission: bool
+) -> None:
+    tom, tina = (auth_site.token(name, Role.TEACHER) for name in ("tom", "tina"))
+    assign(auth_site, tom)
+    pools.assign(auth_site.judicator, "exam", "algo", "course")
+    path = "/api/v1/courses/algo/assignments/sum/submissions" if is_submission else "/api/v1/tasks"
+    task_id = auth_site.post(path, json=PROGRAM, headers=FOR_ALGO, token=tom).json["id"]
+    auth_site.judicator.cancel(task_id)
+    assert auth_site.call("DELETE", "/api/v1/courses/algo", token=tom).status_code == 204
+    retry = f"/api/v1/tasks/{task_id}/retry"
+    assert auth_site.post(retry, token=tom).status_code == 403
+    auth_site.call("PUT", "/api/v1/courses/algo", json={}, token=tina)
+    assert auth_site.post(retry, token=tom).status_code == 403
