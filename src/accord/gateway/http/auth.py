@@ -248,7 +248,10 @@ def read_request_courses() -> tuple[str, ...]:
         raise Invalid(
             f"This server has no courses. Leave out {COURSES_HEADER}.", field=COURSES_HEADER
         )
-    for policy in policies:
+    # Any teacher may name a course that does not exist. Their work must not follow it into a pool later.
+    assigned = current_services().judicator.pool_assignments().courses
+    courses = tuple(course for course in courses if course in assigned)
+    for policy in policies if courses else ():
         policy.check_courses(caller, courses)
     return courses
 

@@ -195,3 +195,13 @@ def test_former_teacher_cannot_enter_the_pool_by_a_retry(
     assert auth_site.post(retry, token=tom).status_code == 403
     auth_site.call("PUT", "/api/v1/courses/algo", json={}, token=tina)
     assert auth_site.post(retry, token=tom).status_code == 403
+
+
+def test_task_for_a_future_course_does_not_follow_it_into_its_pool(auth_site: Site) -> None:
+    tom = auth_site.token("tom", Role.TEACHER)
+    auth_site.post("/api/v1/tasks", json=PROGRAM, headers=FOR_ALGO, token=tom)
+    assign(auth_site, auth_site.token("tina", Role.TEACHER))
+    pools.assign(auth_site.judicator, "exam", "algo", "course")
+    auth_site.judicator.leader.pool_jobs.step()
+    assert not pools.poll_ids(pools.join(auth_site.judicator, "e", "exam"))
+    assert newest_pool(auth_site) == ""
