@@ -25,7 +25,7 @@ from accord.core.cluster.node_identity import (
     Peer,
     revoked_error,
 )
-from accord.core.model.errors import Forbidden
+from accord.core.model.errors import Forbidden, NotRegistered, Unavailable
 from accord.core.model.ids import Digest, ExecutorName, TaskId
 from accord.core.model.result import ErrorClass, Failure, Result
 from accord.core.model.task import Task
@@ -132,7 +132,7 @@ class Authorizer:
             self._inner, peer, self._get_revoked_serials, guards, self._admit_call
         )
 
-    def _admit_call(self, peer: Peer) -> None:
+    def _admit_call(self, peer: Peer, call: RemoteCall, arguments: tuple[Any, ...]) -> None:
         """Raise Forbidden if an executor of another pool has the caller's name.
 
         The authority gives a name to one pool only. But it does not know the names of executors without a
@@ -141,6 +141,13 @@ class Authorizer:
         executor = self._find_executor(ExecutorName(peer.name)) if peer.role == EXECUTOR else None
         if executor is not None and executor.info.pool != peer.pool:
             raise Forbidden(explain_foreign_name(peer.name))
+        # Apps let an executor without a certificate name any file. A caller with one must not pass for
+        # it, so it has to replace that record with a hello first.
+        if executor is not None and not executor.info.has_certificate:
+            if call is _REPORT and arguments[0].hello is None:
+                raise NotRegistered(executor=peer.name)
+            if call.names_caller:
+                raise Unavailable(f"The executor {peer.name} must register again first.")
         self._on_call(peer)
 
 
@@ -153,9 +160,9 @@ class _AuthorizedChannel(Channel):
         peer: Peer | None,
         get_revoked_serials: Callable[[], Collection[str]],
         guards: Iterable[object],
-        on_call: Callable[[Peer], None],
+        admit_call: Callable[[Peer, RemoteCall, tuple[Any, ...]], None],
     ) -> None:
-        self._on_call = on_call
+        self._admit_call = admit_call
         self._inner = inner
         self._peer = peer
         self._get_revoked_serials = get_revoked_serials
@@ -180,7 +187,7 @@ class _AuthorizedChannel(Channel):
                 and arguments[0] != self._peer.name
             ):
                 raise Forbidden(f"The executor {self._peer.name} cannot speak for another one.")
-            self._on_call(self._peer)
+            self._admit_call(self._peer, call, arguments)
         return self._guards if call in self._guards.calls else self._inner
 
     def _release(self, call: RemoteCall, result: Any) -> Any:

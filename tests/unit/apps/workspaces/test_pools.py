@@ -4,9 +4,10 @@ import pytest
 
 from accord.apps.workspaces.interface import RelayCalls, WorkspaceCalls
 from accord.apps.workspaces.model import Setup, Workspace
-from accord.apps.workspaces.protocol import Host
-from accord.core.model.errors import Forbidden, Invalid
+from accord.apps.workspaces.protocol import Host, Update, Updates
+from accord.core.model.errors import Forbidden, Invalid, NotRegistered, Unavailable
 from accord.core.model.user import LOCAL_USER
+from tests.support.judicator_helpers import FakeExecutor
 from tests.support.pools import assign, connect, join
 from tests.support.workspaces import WorkspaceWorld
 from tests.unit.judicator.test_pools import upload
@@ -70,3 +71,24 @@ def test_executor_cannot_make_an_offer_for_another(world):
     offer = Host(name="other", session="s", max_memory=1 << 40)
     with pytest.raises(Forbidden):
         connect(world.judicator, "e").channel.call(RelayCalls.poll_calls, "e", offer, 0.0)
+
+
+def test_certificate_does_not_get_the_trust_of_an_executor_without_one(tmp_path):
+    """The record is that of the judicator's own executor, or was stored by an earlier version."""
+    world = WorkspaceWorld(tmp_path)
+    executor = FakeExecutor(world.judicator, "e", registration="s")
+    executor.hello()
+    world.offer("e")
+    workspace = world.place()
+    secret = upload(connect(world.judicator, "x", "exam"), b"output")
+    executor.judicator = connect(world.judicator, "e")
+    update = Update(
+        workspace=workspace.id, generation=workspace.generation, sequence=1, layers=(secret,)
+    )
+    with pytest.raises(Unavailable):
+        executor.judicator.channel.call(WorkspaceCalls.update_workspaces, "e", Updates((update,)))
+    with pytest.raises(NotRegistered):
+        executor.poll()
+    executor.hello()
+    assert not world.update(sequence=1, layers=(secret,))
+    assert world.update(sequence=1, layers=(upload(executor.judicator, b"layer"),))
