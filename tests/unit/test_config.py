@@ -216,8 +216,15 @@ def test_cluster_scaler_is_rejected_at_single_machine_startup_not_at_load(
     # Docker's client is optional.
     monkeypatch.setattr("importlib.util.find_spec", lambda _: object())
     settings = load(None, {"ACCORD_SCALING_POOLS": '[{"name": "lab", "scaler": "swarm"}]'}, {})
-    with pytest.raises(Invalid, match="for a cluster"):
+    with pytest.raises(Invalid, match="accord up --join"):
         check_single_machine(settings)
+
+
+@pytest.mark.parametrize("scaler", ["kubernetes", "swarm"])
+def test_a_server_that_others_can_join_takes_a_cluster_scaler(monkeypatch, scaler):
+    monkeypatch.setattr("importlib.util.find_spec", lambda _: object())
+    pools = [{"name": "lab", "scaler": scaler}]
+    check_single_machine(load(None, {}, {"scaling": {"pools": pools}, "judicator": {"join": True}}))
 
 
 @pytest.mark.parametrize(

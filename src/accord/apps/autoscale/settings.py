@@ -108,16 +108,10 @@ class ScalingSettings(AppSettings, frozen=True, kw_only=True):
 
     def check_single_machine(self, settings: Settings) -> None:
         for pool in self.pools:
-            if pool.scaler == "slurm" and not settings.judicator.join:
+            if pool.scaler in ("slurm", *_ORCHESTRATOR_SCALERS) and not settings.judicator.join:
                 raise config_error(
-                    f"scaling.pools, {pool.name!r}: Slurm jobs join this server from other machines. Start "
-                    "it with accord up --join."
-                )
-            if pool.scaler in _ORCHESTRATOR_SCALERS:
-                raise config_error(
-                    f"scaling.pools, {pool.name!r}: the scaler {pool.scaler} is for a cluster: no other "
-                    "machine reaches the judicator of accord up. Start judicators with accord node, or "
-                    "choose the scaler local."
+                    f"scaling.pools, {pool.name!r}: executors of the scaler {pool.scaler} join this server "
+                    "from other machines. Start it with accord up --join."
                 )
 
 
