@@ -147,6 +147,10 @@ class JudicatorSettings(msgspec.Struct, frozen=True, kw_only=True):
     """The secret that signs webhooks: ``whsec_`` and at least 24 random bytes in base64. All judicators need
     the same one. Required if ``webhooks`` is set.
     """
+    token_dir: str = ""
+    """A directory with API tokens that are added at each start, unless they are known or revoked. Each
+    file is named ``USER.ROLE``, and holds at least 32 random letters and digits.
+    """
     min_isolation: str = "bwrap+poll"
     """The minimum isolation level. A task can only ask for more. If it is not set, a server for one
     user accepts ``landlock``, and one with the backend ``unsafe-none`` accepts ``none``.
@@ -456,6 +460,10 @@ class NodeSettings(msgspec.Struct, frozen=True, kw_only=True):
     """Use TLS between nodes. Without it, a cluster is limited to one machine, and every local user has
     full access.
     """
+    probe_port: int = 0
+    """A port on which any machine can get the result of ``accord node status --local`` over HTTP, without
+    a token: 200 or 503. 0 means none.
+    """
 
 
 class EtcdSettings(msgspec.Struct, frozen=True, kw_only=True):
@@ -505,6 +513,8 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     """The data directory. Empty means ``$XDG_DATA_HOME/accord``."""
     log_level: str = "info"
     """The lowest level of log entries: ``debug``, ``info``, ``warning`` or ``error``."""
+    log_to_stdout: bool = False
+    """Also write the logs of all services to standard output, where a container's runtime collects them."""
     node: NodeSettings = NodeSettings()
     etcd: EtcdSettings = EtcdSettings()
     mongodb: MongodbSettings = MongodbSettings()

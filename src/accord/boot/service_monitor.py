@@ -46,7 +46,8 @@ class ServiceMonitor:
     """Runs one service and restarts it when it fails. ``notify`` receives messages for the operator.
 
     ``predecessors`` monitor the services that were started earlier. This service may be idle because it waits
-    for one of them, so it is not considered stalled until they are ready.
+    for one of them, so it is not considered stalled until they are ready. ``on_output`` receives each line
+    of its log.
     """
 
     def __init__(
@@ -56,9 +57,11 @@ class ServiceMonitor:
         clock: Clock,
         notify: Callable[[str], None],
         predecessors: Sequence[ServiceMonitor] = (),
+        on_output: Callable[[bytes], None] | None = None,
     ) -> None:
         self.service = service
         self._predecessors = predecessors
+        self._on_output = on_output
         self._layout = layout
         self._clock = clock
         self._notify = notify
@@ -201,6 +204,8 @@ class ServiceMonitor:
     def _record_output(self, line: bytes) -> None:
         """Log a JSON line of the service, and tell the operator if it reports a new failure."""
         self._log.write(line)
+        if self._on_output:
+            self._on_output(line)
         self._recent_output.append(line)
         action = self.service.failure_action
         if not action or action.encode() not in line or self._is_stopping():

@@ -76,7 +76,8 @@ MAX_FAILED_STARTS = 3
 class Supervisor:
     """Runs all services of one data directory, whose lock the caller holds (``DataLayout.claim``).
 
-    ``before_start`` is called after orphans have been stopped.
+    ``before_start`` is called after orphans have been stopped. ``on_output`` receives each line of the
+    services' logs.
     """
 
     def __init__(
@@ -86,12 +87,14 @@ class Supervisor:
         clock: Clock,
         notify: Callable[[str], None] = lambda _: None,
         before_start: Callable[[], None] = lambda: None,
+        on_output: Callable[[bytes], None] | None = None,
     ) -> None:
         self._services = services
         self._layout = layout
         self._clock = clock
         self._notify = notify
         self._before_start = before_start
+        self._on_output = on_output
         self._monitors: dict[str, ServiceMonitor] = {}
         self._stopping = threading.Event()
 
@@ -120,7 +123,9 @@ class Supervisor:
             if self._stopping.is_set():
                 return
             predecessors = list(self._monitors.values())
-            monitor = ServiceMonitor(service, self._layout, self._clock, self._notify, predecessors)
+            monitor = ServiceMonitor(
+                service, self._layout, self._clock, self._notify, predecessors, self._on_output
+            )
             self._monitors[service.name] = monitor
             monitor.start()
         for monitor in list(self._monitors.values()):

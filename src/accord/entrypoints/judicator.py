@@ -239,6 +239,7 @@ def _stop_on_restore(is_restoring: Callable[[], bool], stop: threading.Event) ->
 def _open_standalone_backends(settings: Settings) -> _Backends:
     registry = open_registry(settings, store_path(settings).parent / TERM_FILE_NAME)
     store = open_store(settings)
+    _import_tokens(settings, store)
     tls = None
     if settings.judicator.join:
         from accord.stores.nodes import StoreExpiringMap
@@ -263,6 +264,7 @@ def _open_cluster_backends(settings: Settings, stop: threading.Event) -> _Backen
                 cleanup.callback(client.close)
                 store = MongoStore(client, SystemClock())
                 cleanup.callback(store.close)
+                _import_tokens(settings, store)
                 blobs = open_cluster_blobs(settings, client, store)
                 etcd = etcd_client(settings)
                 cleanup.callback(etcd.close)
@@ -286,6 +288,13 @@ def _open_cluster_backends(settings: Settings, stop: threading.Event) -> _Backen
                 )
         stop.wait(_STORE_RETRY_INTERVAL_SECONDS)
     return None
+
+
+def _import_tokens(settings: Settings, store: Store) -> None:
+    if settings.judicator.token_dir:
+        from accord.cli.admin.users import import_token_files
+
+        import_token_files(store, Path(settings.judicator.token_dir))
 
 
 def _is_restoring(client: Client) -> bool:

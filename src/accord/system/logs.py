@@ -11,6 +11,7 @@ import os
 import sys
 import threading
 from collections.abc import Mapping
+from contextlib import suppress
 from datetime import UTC, datetime
 from logging.handlers import RotatingFileHandler
 from pathlib import Path
@@ -110,15 +111,19 @@ def get_logger(name: str) -> logging.Logger:
     return logging.getLogger(f"accord.{name}")
 
 
-def configure(service: str, level: str = "info", file: Path | None = None) -> None:
+def configure(
+    service: str, level: str = "info", file: Path | None = None, *, also_stdout: bool = False
+) -> None:
     """Send this process's logs as JSON lines to stderr, or to a rotating file."""
     handler: logging.Handler = logging.StreamHandler(sys.stderr)
     if file is not None:
         handler = RotatingFileHandler(
             file, maxBytes=_MAX_LOG_FILE_BYTES, backupCount=_LOG_BACKUP_COUNT, encoding="utf-8"
         )
-    handler.setFormatter(JsonLinesFormatter(service))
-    _replace_handlers(handler)
+    handlers = [handler, logging.StreamHandler(sys.stdout)] if also_stdout else [handler]
+    for each in handlers:
+        each.setFormatter(JsonLinesFormatter(service))
+    _replace_handlers(*handlers)
     # These fields are never logged. The logging HOWTO recommends this to avoid collecting them.
     logging.logThreads = False
     logging.logProcesses = False
@@ -127,6 +132,13 @@ def configure(service: str, level: str = "info", file: Path | None = None) -> No
     # Debug output from libraries may contain user code.
     logging.getLogger().setLevel(max(logging.INFO, logging.getLevelNamesMapping()[level.upper()]))
     logging.getLogger("accord").setLevel(level.upper())
+
+
+def copy_to_stdout(line: bytes) -> None:
+    """Write a line of another process's log to stdout. Lines of different threads do not mix."""
+    with suppress(OSError):  # the reader is gone, but the service and its log file go on
+        sys.stdout.buffer.write(line + b"\n")
+        sys.stdout.buffer.flush()
 
 
 EXIT_THREAD_FAILED = 70
@@ -155,8 +167,8 @@ def silence() -> None:
     _replace_handlers(logging.NullHandler())
 
 
-def _replace_handlers(handler: logging.Handler) -> None:
+def _replace_handlers(*handlers: logging.Handler) -> None:
     root = logging.getLogger()
-    old_handlers, root.handlers[:] = root.handlers[:], [handler]
+    old_handlers, root.handlers[:] = root.handlers[:], handlers
     for old_handler in old_handlers:
         old_handler.close()

@@ -132,7 +132,12 @@ class Launcher:
         """
         Ballast(self.layout.root / "store").make_room_to_start()
         with self.layout.claim():
-            logs.configure("boot", self.settings.log_level, self.layout.log_file("boot"))
+            logs.configure(
+                "boot",
+                self.settings.log_level,
+                self.layout.log_file("boot"),
+                also_stdout=self.settings.log_to_stdout,
+            )
             previous_hook, threading.excepthook = threading.excepthook, logs.exit_on_thread_error
             try:
                 yield
@@ -173,6 +178,7 @@ class Launcher:
             self._clock,
             self._notify,
             self._before_start,
+            logs.copy_to_stdout if self.settings.log_to_stdout else None,
         )
         if self._stop_requested.is_set():
             return
@@ -182,6 +188,23 @@ class Launcher:
         if not self._stop_requested.is_set():
             self.layout.url_file.write_text(self.address + "\n", encoding="utf-8")
             self._warn_about_root()
+
+    def serve_probes(self) -> AbstractContextManager[None]:
+        """Return a context in which ``node.probe_port``, if it is set, answers readiness probes."""
+        if not self.settings.node.probe_port:
+            return nullcontext()
+        from accord.boot.health import find_node_faults
+        from accord.boot.probe import serve_probes
+
+        def find_fault() -> str:
+            if self._stop_requested.is_set():
+                return "The node is stopping."
+            if not self.layout.url_file.exists():
+                return "The node is starting."
+            faults = find_node_faults(self.settings, self.layout)
+            return " ".join(f"The {name} {fault}." for name, fault in faults.items())
+
+        return serve_probes(self.settings.node.probe_port, find_fault)
 
     def register(self, token: str | None = None) -> None:
         """Let the user's commands find this server without a URL, until ``stop``. They send it ``token``."""
@@ -367,6 +390,7 @@ def run_until_stopped(
         launcher.claim_data_dir(),
         ShutdownSignalHandler(on_first=request_stop, on_repeat=launcher.force_stop) as signals,
         prepare(settings) as launcher.settings,
+        launcher.serve_probes(),
     ):
         if launcher.settings.node.role == "executor":
             check_sandbox(launcher.settings)

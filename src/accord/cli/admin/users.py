@@ -6,6 +6,7 @@ directory already implies full control. In a cluster they run on a judicator nod
 
 from __future__ import annotations
 
+import re
 from difflib import get_close_matches
 from pathlib import Path
 from typing import Annotated
@@ -17,6 +18,7 @@ from accord.cli.connection import open_server_store
 from accord.cli.errors import EXIT_USAGE, CliError
 from accord.cli.options import Config, Data, Json, parse_duration, parse_size, without_none
 from accord.cli.output import print_json, print_json_or_table
+from accord.config import config_error
 from accord.core.cluster.join_token import is_join_token
 from accord.core.cluster.node_identity import EXECUTOR
 from accord.core.model import ids
@@ -24,6 +26,8 @@ from accord.core.model.units import format_size
 from accord.core.model.user import LOCAL_USER, Role, Token, User, hash_token
 from accord.ports.store import Store
 from accord.system.clock import SystemIds
+
+_TOKEN_PATTERN = re.compile(r"[\w-]{32,}")
 
 tokens_app = Typer(
     no_args_is_help=True, help="Manage tokens. Users and nodes need them for access."
@@ -116,6 +120,41 @@ def create_token(
     the group knows them, and may have picked the name in order to take over the account.
     """
     token_id, secret = SystemIds().new_token()
+    _store_token(store, token_id, secret, user, role, ttl_seconds, note)
+    return token_id, secret
+
+
+def import_token_files(store: Store, directory: Path) -> None:
+    """Store the unknown tokens of ``judicator.token_dir``. A revoked one stays revoked. Raises Invalid."""
+    try:
+        # A Kubernetes volume has hidden directories beside its files.
+        paths = [path for path in directory.iterdir() if not path.name.startswith(".")]
+        secrets = {path: path.read_text(encoding="ascii").strip() for path in paths}
+    except (OSError, UnicodeDecodeError) as error:
+        raise config_error(f"judicator.token_dir cannot be read: {error}.") from error
+    for path, secret in secrets.items():
+        user, _, role = path.name.rpartition(".")
+        if role not in list(Role) or not _TOKEN_PATTERN.fullmatch(secret):
+            raise config_error(
+                f"{path} must be named USER.ROLE, with one of the roles {', '.join(Role)}. It must "
+                "hold at least 32 random letters and digits."
+            )
+        name = ids.UserName(ids.validate_name(user, "user"))
+        digest = hash_token(secret)
+        if store.token_by_hash(digest) is None:
+            token_id = ids.TokenId(digest[:16])  # the same on judicators that start together
+            _store_token(store, token_id, secret, name, Role(role), None, f"from {path}")
+
+
+def _store_token(
+    store: Store,
+    token_id: ids.TokenId,
+    secret: str,
+    user: ids.UserName,
+    role: Role,
+    ttl_seconds: float | None,
+    note: str,
+) -> None:
     now = store.now()
     for existing in store.tokens():
         if existing.user == user and existing.group and existing.revoked is None:
@@ -130,7 +169,6 @@ def create_token(
         note=note,
     )
     store.put_token(token, User(name=user, created=now))
-    return token_id, secret
 
 
 @tokens_app.command(name="list")
