@@ -97,6 +97,7 @@ APP_COMMANDS: tuple[CliCommand, ...] = (
     CliCommand("executor pool show", "accord.apps.autoscale.cli:show"),
     CliCommand("executor pool pin", "accord.apps.autoscale.cli:pin"),
     CliCommand("admin confirm-address", "accord.apps.sign_in.cli:confirm_address"),
+    CliCommand("admin helm", "accord.apps.helm.cli:app"),
 )
 _NOUNS = {
     "dataset": "Check a data set before you train a model on it.",

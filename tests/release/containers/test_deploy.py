@@ -1,6 +1,6 @@
 """The files in ``deploy/`` are valid and use only options and settings that Accord has. No container
-engine is needed: they are checked against the published Compose and Kubernetes schemas, against systemd if
-it is installed, and against Accord's own CLI and settings.
+engine is needed: they are checked against the published Compose schema, against systemd if it is
+installed, and against Accord's own CLI and settings. The Helm chart has its own tests.
 """
 
 import contextlib
@@ -15,12 +15,10 @@ from pathlib import Path
 from typing import Any
 
 import jsonschema
-import kubernetes_validate
 import pytest
 import yaml
 
 from accord.boot.services import SERVICES_BY_ROLE
-from accord.boot.uwsgi import is_responding
 from accord.cli.settings import iter_settings
 from accord.config import Settings, debug_service_settings, is_loopback, load
 from accord.entrypoints.cli import build_app
@@ -33,30 +31,12 @@ SCALING = DEPLOY.parent / "docs" / "howto" / "administration" / "autoscaling.md"
 DOCKERFILE = (DEPLOY / "Dockerfile").read_text(encoding="utf-8")
 COMPOSE = yaml.safe_load((ROOT / "compose.yaml").read_text(encoding="utf-8"))
 STACK = yaml.safe_load((DEPLOY / "docker-stack.yml").read_text(encoding="utf-8"))
-MANIFESTS = sorted(
-    p for p in (DEPLOY / "kubernetes").glob("*.yaml") if p.name != "kustomization.yaml"
-)
-OBJECTS: list[dict[str, Any]] = [
-    manifest
-    for path in MANIFESTS
-    for manifest in yaml.safe_load_all(path.read_text(encoding="utf-8"))
-    if manifest
-]
 UNITS = sorted((DEPLOY / "systemd").iterdir())
 VARIABLES = {one.env_var for one in iter_settings()}
 DATA = "/var/lib/accord"
 UID = 10001
 SHUTDOWN_MARGIN_SECONDS = 45.0
 """How long a node's other services take to stop after its executor."""
-
-
-def pods() -> list[tuple[str, dict[str, Any]]]:
-    """The pods of each workload, by its name."""
-    return [
-        (manifest["metadata"]["name"], manifest["spec"]["template"]["spec"])
-        for manifest in OBJECTS
-        if "template" in manifest.get("spec", {})
-    ]
 
 
 def commands() -> list[tuple[str, list[str], dict[str, str]]]:
@@ -68,11 +48,6 @@ def commands() -> list[tuple[str, list[str], dict[str, str]]]:
                 continue
             env = {key: str(value) for key, value in service.get("environment", {}).items()}
             entries.append((f"{file}: {name}", shlex.split(service["command"]), env))
-    for name, pod in pods():
-        (container,) = pod["containers"]
-        # what is known only where it runs is a name
-        env = {item["name"]: item.get("value", "name") for item in container["env"]}
-        entries.append((f"kubernetes: {name}", container["args"], env))
     for path in UNITS:
         for argv in re.findall(r"^ExecStart=\S+/accord (.+)", path.read_text("utf-8"), re.M):
             entries.append((path.name, shlex.split(argv), {}))
@@ -86,25 +61,6 @@ def test_files_for_docker_fit_the_schema_of_compose(content):
     schemas = importlib.resources.files("check_jsonschema") / "builtin_schemas" / "vendor"
     schema = json.loads((schemas / "compose-spec.json").read_text(encoding="utf-8"))
     jsonschema.validate(content, schema)
-
-
-@pytest.mark.parametrize("version", ["1.33.0", "1.37.0"])
-def test_manifests_fit_the_schemas_of_kubernetes(version):
-    for manifest in OBJECTS:
-        kubernetes_validate.validate(manifest, version, strict=True)
-
-
-def test_a_manifest_with_an_unknown_field_would_be_noticed():
-    policy = next(invalid for invalid in OBJECTS if invalid["kind"] == "NetworkPolicy")
-    invalid = json.loads(json.dumps(policy))
-    invalid["spec"]["podSelektor"] = {}
-    with pytest.raises(kubernetes_validate.ValidationError):
-        kubernetes_validate.validate(invalid, "1.33.0", strict=True)
-
-
-def test_every_manifest_is_applied():
-    listed = yaml.safe_load((DEPLOY / "kubernetes" / "kustomization.yaml").read_text("utf-8"))
-    assert sorted(listed["resources"]) == [path.name for path in MANIFESTS]
 
 
 @pytest.mark.parametrize(("location", "arguments", "env"), commands(), ids=lambda v: str(v)[:40])
@@ -222,51 +178,16 @@ def test_the_ports_are_those_that_accord_uses():
     used = Settings()
     debug = debug_service_settings(used.gateway)
     assert debug
-    ports = {
-        "judicator": {
-            used.judicator.port,
-            used.etcd.client_port,
-            used.etcd.peer_port,
-            used.mongodb.port,
-        },
-        "gateway": {used.gateway.port},
-        "executor": set(),
-    }
+    ports = {used.judicator.port, used.etcd.client_port, used.etcd.peer_port, used.mongodb.port}
     exposed = re.search(r"^EXPOSE (.+)", DOCKERFILE, re.M)
     assert exposed
-    assert set(map(int, exposed[1].split())) == {debug.port}.union(*ports.values())
-    for name, pod in pods():
-        declared = {port["containerPort"] for port in pod["containers"][0].get("ports", [])}
-        assert declared == ports[name]
+    assert set(map(int, exposed[1].split())) == {used.gateway.port, debug.port, *ports}
 
 
-def test_executors_reach_neither_mongodb_nor_the_members_of_etcd():
-    policies = {p["metadata"]["name"]: p["spec"] for p in OBJECTS if p["kind"] == "NetworkPolicy"}
-    stores = {Settings().mongodb.port, Settings().etcd.peer_port}
-    for rule in policies["judicator"]["ingress"]:
-        if "executor" in json.dumps(rule["from"]):
-            assert not stores & {port["port"] for port in rule["ports"]}
-    reached = {port["port"] for rule in policies["executor"]["egress"] for port in rule["ports"]}
-    assert reached == {Settings().judicator.port, 53}
-
-
-def test_pods_get_no_variables_that_accord_would_take_for_settings():
-    for name, pod in pods():
-        assert pod["enableServiceLinks"] is False, name
-
-
-def test_probes_use_existing_endpoints_and_commands():
-    gateway = dict(pods())["gateway"]["containers"][0]
-    assert gateway["livenessProbe"]["httpGet"]["path"] == (is_responding.__defaults__ or ())[0]
-    assert gateway["readinessProbe"]["httpGet"]["path"] == "/api/v1/health"
+def test_the_health_check_is_an_existing_command():
     healthcheck = re.search(r"^HEALTHCHECK .*CMD (\[.+\])", DOCKERFILE, re.M)
-    probes = [json.loads(healthcheck[1]) if healthcheck else []]
-    probes += [
-        pod["containers"][0]["readinessProbe"]["exec"]["command"]
-        for name, pod in pods()
-        if name != "gateway"
-    ]
-    assert probes == [["accord", "node", "status", "--local"]] * 3
+    assert healthcheck
+    assert json.loads(healthcheck[1]) == ["accord", "node", "status", "--local"]
     with contextlib.redirect_stdout(io.StringIO()):
         build_app()(["node", "status", "--local", "--help"], standalone_mode=False)
 
@@ -274,19 +195,17 @@ def test_probes_use_existing_endpoints_and_commands():
 def test_stop_grace_periods_cover_a_drain():
     needed = Settings().executor.drain + SHUTDOWN_MARGIN_SECONDS
     graces = [_seconds(s["stop_grace_period"]) for f in (COMPOSE, STACK) for s in _services(f)]
-    graces += [pod["terminationGracePeriodSeconds"] for _, pod in pods()]
     graces += [
         int(seconds)
         for path in UNITS
         for seconds in re.findall(r"^TimeoutStopSec=(\d+)$", path.read_text("utf-8"), re.M)
     ]
-    assert len(graces) == 8 + 3 + 3 + 4
+    assert len(graces) == 8 + 3 + 4
     assert min(graces) > needed
 
     gateway_graces = [
         _seconds(f["services"]["gateway"]["stop_grace_period"]) for f in (COMPOSE, STACK)
     ]
-    gateway_graces.append(dict(pods())["gateway"]["terminationGracePeriodSeconds"])
     assert min(gateway_graces) > Settings().gateway.drain + SHUTDOWN_MARGIN_SECONDS
 
 
@@ -312,9 +231,6 @@ def test_the_image_holds_what_the_build_needs_and_one_user_owns_the_data():
     assert f"--uid {UID} --home-dir {DATA}" in DOCKERFILE
     assert f"USER {UID}:{UID}" in DOCKERFILE
     assert f"ACCORD_DATA={DATA}" in DOCKERFILE
-    for _, pod in pods():
-        assert pod["securityContext"]["runAsUser"] == pod["securityContext"]["fsGroup"] == UID
-        assert {"name": "data", "mountPath": DATA} in pod["containers"][0]["volumeMounts"]
 
 
 @pytest.mark.requires("systemd-analyze")

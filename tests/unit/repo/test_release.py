@@ -7,9 +7,11 @@ from tests.support.paths import ROOT
 
 
 def test_the_manifests_name_the_image_of_this_version():
-    for name in ("compose.yaml", "deploy/docker-stack.yml", "deploy/kubernetes/kustomization.yaml"):
+    for name in ("compose.yaml", "deploy/docker-stack.yml", "deploy/helm/accord/Chart.yaml"):
         text = (ROOT / name).read_text()
-        assert set(re.findall(r"(?:\baccord:|newTag: )([\w.]+)", text)) == {__version__}, name
+        assert set(re.findall(r"(?:\baccord:|^version: |^appVersion: )([\w.]+)", text, re.M)) == {
+            __version__
+        }, name
 
 
 def test_the_changelog_has_a_section_for_this_version():

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
+import functools
 import json
 from typing import Any
 
 import docker
 import pytest
 import urllib3
-import yaml
 from kubernetes import client, config
 
 from accord.apps.autoscale.scalers import kubernetes, swarm
@@ -21,25 +21,25 @@ from accord.apps.autoscale.scalers.swarm import SwarmScaler
 from accord.apps.autoscale.settings import PoolSettings
 from accord.core.model.errors import Invalid, Unavailable
 from accord.system.clock import SystemIds
-from tests.release.containers.test_deploy import DEPLOY
 from tests.release.published import DOCKER, KUBERNETES, FakeApiServer, Operation, Response
+from tests.support.helm import render_chart
 from tests.support.suites.scaler_suite import ScalerSuite
 
 # -- Kubernetes: a server that takes only what the published API describes --------------------------
 
-RBAC_RULES = [
-    rule
-    for manifest in yaml.safe_load_all((DEPLOY / "kubernetes" / "scaling.yaml").read_text("utf-8"))
-    for rule in manifest.get("rules", ())
-]
+
+@functools.cache
+def _read_rbac_rules() -> list[dict[str, Any]]:
+    chart = render_chart({"executors": {"autoscaling": {"enabled": True}}})
+    return list(chart["Role/judicator"]["rules"])
 
 
 def _assert_permitted(operation: Operation) -> None:
-    """Fail where the service account of ``deploy/`` may not do this."""
+    """Fail where the chart's service account may not do this."""
     subpath = operation.path.partition("/{namespace}/")[2]
     resource = subpath.replace("/{name}", "")
     verb = "list" if operation.verb == "get" and "{name}" not in subpath else operation.verb
-    assert any(resource in r["resources"] and verb in r["verbs"] for r in RBAC_RULES), (
+    assert any(resource in r["resources"] and verb in r["verbs"] for r in _read_rbac_rules()), (
         verb,
         resource,
     )
@@ -53,6 +53,7 @@ class FakeKubernetes:
         self.pods: dict[str, dict[str, Any]] = {}
         self.faults: list[Response | None] = []
         """Responses to the next mutating requests."""
+        _read_rbac_rules()  # now, because a request would time out meanwhile
         self.server = FakeApiServer(KUBERNETES, self.handle)
 
     def handle(self, operation: Operation) -> Response | None:

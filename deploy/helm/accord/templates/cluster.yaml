@@ -1,0 +1,30 @@
+{{- if .Values.clusterResources }}
+{{- $name := include "accord.clusterName" . }}
+apiVersion: scheduling.k8s.io/v1
+kind: PriorityClass
+metadata: {name: {{ $name }}}
+value: 1000
+description: Judicators and gateways get room before executors do.
+---
+# Refuses fewer judicators even if nothing waits for the Job, as after helm template and kubectl apply.
+# kubectl scale stays possible, for the manual steps in the guide.
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata: {name: {{ $name }}}
+spec:
+  matchConstraints:
+    namespaceSelector:
+      matchLabels: {kubernetes.io/metadata.name: {{ quote .Release.Namespace }}}
+    resourceRules:
+      - {apiGroups: [apps], apiVersions: [v1], resources: [statefulsets], resourceNames: [judicator], operations: [UPDATE]}
+  validations:
+    - expression: object.spec.replicas >= oldObject.spec.replicas
+      message: judicators.replicas cannot shrink, because the cluster would lose its majority. See "Remove judicators" in the guide.
+---
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata: {name: {{ $name }}}
+spec:
+  policyName: {{ $name }}
+  validationActions: [Deny]
+{{- end }}

@@ -1,0 +1,126 @@
+# The guide is docs/howto/administration/kubernetes.md. The defaults fit one small node.
+
+image:
+  repository: accord
+  # Empty means the chart's version. A change of the tag counts as a change of the version.
+  tag: ""
+  pullPolicy: IfNotPresent
+  # Names of Secrets.
+  pullSecrets: []
+
+# Accord's settings for all roles, as in docs/reference/configuration.md. For example:
+#   caps: {memory: 2G}
+settings: {}
+
+# Environment variables that judicators get from existing Secrets. For example:
+#   ACCORD_OIDC_CLIENT_SECRET: {name: sign-in, key: client-secret}
+secrets: {}
+
+# The APIs of other systems that the gateways serve. Like Accord's own, they require a token.
+compatApis: [sandboxfusion, piston, judge0, mcp, e2b]
+
+judicators:
+  # 1, 3 or 5. It can grow, but not shrink.
+  replicas: 1
+  # Kubernetes does not let an upgrade change these two.
+  storage: 20Gi
+  storageClassName: ""
+  resources:
+    requests: {cpu: 250m, memory: 512Mi}
+    limits: {memory: 4Gi}
+  # For a cloud's workload identity, with which judicators can reach an S3 bucket.
+  serviceAccountAnnotations: {}
+  # Every role has the following values. An empty priorityClassName means the chart's own class.
+  priorityClassName: ""
+  runtimeClassName: ""
+  nodeSelector: {}
+  tolerations: []
+  affinity: {}
+  podAnnotations: {}
+
+gateways:
+  # 0 means one for a single judicator, and otherwise two.
+  replicas: 0
+  # How long a stopping gateway may take to finish its requests.
+  drainSeconds: 600
+  service:
+    type: ClusterIP
+    annotations: {}
+  resources:
+    requests: {cpu: 100m, memory: 256Mi}
+    limits: {memory: 1Gi}
+  priorityClassName: ""
+  runtimeClassName: ""
+  nodeSelector: {}
+  tolerations: []
+  affinity: {}
+  podAnnotations: {}
+
+# The defaults of every pool.
+executors:
+  # The size of a pool that is not autoscaled.
+  replicas: 1
+  autoscaling:
+    enabled: false
+    minimum: 0
+    maximum: 10
+    cooldownSeconds: 60
+    tasksPerSlot: 1
+  # How many tasks a pod runs at a time.
+  slots: 1
+  # bubblewrap, or landlock for a namespace with the Pod Security level baseline or restricted.
+  sandbox: bubblewrap
+  # Gives bubblewrap's pods SETUID and SETGID, for the users in workspaces and autograders.
+  uidRange: true
+  # How long a stopping executor waits for its tasks and busy workspaces.
+  drainSeconds: 300
+  # Another repository with the same tags, such as one whose images have more compilers.
+  imageRepository: ""
+  # Settings that only these executors get.
+  settings: {}
+  # NetworkPolicy rules for the destinations in the setting sandbox.allowed_hosts.
+  egress: []
+  resources:
+    requests: {cpu: 500m, memory: 1Gi}
+    limits: {memory: 2Gi}
+  # Empty means the cluster's default, which must be below the 1000 of the chart's class.
+  priorityClassName: ""
+  runtimeClassName: ""
+  nodeSelector: {}
+  tolerations: []
+  affinity: {}
+  podAnnotations:
+    # An eviction ends the workspaces that stay busy, so a node autoscaler must not evict executors.
+    cluster-autoscaler.kubernetes.io/safe-to-evict: "false"
+    karpenter.sh/do-not-disrupt: "true"
+
+# The pools by name. Each can override any value of executors. To remove this one, set it to null.
+pools:
+  default: {}
+
+ingress:
+  enabled: false
+  className: ""
+  host: ""
+  path: /
+  # A Secret with the certificate. If it is set, the URL begins with https.
+  tlsSecretName: ""
+  # A request waits as long as its task is queued, responses are streamed, and uploads are large.
+  annotations:
+    nginx.ingress.kubernetes.io/proxy-read-timeout: "86400"
+    nginx.ingress.kubernetes.io/proxy-send-timeout: "86400"
+    nginx.ingress.kubernetes.io/proxy-buffering: "off"
+    nginx.ingress.kubernetes.io/proxy-body-size: 4g
+    haproxy.org/timeout-server: 24h
+
+# For the Prometheus Operator.
+serviceMonitor:
+  enabled: false
+  labels: {}
+  interval: 15s
+
+networkPolicy:
+  enabled: true
+
+# Creates two objects outside the namespace: a PriorityClass, and a policy that refuses fewer judicators.
+clusterResources: true

@@ -1,0 +1,1 @@
+"""The commands that the Helm chart runs in its pods."""
