@@ -6,7 +6,7 @@ metadata: {name: {{ $name }}}
 value: 1000
 description: Judicators and gateways get room before executors do.
 ---
-# Refuses fewer judicators even if nothing waits for the Job, as after helm template and kubectl apply.
+# Refuses fewer judicators even if nothing waits for the Job, as in a rollback or with kubectl apply.
 # kubectl scale stays possible, for the manual steps in the guide.
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy

@@ -1,10 +1,11 @@
 {{/*
 The Job that validates the settings and creates the missing Secrets. Helm, Argo CD and Flux run it before they change
 anything else. After helm template and kubectl apply, it runs beside the pods, which wait for their Secrets.
+It does not run before a rollback: after a failure there, Helm refuses all upgrades of the release.
 */}}
 {{- define "accord.setupHook" -}}
 annotations:
-  helm.sh/hook: pre-install,pre-upgrade,pre-rollback
+  helm.sh/hook: pre-install,pre-upgrade
   helm.sh/hook-weight: {{ quote . }}
   helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
 {{- end }}
