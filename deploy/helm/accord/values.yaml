@@ -122,5 +122,6 @@ serviceMonitor:
 networkPolicy:
   enabled: true
 
-# Creates two objects outside the namespace: a PriorityClass, and a policy that refuses fewer judicators.
+# Creates objects outside the namespace: a PriorityClass, and admission policies. These refuse fewer
+# judicators, and keep judicators from changing what a pod runs.
 clusterResources: true

@@ -117,6 +117,6 @@ class Installation:
             kubectl --namespace accord delete pods --all --grace-period 1
             kubectl delete namespace accord --ignore-not-found
             kubectl delete priorityclass,validatingadmissionpolicy,validatingadmissionpolicybinding \\
-                accord-accord --ignore-not-found
+                accord-accord accord-accord-pods --ignore-not-found
         """
         self.cluster.run("bash", "-ec", script)

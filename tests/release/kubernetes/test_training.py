@@ -44,6 +44,7 @@ def test_no_reward_is_wrong_and_no_container_is_killed(installation: Installatio
     installation.sign_in()
     installation.wait_for_voters(3)
     clock = SystemClock()
+    check_judicators_only_annotate_pods(installation)
     disruptions = (scale_up, roll_every_role, drain_a_node, delete_the_leader, scale_down_and_up)
     with forbid_kills(installation), Training(installation, threads_per_client=2) as training:
         started = clock.monotonic()
@@ -69,6 +70,31 @@ def wait_for_executors(installation: Installation, count: int) -> None:
         f"there are {count} executors",
     )
     installation.wait_for_rollout("deployment/executor-default")
+
+
+def check_judicators_only_annotate_pods(installation: Installation) -> None:
+    """The right to patch pods, which autoscaling needs, must not let a judicator run its code in them."""
+    name, pod = next(iter(installation.list_pods("gateway").items()))
+    # Unlike kubectl patch, this needs no right to get the pod.
+    patch = (
+        "from kubernetes import client, config; import json, sys; config.load_incluster_config(); "
+        "client.CoreV1Api().patch_namespaced_pod(sys.argv[1], 'accord', json.loads(sys.argv[2]))"
+    )
+    argv = [
+        "kubectl",
+        "--namespace=accord",
+        "exec",
+        "judicator-0",
+        "--",
+        "python",
+        "-c",
+        patch,
+        name,
+    ]
+    installation.cluster.run(*argv, json.dumps({"metadata": {"annotations": {"test": "1"}}}))
+    container = {"name": pod["spec"]["containers"][0]["name"], "image": "other:1"}
+    result = installation.cluster.try_run(*argv, json.dumps({"spec": {"containers": [container]}}))
+    assert "neither the spec nor the labels" in result.stderr
 
 
 def scale_up(installation: Installation) -> None:

@@ -27,4 +27,28 @@ metadata: {name: {{ $name }}}
 spec:
   policyName: {{ $name }}
   validationActions: [Deny]
+---
+# Judicators annotate the idle pods that a pool should lose. RBAC would also let them change any pod's image.
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata: {name: {{ $name }}-pods}
+spec:
+  matchConstraints:
+    namespaceSelector:
+      matchLabels: {kubernetes.io/metadata.name: {{ quote .Release.Namespace }}}
+    resourceRules:
+      - {apiGroups: [""], apiVersions: [v1], resources: [pods], operations: [UPDATE]}
+  matchConditions:
+    - name: from-a-judicator
+      expression: request.userInfo.username == 'system:serviceaccount:{{ .Release.Namespace }}:judicator'
+  validations:
+    - expression: object.spec == oldObject.spec && object.metadata.labels == oldObject.metadata.labels
+      message: A judicator may change neither the spec nor the labels of a pod.
+---
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata: {name: {{ $name }}-pods}
+spec:
+  policyName: {{ $name }}-pods
+  validationActions: [Deny]
 {{- end }}
