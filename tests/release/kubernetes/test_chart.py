@@ -161,6 +161,8 @@ def upgrade_within_the_version(installation: Installation) -> None:
         )
         training.wait_for_rewards()
     assert min(map(len, history)) == 2
+    gateways = installation.list_pods("gateway").values()
+    assert len({pod["spec"]["nodeName"] for pod in gateways}) == 2
 
 
 def upgrade_to_the_next_version(installation: Installation) -> None:

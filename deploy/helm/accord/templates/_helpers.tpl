@@ -81,20 +81,25 @@ priorityClassName: {{ include "accord.clusterName" .root }}
 {{- end }}
 {{- end }}
 
-{{/* Spreads a component's pods evenly over the nodes that may run them. One node is enough. */}}
+{{/*
+Spreads a component's pods evenly over the nodes that may run them. One node is enough. The old pods of a Deployment
+do not count, or a rollout would put all new ones on the node that had none.
+*/}}
 {{- define "accord.spread" -}}
 topologySpreadConstraints:
   - topologyKey: kubernetes.io/hostname
     maxSkew: 1
-    whenUnsatisfiable: {{ .whenUnsatisfiable }}
+    whenUnsatisfiable: DoNotSchedule
     nodeTaintsPolicy: Honor
+    matchLabelKeys: [pod-template-hash]
     labelSelector:
-      matchLabels: {{- include "accord.labels" .component | nindent 8 }}
+      matchLabels: {{- include "accord.labels" . | nindent 8 }}
   - topologyKey: topology.kubernetes.io/zone
     maxSkew: 1
     whenUnsatisfiable: ScheduleAnyway
+    matchLabelKeys: [pod-template-hash]
     labelSelector:
-      matchLabels: {{- include "accord.labels" .component | nindent 8 }}
+      matchLabels: {{- include "accord.labels" . | nindent 8 }}
 {{- end }}
 
 {{/* The image and the privileges of every container except an executor's. */}}

@@ -36,7 +36,7 @@ spec:
         {{- with $values.podAnnotations }}{{ toYaml . | nindent 8 }}{{ end }}
     spec:
       {{- include "accord.pod" (dict "root" . "values" $values "hasPriority" true) | nindent 6 }}
-      {{- include "accord.spread" (dict "component" "gateway" "whenUnsatisfiable" "ScheduleAnyway") | nindent 6 }}
+      {{- include "accord.spread" "gateway" | nindent 6 }}
       automountServiceAccountToken: false
       # After SIGTERM, a gateway accepts connections for 10 more seconds, and then finishes its requests.
       terminationGracePeriodSeconds: {{ add $values.drainSeconds 60 }}

@@ -61,7 +61,7 @@ spec:
         {{- with $values.podAnnotations }}{{ toYaml . | nindent 8 }}{{ end }}
     spec:
       {{- include "accord.pod" (dict "root" . "values" $values "hasPriority" true) | nindent 6 }}
-      {{- include "accord.spread" (dict "component" "judicator" "whenUnsatisfiable" "DoNotSchedule") | nindent 6 }}
+      {{- include "accord.spread" "judicator" | nindent 6 }}
       serviceAccountName: judicator
       terminationGracePeriodSeconds: 120
       initContainers:
