@@ -57,3 +57,10 @@ def test_executors_that_were_only_cut_off_do_not_count(cluster):
     for _ in range(5):
         assert play(cluster, "wait 30 e1", POLL, "wait 40", "hello e1", "kill e1 killer", "push e1")
     assert cluster.status("killer") == "retrying"
+
+
+def test_a_task_that_has_never_run_alone_is_not_blamed(tmp_path):
+    cluster = Cluster(tmp_path)
+    play(cluster, "executor e1", "submit impatient max_lost_replicas=1")
+    assert play(cluster, POLL, *RESTART, POLL, *RESTART) == ["impatient/0", "impatient/1"]
+    assert cluster.status("impatient") == "retrying"

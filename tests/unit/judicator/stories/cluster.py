@@ -124,6 +124,8 @@ class Cluster:
             fields["deadline"] = float(options["deadline"])
         if "tag" in options:
             fields["requires"] = Requirements(tags=(options["tag"],))
+        if "max_lost_replicas" in options:
+            fields["redundancy"] = Redundancy(max_lost_replicas=int(options["max_lost_replicas"]))
         if "delay_bound" in options:
             bound = float(options["delay_bound"])
             limits = msgspec.structs.replace(DEFAULT_EXECUTE_LIMITS, wall=bound)

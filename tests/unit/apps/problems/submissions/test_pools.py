@@ -188,7 +188,8 @@ def test_former_teacher_cannot_enter_the_pool_by_a_retry(
     assign(auth_site, tom)
     pools.assign(auth_site.judicator, "exam", "algo", "course")
     path = "/api/v1/courses/algo/assignments/sum/submissions" if is_submission else "/api/v1/tasks"
-    task_id = auth_site.post(path, json=PROGRAM, headers=FOR_ALGO, token=tom).json["id"]
+    response = auth_site.post(path, json=PROGRAM, headers=FOR_ALGO, token=tom)
+    task_id = (response.json or {})["id"]
     auth_site.judicator.cancel(task_id)
     assert auth_site.call("DELETE", "/api/v1/courses/algo", token=tom).status_code == 204
     retry = f"/api/v1/tasks/{task_id}/retry"
