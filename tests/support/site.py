@@ -29,6 +29,7 @@ from accord.core.scheduling.executor import ContainerFeature, ExecutorInfo, Isol
 from accord.entrypoints.gateway_apps import APPS
 from accord.gateway.app import GatewayApp, make_app
 from accord.judicator.daemons.assimilator import AppendAssimilator
+from accord.judicator.extension import ExtensionFactory
 from accord.judicator.service import JudicatorService
 from accord.ports.reports import AssignedReplica, FinishedReplica, HeldReplica, Report
 from accord.ports.store import Chunk
@@ -232,7 +233,12 @@ class Site:
 
 @contextmanager
 def open_site(
-    directory: Path, pools: Sequence[PoolSettings] = (), *, apps: bool = True, **gateway: Any
+    directory: Path,
+    pools: Sequence[PoolSettings] = (),
+    *,
+    apps: bool = True,
+    extensions: Sequence[ExtensionFactory] = (),
+    **gateway: Any,
 ) -> Iterator[Site]:
     """Yield a running site. ``gateway`` overrides settings; ``apps=False`` leaves only the kernel."""
     clock = OffsetClock()
@@ -249,7 +255,7 @@ def open_site(
         ids=SystemIds(),
         spool=directory,
         assimilators={"append": AppendAssimilator(directory / "endings")},
-        apps=judicator_apps(pools) if apps else (),
+        apps=[*judicator_apps(pools), *extensions] if apps else (),
     )
     judicator.start()
     try:

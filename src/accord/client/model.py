@@ -674,6 +674,7 @@ class Score(_ApiModel):
     assignment: str | None = None
     """The assignment as ``COURSE/NAME``, or None for submissions directly to the problem."""
     max_score: float = 0.0
+    """The full score in the version that judged the counted submission."""
     score: float | None = None
     """The score, with the late penalty and manual points. None if there is no verdict yet."""
     task: Nullable[str] = ""
@@ -694,6 +695,12 @@ class Score(_ApiModel):
     """The number of attempts used. Rejudging does not increase it."""
     versions: Mapping[str, float] = dataclasses.field(default_factory=dict)
     """The points under each version of the problem, before penalties and manual points."""
+    outdated_submissions: int = 0
+    """How many of the user's submissions the active version has not judged."""
+    previous_score: float | None = None
+    """What ``score`` would be without the rejudges by the active version."""
+    previous_max_score: float | None = None
+    """The maximum of ``previous_score``. None if those rejudges changed nothing, and for students."""
 
     def __repr__(self) -> str:
         return format_repr(self, "user", "assignment", "score", "max_score", "state")

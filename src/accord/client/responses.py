@@ -362,6 +362,8 @@ class ScoreboardColumn(TypedDict):
     name: str
     title: str
     max_score: float
+    """The full score in the active version."""
+    outdated_submissions: int
 
 
 class ScoreboardRow(TypedDict):
@@ -370,7 +372,9 @@ class ScoreboardRow(TypedDict):
     user: str
     score: float
     problems: Mapping[str, Mapping[str, object]]
-    """The ``score``, ``attempts`` and ``task`` in each assignment."""
+    """The ``score``, ``max_score``, ``attempts``, ``outdated_submissions`` and ``task``, by assignment."""
+    max_score: NotRequired[float]
+    """The maximum of this user's ``score``. A contest has none."""
     name: NotRequired[str]
     section: NotRequired[str]
     rank: NotRequired[int]

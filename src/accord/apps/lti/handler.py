@@ -303,13 +303,15 @@ class LtiHandler(LtiCalls):
         self, connection: Connection, key: str, max_points: Mapping[str, float]
     ) -> PassbackStatus:
         assignment = connection.columns[key].assignment
-        return describe_column(
+        status = describe_column(
             assignment,
             max_points.get(assignment),
             connection.students,
             self._connections.read_deliveries(connection, key),
             self._connections.get_readback(connection, key),
         )
+        outdated = self._courses.count_outdated_submissions(connection.course, assignment)
+        return replace(status, outdated_submissions=outdated)
 
     def resync_connection(self, connection_id: str, user: str) -> None:
         connection = self._get_taught_connection(connection_id, user)

@@ -86,6 +86,7 @@ class PassbackStatus(msgspec.Struct, frozen=True, kw_only=True):
     max_points: float | None = None
     lms_max_points: float | None = None
     """The maximum of the LMS's column, to which the LMS scales the grades."""
+    outdated_submissions: int = 0
 
 
 class ConnectionStatus(msgspec.Struct, frozen=True, kw_only=True):

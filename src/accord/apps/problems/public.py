@@ -10,7 +10,7 @@ from accord.apps.problems.assignments.handler import AssignmentHandler
 from accord.apps.problems.courses.handler import find_adjustments, make_course_handler
 from accord.apps.problems.model.course import Course, Member, Members
 from accord.apps.problems.model.scores import ScoresQuery
-from accord.apps.problems.model.target import assignment_key
+from accord.apps.problems.model.target import Target, assignment_key
 from accord.apps.problems.scoring.handler import ScoreHandler
 from accord.config import Settings
 from accord.core.model.ids import UserName
@@ -48,6 +48,7 @@ class Grade(msgspec.Struct, frozen=True, kw_only=True):
 
     points: float
     max_points: float
+    """The full score of the version that judged the student, to which the LMS relates the points."""
     submitted: float | None = None
     """When the submission that counts was made, in seconds since the epoch."""
 
@@ -109,21 +110,30 @@ class CourseDirectory:
         Empty if the course has no such assignment. Raises NotFound if there is no such course.
         """
         current = self._courses.get_course(course)
-        rules = current.find(assignment)
-        if (
-            rules is None
-            or not (target := self._assignments.build_target(current, rules)).is_active
-        ):
+        if (target := self._find_target(current, assignment)) is None:
             return {}
         scores = self._scores.scores(ScoresQuery(problems=(target.key,), for_student=True)).items
         grades = {
             entry.user: Grade(
-                points=entry.score, max_points=target.points, submitted=entry.submitted
+                points=entry.score, max_points=entry.max_score, submitted=entry.submitted
             )
             for entry in scores
             if entry.score is not None
         }
         return {user: grades.get(user) for user in current.students}
+
+    def count_outdated_submissions(self, course: str, assignment: str) -> int:
+        """Return how many submissions need a rejudge. Raises NotFound if there is no such course."""
+        if (target := self._find_target(self._courses.get_course(course), assignment)) is None:
+            return 0
+        scores = self._scores.scores(ScoresQuery(problems=(target.key,))).items
+        return sum(score.outdated_submissions for score in scores)
+
+    def _find_target(self, course: Course, assignment: str) -> Target | None:
+        if (rules := course.find(assignment)) is None:
+            return None
+        target = self._assignments.build_target(course, rules)
+        return target if target.is_active else None
 
     def read_comments(self, course: str, assignment: str) -> dict[UserName, str]:
         """Return the staff's comments by student. Raises NotFound if there is no such course."""

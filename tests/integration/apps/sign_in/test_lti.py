@@ -24,6 +24,7 @@ from accord.core.model.user import Role
 from tests.integration.apps.sign_in.cluster import BAD_TOKENS, URL, Browser, Cluster, login_of, sign
 from tests.integration.apps.sign_in.test_oidc import create_token
 from tests.support.lms import ROLE, Lms, open_lms, rsa_key
+from tests.unit.apps.problems.catalog.test_api import finish_with_points, new_program
 
 CLAIM = "https://purl.imsglobal.org/spec/lti/claim/"
 ASSIGNMENT = "/api/v1/courses/algo/assignments/hw1"
@@ -339,6 +340,23 @@ def test_grade_that_was_cut_off_is_shown_until_the_maximum_includes_manual_point
     campus.cluster.run_jobs()
     assert lms.scores[1, "id-sam"]["scoreMaximum"] == 5
     assert "is not up to date" not in campus.teacher.get("/courses/algo").text
+
+
+def test_more_tests_change_no_grade_in_the_lms_before_the_rejudge(campus, lms, request):
+    sam = campus.cluster.browser()
+    campus.launch("sam", sam)
+    site = campus.cluster.sites[0]
+    site.judicator.start()
+    request.addfinalizer(site.judicator.stop)
+    for runner in site.judicator.leader.extension_runners:
+        runner.stop()
+    site.post(f"{ASSIGNMENT}/submissions", json=new_program(), token=login_of(sam))
+    finish_with_points(site, 1)
+    campus.teacher.put("/api/v1/problems/product", json={"groups": [*PROBLEM["groups"]] * 2})
+    campus.cluster.run_jobs()
+    sent = lms.scores[1, "id-sam"]
+    assert (sent["scoreGiven"], sent["scoreMaximum"]) == (1, 1)
+    assert "1 outdated submission" in campus.teacher.get("/lms").text
 
 
 def test_column_with_another_maximum_is_named_and_compared_by_its_scale(campus, lms):

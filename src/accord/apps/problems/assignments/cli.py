@@ -242,17 +242,18 @@ def adjust(
         )
     with connect(url, token) as client:
         stored = client.adjust(name, user, **(changes or {"points": None, "comment": ""}))
-        score = next((entry.score for entry in client.scores(name) if entry.user == user), None)
+        entry = next((entry for entry in client.scores(name) if entry.user == user), None)
         assignment = client.assignment(name)
+    score = entry.score if entry else None
     facts = ["no score" if score is None else f"{score:g} points"]
     if stored["extra_attempts"] and assignment.max_attempts:
         facts.append(f"{assignment.max_attempts + stored['extra_attempts']} attempts in total")
     if stored["extension"]:
         facts.append(f"until {format_time(stored['extension'], assignment.timezone)}")
     print(f"{user} has {', and '.join(facts)}")
-    if score is not None and round(score - assignment.max_score, 6) > 0:
+    if entry and score is not None and round(score - entry.max_score, 6) > 0:
         print(
-            f"That is above the maximum of {assignment.max_score:g}, where an LMS may cut it off. To raise "
+            f"That is above the maximum of {entry.max_score:g}, where an LMS may cut it off. To raise "
             f"the maximum: accord course assignment set {name} --max-manual-points POINTS"
         )
 

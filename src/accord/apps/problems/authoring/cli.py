@@ -14,6 +14,7 @@ from accord.apps.problems.authoring.packages.package import read_package
 from accord.apps.problems.authoring.services import push_package
 from accord.apps.problems.authoring.starter import write_starter_package
 from accord.apps.problems.authoring.trials import Trial
+from accord.apps.problems.scoring.cli import warn_about_outdated_scores
 from accord.cli.connection import connect, print_progress
 from accord.cli.errors import CliError
 from accord.cli.options import Json, Token, Url
@@ -112,7 +113,7 @@ def push(
         stored, trials = push_package(
             client, name, package, audience, force=force, report=print_progress
         )
-        has_submissions = stored and stored.version > 1 and client.scores(stored.name)
+        scores = client.scores(stored.name) if stored and stored.version > 1 else []
     if json and stored:
         print_json(stored.raw)
     elif trials:
@@ -131,10 +132,7 @@ def push(
         tests = "an autograder" if stored.autograder else f"{case_count} tests"
         worth = "1 point" if stored.max_score == 1 else f"{stored.max_score:g} points"
         print(f"{stored.name} version {stored.version}: {tests}, {worth}")
-    if has_submissions:
-        print_progress(
-            f"To judge earlier submissions by this version: accord problem rejudge {name}"
-        )
+    warn_about_outdated_scores(stored.name, scores)
 
 
 def _print_trials(trials: Sequence[Trial]) -> None:

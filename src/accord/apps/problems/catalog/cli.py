@@ -8,6 +8,7 @@ from typing import Annotated
 from typer import Argument
 
 from accord.apps.problems.cli_options import ProblemName, Reference
+from accord.apps.problems.scoring.cli import warn_about_outdated_scores
 from accord.cli.connection import connect, print_progress
 from accord.cli.errors import EXIT_USAGE, CliError
 from accord.cli.options import Json, SearchText, Token, Url
@@ -72,7 +73,8 @@ def activate(
     """Activate another version of a problem, for new submissions and for scores."""
     with connect(url, token) as client:
         client.activate_problem_version(name, version)
-    print(f"{name} version {version} is active")
+        print(f"{name} version {version} is active")
+        warn_about_outdated_scores(name, client.scores(name))
 
 
 def toolchain(

@@ -274,6 +274,7 @@ class ProblemHandler(ProblemCalls):
                 version=0,
                 latest_version=entry.latest_version,
                 is_autograder=entry.is_autograder,
+                branches=entry.list_branches_after_push(),
             )
             return encode(tombstone), None
 

@@ -19,12 +19,14 @@ from accord.apps.problems.model.roster import (
     extract_user_names,
     parse_roster,
 )
+from accord.apps.problems.scoring.cli import warn_about_outdated
 from accord.cli.connection import connect, print_progress
 from accord.cli.errors import EXIT_USAGE, CliError
 from accord.cli.options import Json, Token, Url, parse_whole_minutes, without_none
 from accord.cli.output import print_fields, print_json, print_json_or_table, print_table
 from accord.client import Client
 from accord.client.options import ContestOptions
+from accord.client.responses import Scoreboard
 from accord.core.model.units import pluralize
 
 _ROSTER_SUFFIXES = (".csv", ".tsv", ".txt", ".xls", ".xlsx", ".ods")
@@ -368,6 +370,7 @@ def export(
             on_failure.callback(output.unlink)
             client.export_submissions(name, file, problem)
         on_failure.pop_all()
+        _warn_about_outdated(client.course_scores(name, problem))
     print(output)
 
 
@@ -407,8 +410,10 @@ def scores(
     Example: accord course scores algorithms --csv > scores.csv
     """
     with connect(url, token) as client:
+        board = client.course_scores(name, problem, section)
+        _warn_about_outdated(board)
         if json:
-            print_json(client.course_scores(name, problem, section))
+            print_json(board)
             return
         table = client.course_scores_csv(name, problem, section)
     if as_csv:
@@ -417,7 +422,25 @@ def scores(
     header, *rows = csv.reader(io.StringIO(table))
     # Hide detail columns such as "hw1 submitted", which are those with a space in the heading.
     shown = [i for i in range(header.index("user"), len(header)) if " " not in header[i]]
-    print_table([header[i] for i in shown], [[row[i] for i in shown] for row in rows])
+    print_table(
+        [header[i] for i in shown], [[_format_cell(header, row, i) for i in shown] for row in rows]
+    )
+
+
+def _format_cell(header: list[str], row: list[str], index: int) -> str:
+    """Return a cell of the scores' CSV. A score with outdated submissions gets its maximum and a mark."""
+    cells = dict(zip(header, row, strict=True))
+    # The table of one assignment has a single score, and no prefix in the names of its columns.
+    is_single_score = header[index] == "score" and "max points" in cells
+    prefix = "" if is_single_score else f"{header[index]} "
+    if not row[index] or cells.get(f"{prefix}outdated submissions", "") in ("", "0"):
+        return row[index]
+    return f"{row[index]}/{cells[f'{prefix}max points']} outdated"
+
+
+def _warn_about_outdated(board: Scoreboard) -> None:
+    for column in board["problems"]:
+        warn_about_outdated(f"{board['course']}/{column['name']}", column["outdated_submissions"])
 
 
 @app.command()

@@ -17,21 +17,21 @@ import msgspec
 
 from accord.apps.problems.model.course import Contest
 from accord.apps.problems.model.deadlines import Adjustments
-from accord.apps.problems.model.problem import ProblemEntry
 from accord.apps.problems.model.scores import (
+    POINTS_DIGITS,
     UNCOUNTED_STATUSES,
     Combine,
+    MaxPoints,
     find_free_tasks,
     group_submissions,
+    has_full_points,
+    is_outdated,
     score_submissions,
 )
 from accord.apps.problems.model.target import Target
 from accord.core.lifecycle.status import OPEN_STATUSES, Status
 from accord.core.model.ids import TaskId, UserName
 from accord.ports.store import TaskScore
-
-_POINTS_DIGITS = 6
-"""Totals are rounded to this many digits, so that the order of addition cannot break a tie."""
 
 
 class ContestCell(msgspec.Struct, frozen=True, array_like=True, gc=False):
@@ -47,6 +47,10 @@ class ContestCell(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """When the submission that counts was made, in seconds since the epoch."""
     task: TaskId | None = None
     """The submission that counts, or else the latest. None in the view that participants get."""
+    max_score: float = 1.0
+    """The maximum of ``score``, in the version that judged the submission."""
+    outdated_submissions: int = 0
+    """How many of the submissions are outdated. 0 in the view that participants get."""
 
 
 class ContestRow(msgspec.Struct, frozen=True, array_like=True):
@@ -72,6 +76,16 @@ class ContestBoard(msgspec.Struct, frozen=True, kw_only=True):
     problems: tuple[Target, ...]
     rows: tuple[ContestRow, ...]
 
+    def count_outdated(self) -> list[tuple[Target, int]]:
+        """Return each problem with its number of outdated submissions."""
+        return [
+            (
+                target,
+                sum(cell.outdated_submissions for row in self.rows if (cell := row.cells[index])),
+            )
+            for index, target in enumerate(self.problems)
+        ]
+
 
 def contest_minute(contest: Contest, time: float) -> int:
     """Return the whole minutes since the start."""
@@ -82,6 +96,7 @@ def compute_cells(
     contest: Contest,
     target: Target,
     attempts: Sequence[TaskScore],
+    max_points: MaxPoints,
     adjustments: Adjustments,
     *,
     jury: bool,
@@ -92,7 +107,7 @@ def compute_cells(
     Verdicts from the freeze are included only if ``jury`` is set, which is the staff's view.
     """
     hidden_from = math.inf if jury else contest.freezes
-    submissions_by_user = group_submissions(attempts, target.entry.version)
+    submissions_by_user = group_submissions(attempts, target.entry)
     free = find_free_tasks(attempts, target)
     cells = {}
     for user in submissions_by_user.keys() | adjustments.items.keys():
@@ -107,42 +122,39 @@ def compute_cells(
             s for s in submissions if s.add_time < hidden_from and s.status not in OPEN_STATUSES
         ]
         if contest.ranking == "icpc":
-            cell = _icpc_cell(target.entry, submissions, judged)
+            cell = _icpc_cell(max_points, submissions, judged)
         else:
             score = score_submissions(
-                user, judged, target, adjustments.of(user), combine, free=free
+                user, judged, target, max_points, adjustments.of(user), combine, free=free
             )
             pending = len(submissions) - len(judged)
             cell = (
-                ContestCell(len(judged), pending, score.score, score.submitted, score.task)
+                ContestCell(
+                    len(judged), pending, score.score, score.submitted, score.task, score.max_score
+                )
                 if score
-                else ContestCell(0, pending)
+                else ContestCell(0, pending, max_score=target.points)
             )
-        if submissions or cell.score is not None:
-            cells[user] = cell if jury else msgspec.structs.replace(cell, task=None)
+        if not submissions and cell.score is None:
+            continue
+        if jury:
+            outdated = sum(is_outdated(submission, target.entry) for submission in submissions)
+            cells[user] = msgspec.structs.replace(cell, outdated_submissions=outdated)
+        else:
+            cells[user] = msgspec.structs.replace(cell, task=None)
     return cells
 
 
 def _icpc_cell(
-    entry: ProblemEntry, submissions: Sequence[TaskScore], judged: Sequence[TaskScore]
+    max_points: MaxPoints, submissions: Sequence[TaskScore], judged: Sequence[TaskScore]
 ) -> ContestCell:
     tries = [submission for submission in judged if submission.status != Status.COMPILE_FAILED]
     for number, submission in enumerate(tries, 1):
-        if _is_solution(submission, entry):
+        is_accepted = submission.status == Status.SUCCESS
+        if is_accepted and has_full_points(submission.points, max_points[submission.version]):
             return ContestCell(number, 0, 1, submission.add_time, submission.task)
     latest = submissions[-1].task if submissions else None
     return ContestCell(len(tries), len(submissions) - len(judged), task=latest)
-
-
-def _is_solution(submission: TaskScore, entry: ProblemEntry) -> bool:
-    """Return whether the submission was accepted with all points.
-
-    The maximum is known only for the problem's active version. For others, being accepted is
-    enough.
-    """
-    is_partial = round((submission.points or 0) - entry.points, _POINTS_DIGITS) < 0
-    is_current = submission.version == entry.version
-    return submission.status == Status.SUCCESS and not (is_partial and is_current)
 
 
 def rank_participants(
@@ -162,7 +174,7 @@ def rank_participants(
                     minute = contest_minute(contest, cell.submitted or 0)
                     penalty += minute + (cell.attempts - 1) * contest.penalty_minutes
                     last_minute = max(last_minute, minute)
-        results.append(((-round(score, _POINTS_DIGITS), penalty, last_minute), user, cells))
+        results.append(((-round(score, POINTS_DIGITS), penalty, last_minute), user, cells))
     rank_by_result: dict[tuple[float, int, int], int] = {}
     return tuple(
         ContestRow(rank_by_result.setdefault(result, place), user, 0 - result[0], result[1], cells)

@@ -243,6 +243,25 @@ class ProblemEntry(msgspec.Struct, frozen=True, kw_only=True):
     """The blobs that any version references. They are retained until the problem is deleted."""
     size: int = 0
     """The total size of the problem's version documents, in bytes."""
+    branches: tuple[tuple[int, int], ...] = ()
+    """The versions that were pushed after a rollback, in order, each with the version that it replaced.
+
+    Every other version replaced the one with the previous number.
+    """
+
+    def descends_from(self, number: int) -> bool:
+        """Return whether a version is the active one, or led to it without having been rolled back."""
+        ancestor = self.version
+        for pushed, replaced in reversed(self.branches):
+            if number < pushed <= ancestor:
+                ancestor = replaced
+        return number <= ancestor
+
+    def list_branches_after_push(self) -> tuple[tuple[int, int], ...]:
+        """Return ``branches`` as it will be once the next version has replaced the active one."""
+        if self.version in (0, self.latest_version):
+            return self.branches
+        return (*self.branches, (self.latest_version + 1, self.version))
 
 
 class ProblemQuery(msgspec.Struct, frozen=True, kw_only=True):
@@ -279,6 +298,9 @@ def build_entry(
         *(c for t in version.samples for c in (t.stdin, t.expected)),
     )
     blobs = {content.digest for content in contents if content and content.inline is None}
+    branches = previous.branches if previous else ()
+    if previous and version.number > previous.latest_version:
+        branches = previous.list_branches_after_push()
     return ProblemEntry(
         name=version.name,
         owner=version.owner,
@@ -292,6 +314,7 @@ def build_entry(
         is_autograder=case_pack.is_autograder,
         blobs=tuple(sorted(blobs | set(previous.blobs if previous else ()))),
         size=size + (previous.size if previous else 0),
+        branches=branches,
     )
 
 

@@ -18,6 +18,8 @@ class Standing(msgspec.Struct, frozen=True, kw_only=True):
 
     user: UserName
     total: float
+    max_total: float
+    """The sum of the scores' own maximums. A problem without a score adds that of its active version."""
     scores: tuple[Score | None, ...]
     """The user's score in each problem, or None where nothing was submitted."""
 
@@ -27,6 +29,13 @@ class Scoreboard(msgspec.Struct, frozen=True, kw_only=True):
 
     problems: list[Target]
     rows: list[Standing]
+
+    def count_outdated(self) -> list[tuple[Target, int]]:
+        """Return each problem with its number of outdated submissions."""
+        return [
+            (target, sum(s.outdated_submissions for row in self.rows if (s := row.scores[index])))
+            for index, target in enumerate(self.problems)
+        ]
 
 
 class Verdicts(msgspec.Struct, frozen=True, kw_only=True):
@@ -41,15 +50,15 @@ def standings(
 ) -> list[Standing]:
     """Return the table, in the order of ``students``."""
     scores_by_user: defaultdict[UserName, dict[ProblemName, Score]] = defaultdict(dict)
-    totals: defaultdict[UserName, float] = defaultdict(float)
     for score in scores:
-        user = score.user
-        scores_by_user[user][score.problem] = score
-        totals[user] += score.score or 0.0
-    names = [problem.key for problem in problems]
+        scores_by_user[score.user][score.problem] = score
     rows = []
     for user in students:
-        user_scores = scores_by_user.get(user, {})
-        total = totals.get(user, 0.0)
-        rows.append(Standing(user=user, total=total, scores=tuple(map(user_scores.get, names))))
+        own = tuple(scores_by_user[user].get(problem.key) for problem in problems)
+        total = sum(score.score or 0.0 for score in own if score)
+        max_total = sum(
+            score.max_score if score else problem.points
+            for score, problem in zip(own, problems, strict=True)
+        )
+        rows.append(Standing(user=user, total=float(total), max_total=float(max_total), scores=own))
     return rows

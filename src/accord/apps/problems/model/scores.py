@@ -2,6 +2,9 @@
 
 Rejudging creates new tasks and keeps the old ones. So a submission is a chain of tasks: it has the time
 of the first, and the result of the one that fits the active version.
+
+Points belong to the version that awarded them. So every ``Score`` has its own maximum, which pages, exports
+and the LMS must use instead of the assignment's.
 """
 
 from __future__ import annotations
@@ -18,10 +21,15 @@ from accord.apps.problems.model.deadlines import (
     apply_late_penalty,
     count_days_late,
 )
+from accord.apps.problems.model.problem import ProblemEntry
 from accord.apps.problems.model.target import Target
 from accord.core.lifecycle.status import OPEN_STATUSES, UNGRADED, Status
 from accord.core.model.ids import ProblemName, TaskId, UserName
 from accord.ports.store import TaskScore
+
+POINTS_DIGITS = 6
+"""Points are compared after rounding to this many digits, so that the order of addition does not matter."""
+_FRACTION_DIGITS = 12
 
 
 class ScoresQuery(msgspec.Struct, frozen=True, kw_only=True):
@@ -47,6 +55,11 @@ class Score(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The score, including the late penalty and the manual points. None if there is no verdict and
     no manual points.
     """
+    max_score: float = 0.0
+    """The full score of the version that judged the counted submission, or else of the active version.
+
+    It includes the points that the staff award by hand.
+    """
     task: TaskId | None = None
     """The submission that counts. None if there are only manual points."""
     version: int | None = None
@@ -64,6 +77,22 @@ class Score(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The number of attempts used. Rejudging does not increase it."""
     versions: Mapping[int, float] = {}
     """The points under each problem version, without penalty or manual points, if requested."""
+    outdated_submissions: int = 0
+    """How many of the user's submissions are outdated."""
+    previous_score: float | None = None
+    """What ``score`` would be without the rejudges by the active version."""
+    previous_max_score: float | None = None
+    """The maximum of ``previous_score``. None if those rejudges changed nothing, and for students."""
+
+    @property
+    def has_changed_fraction(self) -> bool:
+        """Whether rejudging changed the grade as a fraction. From 2 of 2 to 4 of 4, it did not."""
+        if self.previous_max_score is None:
+            return False
+        if self.score is None or self.previous_score is None:
+            return self.score != self.previous_score
+        previous = _compute_fraction(self.previous_score, self.previous_max_score)
+        return previous != _compute_fraction(self.score, self.max_score)
 
 
 class ScoreList(msgspec.Struct, frozen=True, kw_only=True):
@@ -77,12 +106,32 @@ UNCOUNTED_STATUSES = frozenset({"failed", "cancelled"})
 _ABANDONED = "abandoned"
 """Replaces the status of a submission that uses an attempt without having a verdict."""
 
+MaxPoints = Mapping[int, float]
+"""The points of all tests, by problem version. It has the version of each task that is being scored."""
 
 Combine = Callable[[Sequence[tuple[TaskScore, float]]], float]
-"""A function that adds up the best result of each subtask over a user's submissions.
+"""A function that adds up the best result of each subtask over a user's submissions to one version.
 
 Each submission comes with the fraction of its points that remains after the late penalty.
 """
+
+
+def _compute_fraction(points: float, max_points: float) -> float:
+    return round(points / (max_points or 1.0), _FRACTION_DIGITS)
+
+
+def has_full_points(points: float | None, max_points: float) -> bool:
+    """Return whether the points reach the maximum, apart from rounding errors."""
+    return round((points or 0.0) - max_points, POINTS_DIGITS) >= 0
+
+
+def is_outdated(submission: TaskScore, entry: ProblemEntry) -> bool:
+    """Return whether the task that counts for a submission is from another version than the active one.
+
+    A submission that was cancelled or abandoned has no result that could be outdated.
+    """
+    has_no_result = submission.status in (Status.CANCELLED, _ABANDONED)
+    return submission.version != entry.version and not has_no_result
 
 
 def _ordered_attempts(attempts: Iterable[TaskScore]) -> list[TaskScore]:
@@ -143,10 +192,10 @@ def used_attempts(
     """
     roots: dict[TaskId, TaskId] = {}
     counted: dict[TaskId, TaskScore] = {}
-    version = target.entry.version
+    entry = target.entry
     for attempt in _ordered_attempts(attempts):
         root = _original_task(attempt, roots)
-        if root not in counted or _rank(counted[root], version) < _rank(attempt, version):
+        if root not in counted or _rank(counted[root], entry) < _rank(attempt, entry):
             counted[root] = attempt
     used = {root for root, attempt in counted.items() if _uses_attempt(attempt, target)}
     return used - find_free_tasks(attempts, target), roots
@@ -155,18 +204,25 @@ def used_attempts(
 def compute_scores(
     attempts: Sequence[TaskScore],
     target: Target,
+    max_points: MaxPoints,
     adjustments: Adjustments = Adjustments(),
     *,
     versions: bool = False,
     combine: Combine | None = None,
 ) -> list[Score]:
     """Return the score of each user who has a submission or manual points."""
-    by_user = group_submissions(attempts, target.entry.version)
-    by_version = _scores_by_version(attempts, target, adjustments) if versions else {}
+    by_user = group_submissions(attempts, target.entry)
+    by_version = _scores_by_version(attempts, target, max_points, adjustments) if versions else {}
     free = find_free_tasks(attempts, target)
     scores = (
         score_submissions(
-            user, by_user.get(user, ()), target, adjustments.of(user), combine, free=free
+            user,
+            by_user.get(user, ()),
+            target,
+            max_points,
+            adjustments.of(user),
+            combine,
+            free=free,
         )
         for user in by_user.keys() | adjustments.items.keys()
     )
@@ -179,10 +235,41 @@ def compute_scores(
     ]
 
 
+def add_previous_scores(
+    scores: Sequence[Score],
+    attempts: Sequence[TaskScore],
+    active_version: int,
+    compute: Callable[[Sequence[TaskScore]], Sequence[Score]],
+) -> list[Score]:
+    """Return the scores with what they would be if the active version had rejudged nothing.
+
+    ``compute`` is the function that has turned ``attempts`` into ``scores``.
+    """
+    rejudges = {a.task for a in attempts if a.retry_of and a.version == active_version}
+    if not rejudges:
+        return list(scores)
+    # They are treated as cancelled instead of being left out, because later tasks may refer to them.
+    without_rejudges = [
+        a._replace(status=Status.CANCELLED, points=None) if a.task in rejudges else a
+        for a in attempts
+    ]
+    previous_by_user = {score.user: score for score in compute(without_rejudges)}
+    return [_add_previous_score(score, previous_by_user[score.user]) for score in scores]
+
+
+def _add_previous_score(score: Score, previous: Score) -> Score:
+    if (score.score, score.max_score) == (previous.score, previous.max_score):
+        return score
+    return msgspec.structs.replace(
+        score, previous_score=previous.score, previous_max_score=previous.max_score
+    )
+
+
 def score_submissions(
     user: UserName,
     submissions: Sequence[TaskScore],
     target: Target,
+    max_points: MaxPoints,
     adjustment: Adjustment,
     combine: Combine | None,
     *,
@@ -191,14 +278,19 @@ def score_submissions(
     """Return a user's score from their submissions, oldest first. None if there is nothing to
     score.
 
-    The best submission is the one that is worth most after its late penalty. ``combine`` adds up
-    subtasks from several submissions, which may give a higher score. ``free`` holds the tasks that
-    use no attempt.
+    The best submission has the largest fraction of its own version's points, after its late penalty.
+    ``combine`` adds up subtasks from several submissions, which may give a higher score. ``free`` holds
+    the tasks that use no attempt.
     """
     manual = adjustment.points
     if not submissions:
         manual_only = Score(
-            user=user, problem=target.key, score=manual, attempts=0, manual_points=manual
+            user=user,
+            problem=target.key,
+            score=manual,
+            max_score=target.points,
+            attempts=0,
+            manual_points=manual,
         )
         return None if manual is None else manual_only
     due = target.due_time(adjustment)
@@ -215,26 +307,34 @@ def score_submissions(
         else attempt
         for attempt in eligible
     ]
-    counted = _counted_submission(candidates, target)
+    if combine:
+        # Each version is combined on its own, because the groups of two versions need not correspond.
+        scored = [attempt for attempt in candidates if attempt.points]
+        for version in {attempt.version for attempt in scored}:
+            parts = [attempt for attempt in scored if attempt.version == version]
+            combined = combine([(part, penalize(1, part.add_time)) for part in parts])
+            candidates.append(max(parts, key=_by_points)._replace(points=combined))
+    counted = _counted_submission(candidates, target, max_points)
     points = counted.points
-    if combine and points is not None:
-        points = max(points, combine([(a, penalize(1, a.add_time)) for a in eligible if a.points]))
+    test_points = target.entry.points if points is None else max_points[counted.version]
     return Score(
         user=user,
         problem=target.key,
         score=points if manual is None else (points or 0.0) + manual,
+        max_score=test_points + target.rules.max_manual_points,
         task=counted.task,
         version=counted.version,
         submitted=counted.add_time,
         days_late=count_days_late(counted.add_time, due, zone),
         manual_points=manual,
         attempts=used,
+        outdated_submissions=sum(is_outdated(s, target.entry) for s in submissions),
         state=UNGRADED if _is_ungraded(counted) or counted.status == Status.FAILED else "",
     )
 
 
 def collect_judgings(
-    attempts: Iterable[TaskScore], active_version: int
+    attempts: Iterable[TaskScore], entry: ProblemEntry
 ) -> Iterator[tuple[TaskScore, list[TaskScore]]]:
     """Yield for each submission the task that counts, and all of its tasks, oldest first."""
     roots: dict[TaskId, TaskId] = {}
@@ -242,22 +342,16 @@ def collect_judgings(
     for attempt in _ordered_attempts(attempts):
         chains[_original_task(attempt, roots)].append(attempt)
     for chain in chains.values():
-        counted = (
-            chain[0] if len(chain) == 1 else max(chain, key=lambda a: _rank(a, active_version))
-        )
+        counted = chain[0] if len(chain) == 1 else max(chain, key=lambda a: _rank(a, entry))
         yield counted, chain
 
 
 def group_submissions(
-    attempts: Iterable[TaskScore], active_version: int
+    attempts: Iterable[TaskScore], entry: ProblemEntry
 ) -> dict[UserName, list[TaskScore]]:
-    """Return each user's submissions, oldest first.
-
-    If the active version has not judged a submission, the nearest earlier version counts, or failing that
-    the nearest later one.
-    """
+    """Return each user's submissions, oldest first, each as the task that counts."""
     by_user: defaultdict[UserName, list[TaskScore]] = defaultdict(list)
-    for counted, (first, *_) in collect_judgings(attempts, active_version):
+    for counted, (first, *_) in collect_judgings(attempts, entry):
         submission = counted if counted is first else counted._replace(add_time=first.add_time)
         by_user[counted.user].append(submission)
     return {user: sorted(submissions, key=_by_time) for user, submissions in by_user.items()}
@@ -273,16 +367,22 @@ def _original_task(attempt: TaskScore, roots: dict[TaskId, TaskId]) -> TaskId:
     return root
 
 
-def _rank(attempt: TaskScore, active_version: int) -> tuple[bool, bool, bool, int, TaskId]:
+def _rank_version(number: int, entry: ProblemEntry) -> tuple[bool, int]:
+    """Return a key that is highest for the active version, then for the one that it replaced, and so on.
+
+    All other versions follow, oldest first. A push puts its version in front and leaves the rest of this
+    order alone, which is why it changes no score.
+    """
+    return (True, number) if entry.descends_from(number) else (False, -number)
+
+
+def _rank(attempt: TaskScore, entry: ProblemEntry) -> tuple[bool, bool, tuple[bool, int], TaskId]:
     """Return a sort key among the tasks of one submission. The task with the highest key counts."""
-    not_newer = attempt.version <= active_version
-    closeness = attempt.version if not_newer else -attempt.version
     # An autograder's run without points counts too, or an older score would conceal the error.
     return (
         attempt.points is not None or _is_ungraded(attempt),
         attempt.status not in UNCOUNTED_STATUSES,
-        not_newer,
-        closeness,
+        _rank_version(attempt.version, entry),
         attempt.task,
     )
 
@@ -291,16 +391,23 @@ _by_points = attrgetter("points")
 _by_time = attrgetter("add_time")
 
 
-def _counted_submission(submissions: Sequence[TaskScore], target: Target) -> TaskScore:
+def _counted_submission(
+    submissions: Sequence[TaskScore], target: Target, max_points: MaxPoints
+) -> TaskScore:
     judged = [attempt for attempt in submissions if attempt.points is not None]
     if target.rules.scoring_submission == "last" or not judged:
         finished = [a for a in submissions if a.points is not None or _is_ungraded(a)]
         return (finished or submissions)[-1]
-    return judged[0] if len(judged) == 1 else max(judged, key=_by_points)
+
+    def rank(attempt: TaskScore) -> tuple[float, tuple[bool, int]]:
+        fraction = _compute_fraction(attempt.points or 0.0, max_points[attempt.version])
+        return fraction, _rank_version(attempt.version, target.entry)
+
+    return judged[0] if len(judged) == 1 else max(judged, key=rank)
 
 
 def _scores_by_version(
-    attempts: Sequence[TaskScore], target: Target, adjustments: Adjustments
+    attempts: Sequence[TaskScore], target: Target, max_points: MaxPoints, adjustments: Adjustments
 ) -> dict[UserName, dict[int, float]]:
     attempts_by_version: defaultdict[int, list[TaskScore]] = defaultdict(list)
     for attempt in _ordered_attempts(attempts):
@@ -309,9 +416,9 @@ def _scores_by_version(
     scores: defaultdict[UserName, dict[int, float]] = defaultdict(dict)
     free = find_free_tasks(attempts, target)
     for version, judged in sorted(attempts_by_version.items()):
-        for user, submissions in group_submissions(judged, version).items():
+        for user, submissions in group_submissions(judged, target.entry).items():
             eligible, _ = _select_eligible(submissions, target, adjustments.of(user), free)
-            scores[user][version] = _counted_submission(eligible, target).points or 0.0
+            scores[user][version] = _counted_submission(eligible, target, max_points).points or 0.0
     return scores
 
 

@@ -12,7 +12,7 @@ import msgspec
 from msgspec.structs import replace
 
 from accord.apps.problems.model.deadlines import Adjustments, count_days_late
-from accord.apps.problems.model.scores import collect_judgings
+from accord.apps.problems.model.scores import collect_judgings, is_outdated
 from accord.apps.problems.model.target import Target
 from accord.core.grading.autograder import verdict_of_score
 from accord.core.lifecycle.status import (
@@ -38,6 +38,8 @@ class Judging(msgspec.Struct, frozen=True, array_like=True):
     """A task's status, ``graded``, ``ungraded`` or ``abandoned``."""
     points: float | None
     """The points before the late penalty. None if there are none, or the viewer may not see them."""
+    max_points: float = 0.0
+    """The points of all tests of this version."""
 
 
 class Submission(msgspec.Struct, frozen=True, array_like=True):
@@ -52,6 +54,7 @@ class Submission(msgspec.Struct, frozen=True, array_like=True):
     """The judging that counts."""
     history: tuple[Judging, ...] = ()
     """Its other judgings, oldest first."""
+    is_outdated: bool = False
 
     def has_task(self, task: str) -> bool:
         return any(judging.task == task for judging in (self.judging, *self.history))
@@ -93,7 +96,7 @@ def list_submissions(
 ) -> list[Submission]:
     """Return the submissions that these tasks have judged, by user and time."""
     submissions = []
-    for counted, chain in collect_judgings(attempts, target.entry.version):
+    for counted, chain in collect_judgings(attempts, target.entry):
         first = chain[0]
         due = target.due_time(adjustments.of(first.user))
         submission = Submission(
@@ -103,21 +106,22 @@ def list_submissions(
             days_late=count_days_late(first.add_time, due, target.timezone),
             judging=describe(counted),
             history=tuple(describe(attempt) for attempt in chain if attempt is not counted),
+            is_outdated=is_outdated(counted, target.entry),
         )
         submissions.append(submission)
     return sorted(submissions, key=lambda submission: (submission.user, submission.submitted))
 
 
 def describe_judging(
-    attempt: TaskScore, *, shows_score: bool, autograder_points: float | None
+    attempt: TaskScore, max_points: float, *, shows_score: bool, is_autograder: bool
 ) -> Judging:
-    """Return a judging for one viewer. ``autograder_points`` is the full score, if an autograder decides."""
+    """Return a judging for one viewer."""
     status = attempt.status
     points = attempt.points if shows_score else None
-    if points is not None and autograder_points is not None:
-        status = status_of_result(Result(verdict=verdict_of_score(points, autograder_points)))
+    if points is not None and is_autograder:
+        status = status_of_result(Result(verdict=verdict_of_score(points, max_points)))
     status = status_of_submission(status, points)
-    return Judging(attempt.task, attempt.version, attempt.add_time, status, points)
+    return Judging(attempt.task, attempt.version, attempt.add_time, status, points, max_points)
 
 
 def find_hidden_score(task: Task) -> Result | None:

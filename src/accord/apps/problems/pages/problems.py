@@ -48,6 +48,8 @@ from accord.apps.problems.model.scores import Score, ScoresQuery
 from accord.apps.problems.model.submissions import Submission
 from accord.apps.problems.model.target import Target, problem_target
 from accord.apps.problems.scoring.services import (
+    count_outdated,
+    list_rejudged_scores,
     list_scores_above_maximum,
     list_ungraded_scores,
     save_adjustment,
@@ -89,6 +91,7 @@ blueprint = Blueprint(
     static_folder="../static",
     static_url_path="/problems/static",
 )
+blueprint.add_app_template_global(caller_owns, "can_rejudge")
 
 
 # -- the list --------------------------------------------------------------------------------
@@ -331,10 +334,12 @@ def _render_tab(reference: str, tab: str, error: str = "") -> str:
             submitter = student if student and target.course else current_caller().user
             content = _describe_statement(target, head["problem"], submitter)
         case "submissions":
+            related = list_related_targets(target)
             content = _describe_submissions(target, student) | {
+                "outdated": count_outdated(related),
+                "changes": [(each, list_rejudged_scores(each)) for each in related],
                 "students": _list_students(target),
                 "ungraded": list_ungraded_scores(target),
-                "can_rejudge": caller_owns(target),
                 "rejudged": _count_rejudged(),
             }
         case "extensions":

@@ -20,7 +20,11 @@ from accord.apps.problems.forms import read_number
 from accord.apps.problems.model.problem import restore_source_name
 from accord.apps.problems.model.scores import ScoresQuery
 from accord.apps.problems.model.target import Target
-from accord.apps.problems.scoring.services import list_scores_above_maximum, save_adjustment
+from accord.apps.problems.scoring.services import (
+    count_outdated,
+    list_scores_above_maximum,
+    save_adjustment,
+)
 from accord.apps.problems.submissions.services import list_visible_submissions
 from accord.core.grading.case_pack import PackReader
 from accord.core.grading.cases import count_cases, spec_index_of
@@ -122,6 +126,7 @@ def _render(target: Target, error: str = "") -> str:
         own=score,
         adjustments=problem_client().all_adjustments(target.key),
         saved=saved if saved in users else None,
+        outdated=count_outdated([target]),
         above_maximum=list_scores_above_maximum(target),
         submissions=list_visible_submissions(target, user, _MAX_LISTED_SUBMISSIONS).items,
         error=error,

@@ -30,7 +30,8 @@ from accord.apps.problems.model.contest import (
 )
 from accord.apps.problems.model.course import Contest, Course
 from accord.apps.problems.model.scoreboard import Standing, Verdicts
-from accord.apps.problems.model.scores import Score
+from accord.apps.problems.model.scores import Score, has_full_points
+from accord.apps.problems.model.target import Target
 from accord.apps.problems.scoring.services import (
     build_scoreboard,
     fetch_contest_board,
@@ -78,7 +79,7 @@ def show(name: str) -> str:
         "scores.html",
         course=course,
         board=board,
-        cells=partial(_render_score_cells, f"{request.script_root}/tasks/"),
+        cells=partial(_render_score_cells, f"{request.script_root}/tasks/", board.problems),
         tests=(fetch_verdicts(board) if target else Verdicts()).items,
         adjustments=problem_client().all_adjustments(target.key).items if target else {},
         profiles=profiles,
@@ -88,18 +89,36 @@ def show(name: str) -> str:
     )
 
 
-def _render_score_cells(tasks_url: str, row: Standing) -> Markup:
-    cells = (_render_score_cell(tasks_url, s) if s else "<td></td>" for s in row.scores)
+def _render_score_cells(tasks_url: str, targets: Sequence[Target], row: Standing) -> Markup:
+    cells = (
+        _render_score_cell(tasks_url, target, score) if score else "<td></td>"
+        for target, score in zip(targets, row.scores, strict=True)
+    )
     return Markup("".join(cells))  # noqa: S704  # only ids and numbers
 
 
-def _render_score_cell(tasks_url: str, score: Score) -> str:
-    text = (score.state or "…") if score.score is None else format_points(score.score)
+def _render_score_cell(tasks_url: str, target: Target, score: Score) -> str:
+    marks = ["late"] if score.days_late else []
+    if score.outdated_submissions:
+        marks.append("outdated")
+    if score.score is None:
+        text = score.state or "…"
+    else:
+        text = _format_score(score.score, score.max_score, target)
+        if score.state:
+            marks.append(score.state)
     if score.task:
-        text = f'<a href="{tasks_url}{score.task}">{text}</a>'
-    if score.state and score.score is not None:
-        text = f"<small>{score.state}</small> {text}"
-    return f'<td class="text-end">{"<small>late</small> " if score.days_late else ""}{text}</td>'
+        text = f'<a class="text-nowrap" href="{tasks_url}{score.task}">{text}</a>'
+    if marks:
+        text = f"<small>{', '.join(marks)}</small> {text}"
+    return f'<td class="text-end">{text}</td>'
+
+
+def _format_score(points: float, max_points: float, target: Target) -> str:
+    """Return the points, with their maximum if it differs from that of their column."""
+    if max_points == target.points:
+        return format_points(points)
+    return f"{format_points(points)} of {format_points(max_points)}"
 
 
 # -- contests --------------------------------------------------------------------------------
@@ -141,15 +160,17 @@ def _load_board(key: str) -> tuple[ContestBoard, str]:
     contest = board.contest
     columns = zip(*(row.cells for row in board.rows), strict=True)
     is_icpc = contest.ranking == "icpc"
-    targets = [*map(_first_solution, columns)] if is_icpc else [p.points for p in board.problems]
-    render = _render_icpc_cell if is_icpc else _render_points_cell
+    if is_icpc:
+        renderers = [partial(_render_icpc_cell, contest, _first_solution(c)) for c in columns]
+    else:
+        renderers = [partial(_render_points_cell, target) for target in board.problems]
     return board, "".join(
         f'<tr data-user="{row.user}"><td>{row.rank}</td><th scope="row">{row.user}</th>'
         f"<td><b>{format_points(row.score)}</b></td>{f'<td>{row.penalty}</td>' if is_icpc else ''}"
         + "".join(
             [
-                render(contest, cell, target) if cell else "<td></td>"
-                for cell, target in zip(row.cells, targets, strict=True)
+                render(cell) if cell else "<td></td>"
+                for cell, render in zip(row.cells, renderers, strict=True)
             ]
         )
         + "</tr>"
@@ -161,7 +182,7 @@ def _first_solution(column: Sequence[ContestCell | None]) -> float:
     return min((cell.submitted for cell in column if cell and cell.submitted), default=0.0)
 
 
-def _render_icpc_cell(contest: Contest, cell: ContestCell, first_solution: float) -> str:
+def _render_icpc_cell(contest: Contest, first_solution: float, cell: ContestCell) -> str:
     if cell.submitted:
         style = "first" if cell.submitted == first_solution else "solved"
         return _render_cell(cell, style, str(contest_minute(contest, cell.submitted)))
@@ -170,22 +191,25 @@ def _render_icpc_cell(contest: Contest, cell: ContestCell, first_solution: float
     return _render_cell(cell, "rejected", "✗") if cell.attempts else "<td></td>"
 
 
-def _render_points_cell(_: Contest, cell: ContestCell, max_score: float) -> str:
+def _render_points_cell(target: Target, cell: ContestCell) -> str:
     score = cell.score or 0.0
-    if score >= max_score:
+    if has_full_points(score, cell.max_score):
         style = "solved"
+    elif cell.pending:
+        style = "pending"
     elif score > 0:
         style = "partial"
     else:
         style = "rejected"
-    text = "?" if cell.score is None else format_points(score)
-    return _render_cell(cell, "pending" if cell.pending and score < max_score else style, text)
+    text = "?" if cell.score is None else _format_score(score, cell.max_score, target)
+    return _render_cell(cell, style, text)
 
 
 def _render_cell(cell: ContestCell, style: str, text: str) -> str:
     tries = f"{cell.attempts} + {cell.pending}" if cell.pending else cell.attempts
     if cell.task:
         text = f'<a href="{request.script_root}/tasks/{cell.task}">{text}</a>'
-    return (
-        f'<td class="{style}">{text}<small>{tries} {"try" if tries == 1 else "tries"}</small></td>'
-    )
+    note = f"{tries} {'try' if tries == 1 else 'tries'}"
+    if cell.outdated_submissions:
+        note += ", outdated"
+    return f'<td class="{style}">{text}<small>{note}</small></td>'

@@ -29,7 +29,6 @@ from accord.apps.problems.courses.services import (
 from accord.apps.problems.model.contest import ContestBoard, contest_minute
 from accord.apps.problems.model.roster import Roster
 from accord.apps.problems.model.scoreboard import Scoreboard, Verdicts
-from accord.apps.problems.model.target import Target
 from accord.apps.problems.scoring import exports
 from accord.apps.problems.scoring.schemas import (
     AdjustmentIn,
@@ -98,8 +97,16 @@ def course_scores(path: CoursePath, query: ScoresParameters) -> Response:
     return Response(body, content_type="application/json")
 
 
-def _describe_problem(target: Target) -> dict[str, Any]:
-    return {"name": target.name, "title": target.title, "max_score": target.points}
+def _describe_problems(board: Scoreboard | ContestBoard) -> list[dict[str, Any]]:
+    return [
+        {
+            "name": target.name,
+            "title": target.title,
+            "max_score": target.points,
+            "outdated_submissions": count,
+        }
+        for target, count in board.count_outdated()
+    ]
 
 
 def _scores_document(board: Scoreboard, roster: Roster, tests: Verdicts | None) -> dict[str, Any]:
@@ -109,9 +116,12 @@ def _scores_document(board: Scoreboard, roster: Roster, tests: Verdicts | None) 
             "user": row.user,
             **msgspec.structs.asdict(roster.profile_of(row.user)),
             "score": row.total,
+            "max_score": row.max_total,
             "problems": {
                 name: {
                     "score": score.score,
+                    "max_score": score.max_score,
+                    "outdated_submissions": score.outdated_submissions,
                     "state": score.state,
                     "attempts": score.attempts,
                     "task": score.task,
@@ -123,7 +133,7 @@ def _scores_document(board: Scoreboard, roster: Roster, tests: Verdicts | None) 
         }
         for row in board.rows
     ]
-    return {"problems": [*map(_describe_problem, board.problems)], "items": rows}
+    return {"problems": _describe_problems(board), "items": rows}
 
 
 def _contest_document(board: ContestBoard) -> dict[str, Any]:
@@ -138,6 +148,8 @@ def _contest_document(board: ContestBoard) -> dict[str, Any]:
             "problems": {
                 name: {
                     "score": cell.score,
+                    "max_score": cell.max_score,
+                    "outdated_submissions": cell.outdated_submissions,
                     "attempts": cell.attempts,
                     "pending": cell.pending,
                     "minute": cell.submitted and contest_minute(contest, cell.submitted),
@@ -152,7 +164,7 @@ def _contest_document(board: ContestBoard) -> dict[str, Any]:
     return {
         "contest": ContestOut.from_sources(contest).model_dump(),
         "frozen": board.frozen,
-        "problems": [*map(_describe_problem, board.problems)],
+        "problems": _describe_problems(board),
         "items": rows,
     }
 

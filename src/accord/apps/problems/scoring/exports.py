@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 
 import msgspec
 
-from accord.apps.problems.model.contest import ContestBoard
+from accord.apps.problems.model.contest import ContestBoard, ContestCell
 from accord.apps.problems.model.deadlines import Adjustment, Adjustments
 from accord.apps.problems.model.problem import restore_source_name
 from accord.apps.problems.model.roster import Profile, Roster, escape_formulas
@@ -30,7 +30,9 @@ _UNSAFE_NAME_PATTERN = re.compile(r"[\\:]|[. ](?=/|$)")
 """Matches the parts of a file name that are unsafe on Windows. Windows has more separators, and
 drops dots and spaces from the end of a name: ".. " is the parent.
 """
-_DETAIL_COLUMNS = ("submitted", "days late", "manual points", "comment", "state")
+_VERSION_COLUMNS = ("max points", "outdated submissions")
+_DETAIL_COLUMNS = ("submitted", "days late", "manual points", "comment", "state", *_VERSION_COLUMNS)
+_CONTEST_SUFFIXES = ("", " attempts", " submitted", *(f" {column}" for column in _VERSION_COLUMNS))
 _PROFILE_COLUMNS = ("student name", "student section")
 _SUBMISSION_COLUMNS = (
     "directory",
@@ -44,6 +46,9 @@ _SUBMISSION_COLUMNS = (
     "task",
     "note",
     "toolchain",
+    "version",
+    "max points",
+    "outdated",
 )
 
 Row = Sequence[object]
@@ -54,7 +59,8 @@ Row = Sequence[object]
 def scores_csv(board: Scoreboard, roster: Roster, adjustments: Mapping[str, Adjustments]) -> str:
     """Return the scores, followed by the details of each problem. A cell is empty if there is no verdict."""
     names = [problem.name for problem in board.problems]
-    header = [*names, "total", *(f"{n} {column}" for n in names for column in _DETAIL_COLUMNS)]
+    details = [f"{name} {column}" for name in names for column in _DETAIL_COLUMNS]
+    header = [*names, "total", *details, "max total"]
     rows = {
         row.user: [
             *(_format_number(score.score if score else None) for score in row.scores),
@@ -64,6 +70,7 @@ def scores_csv(board: Scoreboard, roster: Roster, adjustments: Mapping[str, Adju
                 for name, score in zip(names, row.scores, strict=True)
                 for cell in _details(score, adjustments[name].items.get(row.user))
             ),
+            format_points(row.max_total),
         ]
         for row in board.rows
     }
@@ -77,12 +84,18 @@ def _details(score: Score | None, adjustment: Adjustment | None) -> Row:
         _format_number(adjustment.points if adjustment else None),
         adjustment.comment if adjustment else "",
         score.state if score else "",
+        *_format_version_columns(score),
     )
+
+
+def _format_version_columns(score: Score | ContestCell | None) -> Row:
+    return (format_points(score.max_score), score.outdated_submissions) if score else ("", "")
 
 
 def verdicts_csv(board: Scoreboard, roster: Roster, verdicts: Verdicts) -> str:
     """Return one problem's per-case verdicts: 1 for a passed test case, otherwise 0."""
-    case_count = board.problems[0].entry.case_count
+    # An outdated submission may have more test cases than the active version.
+    case_count = max([board.problems[0].entry.case_count, *map(len, verdicts.items.values())])
     rows = {}
     for row in board.rows:
         (score,) = row.scores
@@ -93,8 +106,10 @@ def verdicts_csv(board: Scoreboard, roster: Roster, verdicts: Verdicts) -> str:
             _format_number(score.score if score else None),
             _format_time(score.submitted if score else None),
             score.state if score else "",
+            *_format_version_columns(score),
         ]
-    return _with_roster(roster, [*range(1, case_count + 1), "score", "submitted", "state"], rows)
+    header = [*range(1, case_count + 1), "score", "submitted", "state", *_VERSION_COLUMNS]
+    return _with_roster(roster, header, rows)
 
 
 def contest_csv(board: ContestBoard, roster: Roster) -> str:
@@ -103,26 +118,25 @@ def contest_csv(board: ContestBoard, roster: Roster) -> str:
     header = [
         "rank",
         *(("solved", "penalty") if is_icpc else ("total",)),
-        *(p.name + suffix for p in board.problems for suffix in ("", " attempts", " submitted")),
+        *(p.name + suffix for p in board.problems for suffix in _CONTEST_SUFFIXES),
     ]
     rows = {
         row.user: [
             row.rank,
             format_points(row.score),
             *([row.penalty] if is_icpc else []),
-            *(
-                value
-                for cell in row.cells
-                for value in (
-                    (_format_number(cell.score), cell.attempts, _format_time(cell.submitted))
-                    if cell
-                    else ("", "", "")
-                )
-            ),
+            *(value for cell in row.cells for value in _format_contest_cell(cell)),
         ]
         for row in board.rows
     }
     return _with_roster(roster, header, rows)
+
+
+def _format_contest_cell(cell: ContestCell | None) -> Row:
+    if cell is None:
+        return [""] * len(_CONTEST_SUFFIXES)
+    score = _format_number(cell.score)
+    return (score, cell.attempts, _format_time(cell.submitted), *_format_version_columns(cell))
 
 
 def _with_roster(roster: Roster, header: Row, rows: Mapping[UserName, Row]) -> str:
@@ -240,6 +254,9 @@ def zip_submissions(
                     task,
                     note,
                     toolchain,
+                    judging.version,
+                    format_points(judging.max_points),
+                    int(submission.is_outdated),
                 )
             )
             yield pipe.drain()

@@ -10,7 +10,6 @@ import functools
 import heapq
 import math
 import threading
-from collections import defaultdict
 from collections.abc import Callable, Hashable, Iterable, Iterator, Sequence
 from functools import partial
 from operator import attrgetter
@@ -50,9 +49,11 @@ from accord.apps.problems.model.problem import (
 )
 from accord.apps.problems.model.scores import (
     Combine,
+    MaxPoints,
     Score,
     ScoreList,
     ScoresQuery,
+    add_previous_scores,
     compute_scores,
     group_submissions,
 )
@@ -69,7 +70,7 @@ from accord.apps.problems.model.submissions import (
 from accord.apps.problems.model.subtasks import GroupPoints, combine_subtasks
 from accord.apps.problems.model.target import Target
 from accord.core.lifecycle.status import TaskSummary, result_of, summary_of
-from accord.core.model.errors import Invalid, NotFound
+from accord.core.model.errors import Invalid, NotFound, Unavailable
 from accord.core.model.ids import TaskId, UserName, validate_name
 from accord.core.model.serialization import check_constraints, encode
 from accord.core.model.units import format_size
@@ -107,6 +108,8 @@ class ScoreHandler(ScoreCalls):
         """The points per test group of judged submissions, which never change."""
         self._score_visibilities: LRUCache[TaskId, str] = LRUCache(_MAX_CACHED_RESULTS)
         """When students may see the score of each graded submission, which never changes."""
+        self._max_points: LRUCache[tuple[str, int], float] = LRUCache(_MAX_CACHED_RESULTS)
+        """The points of all tests, by problem and version, which never change."""
 
     def get_target(self, key: str) -> Target:
         """Return an active assignment or a problem. Raises NotFound."""
@@ -154,7 +157,9 @@ class ScoreHandler(ScoreCalls):
                     if query.for_student
                     else ()
                 )
-                scores += [_hide(score) if score.user in hidden else score for score in computed]
+                scores += [
+                    _hide(score, target) if score.user in hidden else score for score in computed
+                ]
         return ScoreList(items=tuple(sorted(scores, key=attrgetter("user"))))
 
     def _list_users_with_hidden_scores(
@@ -165,7 +170,7 @@ class ScoreHandler(ScoreCalls):
             return frozenset()
 
         def list_visibilities(_: Adjustments) -> dict[UserName, set[str]]:
-            by_user = group_submissions(self.read_attempts(target, user), target.entry.version)
+            by_user = group_submissions(self.read_attempts(target, user), target.entry)
             return {
                 name: {
                     self._read_score_visibility(s.task) for s in submissions if s.points is not None
@@ -197,13 +202,43 @@ class ScoreHandler(ScoreCalls):
         self, query: ScoresQuery, target: Target, adjustments: Adjustments
     ) -> list[Score]:
         users = self._students_of(target) if query.user is None else [query.user]
-        return compute_scores(
-            self.read_attempts(target, query.user),
-            target,
-            _select(adjustments, users),
-            versions=query.versions,
+        attempts = self.read_attempts(target, query.user)
+        compute = partial(
+            compute_scores,
+            target=target,
+            max_points=self._read_max_points(target, attempts),
+            adjustments=_select(adjustments, users),
             combine=self._make_combiner(target),
         )
+        scores = compute(attempts, versions=query.versions)
+        if query.for_student:  # an autograder may have hidden the previous score
+            return scores
+        return add_previous_scores(scores, attempts, target.entry.version, compute)
+
+    def _read_max_points(self, target: Target, attempts: Iterable[TaskScore]) -> MaxPoints:
+        tasks = {attempt.version: attempt.task for attempt in attempts}
+        return {
+            version: self._read_version_points(target, version, task)
+            for version, task in tasks.items()
+        }
+
+    def _read_version_points(self, target: Target, version: int, task_id: TaskId) -> float:
+        """Return the points of all tests of a version, from one of its tasks.
+
+        The version's own document is gone if the problem was deleted and then pushed again. Raises
+        Unavailable if the task has just been deleted.
+        """
+        key = (target.entry.name, version)
+        with self._lock:
+            points = self._max_points.get(key)
+        if points is None:
+            task = self._store.get([task_id]).get(task_id)
+            if task is None or task.spec.case_pack is None:
+                raise Unavailable("A submission was deleted while its score was read. Try again.")
+            points = task.spec.case_pack.points
+            with self._lock:
+                self._max_points[key] = points
+        return points
 
     def _make_combiner(self, target: Target) -> Combine | None:
         """Return the function that combines the best result of each subtask, or None if the target
@@ -218,16 +253,11 @@ class ScoreHandler(ScoreCalls):
             return version.groups if version else ()
 
         def combine(submissions: Sequence[tuple[TaskScore, float]]) -> float:
-            # The groups of different versions need not correspond.
-            by_version: defaultdict[int, list[tuple[TaskId, float]]] = defaultdict(list)
-            for attempt, fraction in submissions:
-                by_version[attempt.version].append((attempt.task, fraction))
-            scores = (
-                combine_subtasks(groups, [(self._read_group_points(t), f) for t, f in tasks])
-                for number, tasks in by_version.items()
-                if len(tasks) > 1 and len(groups := read_groups(number)) > 1
-            )
-            return max(scores, default=-math.inf)
+            first, _ = submissions[0]
+            if len(submissions) == 1 or len(groups := read_groups(first.version)) <= 1:
+                return -math.inf
+            results = [(self._read_group_points(a.task), fraction) for a, fraction in submissions]
+            return combine_subtasks(groups, results)
 
         return combine
 
@@ -287,11 +317,7 @@ class ScoreHandler(ScoreCalls):
         for_student: bool,
     ) -> list[Submission]:
         now = self._store.now()
-
-        @functools.cache
-        def read_full_score(number: int) -> float | None:
-            version = find_version(self._store, target.entry.name, number)
-            return version.case_pack.points if version and version.case_pack.is_autograder else None
+        max_points = self._read_max_points(target, attempts)
 
         def describe(attempt: TaskScore) -> Judging:
             shows_score = True
@@ -299,8 +325,12 @@ class ScoreHandler(ScoreCalls):
                 released = target.list_released(adjustments.of(attempt.user), now)
                 visibility = self._read_score_visibility(attempt.task)
                 shows_score = visibility in (released if target.is_published(now) else {"visible"})
-            full_score = read_full_score(attempt.version) if target.entry.is_autograder else None
-            return describe_judging(attempt, shows_score=shows_score, autograder_points=full_score)
+            return describe_judging(
+                attempt,
+                max_points[attempt.version],
+                shows_score=shows_score,
+                is_autograder=target.entry.is_autograder,
+            )
 
         return list_submissions(attempts, target, adjustments, describe)
 
@@ -346,7 +376,10 @@ class ScoreHandler(ScoreCalls):
     ) -> dict[UserName, ContestCell]:
         attempts = self.read_attempts(target, None)
         combine = self._make_combiner(target)
-        return compute_cells(contest, target, attempts, adjustments, jury=jury, combine=combine)
+        max_points = self._read_max_points(target, attempts)
+        return compute_cells(
+            contest, target, attempts, max_points, adjustments, jury=jury, combine=combine
+        )
 
     # -- adjustments -------------------------------------------------------------------------
 
@@ -401,9 +434,15 @@ class ScoreHandler(ScoreCalls):
             )
 
 
-def _hide(score: Score) -> Score:
+def _hide(score: Score, target: Target) -> Score:
     """Return the score without its points and its task, which would reveal the best submission."""
-    return Score(user=score.user, problem=score.problem, attempts=score.attempts, state="hidden")
+    return Score(
+        user=score.user,
+        problem=score.problem,
+        max_score=target.points,
+        attempts=score.attempts,
+        state="hidden",
+    )
 
 
 def _select(adjustments: Adjustments, users: Iterable[UserName]) -> Adjustments:

@@ -20,7 +20,7 @@ from accord.gateway.http.parsing import QueryModel
 @shares_fields(model.Score)
 class ScoreOut(SharedDocument):
     SOURCES = (Score,)
-    COMPUTED = frozenset({"versions", "assignment", "max_score"})
+    COMPUTED = frozenset({"versions", "assignment"})
 
 
 class ScoresOut(BaseModel):
@@ -28,7 +28,7 @@ class ScoresOut(BaseModel):
 
     problem: str
     version: int = Field(description="The version that judges it.")
-    max_score: float
+    max_score: float = Field(description="The full score in that version. Each item has its own.")
     items: list[ScoreOut]
 
 

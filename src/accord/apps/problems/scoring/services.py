@@ -5,7 +5,7 @@ The HTTP API and the website both use these functions.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from typing import Any
 
@@ -30,7 +30,7 @@ from accord.apps.problems.model.deadlines import (
 )
 from accord.apps.problems.model.roster import Roster
 from accord.apps.problems.model.scoreboard import Scoreboard, Verdicts, standings
-from accord.apps.problems.model.scores import Score, ScoresQuery
+from accord.apps.problems.model.scores import POINTS_DIGITS, Score, ScoresQuery
 from accord.apps.problems.model.submissions import Submission
 from accord.apps.problems.model.target import Target
 from accord.apps.problems.scoring import exports
@@ -64,7 +64,6 @@ def scores_out(target: Target) -> ScoresOut:
             ScoreOut.from_sources(
                 score,
                 assignment=scored.reference if scored.course else None,
-                max_score=scored.points,
                 versions={str(number): points for number, points in score.versions.items()},
             )
         )
@@ -76,17 +75,36 @@ def scores_out(target: Target) -> ScoresOut:
     )
 
 
+def list_scores(target: Target) -> Sequence[Score]:
+    """Return everyone's score. The caller must be staff."""
+    return problem_client().scores(ScoresQuery(problems=(target.key,))).items
+
+
+def count_outdated(targets: Iterable[Target]) -> list[tuple[Target, int]]:
+    """Return each target with its number of outdated submissions. The caller must be staff."""
+    return [(t, sum(score.outdated_submissions for score in list_scores(t))) for t in targets]
+
+
+def list_rejudged_scores(target: Target) -> list[Score]:
+    """Return the scores that the active version's rejudges have changed. The caller must be staff."""
+    return [score for score in list_scores(target) if score.previous_max_score is not None]
+
+
 def list_scores_above_maximum(target: Target) -> list[Score]:
     """Return the scores that manual points have raised above the maximum. The caller must be staff."""
     if not target.course:
         return []
-    scores = problem_client().scores(ScoresQuery(problems=(target.key,))).items
-    return [s for s in scores if s.manual_points and round((s.score or 0) - target.points, 6) > 0]
+    scores = list_scores(target)
+    return [
+        s
+        for s in scores
+        if s.manual_points and round((s.score or 0) - s.max_score, POINTS_DIGITS) > 0
+    ]
 
 
 def list_ungraded_scores(target: Target) -> list[Score]:
     """Return the scores whose counting submission has no result. The caller must be staff."""
-    scores = problem_client().scores(ScoresQuery(problems=(target.key,))).items
+    scores = list_scores(target)
     return [score for score in scores if score.state == UNGRADED]
 
 

@@ -135,6 +135,8 @@ def _list_submissions(reference: str, query: SubmissionsQuery) -> Response:
             status=submission.judging.status,
             add_time=submission.submitted,
             days_late=submission.days_late,
+            max_score=submission.judging.max_points,
+            outdated=submission.is_outdated,
             history=submission.history,
         )
         for submission, summary in page.items

@@ -9,6 +9,7 @@ from typer import Argument, Exit, Option
 
 from accord.apps.problems.cli_options import Reference
 from accord.apps.problems.gradescope.terminal import print_report, upload_files
+from accord.apps.problems.scoring.cli import print_changed_scores, warn_about_outdated_scores
 from accord.cli.connection import connect
 from accord.cli.errors import EXIT_FAILURE, EXIT_USAGE, CliError
 from accord.cli.options import Json, Language, Token, Url, UserFilter, Wait
@@ -110,13 +111,17 @@ def rejudge(
 ) -> None:
     """Rejudge submissions with the active version.
 
-    Earlier scores are kept: accord problem scores shows both.
+    With --wait, it lists the scores that have changed. So does accord problem scores.
     """
     with connect(url, token) as client:
         batch = client.rejudge(name, user)
         if wait:
             batch = client.wait_batch(batch.id)
-    if json:
-        print_json(batch.raw)
-    else:
+        if json:
+            print_json(batch.raw)
+            return
         print(f"{batch.id} {batch.status}, submissions: {batch.total}")
+        if wait:
+            scores = client.scores(name)
+            print_changed_scores(entry for entry in scores if not user or entry.user == user)
+            warn_about_outdated_scores(name, scores)

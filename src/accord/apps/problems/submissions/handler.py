@@ -74,7 +74,7 @@ class SubmissionHandler(SubmissionCalls):
         attempts = self._scores.read_attempts(target, UserName(user))
         if version is None or not attempts:
             return DuplicateSearch()
-        submissions = group_submissions(attempts, version.number)[UserName(user)]
+        submissions = group_submissions(attempts, target.entry)[UserName(user)]
         tasks = self._store.get(select_repeatable(submissions, target)[:MAX_TASKS_PER_CALL])
         duplicates = (t.id for t in tasks.values() if hash_program(t.spec, version) == program)
         return DuplicateSearch(

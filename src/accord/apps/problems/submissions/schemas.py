@@ -30,18 +30,21 @@ class JudgingOut(ApiDocument):
     time: Time = Field(description="When the task was added.")
     status: str
     points: float | None
+    max_points: float
 
 
 class SubmissionOut(SummaryOut):
     """A submission, with the fields of the task that counts."""
 
-    COMPUTED = frozenset({"status", "add_time", "days_late", "history"})
+    COMPUTED = frozenset({"status", "add_time", "days_late", "history", "max_score", "outdated"})
 
     status: str = Field(
         description="The task's status; or graded while an autograder hides the score from you, ungraded "
         "if it gave no result, or abandoned if a run without a verdict used an attempt."
     )
     days_late: int = Field(description="The days that had begun since the user's deadline.")
+    max_score: float = Field(description="The points of all tests of the version that judged it.")
+    outdated: bool = Field(description="Whether that version is not the active one.")
     history: list[JudgingOut] = Field(description="Its other judgings, oldest first.")
 
 

@@ -305,7 +305,9 @@ def start_rejudge(reference: str, user: str) -> BatchId:
         hint = (
             " The assignment keeps that version: change it first." if target.rules.version else ""
         )
-        raise AlreadyDone(f"Version {version} has judged everything that was submitted.{hint}")
+        raise AlreadyDone(
+            f"Version {version} has judged everything that was submitted, or is doing so.{hint}"
+        )
     expired = list(progress.expired)
     while progress.next:
         progress = problem_client().rejudge(keys, user, batch, progress.next)

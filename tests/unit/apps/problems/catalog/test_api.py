@@ -19,6 +19,7 @@ from accord.core.model.result import (
     CaseResult,
     ErrorClass,
     Failure,
+    Result,
     StepResult,
     Verdict,
 )
@@ -69,13 +70,16 @@ def submit(site: Site, token: str, name: str = "sum") -> dict[str, Any]:
     return response.json or {}
 
 
+def make_scored_result(points: float, verdict: Verdict, case_count: int = 2) -> Result:
+    cases = [CaseResult(verdict=verdict, exit_code=0, wall_time=0.1)] * case_count
+    steps = [StepResult(exit_code=0, wall_time=0.1)] * case_count
+    result = combine_case_results(None, cases, steps, EMPTY_CONTENT, EMPTY_CONTENT)
+    return msgspec.structs.replace(result, points=points)
+
+
 def finish_with_points(site: Site, points: float, verdict: Verdict = Verdict.OK) -> None:
     """Act as an executor that awards these points."""
-    job = site.executor.take()
-    case = CaseResult(verdict=verdict, exit_code=0, wall_time=0.1)
-    step = StepResult(exit_code=0, wall_time=0.1)
-    result = combine_case_results(None, [case, case], [step, step], EMPTY_CONTENT, EMPTY_CONTENT)
-    site.executor.finish(job, msgspec.structs.replace(result, points=points))
+    site.executor.finish(site.executor.take(), make_scored_result(points, verdict))
 
 
 @pytest.fixture

@@ -158,6 +158,8 @@ def test_scores_are_tabulated_by_problem_and_by_test_case(
     assert first_columns("?format=csv&problem=sum") == ["user,1,2,score", "sam,0,0,40", "zoe,,,"]
     rows = scores(tina)["items"]
     assert rows[0]["problems"]["sum"] == {
+        "max_score": 100,
+        "outdated_submissions": 0,
         "score": 40,
         "state": "",
         "attempts": 1,

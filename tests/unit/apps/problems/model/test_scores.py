@@ -14,6 +14,7 @@ from accord.core.model.ids import ProblemName, TaskId, UserName
 from accord.ports.store import TaskScore
 
 SUM, SAM, TOM = ProblemName("sum"), UserName("sam"), UserName("tom")
+MAX_POINTS = dict.fromkeys(range(1, 10), 10.0)
 
 
 def make_target(version: int = 1, points: float = 0.0, **rules: Any) -> Target:
@@ -47,7 +48,7 @@ def test_the_rules_say_which_submission_counts(rules: dict[str, Any], counts: st
         make_attempt("b", 3.0),
         make_attempt("d", None),
     ]
-    (score,) = compute_scores(attempts, make_target(**rules))
+    (score,) = compute_scores(attempts, make_target(**rules), MAX_POINTS)
     assert (score.task, score.attempts) == (counts, 4)
 
 
@@ -57,13 +58,15 @@ def test_internal_failure_does_not_use_an_attempt() -> None:
         make_attempt("b", 2.0),
         make_attempt("c", 3.0),
     ]
-    (score,) = compute_scores(attempts, make_target(max_attempts=1))
+    (score,) = compute_scores(attempts, make_target(max_attempts=1), MAX_POINTS)
     assert (score.task, score.score, score.attempts) == ("b", 2.0, 2)
 
 
 def test_nothing_has_a_score_until_there_is_a_verdict() -> None:
     (score,) = compute_scores(
-        [make_attempt("a", None), make_attempt("b", None, status="failed")], make_target()
+        [make_attempt("a", None), make_attempt("b", None, status="failed")],
+        make_target(),
+        MAX_POINTS,
     )
     assert (score.score, score.attempts) == (None, 1)  # what a machine failed at is no attempt
 
@@ -78,14 +81,16 @@ def test_score_comes_from_the_active_version_or_the_latest_before_it(
         make_attempt("c", 4.0, 4, of="b"),
         make_attempt("d", None, 5, of="a"),
     ]
-    (score,) = compute_scores(attempts, make_target(version=used), versions=True)
+    (score,) = compute_scores(attempts, make_target(version=used), MAX_POINTS, versions=True)
     assert (score.score, score.attempts) == (shown, 1)
     assert score.versions == {1: 1.0, 2: 2.0, 4: 4.0}
 
 
 def test_submission_judged_only_by_a_later_version_counts() -> None:
     (score,) = compute_scores(
-        [make_attempt("a", 3.0, 3), make_attempt("b", 4.0, 4, of="a")], make_target(version=2)
+        [make_attempt("a", 3.0, 3), make_attempt("b", 4.0, 4, of="a")],
+        make_target(version=2),
+        MAX_POINTS,
     )
     assert (score.score, score.version) == (3.0, 3)
 
@@ -102,3 +107,24 @@ def test_rejudge_skips_submissions_already_judged_by_the_version() -> None:
     assert select_for_rejudge(
         [make_attempt("c", 1.0, of="gone"), make_attempt("d", 1.0, of="gone")], 2
     ) == ["c"]
+
+
+def test_subtasks_are_combined_within_a_version_and_compared_as_fractions() -> None:
+    attempts = [make_attempt("a", 1.0), make_attempt("b", 1.0), make_attempt("c", 7.0, 2)]
+    (score,) = compute_scores(
+        attempts,
+        make_target(version=2),
+        {1: 2.0, 2: 10.0},
+        combine=lambda parts: sum(part.points or 0.0 for part, _ in parts),
+    )
+    assert (score.score, score.max_score, score.version) == (2, 2, 1)
+
+
+def test_a_submission_that_no_rejudge_would_run_is_not_outdated() -> None:
+    attempts = [
+        make_attempt("a", None, status="cancelled"),
+        make_attempt("b", 0.0, status="cancelled"),
+        make_attempt("c", 1.0),
+    ]
+    (score,) = compute_scores(attempts, make_target(version=2), MAX_POINTS)
+    assert score.outdated_submissions == len(select_for_rejudge(attempts, 2)) == 1

@@ -64,7 +64,7 @@ def test_saving_leads_to_the_next_student_and_warns_above_the_maximum(course: Co
     page = post_and_follow(
         course, f"{REVIEW}?user=sam", course.tina, points="101", comment="Good", next="zoe"
     )
-    for text in ("student 2 of 2", "Stored for sam: manual points 101", "Above the maximum of 100"):
+    for text in ("student 2 of 2", "Stored for sam: manual points 101", "Above the maximum: sam"):
         assert text in page
     assert course.patch("adjustments/sam")["extra_attempts"] == 2
     assert course.patch("", max_manual_points=5)["max_score"] == 105

@@ -32,7 +32,13 @@ from tests.unit.apps.problems.catalog.test_api import (
     submit,
 )
 from tests.unit.apps.problems.courses.test_api import COURSES, enroll
-from tests.unit.apps.problems.model.test_scores import SAM, SUM, make_attempt, make_target
+from tests.unit.apps.problems.model.test_scores import (
+    MAX_POINTS,
+    SAM,
+    SUM,
+    make_attempt,
+    make_target,
+)
 from tests.unit.gateway.http.test_auth import ACCEPT_HTML
 
 ASSIGNMENT = f"{COURSES}/algo/assignments/sum"
@@ -114,7 +120,9 @@ def test_best_submission_is_chosen_after_the_penalty_and_a_rejudge_is_not_late()
         make_attempt("b", 10.0, add_time=11),
         make_attempt("c", 6.0, 2, of="a", add_time=99),
     ]
-    (score,) = compute_scores(attempts, entry, Adjustments(items={SAM: Adjustment(points=-1)}))
+    (score,) = compute_scores(
+        attempts, entry, MAX_POINTS, Adjustments(items={SAM: Adjustment(points=-1)})
+    )
     assert (score.task, score.score, score.submitted, score.days_late) == ("c", 5, 5, 0)
 
 

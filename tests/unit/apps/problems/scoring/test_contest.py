@@ -47,7 +47,9 @@ def rank(*problems: str, jury: bool = True, **rules: Any) -> tuple[ContestRow, .
             for number, (user, result, minute) in enumerate(map(str.split, problem.split(",")))
         ]
         columns.append(
-            compute_cells(contest, make_target(points=10), attempts, Adjustments(), jury=jury)
+            compute_cells(
+                contest, make_target(points=10), attempts, {1: 10}, Adjustments(), jury=jury
+            )
         )
     return rank_participants(contest, map(UserName, ("ann", "bob", "eve")), columns)
 
