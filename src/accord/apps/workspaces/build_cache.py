@@ -1,6 +1,6 @@
 """Caches the result of each step of a user's image builds, so that later builds skip identical steps.
 
-An entry is a snapshot that expires. Its ID is a hash of the base and of all steps up to its own.
+An entry is a snapshot that expires. Its ID is a hash of the pool, the base and all steps up to its own.
 """
 
 from __future__ import annotations

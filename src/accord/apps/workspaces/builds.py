@@ -38,6 +38,7 @@ from accord.core.model.images import MAX_LAYERS
 from accord.core.model.result import Content
 from accord.core.model.serialization import encode
 from accord.core.model.spec import Environment
+from accord.core.scheduling.executor import select_pool_executors
 from accord.gateway.buffers import MemoryBudget
 from accord.gateway.http.auth import Services
 from accord.sandbox.guest.container.accounts import DEFAULT_USER
@@ -155,6 +156,7 @@ class Build:
         self._source = source
         self._channel = services.judicator.channel
         self._clock = services.clock
+        self._pool = services.judicator.pool_assignments().find_pool(snapshot.user, recipe.courses)
         self._cache = BuildCache(services, snapshot.user, snapshot.name)
         self._lines: list[tuple[float, str]] = []
         self._log_chars = 0
@@ -268,8 +270,8 @@ class Build:
         steps = self._recipe.steps
         done_count = 0
         # A cache key covers the files that a step starts from. So once a step runs again, the later
-        # ones do too.
-        key = derive_key("", setup)
+        # ones do too. It also covers the pool, because an executor can put any file into a step's layer.
+        key = derive_key(self._pool, setup)
         may_reuse = not self._recipe.skips_cache
         for step in steps if may_reuse else ():
             cached = None if step.skips_cache else self._cache.find(_derive_step_key(key, step))
@@ -421,7 +423,8 @@ class Build:
                 return latest  # another build has pulled it meanwhile
             pull = Pull(self._services, self._snapshot.user, reference, self._check_wanted)
             self._say(f"Pulling {text}")
-            offered = (executor.info.image_architecture for executor in judicator.executors())
+            executors = select_pool_executors(judicator.executors(), self._pool)
+            offered = (executor.info.image_architecture for executor in executors)
             image = pull.run(text, next(filter(None, offered), "amd64"))
             environment = Environment(name=found.name if found else name, image=image)
             judicator.put_environment(self._snapshot.user, environment)

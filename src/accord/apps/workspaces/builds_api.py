@@ -17,7 +17,7 @@ from accord.apps.workspaces.interface import WorkspaceCalls
 from accord.apps.workspaces.model import Setup, Snapshot
 from accord.apps.workspaces.settings import WorkspaceSettings
 from accord.core.model.errors import Invalid, NotFound
-from accord.core.scheduling.executor import own_executors
+from accord.core.scheduling.executor import select_pool_executors
 from accord.gateway.api.intake.uploads import new_pending_blobs
 from accord.gateway.api.responses import API_PREFIX, json_response
 from accord.gateway.http.auth import (
@@ -81,10 +81,11 @@ class BuildEnvironmentIn(BaseModel):
     name: str
 
 
-def _choose_memory(context: Services) -> int:
-    """Return a build's memory limit in bytes, which fits into a user's share of the largest executor."""
+def _choose_memory(context: Services, pool: str) -> int:
+    """Return a build's memory limit in bytes. It fits into a user's share of the pool's largest executor."""
     settings = WorkspaceSettings.of(context.settings)
-    sizes = [executor.info.memory for executor in own_executors(context.judicator.executors())]
+    executors = select_pool_executors(context.judicator.executors(), pool)
+    sizes = [executor.info.memory for executor in executors]
     share = int(max(sizes, default=0) * settings.memory_share * min(1.0, settings.user_share))
     share -= share % _MEMORY_STEP_BYTES
     return min(share or _BUILD_MEMORY_BYTES, _BUILD_MEMORY_BYTES, context.settings.caps.memory)
@@ -132,12 +133,13 @@ def start(path: BuildsPath, body: BuildIn) -> Response:
         start_commands=(),
         courses=read_request_courses(),
     )
+    pool = context.judicator.pool_assignments().find_pool(user, recipe.courses)
     snapshot = Snapshot(
         user=user,
         name=name,
         id=context.ids.random_string(),
         tags=tags or ("default",),
-        setup=Setup(memory=_choose_memory(context)),
+        setup=Setup(memory=_choose_memory(context, pool)),
         created_at=context.clock.now(),
         expires_at=context.clock.now() + builds.LEASE_SECONDS,
     )

@@ -190,6 +190,11 @@ class Executor(msgspec.Struct, frozen=True, kw_only=True):
         return self.info.pool if self.is_dedicated else ""
 
 
+def select_pool_executors(executors: Iterable[Executor], pool: str) -> list[Executor]:
+    """Return those of ``own_executors`` that take a pool's work, or the shared work if ``pool`` is empty."""
+    return [executor for executor in own_executors(executors) if executor.served_pool == pool]
+
+
 def own_executors(executors: Iterable[Executor]) -> list[Executor]:
     """Return the executors that are not volunteers'. Only their self-reported properties are trusted."""
     return [executor for executor in executors if not executor.info.public]
