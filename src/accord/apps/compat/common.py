@@ -27,6 +27,7 @@ from accord.core.scheduling.executor import (
     ExecutorInfo,
     extract_version,
     own_executors,
+    select_pool_executors,
     toolchain_language,
 )
 from accord.core.scheduling.matching import largest_memory_limit
@@ -207,8 +208,16 @@ def _retry(task: Task) -> Task:
 
 
 def executor_infos() -> list[ExecutorInfo]:
-    """Return the descriptions of the executors, except public ones that volunteers run."""
-    return [executor.info for executor in own_executors(current_services().judicator.executors())]
+    """Return the descriptions of the executors in the caller's pool, except those that volunteers run.
+
+    If it has none, those of all pools stand in, because it may be scaled up from zero.
+    """
+    judicator = current_services().judicator
+    executors = own_executors(judicator.executors())
+    if any(executor.is_dedicated for executor in executors):
+        pool = judicator.pool_assignments().find_pool(current_caller().user)
+        executors = select_pool_executors(executors, pool) or executors
+    return [executor.info for executor in executors]
 
 
 def installed_versions(api_name: str) -> dict[str, list[str]]:
