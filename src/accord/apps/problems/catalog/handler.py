@@ -9,7 +9,7 @@ from __future__ import annotations
 import functools
 import itertools
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 
 import msgspec
 
@@ -41,6 +41,8 @@ from accord.core.model.ids import ProblemName, UserName
 from accord.core.model.languages import DEFAULT_SELECTOR
 from accord.core.model.serialization import Decoder, encode
 from accord.core.model.spec import ISOLATION_LEVELS
+from accord.core.scheduling.executor import own_executors, select_pool_executors
+from accord.core.scheduling.pools import SHARED
 from accord.judicator.context import JudicatorContext
 from accord.judicator.records.versioned import scan_all, update_value
 from accord.ports.store import KeyValue, KeyValueStore, ReferenceReaders, ValueReferences
@@ -79,6 +81,7 @@ class ProblemHandler(ProblemCalls):
     def __init__(self, context: JudicatorContext, courses: CourseHandler) -> None:
         self._courses = courses
         self._store = context.store
+        self._pools = context.pools
         self._blobs = context.blobs
         self._storage = context.storage
         self._toolchains = context.toolchains
@@ -92,7 +95,8 @@ class ProblemHandler(ProblemCalls):
         users = self._courses.resolve_names(new.owner, new.audience.users, "audience")
         new = replace(new, audience=replace(new.audience, users=tuple(users.values()), courses=()))
         if new.exam and not new.requires.isolation:
-            new = replace(new, requires=replace(new.requires, isolation=self._exam_isolation()))
+            isolation = self._exam_isolation(courses)
+            new = replace(new, requires=replace(new.requires, isolation=isolation))
         chooser = self._toolchains.create_chooser()
         pins = self._toolchains.read_pins(new.name)
         replaced_pins = find_replaced_pins(new.toolchains, pins, chooser)
@@ -162,21 +166,27 @@ class ProblemHandler(ProblemCalls):
                 "single users, or delete problems that have many versions."
             )
 
-    def _exam_isolation(self) -> str:
+    def _exam_isolation(self, courses: Sequence[str]) -> str:
         """Return an exam's default isolation level. Raises Invalid if there are only weaker executors.
 
-        The teacher must learn that now, and not from pending submissions during the exam.
+        The teacher must learn that now, and not from pending submissions during the exam. If ``courses``
+        are named, the pool of each is checked by itself.
         """
         rank = ISOLATION_LEVELS.index
-        levels = [e.info.isolation.level for e in self._store.executors() if not e.info.public]
-        best = max(levels, key=rank, default=MIN_CONFIDENTIAL_ISOLATION)
-        if rank(best) < rank(MIN_CONFIDENTIAL_ISOLATION):
-            raise Invalid(
-                "No executor uses cgroups, so a submission could leave hidden test cases in the page "
-                "cache for a later run to print. Ask the administrator to enable cgroups (accord doctor "
-                f'says how). To accept the risk, add "requires": {{"isolation": "{best}"}}.',
-                field="exam",
-            )
+        executors = own_executors(self._store.executors())
+        assigned = self._pools.read().courses
+        pools = sorted({assigned.get(course, SHARED) for course in courses})
+        for group in [select_pool_executors(executors, pool) for pool in pools] or [executors]:
+            levels = [executor.info.isolation.level for executor in group]
+            best = max(levels, key=rank, default=MIN_CONFIDENTIAL_ISOLATION)
+            if rank(best) < rank(MIN_CONFIDENTIAL_ISOLATION):
+                raise Invalid(
+                    "No executor uses cgroups where this exam would run, so a submission could leave "
+                    "hidden test cases in the page cache for a later run to print. Ask the administrator "
+                    "to enable cgroups (accord doctor says how). To accept the risk, add "
+                    f'"requires": {{"isolation": "{best}"}}.',
+                    field="exam",
+                )
         return max(MIN_CONFIDENTIAL_ISOLATION, self._min_isolation, key=rank)
 
     def _validate(self, new: ProblemVersion, size: int) -> None:

@@ -13,6 +13,7 @@ from accord.apps.problems.authoring.services import push_package
 from accord.apps.problems.authoring.starter import write_starter_package
 from accord.core.lifecycle.status import TaskQuery
 from accord.core.model.user import Role
+from accord.core.scheduling.executor import Isolation
 from accord.system.clock import call_in_thread
 from tests.support import pools
 from tests.support.site import BASE_URL, Site
@@ -206,3 +207,18 @@ def test_task_for_a_future_course_does_not_follow_it_into_its_pool(auth_site: Si
     auth_site.judicator.leader.pool_jobs.step()
     assert not pools.poll_ids(pools.join(auth_site.judicator, "e", "exam"))
     assert newest_pool(auth_site) == ""
+
+
+@pytest.mark.parametrize("weak_pool", ["exam", ""])
+def test_exam_is_refused_if_its_own_pool_has_no_cgroups(
+    auth_site: Site, tina: str, weak_pool: str
+) -> None:
+    pools.assign(auth_site.judicator, "exam", "algo", "course")
+    for pool in ("exam", ""):
+        level = "bwrap+poll" if pool == weak_pool else "bwrap+cgv2"
+        pools.join(auth_site.judicator, pool or "shared", pool, isolation=Isolation(level=level))
+    groups = [{"cases": [{"stdin": "1", "expected": "1"}]}]
+    exam = {"exam": True, "audience": {"courses": ["algo"]}, "groups": groups}
+    response = auth_site.call("PUT", f"{PROBLEMS}/final", json=exam, token=tina)
+    assert response.status_code == (422 if weak_pool else 201)
+    assert ("enable cgroups" in response.text) == bool(weak_pool)
