@@ -25,6 +25,7 @@ from accord.system.syscalls import wait_for_exit
 
 _ZYGOTE_MODULE = "accord.sandbox.guest.container.zygote"
 _ENDED_MESSAGE = "Its sandbox has ended unexpectedly."
+_EXIT_TIMEOUT_SECONDS = 5.0
 
 
 class Zygote:
@@ -98,6 +99,8 @@ class Zygote:
         if self._connection is not None:
             self._connection.socket.close()
             self._connection = None
+            # If it outlived the spawner, which reaps it, a stopped executor would leave a process behind.
+            wait_for_exit(self._pidfd, _EXIT_TIMEOUT_SECONDS)
             os.close(self._pidfd)
 
     def close(self) -> None:
