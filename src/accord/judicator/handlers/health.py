@@ -12,6 +12,8 @@ from accord.core.model.errors import AccordError, Corrupt, DiskFull, Unavailable
 from accord.core.model.health import HealthProblem
 from accord.core.model.ids import ExecutorName
 from accord.core.scheduling.executor import Executor, ExecutorState, own_executors
+from accord.core.scheduling.matching import RequirementClass
+from accord.core.scheduling.pools import SHARED, describe_executors
 from accord.judicator.context import JudicatorContext
 from accord.judicator.loop.leadership import Leadership
 from accord.judicator.monitoring.probe import Probe
@@ -117,7 +119,7 @@ class HealthChecker:
             )
 
     def _check_executors(self) -> list[HealthProblem]:
-        """Check whether executors are available to run tasks.
+        """Check whether executors are available to run tasks, in each dedicated pool and for shared work.
 
         Having no executor at all is a problem only once a task waits: an autoscaled pool may have
         scaled to zero.
@@ -126,8 +128,21 @@ class HealthChecker:
         store.next_due_time()  # fails if the store does, even while the executors are cached
         self._context.executors.refresh_if_stale()
         listed = [e for e in self._context.executors.all() if not e.departed]
-        known = own_executors(listed) or listed  # volunteers run only public tasks
-        now = store.now()
+        pools = {executor.served_pool for executor in listed}
+        dedicated_pools = self._context.pools.read_cached().dedicated_pools
+        if {SHARED, *dedicated_pools} - pools:
+            pools |= {RequirementClass.parse(key).pool for key in store.queues()}
+        details = []
+        for pool in sorted(pools):
+            if detail := self._explain_outage([e for e in listed if e.served_pool == pool]):
+                scope = f"This concerns executors {describe_executors(pool)}."
+                details.append(f"{scope} {detail}" if dedicated_pools else detail)
+        return [HealthProblem(code="no_executor", detail=" ".join(details))] if details else []
+
+    def _explain_outage(self, executors: Sequence[Executor]) -> str:
+        """Return why none of a pool's executors takes tasks, or an empty string if one does."""
+        known = own_executors(executors) or executors  # volunteers run only public tasks
+        now = self._context.store.now()
         reasons = []
         failing = self._context.recent_runs.find_failing_executors(now)
         for executor in self._context.presence.describe(known):
@@ -135,12 +150,9 @@ class HealthChecker:
             if not reason and executor.name in failing:
                 reason = f"fails every run: {failing[executor.name]}. See its log"
             if not reason:
-                return []
+                return ""
             reasons.append(f"{executor.name} {reason}.")
-        if not (known or store.queues()):
-            return []
-        detail = " ".join(reasons[:_MAX_NAMED_EXECUTORS]) or "Tasks are pending, and there is none."
-        return [HealthProblem(code="no_executor", detail=detail)]
+        return " ".join(reasons[:_MAX_NAMED_EXECUTORS]) or "Tasks are pending, and there is none."
 
     def _explain_idleness(self, executor: Executor, now: float) -> str:
         """Return why the executor takes no task at all, or an empty string if it does."""

@@ -14,6 +14,7 @@ from accord.judicator.handlers.health import HealthChecker
 from accord.judicator.monitoring.probe import Probe
 from accord.ports.judicator import ServerStatus
 from tests.support.judicator_harness import JudicatorHarness
+from tests.support.pools import assign, join
 
 
 @pytest.fixture
@@ -109,3 +110,17 @@ def test_an_outage_names_the_members_that_are_down(world, monkeypatch, down, cod
     (problem,) = finder.find()
     assert problem.code == code
     assert [name for name in "abc" if f"node-{name}" in problem.detail] == list(down)
+
+
+def test_another_pool_does_not_hide_that_a_pool_has_no_executor(world: JudicatorHarness) -> None:
+    assign(world.judicator, "exam", "alice")
+    shared = join(world.judicator, "shared")
+    assert codes(world) == []
+    world.add()
+    (problem,) = world.judicator.problems()
+    assert "in pool exam. Tasks are pending" in problem.detail
+    join(world.judicator, "dedicated", "exam")
+    assert codes(world) == []
+    shared.report(disk_full=True)
+    (problem,) = world.judicator.problems()
+    assert "not assigned to a pool. shared has a full disk" in problem.detail
