@@ -364,6 +364,7 @@ def fork(session: Session, setup: Setup, timeout: float | None) -> Session:
     """Start a new workspace from ``setup``, with the owner and options of the session's workspace."""
     original = session.workspace
     names = (
+        "courses",
         "metadata",
         "network",
         "network_rules",
