@@ -106,7 +106,7 @@ class AccordBackend(ParallelBackendBase):  # type: ignore[misc]  # joblib has no
         with Client(self._options.get("url"), self._options.get("token")) as client:
             slots = sum(
                 executor.slots
-                for executor in client.executors()
+                for executor in client.executors(own_pool=True)
                 if executor.state == "online"
                 and (self._options.get("public") or not executor.raw.get("public"))
             )

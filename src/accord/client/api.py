@@ -469,9 +469,13 @@ class Client(CourseMethods):
 
     # -- the cluster -----------------------------------------------------------------------
 
-    def executors(self) -> Sequence[Executor]:
-        """Return all known executors. Raises Unreachable or Unavailable during an outage."""
-        page = self._get_listing("/api/v1/executors", idempotent=True)
+    def executors(self, *, own_pool: bool = False) -> Sequence[Executor]:
+        """Return all known executors or, with ``own_pool``, those whose pool runs your work.
+
+        Raises Unreachable or Unavailable during an outage.
+        """
+        query = "?own_pool=true" if own_pool else ""
+        page = self._get_listing(f"/api/v1/executors{query}", idempotent=True)
         return [Executor.from_json(item) for item in page["items"]]
 
     def languages(self) -> Sequence[str]:

@@ -105,7 +105,7 @@ def detect_target(client: Client, version: str = LOCAL_PYTHON_VERSION) -> Python
     if not re.fullmatch(r"3\.\d+", version):
         raise AccordClientError(f"The version of Python must be like 3.12, not {version!r}.")
     try:
-        all_executors = [e for e in client.executors() if not e.raw.get("public")]
+        all_executors = [e for e in client.executors(own_pool=True) if not e.raw.get("public")]
     except Forbidden:  # teachers and students see only a summary
         if (python := client.language_details().get("python")) is None:
             return PythonTarget(version, _LOCAL_MACHINE, needs_interpreter=False)

@@ -93,7 +93,11 @@ def _choose_architectures(client: Client, target: str) -> list[str]:
             )
         return [match[1]]
     try:
-        executors = [executor for executor in client.executors() if not executor.raw.get("public")]
+        executors = [
+            executor
+            for executor in client.executors(own_pool=True)
+            if not executor.raw.get("public")
+        ]
         if executors and all(executor.isolation in ("none", "landlock") for executor in executors):
             raise AccordClientError(
                 "Images need user namespaces, which no executor has. Run accord doctor on one for a fix. "

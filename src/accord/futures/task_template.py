@@ -102,7 +102,7 @@ class TemplateBuilder:
         self._check_python_version()
         executors = [
             executor
-            for executor in client.executors()
+            for executor in client.executors(own_pool=True)
             if executor.state == "online"
             and (options.fields.get("public") or not executor.raw.get("public"))
         ]

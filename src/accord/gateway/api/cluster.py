@@ -43,9 +43,14 @@ from accord.gateway.api.responses import (
     json_response,
     judicator_out,
 )
-from accord.gateway.http.auth import current_caller, current_services, request_secret
+from accord.gateway.http.auth import (
+    current_caller,
+    current_services,
+    read_request_courses,
+    request_secret,
+)
 from accord.gateway.http.errors import api_blueprint
-from accord.gateway.http.parsing import NoQuery
+from accord.gateway.http.parsing import NoQuery, QueryModel
 from accord.gateway.http.status import current_members, current_problems, is_stopping
 from accord.tls.credentials import PROXY_LOAD_HEADER, PROXY_USER_HEADER
 
@@ -99,6 +104,14 @@ class Health(BaseModel):
     )
     judicator: JudicatorOut | None = None
     proxy: ProxyLoad | None = None
+
+
+class ExecutorsQuery(QueryModel):
+    """Selects executors."""
+
+    own_pool: bool = Field(
+        default=False, description="Leave out the executors whose pool does not run your work."
+    )
 
 
 class ExecutorsOut(BaseModel):
@@ -185,13 +198,18 @@ def _proxy_load() -> ProxyLoad | None:
 
 
 @api.get("/executors", responses={200: ExecutorsOut}, operation_id="list_executors")
-def executors(query: NoQuery) -> Response:  # noqa: ARG001  # refuses parameters
+def executors(query: ExecutorsQuery) -> Response:
     """List the executors.
 
     Their reliability is tracked separately for each value of the tasks' 'app' label. Only
     administrators see those entries.
     """
-    items = [executor_out(e, list_executor_languages(e)) for e in visible_executors()]
+    listed = visible_executors()
+    if query.own_pool:
+        assignments = current_services().judicator.pool_assignments()
+        pool = assignments.find_pool(current_caller().user, read_request_courses())
+        listed = [executor for executor in listed if executor.served_pool == pool]
+    items = [executor_out(e, list_executor_languages(e)) for e in listed]
     return json_response(ExecutorsOut(items=items))
 
 

@@ -30,6 +30,7 @@ from accord.judicator.records.storage_quota import StorageQuota
 from accord.ports.calls import Channel, RemoteCall, remote_call_of
 from accord.ports.judicator import JudicatorStatus, ServerStatus
 from accord.ports.stub import JudicatorStub
+from tests.support import pools
 from tests.support.clock import FakeClock, FakeIds
 from tests.support.judicator_helpers import make_task_request
 from tests.support.site import BASE_URL, Site
@@ -422,3 +423,16 @@ def test_summaries_in_the_api_reference_are_whole_sentences(shared_site: Site) -
     paths = (shared_site.get("/api/openapi.json").json or {})["paths"]
     summaries = [operation["summary"] for path in paths.values() for operation in path.values()]
     assert [summary for summary in summaries if not summary.endswith(".")] == []
+
+
+def test_clients_can_list_only_the_executors_that_run_their_work(site: Site) -> None:
+    def list_names() -> list[str]:
+        page = site.get("/api/v1/executors?own_pool=true").json or {}
+        return [item["name"] for item in page["items"]]
+
+    pools.assign(site.judicator, "exam", "alice")
+    pools.join(site.judicator, "shared")
+    pools.join(site.judicator, "dedicated", "exam")
+    assert list_names() == ["shared"]
+    pools.assign(site.judicator, "exam", "local")
+    assert list_names() == ["dedicated"]

@@ -392,7 +392,7 @@ def explain_missing_language(client: Client, language: str) -> str:
     if language not in PRESETS:
         return reason
     try:
-        levels = {executor.isolation for executor in client.executors()}
+        levels = {executor.isolation for executor in client.executors(own_pool=True)}
     except Forbidden:
         return f"{reason}. Ask an administrator to install it"
     strongest = next((level for level in reversed(ISOLATION_LEVELS) if level in levels), "")
