@@ -507,8 +507,9 @@ class Store(
         """Return the store's time, in seconds since the epoch; never runs backwards."""
 
     def usage_by_user(self) -> dict[UserName, int]:
-        """Return the bytes of task and batch documents by user. The cost depends only on the number of
-        users.
+        """Return the bytes of task and batch documents by user, plus each ``TaskIndex.charge_offset``.
+
+        The cost depends only on the number of users.
         """
 
     def disk_space(self) -> DiskSpace:

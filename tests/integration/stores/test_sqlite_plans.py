@@ -273,7 +273,8 @@ def test_output_is_appended_by_an_index(db):
 
 def test_a_list_reads_no_page_of_a_document(db):
     names = [row[1] for row in db.execute("PRAGMA table_info(tasks)")]
-    assert names[-3:] == ["summary", "document", "purge_key"]  # the last is read from its index
+    # The purge key is read from its index, and the offset only when the row is written.
+    assert names[-4:] == ["summary", "document", "purge_key", "charge_offset"]
 
 
 @pytest.mark.parametrize("user", [None, UserName("alice")])

@@ -106,7 +106,7 @@ class _Tasks:
         self.ids.drop(id_)
 
     def _index(self, task: Task, index: TaskIndex) -> None:
-        self.stored[task.user] += len(encode(task))
+        self.stored[task.user] += len(encode(task)) + index.charge_offset
         self.counts[task.user, index.status] += 1
         if task.key is not None:
             self.keys[task.user, task.key] = task.id
@@ -122,7 +122,7 @@ class _Tasks:
             self.members.setdefault(index.batch, _Sorted()).put(task.id)
 
     def _unindex(self, task: Task, index: TaskIndex) -> None:
-        self.stored[task.user] -= len(encode(task))
+        self.stored[task.user] -= len(encode(task)) + index.charge_offset
         self.counts[task.user, index.status] -= 1
         if task.key is not None:
             del self.keys[task.user, task.key]

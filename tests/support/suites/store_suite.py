@@ -30,7 +30,7 @@ from accord.core.model.ids import (
 )
 from accord.core.model.limits import DEFAULT_EXECUTE_LIMITS
 from accord.core.model.replica import Outcome, Phase, Replica, ReplicaState, Stage
-from accord.core.model.result import Content, Result, StepResult, Verdict, inline_content
+from accord.core.model.result import Content, Feedback, Result, StepResult, Verdict, inline_content
 from accord.core.model.serialization import encode
 from accord.core.model.spec import CasePackRef, Dependency, Spec, Step
 from accord.core.model.task import DependencyOutcome, ErrorMask, Task
@@ -51,7 +51,7 @@ from accord.ports.store import (
     Writes,
 )
 from accord.stores import paging
-from tests.support.builders import make_problem
+from tests.support.builders import make_problem, make_replica
 from tests.support.clock import FakeClock
 from tests.support.concurrency import run_concurrently
 from tests.support.samples import (
@@ -623,6 +623,25 @@ class StoreSuite(FencedStoreSuite, BatchStoreSuite, BlobIndexSuite):
         }
         commit(self.store, purged=list(tasks))
         commit(self.store, purged_batches=[stored_batch.id])
+        assert self.store.usage_by_user() == {}
+
+    def test_usage_does_not_depend_on_the_results_of_hidden_test_cases(self) -> None:
+        pack = CasePackRef(content=inline_content(b"?"), case_count=1, points=1.0)
+        spec = msgspec.structs.replace(task().spec, case_pack=pack, problem=make_problem())
+
+        def submission(message: str) -> Task:
+            result = Result(
+                verdict=Verdict.WRONG_ANSWER, feedback=Feedback(check="", message=message)
+            )
+            return task(1, spec=spec, replicas=(make_replica(result=result),))
+
+        add_tasks(self.store, [submission("short")])
+        usage = self.store.usage_by_user()
+        update_tasks(self.store, [submission("long" * 100)])
+        # Only the first version of a document omits its number.
+        version_bytes = len(encode("version") + encode(2))
+        assert self.store.usage_by_user() == {task().user: usage[task().user] + version_bytes}
+        commit(self.store, purged=[task(1).id])
         assert self.store.usage_by_user() == {}
 
     def test_a_task_with_a_large_spec_stays_whole_through_every_change(self) -> None:

@@ -192,6 +192,10 @@ class SubmissionCalls(Protocol):
         """
 
     @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
+    def student_verdicts(self, tasks: Sequence[TaskId]) -> Verdicts:
+        """Return ``verdicts`` without the submissions whose version of the problem shows only the score."""
+
+    @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
     def find_duplicate(self, key: str, user: str, program: str) -> DuplicateSearch:
         """Search a user's latest 100 submissions for one whose language and source have the digest
         ``program`` (from ``hash_program``).

@@ -77,6 +77,9 @@ service Problems {
   /** A Verdicts document: the test case verdicts of at most 100 submissions. */
   binary verdicts(1: list<string> tasks) throws (1: accord.Fault fault)
 
+  /** Like `verdicts`, without the submissions that show only their score. */
+  binary student_verdicts(1: list<string> tasks) throws (1: accord.Fault fault)
+
   /** A DuplicateSearch document: whether `user` has submitted the program with this digest. */
   binary find_duplicate(1: string key, 2: string user, 3: string program) throws (1: accord.Fault fault)
 

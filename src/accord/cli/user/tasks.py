@@ -43,7 +43,7 @@ from accord.client import Case, Client, Replica, Task
 from accord.client.options import TaskFilters
 from accord.core.model.replica import VALIDITY_LABELS
 from accord.core.model.result import ToolchainInfo
-from accord.core.model.spec import WEAK_ISOLATION_NOTICES
+from accord.core.model.spec import MAX_INLINE_CASES, WEAK_ISOLATION_NOTICES
 from accord.core.model.units import format_seconds, format_size
 
 _DIGEST_PREFIX_CHARS = 12
@@ -278,7 +278,13 @@ def print_cases(task: Task) -> None:
     if task.cases:
         print_table(columns, map(_case_row, task.cases), overflow="fold")
     if len(task.cases) < task.case_count and task.done:
-        print(f"{len(task.cases)} of {task.case_count} cases, the failed ones first.")
+        is_complete = task.problem and len(task.cases) < MAX_INLINE_CASES
+        rest = (
+            "; the others are hidden or were skipped" if is_complete else ", the failed ones first"
+        )
+        print(f"{len(task.cases)} of {task.case_count} cases{rest}.")
+    if task.problem and task.feedback and not any(case.feedback for case in task.cases):
+        print(task.feedback.message)
 
 
 def _case_row(case: Case) -> tuple[object, ...]:

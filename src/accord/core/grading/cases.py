@@ -288,12 +288,18 @@ def decode_case_results(data: bytes, result: Result) -> tuple[CaseResult, ...]:
     return sanitize_cases(cases, result.execute or StepResult(), _MAX_SPILLED_FEEDBACK_CHARS)
 
 
-def spill_case_results(result: Result, cases: Sequence[CaseResult], file: Content) -> Result:
+def spill_case_results(
+    result: Result, cases: Sequence[CaseResult], file: Content, kept_samples: int = 0
+) -> Result:
     """Return a result that refers to ``file`` for its test cases, and keeps only some inline, failures
     first.
+
+    The spec's first ``kept_samples`` test cases precede even those. Otherwise the number of missing
+    samples would tell a submitter how many hidden test cases have failed.
     """
     indexed = [replace(case, index=spec_index_of(cases, n)) for n, case in enumerate(cases)]
-    inline = sorted(indexed, key=lambda case: case.verdict is Verdict.OK)[:MAX_INLINE_CASES]
+    indexed.sort(key=lambda case: ((case.index or 0) >= kept_samples, case.verdict is Verdict.OK))
+    inline = indexed[:MAX_INLINE_CASES]
     verdicts = hashlib.sha256(" ".join(case.verdict for case in cases).encode())
     spilled = SpilledCases(
         ran=len(cases),

@@ -5,9 +5,10 @@ view of a task therefore goes through ``redact_hidden_cases``. Only the problem'
 see the original.
 
 The submitter's view is built from the fields that may be shown, so a new field is withheld until it is
-listed here. A test fails for a field that is classified neither as shown nor as withheld.
+listed here. With ``show: score``, the step that ran the test cases is rebuilt from the samples alone. A test
+fails unless each field is classified for each mode.
 
-A small side channel remains: each test case's verdict, time and memory still depend on its input.
+docs/threat-model.md lists what still depends on hidden test cases.
 """
 
 from __future__ import annotations
@@ -17,8 +18,10 @@ from typing import Any, TypeVar
 
 import msgspec
 
+from accord.core.grading.autograder import has_autograder
 from accord.core.grading.cases import deciding_case_index, spec_index_of
 from accord.core.grading.checker_protocols import CHECKER_FAILED_CHECK
+from accord.core.grading.exposure import has_confidential_cases
 from accord.core.grading.function_tests import UNSUPPORTED_CHECK
 from accord.core.model.ids import UserName
 from accord.core.model.limits import MIB
@@ -31,8 +34,10 @@ from accord.core.model.result import (
     SpilledCases,
     StepResult,
     TestIsolation,
+    Verdict,
     encode_cases,
 )
+from accord.core.model.serialization import encode
 from accord.core.model.spec import CaseAccess
 from accord.core.model.task import NewTask, Task
 
@@ -46,6 +51,15 @@ _UNSUPPORTED_FEEDBACK = Feedback(
     message="A hidden test cannot judge this program. Return plain data, such as lists and numbers, and "
     "leave the arguments unchanged, or ask your teacher.",
 )
+_SCORE_ONLY_FEEDBACK = Feedback(
+    check="hidden",
+    message="The hidden tests did not accept this program. This problem does not show whether its output "
+    "was wrong, it crashed, or it exceeded a limit.",
+)
+_CHARGED_RESULT_BYTES = 16 << 10
+"""What a result of hidden test cases counts toward a storage quota, apart from its output. The
+largest take about three times as much.
+"""
 
 SHOWN_FIELDS: Mapping[type[msgspec.Struct], tuple[str, ...]] = {
     Task: (
@@ -129,13 +143,16 @@ SHOWN_FIELDS: Mapping[type[msgspec.Struct], tuple[str, ...]] = {
         "failed_at",
     ),
     # The compile step ends before any test case is run.
-    Result: ("verdict", "compile", "score_visibility", "fetch_time", "toolchain", "isolation"),
-    StepResult: ("limit", "stdout_truncated", "stderr_truncated", "cached"),
+    Result: ("compile", "score_visibility", "fetch_time", "toolchain", "isolation"),
+    StepResult: ("cached",),
     CaseResult: ("verdict", "limit", "index", "runs"),
     SpilledCases: ("ran", "passed", "verdicts"),
     TestIsolation: ("isolated",),
 }
-"""The fields that a submitter sees as they are, even if they describe hidden test cases."""
+"""The fields that a submitter sees as they are, even if they describe hidden test cases.
+
+With ``show: score``, they get neither a hidden ``CaseResult`` nor ``SpilledCases``.
+"""
 
 S = TypeVar("S", bound=msgspec.Struct)
 replace = msgspec.structs.replace
@@ -152,11 +169,33 @@ def is_problem_author(user: UserName, task: Task | NewTask) -> bool:
     return task.spec.problem is not None and task.spec.problem.access.owner == user
 
 
+def shows_only_score(task: Task) -> bool:
+    """Return whether the submitter may not learn how the program failed a hidden test case.
+
+    This is False for an autograder, which decides that itself.
+    """
+    problem = task.spec.problem
+    if problem is None or problem.access.show != SHOW_SCORE:
+        return False
+    return has_confidential_cases(task) and not has_autograder(task.spec)
+
+
+def withholds_measurements(task: Task) -> bool:
+    """Return whether the submitter may not see the time and memory of the execute step."""
+    return shows_only_score(task) or has_autograder(task.spec)
+
+
+def is_redacted(task: Task) -> bool:
+    """Return whether ``redact_hidden_cases`` has produced this task."""
+    pack = task.spec.case_pack
+    return has_hidden_cases(task) and pack is not None and pack.content == EMPTY_CONTENT
+
+
 def redact_hidden_cases(task: Task) -> Task:
     """Return the task as its submitter may see it. A task without hidden test cases is returned unchanged."""
     problem = task.spec.problem
     case_pack = task.spec.case_pack
-    if problem is None or case_pack is None or case_pack.content == EMPTY_CONTENT:
+    if problem is None or case_pack is None or is_redacted(task):
         return task
     spec = replace(
         task.spec,
@@ -166,7 +205,7 @@ def redact_hidden_cases(task: Task) -> Task:
     return _show(
         task,
         spec=spec,
-        replicas=tuple(_redact_replica(replica, problem.access) for replica in task.replicas),
+        replicas=tuple(_redact_replica(task, replica, problem.access) for replica in task.replicas),
         comparison=task.comparison and _show(task.comparison),
     )
 
@@ -192,40 +231,117 @@ def redact_measurements(step: StepResult) -> StepResult:
     return _redact_step(step, (), decided_by_sample=False)
 
 
-def _redact_replica(replica: Replica, access: CaseAccess) -> Replica:
+def redact_credit(task: Task, credit: float) -> float:
+    """Return a replica's credit as it may be shown and added to totals. It is a multiple of the CPU time."""
+    if not has_hidden_cases(task):
+        return credit
+    return 0.0 if withholds_measurements(task) else _round_time(credit)
+
+
+def compute_charge_offset(task: Task) -> int:
+    """Return the bytes to add to the size of a task's document, to get what its user is charged.
+
+    Users see their storage usage, and a program can choose the size of its result, for example
+    through a checker's feedback. So results of hidden test cases have a fixed size here. Their
+    output counts in full, because executors keep only that of the compiler and the samples.
+    """
+    if not has_confidential_cases(task):
+        return 0
+    results = [replica.result for replica in task.replicas if replica.result]
+    steps = [step for result in results for step in (result.compile, result.execute) if step]
+    contents = [stream for step in steps for stream in (step.stdout, step.stderr)]
+    contents += [file for result in results for file in result.output_files.values()]
+    output_bytes = sum(len(content.inline or b"") for content in contents)
+    return len(results) * _CHARGED_RESULT_BYTES + output_bytes - len(encode(task.replicas))
+
+
+def _redact_replica(task: Task, replica: Replica, access: CaseAccess) -> Replica:
     """Redact the result and drop the replica's message, because a checker's error may quote what it read."""
-    result = replica.result and _redact_result(replica.result, access)
-    return _show(replica, credit=_round_time(replica.credit), result=result)
+    redact = _keep_score if shows_only_score(task) else _keep_verdicts
+    result = replica.result and redact(replica.result, access)
+    if result and result.execute and has_autograder(task.spec):
+        step = replace(result.execute, wall_time=0.0, cpu_time=0.0, peak_memory=0)
+        result = replace(result, execute=step)
+    return _show(replica, credit=redact_credit(task, replica.credit), result=result)
 
 
-def _redact_result(result: Result, access: CaseAccess) -> Result:
-    cases = [
+def _keep_score(result: Result, access: CaseAccess) -> Result:
+    """Return the result with its samples, its points and whether it was accepted.
+
+    A rejected program has the verdict of its first failed sample, or else wrong_answer.
+    """
+    if result.execute is None:  # it did not compile
+        return _show_result(result, verdict=result.verdict)
+    samples = tuple(case for case in _index_cases(result) if _is_sample(case, access))
+    unsupported = _hidden_feedback(result.test_isolation)
+    if result.verdict is Verdict.OK:
+        deciding = CaseResult(verdict=Verdict.OK, feedback=unsupported)
+    else:
+        feedback = unsupported or _SCORE_ONLY_FEEDBACK
+        hidden_failure = CaseResult(verdict=Verdict.WRONG_ANSWER, feedback=feedback)
+        deciding = next((c for c in samples if c.verdict is not Verdict.OK), hidden_failure)
+    step = _show(
+        result.execute,
+        exit_code=deciding.exit_code,
+        signal=deciding.signal,
+        limit=deciding.limit,
+        # ``Result.cases`` clamps the samples' times to these.
+        wall_time=sum((case.wall_time for case in samples), 0.0),
+        cpu_time=sum((case.cpu_time for case in samples), 0.0),
+        **_select_sample_streams(result.execute, samples),
+    )
+    return _show_result(
+        result,
+        verdict=deciding.verdict,
+        execute=step,
+        feedback=deciding.feedback,
+        encoded_cases=encode_cases(samples),
+    )
+
+
+def _keep_verdicts(result: Result, access: CaseAccess) -> Result:
+    """Return the result with its samples, and the verdicts and rounded measurements of the others."""
+    cases = _index_cases(result)
+    samples = tuple(case for case in cases if _is_sample(case, access))
+    hidden = [_redact_case(case) for case in cases if not _is_sample(case, access)]
+    deciding = deciding_case_index(cases, result.verdict)
+    decided_by_sample = deciding is not None and _is_sample(cases[deciding], access)
+    show_feedback = decided_by_sample or access.show == SHOW_DIFFERENCES
+    return _show_result(
+        result,
+        verdict=result.verdict,
+        execute=result.execute
+        and _redact_step(result.execute, samples, decided_by_sample=decided_by_sample),
+        feedback=_public_feedback(result.feedback)
+        if show_feedback
+        else _hidden_feedback(result.test_isolation),
+        encoded_cases=encode_cases((*samples, *hidden)),
+        spilled_cases=result.spilled_cases and _show(result.spilled_cases, file=EMPTY_CONTENT),
+    )
+
+
+def _show_result(result: Result, **redacted: Any) -> Result:
+    """Return what every mode shows of a result, and ``redacted``."""
+    return _show(
+        result,
+        points=result.points if result.score_visibility == "visible" else None,
+        test_isolation=_redact_isolation(result.test_isolation),
+        **redacted,
+    )
+
+
+def _index_cases(result: Result) -> list[CaseResult]:
+    """Return the results of the test cases with their indexes, and without failures of the checker."""
+    return [
         replace(
             case, index=spec_index_of(result.cases, n), feedback=_public_feedback(case.feedback)
         )
         for n, case in enumerate(result.cases)
     ]
-    samples = tuple(case for case in cases if (case.index or 0) < access.samples)
-    deciding = deciding_case_index(cases, result.verdict)
-    decided_by_sample = deciding is not None and cases[deciding] in samples
-    show_feedback = decided_by_sample or access.show == SHOW_DIFFERENCES
-    hidden = [
-        _redact_case(case) for case in cases if case not in samples and access.show != SHOW_SCORE
-    ]
-    return _show(
-        result,
-        execute=result.execute
-        and _redact_step(result.execute, samples, decided_by_sample=decided_by_sample),
-        points=result.points if result.score_visibility == "visible" else None,
-        feedback=_public_feedback(result.feedback)
-        if show_feedback
-        else _hidden_feedback(result.test_isolation),
-        test_isolation=_redact_isolation(result.test_isolation),
-        encoded_cases=encode_cases((*samples, *hidden)),
-        spilled_cases=_show(result.spilled_cases, file=EMPTY_CONTENT)
-        if result.spilled_cases and access.show != SHOW_SCORE
-        else None,
-    )
+
+
+def _is_sample(case: CaseResult, access: CaseAccess) -> bool:
+    return (case.index or 0) < access.samples
 
 
 def _public_feedback(feedback: Feedback | None) -> Feedback | None:
@@ -238,11 +354,8 @@ def _redact_step(
 ) -> StepResult:
     """Redact the step that ran the test cases.
 
-    Output is kept only if all of it came from the samples, which run first. The exit code, signal and
-    exception are kept only if a sample decided the verdict.
+    The exit code, signal and exception are kept only if a sample decided the verdict.
     """
-    stdout_end = max((case.stdout[1] for case in samples), default=0)
-    stderr_end = max((case.stderr[1] for case in samples), default=0)
     return _show(
         step,
         exit_code=step.exit_code if decided_by_sample else None,
@@ -251,9 +364,27 @@ def _redact_step(
         wall_time=_round_time(step.wall_time),
         cpu_time=_round_time(step.cpu_time),
         peak_memory=_round_up_to_mib(step.peak_memory),
-        stdout=step.stdout if step.stdout.size <= stdout_end else EMPTY_CONTENT,
-        stderr=step.stderr if step.stderr.size <= stderr_end else EMPTY_CONTENT,
+        limit=step.limit,
+        **_select_sample_streams(step, samples),
     )
+
+
+def _select_sample_streams(step: StepResult, samples: tuple[CaseResult, ...]) -> dict[str, Any]:
+    """Return a step's fields for stdout and stderr. A stream is kept only if the samples wrote all of it.
+
+    The step's own truncation flags also cover hidden test cases, so a stream counts as truncated
+    if a sample wrote to it and reached the output limit.
+    """
+    fields: dict[str, Any] = {}
+    for name in ("stdout", "stderr"):
+        stream = getattr(step, name)
+        spans = [(case.limit, *getattr(case, name)) for case in samples]
+        samples_end = max((end for _, _, end in spans), default=0)
+        fields[name] = stream if stream.size <= samples_end else EMPTY_CONTENT
+        fields[f"{name}_truncated"] = any(
+            limit == "output" and start < end for limit, start, end in spans
+        )
+    return fields
 
 
 def _redact_case(case: CaseResult) -> CaseResult:

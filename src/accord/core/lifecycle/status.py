@@ -16,7 +16,13 @@ from collections.abc import Mapping
 import msgspec
 
 from accord.core.grading.cases import points_per_case
-from accord.core.grading.redaction import redact_measurements, redact_without_cases
+from accord.core.grading.redaction import (
+    compute_charge_offset,
+    is_redacted,
+    redact_measurements,
+    redact_without_cases,
+    withholds_measurements,
+)
 from accord.core.model.dependencies import dependency_holders
 from accord.core.model.errors import InvalidTransition
 from accord.core.model.failures import (
@@ -296,13 +302,28 @@ def displayed_step(result: Result) -> StepResult | None:
     return result.execute or result.compile
 
 
+def measured_step(task: Task, result: Result | None) -> StepResult | None:
+    """Return ``displayed_step``, or None if there is no result or its measurements were redacted."""
+    if result is None or (result.execute and is_redacted(task) and withholds_measurements(task)):
+        return None
+    return displayed_step(result)
+
+
 def summary_of(task: Task, phases: Mapping[int, Phase] | None = None) -> TaskSummary:
+    """Return the summary that the task's submitter may see. Stores filter, sort and count by it."""
+    if task.canonical is not None and withholds_measurements(task):
+        task = redact_without_cases(task)
+    return summarize_for_staff(task, phases)
+
+
+def summarize_for_staff(task: Task, phases: Mapping[int, Phase] | None = None) -> TaskSummary:
+    """Return a summary with the task's verdict and measurements, even if its submitter gets neither."""
     replica = displayed_replica(task)
     result = replica.result if replica and task.canonical is not None else None
-    step = displayed_step(result) if result else None
+    step = measured_step(task, result)
     problem = task.spec.problem
-    if problem and result and result.execute:
-        step = redact_measurements(result.execute)
+    if problem and step and result and result.execute:
+        step = redact_measurements(step)
     # A trial run on the visible test cases must not be indexed as a submission.
     if problem and problem.is_test_run:
         problem = None
@@ -546,6 +567,8 @@ class TaskIndex(msgspec.Struct, frozen=True, kw_only=True):
     It has three parts, separated by spaces: ``TaskSummary.submitted_to`` or nothing, ``id_prefix_at`` of
     the time when the task ended, and its ID. So the submissions to one assignment can be skipped together.
     """
+    charge_offset: int
+    """The bytes that the user is charged beyond the document's size. It may be negative."""
 
 
 def _purge_key(task: Task, summary: TaskSummary) -> str | None:
@@ -608,4 +631,5 @@ def index_of(task: Task) -> TaskIndex:
         summary=summary,
         points=_indexed_points(task, summary),
         purge_key=_purge_key(task, summary),
+        charge_offset=compute_charge_offset(task),
     )

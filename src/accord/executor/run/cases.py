@@ -27,6 +27,7 @@ from accord.core.grading.checks import CheckResult
 from accord.core.grading.exposure import starts_confidential
 from accord.core.grading.function_tests import has_function_tests
 from accord.core.grading.groups import AggregatorCall, Scorer, share_of
+from accord.core.grading.redaction import shows_only_score
 from accord.core.model import serialization
 from accord.core.model.replica import Phase
 from accord.core.model.result import (
@@ -356,6 +357,7 @@ class CaseMerger:
 
     def __init__(self, run: Run, plan: CasePlan, outputs: Outputs) -> None:
         self._settings = run.context.settings
+        self._kept_samples = plan.first_confidential if shows_only_score(run.assignment.task) else 0
         self._plan = plan
         self._outputs = outputs
         self._streams = outputs.open_streams()
@@ -462,7 +464,7 @@ class CaseMerger:
         result = combine_case_results(compiled, results, self._steps, stdout, stderr, verdict)
         if len(results) > MAX_INLINE_CASES:
             file = self._outputs.save_file("cases", [encode_case_results(results)])
-            result = spill_case_results(result, results, file)
+            result = spill_case_results(result, results, file, self._kept_samples)
         return replace(
             result,
             output_files=self._output_files,

@@ -29,6 +29,7 @@ from accord.core.lifecycle.status import (
     TaskPage,
     TaskSummary,
     displayed_replica,
+    measured_step,
     reason_of,
     result_of,
 )
@@ -414,7 +415,7 @@ def task_out(view: TaskView, judicator: Judicator) -> TaskOut:
     """Build the response for a task. If it has no result, its replicas' output is available only as files."""
     task = view.task
     result = result_of(task)
-    step = _last_step(result)
+    step = measured_step(task, result)
     replica = displayed_replica(task)
     failure = classify_replica(task.spec, replica) if replica else None
     score = score_of(task.spec, result)
@@ -458,10 +459,6 @@ def task_out(view: TaskView, judicator: Judicator) -> TaskOut:
 def _find_sender(task: Task) -> str | None:
     senders = (policy.find_sender(task) for policy in current_services().task_policies)
     return next(filter(None, senders), None)
-
-
-def _last_step(result: Result | None) -> StepResult | None:
-    return (result.execute or result.compile) if result else None
 
 
 def cases_out(
@@ -566,7 +563,7 @@ def _replica_out(replica: Replica, view: TaskView) -> ReplicaOut:
     failure = classify_replica(view.task.spec, replica)
     return ReplicaOut.from_sources(
         replica,
-        _last_step(result),
+        measured_step(view.task, result),
         phase=view.phases.get(replica.number) if replica.outcome is None else None,
         canonical=replica.number == view.task.canonical,
         digest=result.execute.stdout.digest if result and result.execute else None,

@@ -216,7 +216,8 @@ class Caller(msgspec.Struct, frozen=True, kw_only=True):
                 view = msgspec.structs.replace(view, task=revealed, status=status_of(revealed))
         if self.may_see_hidden_cases(view.task):
             return view
-        return msgspec.structs.replace(view, task=redact_executors(redact_hidden_cases(view.task)))
+        task = redact_executors(redact_hidden_cases(view.task))
+        return msgspec.structs.replace(view, task=task, status=status_of(task, view.phases))
 
 
 class TaskPolicy(Protocol):

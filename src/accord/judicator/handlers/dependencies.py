@@ -18,7 +18,7 @@ from accord.core.lifecycle.batch import (
     status_of_batch,
 )
 from accord.core.lifecycle.events import DependencyEnded, DependentAdded, DependentsNotified
-from accord.core.lifecycle.status import dependency_outcome_of, is_done, status_of
+from accord.core.lifecycle.status import dependency_outcome_of, is_done, summary_of
 from accord.core.model.dependencies import (
     NOTIFY_DEPENDENTS_HOLDER,
     dependency_holder,
@@ -186,7 +186,8 @@ class DependencyTracker:
         for dependency in unfinished_dependencies(task) if is_blocked(task) else ():
             target = self._find_task_or_batch(dependency.id, task.user)
             if isinstance(target, Task):
-                descriptions[dependency.id] = f"task {dependency.id} ({status_of(target)})"
+                status = summary_of(target).status
+                descriptions[dependency.id] = f"task {dependency.id} ({status})"
             elif target is not None:
                 progress = f"{target[1].done:,} of {target[0].total:,} tasks are done"
                 descriptions[dependency.id] = (

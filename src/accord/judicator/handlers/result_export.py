@@ -17,8 +17,8 @@ from accord.core.lifecycle.batch import Batch
 from accord.core.lifecycle.status import (
     MAX_CAUSE_CHARS,
     displayed_replica,
-    displayed_step,
     failure_message,
+    measured_step,
     reason_of,
     result_of,
     status_of,
@@ -55,7 +55,7 @@ def result_record(
     task = redact_without_cases(task)
     replica = displayed_replica(task)
     result = result_of(task)
-    step = displayed_step(result) if result else None
+    step = measured_step(task, result)
     stdout, is_truncated, stdout_error = _read_stdout(result, blobs)
     score = score_of(task.spec, result)
     failure = classify_replica(task.spec, replica) if replica else None

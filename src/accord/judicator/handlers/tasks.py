@@ -22,6 +22,7 @@ from accord.core.lifecycle.status import (
     TaskQuery,
     dependency_outcome_of,
     status_of,
+    summary_of,
 )
 from accord.core.model import ids
 from accord.core.model.errors import AccordError, AlreadyDone, Invalid, KeyReused, NotDone, NotFound
@@ -292,10 +293,11 @@ class TaskHandler(TaskCalls):
         )
         view = self._task_reader.build_view(task)
         if view.status not in (Status.CANCELLING, Status.CANCELLED):
+            status = summary_of(task).status  # the submitter may not learn the real one
             raise AlreadyDone(
-                f"The task already ended as {view.status}. Retry starts it again as a new task.",
+                f"The task already ended as {status}. Retry starts it again as a new task.",
                 id=task_id,
-                status=view.status,
+                status=status,
             )
         return view
 

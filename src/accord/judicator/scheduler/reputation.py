@@ -11,6 +11,7 @@ from collections.abc import Container, Iterable
 
 import msgspec
 
+from accord.core.grading.redaction import redact_credit
 from accord.core.model.ids import ExecutorName, TaskId
 from accord.core.model.task import Task
 from accord.core.scheduling import reputation
@@ -117,6 +118,8 @@ class ReputationBook:
                     checked = record.confirmed_results
                     trigger = AuditTrigger(task=after.id, executor=event.executor, checked=checked)
                     self.audit_triggers.append(trigger)
+            if event.credit:  # users see the totals
+                event = msgspec.structs.replace(event, credit=redact_credit(after, event.credit))
             self.record(task_class, event, now)
             if event.credit:
                 self._user_credit[after.user] += event.credit

@@ -96,7 +96,7 @@ def prepare_task(task: Task) -> Document:
         "purge_key": index.purge_key,
         "retry_of": task.retry_of if index.summary.problem else None,
         "summary": encode(index.summary),
-        "size": len(document),
+        "size": len(document) + index.charge_offset,
         "document": document,
     }
 

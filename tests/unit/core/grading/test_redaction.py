@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Any
 
 import msgspec
@@ -16,6 +16,7 @@ from accord.core.grading.redaction import (
     SHOWN_FIELDS,
     redact_hidden_cases,
 )
+from accord.core.lifecycle.status import summary_of
 from accord.core.model.replica import ComparisonRun, Replica
 from accord.core.model.result import (
     EMPTY_CONTENT,
@@ -52,6 +53,7 @@ def redacted_result(cases: list[CaseResult], show: str, verdict: Verdict | None 
         combine_case_results(None, cases, steps, EMPTY_CONTENT, EMPTY_CONTENT, verdict),
         cases,
         inline_content(b"secret"),
+        kept_samples=2 if show == SHOW_SCORE else 0,
     )
     tests = CasePackRef(content=inline_content(b"?"), case_count=len(cases), points=1.0)
     spec = make_spec(case_pack=tests, problem=make_problem(samples=2, show=show))
@@ -68,7 +70,7 @@ def test_failed_hidden_case_is_listed_first_but_stays_redacted(show: str) -> Non
     assert [(case.verdict, case.exit_code, case.feedback) for case in hidden] == (
         [] if show == SHOW_SCORE else [(Verdict.WRONG_ANSWER, None, None)]
     )
-    assert (result.feedback is not None) is (show == SHOW_DIFFERENCES)
+    assert (result.feedback == FEEDBACK) is (show == SHOW_DIFFERENCES)
     assert result.execute is not None
     assert result.execute.exit_code is None
     assert b"secret" not in msgspec.msgpack.encode(result)
@@ -99,14 +101,36 @@ def test_unsupported_hidden_test_gets_a_fixed_sentence() -> None:
     assert b"SECRET" not in msgspec.msgpack.encode(result)
 
 
+def test_score_does_not_show_how_many_hidden_cases_failed() -> None:
+    few, many = ([RIGHT] * (150 - count) + [WRONG] * count for count in (1, 148))
+    assert redacted_result(few, SHOW_SCORE) == redacted_result(many, SHOW_SCORE)
+
+
+def test_score_does_not_show_whether_a_hidden_case_failed_worse_than_a_sample() -> None:
+    crashed = CaseResult(verdict=Verdict.RUNTIME_ERROR, exit_code=42)
+    worse = redacted_result([WRONG, RIGHT, crashed], SHOW_SCORE, Verdict.RUNTIME_ERROR)
+    assert worse == redacted_result([WRONG, RIGHT, RIGHT], SHOW_SCORE)
+
+
 REDACTED_FIELDS: dict[type[msgspec.Struct], set[str]] = {
     Task: {"spec", "replicas", "comparison"},
     Replica: {"credit", "result"},
-    Result: {"execute", "points", "feedback", "test_isolation", "encoded_cases", "spilled_cases"},
+    Result: {
+        "verdict",
+        "execute",
+        "points",
+        "feedback",
+        "test_isolation",
+        "encoded_cases",
+        "spilled_cases",
+    },
     StepResult: {
         "exit_code",
         "signal",
         "exception",
+        "limit",
+        "stdout_truncated",
+        "stderr_truncated",
         "wall_time",
         "cpu_time",
         "peak_memory",
@@ -164,3 +188,100 @@ def test_withheld_fields_have_their_defaults() -> None:
         for field in msgspec.structs.fields(value):
             if field.name in WITHHELD_FIELDS.get(type(value), ()):
                 assert getattr(value, field.name) in (field.default, {}), field.name
+
+
+AUTOGRADER = "autograder"
+NEVER: set[str] = set()
+WITH_TESTS = {SHOW_TESTS, SHOW_DIFFERENCES}
+ALWAYS = {SHOW_SCORE, AUTOGRADER, *WITH_TESTS}
+MODES_BY_FIELD: dict[type[msgspec.Struct], dict[str, set[str]]] = {
+    Result: {
+        # These are known before a hidden test case starts.
+        "compile": ALWAYS,
+        "fetch_time": ALWAYS,
+        "toolchain": ALWAYS,
+        "isolation": ALWAYS,
+        # These have their own tables.
+        "execute": ALWAYS,
+        "encoded_cases": ALWAYS,
+        "test_isolation": ALWAYS,
+        "verdict": {AUTOGRADER, *WITH_TESTS},
+        "points": ALWAYS,
+        "score_visibility": ALWAYS,
+        "feedback": {SHOW_DIFFERENCES},
+        "spilled_cases": {AUTOGRADER, *WITH_TESTS},
+        "group_points": NEVER,
+        "output_files": NEVER,
+        "dropped_output_files": NEVER,
+    },
+    StepResult: {
+        "cached": ALWAYS,  # only a compile step can be cached
+        "limit": {AUTOGRADER, *WITH_TESTS},
+        **dict.fromkeys(("wall_time", "cpu_time", "peak_memory"), WITH_TESTS),
+        **dict.fromkeys(("exit_code", "signal", "exception", "processes", "bytes_written"), NEVER),
+        **dict.fromkeys(("stdout", "stderr", "stdout_truncated", "stderr_truncated"), NEVER),
+    },
+    CaseResult: {
+        **dict.fromkeys(("verdict", "limit", "index", "runs", "test_isolation"), WITH_TESTS),
+        **dict.fromkeys(("wall_time", "cpu_time", "peak_memory"), WITH_TESTS),
+        **dict.fromkeys(("exit_code", "signal", "stdout", "stderr", "feedback", "share"), NEVER),
+    },
+    Isolation: {
+        **dict.fromkeys(("isolated", "unsupported"), ALWAYS),
+        **dict.fromkeys(("reason", "write_back", "used_interface", "entry_points"), NEVER),
+    },
+}
+"""For each field of a rejected program's result, the modes in which its value affects the submitter's view.
+
+docs/threat-model.md must name each such field that a program can influence.
+"""
+STEP = StepResult(wall_time=1e6, cpu_time=1e6)
+REJECTED = Result(verdict=Verdict.WRONG_ANSWER, execute=STEP, points=0.0)
+replace = msgspec.structs.replace
+RESULT_BUILDERS: dict[type[msgspec.Struct], Callable[[dict[str, Any]], Result]] = {
+    Result: lambda change: replace(REJECTED, **change),
+    StepResult: lambda change: replace(REJECTED, execute=replace(STEP, **change)),
+    CaseResult: lambda change: replace(
+        REJECTED, encoded_cases=encode_cases([replace(WRONG, **change)])
+    ),
+    Isolation: lambda change: replace(
+        REJECTED, test_isolation=replace(Isolation(isolated=False), **change)
+    ),
+}
+VALID_VALUES: dict[str, list[Any]] = {
+    "verdict": [verdict for verdict in Verdict if verdict is not Verdict.OK],
+    "limit": ["cpu"],
+    "share": [0.5],
+    "encoded_cases": [encode_cases([replace(WRONG, index=0)])],
+}
+"""The values to try for the fields that cannot have arbitrary ones."""
+
+
+def view_result(result: Result, mode: str, samples: int) -> object:
+    """Return the task and the summary that the submitter gets."""
+    fields = {"autograder_metadata": EMPTY_CONTENT} if mode == AUTOGRADER else {"show": mode}
+    tests = CasePackRef(content=inline_content(b"?"), case_count=1000, points=1.0)
+    spec = make_spec(case_pack=tests, problem=make_problem("sum", samples=samples, **fields))
+    credit = result.execute.cpu_time if result.execute else 0.0
+    replica = make_replica(result=result, credit=credit)
+    task = make_task(spec=spec, replicas=(replica,), canonical=replica.number)
+    return redact_hidden_cases(task), summary_of(task)
+
+
+@pytest.mark.parametrize("type_", MODES_BY_FIELD)
+def test_each_mode_reveals_only_its_own_fields(type_: type[msgspec.Struct]) -> None:
+    build = RESULT_BUILDERS[type_]
+    modes = ALWAYS - {AUTOGRADER} if type_ is CaseResult else ALWAYS  # an autograder reports none
+    samples = 1 if type_ is Result else 0
+    examples = make_examples(type_)
+    revealing = {}
+    for name in type_.__struct_fields__:
+        values = VALID_VALUES.get(name) or [getattr(example, name) for example in examples]
+        revealing[name] = {
+            mode
+            for mode in modes
+            for value in values
+            if view_result(build({name: value}), mode, samples)
+            != view_result(build({}), mode, samples)
+        }
+    assert revealing == MODES_BY_FIELD[type_]

@@ -517,6 +517,12 @@ def test_many_case_results_spill_to_a_file_and_failures_stay_inline(bench):
     assert everything[10].stdout == (10, 12)
 
 
+def test_hidden_failures_displace_no_sample_if_only_the_score_is_shown(bench):
+    cases = (make_case(b"a", b"a"), *[make_case(b"1", b"?")] * MAX_INLINE_CASES)
+    spec = packed_spec(bench, cases=cases) | {"problem": make_problem(samples=1, show="score")}
+    assert result(run(bench, **spec)).cases[0].index == 0
+
+
 def test_total_output_of_cases_is_limited(bench, monkeypatch):
     monkeypatch.setattr(cases, "_MAX_STREAM_BYTES", 2)
     outcome = result(run(bench, cases=CASES, execute=make_step(command=("cat",))))

@@ -15,6 +15,7 @@ from accord.apps.problems.model.deadlines import Adjustments, count_days_late
 from accord.apps.problems.model.scores import collect_judgings, is_outdated
 from accord.apps.problems.model.target import Target
 from accord.core.grading.autograder import verdict_of_score
+from accord.core.grading.redaction import shows_only_score
 from accord.core.lifecycle.status import (
     TaskSummary,
     result_of,
@@ -143,3 +144,13 @@ def reveal_score(task: Task) -> Task:
         for replica in task.replicas
     )
     return replace(task, replicas=tuple(replicas))
+
+
+def reveal_status(submission: Submission, task: Task) -> Submission:
+    """Return the submission for staff. ``task`` is the one that counts.
+
+    The index has the status that the submitter sees, which may not say how the program failed.
+    """
+    if not shows_only_score(task) or (result := result_of(task)) is None:
+        return submission
+    return replace(submission, judging=replace(submission.judging, status=status_of_result(result)))

@@ -376,7 +376,7 @@ def _describe_submissions(target: Target, user: UserName) -> dict[str, Any]:
     return {
         "student": user,
         "caller": current_caller().user,
-        "attempts": _recent_submissions(target, get_version(target), user),
+        "attempts": _recent_submissions(target, user),
         "own": next(iter(scores), None),
         "adjustment": visible_adjustments(target, is_staff=is_staff).of(user),
     }
@@ -405,14 +405,15 @@ def _explain_missing_test_run(version: ProblemVersion) -> str:
         return "Test runs are unavailable, because the problem's tests cannot be read."
 
 
-def _recent_submissions(target: Target, version: ProblemVersion, user: str) -> RecentSubmissions:
+def _recent_submissions(target: Target, user: str) -> RecentSubmissions:
     items = list_visible_submissions(target, user or None, MAX_LISTED_SUBMISSIONS).items
-    show_verdicts = version.show != "score" or caller_grades(target)
-    judged = [task.id for _, task in items if task.status.done] if show_verdicts else []
+    client = problem_client()
+    read_verdicts = client.verdicts if caller_grades(target) else client.student_verdicts
+    judged = [task.id for _, task in items if task.status.done]
     judgings = (j for submission, _ in items for j in (submission.judging, *submission.history))
     return RecentSubmissions(
         items=items,
-        verdicts=problem_client().verdicts(judged).items if judged else {},
+        verdicts=read_verdicts(judged).items if judged else {},
         live=any(judging.status in OPEN_STATUSES for judging in judgings),
     )
 

@@ -17,7 +17,7 @@ from accord.apps.problems.model.problem import restore_source_name
 from accord.apps.problems.model.roster import Profile, Roster, escape_formulas
 from accord.apps.problems.model.scoreboard import Scoreboard, Verdicts
 from accord.apps.problems.model.scores import Score
-from accord.apps.problems.model.submissions import Submission
+from accord.apps.problems.model.submissions import Submission, reveal_status
 from accord.core.grading.cases import format_points
 from accord.core.lifecycle.status import result_of
 from accord.core.model.errors import Corrupt, NotFound
@@ -221,6 +221,7 @@ def zip_submissions(
             toolchain = ""
             try:
                 stored = get_task(task)
+                judging = reveal_status(submission, stored).judging
                 if (judged := result_of(stored)) and judged.toolchain:
                     toolchain = str(judged.toolchain)
                 for name, content in _source_files(restore_source_name(stored.spec)).items():

@@ -66,10 +66,11 @@ from accord.apps.problems.model.submissions import (
     describe_judging,
     list_submissions,
     reveal_score,
+    reveal_status,
 )
 from accord.apps.problems.model.subtasks import GroupPoints, combine_subtasks
 from accord.apps.problems.model.target import Target
-from accord.core.lifecycle.status import TaskSummary, result_of, summary_of
+from accord.core.lifecycle.status import TaskSummary, result_of, summarize_for_staff, summary_of
 from accord.core.model.errors import Invalid, NotFound, Unavailable
 from accord.core.model.ids import TaskId, UserName, validate_name
 from accord.core.model.serialization import check_constraints, encode
@@ -291,7 +292,7 @@ class ScoreHandler(ScoreCalls):
             found = [submission for submission in found if submission.has_task(query.task)]
         older = (s for s in found if query.cursor is None or s.id < query.cursor)
         page = heapq.nlargest(query.limit + 1, older, key=attrgetter("id"))
-        items = self._add_summaries(page[: query.limit])
+        items = self._add_summaries(page[: query.limit], for_student=query.for_student)
         has_next = len(page) > query.limit
         return SubmissionPage(
             items=tuple(items), total=len(found), next=page[-2].id if has_next else None
@@ -335,7 +336,7 @@ class ScoreHandler(ScoreCalls):
         return list_submissions(attempts, target, adjustments, describe)
 
     def _add_summaries(
-        self, page: Sequence[Submission]
+        self, page: Sequence[Submission], *, for_student: bool
     ) -> Iterator[tuple[Submission, TaskSummary]]:
         for start in range(0, len(page), _TASKS_PER_READ):
             part = page[start : start + _TASKS_PER_READ]
@@ -343,7 +344,11 @@ class ScoreHandler(ScoreCalls):
             for submission in part:
                 if task := tasks.get(submission.judging.task):
                     shows_score = submission.judging.points is not None
-                    yield submission, summary_of(reveal_score(task) if shows_score else task)
+                    shown = reveal_score(task) if shows_score else task
+                    if for_student:
+                        yield submission, summary_of(shown)
+                    else:
+                        yield reveal_status(submission, task), summarize_for_staff(shown)
 
     def contest_board(self, name: str, user: str) -> ContestBoard:
         return self._build_board(name, self._courses.list_courses(user), jury=False)

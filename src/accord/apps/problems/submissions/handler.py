@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 
 import msgspec
 
@@ -23,6 +23,7 @@ from accord.apps.problems.model.scores import (
 )
 from accord.apps.problems.scoring.handler import ScoreHandler
 from accord.core.grading.cases import spec_index_of
+from accord.core.grading.redaction import shows_only_score
 from accord.core.lifecycle.batch import BatchSource, NewBatch
 from accord.core.lifecycle.status import result_of
 from accord.core.model.errors import Invalid
@@ -54,19 +55,17 @@ class SubmissionHandler(SubmissionCalls):
         self._toolchains = context.toolchains
 
     def verdicts(self, tasks: Sequence[TaskId]) -> Verdicts:
+        return _collect_verdicts(self._read_tasks(tasks))
+
+    def student_verdicts(self, tasks: Sequence[TaskId]) -> Verdicts:
+        return _collect_verdicts(t for t in self._read_tasks(tasks) if not shows_only_score(t))
+
+    def _read_tasks(self, tasks: Sequence[TaskId]) -> Iterable[Task]:
         if len(tasks) > MAX_TASKS_PER_CALL:
             raise Invalid(
                 f"At most {MAX_TASKS_PER_CALL} submissions are read at once.", field="tasks"
             )
-        tasks_by_id = self._store.get(list(tasks))
-        results = {task_id: result_of(task) for task_id, task in tasks_by_id.items()}
-        return Verdicts(
-            items={
-                task_id: _verdicts_by_index(result.cases)
-                for task_id, result in results.items()
-                if result and not result.spilled_cases
-            }
-        )
+        return self._store.get(list(tasks)).values()
 
     def find_duplicate(self, key: str, user: str, program: str) -> DuplicateSearch:
         target = self._scores.get_target(key)
@@ -140,6 +139,16 @@ class SubmissionHandler(SubmissionCalls):
         name = f"{version.name}, version {version.number}"
         new = NewBatch(user=version.owner, source=BatchSource.STREAM, name=name)
         return self._batches.create_batch(new).id
+
+
+def _collect_verdicts(tasks: Iterable[Task]) -> Verdicts:
+    return Verdicts(
+        items={
+            task.id: _verdicts_by_index(result.cases)
+            for task in tasks
+            if (result := result_of(task)) and not result.spilled_cases
+        }
+    )
 
 
 def _verdicts_by_index(cases: Sequence[CaseResult]) -> tuple[Verdict | None, ...]:

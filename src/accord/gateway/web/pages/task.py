@@ -13,7 +13,7 @@ from accord.core.grading.checks import Check
 from accord.core.lifecycle.status import (
     Reason,
     displayed_replica,
-    displayed_step,
+    measured_step,
     reason_of,
     result_of,
 )
@@ -152,7 +152,7 @@ def _resource_usages(task: Task) -> list[ResourceUsage]:
     """For each limit, return the usage of the run that came closest to it. Limits apply per test case."""
     result = result_of(task)
     replica = displayed_replica(task)
-    step = displayed_step(result) if result else None
+    step = measured_step(task, result)
     if result is None or step is None or result.spilled_cases or replica is None:
         return []
     runs = _runs_with_limits(task, replica, result, step)

@@ -139,7 +139,7 @@ def _digests(version: ProblemVersion) -> Iterator[str]:
         yield hashlib.sha256(text.encode()).hexdigest()
 
 
-def _paths(scenario: LeakScenario) -> list[str]:
+def list_paths(scenario: LeakScenario) -> list[str]:
     """Every path that can be read: of the API as its document has them, and all pages."""
     document = json.loads(scenario.site.get("/api/openapi.json", token=scenario.token).text)
     listed = {
@@ -162,12 +162,12 @@ def _paths(scenario: LeakScenario) -> list[str]:
     return paths
 
 
-def _read(scenario: LeakScenario, path: str) -> str:
+def read_path(scenario: LeakScenario, path: str, stream_chunks: int | None = 2) -> str:
     """Return the response's headers and body; of a stream, only the first chunks."""
     response = scenario.site.get(path, token=scenario.token, buffered=False)
     try:
         if response.mimetype == "text/event-stream":
-            chunks = itertools.islice(response.response, 2)
+            chunks = itertools.islice(response.response, stream_chunks)
             body = b"".join(p if isinstance(p, bytes) else str(p).encode() for p in chunks)
         else:
             body = response.get_data()
@@ -177,11 +177,11 @@ def _read(scenario: LeakScenario, path: str) -> str:
 
 
 def test_no_route_leaks_hidden_cases_to_a_submitter(scenario: LeakScenario) -> None:
-    paths = _paths(scenario)
+    paths = list_paths(scenario)
     assert f"/api/v1/tasks/{scenario.ids['task_id'][0]}/explain" in paths
     assert len(paths) > 50
     for path in paths:
-        body = _read(scenario, path)
+        body = read_path(scenario, path)
         for secret in scenario.secrets:
             assert secret not in body.replace(path, ""), f"{path} tells {secret}"
         assert '"exit_code":71' not in body, path
