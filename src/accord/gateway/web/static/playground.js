@@ -130,6 +130,10 @@ function showMessage(text, role) {
   message.className = role === "alert" ? "alert alert-danger" : "empty";
   message.role = role;
   message.textContent = text;
+  showElement(message);
+}
+
+function showElement(message) {
   document.getElementById("result").replaceChildren(message);
   message.parentElement.scrollIntoView({ block: "nearest" });
 }
@@ -172,7 +176,7 @@ async function run(event) {
     else if (response.ok && result) showResult(result, response.url);
     else if (response.ok && receipt) {
       refresh(page); // a problem page, with its list of submissions
-      showMessage(receipt.textContent, "status");
+      showElement(receipt);
     } else {
       const error = response.ok ? null : (page.querySelector("[role=alert]") ?? page.querySelector("main p"));
       showMessage(error?.textContent ?? UNCONFIRMED, "alert");

@@ -241,6 +241,7 @@ def test_text_survives_the_end_of_a_login(school: School, browser: Browser) -> N
     expect(student.get_by_text("This has not been sent yet")).to_have_count(0)
     student.get_by_role("button", name="Submit", exact=True).click()
     expect(student.locator("#result")).to_contain_text("already stored")
+    expect(student.get_by_role("list", name="Submitted files")).to_have_text("main.py")
 
     token = school.teacher["ACCORD_TOKEN"]
     teacher = sign_in(browser, f"{school.site}/sign-in#{token}")
