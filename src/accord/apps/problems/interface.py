@@ -196,6 +196,10 @@ class SubmissionCalls(Protocol):
         """Return ``verdicts`` without the submissions whose version of the problem shows only the score."""
 
     @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
+    def list_superseded_tasks(self, keys: Sequence[str], user: str) -> list[TaskId]:
+        """Return a user's tasks in these problems or assignments for whose submission another task counts."""
+
+    @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
     def find_duplicate(self, key: str, user: str, program: str) -> DuplicateSearch:
         """Search a user's latest 100 submissions for one whose language and source have the digest
         ``program`` (from ``hash_program``).

@@ -80,6 +80,9 @@ service Problems {
   /** Like `verdicts`, without the submissions that show only their score. */
   binary student_verdicts(1: list<string> tasks) throws (1: accord.Fault fault)
 
+  /** The tasks of `user` for whose submission another task counts. */
+  list<string> list_superseded_tasks(1: list<string> keys, 2: string user) throws (1: accord.Fault fault)
+
   /** A DuplicateSearch document: whether `user` has submitted the program with this digest. */
   binary find_duplicate(1: string key, 2: string user, 3: string program) throws (1: accord.Fault fault)
 

@@ -24,7 +24,7 @@ from accord.config import GatewaySettings, Settings
 from accord.core.grading.redaction import has_hidden_cases, is_problem_author, redact_hidden_cases
 from accord.core.lifecycle.batch import Batch, BatchView
 from accord.core.lifecycle.explain import redact_executors
-from accord.core.lifecycle.status import status_of
+from accord.core.lifecycle.status import TaskSummary, status_of
 from accord.core.model.errors import (
     AccordError,
     Forbidden,
@@ -34,7 +34,7 @@ from accord.core.model.errors import (
     Unavailable,
 )
 from accord.core.model.health import HealthProblem
-from accord.core.model.ids import UserName, validate_name
+from accord.core.model.ids import TaskId, UserName, validate_name
 from accord.core.model.task import Task
 from accord.core.model.user import LOCAL_USER, Role, Token, hash_token
 from accord.core.scheduling.activity import Backlog
@@ -228,6 +228,9 @@ class TaskPolicy(Protocol):
 
     def reveal_score(self, task: Task) -> Task | None:
         """If the task has a hidden score that the caller may see now, return it with a visible one."""
+
+    def list_superseded(self, user: UserName, tasks: Sequence[TaskSummary]) -> list[TaskId]:
+        """Return at least those of a user's ``tasks`` for whose submission another task counts."""
 
     def find_sender(self, task: Task) -> str:
         """Return who submitted the task on behalf of its user, or an empty string."""

@@ -334,9 +334,12 @@ def score_submissions(
 
 
 def collect_judgings(
-    attempts: Iterable[TaskScore], entry: ProblemEntry
+    attempts: Iterable[TaskScore], entry: ProblemEntry | None
 ) -> Iterator[tuple[TaskScore, list[TaskScore]]]:
-    """Yield for each submission the task that counts, and all of its tasks, oldest first."""
+    """Yield for each submission the task that counts, and all of its tasks, oldest first.
+
+    ``entry`` is None for a deleted assignment or problem, whose newest version then counts.
+    """
     roots: dict[TaskId, TaskId] = {}
     chains: defaultdict[TaskId, list[TaskScore]] = defaultdict(list)
     for attempt in _ordered_attempts(attempts):
@@ -376,13 +379,15 @@ def _rank_version(number: int, entry: ProblemEntry) -> tuple[bool, int]:
     return (True, number) if entry.descends_from(number) else (False, -number)
 
 
-def _rank(attempt: TaskScore, entry: ProblemEntry) -> tuple[bool, bool, tuple[bool, int], TaskId]:
+def _rank(
+    attempt: TaskScore, entry: ProblemEntry | None
+) -> tuple[bool, bool, tuple[bool, int], TaskId]:
     """Return a sort key among the tasks of one submission. The task with the highest key counts."""
     # An autograder's run without points counts too, or an older score would conceal the error.
     return (
         attempt.points is not None or _is_ungraded(attempt),
         attempt.status not in UNCOUNTED_STATUSES,
-        _rank_version(attempt.version, entry),
+        _rank_version(attempt.version, entry) if entry else (True, attempt.version),
         attempt.task,
     )
 

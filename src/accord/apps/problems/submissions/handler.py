@@ -17,6 +17,7 @@ from accord.apps.problems.model.problem import (
 )
 from accord.apps.problems.model.scoreboard import Verdicts
 from accord.apps.problems.model.scores import (
+    collect_judgings,
     group_submissions,
     select_for_rejudge,
     select_repeatable,
@@ -26,8 +27,8 @@ from accord.core.grading.cases import spec_index_of
 from accord.core.grading.redaction import shows_only_score
 from accord.core.lifecycle.batch import BatchSource, NewBatch
 from accord.core.lifecycle.status import result_of
-from accord.core.model.errors import Invalid
-from accord.core.model.ids import BatchId, TaskId, UserName
+from accord.core.model.errors import Invalid, NotFound
+from accord.core.model.ids import BatchId, ProblemName, TaskId, UserName
 from accord.core.model.languages import PRESETS, Preset
 from accord.core.model.limits import DEFAULT_COMPILE_LIMITS
 from accord.core.model.result import CaseResult, Verdict
@@ -66,6 +67,20 @@ class SubmissionHandler(SubmissionCalls):
                 f"At most {MAX_TASKS_PER_CALL} submissions are read at once.", field="tasks"
             )
         return self._store.get(list(tasks)).values()
+
+    def list_superseded_tasks(self, keys: Sequence[str], user: str) -> list[TaskId]:
+        problems = [ProblemName(key) for key in keys]
+        attempts = self._store.task_scores(problems, user=UserName(user))
+        superseded: list[TaskId] = []
+        for key in {attempt.problem for attempt in attempts if attempt.retry_of}:
+            judgings = [attempt for attempt in attempts if attempt.problem == key]
+            try:
+                entry = self._scores.get_target(key).entry
+            except NotFound:  # the submissions outlive their assignment
+                entry = None
+            for counted, chain in collect_judgings(judgings, entry):
+                superseded += (attempt.task for attempt in chain if attempt is not counted)
+        return superseded
 
     def find_duplicate(self, key: str, user: str, program: str) -> DuplicateSearch:
         target = self._scores.get_target(key)

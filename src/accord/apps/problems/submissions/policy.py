@@ -9,7 +9,9 @@ from accord.apps.problems.gradescope.report import list_released
 from accord.apps.problems.model.problem import read_record
 from accord.apps.problems.model.submissions import find_hidden_score, reveal_score
 from accord.apps.problems.model.target import assignment_key
+from accord.core.lifecycle.status import TaskSummary
 from accord.core.model.errors import Invalid
+from accord.core.model.ids import TaskId, UserName
 from accord.core.model.task import Task
 from accord.core.model.user import Role
 from accord.gateway.http.auth import Caller, TaskPolicy
@@ -49,3 +51,7 @@ class SubmissionPolicy(TaskPolicy):
 
     def find_sender(self, task: Task) -> str:
         return read_record(task.spec).submitted_by
+
+    def list_superseded(self, user: UserName, tasks: Sequence[TaskSummary]) -> list[TaskId]:
+        keys = sorted({task.submitted_to for task in tasks if task.submitted_to})
+        return problem_client().list_superseded_tasks(keys, user) if keys else []

@@ -38,13 +38,13 @@ def index() -> tuple[str, int]:
     page = TaskPage(items=(), total=0)
     try:
         search = replace(to_task_query(query, principal), limit=max(query.limit, PAGE_SIZE))
-        page = current_services().judicator.search(search)
+        found = current_services().judicator.search(search)
+        page = _drop_superseded(found, search)
         scatter = build_scatter_plot(page.items)
         # If the page has only tasks that have not run yet, plot the finished tasks instead.
-        if not scatter and page.next and len(page.items) == search.limit and not search.status:
-            scatter = build_scatter_plot(
-                current_services().judicator.search(replace(search, status=DONE_STATUSES)).items
-            )
+        if not scatter and page.next and len(found.items) == search.limit and not search.status:
+            done = current_services().judicator.search(replace(search, status=DONE_STATUSES))
+            scatter = build_scatter_plot(_drop_superseded(done, search).items)
     except Invalid as invalid:  # shown with the form
         error = invalid.message
     rows = page.items[: query.limit]
@@ -69,6 +69,22 @@ def index() -> tuple[str, int]:
         error=error,
     )
     return html, 422 if error else 200
+
+
+def _drop_superseded(page: TaskPage, query: TaskQuery) -> TaskPage:
+    """List each of one user's rejudged submissions once, by the task that counts.
+
+    The total still includes the superseded tasks of other pages.
+    """
+    if query.user is None or query.batch or query.dead_letter_group:
+        return page
+    superseded = {
+        task_id
+        for policy in current_services().task_policies
+        for task_id in policy.list_superseded(query.user, page.items)
+    }
+    items = tuple(task for task in page.items if task.id not in superseded)
+    return replace(page, items=items, total=page.total - len(page.items) + len(items))
 
 
 def _nonempty_args() -> dict[str, list[str]]:
