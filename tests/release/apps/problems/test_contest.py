@@ -45,10 +45,12 @@ def test_contest_from_upload_to_scoreboard_in_the_browser(school: School, browse
     teacher.goto("/courses")
     teacher.get_by_label("Name").fill("finals")
     teacher.get_by_role("button", name="Create").click()
+    teacher.get_by_role("link", name="Contest", exact=True).click()
     teacher.get_by_label("Starts").fill("2020-01-01T12:00")
     teacher.get_by_label("Ends").fill("2999-01-01T12:00")
     expect(teacher.get_by_label("Ends")).to_have_accessible_description("Time zone: Asia/Tokyo")
     teacher.get_by_role("button", name="Make this a contest").click()
+    teacher.get_by_role("link", name="Members", exact=True).click()
     teacher.get_by_label("Or a class list").set_input_files(
         {"name": "teams.csv", "mimeType": "text/csv", "buffer": b"Username,Surname\nred,Team\n"}
     )
@@ -67,6 +69,7 @@ def test_contest_from_upload_to_scoreboard_in_the_browser(school: School, browse
         "wrong": good | {"secret/1.ans": "4\n"},
         "link": good | {"secret/1.in": "->/etc/passwd"},
     }
+    teacher.get_by_role("link", name="Assignments", exact=True).click()
     teacher.get_by_role("link", name="Upload problems").click()
     files: list[Any] = [
         {"name": f"{name}.zip", "mimeType": "application/zip", "buffer": zip_files(package)}

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import functools
+from collections import Counter
 from collections.abc import Callable
+from typing import Any
 
 import msgspec
 from flask import Blueprint, redirect, render_template, request, url_for
@@ -15,6 +17,7 @@ from accord.apps.problems.assignments.services import (
     visible_assignments,
 )
 from accord.apps.problems.catalog.services import list_visible_problems
+from accord.apps.problems.client import problem_client
 from accord.apps.problems.courses.schemas import PersonOut
 from accord.apps.problems.courses.services import (
     accept_invitation,
@@ -29,7 +32,7 @@ from accord.apps.problems.courses.services import (
 )
 from accord.apps.problems.forms import format_local, read_integer
 from accord.apps.problems.model.assignment import CourseCopy
-from accord.apps.problems.model.course import CourseChange, Member
+from accord.apps.problems.model.course import Course, CourseChange, Member
 from accord.apps.problems.model.deadlines import list_timezones
 from accord.apps.problems.model.problem import ProblemQuery, short_name
 from accord.apps.problems.model.roster import (
@@ -38,6 +41,7 @@ from accord.apps.problems.model.roster import (
     extract_user_names,
     parse_roster,
 )
+from accord.apps.problems.model.scores import ScoresQuery
 from accord.core.model.errors import AccordError, Invalid
 from accord.core.model.ids import UserName
 from accord.core.model.ids import validate_name as checked_name
@@ -45,6 +49,8 @@ from accord.core.model.user import Role
 from accord.gateway.http.auth import current_caller, current_services
 from accord.gateway.http.errors import STATUS_BY_CODE
 from accord.gateway.http.fairness import run_in_thread
+
+_TABS = ("assignments", "members", "settings", "contest", "copy")
 
 blueprint = Blueprint("courses", __name__, url_prefix="/courses")
 
@@ -93,20 +99,19 @@ def create() -> Response | tuple[str, int]:
 
 @blueprint.get("/<name>")
 def show(name: str) -> str:
-    """Show one course."""
-    return _render_course(name)
+    """Show one tab of a course."""
+    tab = request.args.get("tab", "")
+    return _render_course(name, tab if tab in _TABS else _TABS[0])
 
 
-def _apply(
-    name: str, change: Callable[[], object], anchor: str | None = None
-) -> Response | tuple[str, int]:
-    """Make a change and redirect to the course, or show its page with the error."""
+def _apply(name: str, change: Callable[[], object], tab: str) -> Response | tuple[str, int]:
+    """Make a change and redirect to a tab of the course, or show that tab with the error."""
     get_editable_course(name)
     try:
         change()
     except AccordError as error:
-        return _render_course(name, error=error), STATUS_BY_CODE.get(error.code, 500)
-    return redirect(url_for(".show", name=name, _anchor=anchor), 303)
+        return _render_course(name, tab, error=error), STATUS_BY_CODE.get(error.code, 500)
+    return redirect(url_for(".show", name=name, tab=tab), 303)
 
 
 @blueprint.post("/<name>")
@@ -117,7 +122,7 @@ def change(name: str) -> Response | tuple[str, int]:
         timezone=request.form.get("timezone") or None,
         teachers=tuple(map(UserName, request.form.get("teachers", "").split())),
     )
-    return _apply(name, lambda: save_course(name, changes))
+    return _apply(name, lambda: save_course(name, changes), "settings")
 
 
 @blueprint.post("/<name>/assignments")
@@ -160,7 +165,7 @@ def copy(name: str) -> Response | tuple[str, int]:
             ),
         )
     except AccordError as error:
-        return _render_course(name, error=error), STATUS_BY_CODE.get(error.code, 500)
+        return _render_course(name, "copy", error=error), STATUS_BY_CODE.get(error.code, 500)
     return redirect(url_for(".show", name=copied.name), 303)
 
 
@@ -178,7 +183,7 @@ def change_contest(name: str) -> Response | tuple[str, int]:
         }
         save_course(name, CourseChange(), contest=fields)
 
-    return _apply(name, save)
+    return _apply(name, save, "contest")
 
 
 @blueprint.post("/<name>/unfreeze")
@@ -214,8 +219,8 @@ def add_students(name: str) -> str | tuple[str, int]:
             role="assistant" if request.form.get("assistants") else None,
         )
     except AccordError as error:
-        return _render_course(name, error=error), STATUS_BY_CODE.get(error.code, 500)
-    return _render_course(name, added=enrolled.items)
+        return _render_course(name, "members", error=error), STATUS_BY_CODE.get(error.code, 500)
+    return _render_course(name, "members", added=enrolled.items)
 
 
 def _read_class_list() -> str:
@@ -232,32 +237,48 @@ def change_member(name: str) -> Response | tuple[str, int]:
     form = request.form
     user = UserName(form.get("user", ""))
     if "remove" in form:
-        return _apply(name, lambda: remove_member(name, user), "students")
+        return _apply(name, lambda: remove_member(name, user), "members")
     member = Member(
         user=user, name=form.get("full_name"), section=form.get("section"), role=form.get("role")
     )
-    return _apply(name, lambda: save_member(name, member), "students")
+    return _apply(name, lambda: save_member(name, member), "members")
 
 
 def _render_course(
-    name: str, added: list[PersonOut] | None = None, error: AccordError | None = None
+    name: str, tab: str, added: list[PersonOut] | None = None, error: AccordError | None = None
 ) -> str:
     course = get_editable_course(name)
-    members = list_members(course)
-    user = current_caller().user
-    problems = list_visible_problems(ProblemQuery(limit=1000)).items
+    content: dict[str, Any] = {}
+    if tab == "assignments":
+        content = _describe_assignments(course)
+    elif tab == "members":
+        members = list_members(course)
+        edited = next((m for m in members if m.user == request.args.get("member")), None)
+        content = {"members": members, "edited": edited, "added": added}
     return render_template(
-        "course.html",
+        f"course_{tab}.html",
         course=course,
+        tab=tab,
+        tabs=_TABS,
         pool=current_services().judicator.pool_assignments().courses.get(course.name),
         contest=course.contest,
-        assignments=visible_assignments(course),
-        own_problems=[short_name(entry.name, user) for entry in problems if entry.owner == user],
-        members=members,
-        edited=next((m for m in members if m.user == request.args.get("member")), None),
         zones=_list_zones(),
         local=functools.partial(format_local, zone=course.timezone),
-        added=added,
         error=error and error.message,
         given=request.form if error else {},
+        **content,
     )
+
+
+def _describe_assignments(course: Course) -> dict[str, Any]:
+    user = current_caller().user
+    problems = list_visible_problems(ProblemQuery(limit=1000)).items
+    assignments = visible_assignments(course)
+    keys = tuple(target.key for target in assignments if target.is_active)
+    scores = problem_client().scores(ScoresQuery(problems=keys)).items
+    return {
+        "assignments": assignments,
+        # A score without a task has only manual points.
+        "submitters": Counter(score.problem for score in scores if score.task),
+        "own_problems": [short_name(entry.name, user) for entry in problems if entry.owner == user],
+    }

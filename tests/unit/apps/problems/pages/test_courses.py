@@ -58,9 +58,9 @@ def test_students_are_added_by_a_list_or_a_table(course: Classroom) -> None:
     assert "There are no problems yet" in course.page("/problems", new)
     (other,) = course.add("zoe", reissue="1")
     assert other != new
-    assert "zoe" in course.page("/courses/algo")
+    assert "zoe" in course.page("/courses/algo?tab=members")
     course.post("/courses/algo/member", user="zoe", remove="1")
-    assert "zoe" not in course.page("/courses/algo")
+    assert "zoe" not in course.page("/courses/algo?tab=members")
     rejected = course.post("/courses/algo/students", students="name\r\n!?")
     assert (rejected.status_code, "makes no user name" in rejected.text) == (422, True)
 
@@ -69,9 +69,59 @@ def test_removing_an_assignment_or_a_member_takes_a_second_click(course: Classro
     put_problem(course.site, course.tina, "one", audience={})
     course.site.call("PUT", "/api/v1/courses/algo/assignments/one", json={}, token=course.tina)
     course.add("zoe")
-    page = course.page("/courses/algo?member=zoe")
+    page = course.page("/courses/algo") + course.page("/courses/algo?tab=members&member=zoe")
     collapsed = "".join(re.findall("<details.*?</details>", page, re.DOTALL))
     assert page.count('name="remove"') == collapsed.count('name="remove"') >= 2
+
+
+def test_each_form_of_a_course_has_its_own_tab_and_shows_its_errors_there(
+    course: Classroom,
+) -> None:
+    paths = {
+        "assignments": "/assignments",
+        "members": "/students",
+        "settings": "",
+        "contest": "/contest",
+        "copy": "/copy",
+    }
+    for tab, path in paths.items():
+        rejected = course.post(f"/courses/algo{path}", timezone="Nowhere")
+        assert 'role="alert"' in rejected.text
+        for page in (course.page(f"/courses/algo?tab={tab}"), rejected.text):
+            assert [p for p in paths.values() if f'action="/courses/algo{p}"' in page] == [path]
+
+
+def test_course_page_counts_the_students_who_have_submitted(course: Classroom) -> None:
+    put_problem(course.site, course.tina, audience={})
+    course.post("/courses/algo/assignments", problem="sum")
+    sam, _, _ = course.add("sam\nzoe\nada")
+    assert ">0 of 3<" in course.page("/courses/algo")
+    for token in (sam, sam, course.tina):
+        submit(course.site, token)
+    course.post("/courses/algo/assignments/sum/adjustment?user=zoe", points="1")
+    assert ">1 of 3<" in course.page("/courses/algo")
+
+
+def test_task_list_has_a_rejudged_submission_once(course: Classroom) -> None:
+    put_problem(course.site, course.tina, audience={})
+    course.post("/courses/algo/assignments", problem="sum")
+    (sam,) = course.add("sam")
+
+    def list_tasks(query: str = "") -> list[str]:
+        return re.findall(r'task-name"><a href="/tasks/(\w+)', course.page(f"/tasks{query}", sam))
+
+    first = submit(course.site, sam)["id"]
+    finish_with_points(course.site, 0, Verdict.WRONG_ANSWER)
+    put_problem(course.site, course.tina, audience={}, limits={"cpu": 3})
+    course.post("/courses/algo/assignments/sum/rejudge")
+    assert list_tasks() == [first]  # it counts until the rejudge has a result
+    finish_with_points(course.site, 1)
+    (second,) = list_tasks()
+    assert second != first
+    assert "1 task found" in course.page("/tasks", sam)
+    assert list_tasks("?status=wrong_answer") == []
+    course.post("/courses/algo/order", remove="sum")
+    assert list_tasks() == [second]
 
 
 def test_each_tab_of_an_assignment_has_one_subject_and_students_get_none(course: Classroom) -> None:
