@@ -14,7 +14,7 @@ from accord.apps.problems.authoring.packages.package import read_package
 from accord.apps.problems.authoring.services import push_package
 from accord.apps.problems.authoring.starter import write_starter_package
 from accord.apps.problems.authoring.trials import Trial
-from accord.apps.problems.scoring.cli import warn_about_outdated_scores
+from accord.apps.problems.cli_warnings import warn_about_outdated_scores
 from accord.cli.connection import connect, print_progress
 from accord.cli.errors import CliError
 from accord.cli.options import Json, Token, Url

@@ -8,7 +8,7 @@ from typing import Annotated
 from typer import Argument
 
 from accord.apps.problems.cli_options import ProblemName, Reference
-from accord.apps.problems.scoring.cli import warn_about_outdated_scores
+from accord.apps.problems.cli_warnings import warn_about_outdated_scores
 from accord.cli.connection import connect, print_progress
 from accord.cli.errors import EXIT_USAGE, CliError
 from accord.cli.options import Json, SearchText, Token, Url

@@ -13,13 +13,13 @@ from typing import Annotated, Any, cast
 from typer import Argument, Option, Typer
 
 from accord.apps.problems.cli_options import format_time
+from accord.apps.problems.cli_warnings import warn_about_outdated
 from accord.apps.problems.model.roster import (
     decode_roster,
     escape_formulas,
     extract_user_names,
     parse_roster,
 )
-from accord.apps.problems.scoring.cli import warn_about_outdated
 from accord.cli.connection import connect, print_progress
 from accord.cli.errors import EXIT_USAGE, CliError
 from accord.cli.options import Json, Token, Url, parse_whole_minutes, without_none

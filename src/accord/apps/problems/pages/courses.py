@@ -276,8 +276,12 @@ def _describe_assignments(course: Course) -> dict[str, Any]:
     assignments = visible_assignments(course)
     keys = tuple(target.key for target in assignments if target.is_active)
     scores = problem_client().scores(ScoresQuery(problems=keys)).items
+    outdated = Counter[str]()
+    for score in scores:
+        outdated[score.problem] += score.outdated_submissions
     return {
         "assignments": assignments,
+        "outdated": [(target, outdated[target.key]) for target in assignments],
         # A score without a task has only manual points.
         "submitters": Counter(score.problem for score in scores if score.task),
         "own_problems": [short_name(entry.name, user) for entry in problems if entry.owner == user],

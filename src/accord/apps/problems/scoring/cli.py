@@ -1,19 +1,17 @@
-"""``accord problem scores``: show each user's score in a problem."""
+"""The ``accord problem`` commands that show scores and rejudge."""
 
 from __future__ import annotations
 
-import sys
-from collections import Counter
 from collections.abc import Iterable
 
 from accord.apps.problems.cli_options import (
     Reference,
 )
+from accord.apps.problems.cli_warnings import warn_about_outdated_scores
 from accord.cli.connection import connect
-from accord.cli.options import Json, Token, Url
-from accord.cli.output import print_json_or_table, print_table
+from accord.cli.options import Json, Token, Url, UserFilter, Wait
+from accord.cli.output import print_json, print_json_or_table, print_table
 from accord.client import Score
-from accord.core.model.units import pluralize
 
 
 def scores(name: Reference, json: Json = False, url: Url = None, token: Token = None) -> None:
@@ -45,26 +43,33 @@ def scores(name: Reference, json: Json = False, url: Url = None, token: Token = 
     warn_about_outdated_scores(name, user_scores)
 
 
-def warn_about_outdated_scores(problem: str, user_scores: Iterable[Score]) -> None:
-    """Say how many submissions are outdated in a problem, and in each of its assignments."""
-    counts = Counter[str]()
-    for entry in user_scores:
-        counts[entry.assignment or problem] += entry.outdated_submissions
-    for reference, count in counts.items():
-        warn_about_outdated(reference, count)
+def rejudge(
+    name: Reference,
+    user: UserFilter = None,
+    wait: Wait = False,
+    json: Json = False,
+    url: Url = None,
+    token: Token = None,
+) -> None:
+    """Rejudge submissions with the active version.
+
+    With --wait, it lists the scores that have changed. So does accord problem scores.
+    """
+    with connect(url, token) as client:
+        batch = client.rejudge(name, user)
+        if wait:
+            batch = client.wait_batch(batch.id)
+        if json:
+            print_json(batch.raw)
+            return
+        print(f"{batch.id} {batch.status}, submissions: {batch.total}")
+        if wait:
+            scores = client.scores(name)
+            _print_changed_scores(entry for entry in scores if not user or entry.user == user)
+            warn_about_outdated_scores(name, scores)
 
 
-def warn_about_outdated(reference: str, count: int) -> None:
-    """Say on standard error how to rejudge the outdated submissions, if there are any."""
-    if count:
-        print(
-            f"{reference} has {pluralize(count, 'outdated submission')}, whose old points and maximum "
-            f"still count. The problem's owner can rejudge: accord problem rejudge {reference} --wait",
-            file=sys.stderr,
-        )
-
-
-def print_changed_scores(user_scores: Iterable[Score]) -> None:
+def _print_changed_scores(user_scores: Iterable[Score]) -> None:
     """Print the scores that rejudging has changed, with what they were before."""
     rows = [
         (entry.assignment or "", entry.user, _format_previous_score(entry), _format_score(entry))

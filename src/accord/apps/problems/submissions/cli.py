@@ -1,4 +1,4 @@
-"""The ``accord problem`` commands that submit and rejudge."""
+"""The ``accord problem`` command that submits programs."""
 
 from __future__ import annotations
 
@@ -9,10 +9,9 @@ from typer import Argument, Exit, Option
 
 from accord.apps.problems.cli_options import Reference
 from accord.apps.problems.gradescope.terminal import print_report, upload_files
-from accord.apps.problems.scoring.cli import print_changed_scores, warn_about_outdated_scores
 from accord.cli.connection import connect
 from accord.cli.errors import EXIT_FAILURE, EXIT_USAGE, CliError
-from accord.cli.options import Json, Language, Token, Url, UserFilter, Wait
+from accord.cli.options import Json, Language, Token, Url
 from accord.cli.output import print_json, print_table
 from accord.cli.user.run import exit_code_of, format_score, program_fields
 from accord.cli.user.tasks import print_cases, wait_for_task
@@ -99,29 +98,3 @@ def _submit_file(
         test_run=test_run,
         **source_fields,
     )
-
-
-def rejudge(
-    name: Reference,
-    user: UserFilter = None,
-    wait: Wait = False,
-    json: Json = False,
-    url: Url = None,
-    token: Token = None,
-) -> None:
-    """Rejudge submissions with the active version.
-
-    With --wait, it lists the scores that have changed. So does accord problem scores.
-    """
-    with connect(url, token) as client:
-        batch = client.rejudge(name, user)
-        if wait:
-            batch = client.wait_batch(batch.id)
-        if json:
-            print_json(batch.raw)
-            return
-        print(f"{batch.id} {batch.status}, submissions: {batch.total}")
-        if wait:
-            scores = client.scores(name)
-            print_changed_scores(entry for entry in scores if not user or entry.user == user)
-            warn_about_outdated_scores(name, scores)
