@@ -21,7 +21,7 @@ import pytest
 from accord.config import SandboxSettings
 from accord.core.model.limits import MIB
 from accord.ports.sandbox import Mount
-from accord.sandbox.guest.landlock_versions import SCOPE_VERSION
+from accord.sandbox.guest.landlock_versions import SCOPE_VERSION, UNIX_SOCKET_VERSION
 from accord.sandbox.guest.process_tree import descendants
 from accord.sandbox.launch import landlock
 from accord.sandbox.linux import LinuxSandboxProvider
@@ -462,12 +462,12 @@ def terminal():
     os.close(controller)
 
 
-def test_a_hidden_device_cannot_be_opened_for_ioctl(sandbox, terminal, version):
+def test_a_hidden_device_cannot_be_opened_for_ioctl(sandbox, terminal):
     program = f"""
 attempt(lambda: os.open({terminal!r}, 3))
 attempt(lambda: fcntl.ioctl(os.open({terminal!r}, 3), termios.TIOCSWINSZ, bytes(8)))
 """
-    assert run(sandbox, program) == ["EACCES" if version < SCOPE_VERSION else "ok", "EACCES"]
+    assert run(sandbox, program) == ["EACCES", "EACCES"]
     assert run_outside(program) == ["ok", "ok"]
 
 
@@ -482,10 +482,76 @@ attempt(lambda: fcntl.fcntl(fd, fcntl.F_SETFL, os.O_ASYNC))
 attempt(lambda: fcntl.fcntl(fd, fcntl.F_SETFL, os.O_NONBLOCK))
 """
     # A scope stops the signals of O_ASYNC when they are sent.
-    expected = ["ENOTTY", "ENOTTY", "EPERM"] if version < SCOPE_VERSION else ["EACCES", "ok", "ok"]
+    expected = ["ENOTTY", "ENOTTY", "EPERM" if version < SCOPE_VERSION else "ok"]
     with open_with_mount(provider, host_dir / "terminal") as sandbox:
         assert run(sandbox, program) == [*expected, "ok"]
     assert run_outside(program) == ["ok"] * 4
+
+
+HOST_ATTACKS = (
+    "os.getxattr(PATH, 'user.secret')",
+    "os.getxattr(PATH, 'user.secret', follow_symlinks=False)",
+    "os.listxattr(PATH)",
+    "os.chown(PATH, os.getuid(), -1)",
+    "(os.symlink(PATH, 'link'), os.chown('link', os.getuid(), -1))",
+    "os.lchown(PATH, os.getuid(), -1)",
+    "os.fchown(os.open(PATH, os.O_RDONLY), os.getuid(), -1)",
+    "os.chown(PATH, os.getuid(), -1, dir_fd=os.open('.', os.O_PATH))",
+    "os.sched_setscheduler(PID, os.SCHED_OTHER, os.sched_param(0))",
+    "os.sched_setparam(PID, os.sched_param(0))",
+    "os.setpriority(os.PRIO_PROCESS, PID, 19)",
+    "fcntl.ioctl(socket.socketpair()[0], 0x8927, b'lo'.ljust(40, bytes(1)))",  # SIOCGIFHWADDR
+    "socket.socketpair()[0].bind(bytes(1) + PATH.encode())",
+)
+
+
+def test_attributes_owners_scheduling_and_addresses_of_the_host_are_out_of_reach(
+    provider, host_dir, victim
+):
+    file = host_dir / "file"
+    os.setxattr(file, "user.secret", b"x")
+    program = f"PATH, PID = {str(file)!r}, {victim.pid}\n"
+    program += "".join(f"attempt(lambda: {attack})\n" for attack in HOST_ATTACKS)
+    with open_with_mount(provider, host_dir) as sandbox:
+        assert "ok" not in run(sandbox, program)
+    assert set(run_outside(f"os.chdir({str(host_dir)!r})\n{program}")) == {"ok"}
+
+
+def test_a_program_sets_its_own_policy_and_the_owner_of_its_own_files(sandbox):
+    program = """
+fd = os.open("file", os.O_CREAT)
+os.symlink("/usr", "link")
+for uid in (os.getuid(), os.getuid() + 1):
+    for change, target in ((os.chown, "file"), (os.fchown, fd), (os.lchown, "link")):
+        attempt(lambda: change(target, uid, -1))
+for target in (0, os.getpid()):
+    os.sched_setscheduler(target, os.SCHED_OTHER, os.sched_param(0))
+"""
+    assert run(sandbox, program) == ["ok"] * 3 + ["EPERM"] * 3
+
+
+@pytest.mark.parametrize("cgroup", ["auto", "poll"])
+def test_the_cpu_time_of_the_monitor_counts_against_the_command_that_causes_it(cgroup):
+    program = """
+import os
+os.mkdir("d")
+open("0", "w").close()
+for n in range(38):
+    os.symlink("d/../" * 800 + str(n), str(n + 1))
+for _ in range(2000):
+    os.chmod("38", 0o600)  # the monitor follows the links
+print("finished")
+"""
+    with (
+        contextlib.contextmanager(open_provider)(
+            landlock.landlock_version(), cgroup=cgroup
+        ) as provider,
+        open_sandbox(provider) as sandbox,
+    ):
+        outcome = python(sandbox, program, cpu=0.3)
+        assert (outcome.ran.limit, outcome.out) == ("cpu", b"")
+        assert outcome.ran.cpu_time >= 0.3
+        assert bash(sandbox, "true").ran.cpu_time < 0.2
 
 
 # -- shared memory and temporary files -------------------------------------------------------
@@ -620,6 +686,51 @@ theirs.close()
 attempt(lambda: ours.connect({listener.getsockname()!r}))
 """
         assert run(sandbox, program) in (["EISCONN"], ["EPERM"])
+
+
+@pytest.fixture(scope="module")
+def socket_provider():
+    yield from open_provider(UNIX_SOCKET_VERSION)
+
+
+def test_programs_connect_through_a_path_in_the_sandbox(socket_provider):
+    program = """
+os.umask(0o077)
+for path, is_blocking in (("a", True), (os.environ["TMPDIR"] + "/b", False)):
+    server, client = socket.socket(socket.AF_UNIX), socket.socket(socket.AF_UNIX)
+    server.setblocking(is_blocking)
+    server.set_inheritable(is_blocking)
+    server.bind(path)
+    assert os.get_blocking(server.fileno()) == server.get_inheritable() == is_blocking
+    server.listen()
+    attempt(lambda: client.bind(path))
+    client.connect(server.getsockname())
+    client.send(b"x")
+    print(server.accept()[0].recv(1).decode(), oct(os.stat(path).st_mode))
+attempt(lambda: syscall("bind", 1, struct.pack("H2s", socket.AF_UNIX, b"c"), 4))
+attempt(lambda: socket.socket(socket.AF_UNIX).bind("../not-wiped"))
+"""
+    with open_sandbox(socket_provider) as sandbox:
+        assert run(sandbox, program) == [*["EADDRINUSE", "x", "0o140700"] * 2, "ENOTSOCK", "EACCES"]
+        assert sandbox._running.wipe()
+
+
+def test_no_address_of_the_host_can_be_reached_or_taken(socket_provider, host_dir):
+    with socket.socket(socket.AF_UNIX) as named, socket.socket(socket.AF_UNIX) as abstract:
+        for listener, prefix in ((named, ""), (abstract, "\0")):
+            listener.bind(f"{prefix}{host_dir}/service")
+            listener.listen()
+        (host_dir / "service").chmod(0o777)
+        program = f"""
+os.symlink("{host_dir}", "link")
+for number, prefix in enumerate(("{host_dir}", "link", "\\0{host_dir}")):
+    attempt(lambda: socket.socket(socket.AF_UNIX).connect(prefix + "/service"))
+    attempt(lambda: socket.socket(socket.AF_UNIX).bind(prefix + "/" + str(number)))
+attempt(lambda: socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM))
+"""
+        with open_with_mount(socket_provider, host_dir) as sandbox:
+            assert run(sandbox, program) == [*["EACCES"] * 4, "EPERM", "EPERM", "EAFNOSUPPORT"]
+        assert run_outside(f"os.chdir('{host_dir}')\n{program}") == ["ok"] * 7
 
 
 # -- hidden processes ------------------------------------------------------------------------

@@ -32,6 +32,7 @@ from accord.sandbox.accounting.copy_up import CopyUpMonitor
 from accord.sandbox.accounting.procfs import CpuAllocator, ProcAccounting
 from accord.sandbox.guest import frames, safe_paths, unzip
 from accord.sandbox.guest.frames import ConnectionBroken, FrameSocket
+from accord.sandbox.guest.landlock_versions import UNIX_SOCKET_VERSION
 from accord.sandbox.guest.seccomp_supervisor import list_supervised_calls
 from accord.sandbox.launch import seccomp
 from accord.sandbox.launch import syscalls as policy
@@ -225,13 +226,14 @@ def test_without_namespaces_shared_resources_are_rejected(machine):
     program = seccomp.build_filter(machine, has_namespaces=False)
     for number in numbers_of(machine, policy.HOST_IPC_CALLS):
         assert run_filter(program, machine.audit_arch, number) == ENOSYS
-    for number in numbers_of(machine, policy.METADATA_CALLS):
+    for number in numbers_of(machine, policy.OLD_FILE_TIME_CALLS):
         assert run_filter(program, machine.audit_arch, number) == EPERM
-    assert run_filter(program, machine.audit_arch, machine.numbers["fsetxattr"]) == EINVAL
+    for number in numbers_of(machine, [name for name in machine.numbers if "xattr" in name]):
+        assert run_filter(program, machine.audit_arch, number) != ALLOW
     assert run_filter(program, machine.audit_arch, 435) == ENOSYS
 
 
-@pytest.mark.parametrize("version", range(2, 8))
+@pytest.mark.parametrize("version", range(2, 10))
 def test_supervisor_is_notified_of_supervised_syscalls_only(version, machine):
     program = seccomp.build_landlock_filter(machine, version)
     notified = {n for n in range(470) if run_filter(program, machine.audit_arch, n) == USER_NOTIFY}
@@ -242,6 +244,8 @@ def test_supervisor_is_notified_of_supervised_syscalls_only(version, machine):
         "linkat",
         "unlinkat",
     }
+    if version < UNIX_SOCKET_VERSION:
+        calls.remove("bind")
     assert notified == set(numbers_of(machine, calls))
 
 

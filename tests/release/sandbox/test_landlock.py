@@ -19,7 +19,7 @@ globals().update(
 sandbox = test_attacks.sandbox
 
 
-@pytest.fixture(scope="module", params=[2, 3, 4, 5, 6])
+@pytest.fixture(scope="module", params=[2, 3, 4, 5, 6, 9])
 def provider(request):
     yield from test_landlock.open_provider(
         request.param, max_archive_bytes=32 * MIB, max_archive_entries=200

@@ -21,6 +21,7 @@ from accord.sandbox.accounting.disk import INODE_OVERHEAD_BYTES, DiskUsage
 from accord.sandbox.accounting.hierarchy import read_available_memory
 from accord.sandbox.accounting.pauses import PauseMeter
 from accord.sandbox.accounting.procfs import kill_descendants
+from accord.sandbox.accounting.supervisor import SupervisorMeter
 from accord.sandbox.accounting.wall_time import WallMeter
 from accord.sandbox.command.io import count_bytes
 from accord.sandbox.command.program import FLUSH_SIGNAL, Program
@@ -107,6 +108,7 @@ class LimitEnforcer:
         """
         self._sandbox = sandbox
         self._meter = meter
+        self._supervisor_meter = SupervisorMeter(sandbox.supervisor_pid)
         self._command = command
         self._limits = command.limits
         self._cpu_count = len(cpus)
@@ -190,10 +192,10 @@ class LimitEnforcer:
         file_bytes, shm_bytes, over_disk_limit = self._measure_disk(fresh=False)
         memory_file_bytes = file_bytes if self._sandbox.disk_meter.in_memory else 0
         sample = self._meter.sample(memory_file_bytes, shm_bytes)
-        self._sampled_cpu = sample.cpu
+        cpu = self._sampled_cpu = sample.cpu + self._supervisor_meter.read_seconds()
         free_memory = self._limits.memory - sample.memory - self._preloaded_bytes
         seconds_on_one_cpu = min(
-            self._limits.cpu - sample.cpu,
+            self._limits.cpu - cpu,
             free_memory / _MAX_MEMORY_BYTES_PER_SECOND,
             (self._limits.disk - file_bytes) / _MAX_DISK_BYTES_PER_SECOND,
         )
@@ -216,12 +218,12 @@ class LimitEnforcer:
         elif free_reserved < 0 and read_available_memory() < _MIN_SPARE_MEMORY_BYTES:
             self._is_memory_short = True
             self.program.kill()
-        elif sample.cpu >= self._limits.cpu * self._command.overtime:
+        elif cpu >= self._limits.cpu * self._command.overtime:
             self.on_limit_exceeded("cpu")
         elif sample.processes > self._limits.processes:  # if the kernel does not limit them
             self.on_limit_exceeded("processes")
         else:
-            self._enforce_wall_limit(sample.cpu)
+            self._enforce_wall_limit(cpu)
 
     def _enforce_wall_limit(self, cpu: float) -> None:
         charged = self.wall_meter.sample_if_due(cpu)
@@ -347,7 +349,7 @@ class LimitEnforcer:
         """
         max_cpu = (wall + 1.0) * _CPU_COUNT
         cpu = total.cpu if total.cpu is not None else min(done.cpu_time, max_cpu)
-        cpu = max(cpu, total.sampled_cpu)
+        cpu = max(cpu, total.sampled_cpu) + self._supervisor_meter.read_seconds()
         peak_memory = max(total.peak_memory, min(done.max_rss_bytes, total.max_peak_memory))
         peak_memory += self._preloaded_bytes
         if not self._has_cgroup or not peak_memory:  # a cgroup may miss a very short program

@@ -23,6 +23,7 @@ from accord.sandbox.guest.landlock_versions import (
     SCOPE_VERSION,
     TCP_VERSION,
     TRUNCATE_VERSION,
+    UNIX_SOCKET_VERSION,
 )
 from accord.sandbox.guest.privileges import RLIMIT_NPROC, Confinement, drop_capabilities
 from accord.sandbox.guest.process_signals import kill_descendants, kill_processes_of
@@ -45,12 +46,14 @@ which would then be performed twice.
 """
 _ALL_SCOPES = 0b11
 """The Landlock scope flags for abstract Unix sockets and signals."""
-_ACCESS_FS_ALL = (1 << 16) - 1
-"""Every file system right in Linux 6.12. Rights added by newer kernels are not restricted."""
+_ACCESS_FS_ALL = (1 << 17) - 1
+"""Every file system right in Linux 7.1. Rights added by newer kernels are not restricted."""
 _ACCESS_NET_ALL = 0b11
+_ACCESS_FS_MAKE_SOCK = 1 << 9
 _ACCESS_FS_REFER = 1 << 13
 _ACCESS_FS_TRUNCATE = 1 << 14
 _ACCESS_FS_IOCTL_DEV = 1 << 15
+_ACCESS_FS_RESOLVE_UNIX = 1 << 16
 _ACCESS_FS_FILE = 0b1100_0000_0000_0111
 """The rights that apply to a file, as opposed to a directory: execute, write, read, truncate, ioctl."""
 ACCESS_BY_RULE = {
@@ -100,13 +103,16 @@ class _Syscalls:
             SYSCALL_NUMBERS["landlock_create_ruleset"], attributes, len(attributes), 0
         )
 
-    def enter_scoped_domain(self) -> None:
-        """Enter a Landlock domain that restricts only signals and abstract sockets."""
+    def enter_scoped_domain(self, sandbox_dir: bytes) -> None:
+        """Enter a Landlock domain that restricts only signals, abstract sockets and new socket files."""
+        ruleset = self.create_ruleset(_ACCESS_FS_REFER | _ACCESS_FS_MAKE_SOCK, 0, _ALL_SCOPES)
+        rules = {sandbox_dir + b"/" + subdir: _ACCESS_FS_MAKE_SOCK for subdir in WRITABLE_SUBDIRS}
         # Landlock denies cross-directory renames and links unless a rule allows them.
-        ruleset = self.create_ruleset(_ACCESS_FS_REFER, 0, _ALL_SCOPES)
-        root_fd = os.open("/", O_PATH | os.O_CLOEXEC)
-        self.allow(ruleset, root_fd, _ACCESS_FS_REFER)
-        os.close(root_fd)
+        rules[b"/"] = _ACCESS_FS_REFER
+        for path, rights in rules.items():
+            path_fd = os.open(path, O_PATH | os.O_CLOEXEC)
+            self.allow(ruleset, path_fd, rights)
+            os.close(path_fd)
         self.restrict_self(ruleset)
 
     def allow(self, ruleset: int, path_fd: int, rights: int) -> None:
@@ -145,7 +151,7 @@ def _prepare_killing(syscalls: _Syscalls, version: int, sandbox_dir: bytes) -> C
         return lambda: kill_processes_of(sandbox_dir)  # older gVisor has no subreapers
     if version < SCOPE_VERSION:
         return kill_descendants
-    syscalls.enter_scoped_domain()
+    syscalls.enter_scoped_domain(sandbox_dir)
 
     # Outside a scoped domain, this would kill every process of the user. It is defined here so that it
     # does not exist until the kernel has accepted the domain.
@@ -165,6 +171,8 @@ def _known_fs_access(version: int) -> int:
         access &= ~_ACCESS_FS_TRUNCATE
     if version < DEVICE_IOCTL_VERSION:
         access &= ~_ACCESS_FS_IOCTL_DEV
+    if version < UNIX_SOCKET_VERSION:
+        access &= ~_ACCESS_FS_RESOLVE_UNIX
     return access
 
 
@@ -400,9 +408,9 @@ def main(
     syscalls.prctl(_PR_NO_NEW_PRIVS, 1)
     drop_capabilities()  # root has some left if it could not change to another uid
     version = int(landlock_version)
-    kill_sandbox = _prepare_killing(syscalls, version, sandbox_dir)
     for subdir in WRITABLE_SUBDIRS:
         os.mkdir(sandbox_dir + b"/" + subdir, 0o755)  # noqa: PTH102
+    kill_sandbox = _prepare_killing(syscalls, version, sandbox_dir)
     monitor_end, init_end = (FrameSocket(end) for end in _socket.socketpair())
     init_pid = os.fork()
     if init_pid == 0:

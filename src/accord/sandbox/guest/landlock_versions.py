@@ -16,3 +16,5 @@ DEVICE_IOCTL_VERSION = 5
 """The right to call ioctl on a device (Linux 6.10)."""
 SCOPE_VERSION = 6
 """Domains that signals and connections to abstract Unix sockets cannot leave (Linux 6.12)."""
+UNIX_SOCKET_VERSION = 9
+"""The right to connect to a Unix socket by its path (Linux 7.1)."""

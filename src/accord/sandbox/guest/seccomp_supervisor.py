@@ -1,10 +1,10 @@
 """Supervises some system calls in sandboxes without namespaces, using seccomp user notification.
 
-Landlock does not stop a program from changing the mode or times of any file that its uid owns. The
+Landlock does not stop a program from changing the mode, group or times of any file that its uid owns. The
 kernel therefore passes those calls to the sandbox's monitor, a trusted process which performs them
 itself, and only on the sandbox's files. The monitor also enforces the process limit, because the kernel
 counts processes per uid across all sandboxes. It redirects some calls on /dev/shm and /tmp as well
-(see shared_memory.py).
+(see shared_memory.py), and binds Unix sockets (see unix_sockets.py).
 
 A signal interrupts a supervised call until the monitor has received it. The monitor therefore makes
 handlers of SIGCHLD restart such calls.
@@ -32,6 +32,11 @@ from accord.sandbox.guest.signal_relay import (
     relay_kill,
     targets_caller,
 )
+from accord.sandbox.guest.unix_sockets import (
+    MAX_SOCKET_ADDRESS_BYTES,
+    bind_stream_socket,
+    read_socket_flags,
+)
 from accord.system.linux_constants import O_PATH
 from accord.system.syscall_numbers import SYSCALL_NUMBERS
 
@@ -46,6 +51,7 @@ _NOTIF_FLAG_CONTINUE = 1
 """Lets the kernel run the call. Safe only if no permission depends on pointer arguments, whose targets a
 program can change after the check.
 """
+_ADDFD_FLAG_SETFD = 1
 _AT_FDCWD = -100
 _AT_SYMLINK_NOFOLLOW = 0x100
 _PATH_MAX = 4096
@@ -58,6 +64,7 @@ RLIMIT_SANDBOX_PROCESSES = 10
 _FORK_CALLS = ("clone", "fork", "vfork")
 _METADATA_CALLS = ("chmod", "fchmod", "fchmodat", "fchmodat2", "utimensat")
 """The main filter denies the older calls that set file times."""
+_OWNER_CALLS = ("chown", "lchown", "fchown", "fchownat")
 _SHARED_MEMORY_CALLS = ("open", "openat", "link", "linkat", "unlink", "unlinkat")
 
 
@@ -66,7 +73,8 @@ def list_supervised_calls(landlock_version: int) -> list[str]:
 
     The filter passes on some of them only with certain arguments.
     """
-    calls = [*_METADATA_CALLS, *_FORK_CALLS, *_SHARED_MEMORY_CALLS, "rt_sigaction"]
+    calls = [*_METADATA_CALLS, *_OWNER_CALLS, *_FORK_CALLS, *_SHARED_MEMORY_CALLS]
+    calls += ["rt_sigaction", "sched_setscheduler", "bind"]
     if landlock_version < TRUNCATE_VERSION:
         calls.append("truncate")
     if landlock_version < SCOPE_VERSION:
@@ -202,16 +210,65 @@ class CallSupervisor:
             return self._handle_signal(call, pid, arguments)
         if call == "truncate":
             self._truncate(pid, arguments[0], ctypes.c_long(arguments[1]).value)
-            return 0
+        elif call == "bind":
+            self._bind(notification_id, pid, *arguments[:3])
+        elif call == "sched_setscheduler":
+            # The main filter allows only the default policy, so there is nothing to change.
+            self._require_own_thread(pid, ctypes.c_int(arguments[0]).value)
+        elif call in _OWNER_CALLS:
+            self._change_owner(call, pid, arguments)
+        else:
+            self._change_mode_or_times(call, pid, arguments)
+        return 0
+
+    def _require_own_thread(self, pid: int, target: int) -> None:
+        """Raise PermissionError unless ``target`` is 0 or a thread of the caller's process."""
+        if target and not os.access(f"/proc/{pid}/task/{target}", os.F_OK):
+            raise PermissionError(errno.EPERM, "another process")
+
+    def _bind(self, notification_id: int, pid: int, fd: int, pointer: int, size: int) -> None:
+        """Replace the caller's socket ``fd`` with one that is bound to its address. Raises OSError."""
+        fd = ctypes.c_int(fd).value
+        flags = read_socket_flags(pid, fd)
+        address = _read_process_memory(pid, pointer, min(size, MAX_SOCKET_ADDRESS_BYTES))
+        self._require_waiting(notification_id)
+        bound_fd = bind_stream_socket(pid, address, flags)
+        try:
+            request = _SECCOMP_NOTIF_ADDFD.pack(
+                notification_id, _ADDFD_FLAG_SETFD, bound_fd, fd, flags & os.O_CLOEXEC
+            )
+            fcntl.ioctl(self.listener, _IOCTL_NOTIF_ADDFD, request)
+        finally:
+            os.close(bound_fd)
+
+    def _change_owner(self, call: str, pid: int, arguments: list[int]) -> None:
+        """Perform a chown to the sandbox's own ids, on one of its files. Raises OSError."""
+        if call in ("chown", "lchown"):
+            arguments = [_AT_FDCWD, *arguments[:3], _AT_SYMLINK_NOFOLLOW if call == "lchown" else 0]
+        caller_fd = ctypes.c_int(arguments[0]).value
+        if call == "fchown":
+            uid, gid = arguments[1:3]
+            fd = self._open_descriptor(pid, caller_fd)
+        else:
+            path_address, uid, gid, flags = arguments[1:5]
+            path = _read_process_path(pid, path_address)
+            fd = self._open_as_caller(pid, caller_fd, path, follow=not flags & _AT_SYMLINK_NOFOLLOW)
+        try:
+            # The kernel would allow a supplementary group, which a wipe would not reset.
+            if ctypes.c_int(gid).value not in (-1, os.getegid()):
+                raise PermissionError(errno.EPERM, "another group")
+            os.chown(b"/proc/self/fd/%d" % fd, ctypes.c_int(uid).value, -1)
+        finally:
+            os.close(fd)
+
+    def _change_mode_or_times(self, call: str, pid: int, arguments: list[int]) -> None:
         if call == "chmod":
             arguments = [_AT_FDCWD, *arguments]
         dir_fd, path_address, mode_or_times, flags = arguments[:4]
         dir_fd = ctypes.c_int(dir_fd).value
         if call == "fchmod" or (call == "utimensat" and path_address == 0):  # by descriptor
             mode_or_times = path_address if call == "fchmod" else mode_or_times
-            fd = self._require_in_sandbox(
-                os.open(f"/proc/{pid}/fd/{dir_fd}", O_PATH | os.O_CLOEXEC)
-            )
+            fd = self._open_descriptor(pid, dir_fd)
         else:
             # chmod and fchmodat take no flags, and always follow symbolic links.
             follow = call in ("chmod", "fchmodat") or not flags & _AT_SYMLINK_NOFOLLOW
@@ -222,7 +279,6 @@ class CallSupervisor:
             self._set_metadata(call, b"/proc/self/fd/%d" % fd, pid, mode_or_times)
         finally:
             os.close(fd)
-        return 0
 
     def _add_restart_flag(self, notification_id: int, pid: int, action_address: int) -> None:
         """Add SA_RESTART to the action that the caller is about to set for SIGCHLD, if that is possible.
@@ -283,6 +339,10 @@ class CallSupervisor:
         if self._libc.utimensat(_AT_FDCWD, path, times, 0) != 0:
             code = ctypes.get_errno()
             raise OSError(code, os.strerror(code))
+
+    def _open_descriptor(self, pid: int, fd: int) -> int:
+        """Open the file of the sandbox that a process has as ``fd``. Raises OSError."""
+        return self._require_in_sandbox(os.open(f"/proc/{pid}/fd/{fd}", O_PATH | os.O_CLOEXEC))
 
     def _open_as_caller(self, pid: int, dir_fd: int, path: bytes, *, follow: bool) -> int:
         """Open a file of the sandbox, resolving the path as that process would. Raises OSError."""

@@ -73,7 +73,7 @@ class SharedMemoryFiles:
 def _open_regular_file(pid: int, dir_fd: int, name: bytes, flags: int, mode: int) -> int:
     # Without O_NONBLOCK, a FIFO would block the monitor, which then could not clean up.
     safe_flags = flags & _CALLER_FLAGS | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC
-    own_umask = os.umask(_read_umask(pid))
+    own_umask = os.umask(read_umask(pid))
     try:
         fd = os.open(name, safe_flags, mode & _PERMISSION_BITS, dir_fd=dir_fd)
     finally:
@@ -85,7 +85,8 @@ def _open_regular_file(pid: int, dir_fd: int, name: bytes, flags: int, mode: int
     return fd
 
 
-def _read_umask(pid: int) -> int:
+def read_umask(pid: int) -> int:
+    """Return a process's umask. Raises OSError."""
     with open(f"/proc/{pid}/status", "rb") as file:  # noqa: PTH123 - pathlib is slow to import
         # The kernel escapes line breaks in the name that precedes this field.
         return int(file.read().partition(b"\nUmask:")[2].split(maxsplit=1)[0], 8)

@@ -297,6 +297,8 @@ class StartedSandbox(msgspec.Struct, frozen=True, kw_only=True):
     """If Python programs can start as forks of the init, the variables that its Python started with."""
     preloaded_bytes: int = 0
     """Memory that a fork of the init inherits, and that no cgroup charges to it."""
+    supervisor_pid: int | None = None
+    """The process that performs system calls for programs, if any. Its CPU time counts as theirs."""
 
 
 class BwrapLauncher:

@@ -13,6 +13,8 @@ import tempfile
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
+import msgspec
+
 from accord.core.model.errors import SandboxError
 from accord.ports.sandbox import Mount
 from accord.sandbox.accounting.disk import WalkingDiskMeter
@@ -156,7 +158,7 @@ class LandlockLauncher:
                         confidential=confidential,
                         overrides=seccomp.list_program_overrides(self._version),
                     ),
-                    seccomp.build_landlock_filter(arch, self._version),
+                    seccomp.build_landlock_filter(arch, self._version, network=network),
                 ]
                 fds_to_close += map(code_bundle.create_memfd, filters)
                 child_fds += fds_to_close[-2:]
@@ -172,7 +174,7 @@ class LandlockLauncher:
             for fd in fds_to_close:
                 os.close(fd)
         try:
-            return wait_for_init(
+            started = wait_for_init(
                 host_socket,
                 child,
                 stderr_read,
@@ -182,6 +184,8 @@ class LandlockLauncher:
         except SandboxError:
             shutil.rmtree(sandbox_dir, ignore_errors=True)  # safe: no untrusted code has run in it
             raise
+        supervisor_pid = None if self._unconfined else child.pid
+        return msgspec.structs.replace(started, supervisor_pid=supervisor_pid)
 
     def _create_sandbox_dir(self, uid: int) -> str:
         try:

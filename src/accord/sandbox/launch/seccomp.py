@@ -14,7 +14,11 @@ from collections.abc import Mapping
 
 import msgspec
 
-from accord.sandbox.guest.landlock_versions import SCOPE_VERSION, TRUNCATE_VERSION
+from accord.sandbox.guest.landlock_versions import (
+    SCOPE_VERSION,
+    TRUNCATE_VERSION,
+    UNIX_SOCKET_VERSION,
+)
 from accord.sandbox.guest.seccomp_supervisor import list_supervised_calls
 from accord.sandbox.launch import syscalls
 from accord.system.linux_constants import O_PATH, O_TMPFILE_BIT
@@ -51,6 +55,8 @@ _INET_FAMILIES = (2, 10)
 _AF_NETLINK = 16
 _NETLINK_ROUTE = 0
 """``getifaddrs`` needs this protocol. Changing anything through it needs a capability."""
+_SOCK_STREAM = 1
+_SOCK_TYPE_MASK = 0xF
 _SOCK_DGRAM_BIT = 2
 """Set in SOCK_DGRAM and SOCK_RAW, but not in SOCK_STREAM or SOCK_SEQPACKET."""
 _TTY_INJECTION_IOCTLS = (0x5412, 0x541C)
@@ -73,22 +79,10 @@ _ACCESS_MODE_MASK = 3
 _AT_FDCWD = -100 & 0xFFFF_FFFF
 _CREATE_NEW_FLAGS = os.O_RDWR | os.O_CREAT | os.O_EXCL
 """The flags with which sem_open creates a semaphore."""
-_DESCRIPTOR_IOCTLS = (0x541B, 0x5421, 0x5450, 0x5451)
-"""FIONREAD, FIONBIO, FIONCLEX and FIOCLEX."""
-_SOCKET_QUERY_IOCTLS = (
-    0x5411,
-    0x8905,
-    0x8910,
-    0x8912,
-    0x8913,
-    0x8915,
-    0x8919,
-    0x891B,
-    0x8921,
-    0x8927,
-    0x8933,
-)
-"""SIOCOUTQ, SIOCATMARK, and SIOCGIF with NAME, CONF, FLAGS, ADDR, BRDADDR, NETMASK, MTU, HWADDR and INDEX."""
+_DESCRIPTOR_IOCTLS = (0x541B, 0x5421, 0x5450, 0x5451, 0x5411, 0x8905)
+"""FIONREAD, FIONBIO, FIONCLEX, FIOCLEX, SIOCOUTQ and SIOCATMARK."""
+_INTERFACE_QUERY_IOCTLS = (0x8910, 0x8912, 0x8913, 0x8915, 0x8919, 0x891B, 0x8921, 0x8927, 0x8933)
+"""SIOCGIF with NAME, CONF, FLAGS, ADDR, BRDADDR, NETMASK, MTU, HWADDR and INDEX."""
 _SECCOMP_FILTER_FLAG_NEW_LISTENER = 8
 _CONFIDENTIAL_LABELS = {
     **{name: name for name in ("madvise", "mmap", "setsockopt")},
@@ -159,7 +153,7 @@ def build_filter(
 ) -> bytes:
     """Return the filter in the format of bubblewrap's ``--seccomp``.
 
-    Without ``has_namespaces``, it also denies IPC, metadata changes and sockets; ``network`` then allows
+    Without ``has_namespaces``, it also denies IPC, extended attributes and sockets; ``network`` then allows
     IP sockets.
 
     Without ``allow_unmapped_memory``, memfd_create, shmget and msgget fail with ENOSYS, because only a
@@ -168,7 +162,8 @@ def build_filter(
     With ``confidential``, a program can neither prefetch pages, nor lock them, nor put them into a pipe or
     socket. Such pages would survive their eviction, and could carry a hidden test case to a later run.
 
-    ``overrides`` give single calls another treatment: ``allow``, ``skip`` or the name of an error.
+    ``overrides`` give single calls another treatment: ``allow``, ``skip``, or the name of an error or a
+    check.
     """
     asm = _Assembler()
     # Other ABIs use other call numbers, and would bypass the rules below.
@@ -199,8 +194,9 @@ def build_filter(
         labels |= _CONFIDENTIAL_LABELS
     if not has_namespaces:
         labels |= dict.fromkeys(syscalls.HOST_IPC_CALLS, "enosys")
-        labels |= dict.fromkeys(syscalls.METADATA_CALLS, "eperm")
-        labels["fsetxattr"] = "einval"  # cp -p ignores the failure only if ACLs appear unsupported
+        labels |= dict.fromkeys(syscalls.OLD_FILE_TIME_CALLS, "eperm")
+        # Programs such as cp and ls ignore the failure only if the file system seems to lack them.
+        labels |= dict.fromkeys(syscalls.XATTR_CALLS, "eopnotsupp")
     if not allow_unmapped_memory:
         labels |= dict.fromkeys(syscalls.UNMAPPED_MEMORY_CALLS, "enosys")
     labels |= dict(overrides)
@@ -286,6 +282,12 @@ def _emit_argument_checks(asm: _Assembler, families: tuple[int, ...]) -> None:
     asm.load(_OFFSET_ARG1)
     asm.jump(_BPF_JSET, _SOCK_DGRAM_BIT, "eafnosupport")
     asm.ret(_RET_ALLOW)
+    asm.label("socket_or_unix_stream")
+    asm.load(_OFFSET_ARG0)
+    asm.jump_unless_equal(_AF_UNIX, "socket")
+    asm.load(_OFFSET_ARG1)
+    asm.keep_bits(_SOCK_TYPE_MASK)
+    asm.jump_if_equal(_SOCK_STREAM, "allow")
     asm.label("socket")
     asm.load(_OFFSET_ARG0)
     for family in families:
@@ -344,28 +346,30 @@ def _emit_argument_checks(asm: _Assembler, families: tuple[int, ...]) -> None:
     asm.ret(_RET_KILL_PROCESS)
 
 
-def build_landlock_filter(arch: Architecture, landlock_version: int) -> bytes:
+def build_landlock_filter(
+    arch: Architecture, landlock_version: int, *, network: bool = False
+) -> bytes:
     """Return the filter that closes what this version of Landlock leaves open. It applies to the init and
     its programs, passes some calls to the monitor, and allows the calls that it does not name.
     """
     labels = dict.fromkeys(list_supervised_calls(landlock_version), "notify")
+    open_check = "truncation" if landlock_version < TRUNCATE_VERSION else "access_mode"
     labels |= {
         "seccomp": "seccomp",
         "rt_sigaction": "sigaction",
-        "open": "open_redirection",
-        "openat": "openat_redirection",
+        "open": f"open_{open_check}",
+        "openat": f"openat_{open_check}",
+        "openat2": "enosys",  # BPF cannot read its flags. Libraries fall back to openat.
         "linkat": "linkat",
         "unlinkat": "unlinkat",
+        "ioctl": "ioctl_with_network" if network else "ioctl",
     }
     if landlock_version < SCOPE_VERSION:
-        check = "truncation" if landlock_version < TRUNCATE_VERSION else "access_mode"
-        labels |= {
-            "open": f"open_{check}",
-            "openat": f"openat_{check}",
-            "openat2": "enosys",  # BPF cannot read its flags. Libraries fall back to openat.
-            "ioctl": "ioctl",
-            "fcntl": "fcntl",
-        }
+        labels["fcntl"] = "fcntl"
+    if network:  # such a program shares the host's abstract names with every backend
+        labels["bind"] = "allow"
+    elif landlock_version < UNIX_SOCKET_VERSION:
+        labels["bind"] = "eperm"  # even a socket of a pair could take an abstract name
     asm = _Assembler()
     asm.load(_OFFSET_ARCH)
     asm.jump_unless_equal(arch.audit_arch, "allow")  # the main filter kills these
@@ -380,9 +384,11 @@ def build_landlock_filter(arch: Architecture, landlock_version: int) -> bytes:
 
 
 def list_program_overrides(landlock_version: int) -> tuple[tuple[str, str], ...]:
-    """Return the ``overrides`` of the main filter for this version of Landlock: calls that the init needs,
-    so that ``build_landlock_filter`` cannot deny them.
+    """Return the ``overrides`` of the main filter for this version of Landlock: what it makes safe, and
+    calls that the init needs, so that ``build_landlock_filter`` cannot deny them.
     """
+    if landlock_version >= UNIX_SOCKET_VERSION:
+        return (("socket", "socket_or_unix_stream"),)
     if landlock_version >= SCOPE_VERSION:
         return ()
     # The descriptor could be replaced after the monitor has checked it. Libraries fall back to kill.
@@ -443,10 +449,15 @@ def _emit_landlock_checks(asm: _Assembler, arch: Architecture) -> None:
         asm.jump_if_equal(_ACCESS_MODE_MASK, "eacces")
         asm.jump_always(f"{call}_redirection")
     _emit_redirection_checks(asm, arch)
-    # This leaves out the requests of device drivers, and FIOSETOWN, SIOCSPGRP and FIOASYNC.
+    asm.label("ioctl_with_network")  # any socket can query the host's interfaces
+    asm.load(_OFFSET_ARG1)
+    for request in _INTERFACE_QUERY_IOCTLS:
+        asm.jump_if_equal(request, "allow")
+    # This leaves out the requests of device drivers, FIOSETOWN, SIOCSPGRP and FIOASYNC, and those of file
+    # systems, with which the owner of a file can change it through a read-only descriptor.
     asm.label("ioctl")
     asm.load(_OFFSET_ARG1)
-    for request in (*_DESCRIPTOR_IOCTLS, *_SOCKET_QUERY_IOCTLS):
+    for request in _DESCRIPTOR_IOCTLS:
         asm.jump_if_equal(request, "allow")
     asm.ret(_RET_ERRNO | errno.ENOTTY)
     asm.label("fcntl")

@@ -97,11 +97,13 @@ HOST_IPC_CALLS = _split_names("""
     mq_open mq_unlink msgctl msgget msgrcv msgsnd semctl semget semop semtimedop shmat shmctl shmget
 """)
 """The calls that reach the host's IPC objects if a sandbox has no IPC namespace."""
-METADATA_CALLS = _split_names("""
-    chown fchown fchownat fremovexattr futimesat lchown lremovexattr lsetxattr removexattr
-    removexattrat setxattr setxattrat utime utimes
+OLD_FILE_TIME_CALLS = _split_names("futimesat utime utimes")
+"""Landlock does not restrict these. C libraries use utimensat instead, which the monitor performs."""
+XATTR_CALLS = _split_names("""
+    fgetxattr flistxattr fremovexattr fsetxattr getxattr lgetxattr listxattr llistxattr lremovexattr
+    lsetxattr removexattr setxattr
 """)
-"""The calls that change file owners, attributes and times, which Landlock does not restrict."""
+"""The allowed calls that read or change extended attributes, which Landlock does not restrict."""
 
 CONTAINER_CALLS = _split_names("""
     adjtimex chroot clock_adjtime getxattrat io_cancel io_destroy io_getevents io_pgetevents
