@@ -29,7 +29,7 @@ from accord.apps.problems.authoring.services import push_package
 from accord.boot.signals import ShutdownSignalHandler
 from accord.boot.uwsgi import is_port_free
 from accord.cli.admin.launcher import Launcher, find_free_ports, temporary_server
-from accord.cli.admin.up import choose_isolation
+from accord.cli.admin.up import choose_isolation, explain_refused_landlock
 from accord.cli.connection import load_settings, print_progress
 from accord.cli.errors import CliError, run_with_error_handling
 from accord.cli.local_sandbox import SandboxRefusal, check_sandbox
@@ -297,6 +297,8 @@ def examples(
         try:
             print_progress(f"Starting Accord in {server.layout.root}")
             server.settings = choose_isolation(load, backend)
+            if reason := explain_refused_landlock(load, server.settings, backend):
+                raise _build_landlock_error(reason)
             server.start()
             if stop_requested.is_set():
                 raise Exit(1)
@@ -310,6 +312,13 @@ def examples(
         finally:
             server.stop(drain=signals.is_planned_stop)
     raise Exit(exit_code)
+
+
+def _build_landlock_error(reason: str) -> CliError:
+    error = CliError(reason)
+    error.add_note("For the full sandbox, run: .venv/bin/accord doctor")
+    error.add_note("Or accept Landlock: ACCORD_JUDICATOR_MIN_ISOLATION=landlock make run")
+    return error
 
 
 def _choose_port(port: int) -> int:

@@ -106,9 +106,13 @@ class Engine:
 
     def isolate(self, net: network.Network) -> None:
         """Restart it in a network namespace, where it can publish any port but download nothing."""
-        self.stop()
         self.host = net.ensure_host("engine")
-        self.enter_network = ["/usr/bin/nsenter", f"--net={net.namespace_path('engine')}"]
+        self.restart_in(net.namespace_path("engine"))
+
+    def restart_in(self, namespace_path: str) -> None:
+        """Restart it in this network namespace."""
+        self.stop()
+        self.enter_network = ["/usr/bin/nsenter", f"--net={namespace_path}"]
         self._start()
 
     def _start(self, *options: str) -> None:

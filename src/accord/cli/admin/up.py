@@ -162,7 +162,10 @@ def up(
             _require_token(settings)
             with offer_unsafe_option():
                 backend = check_sandbox(settings) if settings.executor.embedded else ""
-            yield choose_isolation(load, backend)
+            chosen = choose_isolation(load, backend)
+            if reason := explain_refused_landlock(load, chosen, backend):
+                print_progress(reason)
+            yield chosen
 
     def on_ready(launcher: Launcher) -> None:
         launcher.register(secret or None)
@@ -185,6 +188,27 @@ def choose_isolation(load: Callable[[Mapping[str, Any]], Settings], backend: str
     _revoke_session_tokens(settings)
     # Whoever has a token can come through a reverse proxy, even if the server listens on loopback.
     return settings if _has_valid_token(settings) else load(ACCEPT_LANDLOCK)
+
+
+def explain_refused_landlock(
+    load: Callable[[Mapping[str, Any]], Settings], chosen: Settings, backend: str
+) -> str:
+    """Return why the result of ``choose_isolation`` rules out this machine's only sandbox, Landlock.
+
+    Return an empty string if it does not.
+    """
+    from accord.cli.local_sandbox import ACCEPT_LANDLOCK
+
+    minimum = chosen.judicator.min_isolation
+    if backend != "landlock" or minimum in ("none", "landlock"):
+        return ""
+    if load(ACCEPT_LANDLOCK).judicator.min_isolation == minimum:
+        cause = f"judicator.min_isolation is set to {minimum}"
+    elif _has_valid_token(chosen):
+        cause = f"it has a token in {chosen.data}, so other people may use it"
+    else:
+        cause = "its settings let other people use it"
+    return f"The server does not accept this machine's sandbox, Landlock, because {cause}."
 
 
 @contextmanager
