@@ -40,14 +40,19 @@ sys.meta_path.insert(0, Finder)
 """
 
 
+def write_site_module(directory: Path, abi: int) -> None:
+    """Make each Python that has ``directory`` on its PYTHONPATH use at most this version."""
+    module = directory / "sitecustomize.py"
+    module.write_text(_SITE_MODULE.format(abi=abi))
+    module.chmod(0o644)
+    directory.chmod(0o755)
+
+
 def main(abi: str, *command: str) -> int:
     """Return the command's exit code, as a shell reports it."""
     # Not in TMPDIR, which the command's other users may be unable to enter.
     with tempfile.TemporaryDirectory(prefix="accord-landlock-abi-", dir="/tmp") as directory:
-        module = Path(directory, "sitecustomize.py")
-        module.write_text(_SITE_MODULE.format(abi=int(abi)))
-        module.chmod(0o644)
-        module.parent.chmod(0o755)
+        write_site_module(Path(directory), int(abi))
         python_path = os.pathsep.join(filter(None, [directory, os.environ.get("PYTHONPATH")]))
         code = subprocess.call(command, env={**os.environ, "PYTHONPATH": python_path})
     return code if code >= 0 else 128 - code

@@ -20,6 +20,7 @@ import urllib3
 
 from accord.client import Client, Unauthenticated
 from accord.config import SandboxSettings
+from accord.core.lifecycle.sandbox_advice import LANDLOCK_ADVICE
 from accord.core.model.spec import WEAK_ISOLATION_NOTICES
 from accord.ports.sandbox import Mount
 from accord.sandbox.linux import LinuxSandboxProvider
@@ -135,6 +136,11 @@ def test_run_accepts_landlock_with_one_line(options):
     assert (result.stdout, result.stderr) == ("42\n", f"accord: {LANDLOCK_NOTICE}\n")
 
 
+def test_run_says_that_landlock_may_have_broken_a_script():
+    Path("fixed.sh").write_text("echo 1 > /tmp/accord-fixed; echo done")
+    assert run(CONTAINER, "run fixed.sh").stderr.endswith(f"denied\naccord: {LANDLOCK_ADVICE}\n")
+
+
 def test_landlock_avoids_a_temporary_directory_with_noexec():
     mount = [
         "unshare",
@@ -179,6 +185,7 @@ def test_a_server_for_others_needs_the_explicit_choice(options):
     with serve(CONTAINER, *options) as server, Client(server.url, token) as client:
         task = client.submit(execute=["true"], requires={"isolation": "landlock"})
         assert "isolation bwrap+poll" in client.explain(task.id)
+    assert ("because it has a token" in server.stderr) == bool(token)
     with (
         serve(CONTAINER, *options, *find_option(server.stderr)) as server,
         Client(server.url, token) as client,

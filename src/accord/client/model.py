@@ -266,6 +266,8 @@ class Task(StepUsage):
     """What compiled and ran the program. None without a result or a language."""
     isolation: str | None = None
     """The isolation level that the program ran with. ``none`` means without a sandbox."""
+    sandbox_advice: str = ""
+    """If the ``landlock`` sandbox may have caused the result: what it forbids, and how to get a full one."""
     labels: Mapping[str, str] = dataclasses.field(default_factory=dict)
     priority: int = 0
     """Higher priorities run first."""

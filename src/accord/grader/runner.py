@@ -6,7 +6,7 @@ import atexit
 import functools
 import logging
 import threading
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from typing import TypeVar
@@ -18,8 +18,10 @@ from accord.client.waiting import ExplainingClient
 from accord.core.model.failures import exponential_delay
 from accord.core.model.health import USER_PROBLEM_CODES
 from accord.core.model.ids import is_digest
+from accord.core.model.spec import LANDLOCK_SCORE_WARNING
 from accord.core.model.user import MAX_EVICTABLE_IDS
 from accord.grader.errors import NoVerdict
+from accord.grader.memo import Memo
 from accord.grader.outcomes import NOT_SUBMITTED, SampleResult, read_outcome, read_task_outcome
 from accord.grader.tasks import Fields
 from accord.system.batcher import Batcher
@@ -118,6 +120,7 @@ class TaskRunner:
 
     Its methods raise NoVerdict and the client's errors, after cancelling what they have submitted.
     ``report_wait`` is told why tasks wait. Training passes none, because long queues are normal there.
+    It also gets the warning about the sandbox, which is otherwise logged.
     """
 
     def __init__(
@@ -139,6 +142,13 @@ class TaskRunner:
         self.client.tolerate_outages(outage_timeout)
         self._evictable: Batcher[str] = Batcher(self._mark_evictable, SystemClock())
         _batchers.add(self._evictable)
+        self._warn = report_wait or log.warning
+        self._warnings: Memo[None] = Memo(1)
+
+    def warn_about_sandbox(self, outcomes: Iterable[SampleResult]) -> None:
+        """Warn the first time that a program has run under Landlock."""
+        if any(outcome.sandbox == "landlock" for outcome in outcomes):
+            self._warnings.get("landlock", lambda: self._warn(LANDLOCK_SCORE_WARNING))
 
     @contextmanager
     def evict_afterwards(self) -> Iterator[None]:
@@ -181,6 +191,7 @@ class TaskRunner:
             outcomes |= {index: result for index, result in pairs if result.has_verdict}
             if failure := next((result for result in results if not result.has_verdict), None):
                 outage.wait(f"Task {failure.task_id} has failed: {failure.reason}")
+        self.warn_about_sandbox(outcomes.values())
         return [outcomes[index] for index in range(len(tasks))]
 
     def run_task(self, fields: Fields, key: str = "") -> Task:
@@ -192,6 +203,7 @@ class TaskRunner:
             key = ""
             task = self._wait(task, self.client.get, Client.cancel)
             if (outcome := read_task_outcome(task)).has_verdict:
+                self.warn_about_sandbox([outcome])
                 return task
             outage.wait(f"Task {task.id} has failed: {outcome.reason}")
 

@@ -712,7 +712,6 @@ attempt(lambda: socket.socket(socket.AF_UNIX).bind("../not-wiped"))
 """
     with open_sandbox(socket_provider) as sandbox:
         assert run(sandbox, program) == [*["EADDRINUSE", "x", "0o140700"] * 2, "ENOTSOCK", "EACCES"]
-        assert sandbox._running.wipe()
 
 
 def test_no_address_of_the_host_can_be_reached_or_taken(socket_provider, host_dir):

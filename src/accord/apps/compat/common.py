@@ -53,6 +53,7 @@ from accord.gateway.http.auth import (
     trade_upload_slot,
 )
 from accord.gateway.http.deliveries import evict_after_delivery
+from accord.gateway.http.middleware import report_isolation
 from accord.ports.judicator import TaskView
 
 MAX_OUTPUT_BYTES = 32 * MIB
@@ -138,6 +139,7 @@ def _submit_and_wait(api_name: str, document: Mapping[str, Any]) -> Task:
         new_task = msgspec.structs.replace(new_task, key=key)
     task = _require_schedulable(_wait_with_retries(partial(submit_once, new_task)))
     evict_after_delivery(task)
+    report_isolation(result_of(task))
     return task
 
 

@@ -16,7 +16,7 @@ from werkzeug.exceptions import HTTPException
 
 from accord import __version__
 from accord.apps.compat.common import TASK_TTL_SECONDS, read_output, submit_compat_task
-from accord.core.lifecycle.status import Status, TaskQuery, status_of
+from accord.core.lifecycle.status import Status, TaskQuery, result_of, status_of
 from accord.core.model.errors import AccordError, Invalid, NotFound
 from accord.core.model.task import Task
 from accord.core.model.units import format_size
@@ -30,6 +30,7 @@ from accord.gateway.api.responses import plain_json_response, short_form, task_o
 from accord.gateway.api.tasks import explain_task, get_task, get_task_for_update, wait_until_done
 from accord.gateway.extension import McpTool, current_extensions
 from accord.gateway.http.auth import current_caller, current_services, trade_upload_slot
+from accord.gateway.http.middleware import report_isolation
 from accord.ports.judicator import TaskView
 
 _CURRENT_VERSION = "2026-07-28"
@@ -295,6 +296,7 @@ def _tool_result(view: TaskView) -> dict[str, Any]:
         return _text_result(f"Task {task.id} cannot run. {view.unschedulable}", failed=True)
     if not view.status.done:
         return _text_result(f"Task {task.id} is still {view.status}. Call wait with this id.")
+    report_isolation(result_of(task))
     body = task_out(current_caller().redact(view), current_services().judicator)
     parts = [f"Task {task.id}: {view.status.replace('_', ' ')}"]
     if body.isolation == "none":
@@ -314,6 +316,8 @@ def _tool_result(view: TaskView) -> dict[str, Any]:
     if body.cases:
         passed = sum(case.verdict == "ok" for case in body.cases)
         parts.append(f"{passed} of {body.case_count} tests are right.")
+    if body.sandbox_advice:
+        parts.append(body.sandbox_advice)
     if failed := view.status in (Status.FAILED, Status.CANCELLED):
         parts.append(explain_task(view))
     return _text_result("\n".join(parts), failed=failed, structuredContent=short_form(body))

@@ -25,7 +25,7 @@ from accord.apps.compat.common import (
     require_authentication,
     run_compat_task,
 )
-from accord.apps.compat.results import reported_result
+from accord.apps.compat.results import append_advice, reported_result
 from accord.apps.compat.runner import (
     CSHARP_PROJECT,
     NODE_ENV,
@@ -34,6 +34,7 @@ from accord.apps.compat.runner import (
     iter_presets,
     split_command,
 )
+from accord.core.lifecycle.sandbox_advice import advise_on_task
 from accord.core.model.errors import Invalid, Unschedulable
 from accord.core.model.languages import PRESETS, CommandLine, PistonEntry, Preset, install_hint
 from accord.core.model.result import Result, StepResult
@@ -189,9 +190,9 @@ def execute() -> Response:
     task = run_compat_task(_API_NAME, document)
     if (result := reported_result(task)) is None:
         return plain_json_response({"message": explain_missing_result(task)}, 500)
-    return plain_json_response(
-        {**_stage_results(runner, result), "language": language, "version": _to_semver(version)}
-    )
+    stages = _stage_results(runner, result)
+    stages["run"]["message"] = append_advice(stages["run"]["message"], advise_on_task(task))
+    return plain_json_response({**stages, "language": language, "version": _to_semver(version)})
 
 
 def _choose_version(language: str, requested: str, versions: list[str]) -> str | None:

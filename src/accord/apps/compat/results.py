@@ -24,3 +24,8 @@ def reported_result(task: Task) -> Result | None:
     A program that kills its executors is reported as killed, because clients retry a server's error.
     """
     return _KILLED_RESULT if reason_of(task) is Reason.KILLS_EXECUTORS else result_of(task)
+
+
+def append_advice(message: str | None, advice: str) -> str | None:
+    """Return the original service's message with the advice, if there is any, on a line of its own."""
+    return f"{message or ''}\n{advice}".lstrip() if advice else message

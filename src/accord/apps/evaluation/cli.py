@@ -155,6 +155,7 @@ def eval_(
         modes = dict.fromkeys(decisions, _WITHOUT_ISOLATION) if isolated is False else decisions
         judge = Judge(client, session.builder, key, name, create_progress)
         outcomes = _judge(judge, all_samples, modes, _build_labels(all_samples, dataset, ks))
+        session.runner.warn_about_sandbox(outcomes)
     _require_verdicts(all_samples, outcomes)
     _write_results(output, all_samples, outcomes)
     resume_file.unlink(missing_ok=True)
@@ -397,8 +398,6 @@ def _report(summary: dict[str, Any], json: bool) -> None:
     if json:
         print_json(summary)
         return
-    if summary["under_landlock"]:
-        print_error(WEAK_ISOLATION_NOTICES["landlock"])
     _list_problems(summary["unisolated"], "not isolated, so a sample could cheat: {}. {}")
     _list_problems(summary["broken"], "the data set's own solution of {} fails too: {}")
     _list_problems(summary["trivial"], "any sample may pass {}. {}")

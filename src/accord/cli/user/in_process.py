@@ -29,6 +29,7 @@ from accord.cli.local_toolchains import LocalToolchain, list_local, to_installat
 from accord.config import Settings
 from accord.core.grading.case_pack import unpack_inline_cases
 from accord.core.grading.cases import case_name, number_of_cases, score_of
+from accord.core.lifecycle.sandbox_advice import advise_on_result
 from accord.core.lifecycle.status import status_of_result
 from accord.core.model.errors import NotFound, NotSupported
 from accord.core.model.ids import Digest, RegistrationId, UserName
@@ -112,6 +113,7 @@ class FinishedTask:
             score=score[0] if score else None,
             max_score=score[1] if score else None,
             isolation=result.isolation,
+            sandbox_advice=advise_on_result(task.spec, result),
             cases=[
                 client.Case(
                     number=index + 1, name=case_name(spec, index), verdict=case.verdict.value

@@ -517,12 +517,15 @@ def _cancel_and_wait(client: Client, task_id: str) -> None:
 def _report(task: Task, files: TaskFiles, description: str) -> int:
     """Return the exit code for a done task. Print its compile error and description, if it has them."""
     was_announced = isinstance(files, Client) and files.is_unsandboxed  # on connecting
-    if (notice := WEAK_ISOLATION_NOTICES.get(task.isolation or "")) and not was_announced:
+    notice = WEAK_ISOLATION_NOTICES.get(task.isolation or "")
+    if notice and not was_announced and not task.sandbox_advice:
         print_error(notice)
     if _has_compile_error(task):
         _print_compiler_output(task, files)
     if description:
         print_error(description)
+    if task.sandbox_advice:
+        print_error(task.sandbox_advice)
     return exit_code_of(task)
 
 

@@ -19,6 +19,7 @@ from accord.core.grading.cases import (
 )
 from accord.core.grading.diff import excerpt
 from accord.core.grading.redaction import has_hidden_cases, redact_hidden_cases
+from accord.core.lifecycle.sandbox_advice import advise_on_task
 from accord.core.lifecycle.status import Reason, Status, displayed_replica, reason_of, status_of
 from accord.core.model import failures
 from accord.core.model.comparison import is_abandoned
@@ -613,7 +614,8 @@ def _explain_completed(task: Task, _cluster: ClusterSnapshot) -> str:
         return "The task has ended."
     location = f" on {replica.executor}" if replica.executor else ""
     description = _describe_result(task, replica.result, location)
-    return f"{description}{_attempts_note(task)}{_agreement_note(task)}"
+    text = f"{description}{_attempts_note(task)}{_agreement_note(task)}"
+    return f"{text} {advise_on_task(task)}".rstrip()
 
 
 def result_notes(task: Task) -> str:

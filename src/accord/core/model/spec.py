@@ -23,9 +23,20 @@ ISOLATION_LEVELS = ("none", "landlock", "bwrap+poll", "bwrap+cgv1", "bwrap+cgv2"
 """The isolation levels of sandboxes, from weakest to strongest."""
 WEAK_ISOLATION_NOTICES = {
     "none": "There is no sandbox: programs can read files, use the network and kill processes.",
-    "landlock": "The sandbox is Landlock, which does not hide which files exist here, or their sizes.",
+    "landlock": "The sandbox is Landlock: some programs fail in it, and it does not hide which files exist.",
 }
 """What users are told about each isolation level without namespaces."""
+LANDLOCK_RESTRICTIONS = (
+    "Landlock forbids fixed paths such as /tmp/x (use $TMPDIR), most sockets, terminals, System V IPC, "
+    "extended attributes and most of /proc."
+)
+FULL_SANDBOX_ADVICE = (
+    "To get the full sandbox, follow 'accord doctor' on the machine that runs the programs."
+)
+LANDLOCK_SCORE_WARNING = (
+    "Some correct programs fail in this server's sandbox. "
+    f"{LANDLOCK_RESTRICTIONS} {FULL_SANDBOX_ADVICE}"
+)
 YEAR_SECONDS = 365 * 86400
 MAX_CASES = 10_000
 MAX_INLINE_CASES = 100

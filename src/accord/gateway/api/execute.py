@@ -30,6 +30,7 @@ from accord.gateway.http.auth import (
     uses_cookie_auth,
 )
 from accord.gateway.http.errors import api_blueprint, error_response
+from accord.gateway.http.middleware import report_isolation
 from accord.gateway.http.parsing import QueryModel, parse_json_parameter
 from accord.gateway.http.urls import site_path
 from accord.ports.judicator import Judicator, TaskView
@@ -218,6 +219,7 @@ def _result_response(view: TaskView, *, as_json: bool) -> Response:
         return error_response(503, view.status, explanation, {"task": task.id})
     response = task_response(view) if as_json else _output_response(result)
     step = result.execute or result.compile
+    report_isolation(result)
     response.headers["X-Accord-Verdict"] = result.verdict
     if step is not None and step.exit_code is not None:
         response.headers["X-Accord-Exit-Code"] = str(step.exit_code)

@@ -25,6 +25,7 @@ from accord.core.grading.autograder import has_autograder
 from accord.core.grading.case_pack import PackReader, unpack_inline_cases
 from accord.core.grading.cases import case_points, number_of_cases, score_of, spec_index_of
 from accord.core.lifecycle.batch import Batch, BatchPage, BatchSource, BatchStatus, BatchView
+from accord.core.lifecycle.sandbox_advice import advise_on_task
 from accord.core.lifecycle.status import (
     TaskPage,
     TaskSummary,
@@ -140,6 +141,7 @@ class TaskOut(SharedDocument):
             "done",
             "reason",
             "unschedulable",
+            "sandbox_advice",
             "compile_cached",
             "error_class",
             "error_code",
@@ -429,6 +431,7 @@ def task_out(view: TaskView, judicator: Judicator) -> TaskOut:
         done=view.status.done,
         reason=reason_of(task),
         unschedulable=view.unschedulable,
+        sandbox_advice=advise_on_task(task),
         compile_cached=bool(result and result.compile and result.compile.cached),
         error_class=failure.failure_class if failure else None,
         error_code=failure.code if failure else None,

@@ -16,6 +16,8 @@ from prometheus_client.registry import Collector
 from werkzeug.exceptions import TooManyRequests
 
 from accord.config import GatewaySettings
+from accord.core.model.result import Result
+from accord.core.model.spec import ISOLATION_LEVELS
 from accord.core.model.user import Role
 from accord.gateway.buffers import MemoryBudget, OverBudget
 from accord.gateway.http.auth import (
@@ -69,7 +71,7 @@ _CORS_ALLOW_HEADERS = (
 )
 _CORS_EXPOSE_HEADERS = (
     "Location, Retry-After, Content-Range, Accord-Warning, X-Accord-Task, X-Accord-Status, "
-    "Mcp-Session-Id"
+    "X-Accord-Isolation, Mcp-Session-Id"
 )
 _log = logs.get_logger("access")
 
@@ -126,6 +128,16 @@ def _charge_response(response: Response, user: str, budget: MemoryBudget) -> Res
     return response
 
 
+def report_isolation(result: Result | None) -> None:
+    """Name a result's isolation level in a header of the response, for APIs that have no field for it.
+
+    Of several results, the weakest level is named.
+    """
+    if result is not None and result.isolation in ISOLATION_LEVELS:
+        levels = (result.isolation, g.get("isolation", result.isolation))
+        g.isolation = min(levels, key=ISOLATION_LEVELS.index)
+
+
 def _after_request(response: Response) -> Response:
     current_request = unwrap_proxy(request)
     services = current_services()
@@ -137,10 +149,8 @@ def _after_request(response: Response) -> Response:
     # Warn submitters before they reach their storage limit.
     if status == 201 and user and (warning := services.storage_warning(user)):
         response.headers[WARNING_HEADER] = warning
-    if (
-        services.settings.allows_no_sandbox
-    ):  # for the APIs whose results have no field that could say so
-        response.headers["X-Accord-Isolation"] = "none"
+    if level := "none" if services.settings.allows_no_sandbox else request_state.get("isolation"):
+        response.headers["X-Accord-Isolation"] = level
     _add_cors_headers(current_request, response, services.settings.gateway)
     _add_security_headers(current_request, response)
     seconds = services.clock.monotonic() - request_state["started"]

@@ -16,7 +16,7 @@ from accord.apps.compat import cli, common, mcp
 from accord.apps.compat.scalebox import suites
 from accord.client import Unauthenticated
 from accord.config import COMPAT_APIS
-from accord.core.model.result import ErrorClass, Failure, Verdict
+from accord.core.model.result import CaseResult, ErrorClass, Failure, Verdict
 from accord.core.model.user import Role
 from accord.gateway.http.slow_clients import IS_DISCONNECTED_KEY, IS_EVICTED_KEY
 from accord.ports.reports import AssignedReplica
@@ -533,3 +533,40 @@ def test_mcp_tasks_report_their_status(opened: Site, monkeypatch: pytest.MonkeyP
     assert ask("tasks/cancel", taskId="none")["code"] == -32602
     for wrong in ({"tests": 3}, {"tests": [{}], "files": ["a"]}):
         assert ask("tools/call", name="judge", arguments={**CODE, **wrong})["isError"]
+
+
+REQUEST_BY_PATH = {
+    "/run_code": CODE,
+    "/common_evaluate_batch": {
+        "completion": "```python\nprint(1)\n```",
+        "config": {
+            "language": "python",
+            "provided_data": {"test_cases": {"input": ["1"], "output": ["1"]}},
+        },
+    },
+    "/api/v2/execute": {"language": "python", "version": "*", "files": [{"content": "1"}]},
+    "/submissions?wait=true": {"source_code": "1", "language_id": 71},
+    "/mcp": {"id": 1, "method": "tools/call", "params": {"name": "run_code", "arguments": CODE}},
+}
+
+
+@pytest.mark.parametrize("level", ["landlock", "bwrap+poll"])
+@pytest.mark.parametrize("path", REQUEST_BY_PATH)
+def test_every_api_names_the_sandbox_and_says_if_it_may_be_the_cause(opened, path, level):
+    token = opened.token("ann", Role.SUBMITTER)
+    opened.executor.register()
+    has_cases = path == "/common_evaluate_batch"
+    result = make_result(
+        verdict=Verdict.RUNTIME_ERROR,
+        execute=make_step_result(exit_code=1),
+        cases=[CaseResult(verdict=Verdict.RUNTIME_ERROR)] if has_cases else [],
+        points=0 if has_cases else None,
+        isolation=level,
+    )
+    response, job = call_with_executor(
+        opened, lambda: opened.post(path, json=REQUEST_BY_PATH[path], token=token), result
+    )
+    assert response.headers["X-Accord-Isolation"] == level
+    views = ("/tasks/{}", "/api/v1/tasks/{}", "/api/v1/tasks/{}/explain")
+    for shown in (response, *(opened.get(view.format(job.task.id), token=token) for view in views)):
+        assert ("Landlock forbids" in shown.text) == (level == "landlock")

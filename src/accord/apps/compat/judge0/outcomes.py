@@ -7,7 +7,8 @@ import statistics
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
-from accord.apps.compat.results import reported_result
+from accord.apps.compat.results import append_advice, reported_result
+from accord.core.lifecycle.sandbox_advice import advise_on_task
 from accord.core.lifecycle.status import Status, status_of
 from accord.core.model.result import (
     CaseResult,
@@ -102,7 +103,7 @@ def describe_outcome(task: Task, explain_missing_result: Callable[[], str]) -> d
         status_id = 1  # In Queue
     else:
         status_id = 2  # Processing
-    return {
+    fields: dict[str, Any] = {
         "token": task.id,
         "status_id": status_id,
         "status": status_object(status_id),
@@ -110,6 +111,7 @@ def describe_outcome(task: Task, explain_missing_result: Callable[[], str]) -> d
         **(_compile_fields(result.compile) if result and result.compile else {}),
         **(_run_fields(result, result.execute) if result and result.execute else {}),
     }
+    return fields | {"message": append_advice(fields["message"], advise_on_task(task))}
 
 
 def _compile_fields(step: StepResult) -> dict[str, Any]:

@@ -29,8 +29,10 @@ from accord.apps.compat.judge0.submissions import (
     PER_PROCESS_FLAGS,
     Judge0Submission,
 )
+from accord.core.lifecycle.status import result_of
 from accord.core.model.task import Task
 from accord.gateway.api.documents import format_timestamp
+from accord.gateway.http.middleware import report_isolation
 from accord.ports.judicator import TaskView
 
 _OTHER_FIELDS = "status_id language exit_code exit_signal wall_time created_at finished_at"
@@ -47,6 +49,7 @@ def render_submission(
 ) -> dict[str, Any]:
     """Return the given fields. Raises UnicodeDecodeError for binary data without base64."""
     task = view.task
+    report_isolation(result_of(task))
     values = _request_fields(task) | describe_outcome(task, lambda: explain_missing_result(task))
     if view.unschedulable:  # clients poll until the status is final
         values |= {"status_id": 13, "status": status_object(13), "message": view.unschedulable}

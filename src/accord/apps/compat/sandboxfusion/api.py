@@ -22,7 +22,7 @@ from accord.apps.compat.common import (
     read_output_text,
     run_compat_task,
 )
-from accord.apps.compat.results import reported_result
+from accord.apps.compat.results import append_advice, reported_result
 from accord.apps.compat.runner import Runner
 from accord.apps.compat.sandboxfusion.responses import (
     Json,
@@ -31,6 +31,7 @@ from accord.apps.compat.sandboxfusion.responses import (
     run_response,
 )
 from accord.apps.compat.sandboxfusion.runners import RequestLimits, build_program, check_language
+from accord.core.lifecycle.sandbox_advice import advise_on_task
 from accord.core.model.errors import Invalid, NotSupported, Unschedulable
 from accord.core.model.languages import HELPER_DIR
 from accord.core.model.result import Result, StepResult, Verdict
@@ -162,7 +163,9 @@ def run_code() -> Response:
         for path in body.fetch_files
         if (content := result.output_files.get(_task_path(path)))
     }
-    return plain_json_response({**_result_response(runner, result), "files": fetched})
+    response = _result_response(runner, result)
+    message = append_advice(response["message"], advise_on_task(task))
+    return plain_json_response({**response, "message": message, "files": fetched})
 
 
 def _task_path(path: str) -> str:

@@ -9,6 +9,7 @@ from typing import Any
 import msgspec
 
 from accord.apps.compat.common import explain_missing_result, read_output, run_compat_task
+from accord.apps.compat.results import append_advice
 from accord.apps.compat.sandboxfusion.api import API_NAME
 from accord.apps.compat.sandboxfusion.responses import (
     Json,
@@ -18,6 +19,7 @@ from accord.apps.compat.sandboxfusion.responses import (
 )
 from accord.apps.compat.sandboxfusion.runners import Program
 from accord.core.grading.function_tests import ASSERTION_CHECK, has_function_tests
+from accord.core.lifecycle.sandbox_advice import advise_on_task
 from accord.core.lifecycle.status import Reason, Status, reason_of, result_of, status_of
 from accord.core.model.errors import Invalid, NoResult
 from accord.core.model.failures import KILLS_EXECUTORS_MESSAGE
@@ -117,7 +119,7 @@ def _iter_tests(suite: Suite, schedule: Schedule) -> Iterator[Json]:
         if result is None:
             rest = error_response(explain_missing_result(task))
             break
-        report = _Report(suite, result)
+        report = _Report(suite, result, advise_on_task(task))
         if result.execute is None:
             rest = report.describe_compile_failure()
             break
@@ -160,7 +162,8 @@ def _finished_runs(result: Result, first: int) -> list[CaseRun]:
 class _Report:
     """Describes the tests of one task."""
 
-    def __init__(self, suite: Suite, result: Result) -> None:
+    def __init__(self, suite: Suite, result: Result, sandbox_advice: str) -> None:
+        self._sandbox_advice = sandbox_advice
         self._suite = suite
         self._result = result
         self._max_bytes = max(1000, _MAX_REPORTED_BYTES // len(suite.cases))
@@ -172,7 +175,8 @@ class _Report:
             self._compiled = command_result(step, verdict, *texts)
 
     def describe_compile_failure(self) -> Json:
-        return run_response(self._suite.program.runner, self._result.verdict, self._compiled, None)
+        info = run_response(self._suite.program.runner, self._result.verdict, self._compiled, None)
+        return {**info, "message": append_advice(info["message"], self._sandbox_advice)}
 
     def describe(self, run: CaseRun, *, is_accepted: bool) -> Json:
         suite = self._suite
@@ -199,7 +203,8 @@ class _Report:
             message = "Case Timeout"
         ran = command_result(case, verdict, stdout.removesuffix(suite.pass_marker), stderr)
         info = run_response(suite.program.runner, verdict, self._compiled, ran)
-        test = {"passed": passed, "exec_info": {**info, "message": message or info["message"]}}
+        advised = append_advice(message or info["message"], "" if passed else self._sandbox_advice)
+        test = {"passed": passed, "exec_info": {**info, "message": advised}}
         if isolation := case.test_isolation:
             notes = {} if isolation.isolated else {"reason": isolation.reason}
             if isolation.unsupported:

@@ -1,0 +1,60 @@
+"""A result that Landlock may have caused says so, and an ordinary mistake does not."""
+
+import pytest
+
+from accord.core.grading.redaction import SHOW_SCORE, SHOW_TESTS
+from accord.core.lifecycle.sandbox_advice import LANDLOCK_ADVICE, advise_on_result, advise_on_task
+from accord.core.model.result import CaseResult, ExceptionInfo, Feedback, Verdict, inline_content
+from accord.core.model.spec import Case, CasePackRef, Source
+from tests.support.builders import (
+    make_problem,
+    make_replica,
+    make_result,
+    make_spec,
+    make_step_result,
+    make_task,
+)
+
+DENIED = b"main.sh: line 1: y: Permission denied\n"
+USES_TMP = {"source": Source(files={"main.cpp": inline_content(b'ofstream out("/tmp/x");')})}
+DIVIDES = {"source": Source(files={"main.cpp": inline_content(b"x = a/tmp + b[0]/box /tmp;")})}
+
+
+@pytest.mark.parametrize(
+    ("verdict", "step", "spec", "is_advised"),
+    [
+        (Verdict.OK, {}, {}, False),
+        (Verdict.OK, {"stdout": DENIED}, {}, False),
+        (Verdict.OK, {"stderr": DENIED}, {}, True),
+        (Verdict.OK, {"stderr": DENIED}, {"cases": (Case(),)}, False),
+        (Verdict.WRONG_ANSWER, {"stderr": b"debug: 3"}, DIVIDES, False),
+        (Verdict.WRONG_ANSWER, {"stderr": DENIED}, {}, True),
+        (Verdict.WRONG_ANSWER, {"stdout": b"listen EAFNOSUPPORT"}, {}, True),
+        (Verdict.WRONG_ANSWER, {}, USES_TMP, True),
+        (Verdict.TIME_LIMIT, {}, {}, False),
+        (Verdict.RUNTIME_ERROR, {"signal": 11}, {}, True),
+        (Verdict.RUNTIME_ERROR, {"exception": ExceptionInfo(type="ZeroDivisionError")}, {}, False),
+        (Verdict.RUNTIME_ERROR, {"exception": ExceptionInfo(type="PermissionError")}, {}, True),
+    ],
+)
+def test_advice_needs_landlock_and_a_sign_of_a_denial(verdict, step, spec, is_advised):
+    for level, advice in (("landlock", LANDLOCK_ADVICE if is_advised else ""), ("bwrap+poll", "")):
+        result = make_result(verdict=verdict, execute=make_step_result(**step), isolation=level)
+        assert advise_on_result(make_spec(**spec), result) == advice
+
+
+@pytest.mark.parametrize("show", [SHOW_SCORE, SHOW_TESTS])
+@pytest.mark.parametrize("samples", [0, 1])
+def test_only_the_output_of_a_visible_test_case_leads_to_advice(show, samples):
+    span = (0, len(DENIED))
+    result = make_result(
+        verdict=Verdict.WRONG_ANSWER,
+        execute=make_step_result(DENIED, DENIED),
+        feedback=Feedback(check="lines", message=DENIED.decode()),
+        cases=[CaseResult(verdict=Verdict.WRONG_ANSWER, stdout=span, stderr=span)],
+        isolation="landlock",
+    )
+    pack = CasePackRef(content=inline_content(b"?"), case_count=1, points=1.0)
+    spec = make_spec(case_pack=pack, problem=make_problem(samples=samples, show=show))
+    task = make_task(spec=spec, replicas=(make_replica(result=result),), canonical=0)
+    assert advise_on_task(task) == (LANDLOCK_ADVICE if samples else "")
