@@ -142,7 +142,10 @@ def _pool_problem(pool: PoolSettings, *, in_cluster: bool) -> str:
         SCALER_MODULES[pool.scaler]
         and importlib.util.find_spec(SCALER_MODULES[pool.scaler]) is None
     ):
-        return f"its scaler needs a client. Install it: pip install 'accord[{pool.scaler}]'"
+        # Imported here, because every process loads the settings.
+        from accord.client.extras import format_install_command
+
+        return f"its scaler needs a client. Run `{format_install_command(pool.scaler)}`, and start again"
     return ""
 
 

@@ -12,6 +12,7 @@ from io import BufferedIOBase
 from pathlib import Path
 from typing import Any
 
+from accord.client.extras import format_install_command
 from accord.grader.errors import DataError, locate_errors
 from accord.grader.formats.encodings import convert, load_json
 from accord.grader.formats.fields import Document, Row
@@ -140,7 +141,7 @@ def _read_table(path: Path) -> Iterator[tuple[str, Any]]:
         import pyarrow.parquet
     except ImportError as error:
         raise _error(
-            str(path), "reading it needs PyArrow: pip install 'accord[parquet]'."
+            str(path), f"reading it needs PyArrow: {format_install_command('parquet')}"
         ) from error
     with path.open("rb") as file:
         try:
