@@ -1,4 +1,4 @@
-"""Finds the commands in README.md, and runs its code blocks as a reader would."""
+"""Finds the commands in README.md and in its tour, and runs their code blocks as a reader would."""
 
 from __future__ import annotations
 
@@ -12,6 +12,7 @@ from pathlib import Path
 from tests.support.paths import ROOT
 
 _TEXT = (ROOT / "README.md").read_text(encoding="utf-8")
+_TOUR = (ROOT / "docs" / "tutorial" / "tour.md").read_text(encoding="utf-8")
 _CODE_BLOCK = re.compile(r"^```(\w*)\n(.*?)^```", re.DOTALL | re.MULTILINE)
 _PORT = re.compile(r"\b7[01]00\b")
 
@@ -35,7 +36,7 @@ def _parse_block(language: str, text: str) -> Block:
     return Block(text)
 
 
-BLOCKS = [_parse_block(*match) for match in _CODE_BLOCK.findall(_TEXT)]
+BLOCKS = [_parse_block(*match) for match in _CODE_BLOCK.findall(_TEXT + _TOUR)]
 JOBS = [b for b in BLOCKS if not b.script.startswith(("make ", "accord up", "accord cluster"))]
 """The blocks that a reader runs beside one server."""
 INLINE_COMMANDS = re.findall(

@@ -36,7 +36,8 @@ BENCHMARKS = {
     "python -m benchmarks batch": "--rounds 1",
     "python -m benchmarks run_code": "--rounds 1",
     "python -m benchmarks sweep": "--rounds 1",
-    "python -m benchmarks echo run": "--rounds 1",
+    "python -m benchmarks echo": "--rounds 1",
+    "python -m benchmarks run": "--rounds 1",
     "python -m benchmarks.verdicts_under_load": "--programs 1 --busy 0 --slots 1 --limit 2",
 }
 """With options that shorten each. The tests check that they run, not what they measure."""
@@ -124,6 +125,7 @@ def test_every_command_of_the_readme_is_run_by_a_test():
         LANGUAGE_INSTALLATION,
         COMPOSE_COMMAND,
         DOCTOR_COMMAND,
+        "accord up",  # run by the server fixture
     }
 
 
