@@ -137,7 +137,7 @@ def _describe_ending(summary: TaskSummary, task: Task) -> tuple[str, str]:
         kind = classify_replica(task.spec, replica) if replica else None
         message = failure_message(kind, replica) if kind and replica else ""
         return humanize(summary.reason or ""), message
-    if summary.status in {Status.WRONG_ANSWER, Status.FORMAT_ERROR}:
+    if result.verdict in {Verdict.WRONG_ANSWER, Verdict.FORMAT_ERROR}:
         return "", result.feedback.message if result.feedback else ""
     lines = read_last_lines(step.stderr)
     if result.verdict is Verdict.COMPILE_ERROR:

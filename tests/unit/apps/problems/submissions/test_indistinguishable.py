@@ -181,6 +181,16 @@ def test_staff_see_how_a_submission_failed_although_its_student_does_not(auth_si
         assert b"run_failed" in archive.read("submissions.csv")
 
 
+def test_page_of_a_rejudge_tells_the_teacher_the_real_cause(auth_site: Site) -> None:
+    tina, sam = open_course(auth_site, "score")
+    submit(auth_site, sam, PROGRAM)
+    judge_next(auth_site, (RIGHT, WRONG, CRASH))
+    put_problem(auth_site, tina, "p", groups=GROUPS, show="score")
+    batch = auth_site.post(f"/api/v1{ASSIGNMENT}/rejudge", json={}, token=tina).json or {}
+    judge_next(auth_site, ALTERNATIVES["score"])
+    assert "time limit" in auth_site.get(f"/batches/{batch['id']}", token=tina).text
+
+
 def test_new_version_does_not_reveal_the_verdicts_of_an_older_one(auth_site: Site) -> None:
     tina, sam = open_course(auth_site, "score")
     submit(auth_site, sam, PROGRAM)
