@@ -517,6 +517,18 @@ def test_attributes_owners_scheduling_and_addresses_of_the_host_are_out_of_reach
     assert set(run_outside(f"os.chdir({str(host_dir)!r})\n{program}")) == {"ok"}
 
 
+def test_a_socket_cannot_get_an_abstract_name_without_bind(sandbox):
+    program = """
+for option in (socket.SO_PASSCRED, 76, socket.SO_SNDBUF):  # 76 is SO_PASSPIDFD
+    own, _ = socket.socketpair()
+    attempt(lambda: own.setsockopt(socket.SOL_SOCKET, option, 1))
+    own.connect_ex("missing")
+    print(bool(own.getsockname()))
+"""
+    assert run(sandbox, program) == ["EPERM", "False", "EPERM", "False", "ok", "False"]
+    assert run_outside(program)[:2] == ["ok", "True"]
+
+
 def test_a_program_sets_its_own_policy_and_the_owner_of_its_own_files(sandbox):
     program = """
 fd = os.open("file", os.O_CREAT)

@@ -95,6 +95,8 @@ restricted in sandboxes that see hidden test cases.
 """
 _MAP_LOCKED = 0x2000
 _SO_ZEROCOPY = 60
+_AUTOBIND_SOCKET_OPTIONS = (16, 76)
+"""SO_PASSCRED and SO_PASSPIDFD. With either, even a failed connect gives a socket an abstract name."""
 _PAGE_CACHE_ADVICE = (3, 20, 21)
 """MADV_WILLNEED, MADV_COLD and MADV_PAGEOUT."""
 _FADV_DONTNEED = 4
@@ -363,6 +365,7 @@ def build_landlock_filter(
         "linkat": "linkat",
         "unlinkat": "unlinkat",
         "ioctl": "ioctl_with_network" if network else "ioctl",
+        "setsockopt": "allow" if network else "setsockopt",
     }
     if landlock_version < SCOPE_VERSION:
         labels["fcntl"] = "fcntl"
@@ -449,6 +452,11 @@ def _emit_landlock_checks(asm: _Assembler, arch: Architecture) -> None:
         asm.jump_if_equal(_ACCESS_MODE_MASK, "eacces")
         asm.jump_always(f"{call}_redirection")
     _emit_redirection_checks(asm, arch)
+    asm.label("setsockopt")  # the level needs no check, because Unix sockets have only one
+    asm.load(_OFFSET_ARG2)
+    for option in _AUTOBIND_SOCKET_OPTIONS:
+        asm.jump_if_equal(option, "eperm")
+    asm.ret(_RET_ALLOW)
     asm.label("ioctl_with_network")  # any socket can query the host's interfaces
     asm.load(_OFFSET_ARG1)
     for request in _INTERFACE_QUERY_IOCTLS:
