@@ -206,9 +206,9 @@ class SearchStore(Protocol):
         """
 
     def task_score_fingerprints(self, problems: Sequence[ProblemName]) -> dict[ProblemName, object]:
-        """Return, for each problem with tasks, a value that changes whenever its ``task_scores`` do.
+        """Return, for each problem with tasks, a value that changes when one is added, ends or is deleted.
 
-        This is much cheaper than reading them.
+        This is much cheaper than reading its ``task_scores``.
         """
 
     def dead_letters(self, user: UserName | None, limit: int) -> list[DeadLetterGroup]:

@@ -462,6 +462,16 @@ class StoreSuite(FencedStoreSuite, BatchStoreSuite, BlobIndexSuite):
         commit(self.store, purged=[task_id(3), task_id(1)])
         assert set(self.store.task_score_fingerprints(names)) == {names[1]}
 
+    def test_attempt_marker_changes_when_an_autograder_gives_no_points(self) -> None:
+        names = [ProblemName("a")]
+        new = _make_submission(1)
+        add_tasks(self.store, [new])
+        before = self.store.task_score_fingerprints(names)
+        result = Result(verdict=Verdict.RUNTIME_ERROR, execute=StepResult(exit_code=1))
+        ungraded = msgspec.structs.replace(new, replicas=(ended(0, result),), canonical=0)
+        update_tasks(self.store, [ungraded])
+        assert self.store.task_score_fingerprints(names) != before
+
     def test_search_reflects_updates(self) -> None:
         add_tasks(self.store, [task(1)])
         update_tasks(self.store, [succeeded(1)])

@@ -82,13 +82,14 @@ class MongoSearchStore(SearchStore):
         return [TaskScore._make(map(document.get, fields)) for document in documents]
 
     def task_score_fingerprints(self, problems: Sequence[ProblemName]) -> dict[ProblemName, object]:
+        failures = ["failed", "cancelled", "run_failed"]  # these may have no points
         fingerprint = {
             "_id": "$problem",
             "number": {"$sum": 1},
             "last": {"$max": "$_id"},
             "judged": {"$sum": {"$cond": [{"$gte": ["$points", 0]}, 1, 0]}},
             "points": {"$sum": "$points"},
-            "failed": {"$sum": {"$cond": [{"$in": ["$status", ["failed", "cancelled"]]}, 1, 0]}},
+            "failed": {"$sum": {"$cond": [{"$in": ["$status", failures]}, 1, 0]}},
         }
         condition = {"is_submission": True, "problem": {"$in": list(problems)}}
         groups = self._aggregate("problem", {"$match": condition}, {"$group": fingerprint})

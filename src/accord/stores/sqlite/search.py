@@ -320,7 +320,7 @@ def _filter_text(scan: SqlScan, text: str) -> SqlScan:
 
 TASK_SCORE_FINGERPRINTS_SQL = (
     "SELECT t.problem, count(*), max(t.id), count(t.points), total(t.points), "
-    "sum(t.status IN ('failed', 'cancelled')) "
+    "sum(t.status IN ('failed', 'cancelled', 'run_failed')) "  # these may have no points
     "FROM json_each(?) AS wanted CROSS JOIN tasks AS t INDEXED BY tasks_problem "
     "ON t.problem = wanted.value WHERE t.problem IS NOT NULL GROUP BY wanted.key"
 )
