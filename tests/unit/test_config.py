@@ -249,7 +249,7 @@ def test_a_server_that_can_get_no_executor_is_rejected():
 def test_a_scaler_without_its_client_says_what_to_install(monkeypatch):
     monkeypatch.setattr("importlib.util.find_spec", lambda _: None)
     pools = [{"name": "lab", "scaler": "kubernetes"}]
-    with pytest.raises(Invalid, match=r"pip install 'accord\[kubernetes\]'"):
+    with pytest.raises(Invalid, match=r"pip install .*'kubernetes>="):
         load(None, {}, {"scaling": {"pools": pools}, "node": {"role": "judicator"}})
 
 
