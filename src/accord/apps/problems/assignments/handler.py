@@ -5,7 +5,7 @@ It also resolves the name that a user gives to a target.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 
 import msgspec
 
@@ -76,6 +76,8 @@ class AssignmentHandler(AssignmentCalls):
         entry = find_entry(self._store, assignment.problem)
         if entry is None or not entry.version or not course.is_taught_by(entry.owner):
             return None
+        if assignment.branches:
+            entry = replace(entry, branches=_merge_branches(entry.branches, assignment.branches))
         if assignment.version in (None, entry.version):
             return summarize_entry(entry)
         version = find_version(self._store, entry.name, assignment.version or 0)
@@ -200,6 +202,10 @@ class AssignmentHandler(AssignmentCalls):
                     field="problem",
                 )
             updated = check_assignment(replace(old, **changed_fields(change)))
+            before, after = (self.build_target(current, a).entry.version for a in (old, updated))
+            if 0 < before < after:  # the scores of the versions in between must not come back
+                branches = _merge_branches(old.branches, [(after, before)])
+                updated = replace(updated, branches=branches)
             return current.with_assignment(updated)
 
         stored = self._courses.update_course(course, apply)
@@ -250,3 +256,9 @@ class AssignmentHandler(AssignmentCalls):
             if target.is_active and target.deadline(NO_ADJUSTMENT).cutoff <= self._store.now():
                 course = course.with_assignment(replace(assignment, version=target.entry.version))
         return course
+
+
+def _merge_branches(
+    branches: Iterable[tuple[int, int]], overrides: Iterable[tuple[int, int]]
+) -> tuple[tuple[int, int], ...]:
+    return tuple(sorted((dict(branches) | dict(overrides)).items()))

@@ -40,6 +40,8 @@ class Assignment(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     count_compile_errors: bool = False
     grades_published: bool = False
     scoring_submission: Annotated[str, constraint(enum=("best", "last"))] = "best"
+    branches: tuple[tuple[int, int], ...] = ()
+    """Like ``ProblemEntry.branches``, for the versions that a change of ``version`` has moved up to."""
 
     def is_published(self, now: float) -> bool:
         """Return whether students may see the assignment, provided that their contest has started."""
@@ -94,7 +96,7 @@ def copy_assignment(assignment: Assignment, shift_days: int, zone: str) -> Assig
         for time in (assignment.opens, assignment.closes)
     )
     copy = msgspec.structs.replace(
-        assignment, opens=opens, closes=closes, version=None, grades_published=False
+        assignment, opens=opens, closes=closes, version=None, branches=(), grades_published=False
     )
     check_constraints(copy)
     return copy

@@ -126,6 +126,22 @@ def test_best_submission_is_chosen_after_the_penalty_and_a_rejudge_is_not_late()
     assert (score.task, score.score, score.submitted, score.days_late) == ("c", 5, 5, 0)
 
 
+@pytest.mark.parametrize("version", [3, None])
+def test_moving_a_pin_does_not_revive_the_scores_that_it_rolled_back(
+    course: Course, version: int | None
+) -> None:
+    submit(course.site, course.sam)
+    finish_with_points(course.site, 100)
+    course.push()
+    course.site.post(f"{ASSIGNMENT}/rejudge", json={}, token=course.tina)
+    finish_with_points(course.site, 0)
+    assert course.scores() == {"sam": 0}
+    course.patch("", version=1)
+    course.push()
+    course.patch("", version=version)
+    assert course.scores() == {"sam": 100}
+
+
 def test_manual_points_count_and_only_their_student_reads_the_comment(course: Course) -> None:
     fields = {"points": "2.5", "comment": "<b>Handed in on paper"}
     course.site.post(
