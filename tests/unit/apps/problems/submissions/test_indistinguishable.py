@@ -39,6 +39,7 @@ VOLATILE_PATTERN = re.compile(
     r"[0-9A-Z]{26}"  # IDs
     r'|"key": ?"\w+"'  # it is derived from the assignment's random ID
     r"|\d{4}-\d\d-\d\d[T ][\d:.]+"  # the threat model names the times of a run's start and end
+    r'|"rate": ?[\w.]+|It took .*'  # these follow from those times
     r"|(X-Request-Id|Content-Length|Date): .*",
 )
 
@@ -128,7 +129,10 @@ def collect_views(site: Site, show: str, hidden: tuple[Result, ...]) -> dict[str
         "/api/v1/courses/algo/scores?problem=p",
         f"/submissions/{task}?fields=*",
     ]
-    views = {path: read_path(scenario, path, stream_chunks=None) for path in paths}
+    views = {}
+    for path in paths:
+        site.executor.report()  # on a slow machine it would be lost meanwhile, with its languages
+        views[path] = read_path(scenario, path, stream_chunks=None)
     # These routes show a periodic measurement, so compare what it reads.
     views["/storage"] = views["/api/v1/storage"] = str(site.store.usage_by_user())
     views["credit"] = str([executor.credit for executor in site.judicator.executors()])
