@@ -12,8 +12,9 @@ INSTALL := $(PY) -m pip install --disable-pip-version-check -c constraints.txt
 # Shows pip's progress as one dot per package. Its errors go to stderr, and are not affected.
 PROGRESS := { printf '  collecting packages '; while read -r line; do case $$line in \
   Collecting*) printf .;; 'Installing collected'*) printf '\n  installing';; esac; done; echo; }
-# Stamp files: one for the runtime dependencies, and one per dependency group of pyproject.toml.
+# Stamp files: one for the runtime dependencies, one for the native init, and one per dependency group of pyproject.toml.
 RUN := $(VENV)/.run
+NATIVE_INIT := $(VENV)/.native-init
 GROUP := $(VENV)/.group-
 DEV := $(addprefix $(GROUP),unit integration e2e lint)
 # The parts of the website that are built. The gateway serves them from here, and the wheel includes them.
@@ -68,7 +69,7 @@ installed:
 	@[ -e $(RUN) ] || $(CHECK_PYTHON)
 	@$(CONCURRENTLY) runtime $(WEBSITE)/.tried
 
-runtime: bwrap
+runtime: bwrap $(NATIVE_INIT)
 	@[ ! -e $(WEBSITE)/.tried.new ] || echo '  waiting for the website'
 
 setup-dev: $(DEV) programs ## Add the development tools: linters, a browser driver, etcd, MongoDB
@@ -98,6 +99,12 @@ $(VENV)/.clients: $(GROUP)system
 # These do nothing if the programs are there. Without bubblewrap, the server explains what it can still do.
 bwrap: $(RUN)
 	@$(PY) -m accord admin install bwrap >/dev/null || true
+
+# Without a C compiler, this downloads one and deletes it again. A failure is reported once.
+$(NATIVE_INIT): src/accord/sandbox/guest/native_init.c | $(RUN)
+	@echo '  building the native init'
+	@$(PY) -m accord.sandbox.launch.native_library || echo 'Programs will start more slowly. See: accord doctor'
+	@touch $@
 
 programs: $(RUN)
 	@$(PY) -m accord admin install || echo 'Tests that need the missing program will be skipped.'
@@ -187,6 +194,7 @@ $(MERMAID): | $(NODE)
 # The wheel is built from the sdist, which shows that the sdist is complete.
 dist: $(GROUP)dist website ## Build the sdist and the wheel into dist/, with the editor and the documentation site
 	rm -rf dist
+	PYTHONPATH=src $(PY) -m accord.sandbox.launch.native_library --portable
 	$(PY) -m build --quiet
 
 bench: $(DEV) programs ## Regenerate the table and the chart of docs/benchmarks.md
@@ -252,5 +260,6 @@ debian-packages: $(APIS) $(PYTHON_TESTS)
 
 clean: ## Remove .venv, caches and build output
 	rm -rf $(VENV) $(DOCS_SITE) $(EDITOR) editor/node_modules build dist .mypy_cache .ruff_cache .pytest_cache .hypothesis .coverage .import_linter_cache
+	rm -f src/accord/sandbox/guest/*.so
 	find . -name __pycache__ -type d -prune -exec rm -rf {} +
 	find src -name '*.egg-info' -type d -prune -exec rm -rf {} +

@@ -24,6 +24,8 @@ COPY --from=editor /src/src /src/src
 ARG SCALERS="kubernetes,swarm"
 RUN python3 -m venv /opt/accord \
  && /opt/accord/bin/pip install --no-cache-dir -c /src/constraints.txt "/src[server${SCALERS:+,$SCALERS}]"
+# An executor needs this for its full speed if TOOLCHAINS has no C compiler.
+RUN /opt/accord/bin/python -m accord.sandbox.launch.native_library
 # Debian has no MongoDB, and MongoDB's own image is built for a newer C library. This one is conda-forge's.
 # Neither its sharding router nor the installer is needed later, and they take 230 MB.
 RUN /opt/accord/bin/accord admin install mongod \

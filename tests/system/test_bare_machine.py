@@ -31,6 +31,7 @@ def test_the_quick_start_works(machine, row):
     check_make_run(output, isolation)
     for built in ("editor.js", "docs/index.html", "docs/_static/mermaid.js"):
         machine.run(f"test -s src/accord/gateway/web/static/{built} || ! cat {BUILD_LOG}", row)
+    machine.run("test -s src/accord/sandbox/guest/native_init-*.so", row)
 
     first_program = find_block(". .venv/bin/activate")
     script = first_program.script

@@ -15,7 +15,7 @@ import pytest
 from accord.core.model.limits import MIB
 from accord.ports.sandbox import Command, Mount
 from accord.sandbox.accounting.base import UsageTotal
-from accord.sandbox.launch import code_bundle
+from accord.sandbox.launch import code_bundle, native_library
 from accord.sandbox.linux import LinuxSandbox, LinuxSandboxProvider
 from accord.sandbox.pool import RunningSandbox
 from accord.system.clock import SystemClock
@@ -640,8 +640,15 @@ def test_failure_to_create_a_spare_does_not_fail_the_task(dedicated_provider, mo
 
 
 @pytest.mark.parametrize("compiler", [None, "/bin/false", "/no/such/cc"])
-def test_no_native_library_without_a_working_compiler(compiler, monkeypatch):
+def test_without_a_compiler_only_a_library_from_the_same_source_is_used(
+    compiler, monkeypatch, tmp_path
+):
     monkeypatch.setattr(shutil, "which", lambda _: compiler)
+    monkeypatch.setattr(native_library, "SOURCE", tmp_path / "native_init.c")
+    native_library.SOURCE.write_text("old")
+    native_library.locate_prebuilt(os.uname().machine).write_bytes(b"library")
+    assert code_bundle.find_native_library() == b"library"
+    native_library.SOURCE.write_text("new")
     assert code_bundle.open_native_library() is None
 
 

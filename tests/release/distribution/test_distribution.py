@@ -13,6 +13,7 @@ from axe_playwright_python.sync_playwright import Axe
 from playwright.sync_api import expect
 
 from accord import __version__
+from accord.sandbox.launch.native_library import MACHINES, locate_prebuilt
 from tests.support.browser import launch_browser, open_page
 from tests.support.other_user import public_directory
 from tests.support.paths import ROOT
@@ -103,9 +104,12 @@ def page(browser, server):
     yield from open_page(browser, server)
 
 
-def test_the_wheel_contains_the_editor_and_every_source_file(checkout):
+def test_the_wheel_contains_the_built_parts_and_every_source_file(checkout):
     with zipfile.ZipFile(checkout / WHEEL) as wheel:
         assert b"CodeMirror" in wheel.read("accord/gateway/web/static/editor.js")
+        for machine in MACHINES:
+            library = wheel.read(f"accord/sandbox/guest/{locate_prebuilt(machine).name}")
+            assert library.startswith(b"\x7fELF")
         sources = {name.removeprefix("src/") for name in TRACKED if name.startswith("src/")}
         assert sources - set(wheel.namelist()) == set()
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import pkgutil
+import shlex
 import shutil
 import sys
 import tempfile
@@ -38,6 +39,8 @@ from accord.programs.locate import (
 )
 from accord.sandbox.diagnose import Diagnosis, diagnose
 from accord.sandbox.guest.container.id_map import describe_ids
+from accord.sandbox.launch.code_bundle import find_native_library
+from accord.sandbox.launch.native_library import BUILD_COMMAND
 from accord.system.clock import SystemClock
 
 if TYPE_CHECKING:
@@ -164,6 +167,8 @@ def _check_sandbox(settings: Settings, app_checks: Sequence[str]) -> Iterator[Di
         yield Diagnosis("mounts", "error", "are not safe", error.message)
         return
     with closing(provider):
+        if provider.isolation().level.startswith("bwrap"):  # the others do not use it
+            yield _check_native_init()
         yield (images := _check_images(settings, provider))
         if images.state == "ok":
             yield _check_containers(settings, provider)
@@ -172,6 +177,14 @@ def _check_sandbox(settings: Settings, app_checks: Sequence[str]) -> Iterator[Di
         yield from _check_languages(settings, provider.isolation().level)
     for target in app_checks:
         yield from pkgutil.resolve_name(target)(settings)
+
+
+def _check_native_init() -> Diagnosis:
+    if find_native_library():
+        return Diagnosis("native init", "ok", "programs start at full speed")
+    detail = "not built, so judging Python takes over three times as much CPU time"
+    remedy = f"Install a C compiler, or run: {shlex.join(BUILD_COMMAND)}"
+    return Diagnosis("native init", "warning", detail, remedy)
 
 
 def _check_images(settings: Settings, provider: SandboxProvider) -> Diagnosis:

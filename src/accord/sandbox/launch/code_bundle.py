@@ -2,7 +2,7 @@
 sandboxes.
 
 A bundle is an entry module plus the accord modules that it imports, compiled by the interpreter that
-will run it. ``guest.loader`` loads it. If a C compiler is available, ``native_init.c`` is sent too: a
+will run it. ``guest.loader`` loads it. If it can be had, the compiled ``native_init.c`` is sent too: a
 library that runs programs and deletes their files on the init's behalf, which saves a fork.
 """
 
@@ -15,13 +15,11 @@ import os
 import re
 import shutil
 import subprocess
-import tempfile
 from collections.abc import Mapping
-from pathlib import Path
 from typing import Any
 
 from accord.core.model.errors import SandboxError
-from accord.sandbox import guest
+from accord.sandbox.launch import native_library
 from accord.system import logs, syscalls, user_cache
 from accord.system.syscall_numbers import SYSCALL_NUMBERS
 
@@ -145,17 +143,21 @@ def reopen_readonly(fd: int) -> int:
     return os.open(f"/proc/self/fd/{fd}", os.O_RDONLY | os.O_CLOEXEC)
 
 
-_CC_TIMEOUT_SECONDS = 60.0
-_CC_FLAGS = ("-O2", "-shared", "-fPIC", "-s", "-Wl,-z,now", "-x", "c", "-")
-
 _log = logs.get_logger("sandbox.native_init")
 
 
+def find_native_library() -> bytes | None:
+    """Return the compiled native_init.c, or None if it cannot be built and was not built ahead of time."""
+    # The machine's compiler comes first, because a checkout may have been set up with another libc.
+    if library := _build_native_library(shutil.which("cc")):
+        return library
+    prebuilt = native_library.locate_prebuilt(os.uname().machine)
+    return prebuilt.read_bytes() if prebuilt.exists() else None
+
+
 def open_native_library() -> int | None:
-    """Return a sealed memfd of the compiled native_init.c, or None if it cannot be built. The caller
-    closes it.
-    """
-    library = _build_native_library(shutil.which("cc"))
+    """Return a sealed memfd of ``find_native_library``, or None if there is none. The caller closes it."""
+    library = find_native_library()
     if library is None:
         return None
     fd = syscalls.memfd_create("native_init")
@@ -170,24 +172,16 @@ def open_native_library() -> int | None:
 def _build_native_library(compiler: str | None) -> bytes | None:
     if compiler is None:
         return None
-    source = importlib.resources.files(guest).joinpath("native_init.c").read_bytes()
+    source = native_library.SOURCE.read_bytes()
     system = (os.uname().machine, user_cache.identify_file("/etc/ld.so.cache"))  # changes with libc
-    key = (user_cache.identify_file(compiler), system, _CC_FLAGS, source)
+    key = (user_cache.identify_file(compiler), system, native_library.CC_FLAGS, source)
     try:
-        return user_cache.get_or_compute("native", key, lambda: _run_compiler(compiler, source))
+        return user_cache.get_or_compute(
+            "native", key, lambda: native_library.compile_library([compiler])
+        )
     except (OSError, subprocess.SubprocessError) as error:
         _log.info(
-            "Could not compile the native init; programs will start more slowly",
+            "Could not compile the native init",
             extra={"action": "no_native_init", "reason": str(error)},
         )
         return None
-
-
-def _run_compiler(compiler: str, source: bytes) -> bytes:
-    with tempfile.TemporaryDirectory(prefix="accord-native-") as directory:
-        target = Path(directory, "native_init")
-        argv = [compiler, "-o", str(target), *_CC_FLAGS]
-        subprocess.run(
-            argv, input=source, capture_output=True, check=True, timeout=_CC_TIMEOUT_SECONDS
-        )
-        return target.read_bytes()
