@@ -16,7 +16,7 @@ def test_a_job_of_the_readme_works(server, block, tmp_path):
     if block.script.startswith("curl"):
         require("curl")
     if "accord workspace" in block.script:
-        require("namespaces", "uid range")
+        require("namespaces", "uid range", "layers")
     (tmp_path / "examples").symlink_to(ROOT / "examples")
     (tmp_path / ".venv").symlink_to(sys.prefix)
     env = clean_env(PATH=f"{sys.prefix}/bin:{os.environ['PATH']}", ACCORD_URL=server.url)

@@ -13,6 +13,7 @@ import os
 import platform
 import shutil
 import socket
+import stat
 import tempfile
 from collections.abc import Callable, Mapping
 from contextlib import closing
@@ -52,6 +53,15 @@ def _has_file_locks() -> bool:
             ExposureBoard(Path(directory, "board"), "").close()
         except OSError as error:
             return error.errno != errno.EINVAL
+    return True
+
+
+def _can_hold_layers() -> bool:
+    with tempfile.TemporaryDirectory() as directory:
+        try:
+            os.mknod(Path(directory, "whiteout"), stat.S_IFCHR, 0)
+        except OSError:
+            return False
     return True
 
 
@@ -95,6 +105,7 @@ _MACHINE_FEATURES: Mapping[str, tuple[Callable[[], bool], str]] = {
     "landlock": (lambda: landlock_version() >= MIN_LANDLOCK_VERSION, "Landlock of Linux 6.1"),
     "cgroup v1": (Path("/sys/fs/cgroup/memory").is_dir, "the memory controller of cgroup v1"),
     "uid range": (_has_uid_range, "root, or a range in /etc/subuid and newuidmap"),
+    "layers": (_can_hold_layers, "a TMPDIR that is not on overlayfs, such as a volume"),
     "file locks": (_has_file_locks, "open file description locks, which older gVisor lacks"),
     "ipv6": (_has_ipv6, "an IPv6 loopback address"),
     "two CPUs": (lambda: len(os.sched_getaffinity(0)) >= 2, "two CPUs"),

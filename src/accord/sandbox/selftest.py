@@ -183,7 +183,13 @@ def create_test_image(parent: str, owner: int) -> Iterator[tuple[ImageRoot, list
         (layer / "test").mkdir(parents=True)
         for path in (layer.parent, layer):
             path.chmod(0o755)
-        os.mknod(layer / "test" / "whiteout", stat.S_IFCHR, 0)
+        try:
+            os.mknod(layer / "test" / "whiteout", stat.S_IFCHR, 0)
+        except OSError as error:
+            raise SandboxError(
+                f"The file system of {parent} cannot hold layers: {error.strerror}. In a container, "
+                "mount a volume at the data directory. Otherwise choose one on a local disk with --data."
+            ) from error
         system_dirs = [path for name in ("usr", *SYSTEM_DIRS) if (path := Path("/", name)).exists()]
         for path in filter(Path.is_symlink, system_dirs):
             (layer / path.name).symlink_to(path.readlink())
