@@ -26,6 +26,7 @@ jobs:
     container:
       image: python:${{ matrix.python }}-bookworm
       options: --privileged --init
+      volumes: [/tmp] # the container's own file system is an overlay, which cannot hold images
     strategy:
       fail-fast: false
       matrix:
@@ -39,6 +40,10 @@ jobs:
         with:
           persist-credentials: false
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - name: Allow user namespaces, which the host's AppArmor restricts
+        run: |
+          setting=/proc/sys/kernel/apparmor_restrict_unprivileged_userns
+          if [ -e "$setting" ]; then echo 0 > "$setting"; fi
       - run: make deps-system
       - run: ${{ matrix.command }}
 
@@ -46,21 +51,26 @@ jobs:
     name: Release tests
     if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch' || github.ref_type == 'tag'
     runs-on: ubuntu-24.04
-    timeout-minutes: 240
+    timeout-minutes: 360
     container:
       image: python:3.11-bookworm
       options: --privileged --init
+      volumes: [/tmp] # the container's own file system is an overlay, which cannot hold images
     steps:
       - uses: actions/checkout@v6
         with:
           persist-credentials: false
           fetch-depth: 0 # the upgrade test installs the previous release
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - name: Allow user namespaces, which the host's AppArmor restricts
+        run: |
+          setting=/proc/sys/kernel/apparmor_restrict_unprivileged_userns
+          if [ -e "$setting" ]; then echo 0 > "$setting"; fi
       - run: make deps-system
       - run: make test-release
 
   dist:
-    name: Documentation, sdist and wheel
+    name: Documentation, sdist, wheel and chart
     runs-on: ubuntu-24.04
     timeout-minutes: 15
     steps:
@@ -68,6 +78,7 @@ jobs:
         with:
           persist-credentials: false
       - run: make dist
+      - run: helm package deploy/helm/accord --destination dist
       - uses: actions/upload-artifact@v7
         with:
           name: dist

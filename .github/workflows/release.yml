@@ -1,4 +1,4 @@
-# Publishes a tag: the image in this repository's container registry, and the wheel and sdist as a release.
+# Publishes a tag: the image in this repository's container registry, and the wheel, sdist and chart as a release.
 name: Release
 
 on:
@@ -30,7 +30,9 @@ jobs:
           name: dist
           path: dist/
       - name: Check that the tag is the version
-        run: test -f "dist/accord-${GITHUB_REF_NAME#v}-py3-none-any.whl"
+        run: |
+          test -f "dist/accord-${GITHUB_REF_NAME#v}-py3-none-any.whl"
+          test -f "dist/accord-${GITHUB_REF_NAME#v}.tgz"
       - name: Build and push the image
         run: |
           image="ghcr.io/${GITHUB_REPOSITORY,,}:${GITHUB_REF_NAME#v}"

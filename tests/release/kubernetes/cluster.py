@@ -16,7 +16,7 @@ from tests.release.kubernetes import images
 from tests.support.conda_programs import install_for_tests
 from tests.support.helm import install_helm
 from tests.support.paths import ROOT
-from tests.support.requirements import require, skip_missing_dependency
+from tests.support.requirements import require
 from tests.support.running_server import clean_env
 
 KUBERNETES_VERSION = "1.34"
@@ -89,9 +89,7 @@ def open_cluster() -> Iterator[Cluster]:
 
     If that directory has none, one is started there and left running.
     """
-    require("root", "etcd", "busybox", "iptables", "jq", "openssl", "curl")
-    if not Path("/sys/fs/cgroup/memory").is_dir():
-        skip_missing_dependency("The Kubernetes nodes need cgroup v1.")
+    require("root", "cgroup v1", "etcd", "busybox", "iptables", "jq", "openssl", "curl")
     if kept := os.environ.get("TESTS_KUBERNETES_DIR"):
         cluster = Cluster(Path(kept))
         if not (cluster.directory / "state").exists():
