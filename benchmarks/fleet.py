@@ -15,8 +15,13 @@ from accord.core.model.replica import Phase
 from accord.core.scheduling.matching import ExecutorResources
 from accord.executor.job import SlotActivity
 from accord.executor.job_table import JobTable
-from accord.executor.report_loop import REPORT_THREADS, Outbox, Reporter, ReportLoop, Watchdog
-from accord.executor.slots.dispatcher import SlotDispatcher
+from accord.executor.report_loop import (
+    REPORT_THREADS,
+    ReportLoop,
+    ResponseHandler,
+    Watchdog,
+    measure_load,
+)
 from accord.executor.workers.messages import Progress
 from accord.executor.workers.progress import progress_delay
 from accord.ports.reports import FinishedReplica
@@ -46,7 +51,7 @@ class Fleet:
         self._executors.append(_WaitingExecutor(self, settings, name, slots))
 
     def count_running(self) -> int:
-        return sum(len(executor.jobs.queue.running) for executor in self._executors)
+        return sum(executor.jobs.running_count for executor in self._executors)
 
     def record_stored(self, _key: object) -> None:
         with self._changed:
@@ -71,29 +76,29 @@ class Fleet:
 class _WaitingExecutor:
     def __init__(self, fleet: Fleet, settings: Settings, name: str, slots: int) -> None:
         info = describe_executor(name, slots)
-        self.jobs = JobTable(_CLOCK, ExecutorResources(slots, slots, info.memory))
+        self.jobs = JobTable(
+            _CLOCK,
+            ExecutorResources(slots, slots, info.memory),
+            # One timer takes the place of a thread for each slot.
+            wake_slots=lambda _count: fleet.call_later(0, self._fill_slots),
+        )
         self._fleet = fleet
         self._slots = slots
-        self._dispatcher = SlotDispatcher(self.jobs, _CLOCK)
-        # One timer takes the place of a thread for each slot.
-        vars(self.jobs.idle_slots)["wake"] = lambda _=1: fleet.call_later(0, self._fill_slots)
         self._start_reporting(info, settings)
 
     def _start_reporting(self, info, settings: Settings) -> None:
         jobs = self.jobs
-        outbox = Outbox(jobs, self._fleet.record_stored, _CLOCK)
-        reporter = Reporter(info, jobs, outbox, settings.executor, _CLOCK, _IDS.jitter, print)
+        jobs.start_reporting(info, settings.executor, _IDS.jitter, measure_load)
+        handler = ResponseHandler(jobs, self._fleet.record_stored, print)
         watchdog = Watchdog(_CLOCK, settings.executor.lease, lambda: None, print)
-        loop = ReportLoop(reporter, jobs, connect(settings), watchdog, _CLOCK)
+        loop = ReportLoop(jobs, handler, connect(settings), watchdog)
         for _ in range(REPORT_THREADS):
             threading.Thread(target=loop.run, daemon=True).start()
 
     def _fill_slots(self) -> None:
-        with self.jobs.lock:
-            while len(self.jobs.queue.running) < self._slots and self.jobs.can_start_next():
-                activity = self._dispatcher.take()
-                assert activity is not None
-                self._run(activity)
+        # Only the timers' thread starts and finishes runs, so the count cannot change meanwhile.
+        while self.jobs.running_count < self._slots and (activity := self.jobs.take(timeout=0)):
+            self._run(activity)
 
     def _run(self, activity: SlotActivity) -> None:
         earlier_runs = (
@@ -104,12 +109,12 @@ class _WaitingExecutor:
         seconds = self._fleet.run_seconds * (0.5 + _IDS.jitter())
         if seconds > (delay := progress_delay(activity.job.required_assignment.task)):
             progress = Progress(Phase.RUNNING, {}, offers_cases=False)
-            record = partial(self._dispatcher.record_progress, activity.job, progress, Path())
+            record = partial(self.jobs.record_progress, activity.job, progress, Path())
             self._fleet.call_later(delay, record)
         self._fleet.call_later(seconds, partial(self._finish, activity))
 
     def _finish(self, activity: SlotActivity) -> None:
         (task, number), registration = activity.job.key, activity.job.registration
         finished = FinishedReplica(task=task, number=number, registration=registration, end=RESULT)
-        self._dispatcher.finish(activity, finished)
+        self.jobs.finish(activity, finished)
         self._fill_slots()

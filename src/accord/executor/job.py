@@ -30,7 +30,7 @@ UNFOLLOWED_SLACK_SECONDS = 0.5
 class SlotActivity:
     """What one slot does for a job: run it, or help with its test cases.
 
-    Guarded by the lock of the executor's ``JobTable``.
+    Only the job table changes it.
     """
 
     def __init__(self, job: Job) -> None:
@@ -95,7 +95,11 @@ class TransferTimer:
 
 
 class Job:
-    """A replica on this executor. The job table's lock guards all fields."""
+    """A replica on this executor.
+
+    Only the job table changes it, except for ``upload_at`` and ``no_space_since``, which belong to the
+    thread of its upload.
+    """
 
     def __init__(
         self,

@@ -11,11 +11,8 @@ from __future__ import annotations
 import math
 import shutil
 import threading
-from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
-
-from msgspec.structs import replace
 
 from accord.config import Settings
 from accord.core.model.errors import SandboxError
@@ -35,8 +32,13 @@ from accord.executor.exposure_gate import ExposureGate
 from accord.executor.extension import ExecutorKernel
 from accord.executor.job_table import JobTable
 from accord.executor.network_guard import check_firewall
-from accord.executor.report_loop import REPORT_THREADS, Outbox, Reporter, ReportLoop, Watchdog
-from accord.executor.slots.dispatcher import SlotDispatcher
+from accord.executor.report_loop import (
+    REPORT_THREADS,
+    ReportLoop,
+    ResponseHandler,
+    Watchdog,
+    measure_load,
+)
 from accord.executor.slots.slot import Slot, SlotParts
 from accord.executor.spool import Spool
 from accord.executor.toolchains import SETTLE_SECONDS, Toolchains, merge_presets
@@ -63,11 +65,6 @@ HUNG_JOIN_TIMEOUT_SECONDS = 1.0
 exit while reports hang.
 """
 _THREAD_RESTART_DELAY_SECONDS = 1.0
-_DISK_ESTIMATE_COUNT = 30
-"""How many recent measurements of the disk space are kept. The highest counts, because file systems
-free the blocks of deleted files late.
-"""
-_MIN_DISK_CHANGE_BYTES = 128 << 20
 _DISK_CHECK_INTERVAL_SECONDS = 1.0
 
 _log = logs.get_logger("executor")
@@ -129,13 +126,11 @@ class ExecutorService:
         self._sender = BlobSender(judicator, clock, ids)
         self._spool = Spool(data / "spool")
         self._jobs = JobTable(clock, resources, lambda: self._spool.is_full)
-        self._dispatcher = SlotDispatcher(self._jobs, clock)
-        self.metrics_registry = self._dispatcher.metrics_registry
+        self.metrics_registry = self._jobs.metrics_registry
         self.metrics_registry.register(SampleCollector(self._read_samples))
         self._directory_lock = host_info.DirectoryLock(data)
         self._lifecycle_lock = threading.Lock()
         self._threads: list[threading.Thread] = []
-        self._reporter: Reporter | None = None
         self._report_loop: ReportLoop | None = None
         self._gate = ExposureGate(clock, board)
         self._stopped = False
@@ -144,7 +139,6 @@ class ExecutorService:
         self._terminated = threading.Event()
         self._failure: str | None = None
         self._hung = False
-        self._disk_estimates: deque[int] = deque(maxlen=_DISK_ESTIMATE_COUNT)
         self._caches: Sequence[CacheIndex | EnvironmentCache] = ()
         self._container_support = ContainerSupport(None)
         self.kernel: ExecutorKernel | None = None
@@ -163,7 +157,7 @@ class ExecutorService:
     @property
     def is_cut_off(self) -> bool:
         """True if no report has been answered for twice the long-poll timeout."""
-        last_response_at = self._reporter.last_response_at if self._reporter else -math.inf
+        last_response_at = self._jobs.last_response_at
         return self._clock.monotonic() - last_response_at > 2 * self._settings.executor.poll + 1
 
     @property
@@ -193,21 +187,16 @@ class ExecutorService:
         """Wait until a judicator accepts the registration. Return False if the executor fails or stops
         first.
         """
-        with self._jobs.lock:
-            while not (
-                self._terminated.is_set() or (self._reporter and self._reporter.is_registered)
-            ):
-                self._clock.wait(self._jobs.job_done, 1.0)
+        self._jobs.wait_until_registered(self._terminated)
         return not self._terminated.is_set()
 
     def _read_samples(self) -> list[MetricSample]:
-        registered = self._reporter is not None and self._reporter.is_registered
         size, _, free = shutil.disk_usage(self._data)
         return [
-            MetricSample(catalog.EXECUTOR_CONNECTED, registered),
+            MetricSample(catalog.EXECUTOR_CONNECTED, self._jobs.is_registered),
             MetricSample(catalog.EXECUTOR_DISK_FREE, free),
             MetricSample(catalog.EXECUTOR_DISK_SIZE, size),
-            *self._dispatcher.samples(),
+            *self._jobs.read_samples(),
         ]
 
     def drain(self, timeout: float | None = None) -> bool:
@@ -257,7 +246,7 @@ class ExecutorService:
         self._container_support = container_trial.result()
         info = host_info.executor_info(
             self._settings.executor,
-            self._jobs.queue.machine,
+            self._jobs.machine,
             key=host_info.load_instance_key(self._data, self._ids),
             directory_id=host_info.identify_directory(self._data),
             pool=host_info.read_local_pool(Path(self._settings.data)),
@@ -270,19 +259,10 @@ class ExecutorService:
             container_features=self._container_support.list_features(has_route=has_route),
             no_images_reason=no_images_reason,
         )
-        self._jobs.queue.machine = replace(self._jobs.queue.machine, disk=info.disk)
+        self._jobs.set_disk_space(info.disk)
         self._jobs.restore(self._spool.restore())
-        outbox = Outbox(self._jobs, self._spool.remove, self._clock)
-        self._reporter = reporter = Reporter(
-            info,
-            self._jobs,
-            outbox,
-            self._settings.executor,
-            self._clock,
-            self._ids.jitter,
-            self._fail,
-        )
-        self._start_threads(reporter)
+        self._jobs.start_reporting(info, self._settings.executor, self._ids.jitter, measure_load)
+        self._start_threads()
         _log.info(
             "The executor is ready",
             extra={
@@ -312,7 +292,7 @@ class ExecutorService:
         return isolation
 
     def _warn_of_little_memory(self) -> None:
-        machine = self._jobs.queue.machine
+        machine = self._jobs.machine
         if machine.slots < (self._settings.executor.slots or machine.cores):
             message = "The executor has fewer slots, because its memory is too small. Give it more"
         elif machine.memory < machine.slots * SMALL_TASK_MEMORY_BYTES:
@@ -399,67 +379,49 @@ class ExecutorService:
             containers=containers,
         )
 
-    def _start_threads(self, reporter: Reporter) -> None:
+    def _start_threads(self) -> None:
         settings = self._settings.executor
         self._workers.configure(
             WorkerSetup(self._settings, self._data, self._toolchains, self._slots)
         )
         slot_parts = SlotParts(
             jobs=self._jobs,
-            dispatcher=self._dispatcher,
             launcher=self._workers,
-            shared=self._create_shared_parts(reporter.info),
+            shared=self._create_shared_parts(self._jobs.info),
             spool=self._spool,
             gate=self._gate,
             on_no_slots=self._on_no_slots,
         )
         watchdog = Watchdog(self._clock, settings.lease, self._reconnect, self._on_hang)
-        self._report_loop = ReportLoop(reporter, self._jobs, self._judicator, watchdog, self._clock)
+        handler = ResponseHandler(self._jobs, self._spool.remove, self._fail)
+        self._report_loop = ReportLoop(self._jobs, handler, self._judicator, watchdog)
         uploader = Uploader(self._sender, self._jobs, self._spool, self._clock)
         for number in range(self._slots):
             self._start_thread(f"slot-{number}", Slot(number, slot_parts).run)
         for number in range(REPORT_THREADS):
             self._start_thread(f"report-{number}", self._report_loop.run)
         self._start_thread("uploads", uploader.run)
-        self._start_thread("toolchains", lambda: self._watch_toolchains(reporter))
+        self._start_thread("toolchains", self._watch_toolchains)
         self._start_thread("watchdog", lambda: watchdog.run(self._jobs.closed_event))
-        self._start_thread("disk", lambda: self._watch_disk(reporter))
+        self._start_thread("disk", self._watch_disk)
 
-    def _watch_disk(self, reporter: Reporter) -> None:
+    def _watch_disk(self) -> None:
         """Shrink the caches when the disk is short of space, and take no work while it is full."""
         while not self._clock.wait_event(self._jobs.closed_event, _DISK_CHECK_INTERVAL_SECONDS):
             for cache in self._caches:
                 cache.shrink()
             was_full = self._spool.is_disk_full
             self._spool.measure_disk()
-            reporter.is_disk_full = self._spool.is_disk_full
-            if reporter.is_disk_full != was_full:
+            is_full = self._spool.is_disk_full
+            self._jobs.record_disk_check(is_full=is_full)
+            if is_full != was_full:
                 message = (
                     "The disk has room again" if was_full else "The disk is full; no task starts"
                 )
                 _log.warning(message, extra={"action": "disk_freed" if was_full else "disk_full"})
-            self._jobs.resume_if_spool_has_room()
-            self._update_disk_space(reporter)
+            self._jobs.update_disk_space(self._sandbox_provider.measure_disk_space())
 
-    def _update_disk_space(self, reporter: Reporter) -> None:
-        """Register again if the space for large working directories has changed noticeably."""
-        free_bytes = self._sandbox_provider.measure_disk_space()
-        with self._jobs.lock:
-            queue = self._jobs.queue
-            if free_bytes is None or reporter.info.disk is None:
-                return
-            # Running tasks have written an unknown part of what they have reserved.
-            self._disk_estimates.append(
-                min(max(reporter.info.disk, free_bytes), free_bytes + queue.reserved.disk)
-            )
-            disk = max(self._disk_estimates)
-            if not math.isclose(
-                disk, reporter.info.disk, rel_tol=0.05, abs_tol=_MIN_DISK_CHANGE_BYTES
-            ):
-                queue.machine = replace(queue.machine, disk=disk)
-                reporter.update_info(replace(reporter.info, disk=disk))
-
-    def _watch_toolchains(self, reporter: Reporter) -> None:
+    def _watch_toolchains(self) -> None:
         """Register again whenever a language is installed, upgraded or removed."""
         while not self._clock.wait_event(self._jobs.closed_event, SETTLE_SECONDS):
             if self._toolchains.probe_changed(self._sandbox_provider, SETUP_SLOT):
@@ -467,7 +429,7 @@ class ExecutorService:
                     "The executor's languages have changed",
                     extra={"action": "languages_changed", "languages": self.languages},
                 )
-                reporter.update_info(update_languages(reporter.info, self.languages))
+                self._jobs.update_info(update_languages(self._jobs.info, self.languages))
 
     def _start_thread(self, name: str, target: Callable[[], None]) -> None:
         thread = threading.Thread(

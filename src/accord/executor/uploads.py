@@ -1,6 +1,6 @@
 """Uploads the output files of spooled results. A result is reported once the judicator has all its files.
 
-``Uploader`` decides which results are uploaded, several at a time. ``BlobSender`` sends one file, and
+``Uploader`` runs the uploads that the job table starts. ``BlobSender`` sends one file, and
 resumes it after an interruption.
 """
 
@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import os
 import threading
-from collections import Counter
 from collections.abc import Callable
 from functools import partial
 from typing import IO, TypeVar
@@ -52,11 +51,6 @@ NO_SPACE_TIMEOUT_SECONDS = 45.0
 
 It cannot wait forever, because its own files may be what fills the disk. The timeout leaves the
 judicator time to delete unused files.
-"""
-LARGE_FILE_BYTES = 256 << 10
-MAX_LARGE_UPLOADS = 3
-"""If a result's files average over ``LARGE_FILE_BYTES``, this many such results are uploaded at once, and
-this many files of each. That fills the link, and leaves room for small results to pass them.
 """
 
 _Result = TypeVar("_Result")
@@ -183,40 +177,17 @@ class Uploader:
         self._jobs = jobs
         self._spool = spool
         self._clock = clock
-        self._active: dict[Job, threading.Event] = {}
-        """The jobs being uploaded, each with the event that stops it. Guarded by the job table's lock."""
 
     def run(self) -> None:
         """Start a thread for each upload that is due. Return when the table is closed and all have ended."""
-        with self._jobs.upload_ready:
-            while self._active or not self._jobs.closed:
-                for job, stop in self._active.items():
-                    if job.is_cancelled or self._jobs.closed:
-                        stop.set()
-                delay = None if self._jobs.closed else self._start_due_uploads()
-                self._clock.wait(self._jobs.upload_ready, delay)
+        self._jobs.dispatch_uploads(self._start_upload)
 
-    def _start_due_uploads(self) -> float | None:
-        """Return the seconds until a postponed upload is due, or None if there is none."""
-        now = self._clock.monotonic()
-        delays = []
-        counts = Counter(map(_count_parallel_uploads, self._active))
-        for job in [*self._jobs.outgoing.values()]:
-            if not job.needs_upload or job in self._active:
-                continue
-            limit = _count_parallel_uploads(job)
-            if job.upload_at > now and not job.is_cancelled:
-                delays.append(job.upload_at - now)
-            elif counts[limit] < limit or job.is_cancelled:
-                counts[limit] += 1
-                stop = threading.Event()
-                call_in_thread(partial(self._run_upload, job, stop), "upload")
-                self._active[job] = stop
-        return min(delays, default=None)
+    def _start_upload(self, job: Job, stop: threading.Event, parallel_files: int) -> None:
+        call_in_thread(partial(self._run_upload, job, stop, parallel_files), "upload")
 
-    def _run_upload(self, job: Job, stop: threading.Event) -> None:
+    def _run_upload(self, job: Job, stop: threading.Event, parallel_files: int) -> None:
         try:
-            self._upload(job, stop)
+            self._upload(job, stop, parallel_files)
         except Exception as error:  # noqa: BLE001 - top-level handler of the upload's thread
             _log.warning(
                 "An output upload failed and will be retried",
@@ -224,11 +195,9 @@ class Uploader:
                 exc_info=not isinstance(error, AccordError),
             )
             job.upload_at = self._clock.monotonic() + REFUSED_RETRY_SECONDS
-        with self._jobs.lock:
-            del self._active[job]
-            self._jobs.upload_ready.notify()
+        self._jobs.end_upload(job)
 
-    def _upload(self, job: Job, stop: threading.Event) -> None:
+    def _upload(self, job: Job, stop: threading.Event, parallel_files: int) -> None:
         files = job.spooled.blob_files if job.spooled and not job.is_cancelled else {}
 
         def send(digest: Digest) -> None:
@@ -237,7 +206,7 @@ class Uploader:
                     raise Corrupt("A stored output was damaged on the disk of the executor.")
 
         try:
-            run_concurrently(send, files, _count_parallel_uploads(job))
+            run_concurrently(send, files, parallel_files)
         except Stopped:
             return  # the next pass reports a cancelled job, and a closed table leaves it in the spool
         except (Corrupt, OSError) as error:
@@ -248,13 +217,8 @@ class Uploader:
             self._release_result(job)
 
     def _release_result(self, job: Job) -> None:
-        with self._jobs.lock:
-            if not job.is_cancelled:
-                job.uploaded_at = self._clock.monotonic()
-                job.transfer_timer.stop(job.uploaded_at)
-                self._jobs.schedule_report(0.0)
-                return
-        self._replace_result(job, replace(job.ended_unstarted(killed=True), started=True))
+        if not self._jobs.release_result(job):
+            self._replace_result(job, replace(job.ended_unstarted(killed=True), started=True))
 
     def _postpone_or_drop(self, job: Job, error: AccordError) -> None:
         """Postpone a result that the store has no room for, or drop it after a timeout.
@@ -284,12 +248,4 @@ class Uploader:
 
     def _replace_result(self, job: Job, finished: FinishedReplica) -> None:
         self._spool.remove(job.key)
-        with self._jobs.lock:
-            self._jobs.record_outcome(job, finished)
-
-
-def _count_parallel_uploads(job: Job) -> int:
-    """Return how many results like this job's are uploaded at once, and how many files of each."""
-    entry = job.spooled
-    is_large = entry is not None and entry.blob_bytes > LARGE_FILE_BYTES * len(entry.blob_files)
-    return MAX_LARGE_UPLOADS if is_large else MAX_CONCURRENT_CALLS
+        self._jobs.replace_result(job, finished)

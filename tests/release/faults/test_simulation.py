@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from accord.executor.job_table import JobTable
+from accord.executor.jobs.state import JobState
 from accord.judicator.scheduler.dispatch import Dispatcher
 from accord.judicator.scheduler.fair_share import FairShareTracker
 from accord.judicator.scheduler.sessions import Session
@@ -49,7 +49,7 @@ def confirm_everything(self, number):
     ("owner", "name", "replacement"),
     [
         pytest.param(MemoryStore, "_check_token", lambda *_: None, id="fence"),
-        pytest.param(JobTable, "schedule_report", lambda *_: None, id="executor's wake-up"),
+        pytest.param(JobState, "schedule_report", lambda *_: None, id="executor's wake-up"),
         pytest.param(Dispatcher, "assign", assign_without_waking, id="leader's wake-up"),
         pytest.param(Dispatcher, "_reconcile", reconcile_nothing, id="reconciliation"),
         pytest.param(Session, "confirm", confirm_everything, id="resending"),

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import math
-import threading
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
@@ -22,8 +21,7 @@ from accord.core.scheduling.executor import ExecutorInfo
 from accord.core.scheduling.matching import ExecutorResources
 from accord.executor.job import SlotActivity
 from accord.executor.job_table import JobTable
-from accord.executor.report_loop import REPORT_THREADS, Outbox, Reporter
-from accord.executor.slots.dispatcher import SlotDispatcher
+from accord.executor.report_loop import REPORT_THREADS, ResponseHandler
 from accord.executor.spool import ReplicaKey, SpoolEntry
 from accord.judicator.scheduler.messages import Disconnect
 from accord.ports.calls import remote_call_of
@@ -69,15 +67,6 @@ class Machine:
         self.process = ExecutorProcess(self)
 
 
-class _SimulatedCondition(threading.Condition):
-    def __init__(self, lock: Any, wake: Callable[[], None]) -> None:
-        super().__init__(lock)
-        self._wake = wake
-
-    def notify(self, n: int = 1) -> None:
-        self._wake()
-
-
 class ExecutorProcess:
     """One registration. A task runs the ``Program`` in its name."""
 
@@ -89,23 +78,24 @@ class ExecutorProcess:
         self._info = info = replace(
             machine.info, registration=RegistrationId(world.random_string())
         )
-        self.jobs = jobs = JobTable(world, ExecutorResources(info.slots, info.cores, info.memory))
-        self._dispatcher = SlotDispatcher(jobs, world)
-        outbox = Outbox(jobs, self._discard, world)
-        on_fatal = partial(world.check, False)
-        settings = ExecutorSettings(lease=machine.servers.lease)
-        self._reporter = Reporter(
-            info, jobs, outbox, settings, world, world.jitter, on_fatal, lambda: 1
+        self._report_timer = Timer(world, self._send_due_report)
+        self._slot_timer = Timer(world, self._fill_slots)
+        self._table = JobTable(
+            world,
+            ExecutorResources(info.slots, info.cores, info.memory),
+            wake_slots=lambda _count: self._slot_timer.set(0),
+            wake_report_loop=lambda: self._report_timer.set(0),
         )
+        self.jobs = self._table._state
+        """What the invariants inspect. There is only one thread, so they need no lock."""
+        settings = ExecutorSettings(lease=machine.servers.lease)
+        self._table.start_reporting(info, settings, world.jitter, lambda: 1)
+        self._handler = ResponseHandler(self._table, self._discard, partial(world.check, False))
         self.activities: dict[ReplicaKey, SlotActivity] = {}
         """The programs that are running."""
         self._idle_threads = REPORT_THREADS
         self._max_offered_slots = 0
-        self._report_timer = Timer(world, self._send_due_report)
-        self._slot_timer = Timer(world, self._fill_slots)
-        jobs.report_due = _SimulatedCondition(jobs.lock, lambda: self._report_timer.set(0))
-        vars(jobs.idle_slots)["wake"] = lambda count=1: self._slot_timer.set(0)
-        jobs.restore([*machine.spool.values()])
+        self._table.restore([*machine.spool.values()])
         self._report_timer.set(world.jitter())
 
     def crash(self) -> None:
@@ -126,7 +116,7 @@ class ExecutorProcess:
     def _send_due_report(self) -> None:
         if not (self.is_alive and self._idle_threads):
             return
-        report = self._reporter.take_due_report()
+        report = self._table.take_due_report()
         if report is None:
             self._report_timer.set(max(0.0, self.jobs.report_at - self._world.time))
             return
@@ -152,10 +142,10 @@ class ExecutorProcess:
         if not self.is_alive:
             return
         if isinstance(reply, AccordError):
-            self._reporter.handle_error(report, reply)
+            self._handler.handle_error(report, reply)
         else:
             self._check_response(report, reply)
-            self._reporter.handle_response(report, reply)
+            self._handler.handle_response(report, reply)
             self._world.check(
                 self.jobs.queue.reserved.slots <= self._max_offered_slots,
                 f"{self._info.name} is overbooked",
@@ -185,7 +175,7 @@ class ExecutorProcess:
 
     def _fill_slots(self) -> None:
         while self.is_alive and len(self.jobs.queue.running) < self._info.slots:
-            if (activity := self._dispatcher.take(timeout=0)) is None:
+            if (activity := self._table.take(timeout=0)) is None:
                 return
             key = activity.job.key
             self._world.check(key not in self._machine.finished, f"{key} runs for a second time")
@@ -220,7 +210,7 @@ class ExecutorProcess:
         )
         if activity.stop_reason:
             del self.activities[job.key]
-            self._dispatcher.finish(activity, replace(finished, killed=True))
+            self._table.finish(activity, replace(finished, killed=True))
         elif remaining > 0:
             self._run(activity, remaining)
         else:
@@ -233,5 +223,5 @@ class ExecutorProcess:
                 finished=replace(finished, end=result)
             )
             self._machine.finished.add(job.key)
-            self._dispatcher.finish(activity, entry.finished, entry)
+            self._table.finish(activity, entry.finished, entry)
         self._fill_slots()

@@ -17,7 +17,7 @@ from unittest import mock
 from tests.support.simulation.world import World
 
 SMALL_VALUES: Mapping[str, Sequence[float]] = {
-    "executor.report_loop.HELD_REPLICAS_INTERVAL_SECONDS": (0.05, 2.0),
+    "executor.jobs.reporter.HELD_REPLICAS_INTERVAL_SECONDS": (0.05, 2.0),
     "judicator.daemons.file_deleter.MIN_REPAIR_CYCLE_SECONDS": (5.0,),
     "judicator.daemons.file_deleter.RELEASES_PER_PAGE": (1, 2),
     "judicator.daemons.file_deleter.REPAIR_PAGE_SIZE": (2, 4),

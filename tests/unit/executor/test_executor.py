@@ -21,6 +21,7 @@ from accord.executor.spool import Spool
 from accord.ports.reports import Report, ReportResponse
 from accord.ports.sandbox import Command
 from tests.support.builders import make_compile_step, make_spec, make_step
+from tests.support.job_table import locked_state
 from tests.support.scripted_sandbox import ScriptedProgram, ScriptedSandboxProvider
 from tests.support.store_writes import commit
 from tests.support.virtual_cluster import TIMEOUT_SECONDS, VirtualCluster, once
@@ -138,8 +139,13 @@ def test_prefetch_is_limited_and_handed_back_on_drain(cluster):
     provider.wait_for(lambda s: runs_of(s, "slow") == 2)
     max_prefetch = 2 * MAX_PREFETCH_PER_SLOT
     rest = [cluster.add() for _ in range(max_prefetch + 3)]
-    poll_until(lambda: len(executor._jobs.held_replicas()) == len(slow) + max_prefetch)
-    waiting = {held.task for held in executor._jobs.held_replicas()} - {*slow}
+
+    def list_held():
+        with locked_state(executor._jobs) as state:
+            return state.held_replicas()
+
+    poll_until(lambda: len(list_held()) == len(slow) + max_prefetch)
+    waiting = {held.task for held in list_held()} - {*slow}
     assert len(waiting) == max_prefetch
     stopping = threading.Thread(target=executor.stop)
     stopping.start()
@@ -448,7 +454,7 @@ def test_a_cancelled_run_that_still_lives_keeps_its_slot(cluster):
     provider.wait_for(lambda s: runs_of(s, "slow") == 1)
     cluster.judicator.cancel(task_id)
     assert closing.wait(TIMEOUT_SECONDS)
-    assert executor._jobs.demand.vacant_slots() == 0
+    assert executor._jobs._state.demand.vacant_slots() == 0
     assert cluster.judicator.get(task_id).status is Status.CANCELLING
     second = cluster.add()
     closed.set()
@@ -547,7 +553,7 @@ def test_the_judicator_learns_at_once_whether_there_are_workspaces(cluster):
     executor, _ = cluster.executor({}, poll=60)
 
     def is_open_report_sent(*, has_workspaces: bool) -> bool:
-        report = executor._reporter._latest
+        report = executor._jobs._reporter._latest
         return bool(report and report.wait and report.has_workspaces is has_workspaces)
 
     poll_until(lambda: is_open_report_sent(has_workspaces=False))

@@ -10,28 +10,34 @@ from accord.core.model.ids import RegistrationId
 from accord.core.model.replica import Phase
 from accord.core.scheduling.matching import ExecutorResources
 from accord.executor.job import SlotActivity
-from accord.executor.job_table import JobTable
-from accord.executor.slots.dispatcher import SlotDispatcher
+from accord.executor.jobs.dispatcher import SlotDispatcher
+from accord.executor.jobs.state import JobState, Wakeups
 from accord.ports.reports import AssignedReplica, FinishedReplica
 from tests.support.builders import make_result, make_task, make_task_id
 from tests.support.clock import FakeClock
 
 S1 = RegistrationId("s1")
+NO_WAKEUPS = Wakeups(
+    slots=lambda _count: None,
+    report_loop=lambda: None,
+    uploader=lambda: None,
+    observers=lambda: None,
+)
 
 
-def make_table(clock: FakeClock, slots: int = 2, spool_full=lambda: False) -> JobTable:
-    return JobTable(clock, ExecutorResources(slots, slots, 0), spool_full)
+def make_state(clock: FakeClock, slots: int = 2, spool_full=lambda: False) -> JobState:
+    return JobState(clock, ExecutorResources(slots, slots, 0), spool_full, NO_WAKEUPS)
 
 
 def take(dispatcher: SlotDispatcher) -> SlotActivity:
-    activity = dispatcher.take()
+    activity = dispatcher.take(now=0.0)
     assert activity is not None
     return activity
 
 
 @pytest.fixture
 def jobs():
-    return make_table(FakeClock())
+    return make_state(FakeClock())
 
 
 @pytest.fixture
@@ -106,7 +112,7 @@ def test_cancel_of_an_unknown_replica_reports_it_killed_and_blocks_it(jobs):
 
 def test_a_full_spool_asks_for_no_work():
     full = [True]
-    jobs = make_table(FakeClock(), 2, lambda: full[0])
+    jobs = make_state(FakeClock(), 2, lambda: full[0])
     vacancies = [jobs.demand.vacant_slots()]
     full[0] = False
     assert [*vacancies, jobs.demand.vacant_slots()] == [0, 2]

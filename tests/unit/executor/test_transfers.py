@@ -16,11 +16,10 @@ from accord.core.model.ids import Digest, RegistrationId
 from accord.core.model.replica import Phase
 from accord.core.model.result import Content
 from accord.core.model.spec import Case
-from accord.core.scheduling.matching import ExecutorResources
 from accord.executor.cache.inputs import PacedBlobSource
-from accord.executor.job_table import JobTable
+from accord.executor.jobs.outbox import Outbox
+from accord.executor.jobs.state import JobState
 from accord.executor.link import MAX_CHUNK_BYTES
-from accord.executor.report_loop import Outbox
 from accord.executor.spool import SpoolEntry
 from accord.executor.uploads import BlobSender
 from accord.judicator.service import JudicatorService
@@ -30,6 +29,7 @@ from tests.support.clock import FakeClock, FakeIds
 from tests.support.judicator_helpers import make_result
 from tests.support.scripted_sandbox import ScriptedProgram
 from tests.support.virtual_cluster import TIMEOUT_SECONDS, FaultyLink, VirtualCluster
+from tests.unit.executor.test_job_table import make_state
 
 DATA = hashlib.shake_128().digest(1_000_000)
 """Small enough to travel one call at a time, so that the fake clock measures each call."""
@@ -173,10 +173,10 @@ def test_the_small_inputs_of_a_task_are_downloaded_at_once(cluster: VirtualClust
     assert task.replicas[0].result
 
 
-def make_outbox(results: int) -> tuple[FakeClock, JobTable, Outbox]:
+def make_outbox(results: int) -> tuple[FakeClock, JobState, Outbox]:
     """Return an executor's state with results that embed 4 KB each. The first also has a file."""
     clock = FakeClock()
-    jobs = JobTable(clock, ExecutorResources(1, 1, 1 << 30))
+    jobs = make_state(clock)
     end = make_result(bytes(4000))
     jobs.restore(
         [
@@ -189,7 +189,7 @@ def make_outbox(results: int) -> tuple[FakeClock, JobTable, Outbox]:
             for n in range(results)
         ]
     )
-    return clock, jobs, Outbox(jobs, lambda _key: None, clock)
+    return clock, jobs, Outbox(jobs, clock)
 
 
 def test_reports_shrink_after_a_timeout_and_grow_on_a_fast_link() -> None:

@@ -27,7 +27,6 @@ from accord.executor.run.cases import ChunkReport
 from accord.executor.run.context import CaseChunk, StopReason
 from accord.executor.run.failures import internal_failure
 from accord.executor.run.warm_worker import warm_key
-from accord.executor.slots.dispatcher import SlotDispatcher
 from accord.executor.spool import Spool, SpoolEntry
 from accord.executor.workers.handle import WorkerHandle
 from accord.executor.workers.launcher import WorkerLauncher
@@ -65,7 +64,6 @@ class SlotParts(msgspec.Struct, frozen=True):
     """The components that all slots share."""
 
     jobs: JobTable
-    dispatcher: SlotDispatcher
     launcher: WorkerLauncher
     shared: SharedParts
     spool: Spool
@@ -84,7 +82,6 @@ class Slot:
         self._number = number
         self._parts = parts
         self._jobs = parts.jobs
-        self._dispatcher = parts.dispatcher
         self._worker: WorkerHandle | None = None
         self._gate_pass = GatePass()
         self._warm_job: Job | None = None
@@ -101,7 +98,7 @@ class Slot:
         """Work until the job table is closed or the slot's sandbox cannot be cleaned up."""
         reusable = True
         while reusable and not self._jobs.closed:
-            activity = self._take_while_warm() or self._dispatcher.take(
+            activity = self._take_while_warm() or self._jobs.take(
                 WORKER_IDLE_TTL_SECONDS if self._worker else None
             )
             if activity is None:
@@ -110,7 +107,7 @@ class Slot:
                 reusable = (
                     self._borrow(activity) if activity.is_borrower else self._run_job(activity)
                 )
-        if self._jobs.queue.slots == 0:
+        if self._jobs.usable_slot_count == 0:
             self._parts.on_no_slots()
         self._stop_warm_worker()
         self._close_worker()
@@ -122,14 +119,14 @@ class Slot:
         activity = None
         gate = self._parts.gate
         for _ in range(WARM_WORKER_IDLE_TTL_SECONDS // _WARM_WORKER_CHECK_SECONDS):
-            activity = self._dispatcher.take(_WARM_WORKER_CHECK_SECONDS)
+            activity = self._jobs.take(_WARM_WORKER_CHECK_SECONDS)
             if gate.is_in_the_way(self._gate_pass):
                 break
             if activity is not None:
                 if warm_key(activity.job.required_assignment.task) == self._warm_key:
                     return activity
                 break
-            if self._jobs.closed or not self._jobs.queue.has_room_for(self._warm_job):
+            if self._jobs.closed or not self._jobs.has_room_for(self._warm_job):
                 break
         self._stop_warm_worker()
         return activity
@@ -149,10 +146,10 @@ class Slot:
         confidential = starts_confidential(job.required_assignment.task)
         if self._warm_job is None and not self._enter_gate(activity, confidential=confidential):
             is_cancelled = activity.stop_reason is StopReason.CANCELLED
-            self._dispatcher.finish(activity, job.ended_unstarted(killed=is_cancelled))
+            self._jobs.finish(activity, job.ended_unstarted(killed=is_cancelled))
             return True
         done = self._run_work(activity)
-        self._dispatcher.dismiss_borrowers(job)
+        self._jobs.dismiss_borrowers(job)
         if self._warm_job is None:
             self._parts.gate.leave(self._gate_pass)
         if isinstance(done, Failure):
@@ -164,7 +161,7 @@ class Slot:
             encoded = done.outcome
             reusable = done.reusable
         self._spool_entry(entry, encoded)
-        self._dispatcher.finish(activity, entry.finished, entry, reusable=reusable)
+        self._jobs.finish(activity, entry.finished, entry, reusable=reusable)
         return reusable
 
     def _spool_entry(self, entry: SpoolEntry, encoded: bytes) -> None:
@@ -190,21 +187,24 @@ class Slot:
 
     def _borrow(self, borrower: SlotActivity) -> bool:
         """Borrow a chunk of test cases, run it and return it. Return whether the slot can be reused."""
-        job = borrower.job
-        reusable = True
-        with self._jobs.lock:
-            lender = job.activity.worker if job.activity else None
-            sequence = lender.sequence if lender else 0
-            slots = len(self._jobs.idle_slots) + len(job.borrowers) + 1
-        if lender and (chunk := self._trade(job, lender, Borrow(sequence, slots))):
-            done = self._run_work(borrower, chunk)
-            if isinstance(done, Failure):
-                report = serialization.encode(ChunkReport(failure=done))
-            else:
-                report = done.outcome
-                reusable = done.reusable
-            self._trade(job, lender, GiveBack(sequence, chunk, report))
-        self._dispatcher.finish_borrower(borrower, reusable=reusable)
+        found = self._jobs.find_lender(borrower.job)
+        reusable = self._run_chunk(borrower, *found) if found else True
+        self._jobs.finish_borrower(borrower, reusable=reusable)
+        return reusable
+
+    def _run_chunk(self, borrower: SlotActivity, lender: WorkerHandle, request: Borrow) -> bool:
+        """Run the test cases that the lender gives, if any. Return whether the slot can be reused."""
+        chunk = self._trade(borrower.job, lender, request)
+        if not chunk:
+            return True
+        done = self._run_work(borrower, chunk)
+        if isinstance(done, Failure):
+            report = serialization.encode(ChunkReport(failure=done))
+            reusable = True
+        else:
+            report = done.outcome
+            reusable = done.reusable
+        self._trade(borrower.job, lender, GiveBack(request.sequence, chunk, report))
         return reusable
 
     def _trade(
@@ -212,7 +212,7 @@ class Slot:
     ) -> CaseChunk | None:
         loan = lender.request_loan(request)
         if loan.has_more:
-            self._dispatcher.offer_cases(job)
+            self._jobs.offer_cases(job)
         return loan.chunk
 
     def _run_work(
@@ -254,11 +254,11 @@ class Slot:
         work = Work(
             sequence=0,
             assignment=serialization.encode(job.required_assignment),
-            cpu_count=self._jobs.queue.machine.cpus_for(job.resources),
+            cpu_count=self._jobs.machine.cpus_for(job.resources),
             progress_delay=progress_delay(job.required_assignment.task),
-            has_idle_slots=len(self._jobs.idle_slots) > 0,
+            has_idle_slots=self._jobs.idle_slot_count > 0,
             chunk=chunk,
-            memory_budget=compute_budget(self._jobs.queue.machine, job.required_assignment.task),
+            memory_budget=compute_budget(self._jobs.machine, job.required_assignment.task),
         )
         if self._worker is not None:
             try:
@@ -272,14 +272,13 @@ class Slot:
         self, activity: SlotActivity, worker: WorkerHandle, calls: SharedCalls
     ) -> WorkDone:
         job = activity.job
-        with self._jobs.lock:
-            activity.bind(worker)
+        self._jobs.bind_worker(activity, worker)
         try:
             while not isinstance(message := worker.receive(), WorkDone):
                 if isinstance(message, Progress):
                     self._record_progress(job, message)
                 elif isinstance(message, CaseCutoff):
-                    self._dispatcher.cancel_cases_from(job, message.case_index)
+                    self._jobs.cancel_cases_from(job, message.case_index)
                 elif message.method in FETCHING_CALLS:
                     # This thread cannot receive the worker's phase while it fetches.
                     if job.phase is Phase.FETCHING and not job.has_sent_phase:
@@ -289,8 +288,7 @@ class Slot:
                 else:
                     calls.serve(message)
         finally:
-            with self._jobs.lock:
-                activity.bind(None)
+            self._jobs.bind_worker(activity, None)
             worker.end_work()
         for name in message.used_items:
             self._parts.shared.ledger.touch(name)
@@ -298,7 +296,7 @@ class Slot:
 
     def _record_progress(self, job: Job, progress: Progress) -> None:
         directory = self._parts.spool.replica_directory(job.key)
-        self._dispatcher.record_progress(job, progress, directory)
+        self._jobs.record_progress(job, progress, directory)
 
     def _close_worker(self, *, kill: bool = False) -> None:
         worker, self._worker = self._worker, None

@@ -13,14 +13,13 @@ from accord.core.scheduling.executor import (
     PrefetchController,
 )
 from accord.executor.job import NEUTRAL_PHASE_DELAY_SECONDS, UNFOLLOWED_INTERVAL_SECONDS
-from accord.executor.report_loop import Outbox
-from accord.executor.slots.dispatcher import RESULT_DELAY_SECONDS, SlotDispatcher
-from accord.executor.spool import Spool
+from accord.executor.jobs.dispatcher import RESULT_DELAY_SECONDS, SlotDispatcher
+from accord.executor.jobs.outbox import Outbox
 from accord.executor.workers.messages import Progress
 from accord.ports.reports import ReportResponse
 from tests.support.clock import FakeClock
 from tests.support.rpc_helpers import make_report
-from tests.unit.executor.test_job_table import finished, make_assignment, make_table, take
+from tests.unit.executor.test_job_table import finished, make_assignment, make_state, take
 
 
 def test_no_prefetch_until_run_time_and_round_trip_are_known():
@@ -84,7 +83,7 @@ def clock():
 
 @pytest.fixture
 def table(clock):
-    return make_table(clock)
+    return make_state(clock)
 
 
 @pytest.fixture
@@ -132,8 +131,8 @@ def test_no_prefetch_for_a_slot_with_a_long_run(jobs, dispatcher, clock):
     assert jobs.demand.tasks_to_request() == 4
 
 
-def test_results_are_batched_while_more_jobs_are_queued(jobs, dispatcher, clock, tmp_path):
-    outbox = Outbox(jobs, Spool(tmp_path).remove, clock)
+def test_results_are_batched_while_more_jobs_are_queued(jobs, dispatcher, clock):
+    outbox = Outbox(jobs, clock)
     jobs.assign([make_assignment(n) for n in (2, 3)])
     first, second = take(dispatcher), take(dispatcher)
     jobs.assign([make_assignment(4)])
@@ -151,7 +150,7 @@ def test_results_are_batched_while_more_jobs_are_queued(jobs, dispatcher, clock,
 def test_a_draining_or_full_executor_asks_for_nothing(jobs):
     jobs.drain()
     assert (jobs.demand.tasks_to_request(), jobs.demand.needs_work()) == (0, False)
-    full = make_table(FakeClock(), 2, lambda: True)
+    full = make_state(FakeClock(), 2, lambda: True)
     full.demand.prefetch.record_round_trip(1.0)
     assert (full.demand.tasks_to_request(), full.demand.needs_work()) == (0, False)
 
@@ -170,7 +169,7 @@ def test_stale_prefetched_job_is_handed_back(jobs, dispatcher, clock):
 
 
 def test_run_without_a_verdict_does_not_affect_the_estimate(clock):
-    jobs = make_table(clock, 1)
+    jobs = make_state(clock, 1)
     dispatcher = SlotDispatcher(jobs, clock)
     jobs.demand.prefetch.record_round_trip(1.0)
     jobs.assign([make_assignment(1)])
@@ -179,8 +178,8 @@ def test_run_without_a_verdict_does_not_affect_the_estimate(clock):
     assert jobs.demand.tasks_to_request() == 1
 
 
-def test_report_is_due_when_a_prefetched_job_goes_stale(jobs, dispatcher, clock, tmp_path):
-    outbox = Outbox(jobs, Spool(tmp_path).remove, clock)
+def test_report_is_due_when_a_prefetched_job_goes_stale(jobs, dispatcher, clock):
+    outbox = Outbox(jobs, clock)
     jobs.assign([make_assignment(n) for n in (2, 3, 4)])
     running = [take(dispatcher), take(dispatcher)]
     due = outbox.next_due_at()
@@ -192,9 +191,9 @@ def test_report_is_due_when_a_prefetched_job_goes_stale(jobs, dispatcher, clock,
 
 
 def test_followed_output_is_reported_within_100_ms(clock, tmp_path):
-    jobs = make_table(clock, 1)
+    jobs = make_state(clock, 1)
     dispatcher = SlotDispatcher(jobs, clock)
-    outbox = Outbox(jobs, Spool(tmp_path).remove, clock)
+    outbox = Outbox(jobs, clock)
     jobs.assign([make_assignment(1)])
     activity = take(dispatcher)
     jobs.follow([activity.job.key[0]])
@@ -209,7 +208,7 @@ def test_followed_output_is_reported_within_100_ms(clock, tmp_path):
         batch = outbox.collect()
         assert [chunk.data for chunk in batch.output] == [text]
         report = make_report(output=batch.output)
-        outbox.handle_response(report, ReportResponse(sequence=1, output_stored=True))
+        outbox.handle_response(report, ReportResponse(sequence=1, output_stored=True), ())
     assert outbox.next_due_at() == math.inf
 
 
@@ -217,7 +216,7 @@ def test_followed_output_is_reported_within_100_ms(clock, tmp_path):
 def test_progress_waits_a_second_unless_someone_follows(
     table, dispatcher, clock, tmp_path, gets_follower
 ):
-    outbox = Outbox(table, Spool(tmp_path).remove, clock)
+    outbox = Outbox(table, clock)
     table.assign([make_assignment(1)])
     job = take(dispatcher).job
     progress = Progress(Phase.COMPILING, {"stdout": (b"one", 3)}, offers_cases=False)
@@ -243,7 +242,7 @@ def test_progress_waits_a_second_unless_someone_follows(
 def test_phase_waits_longer_unless_it_changes_the_status(
     table, dispatcher, clock, tmp_path, phases, delay
 ):
-    outbox = Outbox(table, Spool(tmp_path).remove, clock)
+    outbox = Outbox(table, clock)
     table.assign([make_assignment(1)])
     job = take(dispatcher).job
     for phase in phases:
@@ -253,4 +252,4 @@ def test_phase_waits_longer_unless_it_changes_the_status(
         clock.advance(delay * 0.2)
         progress = outbox.collect().progress
         assert [held.phase for held in progress] == [phase]
-        outbox.handle_response(make_report(progress=progress), ReportResponse(sequence=1))
+        outbox.handle_response(make_report(progress=progress), ReportResponse(sequence=1), ())

@@ -18,10 +18,12 @@ from accord.core.model.errors import SandboxError
 from accord.core.model.ids import RegistrationId
 from accord.core.model.result import Failure, Result, Verdict, inline_content
 from accord.core.model.spec import Case, ExpectedLines, Source
+from accord.core.scheduling.matching import ExecutorResources
 from accord.executor.exposure_gate import MAX_WAIT_SECONDS, ExposureGate
 from accord.executor.job import Job
+from accord.executor.job_table import JobTable
+from accord.executor.jobs.dispatcher import HELP_DELAY_SECONDS
 from accord.executor.run.case import module_to_preload
-from accord.executor.slots.dispatcher import HELP_DELAY_SECONDS, SlotDispatcher
 from accord.executor.slots.slot import Slot, SlotParts
 from accord.executor.workers.messages import WorkerSetup
 from accord.executor.workers.shared import SharedParts
@@ -30,11 +32,11 @@ from accord.ports.sandbox import Command
 from accord.sandbox.guest.unzip import MAX_TEXT_BYTES
 from tests.support.builders import make_problem, make_spec, make_step, make_task, make_task_id
 from tests.support.clock import FakeIds
+from tests.support.job_table import locked_state
 from tests.support.scripted_sandbox import ScriptedProgram
 from tests.support.thread_workers import ThreadLauncher
 from tests.support.waiting import poll_until
 from tests.unit.executor.run.test_replica import Bench
-from tests.unit.executor.test_job_table import make_table
 
 S1 = RegistrationId("s1")
 SLOTS = 3
@@ -46,7 +48,7 @@ class Slots:
     def __init__(self, root: Path) -> None:
         self.bench = bench = Bench(root)
         self.provider = bench.provider
-        self.jobs = make_table(bench.clock, SLOTS)
+        self.jobs = JobTable(bench.clock, ExecutorResources(SLOTS, SLOTS, 0))
         self.launcher = ThreadLauncher(self.provider, bench.clock, FakeIds())
         self.launcher.configure(WorkerSetup(Settings(), root, bench.tools.toolchains, SLOTS))
         shared = SharedParts(
@@ -58,16 +60,14 @@ class Slots:
             libraries=bench.tools.libraries,
             environments=bench.tools.environments,
         )
-        dispatcher = SlotDispatcher(self.jobs, bench.clock)
         self.gate = gate = ExposureGate(bench.clock)
-        parts = SlotParts(
-            self.jobs, dispatcher, self.launcher, shared, bench.spool, gate, lambda: None
-        )
+        parts = SlotParts(self.jobs, self.launcher, shared, bench.spool, gate, lambda: None)
         self.threads = [threading.Thread(target=Slot(n, parts).run) for n in range(SLOTS)]
 
     def assign(self, number: int, **spec: Any) -> None:
         task = make_task(id=make_task_id(number), spec=make_spec(**spec))
-        self.jobs.assign([AssignedReplica(task=task, number=0, registration=S1)])
+        with locked_state(self.jobs) as state:
+            state.assign([AssignedReplica(task=task, number=0, registration=S1)])
 
     def cases(self, acts: Mapping[bytes, ScriptedProgram], **spec: Any) -> None:
         """Run a task with one test case per act. The case's stdin selects the act."""
@@ -80,9 +80,10 @@ class Slots:
 
     def end(self, number: int = 1) -> FinishedReplica:
         """Wait for the end of a task."""
-        job: Job = next(job for job in self.jobs.all_jobs() if job.key[0] == make_task_id(number))
-        with self.jobs.job_done:
-            assert self.jobs.job_done.wait_for(lambda: job.finished is not None, 30)
+        with locked_state(self.jobs) as state:
+            job: Job = next(job for job in state.all_jobs() if job.key[0] == make_task_id(number))
+        with self.jobs._job_done:
+            assert self.jobs._job_done.wait_for(lambda: job.finished is not None, 30)
         assert job.finished is not None
         return job.finished
 
@@ -133,7 +134,8 @@ def test_cases_use_the_free_slots_and_their_results_keep_the_order(slots: Slots)
     }
     slots.cases(acts)
     slots.running("cat", "cat", "cat")
-    assert slots.jobs.demand.vacant_slots() == SLOTS - 1, "the others are free for tasks"
+    with locked_state(slots.jobs) as state:
+        assert state.demand.vacant_slots() == SLOTS - 1, "the others are free for tasks"
     others.set()
     slots.running("cat")
     first.set()
@@ -246,7 +248,8 @@ def test_a_cancelled_task_stops_all_its_cases(slots: Slots) -> None:
     never = threading.Event()
     slots.cases({name: ScriptedProgram(until=never) for name in (b"1", b"2", b"3", b"4")})
     slots.running("cat", "cat", "cat")
-    slots.jobs.cancel([(make_task_id(1), 0)], S1)
+    with locked_state(slots.jobs) as state:
+        state.cancel([(make_task_id(1), 0)], S1)
     assert slots.end().killed
     assert all(sandbox.closed for sandbox in slots.provider.sandboxes)
 
@@ -325,7 +328,8 @@ def test_cancelled_submission_has_started_only_once_a_hidden_case_has(
     sample = ScriptedProgram() if is_hidden else blocked
     submit_with_samples(slots, 1, {b"0": sample, b"1": sample, b"2": blocked})
     poll_until(lambda: len(slots.provider.runs) == 2 + is_hidden)
-    slots.jobs.cancel([(make_task_id(1), 0)], S1)
+    with locked_state(slots.jobs) as state:
+        state.cancel([(make_task_id(1), 0)], S1)
     finished = slots.end()
     assert (finished.killed, finished.started) == (True, is_hidden)
 

@@ -33,7 +33,7 @@ def run_echo(slots: Slots, number: int) -> None:
 
 def wait_until_idle(slots: Slots) -> None:
     slots.bench.clock.wait_for_wait(WORKER_IDLE_TTL_SECONDS)
-    assert len(slots.jobs.idle_slots) == SLOTS
+    assert slots.jobs.idle_slot_count == SLOTS
 
 
 def worker_of(slots: Slots, slot: int) -> ThreadWorker:
