@@ -22,7 +22,8 @@ from accord.sandbox.accounting.copy_up import CopyUpMonitor
 from accord.sandbox.accounting.disk import DiskUsage
 from accord.sandbox.cpu_throttle import CpuThrottle
 from accord.sandbox.guest.frames import ConnectionBroken
-from accord.sandbox.launch.bwrap import BwrapLauncher, StartedSandbox
+from accord.sandbox.launch.backends import SandboxLauncher
+from accord.sandbox.launch.bwrap import StartedSandbox
 from accord.sandbox.refusals import RefusalLog
 from accord.sandbox.reused_files import ReusedFiles
 from accord.system import logs, syscalls
@@ -82,7 +83,7 @@ class RunningSandbox:
         )
 
     def start_router(
-        self, launcher: BwrapLauncher, uid: int, allowed_hosts: Sequence[str], clock: Clock
+        self, launcher: SandboxLauncher, uid: int, allowed_hosts: Sequence[str], clock: Clock
     ) -> None:
         """Let the sandbox's programs reach these hosts.
 

@@ -202,6 +202,7 @@ def test_changes_to_an_image_count_toward_a_large_working_directory(
         machine = Machine(provider, tmp_path)
         image, write = machine.acquire_image(busybox), "head -c 3000000 /dev/zero >"
         monkeypatch.setattr("accord.sandbox.linux.MAX_IN_MEMORY_DISK_BYTES", 0)
+        monkeypatch.setattr("accord.sandbox.handle.MAX_IN_MEMORY_DISK_BYTES", 0)
         assert provider.check_images(str(machine.directory)) == ""
         result = machine.run(image, f"{write} /usr/a")[1]
         assert (result.exit_code, result.limit, result.modified_image) == (0, None, True)

@@ -20,7 +20,8 @@ from accord.executor.run.step import open_anonymous_file
 from accord.executor.toolchains import sandbox_env
 from accord.ports.sandbox import Command
 from accord.sandbox.guest.attacks import ATTACKS, ROOT_ATTACKS
-from accord.sandbox.linux import LinuxSandbox, LinuxSandboxProvider
+from accord.sandbox.handle import LinuxSandbox
+from accord.sandbox.linux import LinuxSandboxProvider
 from accord.sandbox.selftest import SelfTest
 from accord.system.clock import SystemClock
 from tests.integration.sandbox.test_sandbox import SETTINGS

@@ -20,15 +20,16 @@ import pytest
 from accord.core.model.errors import Invalid, SandboxError
 from accord.core.model.limits import Limits
 from accord.ports.sandbox import Command, OutputFile, Sandbox
-from accord.sandbox import linux
+from accord.sandbox import handle
 from accord.sandbox.command import program as command_program
 from accord.sandbox.command import run as command_run
 from accord.sandbox.guest import frames
 from accord.sandbox.guest.frames import ConnectionBroken
 from accord.sandbox.guest.safe_paths import MAX_LISTING_BYTES
+from accord.sandbox.handle import LinuxSandbox
 from accord.sandbox.launch import bwrap
 from accord.sandbox.launch.backends import BWRAP_USERNS
-from accord.sandbox.linux import LinuxSandbox, LinuxSandboxProvider
+from accord.sandbox.linux import LinuxSandboxProvider
 from accord.system.clock import SystemClock
 from tests.integration.sandbox.test_sandbox import SETTINGS
 from tests.integration.sandbox.test_sandbox_parts import FakeInit
@@ -79,7 +80,7 @@ def send_fuzzed(
 @pytest.fixture
 def short_timeouts(monkeypatch: pytest.MonkeyPatch) -> None:
     """Shorten the executor's timeouts."""
-    monkeypatch.setattr(linux, "_RESPONSE_TIMEOUT_SECONDS", 0.1)
+    monkeypatch.setattr(handle, "_RESPONSE_TIMEOUT_SECONDS", 0.1)
     monkeypatch.setattr(command_run, "_START_TIMEOUT_SECONDS", 0.1)
     monkeypatch.setattr(command_program, "_KILL_TIMEOUT_SECONDS", 0.1)
 
@@ -209,7 +210,7 @@ def test_endless_file_list_does_not_exhaust_memory():
 
 
 def test_trickled_response_times_out(monkeypatch):
-    monkeypatch.setattr(linux, "_RESPONSE_TIMEOUT_SECONDS", 0.3)
+    monkeypatch.setattr(handle, "_RESPONSE_TIMEOUT_SECONDS", 0.3)
     liar, stop = FakeInit(), threading.Event()
 
     def lie() -> None:

@@ -15,8 +15,9 @@ import pytest
 from accord.core.model.limits import MIB
 from accord.ports.sandbox import Command, Mount
 from accord.sandbox.accounting.base import UsageTotal
+from accord.sandbox.handle import LinuxSandbox
 from accord.sandbox.launch import code_bundle, native_library
-from accord.sandbox.linux import LinuxSandbox, LinuxSandboxProvider
+from accord.sandbox.linux import LinuxSandboxProvider
 from accord.sandbox.pool import RunningSandbox
 from accord.system.clock import SystemClock
 from accord.system.syscalls import pidfd_open, wait_for_exit

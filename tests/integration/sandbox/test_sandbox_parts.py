@@ -30,14 +30,16 @@ from accord.ports.sandbox import Command
 from accord.sandbox.accounting import disk as disk_usage
 from accord.sandbox.accounting.copy_up import CopyUpMonitor
 from accord.sandbox.accounting.procfs import CpuAllocator, ProcAccounting
+from accord.sandbox.accounting.selection import choose_accounting
 from accord.sandbox.guest import frames, safe_paths, unzip
 from accord.sandbox.guest.frames import ConnectionBroken, FrameSocket
 from accord.sandbox.guest.landlock_versions import UNIX_SOCKET_VERSION
 from accord.sandbox.guest.seccomp_supervisor import list_supervised_calls
+from accord.sandbox.handle import LinuxSandbox
 from accord.sandbox.launch import seccomp
 from accord.sandbox.launch import syscalls as policy
 from accord.sandbox.launch.bwrap import StartedSandbox
-from accord.sandbox.linux import LinuxSandbox, LinuxSandboxProvider, choose_accounting
+from accord.sandbox.linux import LinuxSandboxProvider
 from accord.sandbox.pool import RunningSandbox
 from accord.system import syscalls
 from accord.system.clock import SystemClock

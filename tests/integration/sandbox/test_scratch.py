@@ -43,6 +43,7 @@ def provider(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, has_volume: bool
 ) -> Iterator[LinuxSandboxProvider]:
     monkeypatch.setattr("accord.sandbox.linux.MAX_IN_MEMORY_DISK_BYTES", DISK_BYTES - 1)
+    monkeypatch.setattr("accord.sandbox.handle.MAX_IN_MEMORY_DISK_BYTES", DISK_BYTES - 1)
     monkeypatch.setattr("accord.sandbox.scratch._METADATA_DIVISOR", 100)
     (tmp_path / "scratch/tasks" / "left by a crash").mkdir(parents=True)
     with closing(

@@ -35,6 +35,7 @@ from accord.executor.cache.unpacking import ARCHIVE_NAME, FILES_NAME, Unpacker
 from accord.executor.containers import ContainerLayers, create_runtime
 from accord.ports.sandbox import Command
 from accord.sandbox.accounting.hierarchy import pid_namespace, read_memory_limits
+from accord.sandbox.accounting.selection import choose_accounting
 from accord.sandbox.container.container import Container, ContainerSpec
 from accord.sandbox.container.id_ranges import find_id_range
 from accord.sandbox.container.runtime import Runtime
@@ -42,7 +43,7 @@ from accord.sandbox.container.self_test import run_self_test
 from accord.sandbox.egress import RelayLimits
 from accord.sandbox.guest.container.root import HOST_BIN_DIR
 from accord.sandbox.launch.code_bundle import open_native_library
-from accord.sandbox.linux import LinuxSandboxProvider, choose_accounting
+from accord.sandbox.linux import LinuxSandboxProvider
 from accord.sandbox.router import Router
 from accord.system.clock import SystemClock
 from tests.support.suites.sandbox_suite import (

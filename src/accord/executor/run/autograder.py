@@ -29,7 +29,7 @@ from accord.sandbox.container.container import Container, ContainerSpec
 from accord.sandbox.container.supervisor import SupervisedCommand
 from accord.sandbox.egress import RelayLimits
 from accord.sandbox.guest.unzip import looks_executable
-from accord.sandbox.linux import MAX_ARCHIVE_DEPTH
+from accord.sandbox.handle import MAX_ARCHIVE_DEPTH
 from accord.sandbox.refusals import RefusalLog
 from accord.sandbox.router import Router
 from accord.sandbox.scratch import count_task_bytes

@@ -12,6 +12,7 @@ from typing import Protocol
 from accord.config import SandboxSettings
 from accord.core.model.errors import SandboxError
 from accord.ports.sandbox import Mount
+from accord.sandbox.guest.frames import SandboxFrame
 from accord.sandbox.launch.bwrap import BwrapLauncher, Spawner, StartedSandbox, find_bwrap
 from accord.sandbox.launch.landlock import LandlockLauncher
 from accord.sandbox.launch.mounts import BwrapFeatures
@@ -41,6 +42,28 @@ class SandboxLauncher(Protocol):
     """Where programs find the files of guest/runtime; empty if they cannot."""
     switches_uid: bool
     """True if each slot has a uid of its own. Otherwise all sandboxes have the executor's."""
+    has_namespaces: bool
+    """True if each sandbox has its own mounts, process ids and network."""
+
+    @property
+    def namespace_launcher(self) -> BwrapLauncher | None:
+        """This launcher if its sandboxes also have user namespaces, which images and containers need."""
+
+    @property
+    def features(self) -> BwrapFeatures | None:
+        """The optional features in use, or None if the backend has none."""
+
+    def adopt_features(self, features: BwrapFeatures) -> None:
+        """Use the features with which this backend has passed the self-test in another process."""
+
+    def disable_failed_feature(self, error: SandboxError) -> str | None:
+        """Stop using the optional feature that caused ``error``, and return what that means for isolation.
+
+        Return None if the error has another cause, so that a second attempt would not help.
+        """
+
+    def identify(self) -> tuple[object, ...] | None:
+        """Return the key under which a passed self-test is cached, or None if it must always run."""
 
     def start(
         self,
@@ -54,6 +77,12 @@ class SandboxLauncher(Protocol):
     ) -> StartedSandbox:
         """Start a sandbox that runs as ``uid``, with ``disk`` bytes of space. Raises SandboxError with a
         remedy.
+        """
+
+    def attach_router(self, started: StartedSandbox, uid: int) -> SandboxFrame:
+        """Give a sandbox a network interface. Raises SandboxError, and always does without namespaces.
+
+        Return a frame whose descriptors are the router's sockets. The caller closes it.
         """
 
     def close(self) -> None:

@@ -305,6 +305,7 @@ class BwrapLauncher:
     """Starts sandboxes with bubblewrap."""
 
     runtime_dir = mounts.RUNTIME_DIR
+    has_namespaces = True
 
     def __init__(
         self,
@@ -349,6 +350,21 @@ class BwrapLauncher:
         if self._library_fd is not None:
             self._owned_fds.append(self._library_fd)
         self.features = mounts.BwrapFeatures()
+
+    @property
+    def namespace_launcher(self) -> BwrapLauncher | None:
+        return self if self.features.user_namespace else None
+
+    def adopt_features(self, features: mounts.BwrapFeatures) -> None:
+        self.features = features
+
+    def disable_failed_feature(self, error: SandboxError) -> str | None:
+        """Do without ``--disable-userns`` if it failed: the seccomp filter also blocks user namespaces."""
+        has_failed = "userns" in error.message and "Unknown option" not in error.message
+        if not (self.features.user_namespace and has_failed):
+            return None
+        self.features = mounts.BwrapFeatures(disable_userns=False)
+        return "only the seccomp filter forbids new user namespaces"
 
     @functools.cached_property
     def _image_bundle_fd(self) -> int:

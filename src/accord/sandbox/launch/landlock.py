@@ -18,6 +18,7 @@ import msgspec
 from accord.core.model.errors import SandboxError
 from accord.ports.sandbox import Mount
 from accord.sandbox.accounting.disk import WalkingDiskMeter
+from accord.sandbox.guest.frames import SandboxFrame
 from accord.sandbox.guest.landlock_versions import REFER_VERSION
 from accord.sandbox.launch import code_bundle, seccomp
 from accord.sandbox.launch.bwrap import (
@@ -31,6 +32,7 @@ from accord.sandbox.launch.bwrap import (
 from accord.sandbox.launch.mounts import (
     HOST_RUNTIME_DIR,
     SYSTEM_DIRS,
+    BwrapFeatures,
     exposed_etc_paths,
     runtime_files,
     validate_mount,
@@ -84,6 +86,10 @@ class LandlockLauncher:
     Raises SandboxError if the kernel lacks the required Landlock version.
     """
 
+    has_namespaces = False
+    namespace_launcher: None = None
+    features: None = None
+
     def __init__(
         self,
         spawner: Spawner,
@@ -121,6 +127,18 @@ class LandlockLauncher:
         self.runtime_dir = _find_runtime_dir(must_be_shared=self.switches_uid)
         if self.runtime_dir:
             self._readable_paths.append(self.runtime_dir)
+
+    def adopt_features(self, features: BwrapFeatures) -> None:
+        """Do nothing, because this backend has no optional features."""
+
+    def disable_failed_feature(self, error: SandboxError) -> None:
+        """Return None, because this backend has no optional features."""
+
+    def identify(self) -> None:
+        """Return None, so that the self-test always runs."""
+
+    def attach_router(self, started: StartedSandbox, uid: int) -> SandboxFrame:  # noqa: ARG002 - required by SandboxLauncher
+        raise SandboxError("sandbox.allowed_hosts needs sandboxes with a network namespace.")
 
     def start(
         self,
