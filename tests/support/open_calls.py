@@ -25,7 +25,9 @@ class OpenCalls:
         self._loop: SchedulerLoop | None = None
         post = SchedulerLoop.post
 
-        def post_and_record(loop: SchedulerLoop, message: Message, **options: bool) -> Future[Any]:
+        def post_and_record(
+            loop: SchedulerLoop, message: Message[Any], **options: bool
+        ) -> Future[Any]:
             reply = post(loop, message, **options)
             if isinstance(message, (HandleReport, WaitForTask)):
                 seconds = (

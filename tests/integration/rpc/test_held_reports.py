@@ -49,7 +49,7 @@ class Harness:
         stack.callback(self.service.stop)
 
     def session(self, name: str) -> Session:
-        scheduler = self.service.context.loop.scheduler
+        scheduler = self.service.context.loop._scheduler
         assert scheduler is not None
         return scheduler.executors.sessions[ExecutorName(name)]
 

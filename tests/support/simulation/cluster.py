@@ -160,7 +160,7 @@ class Cluster:
         name = machine.info.name
         if should_avoid(task, name, self.machines.keys(), self.world.now()):
             yield "another executor should run it"
-        scheduler = self.leader.loop.scheduler if self.leader else None
+        scheduler = self.leader.loop._scheduler if self.leader else None
         if scheduler and _is_restricted(scheduler, machine.info, task, self.world.now()):
             yield "the executor is in quarantine, or is being probed"
 

@@ -75,7 +75,7 @@ class ExecutorAdminHandler(ExecutorAdminCalls, ShareCalls, TransferCalls):
         self._loop.call(ChangeExecutor(name, _resume))
 
     def forget_executor(self, name: ExecutorName) -> Executor:
-        executor: Executor = self._loop.call(ForgetExecutor(name))
+        executor = self._loop.call(ForgetExecutor(name))
         _log.info("An executor was forgotten", extra={"action": "forget", "executor": name})
         return executor
 

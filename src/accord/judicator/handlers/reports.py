@@ -167,10 +167,9 @@ class ReportHandler(ReportCalls):
 
     def _read_tasks(self, updates: Sequence[_RunT]) -> Iterator[tuple[_RunT, Task | None]]:
         """Yield each update with its task, which comes from the loop's memory if it is there."""
-        scheduler = self._loop.scheduler
         for start in range(0, len(updates), LOAD_PAGE_SIZE):
             page = updates[start : start + LOAD_PAGE_SIZE]
-            tasks = {u.task: scheduler.tasks.peek(u.task) if scheduler else None for u in page}
+            tasks = {u.task: self._loop.peek_task(u.task) for u in page}
             if missing := [id_ for id_, task in tasks.items() if task is None]:
                 tasks.update(read_intact_tasks(self._store, missing))
             yield from ((update, tasks[update.task]) for update in page)

@@ -129,8 +129,7 @@ class TaskReader(TaskReadCalls):
         """Start ``get`` without blocking for its wait. Returns the view, or its Future."""
         if finite_or_zero(wait) <= 0:
             return self.build_view(self.load_task(task_id))
-        scheduler = self._loop.scheduler
-        task = scheduler.tasks.peek(task_id) if scheduler else None
+        task = self._loop.peek_task(task_id)
         return self.begin_wait(task or self.load_task(task_id), wait)
 
     def begin_wait(self, task: Task, wait: float) -> Any:

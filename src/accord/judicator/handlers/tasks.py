@@ -274,7 +274,7 @@ class TaskHandler(TaskCalls):
     def _add(self, new_tasks: Sequence[NewTask], actor: str) -> list[Task]:
         message = self._task_factory.prepare(new_tasks)
         with self._submissions.admit(message.tasks, actor):
-            added: list[Task] = self._loop.call(message)
+            added = self._loop.call(message)
         retry_ids = {task.retry_of: task.id for task in added if task.retry_of}
         originals = self._store.get(list(retry_ids)) if retry_ids else {}
         failed_ids = [id_ for id_, task in originals.items() if dependency_outcome_of(task).failed]

@@ -23,7 +23,7 @@ _MESSAGE_OVERHEAD_BYTES = 1 << 10
 class Envelope:
     """A message, and the future that gets its reply."""
 
-    def __init__(self, ticket: Ticket, message: Message) -> None:
+    def __init__(self, ticket: Ticket, message: Message[Any]) -> None:
         self.ticket = ticket
         self.message = message
         self.reply: Future[Any] = Future()
@@ -33,7 +33,7 @@ class Envelope:
         """True if a turn with this message has failed before."""
 
 
-def _describe(message: Message) -> tuple[str, int, object]:
+def _describe(message: Message[Any]) -> tuple[str, int, object]:
     """Return a message's sender, the number of tasks that it changes, and the part that may be large."""
     match message:
         case m.AddTasks(tasks=tasks) if tasks:

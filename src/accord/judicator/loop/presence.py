@@ -31,32 +31,35 @@ class ExecutorPresence:
     @property
     def up_since(self) -> float:
         """The end of the last known outage, during which executors could not report."""
-        scheduler = self._loop.scheduler
-        return scheduler.executors.up_since if scheduler else self._started_at
+        up_since = self._loop.peek_up_since()
+        return self._started_at if up_since is None else up_since
 
     def last_report(self, executor: Executor) -> float:
-        scheduler = self._loop.scheduler
-        return scheduler.executors.last_report(executor) if scheduler else executor.last_report
+        reported_at = self._loop.peek_last_report(executor)
+        return executor.last_report if reported_at is None else reported_at
 
     def describe(self, executors: Iterable[Executor]) -> list[Executor]:
         """Return these executors with their last report, and their reputations sorted by task class."""
         now = self._store.now()
-        records = self._read_reliability()
+        executors = list(executors)
+        records = self._read_reliability(executor.name for executor in executors)
         return [
             replace(
                 executor,
                 last_report=self.last_report(executor),
                 reputations=tuple(
                     compute_reputation(record, self._policy, executor.info.slots, now)
-                    for _, record in sorted(dict(records.get(executor.name, {})).items())
+                    for _, record in sorted(records.get(executor.name, {}).items())
                 ),
             )
             for executor in executors
         ]
 
-    def _read_reliability(self) -> Mapping[ExecutorName, Mapping[str, Reliability]]:
-        if scheduler := self._loop.scheduler:
-            return scheduler.reputations.records
+    def _read_reliability(
+        self, names: Iterable[ExecutorName]
+    ) -> Mapping[ExecutorName, Mapping[str, Reliability]]:
+        if (in_memory := self._loop.peek_reliability(names)) is not None:
+            return in_memory
         records: dict[ExecutorName, dict[str, Reliability]] = {}
         for record in self._store.reliability():
             records.setdefault(record.executor, {})[record.task_class] = record
@@ -65,5 +68,6 @@ class ExecutorPresence:
     def run(self, now: float) -> int:  # noqa: ARG002  # required by PeriodicJob
         """Run one pass. Returns 0, to wait for the next interval."""
         if self._loop.is_leader:
-            self._store.touch(self._loop.call(FlushRecords()))
+            report_times = self._loop.call(FlushRecords())
+            self._store.touch(report_times)
         return 0

@@ -9,7 +9,7 @@ from __future__ import annotations
 import itertools
 import math
 import threading
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures import Future
 from typing import Any, Protocol, TypeVar
 
@@ -22,11 +22,14 @@ from accord.core.model.errors import (
     NotLeader,
     Unavailable,
 )
-from accord.core.model.ids import BatchId
+from accord.core.model.ids import BatchId, ExecutorName, TaskId
+from accord.core.model.task import Task
+from accord.core.scheduling.executor import Executor
+from accord.core.scheduling.reputation import Reliability
 from accord.judicator.loop.mailbox import Envelope, Mailbox
 from accord.judicator.loop.reads import answer_load, read_reliability
 from accord.judicator.scheduler import messages as m
-from accord.judicator.scheduler.messages import Conditions, Message, Ticket
+from accord.judicator.scheduler.messages import Conditions, Message, R, Ticket
 from accord.judicator.scheduler.turn import (
     SWEEP_INTERVAL_SECONDS,
     Carryover,
@@ -97,7 +100,7 @@ class SchedulerLoop:
         is_shared: bool,
     ) -> None:
         self.is_shared = is_shared
-        self.scheduler: Scheduler | None = None
+        self._scheduler: Scheduler | None = None
         """The memory. Outside a turn, read only single values from it, and treat them as hints."""
         self._store = store
         self._clock = clock
@@ -165,7 +168,7 @@ class SchedulerLoop:
 
     # -- messages ------------------------------------------------------------------------
 
-    def post(self, message: Message, *, may_take_turn: bool = True) -> Future[Any]:
+    def post(self, message: Message[R], *, may_take_turn: bool = True) -> Future[R]:
         """Return the future of a message's reply. Its callbacks run inside a turn.
 
         A caller that must not block, for example because it holds a lock, turns ``may_take_turn`` off.
@@ -186,24 +189,25 @@ class SchedulerLoop:
         )
         return envelope.reply
 
-    def _is_lone(self, message: Message) -> bool:
+    def _is_lone(self, message: Message[Any]) -> bool:
         """Return whether no other task is open.
 
         The posting thread may be reading many calls from one connection. If it took a turn for each, they
         would never share a commit.
         """
-        scheduler = self.scheduler
+        scheduler = self._scheduler
         own_count = 0 if isinstance(message, m.AddTasks) else 2  # the task's run, and its waiter
         return scheduler is None or scheduler.open_count <= own_count
 
-    def call(self, message: Message) -> Any:
+    def call(self, message: Message[R]) -> R:
         """Return the reply to a message that is answered in its own turn. Raises its error."""
-        return self.wait(self.post(message))
+        return self._wait_for_future(self.post(message))
 
     def wait(self, reply: T | Future[T]) -> T:
         """Block until a reply arrives, and return it. Takes the turns that the thread has not taken."""
-        if not isinstance(reply, Future):
-            return reply
+        return self._wait_for_future(reply) if isinstance(reply, Future) else reply
+
+    def _wait_for_future(self, reply: Future[T]) -> T:
         if not reply.done():
             self._take_due_turns(MAX_BORROWED_SECONDS)
         if reply.done():
@@ -211,12 +215,40 @@ class SchedulerLoop:
         is_done = threading.Event()
         reply.add_done_callback(lambda _: is_done.set())
         while not is_done.is_set():
-            scheduler = self.scheduler
+            scheduler = self._scheduler
             seconds = scheduler.earliest_deadline - self._store.now() if scheduler else math.inf
             seconds = SWEEP_INTERVAL_SECONDS if seconds == math.inf else seconds
             if not self._clock.wait_event(is_done, max(seconds, TIMER_RESOLUTION_SECONDS)):
                 self._take_due_turns(MAX_BORROWED_SECONDS)
         return reply.result()
+
+    # -- hints ---------------------------------------------------------------------------
+    # These do not wait for a turn, so they may show a change that is not committed yet. They return
+    # immutable values or copies, and None if the memory is not loaded, as on a follower.
+
+    def peek_task(self, task_id: TaskId) -> Task | None:
+        """Return a task if it is in memory."""
+        scheduler = self._scheduler
+        return scheduler.tasks.peek(task_id) if scheduler else None
+
+    def peek_up_since(self) -> float | None:
+        """Return the end of the last known outage, by the store's clock."""
+        scheduler = self._scheduler
+        return scheduler.executors.up_since if scheduler else None
+
+    def peek_last_report(self, executor: Executor) -> float | None:
+        """Return when an executor last reported, by the store's clock."""
+        scheduler = self._scheduler
+        return scheduler.executors.last_report(executor) if scheduler else None
+
+    def peek_reliability(
+        self, names: Iterable[ExecutorName]
+    ) -> dict[ExecutorName, dict[str, Reliability]] | None:
+        """Return the reliability of each of these executors, by task class."""
+        scheduler = self._scheduler
+        if scheduler is None:
+            return None
+        return {name: dict(scheduler.reputations.records.get(name, {})) for name in names}
 
     # -- taking turns --------------------------------------------------------------------
 
@@ -268,7 +300,7 @@ class SchedulerLoop:
     def _take_turn(self, token: str, envelopes: Sequence[Envelope]) -> None:
         started_at = self._clock.monotonic()
         try:
-            scheduler = self.scheduler or self._load_memory(token)
+            scheduler = self._scheduler or self._load_memory(token)
             now = self._store.now()
             turn = self._decide(scheduler, envelopes, now)
             due_batches = self._commit(token, turn, envelopes)
@@ -307,7 +339,7 @@ class SchedulerLoop:
             self._write(token, _NO_WRITES)
         executors = self._use_store(self._store.executors)
         reliability = self._use_store(read_reliability, self._store)
-        self.scheduler = Scheduler(
+        self._scheduler = Scheduler(
             executors,
             reliability,
             self._rules,
@@ -315,7 +347,7 @@ class SchedulerLoop:
             self._store.now(),
             self._carryover,
         )
-        return self.scheduler
+        return self._scheduler
 
     def _decide(
         self, scheduler: Scheduler, envelopes: Sequence[Envelope], now: float
@@ -388,8 +420,8 @@ class SchedulerLoop:
             _log.warning("A turn failed", extra={"action": "turn_failed"}, exc_info=cause)
         self._is_failing = True
         is_outage = isinstance(error, Unavailable) and not isinstance(error, (Conflict, DiskFull))
-        if self.scheduler:
-            self._carryover = self.scheduler.carry_over()
+        if self._scheduler:
+            self._carryover = self._scheduler.carry_over()
         if is_outage:  # executors could not report, so each gets a full lease
             self._carryover = Carryover(usage=self._carryover.usage)
         self._drop_memory(Unavailable("The judicator is reloading its state. Try again."))
@@ -409,7 +441,7 @@ class SchedulerLoop:
         _fail_all([envelope.reply for envelope in waiting], NotLeader())
 
     def _drop_memory(self, error: AccordError) -> None:
-        self.scheduler = None
+        self._scheduler = None
         replies, self._open_replies = self._open_replies, {}
         _fail_all([*replies.values()], error)
         self._listener.after_reset()
@@ -422,7 +454,7 @@ def _seconds_until_timer(scheduler: Scheduler, now: float) -> float:
     return min(remaining, SWEEP_INTERVAL_SECONDS)
 
 
-def _is_safe_without_fence(message: Message) -> bool:
+def _is_safe_without_fence(message: Message[Any]) -> bool:
     """Return whether a deposed leader's reply would do no harm.
 
     Other replies need a commit even if nothing changes. A deposed leader would, for example, acknowledge

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from typing import cast
 
 from accord.core.lifecycle.batch import Batch
 from accord.core.lifecycle.events import Event
@@ -37,19 +36,21 @@ class TaskUpdater:
         """Apply events, in order, to many tasks. Large tasks may take several commits."""
         results: dict[TaskId, UpdateResult] = {}
         while remaining := {id_: events[id_] for id_ in events if id_ not in results}:
-            results |= self._loop.call(ApplyEvents(remaining))
+            page = self._loop.call(ApplyEvents(remaining))
+            results |= page
         return results
 
     def purge(self, ids: Sequence[TaskId]) -> int:
         """Delete tasks with their progress and output, and return how many existed."""
         existed: list[bool] = []
         while len(existed) < len(ids):
-            existed += self._loop.call(PurgeTasks(ids[len(existed) :]))
+            page = self._loop.call(PurgeTasks(ids[len(existed) :]))
+            existed += page
         return sum(existed)
 
     def add_batch(self, batch: Batch) -> Batch:
         """Store and return a new batch, or return the existing one with its idempotency key."""
-        return cast(Batch, self._loop.call(AddBatch(batch)))
+        return self._loop.call(AddBatch(batch))
 
     def update_batch(self, batch: Batch, tasks: Sequence[Task] = ()) -> bool:
         """Replace a batch, increment its version and add tasks, in one commit.
@@ -57,4 +58,4 @@ class TaskUpdater:
         If the stored batch has another version, store nothing and return False. A task whose id exists
         is left unchanged.
         """
-        return cast(bool, self._loop.call(UpdateBatch(batch, tasks)))
+        return self._loop.call(UpdateBatch(batch, tasks))

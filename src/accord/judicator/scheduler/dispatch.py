@@ -102,7 +102,7 @@ class Dispatcher:
         draw_random: Callable[[], float],
     ) -> None:
         self.conditions = Conditions()
-        self.refusals: list[tuple[ExecutorName, TaskId, str]] = []
+        self._refusals: list[tuple[ExecutorName, TaskId, str]] = []
         """The completions that were refused in this turn, with the reasons."""
         self.run_count = 0
         """The number of runs in progress on executors with a session."""
@@ -265,7 +265,7 @@ class Dispatcher:
             key, event = message.completions[index]
             if task:
                 _, refusals = self._tasks.apply(task, (event,), now)
-                self.refusals += [(session.name, task.id, reason) for reason in refusals]
+                self._refusals += [(session.name, task.id, reason) for reason in refusals]
             else:
                 self._remove_run(session, key, now)
             session.release(key)
@@ -393,6 +393,11 @@ class Dispatcher:
             is_due = delay - stored.delay > (0.0 if is_urgent else TRANSFER_STORE_SECONDS)
             if is_due and not self._tasks.is_turn_full:
                 self._tasks.apply(task, (Transferring(number=number, seconds=delay),), now)
+
+    def take_refusals(self) -> list[tuple[ExecutorName, TaskId, str]]:
+        """Return the completions that were refused since the last call, with the reasons."""
+        refusals, self._refusals = self._refusals, []
+        return refusals
 
     def take_report_times(self) -> dict[ExecutorName, float]:
         """Return when executors last reported, for those that have since the last call."""

@@ -1,9 +1,9 @@
-"""The messages that the scheduler takes. Each docstring names the reply, which is sent after the commit."""
+"""The messages that the scheduler takes, each with the type of its reply."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from typing import NewType
+from typing import Generic, NewType, TypeVar
 
 import msgspec
 
@@ -15,15 +15,21 @@ from accord.core.model.task import Task
 from accord.core.scheduling.executor import Executor
 from accord.core.scheduling.reputation import ReputationEvent
 from accord.ports.judicator import TransferProgress
-from accord.ports.reports import Report
+from accord.ports.reports import Report, ReportResponse
 
 Ticket = NewType("Ticket", int)
 """Identifies a message until it has its reply, which may come in a later turn."""
 ReplicaKey = tuple[TaskId, int]
 """A task's id, and the number of a replica or comparison run."""
+R = TypeVar("R")
+"""The type of a reply. If it were covariant, mypy would let the scheduler answer with any object."""
 
 
-class AddTasks(msgspec.Struct, frozen=True):
+class Message(msgspec.Struct, Generic[R], frozen=True):
+    """A request to the scheduler. Its reply has the type ``R``, and is sent after the commit."""
+
+
+class AddTasks(Message[list[Task]], frozen=True):
     """Store all of these tasks or none. Replies with the stored tasks.
 
     A task whose idempotency key exists is replaced by the existing one. ``check_duplicate`` gets its
@@ -32,12 +38,6 @@ class AddTasks(msgspec.Struct, frozen=True):
 
     tasks: Sequence[Task]
     check_duplicate: Callable[[int, Task], None] = lambda _index, _existing: None
-
-
-class ApplyEvents(msgspec.Struct, frozen=True):
-    """Apply events to tasks, in order. Replies with an ``UpdateResult`` for each that fitted the turn."""
-
-    events: Mapping[TaskId, Sequence[Event]]
 
 
 class UpdateResult(msgspec.Struct, frozen=True, kw_only=True):
@@ -49,32 +49,38 @@ class UpdateResult(msgspec.Struct, frozen=True, kw_only=True):
     """The reason for each event that was refused."""
 
 
-class PurgeTasks(msgspec.Struct, frozen=True):
+class ApplyEvents(Message[dict[TaskId, UpdateResult]], frozen=True):
+    """Apply events to tasks, in order. Replies with an ``UpdateResult`` for each that fitted the turn."""
+
+    events: Mapping[TaskId, Sequence[Event]]
+
+
+class PurgeTasks(Message[list[bool]], frozen=True):
     """Delete tasks. Replies, for each id that fitted the turn, whether it existed."""
 
     ids: Sequence[TaskId]
 
 
-class WaitForTask(msgspec.Struct, frozen=True):
+class WaitForTask(Message[Task], frozen=True):
     """Replies with the task once it is done, or after ``seconds``. Raises NotFound."""
 
     id: TaskId
     seconds: float
 
 
-class FollowTask(msgspec.Struct, frozen=True):
-    """Make the task's executors send its progress and live output without delay. Replies with None."""
+class FollowTask(Message[None], frozen=True):
+    """Make the task's executors send its progress and live output without delay."""
 
     id: TaskId
 
 
-class AddBatch(msgspec.Struct, frozen=True):
+class AddBatch(Message[Batch], frozen=True):
     """Store a batch. Replies with it, or with the existing batch that has its idempotency key."""
 
     batch: Batch
 
 
-class UpdateBatch(msgspec.Struct, frozen=True):
+class UpdateBatch(Message[bool], frozen=True):
     """Replace a batch and add tasks, unless its version is no longer the stored one. Replies with whether
     it did. A task whose id exists is left unchanged.
     """
@@ -83,20 +89,20 @@ class UpdateBatch(msgspec.Struct, frozen=True):
     tasks: Sequence[Task] = ()
 
 
-class PurgeBatch(msgspec.Struct, frozen=True):
-    """Delete a batch, unless it still has tasks. Replies with None."""
+class PurgeBatch(Message[None], frozen=True):
+    """Delete a batch, unless it still has tasks."""
 
     id: BatchId
 
 
-class CorrectCounters(msgspec.Struct, frozen=True):
-    """Add amounts to a batch's counters. Replies with None."""
+class CorrectCounters(Message[None], frozen=True):
+    """Add amounts to a batch's counters."""
 
     id: BatchId
     drift: Mapping[Status, int]
 
 
-class HandleReport(msgspec.Struct, frozen=True):
+class HandleReport(Message[ReportResponse], frozen=True):
     """An executor's report. Replies with a ``ReportResponse``, once there is news or its wait is over."""
 
     report: Report
@@ -105,14 +111,14 @@ class HandleReport(msgspec.Struct, frozen=True):
     """The checked event for each finished run."""
 
 
-class Disconnect(msgspec.Struct, frozen=True):
-    """An executor's last connection to the leader has closed. Replies with None."""
+class Disconnect(Message[None], frozen=True):
+    """An executor's last connection to the leader has closed."""
 
     executor: ExecutorName
     registration: RegistrationId
 
 
-class ChangeExecutor(msgspec.Struct, frozen=True):
+class ChangeExecutor(Message[Executor], frozen=True):
     """Change an executor's record. Replies with the new one. Raises NotFound, or what ``change`` raises."""
 
     name: ExecutorName
@@ -121,43 +127,43 @@ class ChangeExecutor(msgspec.Struct, frozen=True):
     """Whether to end the executor's automatic quarantines and back-offs as well."""
 
 
-class ForgetExecutor(msgspec.Struct, frozen=True):
+class ForgetExecutor(Message[Executor], frozen=True):
     """Delete a lost executor. Replies with its last record. Raises NotFound or Invalid."""
 
     name: ExecutorName
 
 
-class ReloadPools(msgspec.Struct, frozen=True):
-    """Read the assignments of pools from the store again. Replies with None."""
+class ReloadPools(Message[None], frozen=True):
+    """Read the assignments of pools from the store again."""
 
 
-class RecordReputation(msgspec.Struct, frozen=True):
-    """Apply a finding of an audit to an executor's reliability. Replies with None."""
+class RecordReputation(Message[None], frozen=True):
+    """Apply a finding of an audit to an executor's reliability."""
 
     task_class: str
     event: ReputationEvent
 
 
-class FlushRecords(msgspec.Struct, frozen=True):
+class FlushRecords(Message[dict[ExecutorName, float]], frozen=True):
     """Store the reliability and credit that have accumulated. Replies with the time of each executor's
     last report, for those that have reported since the last such message.
     """
 
 
-class ChargeUsage(msgspec.Struct, frozen=True):
-    """Add slot-seconds that do not come from a task to a user's share. Replies with None."""
+class ChargeUsage(Message[None], frozen=True):
+    """Add slot-seconds that do not come from a task to a user's share."""
 
     user: UserName
     slot_seconds: float
 
 
-class RecordTransfers(msgspec.Struct, frozen=True):
-    """Count the progress of executors' transfers towards their deadlines. Replies with None."""
+class RecordTransfers(Message[None], frozen=True):
+    """Count the progress of executors' transfers towards their deadlines."""
 
     transfers: Sequence[TransferProgress]
 
 
-Message = (
+KnownMessage = (
     AddTasks
     | ApplyEvents
     | PurgeTasks
@@ -177,6 +183,7 @@ Message = (
     | ChargeUsage
     | RecordTransfers
 )
+"""Every subclass of ``Message``, so that mypy can check that the scheduler handles them all."""
 
 
 class Conditions(msgspec.Struct, frozen=True, kw_only=True):

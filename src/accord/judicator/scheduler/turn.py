@@ -11,7 +11,7 @@ import heapq
 import math
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
-from typing import assert_never
+from typing import Any, assert_never, cast
 
 import msgspec
 from msgspec.structs import replace
@@ -34,7 +34,7 @@ from accord.judicator.scheduler.loads import (
     LoadPoolAssignments,
     LoadQueues,
 )
-from accord.judicator.scheduler.messages import Conditions, Message, Ticket, UpdateResult
+from accord.judicator.scheduler.messages import Conditions, Message, R, Ticket, UpdateResult
 from accord.judicator.scheduler.reputation import AuditTrigger, ReputationBook
 from accord.judicator.scheduler.tasks import IdempotencyKey, TaskTable
 from accord.ports.store import Writes
@@ -156,7 +156,7 @@ class Scheduler:
         return self._dispatcher.has_work_left
 
     def take_turn(
-        self, messages: Sequence[tuple[Ticket, Message]], conditions: Conditions, now: float
+        self, messages: Sequence[tuple[Ticket, Message[Any]]], conditions: Conditions, now: float
     ) -> Loading[TurnResult]:
         """Decide one turn. A message that raises an AccordError gets it as its reply.
 
@@ -194,7 +194,7 @@ class Scheduler:
         )
 
     def _handle_messages(
-        self, messages: Sequence[tuple[Ticket, Message]], now: float
+        self, messages: Sequence[tuple[Ticket, Message[Any]]], now: float
     ) -> Loading[int]:
         """Return the number of messages at the end for which the turn has no room."""
         yield from self._load_keys(message for _, message in messages)
@@ -202,13 +202,13 @@ class Scheduler:
             if self.tasks.is_turn_full:
                 return len(messages) - index
             try:
-                yield from self._handle(ticket, message, now)
+                yield from self._handle(ticket, cast("m.KnownMessage", message), now)
             except AccordError as error:
                 self._reply(ticket, error)
             self.tasks.trim()
         return 0
 
-    def _load_keys(self, messages: Iterable[Message]) -> Loading[None]:
+    def _load_keys(self, messages: Iterable[Message[Any]]) -> Loading[None]:
         """Look up the idempotency keys of all messages at once."""
         tasks = [
             task
@@ -222,7 +222,11 @@ class Scheduler:
     def _reply(self, ticket: Ticket, result: object) -> None:
         self._replies.append((ticket, result))
 
-    def _handle(self, ticket: Ticket, message: Message, now: float) -> Loading[None]:
+    def _answer(self, ticket: Ticket, _message: Message[R], result: R) -> None:
+        """Reply with a result. The message is passed so that mypy checks the result's type."""
+        self._reply(ticket, result)
+
+    def _handle(self, ticket: Ticket, message: m.KnownMessage, now: float) -> Loading[None]:
         match message:
             case m.HandleReport():
                 yield from self._dispatcher.handle_report(ticket, message, now)
@@ -231,23 +235,25 @@ class Scheduler:
             case m.WaitForTask():
                 yield from self._wait_for_task(ticket, message, now)
             case m.ApplyEvents():
-                self._reply(ticket, (yield from self._apply_events(message, now)))
+                self._answer(ticket, message, (yield from self._apply_events(message, now)))
             case m.PurgeTasks():
-                self._reply(ticket, (yield from self._purge_tasks(message, now)))
+                self._answer(ticket, message, (yield from self._purge_tasks(message, now)))
             case m.FollowTask():
                 yield from self._dispatcher.follow(message.id, now)
-                self._reply(ticket, None)
+                self._answer(ticket, message, None)
             case m.AddBatch() | m.UpdateBatch() | m.PurgeBatch() | m.CorrectCounters():
-                self._reply(ticket, (yield from self._change_batch(message, now)))
+                yield from self._change_batch(ticket, message, now)
             case m.ReloadPools():
                 self._dispatcher.set_pools((yield LoadPoolAssignments()))
-                self._reply(ticket, None)
+                self._answer(ticket, message, None)
             case m.ForgetExecutor():
-                self._reply(
-                    ticket, (yield from self._dispatcher.forget_executor(message.name, now))
+                self._answer(
+                    ticket,
+                    message,
+                    (yield from self._dispatcher.forget_executor(message.name, now)),
                 )
             case _:
-                self._reply(ticket, self._change_records(message, now))
+                self._change_records(ticket, message, now)
 
     # -- tasks ---------------------------------------------------------------------------
 
@@ -265,7 +271,9 @@ class Scheduler:
         self.tasks.add(new_tasks, now)
         return stored
 
-    def _apply_events(self, message: m.ApplyEvents, now: float) -> Loading[object]:
+    def _apply_events(
+        self, message: m.ApplyEvents, now: float
+    ) -> Loading[dict[TaskId, UpdateResult]]:
         ids = [*message.events]
         results: dict[TaskId, UpdateResult] = {}
 
@@ -278,7 +286,7 @@ class Scheduler:
         yield from self.tasks.visit(ids, apply)
         return results
 
-    def _purge_tasks(self, message: m.PurgeTasks, now: float) -> Loading[object]:
+    def _purge_tasks(self, message: m.PurgeTasks, now: float) -> Loading[list[bool]]:
         existed: list[bool] = []
 
         def purge(_index: int, task: Task | None) -> None:
@@ -330,18 +338,22 @@ class Scheduler:
     # -- batches -------------------------------------------------------------------------
 
     def _change_batch(
-        self, message: m.AddBatch | m.UpdateBatch | m.PurgeBatch | m.CorrectCounters, now: float
-    ) -> Loading[object]:
+        self,
+        ticket: Ticket,
+        message: m.AddBatch | m.UpdateBatch | m.PurgeBatch | m.CorrectCounters,
+        now: float,
+    ) -> Loading[None]:
         match message:
             case m.AddBatch():
-                return (yield from self._add_batch(message.batch))
+                self._answer(ticket, message, (yield from self._add_batch(message.batch)))
             case m.UpdateBatch():
-                return (yield from self._update_batch(message, now))
+                self._answer(ticket, message, (yield from self._update_batch(message, now)))
             case m.PurgeBatch():
                 self._purged_batches.append(message.id)
+                self._answer(ticket, message, None)
             case m.CorrectCounters():
                 self._corrections[message.id] = message.drift
-        return None
+                self._answer(ticket, message, None)
 
     def _add_batch(self, batch: Batch) -> Loading[Batch]:
         if batch.key is not None:
@@ -371,6 +383,7 @@ class Scheduler:
 
     def _change_records(
         self,
+        ticket: Ticket,
         message: m.Disconnect
         | m.ChangeExecutor
         | m.RecordReputation
@@ -378,25 +391,28 @@ class Scheduler:
         | m.ChargeUsage
         | m.RecordTransfers,
         now: float,
-    ) -> object:
+    ) -> None:
         match message:
             case m.Disconnect():
                 self._dispatcher.disconnect(message, now)
+                self._answer(ticket, message, None)
             case m.ChangeExecutor():
-                return self._dispatcher.change_executor(message, now)
+                self._answer(ticket, message, self._dispatcher.change_executor(message, now))
             case m.RecordReputation():
                 self.reputations.record(message.task_class, message.event, now)
+                self._answer(ticket, message, None)
             case m.FlushRecords():
                 self.reputations.is_flush_due = True
-                return self._dispatcher.take_report_times()
+                self._answer(ticket, message, self._dispatcher.take_report_times())
             case m.ChargeUsage():
                 pool = self.tasks.pools.find_pool(message.user)
                 self._dispatcher.charge_usage(pool, message.user, message.slot_seconds, now)
+                self._answer(ticket, message, None)
             case m.RecordTransfers():
                 self._dispatcher.record_transfers(message.transfers)
+                self._answer(ticket, message, None)
             case _:
                 assert_never(message)
-        return None
 
     # -- the end of a turn ---------------------------------------------------------------
 
@@ -410,7 +426,7 @@ class Scheduler:
             task_changes=self._task_changes,
             executor_changes=self.executors.changes,
             audit_triggers=self.reputations.audit_triggers,
-            refusals=self._dispatcher.refusals,
+            refusals=self._dispatcher.take_refusals(),
             errors=self.tasks.errors,
         )
         self._replies = []
@@ -422,7 +438,6 @@ class Scheduler:
         self._corrections = {}
         self.executors.changes = []
         self.reputations.audit_triggers = []
-        self._dispatcher.refusals = []
         self.tasks.errors = []
         return result
 

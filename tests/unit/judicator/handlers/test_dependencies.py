@@ -181,7 +181,7 @@ def test_a_dependency_that_ends_while_the_task_is_being_stored_is_noticed(
     loop = world.judicator.context.loop
     call = loop.call
 
-    def add_slowly(message: Message) -> Any:
+    def add_slowly(message: Message[Any]) -> Any:
         if isinstance(message, AddTasks):
             monkeypatch.undo()
             assert run(world, machine) == ["1"]

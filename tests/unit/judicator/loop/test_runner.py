@@ -6,7 +6,7 @@ from collections.abc import Callable
 from concurrent.futures import Future
 from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import Any, get_args
 
 import pytest
 
@@ -19,6 +19,7 @@ from accord.judicator.scheduler.messages import (
     AddTasks,
     ChangeExecutor,
     FlushRecords,
+    KnownMessage,
     Message,
     PurgeTasks,
 )
@@ -72,7 +73,7 @@ def make_addition(world: JudicatorHarness, name: str = "") -> AddTasks:
     return AddTasks([create_task(request, world.ids.new_task_id(now), now, world.policy)])
 
 
-def post_together(world: JudicatorHarness, *messages: Message) -> list[Future[Any]]:
+def post_together(world: JudicatorHarness, *messages: Message[Any]) -> list[Future[Any]]:
     """Give these messages one turn, and return their replies."""
     loop = world.judicator.context.loop
     replies = [loop.post(message, may_take_turn=False) for message in messages]
@@ -317,3 +318,7 @@ def test_damaged_reliability_record_does_not_stop_scheduling(
     task = world.add()
     machine.finish(*machine.take(1))
     assert world.status(task) is Status.SUCCESS
+
+
+def test_the_scheduler_knows_every_message() -> None:
+    assert set(Message.__subclasses__()) == set(get_args(KnownMessage))

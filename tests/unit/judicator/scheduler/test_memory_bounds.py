@@ -36,7 +36,7 @@ def world(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> JudicatorHarness:
 
 
 def table_of(world: JudicatorHarness) -> TaskTable:
-    scheduler = world.judicator.context.loop.scheduler
+    scheduler = world.judicator.context.loop._scheduler
     assert scheduler is not None
     return scheduler.tasks
 
