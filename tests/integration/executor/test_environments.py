@@ -28,6 +28,8 @@ from accord.executor.cache.inputs import InputFetcher
 from accord.executor.containers import ContainerLayers, create_runtime
 from accord.ports.sandbox import Command, CommandResult, ImageRoot, Mount, Sandbox
 from accord.sandbox.container.id_ranges import find_id_range
+from accord.sandbox.handle import LinuxSandbox
+from accord.sandbox.launch.native_library import compile_library
 from accord.sandbox.linux import LinuxSandboxProvider
 from accord.system.clock import SystemClock, SystemIds
 from tests.support.images import Entry, busybox_layer, entry, hard_link, make_tar, symlink
@@ -266,6 +268,20 @@ def test_the_init_needs_nothing_from_the_image_even_without_its_native_library(
         with closing(own.open(0, 4 * MIB, image=image)) as sandbox:
             sandbox.unpack([archive.getvalue().replace(b"cp437-X", b"cp437-\x82")])
             assert run_script(sandbox, "cat cp437-é")[0] == "unzipped"
+
+
+@pytest.mark.requires("cc", "root")
+def test_the_native_init_takes_its_shared_libraries_from_the_host(
+    tmp_path: Path, busybox: bytes, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The wheel's needs libpthread, which Python may not have loaded."""
+    library = compile_library(["cc", "-Wl,--no-as-needed", "-lresolv"])
+    monkeypatch.setattr("accord.sandbox.launch.code_bundle.find_native_library", lambda: library)
+    with closing(LinuxSandboxProvider(SandboxSettings(), SystemClock(), FIRST_UID)) as own:
+        image = Machine(own, tmp_path).acquire_image(busybox)
+        with closing(own.open(0, 4 * MIB, image=image)) as sandbox:
+            assert isinstance(sandbox, LinuxSandbox)
+            assert "libresolv" in Path(f"/proc/{sandbox.init_pid}/maps").read_text()
 
 
 USERS = "db:x:70:70::/:/bin/sh"

@@ -19,7 +19,7 @@ import sys
 import warnings  # noqa: F401 - for os.execvpe; see _forbid_imports
 
 from accord.sandbox.guest.frames import ConnectionBroken
-from accord.sandbox.guest.init import WRITABLE_DIRS, serve
+from accord.sandbox.guest.init import WRITABLE_DIRS, load_native_serve, serve
 from accord.sandbox.guest.privileges import Confinement
 from accord.system.linux_constants import O_PATH
 from accord.system.syscall_numbers import SYSCALL_NUMBERS
@@ -89,6 +89,7 @@ def main(
     mounts and links that the image's root takes over. One of them is ``scratch_dir``, the tmpfs.
     """
     _forbid_imports()
+    loaded_fd = _load_library(int(library_fd))
     try:
         overlay_fds = _enter_image(scratch_dir, layers.split(b":"), kept_paths)
         drop_capabilities()
@@ -96,9 +97,20 @@ def main(
     except OSError as error:
         raise SystemExit(f"the init cannot mount an image: {error}") from None
     try:
-        serve(socket_fd, WRITABLE_DIRS, int(library_fd), Confinement(), overlay_fds=overlay_fds)
+        serve(socket_fd, WRITABLE_DIRS, loaded_fd, Confinement(), overlay_fds=overlay_fds)
     except ConnectionBroken:
         os._exit(0)
+
+
+def _load_library(library_fd: int) -> int:
+    """Load the native library now, or its dependencies would come from the untrusted image.
+
+    Return its descriptor, or -1 if it cannot be loaded.
+    """
+    if library_fd >= 0 and not load_native_serve(library_fd):
+        os.close(library_fd)
+        return -1
+    return library_fd
 
 
 def _forbid_imports() -> None:

@@ -93,7 +93,7 @@ def serve(
     work_dir = SafeDirectory(root_fds[0])
     runner = _ProgramRunner(connection, libc, work_dir, confinement)
     wiper = Wiper(root_fds, has_namespaces=not confinement.shares_host_namespaces)
-    native_serve = _load_native_serve(library_fd)
+    native_serve = load_native_serve(library_fd)
     connection.send(b"hello", b"%d" % preloaded_bytes, fds=[*root_fds, *overlay_fds])
     handlers = {
         b"write": _handle_write,
@@ -363,7 +363,7 @@ class _ProgramRunner:
         self._connection.send(b"done", *[b"%d" % number for number in numbers])
 
 
-def _load_native_serve(library_fd: int) -> int:
+def load_native_serve(library_fd: int) -> int:
     """Return the address of the native library's ``serve`` function, or 0 if it is unavailable."""
     if library_fd < 0:
         return 0

@@ -24,7 +24,7 @@ BUILD_COMMAND = (sys.executable, "-m", "accord.sandbox.launch.native_library")
 _CC_TIMEOUT_SECONDS = 60.0
 _ZIG_TIMEOUT_SECONDS = 600.0
 _ZIG_REQUIREMENT = "ziglang==0.15.2"
-_MIN_GLIBC_VERSION = "2.17"
+_MIN_GLIBC_VERSION = "2.28"
 
 
 def locate_prebuilt(machine: str) -> Path:
