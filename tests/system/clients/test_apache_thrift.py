@@ -403,6 +403,12 @@ class Examples:
     def verdicts(self) -> None:
         assert msgpack.decode(self.client.verdicts([self.make_task()])) == {"items": {}}
 
+    def student_verdicts(self) -> None:
+        assert msgpack.decode(self.client.student_verdicts([self.make_task()])) == {"items": {}}
+
+    def list_superseded_tasks(self) -> None:
+        assert self.client.list_superseded_tasks([self.make_problem()], "alice") == []
+
     def find_duplicate(self) -> None:
         response = msgpack.decode(self.client.find_duplicate(self.make_problem(), "alice", "0"))
         assert response == {"duplicate": None, "latest": None}
