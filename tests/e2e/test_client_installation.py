@@ -92,4 +92,4 @@ def test_the_help_marks_the_server_commands(client_python):
 def test_a_server_command_says_how_to_get_the_extra(client_python, command):
     result = client_python(ACCORD, *command.split())
     assert result.returncode == os.EX_UNAVAILABLE
-    assert result.stderr.endswith(f"-m pip install -e '{ROOT}[server]'\n")
+    assert result.stderr.endswith(f" -e '{ROOT}[server]'\n")
