@@ -70,6 +70,6 @@ def test_homework_guide_works_as_written(tmp_path: Path) -> None:
         "alan@uni.example": "",
     }
     corrected = re.search(
-        r"^algorithms/sum +grace@uni.example +2/3 .* 1 +2 *$", output, flags=re.MULTILINE
+        r"^algorithms/sum +grace@uni.example +2/3 .* 1 +2 +1/2 *$", output, flags=re.MULTILINE
     )
     assert corrected, output
