@@ -74,3 +74,13 @@ def test_a_users_limit_holds_across_processes_and_survives_a_crash(running: Runn
         poll_until(
             lambda: open_stream("ann") == 200, description="the dead process's slots are free"
         )
+
+
+def test_a_planned_stop_also_ends_a_process_that_is_still_starting(running: RunningServer) -> None:
+    create_token(running, "ann")
+    running.start()
+    master = psutil.Process(running.pids()["gateway"])
+    workers = master.children()
+    workers[0].kill()
+    poll_until(lambda: set(master.children()) - set(workers), description="it has a successor")
+    assert running.stop() == 0

@@ -121,6 +121,8 @@ def application() -> Any:
         return app(environ | connection, start_response)
 
     _refuse_connections_while_draining(is_stopping)
+    if not uses_proxy:  # while a proxy drains, it still needs the workers
+        _repeat_missed_drain_signal(is_stopping)
     return handle_request
 
 
@@ -143,6 +145,23 @@ def _refuse_connections_while_draining(is_stopping: Callable[[], bool]) -> None:
 
     # This must wait until uWSGI has started its event loop. Before that, it resets all signal handlers.
     gevent.spawn(gevent.signal_handler, signal.SIGHUP, close_listeners)
+
+
+def _repeat_missed_drain_signal(is_stopping: Callable[[], bool]) -> None:
+    """Stop this worker if a drain began while it was loading.
+
+    uWSGI signals each worker once, and waits for it without a timeout. A worker ignores that signal
+    until its event loop runs.
+    """
+    import signal
+
+    import gevent
+
+    def signal_if_stopping() -> None:
+        if is_stopping():
+            signal.raise_signal(signal.SIGHUP)
+
+    gevent.spawn(signal_if_stopping)
 
 
 def _announce(judicator: Judicator) -> None:
