@@ -46,6 +46,7 @@ from accord.sandbox.launch.code_bundle import open_native_library
 from accord.sandbox.linux import LinuxSandboxProvider
 from accord.sandbox.router import Router
 from accord.system.clock import SystemClock
+from tests.support.memory_hogs import HOGS
 from tests.support.suites.sandbox_suite import (
     LIMITS,
     PATH,
@@ -126,6 +127,14 @@ def remove_toolchains() -> None:
     for name in _OTHER_TOOLCHAINS.split():
         while path := shutil.which(name):
             Path(path).unlink()
+
+
+def start_server(*options: str) -> str:
+    """Start ``accord up`` in the home directory, and return its URL."""
+    argv = ["accord", "up", "--json", "--port", "0", "--no-gateway-debug", *options]
+    server = subprocess.Popen(argv, cwd=Path.home(), stdout=subprocess.PIPE)
+    assert server.stdout
+    return str(json.loads(server.stdout.readline())["url"])
 
 
 def list_pids(cgroup: Path) -> set[int]:
@@ -383,13 +392,29 @@ def a_server_in_a_login_runs_a_task() -> None:
 
     remove_toolchains()
     log_in()
-    argv = ["accord", "up", "--json", "--port", "0", "--no-gateway-debug"]
-    server = subprocess.Popen(argv, cwd=Path.home(), stdout=subprocess.PIPE)
-    assert server.stdout
-    with Client(json.loads(server.stdout.readline())["url"]) as client:
+    with Client(start_server()) as client:
         assert [executor.isolation for executor in client.executors()] == ["bwrap+cgv2"]
         task = client.run("print(6 * 7)", language="python")
         assert (task.status, task.stdout) == ("success", "42\n"), task
+
+
+@case
+def hogs_do_not_kill_a_server_whose_cgroup_is_like_a_pods() -> None:
+    """A pod cannot create cgroups, and at its memory limit the kernel kills all its processes."""
+    import requests
+
+    remove_toolchains()
+    service = enter_service("pod", "-pMemoryMax=1280M -pOOMPolicy=kill")
+    assert (service / "memory.oom.group").read_text() == "1\n"
+    become(65534)
+    os.environ["HOME"] = tempfile.mkdtemp()
+    url = start_server("--compat")
+    for name in ("mmap", "one mmap", "files and forks"):
+        language, code = HOGS[name]
+        request = {"language": language, "code": code, "run_timeout": 200}
+        response = requests.post(f"{url}/run_code", json=request, timeout=_CASE_TIMEOUT_SECONDS)
+        assert response.json()["message"] == "memory limit", (name, response.text)
+    assert "oom_kill 0" in (service / "memory.events").read_text()
 
 
 @case
