@@ -21,6 +21,9 @@ _SLOW_TIERS = ("release", "system", "e2e", "integration")
 
 # Some images set this variable. Tests start hundreds of processes, and each would compile Accord again.
 os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
+# With any of these, Typer puts color codes into the help texts that tests read.
+for _name in ("GITHUB_ACTIONS", "FORCE_COLOR", "PY_COLORS"):
+    os.environ.pop(_name, None)
 # Servers and accord run would otherwise use the toolchains that the developer has installed.
 os.environ["XDG_DATA_HOME"] = f"{tempfile.gettempdir()}/accord-test-data-{os.getpid()}"
 # Clients without a URL would otherwise find the developer's server.
