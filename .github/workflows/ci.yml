@@ -39,7 +39,8 @@ jobs:
       - uses: actions/checkout@v6
         with:
           persist-credentials: false
-      - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - name: Own the checkout and the home directory, or Git and Accord's cache distrust them
+        run: chown -R root:root "$GITHUB_WORKSPACE" "$HOME"
       - name: Allow user namespaces, which the host's AppArmor restricts
         run: |
           setting=/proc/sys/kernel/apparmor_restrict_unprivileged_userns
@@ -61,7 +62,8 @@ jobs:
         with:
           persist-credentials: false
           fetch-depth: 0 # the upgrade test installs the previous release
-      - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - name: Own the checkout and the home directory, or Git and Accord's cache distrust them
+        run: chown -R root:root "$GITHUB_WORKSPACE" "$HOME"
       - name: Allow user namespaces, which the host's AppArmor restricts
         run: |
           setting=/proc/sys/kernel/apparmor_restrict_unprivileged_userns
