@@ -8,6 +8,7 @@ import os
 import shutil
 import tempfile
 import threading
+from pathlib import Path
 
 import msgspec
 import pytest
@@ -647,10 +648,19 @@ def test_without_a_compiler_only_a_library_from_the_same_source_is_used(
     monkeypatch.setattr(shutil, "which", lambda _: compiler)
     monkeypatch.setattr(native_library, "SOURCE", tmp_path / "native_init.c")
     native_library.SOURCE.write_text("old")
-    native_library.locate_prebuilt(os.uname().machine).write_bytes(b"library")
-    assert code_bundle.find_native_library() == b"library"
+    library = next(Path(msgspec.__file__).parent.glob("*.so")).read_bytes()  # any that loads
+    native_library.locate_prebuilt(os.uname().machine).write_bytes(library)
+    assert code_bundle.find_native_library() == library
     native_library.SOURCE.write_text("new")
     assert code_bundle.open_native_library() is None
+
+
+def test_a_prebuilt_library_that_cannot_be_loaded_is_not_used(monkeypatch, tmp_path):
+    monkeypatch.setattr(shutil, "which", lambda _: None)
+    monkeypatch.setattr(native_library, "SOURCE", tmp_path / "native_init.c")
+    native_library.SOURCE.touch()
+    native_library.locate_prebuilt(os.uname().machine).write_bytes(b"for another libc")
+    assert code_bundle.find_native_library() is None
 
 
 @pytest.mark.requires("cc")

@@ -8,6 +8,7 @@ library that runs programs and deletes their files on the init's behalf, which s
 
 from __future__ import annotations
 
+import ctypes
 import functools
 import importlib.resources
 import marshal
@@ -147,12 +148,16 @@ _log = logs.get_logger("sandbox.native_init")
 
 
 def find_native_library() -> bytes | None:
-    """Return the compiled native_init.c, or None if it cannot be built and was not built ahead of time."""
+    """Return the compiled native_init.c, or None if it cannot be built and no prebuilt copy loads."""
     # The machine's compiler comes first, because a checkout may have been set up with another libc.
     if library := _build_native_library(shutil.which("cc")):
         return library
     prebuilt = native_library.locate_prebuilt(os.uname().machine)
-    return prebuilt.read_bytes() if prebuilt.exists() else None
+    try:
+        ctypes.CDLL(str(prebuilt))  # a fork server that cannot load it would not start
+        return prebuilt.read_bytes()
+    except OSError:
+        return None
 
 
 def open_native_library() -> int | None:
