@@ -19,13 +19,16 @@ _MAX_LISTED_REQUIREMENTS = 3
 """A larger extra is installed through Accord's own wheel or directory, if that still exists."""
 
 
+def find_installer() -> list[str]:
+    """Return the start of a command that installs packages for the running Python."""
+    if importlib.util.find_spec("pip"):
+        return [sys.executable, "-m", "pip", "install"]
+    return ["uv", "pip", "install", "--python", sys.executable]  # its environments have no pip
+
+
 def format_install_command(extra: str) -> str:
     """Return a command that installs an extra's packages for the running Python, from any directory."""
-    if importlib.util.find_spec("pip"):
-        installer = [sys.executable, "-m", "pip", "install"]
-    else:  # uv creates environments without pip
-        installer = ["uv", "pip", "install", "--python", sys.executable]
-    words = [*installer, *_list_arguments(extra)]
+    words = [*find_installer(), *_list_arguments(extra)]
     if sys.platform == "win32":
         return " ".join(f'"{word}"' if re.search("[ <>]", word) else word for word in words)
     return shlex.join(words)

@@ -2,7 +2,7 @@
 
 ``python -m accord.sandbox.launch.native_library`` builds it for this machine, and stores it beside its
 source. ``make setup`` and the image do that. With ``--portable``, it is built for every supported machine,
-as the wheel needs it. Only sandboxes load the library, so that wheel still installs anywhere.
+as the wheel needs it. Only executors use the library, so that wheel still installs anywhere.
 """
 
 from __future__ import annotations
@@ -47,9 +47,12 @@ def compile_library(compiler: Sequence[str], timeout: float = _CC_TIMEOUT_SECOND
 
 def _compile_with_zig(machines: Sequence[str]) -> dict[str, bytes]:
     """Return the library for each machine. The compiler takes 400 MB, so it is deleted afterwards."""
+    # Imported here, because an executor loads this module, and does not need the client.
+    from accord.client.extras import find_installer
+
     with tempfile.TemporaryDirectory(prefix="accord-zig-") as directory:
         options = ["--no-cache-dir", "--no-compile", "--target", directory]
-        pip = [sys.executable, "-m", "pip", "install", *options, _ZIG_REQUIREMENT]
+        pip = [*find_installer(), *options, _ZIG_REQUIREMENT]
         subprocess.run(pip, capture_output=True, check=True, timeout=_ZIG_TIMEOUT_SECONDS)
         caches = [f"ZIG_{scope}_CACHE_DIR={directory}/cache" for scope in ("GLOBAL", "LOCAL")]
         zig = ["env", *caches, f"{directory}/ziglang/zig", "cc", "-target"]
