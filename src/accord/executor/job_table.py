@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import math
 import threading
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 
@@ -17,7 +17,7 @@ import msgspec
 
 from accord.config import ExecutorSettings
 from accord.core.model.errors import AccordError
-from accord.core.scheduling.executor import ExecutorInfo
+from accord.core.scheduling.executor import ExecutorInfo, update_languages
 from accord.core.scheduling.matching import ExecutorResources
 from accord.executor.job import Job, SlotActivity
 from accord.executor.jobs.dispatcher import SlotDispatcher
@@ -306,10 +306,10 @@ class JobTable:
         """The executor's description, once reporting has started."""
         return self._required_reporter.info
 
-    def update_info(self, info: ExecutorInfo) -> None:
-        """Send the executor's changed description with the next report. Running replicas continue."""
+    def update_languages(self, languages: Mapping[str, str]) -> None:
+        """Send the executor's changed languages with the next report. Running replicas continue."""
         with self._lock:
-            self._required_reporter.update_info(info)
+            self._required_reporter.update_info(update_languages(self.info, languages))
 
     @property
     def is_registered(self) -> bool:

@@ -18,7 +18,7 @@ from accord.config import Settings
 from accord.core.model.errors import SandboxError
 from accord.core.model.ids import RegistrationId
 from accord.core.model.languages import PRESETS, Preset
-from accord.core.scheduling.executor import SETUP_SLOT, ExecutorInfo, Isolation, update_languages
+from accord.core.scheduling.executor import SETUP_SLOT, ExecutorInfo, Isolation
 from accord.core.scheduling.matching import SMALL_TASK_MEMORY_BYTES
 from accord.executor import host_info
 from accord.executor.cache.disk import CacheIndex, DiskCache, SingleFlight
@@ -429,7 +429,7 @@ class ExecutorService:
                     "The executor's languages have changed",
                     extra={"action": "languages_changed", "languages": self.languages},
                 )
-                self._jobs.update_info(update_languages(self._jobs.info, self.languages))
+                self._jobs.update_languages(self.languages)
 
     def _start_thread(self, name: str, target: Callable[[], None]) -> None:
         thread = threading.Thread(

@@ -3,17 +3,20 @@
 from __future__ import annotations
 
 import math
+import threading
 
 import pytest
 
+from accord.config import ExecutorSettings
 from accord.core.model.ids import RegistrationId
 from accord.core.model.replica import Phase
 from accord.core.scheduling.matching import ExecutorResources
 from accord.executor.job import SlotActivity
+from accord.executor.job_table import JobTable
 from accord.executor.jobs.dispatcher import SlotDispatcher
 from accord.executor.jobs.state import JobState, Wakeups
 from accord.ports.reports import AssignedReplica, FinishedReplica
-from tests.support.builders import make_result, make_task, make_task_id
+from tests.support.builders import make_executor, make_result, make_task, make_task_id
 from tests.support.clock import FakeClock
 
 S1 = RegistrationId("s1")
@@ -123,3 +126,20 @@ def test_only_a_job_without_a_free_slot_schedules_its_hand_back(jobs):
     assert jobs.report_at == math.inf
     jobs.assign([make_assignment(3)])
     assert jobs.report_at < math.inf
+
+
+def test_a_change_of_languages_keeps_a_concurrent_change_of_disk_space():
+    table = JobTable(FakeClock(), ExecutorResources(1, 1, 0))
+    info = make_executor(disk=1 << 30, languages={"c": "gcc 12"}).info
+    table.start_reporting(info, ExecutorSettings(), lambda: 0.5, lambda: 1)
+    disk_check = threading.Thread(target=table.update_disk_space, args=(2 << 30,))
+
+    class InterruptingLanguages(dict[str, str]):
+        def __contains__(self, name: object) -> bool:
+            disk_check.start()
+            disk_check.join(0.05)  # times out if it must wait for the table's lock
+            return False
+
+    table.update_languages(InterruptingLanguages())
+    disk_check.join()
+    assert (table.info.disk, table.info.lost_languages) == (2 << 30, {"c": "gcc 12"})
