@@ -181,7 +181,7 @@ def _check_sandbox(settings: Settings, app_checks: Sequence[str]) -> Iterator[Di
 
 def _check_native_init() -> Diagnosis:
     if find_native_library():
-        return Diagnosis("native init", "ok", "programs start at full speed")
+        return Diagnosis("native init", "ok", "built")
     detail = "not built, so judging Python takes over three times as much CPU time"
     remedy = f"Install a C compiler, or run: {shlex.join(BUILD_COMMAND)}"
     return Diagnosis("native init", "warning", detail, remedy)
