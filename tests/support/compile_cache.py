@@ -1,30 +1,35 @@
-"""Lets the gateways of a test run share compiled URL rules and templates.
+"""Lets the tests of a run share compiled URL rules, templates and the parameters of commands.
 
-Each test builds its own application. Compiling is nine tenths of that, and has the same result every time.
+Each test builds its own gateway or command line. Most of that work has the same result every time.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from functools import cache
+from importlib.metadata import entry_points
+from types import MethodType
 from typing import ClassVar
 
 import pytest
 from jinja2.bccache import Bucket, BytecodeCache
+from typer.utils import get_params_from_function
 from werkzeug.routing import Rule
 
 from accord.gateway.app import GatewayApp
 
-UrlBuilder = Callable[..., tuple[str, str]]
-
 
 class _CachedRule(Rule):
-    _builders: ClassVar[dict[tuple[str, str, bool], UrlBuilder]] = {}
+    _compiled: ClassVar[dict[tuple[str, str], Rule]] = {}
 
-    def _compile_builder(self, append_unknown: bool = True) -> UrlBuilder:
-        key = (self.rule, repr(self.defaults), append_unknown)
-        if key not in self._builders:
-            self._builders[key] = super()._compile_builder(append_unknown)
-        return self._builders[key]
+    def compile(self) -> None:
+        first = self._compiled.setdefault((self.rule, repr(self.defaults)), self)
+        if first is self:
+            super().compile()
+            return
+        for name in ("arguments", "_parts", "_trace", "_converters"):
+            setattr(self, name, getattr(first, name))
+        for name in ("_build", "_build_unknown"):
+            setattr(self, name, MethodType(getattr(first, name).__func__, self))
 
 
 class _TemplateCache(BytecodeCache):
@@ -44,3 +49,5 @@ def share_compiled_code(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(GatewayApp, "url_rule_class", _CachedRule)
     options = {**GatewayApp.jinja_options, "bytecode_cache": _TemplateCache()}
     patch.setattr(GatewayApp, "jinja_options", options)
+    patch.setattr("flask_openapi3.openapi.entry_points", cache(entry_points))
+    patch.setattr("typer.main.get_params_from_function", cache(get_params_from_function))

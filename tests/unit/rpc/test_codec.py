@@ -164,21 +164,10 @@ def test_every_method_declares_the_one_error():
 
 
 @pytest.mark.parametrize("name", sorted(METHODS))
-@settings(max_examples=8)
+@settings(max_examples=5)
 @given(data=st.data())
-def test_arguments_round_trip(name, data):
-    hints = [h for n, h in HINTS[name].items() if n != "return"]
-    arguments = [data.draw(values(h)) for h in hints]
-    assert round_trip(name, *arguments) == arguments
-
-
-@pytest.mark.parametrize("name", sorted(METHODS))
-@settings(max_examples=8)
-@given(data=st.data())
-def test_results_round_trip(name, data):
-    result = data.draw(values(HINTS[name]["return"]))
-    method = METHODS[name]
-    assert method.decode_response(method.encode_response(9, result), 9) == result
+def test_calls_round_trip(name, data):
+    check_random_call(name, data)
 
 
 @pytest.mark.soak
@@ -186,18 +175,15 @@ def test_results_round_trip(name, data):
 @settings(max_examples=300)
 @given(data=st.data())
 def test_calls_round_trip_soak(name, data):
+    check_random_call(name, data)
+
+
+def check_random_call(name, data):
+    """Check that a call and its result decode unchanged, and that the library writes the same bytes."""
     method = METHODS[name]
     *arguments, result = (data.draw(values(hint)) for hint in HINTS[name].values())
     assert round_trip(name, *arguments) == arguments
     assert method.decode_response(method.encode_response(9, result), 9) == result
-
-
-@pytest.mark.parametrize("name", sorted(METHODS))
-@settings(max_examples=3)
-@given(data=st.data())
-def test_the_library_writes_the_same_bytes(name, data):
-    method = METHODS[name]
-    *arguments, result = (data.draw(values(hint)) for hint in HINTS[name].values())
     for kind, ours in (
         ("args", method.encode_request(9, arguments)),
         ("result", method.encode_response(9, result)),
