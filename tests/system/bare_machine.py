@@ -15,14 +15,19 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 
+from accord.cli.admin.launcher import find_free_ports
 from accord.core.model.spec import WEAK_ISOLATION_NOTICES
 from tests.support.conda_programs import install_for_tests
 from tests.support.machines import MACHINES
 from tests.support.paths import ROOT
+from tests.support.readme import find_block
 from tests.support.requirements import require
 from tests.support.uids import FIRST_UID
 from tests.system.debian import CERTIFICATES, bootstrap_debian
 
+GATE_ROWS = ("debian", "default-container")
+"""The rows of ``MACHINES`` on which the merge gate runs the quick start."""
+_BUILD_LOG = ".venv/website/build.log"
 _UID = FIRST_UID + 300
 _MISSING_SOFTWARE = ("curl",)
 """What ``make test`` would use, and a bare machine lacks."""
@@ -139,6 +144,26 @@ class BareMachine:
         if not (copy := Path(f"{self.root}{prefix}")).exists():
             shutil.copytree(install_python(version), copy, symlinks=True)
         return prefix
+
+
+def check_quick_start(machine: BareMachine, row: str) -> None:
+    """Run the README's ``make run`` and its first program, and check their output."""
+    isolation = MACHINES[row].isolation
+    port = find_free_ports(3)[0]  # on the default one, other tests' commands would find this server
+    output = machine.run(find_block("make run").script, row, ACCORD_GATEWAY_PORT=str(port))
+    check_make_run(output, isolation)
+    for built in ("editor.js", "docs/index.html", "docs/_static/mermaid.js"):
+        machine.run(f"test -s src/accord/gateway/web/static/{built} || ! cat {_BUILD_LOG}", row)
+    machine.run("test -s src/accord/sandbox/guest/native_init-*.so", row)
+
+    first_program = find_block(". .venv/bin/activate")
+    script = first_program.script
+    expected = list(first_program.output)
+    if isolation == "none":
+        script = script.replace("accord run", "accord run --unsafe-no-sandbox")
+    if isolation in WEAK_ISOLATION_NOTICES:
+        expected.append(f"accord: {WEAK_ISOLATION_NOTICES[isolation]}")
+    assert machine.run(script, row).splitlines() == expected
 
 
 def check_make_run(output: str, isolation: str) -> None:

@@ -9,8 +9,10 @@ from accord.cli.admin.launcher import find_free_ports
 from tests.support.machines import MACHINES
 from tests.support.readme import JOBS, find_block
 from tests.system.bare_machine import (
+    GATE_ROWS,
     check_make_run,
     check_make_test,
+    check_quick_start,
     describe_expected_skips,
     install_python,
     open_bare_machine,
@@ -35,6 +37,12 @@ def test_make_run_and_make_test_pass_with_each_python(version):
 def trixie():
     with open_bare_machine("trixie") as machine:
         yield machine
+
+
+@pytest.mark.timeout(1200)
+@pytest.mark.parametrize("row", [row for row in MACHINES if row not in GATE_ROWS])
+def test_the_quick_start_works_on_the_other_machines(trixie, row):
+    check_quick_start(trixie, row)
 
 
 @pytest.mark.timeout(3600)
