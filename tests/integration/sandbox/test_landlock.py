@@ -9,6 +9,7 @@ With a guard removed, these programs signal every process of their user. Try tha
 from __future__ import annotations
 
 import contextlib
+import errno
 import os
 import socket
 import subprocess
@@ -509,9 +510,15 @@ def test_attributes_owners_scheduling_and_addresses_of_the_host_are_out_of_reach
     provider, host_dir, victim
 ):
     file = host_dir / "file"
-    os.setxattr(file, "user.secret", b"x")
+    attacks = list(HOST_ATTACKS)
+    try:
+        os.setxattr(file, "user.secret", b"x")
+    except OSError as error:
+        if error.errno != errno.ENOTSUP:  # tmpfs has no user attributes before Linux 6.6
+            raise
+        attacks = [attack for attack in attacks if "xattr" not in attack]
     program = f"PATH, PID = {str(file)!r}, {victim.pid}\n"
-    program += "".join(f"attempt(lambda: {attack})\n" for attack in HOST_ATTACKS)
+    program += "".join(f"attempt(lambda: {attack})\n" for attack in attacks)
     with open_with_mount(provider, host_dir) as sandbox:
         assert "ok" not in run(sandbox, program)
     assert set(run_outside(f"os.chdir({str(host_dir)!r})\n{program}")) == {"ok"}
