@@ -9,6 +9,7 @@ from __future__ import annotations
 import fcntl
 import hashlib
 import json
+import os
 import shutil
 import subprocess
 import sys
@@ -21,6 +22,7 @@ from pathlib import Path
 import msgspec
 
 from accord.programs.locate import install_directory
+from accord.sandbox.launch.native_library import BUILD_COMMAND
 from tests.support.conda_programs import install_for_tests
 from tests.support.paths import ROOT
 from tests.support.requirements import require, skip_missing_dependency
@@ -153,6 +155,9 @@ def _write_own_files(target: Path, scripts: Mapping[str, str]) -> None:
     shutil.copytree(_GUEST_FILES, target)
     package = target / _SITE_PACKAGES / "accord"
     shutil.copytree(ROOT / "src/accord", package, ignore=shutil.ignore_patterns("__pycache__"))
+    # This stores the native init in the copy, as the wheel has it.
+    env = os.environ | {"PYTHONDONTWRITEBYTECODE": "1"}
+    subprocess.run([*BUILD_COMMAND, "--portable"], cwd=package.parent, env=env, check=True)
     _compile_bytecode(package)
     (target / "scripts.json").write_text(json.dumps(scripts))
     # The ordinary user must be able to read them, whatever the umask of the checkout.

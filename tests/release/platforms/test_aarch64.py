@@ -20,6 +20,10 @@ _AS_RESTRICTED_ROOT = "setpriv --bounding-set=-sys_nice,-sys_ptrace"
 _HELLO = "print(6 * 7)"
 _ENDLESS = "while True: pass"
 _HUNGRY = f"data = b'x' * 2**28\n{_ENDLESS}"
+_LOAD_NATIVE_INIT = """
+from accord.sandbox.launch.code_bundle import find_native_library
+assert find_native_library()
+"""
 
 
 class Case(msgspec.Struct, frozen=True):
@@ -66,6 +70,7 @@ CASES = {
 @pytest.fixture(scope="module", params=KERNEL_SUITES)
 def outcomes(request) -> dict[str, Outcome]:
     scripts = {name: case.to_script() for name, case in CASES.items()}
+    scripts["native-init"] = f"python3 -c '{_LOAD_NATIVE_INIT}'"
     return run_on_aarch64(KERNEL_SUITES[request.param], scripts)
 
 
@@ -75,3 +80,7 @@ def test_a_program_gets_its_verdict(name, outcomes):
     outcome = outcomes[name]
     assert (outcome.exit_code, outcome.stdout) == (case.exit_code, case.stdout), outcome.stderr
     assert case.message in outcome.stderr
+
+
+def test_the_native_init_of_the_wheel_loads(outcomes):
+    assert outcomes["native-init"].exit_code == 0, outcomes["native-init"].stderr
