@@ -13,7 +13,7 @@ HOGS = {
         "python",
         f"import mmap\nkept = []\nwhile True: kept.append({POPULATE.format(4 << 20)})",
     ),
-    "one mmap": ("python", f"import mmap\n{POPULATE.format(3 << 30)}"),
+    "one mmap": ("python", f"import mmap\n{POPULATE.format(2560 << 20)}"),
     "bytearray": ("python", GROW),
     "forks": ("python", f"import os\nfor _ in range(5): os.fork()\n{GROW}"),
     "files": ("python", FILL_TMP + GROW),
