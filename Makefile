@@ -246,6 +246,7 @@ $(NODE_PACKAGES): tests/support/node/package.json | debian-packages
 
 deps-system: debian-packages $(NODE_PACKAGES) ## Install the Debian and npm packages for the full test suite (as root)
 
+# Java's package fails to install without a directory for manual pages, which slim images lack.
 debian-packages: $(APIS) $(PYTHON_TESTS)
 	@missing=; for pair in $(TOOLS); do \
 	  command -v "$${pair%%:*}" >/dev/null || [ -f "$${pair%%:*}" ] || missing="$$missing $${pair##*:}"; done; \
@@ -255,7 +256,7 @@ debian-packages: $(APIS) $(PYTHON_TESTS)
 	  echo "This system is not Debian. Install these packages manually:$$missing" >&2; exit 1; fi; \
 	if [ "$$(id -u)" != 0 ]; then \
 	  echo "Needs root. Run: sudo make deps-system   (installs:$$missing)" >&2; exit 1; fi; \
-	export DEBIAN_FRONTEND=noninteractive; \
+	export DEBIAN_FRONTEND=noninteractive; mkdir -p /usr/share/man/man1; \
 	apt-get update -q && apt-get install -q -y --no-install-recommends $$missing
 
 clean: ## Remove .venv, caches and build output
