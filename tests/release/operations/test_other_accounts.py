@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import socket
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -57,7 +58,11 @@ def test_nothing_but_the_website_listens_for_others(running: RunningServer) -> N
         for connection in connections
         if connection.family == 1 and connection.laddr
     }
-    assert {path for path in paths if not path.startswith("/")} == set()  # abstract names
+    # Every account can reach an abstract name. Those that lock uids must accept no connection.
+    for name in (path for path in paths if not path.startswith("/")):
+        assert name.startswith("@accord-uid/")
+        with socket.socket(socket.AF_UNIX) as client, pytest.raises(ConnectionRefusedError):
+            client.connect(name.replace("@", "\0"))
 
 
 @pytest.mark.requires("root")
