@@ -22,6 +22,7 @@ _GROUPS = {
     "cluster/test_joining.py": "clusters",
     "cluster/test_newest_mongodb.py": "clusters",
     "kubernetes/test_chart.py": "clusters",
+    "kubernetes/test_course.py": "clusters",
     "kubernetes/test_training.py": "clusters",
     "faults/test_cluster.py": "clusters",
     "chaos/test_chaos.py": "clusters",
