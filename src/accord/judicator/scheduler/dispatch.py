@@ -288,15 +288,16 @@ class Dispatcher:
         if not session.is_reconciled:
             for held_task in (yield from self._load_held(session.name, listed)):
                 self._adopt_runs(session, held_task, now)
-        missing = [(key, held.run) for key, held in session.runs.items() if key not in listed]
+        missing = {key: held.run for key, held in session.runs.items() if key not in listed}
         strays = dict.fromkeys([key for key in listed if key not in session.runs][:MAX_STRAYS])
-        yield from self._tasks.load([key[0] for key in (*strays, *(key for key, _ in missing))])
+        yield from self._tasks.load([task_id for task_id, _ in (*strays, *missing)])
 
-        for key, run in missing:
+        for key, run in missing.items():
+            task_id, _ = key
             if run.registration == session.registration:
                 if key not in session.cancels:
                     session.unconfirmed[key] = None
-            elif task := self._tasks.peek(key[0]):
+            elif task := self._tasks.peek(task_id):
                 lost = detach_event(run, was_draining=session.follows_drain)
                 self._tasks.apply(task, (lost,), now)
         session.strays = set(strays)
@@ -451,7 +452,8 @@ class Dispatcher:
                 claimer.evaluator.shares.record_ended(key, now, is_handed_back=is_handed_back)
 
     def _check_stray(self, session: Session, key: ReplicaKey, task: Task | None) -> None:
-        if should_cancel_stray(task, key[1], session.name):
+        _, number = key
+        if should_cancel_stray(task, number, session.name):
             self._cancel(session, key)
 
     def _cancel(self, session: Session, key: ReplicaKey) -> None:

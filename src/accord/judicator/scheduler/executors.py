@@ -47,8 +47,7 @@ class ExecutorTable:
         self.sessions: dict[ExecutorName, Session] = {}
         self.up_since = up_since
         """The end of the last outage. Every executor has a full lease from then on."""
-        self.changes: list[ExecutorChange] = []
-        """The changes of the current turn."""
+        self._changes: list[ExecutorChange] = []
         self._lease = lease
         self._deferred_at: LRUCache[RegistrationId, float] = LRUCache(_MAX_DEFERRED_REGISTRATIONS)
         """When each registration was first told to wait, because it may come from a copy of a running
@@ -66,11 +65,16 @@ class ExecutorTable:
         if executor is not before:
             self.records[executor.name] = executor
             self.benchmarks[executor.name] = executor.info.benchmark
-            self.changes.append((before, executor))
+            self._changes.append((before, executor))
 
     def forget(self, name: ExecutorName) -> None:
-        self.changes.append((self.records.pop(name), None))
+        self._changes.append((self.records.pop(name), None))
         del self.benchmarks[name]
+
+    def take_changes(self) -> list[ExecutorChange]:
+        """Return the changes since the last call, in order."""
+        changes, self._changes = self._changes, []
+        return changes
 
     def last_report(self, executor: Executor) -> float:
         session = self.sessions.get(executor.name)

@@ -62,8 +62,8 @@ class ReputationBook:
         self.policy = policy
         self.records: dict[ExecutorName, dict[str, Reliability]] = {}
         """The records by executor and task class."""
-        self.audit_triggers: list[AuditTrigger] = []
-        self.is_flush_due = False
+        self._audit_triggers: list[AuditTrigger] = []
+        self._is_flush_due = False
         self._executors = executors
         self._unsaved: dict[tuple[ExecutorName, str], Reliability] = {}
         self._user_credit: defaultdict[str, float] = defaultdict(float)
@@ -91,7 +91,7 @@ class ReputationBook:
         after = apply_reputation_event(before, event, self.policy, now)
         self.records.setdefault(after.executor, {})[after.task_class] = after
         self._unsaved[after.executor, after.task_class] = after
-        self.is_flush_due = self.is_flush_due or event.kind not in _ROUTINE_KINDS
+        self._is_flush_due = self._is_flush_due or event.kind not in _ROUTINE_KINDS
 
     def record_sent(self, executor: ExecutorName, task_class: str, count: int, now: float) -> None:
         """Record that ``count`` replicas of a task class were sent to the executor."""
@@ -117,7 +117,7 @@ class ReputationBook:
                 if event.adaptive and reputation.is_trusted(record, self.policy):
                     checked = record.confirmed_results
                     trigger = AuditTrigger(task=after.id, executor=event.executor, checked=checked)
-                    self.audit_triggers.append(trigger)
+                    self._audit_triggers.append(trigger)
             if event.credit:  # users see the totals
                 event = msgspec.structs.replace(event, credit=redact_credit(after, event.credit))
             self.record(task_class, event, now)
@@ -130,11 +130,20 @@ class ReputationBook:
         for task_class in self.records.pop(executor, ()):
             self._unsaved.pop((executor, task_class), None)
 
+    def request_flush(self) -> None:
+        """Make the next ``end_turn`` return all unsaved records and credit."""
+        self._is_flush_due = True
+
+    def take_audit_triggers(self) -> list[AuditTrigger]:
+        """Return the audit triggers since the last call."""
+        triggers, self._audit_triggers = self._audit_triggers, []
+        return triggers
+
     def end_turn(self) -> tuple[list[Reliability], Credit]:
         """Return the records and the credit to store now."""
-        if not self.is_flush_due:
+        if not self._is_flush_due:
             return [], Credit()
-        self.is_flush_due = False
+        self._is_flush_due = False
         records = [*self._unsaved.values()]
         credit = Credit(users=dict(self._user_credit), owners=dict(self._owner_credit))
         for unsaved in (self._unsaved, self._user_credit, self._owner_credit):

@@ -84,8 +84,7 @@ class TaskTable:
         self.queues = QueueHeads()
         self.pools = PoolAssignments()
         """Decides the pool of every task that is added or changed."""
-        self.errors: list[InvalidTransition] = []
-        """The bugs that the state machine has detected in this turn."""
+        self._errors: list[InvalidTransition] = []
         self._policy = policy
         self._benchmarks = benchmarks
         self._on_change = on_change
@@ -266,12 +265,17 @@ class TaskTable:
         except InvalidTransition as error:
             # One invalid event must not block the others, and retrying it would not help.
             error.fields |= {"task": task.id, "event": type(event).__name__}
-            self.errors.append(error)
+            self._errors.append(error)
             refusals.append(error.message)
             return task
         if decision.refused:
             refusals.append(decision.refused)
         return decision.task
+
+    def take_errors(self) -> list[InvalidTransition]:
+        """Return the bugs that the state machine has detected since the last call."""
+        errors, self._errors = self._errors, []
+        return errors
 
     def end_turn(self) -> tuple[list[Task], list[Task], list[TaskId]]:
         """Return the added, the updated and the purged tasks, and treat them as stored from now on."""

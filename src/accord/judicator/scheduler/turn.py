@@ -402,7 +402,7 @@ class Scheduler:
                 self.reputations.record(message.task_class, message.event, now)
                 self._answer(ticket, message, None)
             case m.FlushRecords():
-                self.reputations.is_flush_due = True
+                self.reputations.request_flush()
                 self._answer(ticket, message, self._dispatcher.take_report_times())
             case m.ChargeUsage():
                 pool = self.tasks.pools.find_pool(message.user)
@@ -419,15 +419,16 @@ class Scheduler:
     def _end_turn(self, postponed_count: int) -> TurnResult:
         for ticket, tasks in self._additions:
             self._reply(ticket, [self.tasks.peek(task.id) or task for task in tasks])
+        executor_changes = self.executors.take_changes()
         result = TurnResult(
-            writes=self._collect_writes(),
+            writes=self._collect_writes(executor_changes),
             replies=self._replies,
             postponed_count=postponed_count,
             task_changes=self._task_changes,
-            executor_changes=self.executors.changes,
-            audit_triggers=self.reputations.audit_triggers,
+            executor_changes=executor_changes,
+            audit_triggers=self.reputations.take_audit_triggers(),
             refusals=self._dispatcher.take_refusals(),
-            errors=self.tasks.errors,
+            errors=self.tasks.take_errors(),
         )
         self._replies = []
         self._additions = []
@@ -436,15 +437,11 @@ class Scheduler:
         self._added_batches = set()
         self._purged_batches = []
         self._corrections = {}
-        self.executors.changes = []
-        self.reputations.audit_triggers = []
-        self.tasks.errors = []
         return result
 
-    def _collect_writes(self) -> Writes:
+    def _collect_writes(self, changes: Sequence[ExecutorChange]) -> Writes:
         added, updated, purged = self.tasks.end_turn()
         reliability, credit = self.reputations.end_turn()
-        changes = self.executors.changes
         records = self.executors.records
         changed = {after.name: None for _, after in changes if after and after.name in records}
         return Writes(
