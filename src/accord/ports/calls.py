@@ -281,9 +281,9 @@ def _raise(error: BaseException) -> Any:
 
 def then(
     result: Any,
-    on_result: Callable[[Any], Any] = lambda value: value,
-    on_error: Callable[[BaseException], Any] = _raise,
-) -> Any:
+    on_result: Callable[[Any], R | Future[R]] = lambda value: value,
+    on_error: Callable[[BaseException], R | Future[R]] = _raise,
+) -> R | Future[R]:
     """Continue a call that may have returned a Future. Returns a value, or a Future if it must wait.
 
     The continuation runs in the thread that completes the Future, and may itself return a Future.
@@ -291,13 +291,13 @@ def then(
     if not isinstance(result, Future):
         return on_result(result)
 
-    def resume() -> Any:
+    def resume() -> R | Future[R]:
         error = result.exception()
         return on_result(result.result()) if error is None else on_error(error)
 
     if result.done():
         return resume()
-    outcome: Future[Any] = Future()
+    outcome: Future[R] = Future()
     result.add_done_callback(lambda _: _complete(outcome, resume))
     return outcome
 

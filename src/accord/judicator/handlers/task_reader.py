@@ -9,7 +9,6 @@ import base64
 import binascii
 from concurrent.futures import Future
 from functools import partial
-from typing import Any
 
 import msgspec
 
@@ -125,14 +124,14 @@ class TaskReader(TaskReadCalls):
         view: TaskView = self._loop.wait(self.begin_get(task_id, wait))
         return view
 
-    def begin_get(self, task_id: TaskId, wait: float) -> Any:
+    def begin_get(self, task_id: TaskId, wait: float) -> TaskView | Future[TaskView]:
         """Start ``get`` without blocking for its wait. Returns the view, or its Future."""
         if finite_or_zero(wait) <= 0:
             return self.build_view(self.load_task(task_id))
         task = self._loop.peek_task(task_id)
         return self.begin_wait(task or self.load_task(task_id), wait)
 
-    def begin_wait(self, task: Task, wait: float) -> Any:
+    def begin_wait(self, task: Task, wait: float) -> TaskView | Future[TaskView]:
         """Return the view of a task once it is done or unschedulable, or after ``wait`` seconds.
 
         This may run inside a turn. It leaves everything that reads the store to another thread.
@@ -141,8 +140,10 @@ class TaskReader(TaskReadCalls):
             task, self._clock.monotonic() + min(finite_or_zero(wait), MAX_WAIT_SECONDS)
         )
 
-    def _wait_until(self, task: Task, deadline: float, *, was_unschedulable: bool = False) -> Any:
-        def wait_unless_confirmed(reason: str) -> Any:
+    def _wait_until(
+        self, task: Task, deadline: float, *, was_unschedulable: bool = False
+    ) -> TaskView | Future[TaskView]:
+        def wait_unless_confirmed(reason: str) -> TaskView | Future[TaskView]:
             if reason and was_unschedulable:
                 return self._begin_view(task)
             seconds = min(
@@ -151,12 +152,12 @@ class TaskReader(TaskReadCalls):
             reply = self._loop.post(WaitForTask(task.id, seconds))
             return then(reply, partial(go_on, was_unschedulable=bool(reason)), end_early)
 
-        def go_on(current: Task, *, was_unschedulable: bool) -> Any:
+        def go_on(current: Task, *, was_unschedulable: bool) -> TaskView | Future[TaskView]:
             if is_done(current) or self._clock.monotonic() >= deadline - _CLOCK_TOLERANCE_SECONDS:
                 return self._begin_view(current)
             return self._wait_until(current, deadline, was_unschedulable=was_unschedulable)
 
-        def end_early(error: BaseException) -> Any:
+        def end_early(error: BaseException) -> TaskView | Future[TaskView]:
             if not isinstance(error, Unavailable):
                 raise error
             return call_in_thread(lambda: self.build_view(self.load_task(task.id)), "view")

@@ -266,10 +266,7 @@ class TaskHandler(TaskCalls):
             added = call_in_thread(partial(self._add, [new_task], ""), "submit")
         else:  # nothing to look up in the store
             added = self._loop.post(self._task_factory.prepare([new_task]))
-        view: Future[TaskView] = then(
-            added, lambda tasks: self._task_reader.begin_wait(tasks[0], wait)
-        )
-        return view
+        return then(added, lambda tasks: self._task_reader.begin_wait(tasks[0], wait))
 
     def _add(self, new_tasks: Sequence[NewTask], actor: str) -> list[Task]:
         message = self._task_factory.prepare(new_tasks)
