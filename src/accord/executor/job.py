@@ -108,6 +108,7 @@ class Job:
         assignment: AssignedReplica | None = None,
     ) -> None:
         self.key = key
+        self.task_id, self.number = key
         self.registration = registration
         self.assignment = assignment
         """The judicator's order to run this replica. None if the job is a result that was restored from

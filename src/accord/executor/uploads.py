@@ -191,7 +191,7 @@ class Uploader:
         except Exception as error:  # noqa: BLE001 - top-level handler of the upload's thread
             _log.warning(
                 "An output upload failed and will be retried",
-                extra={"action": "upload_retry", "task": job.key[0], "reason": str(error)},
+                extra={"action": "upload_retry", "task": job.task_id, "reason": str(error)},
                 exc_info=not isinstance(error, AccordError),
             )
             job.upload_at = self._clock.monotonic() + REFUSED_RETRY_SECONDS
@@ -232,7 +232,7 @@ class Uploader:
         if isinstance(error, TooLarge) or now - job.no_space_since >= NO_SPACE_TIMEOUT_SECONDS:
             _log.warning(
                 "The store has no room for an output; its replica fails",
-                extra={"action": "result_dropped", "task": job.key[0], "reason": error.message},
+                extra={"action": "result_dropped", "task": job.task_id, "reason": error.message},
             )
             message = f"The output could not be stored. {error.message}"
             failure = Failure(error_class=ErrorClass.NO_SPACE, message=message, started=True)
@@ -241,7 +241,7 @@ class Uploader:
     def _fail_damaged_result(self, job: Job, error: Exception) -> None:
         _log.error(
             "A spooled output is damaged; its replica will run again",
-            extra={"action": "spool_damaged", "task": job.key[0], "reason": str(error)},
+            extra={"action": "spool_damaged", "task": job.task_id, "reason": str(error)},
         )
         message = "The executor's disk damaged the result before it was stored."
         self._replace_result(job, job.failed_with(internal_failure(message)))

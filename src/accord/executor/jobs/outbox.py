@@ -84,8 +84,8 @@ class Outbox:
         running = [job for job in jobs if job.finished is None]
         phases = (
             HeldReplica(
-                task=j.key[0],
-                number=j.key[1],
+                task=j.task_id,
+                number=j.number,
                 registration=j.registration,
                 phase=j.unsent_phase,
             )
@@ -187,4 +187,4 @@ def _unsent_chunks(job: Job) -> Iterator[Chunk]:
     for name, stream in job.streams.items():
         offset = job.acknowledged_bytes.get(name, 0)
         if data := stream.read(offset, MAX_STREAM_BYTES_PER_REPORT):
-            yield Chunk(task=job.key[0], number=job.key[1], stream=name, offset=offset, data=data)
+            yield Chunk(task=job.task_id, number=job.number, stream=name, offset=offset, data=data)

@@ -171,7 +171,7 @@ class JobState:
     def follow(self, task_ids: Collection[TaskId]) -> None:
         """Send the progress and live output of these tasks without delay from now on."""
         for job in self._jobs.values() if task_ids else ():
-            if job.key[0] in task_ids and not job.is_followed:
+            if job.task_id in task_ids and not job.is_followed:
                 job.is_followed = True
                 job.next_output_at = 0.0
 

@@ -178,7 +178,11 @@ class Slot:
         except OSError as error:
             _log.exception(
                 "A result could not be spooled; it is kept in memory",
-                extra={"action": "spool_failed", "task": entry.key[0], "reason": error.strerror},
+                extra={
+                    "action": "spool_failed",
+                    "task": entry.finished.task,
+                    "reason": error.strerror,
+                },
             )
 
     def _enter_gate(self, activity: SlotActivity, *, confidential: bool) -> bool:
@@ -304,7 +308,7 @@ class Slot:
             worker.close(kill=kill)
 
     def _log_failure(self, message: str, activity: SlotActivity, error: Exception) -> None:
-        fields = {"task": activity.job.key[0], "slot": self._number, "reason": repr(error)}
+        fields = {"task": activity.job.task_id, "slot": self._number, "reason": repr(error)}
         _log.error(message, extra={"action": "worker_failed", **fields})
 
 
