@@ -24,9 +24,8 @@ from accord.core.model.ids import Digest, TaskId, parse_task_id
 from accord.core.model.result import EMPTY_CONTENT, Content
 from accord.core.model.task import MAX_INLINE_STREAM_BYTES
 from accord.ports.reports import FinishedReplica
-from accord.sandbox.guest.unzip import write_all
 from accord.system import disk, logs
-from accord.system.disk import sync_directory
+from accord.system.disk import sync_directory, write_all
 
 _MAGIC = b"ACCORD-RESULT-2\n"
 _HEADER = struct.Struct(f"!{len(_MAGIC)}s32sQ")
@@ -205,10 +204,11 @@ def read_file_chunks(path: Path, size: int) -> Iterator[bytes]:
 
 
 def _file_stem(key: ReplicaKey) -> str:
-    checked = parse_task_id(key[0])
+    task_id, number = key
+    checked = parse_task_id(task_id)
     if checked is None:
-        raise Invalid(f"{key[0]!r} is not the id of a task.", field="task")
-    return f"{checked}.{key[1]}"
+        raise Invalid(f"{task_id!r} is not the id of a task.", field="task")
+    return f"{checked}.{number}"
 
 
 def _remove_tree(directory: Path) -> None:

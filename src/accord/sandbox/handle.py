@@ -36,9 +36,9 @@ from accord.sandbox.guest import frames
 from accord.sandbox.guest.frames import ConnectionBroken, SandboxFrame
 from accord.sandbox.guest.safe_paths import MAX_LISTING_BYTES
 from accord.sandbox.guest.snapshot import MAX_ENTRY_OVERHEAD_BYTES
-from accord.sandbox.guest.unzip import write_all
 from accord.sandbox.pool import RunningSandbox
 from accord.sandbox.refusals import RefusalWriter
+from accord.system.disk import write_all
 
 _RESPONSE_TIMEOUT_SECONDS = 120.0
 """The timeout for a response from the init. It is enough for the init to write, unpack or list a

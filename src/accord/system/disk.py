@@ -1,4 +1,4 @@
-"""Replacing files atomically, and free disk space.
+"""Writing files, replacing them atomically, and free disk space.
 
 Everything that writes files of unbounded size or number checks the space here first. Writers stop in this
 order as a disk fills: caches, new tasks, new runs, then results and logs. What remains, ``DiskSpace.floor``,
@@ -44,6 +44,13 @@ def replace_file(path: Path, data: bytes) -> None:
     """Replace a file atomically and durably with these bytes, with mode 0600. Raises OSError."""
     with open_replacement(path) as file:
         file.write(data)
+
+
+def write_all(descriptor: int, data: bytes) -> None:
+    """Write all of ``data``, whereas ``os.write`` may write only a part. Raises OSError."""
+    remaining = memoryview(data)
+    while remaining:
+        remaining = remaining[os.write(descriptor, remaining) :]
 
 
 def sync_directory(path: Path) -> None:

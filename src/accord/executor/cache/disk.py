@@ -22,8 +22,8 @@ from typing import Protocol
 from accord.core.model.user import RESERVE_INODES
 from accord.executor.stopping import Stopped
 from accord.ports.clock import Clock
-from accord.sandbox.guest.unzip import write_all
 from accord.system import disk, logs
+from accord.system.disk import write_all
 
 CHUNK_BYTES = 1 << 20
 _CHECKSUM_BYTES = 32

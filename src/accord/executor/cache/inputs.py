@@ -28,7 +28,7 @@ from accord.executor.link import MAX_CONCURRENT_CALLS, TransferWindow, run_ahead
 from accord.executor.stopping import Stopped
 from accord.ports.clock import Clock, IdGenerator
 from accord.ports.reports import InputReadCalls
-from accord.sandbox.guest.unzip import write_all
+from accord.system.disk import write_all
 
 CHUNK_BYTES = 1 << 20
 MAX_PREFETCH_BYTES = 4 << 20

@@ -18,9 +18,9 @@ from accord.core.model.task import MAX_INLINE_STREAM_BYTES
 from accord.executor.spool import OutputCapture
 from accord.executor.toolchains import add_runtime_flags, has_filled_heap
 from accord.ports.sandbox import Command, CommandResult, Sandbox
-from accord.sandbox.guest.unzip import write_all
 from accord.sandbox.launch.mounts import STDIN_MEMFD_NAME
 from accord.system import disk, syscalls
+from accord.system.disk import write_all
 
 _MAX_MEMORY_STDIN_BYTES = 64 << 20
 """Stdin up to this size is held in memory and is seekable. Larger input is piped from a file."""

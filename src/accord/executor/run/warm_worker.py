@@ -33,7 +33,7 @@ from accord.executor.run.outputs import Outputs
 from accord.executor.run.program_runner import ProgramRunner
 from accord.executor.run.step import step_result, verdict_of
 from accord.ports.sandbox import Command, CommandResult, LapStarter, OutputSink
-from accord.sandbox.guest.unzip import write_all
+from accord.system.disk import write_all
 
 _IDLE_CPU_SECONDS = 2.0
 """The CPU time that a worker may use between two tasks, mostly to store the next one's files.

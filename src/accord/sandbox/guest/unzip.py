@@ -349,9 +349,9 @@ def _extract(
         first = next(chunks, b"")
         if mode in _DEFAULT_MODES and looks_executable(first):
             os.fchmod(target_fd, 0o755)
-        write_all(target_fd, first)
+        _write_all(target_fd, first)
         for chunk in chunks:
-            write_all(target_fd, chunk)
+            _write_all(target_fd, chunk)
     finally:
         os.close(target_fd)
 
@@ -425,7 +425,7 @@ def _read_at(fd: int, offset: int, size: int) -> bytes:
     return os.pread(fd, size, offset)
 
 
-def write_all(fd: int, data: bytes) -> None:
+def _write_all(fd: int, data: bytes) -> None:
     view = memoryview(data)
     while view:
         view = view[os.write(fd, view) :]

@@ -245,11 +245,9 @@ def _grant_paths(path: Path) -> list[Path]:
 
 
 def _write_all(descriptor: int, data: bytes) -> None:
-    remaining = memoryview(data)
     with _translate_os_errors():
         disk.require_room(descriptor, len(data))
-        while remaining:
-            remaining = remaining[os.write(descriptor, remaining) :]
+        disk.write_all(descriptor, data)
 
 
 def _nanoseconds(time: float) -> int:
