@@ -208,7 +208,7 @@ def _expects_changes(tree: ast.Module, calls: Collection[ast.Call]) -> bool:
                 if (
                     not names[0]
                     and names[1] & passed
-                    and variables.keys().isdisjoint(ast.walk(node))
+                    and not any(part in variables for part in ast.walk(node))
                 ):
                     return True
     return False
