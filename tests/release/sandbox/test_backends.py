@@ -87,14 +87,14 @@ def test_programs_cannot_change_metadata_of_read_only_files_they_own(scratch):
     os.utime(protected, (5, 5))
     os.chown(protected, FIRST_UID, FIRST_UID)
     program = f"""
-import os
+import errno, os
 for path in ("own", {str(protected)!r}):
     if path == "own": open(path, "w").close()
     fd = os.open(path, os.O_RDONLY)
     for call in (lambda: os.fchmod(fd, 0o700), lambda: os.utime(fd, (7, 7)), lambda: os.chown(fd, -1, -1),
                  lambda: os.setxattr(fd, "user.x", b"x")):
         try: print(call())
-        except OSError as error: print(error.errno)
+        except OSError as error: print(errno.errorcode[error.errno])
     print(oct(os.fstat(fd).st_mode), os.fstat(fd).st_mtime)
 """
     provider = make_provider(backend="landlock")
@@ -106,8 +106,8 @@ for path in ("own", {str(protected)!r}):
         provider.close()
         stat = protected.stat()
         protected.unlink()
-    assert lines[:5] == ["None", "None", "1", "22", "0o100700 7.0"]
-    assert lines[5:10] == ["1", "1", "1", "22", "0o100644 5.0"]
+    assert lines[:5] == ["None", "None", "None", "ENOTSUP", "0o100700 7.0"]
+    assert lines[5:10] == ["EPERM", "EPERM", "EPERM", "ENOTSUP", "0o100644 5.0"]
     assert (stat.st_mode, stat.st_mtime) == (0o100644, 5)
 
 
