@@ -282,7 +282,9 @@ import fcntl, os
 print(fcntl.fcntl(os.open("main", 0), 1035, bytes(8)))
 for path in (".", "lib", "main", "lib/part", "link"):
     about = os.lstat(path)
-    print(path, oct(about.st_mode), os.listxattr(path), about.st_nlink, about.st_atime)
+    try: attributes = os.listxattr(path)
+    except OSError as error: attributes = error.strerror  # Landlock refuses them
+    print(path, oct(about.st_mode), attributes, about.st_nlink, about.st_atime)
     print(sorted(os.listdir(path)) if path.endswith((".", "b")) else (about.st_mtime, open(path).read()))
 os.system("lsattr -d main lib/part; lsattr -v main | grep '^7 '")
 """
