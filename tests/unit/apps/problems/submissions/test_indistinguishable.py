@@ -40,7 +40,7 @@ VOLATILE_PATTERN = re.compile(
     r'|"key": ?"\w+"'  # it is derived from the assignment's random ID
     r"|\d{4}-\d\d-\d\d[T ][\d:.]+"  # the threat model names the times of a run's start and end
     r'|"rate": ?[\w.]+|>It took [^<]*'  # these follow from those times
-    r"|(X-Request-Id|Content-Length|Date): .*",
+    r"|(X-Request-Id|Content-Length|Date|Expires): .*",
 )
 
 
