@@ -10,7 +10,6 @@ from tests.support.machines import MACHINES
 from tests.support.readme import JOBS, find_block
 from tests.system.bare_machine import (
     GATE_ROWS,
-    check_make_run,
     check_make_test,
     check_quick_start,
     describe_expected_skips,
@@ -28,8 +27,7 @@ def test_make_run_and_make_test_pass_with_each_python(version):
     prefix = None if version in DEBIAN_SUITES else install_python(version)
     with open_bare_machine(DEBIAN_SUITES.get(version, "trixie"), prefix) as machine:
         assert machine.run("python3 --version").startswith(f"Python {version}.")
-        output = machine.run("make run", ACCORD_GATEWAY_PORT=str(find_free_ports(3)[0]))
-        check_make_run(output, "bwrap")
+        check_quick_start(machine, "debian")  # what it leaves in the clone must not fail a test
         machine.run("make test", **describe_expected_skips("bwrap"))
 
 
