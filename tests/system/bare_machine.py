@@ -29,7 +29,7 @@ GATE_ROWS = ("debian", "default-container")
 """The rows of ``MACHINES`` on which the merge gate runs the quick start."""
 _BUILD_LOG = ".venv/website/build.log"
 _UID = FIRST_UID + 300
-_MISSING_SOFTWARE = ("curl",)
+_MISSING_SOFTWARE = ("curl", "git")
 """What ``make test`` would use, and a bare machine lacks."""
 _NETWORK_VARIABLES = (
     "http_proxy",
@@ -124,7 +124,7 @@ class BareMachine:
 
     def install(self, suite: str, python_prefix: Path | None) -> None:
         """Install the system and the user. See ``open_bare_machine``."""
-        packages = ["make", "git"] if python_prefix else ["make", "git", "python3-venv"]
+        packages = ["make"] if python_prefix else ["make", "python3-venv"]
         bootstrap_debian(suite, self.root, packages)
         if python_prefix:
             shutil.copytree(python_prefix, self.root / "opt/python", symlinks=True)

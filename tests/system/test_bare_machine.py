@@ -13,7 +13,7 @@ pytestmark = pytest.mark.timeout(1200)
 @pytest.fixture(scope="module")
 def machine():
     with open_bare_machine("trixie") as opened:
-        opened.run("test $(id -u) != 0; ! command -v cc gcc g++ curl npm bwrap")
+        opened.run("test $(id -u) != 0; ! command -v cc gcc g++ curl git npm bwrap")
         yield opened
 
 

@@ -7,12 +7,14 @@ import sys
 from pathlib import Path
 
 from tests.support.paths import ROOT
+from tests.support.requirements import require, skip_missing_dependency
 
 
 def tracked_files() -> list[Path]:
-    listed = subprocess.run(
-        ["git", "ls-files", "-z"], cwd=ROOT, capture_output=True, text=True, check=True
-    )
+    require("git")
+    listed = subprocess.run(["git", "ls-files", "-z"], cwd=ROOT, capture_output=True, text=True)
+    if listed.returncode != 0:  # in an unpacked archive, or in a checkout of another user
+        skip_missing_dependency(f"git cannot list the files: {listed.stderr.strip()}")
     return [ROOT / name for name in listed.stdout.split("\0") if name]
 
 

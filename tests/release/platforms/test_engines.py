@@ -38,7 +38,7 @@ def run_in_docker(tmp_path_factory):
     programs = tmp_path_factory.mktemp("programs")
     programs.chmod(0o755)
     with open_engine() as engine:
-        engine.import_debian(IMAGE, "trixie", ["make", "git", "python3-venv"])
+        engine.import_debian(IMAGE, "trixie", ["make", "python3-venv"])
 
         def run(script, *options, **variables):
             env = [f"--env={n}={v}" for n, v in (select_network_variables() | variables).items()]
