@@ -53,7 +53,9 @@ def test_network_is_forbidden_by_default(tmp_path):
 
 
 def test_task_stays_pending_until_an_executor_offers_network(cluster):
-    cluster.executor(ACTS)
+    link = cluster.line()
+    cluster.executor(ACTS, link=link)
+    link.wait_for(lambda: bool(link.exchanges))  # it has registered
     task_id = cluster.add(spec=WITH_NETWORK)
     assert cluster.judicator.get(task_id).status is Status.PENDING
     assert "No executor has network" in cluster.judicator.explain(task_id)
