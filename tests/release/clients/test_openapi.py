@@ -23,7 +23,7 @@ CHECKS = [
     content_type_conformance,
     response_schema_conformance,
 ]
-OPERATION_COUNT = 106
+MIN_OPERATION_COUNT = 110
 """Asserted, because the test below would still pass if the document lost operations."""
 
 
@@ -38,7 +38,7 @@ def test_responses_to_random_requests_match_the_document(site: Site) -> None:
     document = schemathesis.openapi.from_wsgi("/api/openapi.json", site.app, base_url=BASE_URL)
     parsed: list[Any] = list(document.get_all_operations())
     operations = [operation.ok() for operation in parsed]
-    assert len(operations) == OPERATION_COUNT
+    assert len(operations) >= MIN_OPERATION_COUNT
     for operation in operations:
         if (
             operation.label == "POST /api/v1/workspaces"
