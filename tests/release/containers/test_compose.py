@@ -57,6 +57,11 @@ def find_printed(pattern: str, output: str) -> str:
     return str(match)
 
 
+def list_unused_anonymous_volumes(engine: Engine) -> list[str]:
+    unused = engine.docker("volume", "ls", "--quiet", "--filter=dangling=true")
+    return re.findall(r"^[0-9a-f]{64}$", unused, re.MULTILINE)
+
+
 def run_on_host(engine: Engine, command: str) -> str:
     """Run a shell command on the engine's machine, and return its output."""
     argv = [*engine.enter_network, "sh", "-c", command]
@@ -169,8 +174,7 @@ def test_containers_run_with_least_privilege(engine, cluster):
         else:
             assert "no-new-privileges" in options
         assert "seccomp=unconfined" not in options
-    unused = engine.docker("volume", "ls", "--quiet", "--filter=dangling=true")
-    assert not re.search(r"^[0-9a-f]{64}$", unused, re.M), "nobody would remove it"
+    assert not list_unused_anonymous_volumes(engine), "nobody would remove them"
     search = ["/usr", "-type", "f", "-perm", "/6000"]
     assert not engine.docker("run", "--rm", "--user=0", "--entrypoint=find", "accord", *search)
 
@@ -235,3 +239,6 @@ def test_executors_that_are_scaled_down_end_their_programs_first(engine, cluster
     poll_until(
         lambda: len(cluster.executors()) == 1, TIMEOUT_SECONDS, "the others are not listed any more"
     )
+    # Docker leaves the removed executors' volumes behind, and the guide says to remove them.
+    for volume in list_unused_anonymous_volumes(engine):
+        engine.docker("volume", "rm", volume)
