@@ -114,7 +114,7 @@ class Grader:
     ) -> list[Reward]:
         """Return the reward of each reply, in order. The replies run as one batch.
 
-        Nothing that a model writes raises an error.
+        Replies to one problem with the same code run once. Nothing that a model writes raises an error.
 
         Args:
             rows: the data set's row for each reply. Repeat a row for several replies.

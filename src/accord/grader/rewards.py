@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import marshal
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 import msgspec
@@ -143,7 +143,7 @@ class RewardPipeline:
                 programs[index] = msgspec.structs.replace(
                     program, partial_credit=self._options.partial_credit
                 )
-        rewards |= zip(programs, self._judge(list(programs.values())), strict=True)
+        rewards |= self._judge(programs)
         return [rewards[index] for index in range(len(rows))]
 
     def _find_reply(
@@ -206,13 +206,19 @@ class RewardPipeline:
         # Not warnings.warn, which a filter can turn into an error.
         self._warnings.get(message, lambda: log.warning("%s", message))
 
-    def _judge(self, programs: Sequence[ProgramToJudge]) -> list[Reward]:
-        tasks = list(map(self._session.builder.build, programs))
+    def _judge(self, programs: Mapping[int, ProgramToJudge]) -> dict[int, Reward]:
+        """Return the rewards by index. Equal programs run once."""
+        groups = _group_equal_programs(programs)
+        tasks = [self._session.builder.build(programs[group[0]]) for group in groups]
         outcomes = self._session.runner.run("rewards", tasks)
         for outcome in outcomes:
             if lack := self._session.libraries.explain_failed_import(outcome.reason):
                 self._warn_once(f"A reply imports a missing module, and fails. {lack}")
-        return list(map(self._build_reward, programs, outcomes))
+        return {
+            index: self._build_reward(programs[index], outcome)
+            for group, outcome in zip(groups, outcomes, strict=True)
+            for index in group
+        }
 
     def _build_reward(self, program: ProgramToJudge, outcome: SampleResult) -> Reward:
         value = self._session.builder.compute_reward(program, outcome)
@@ -226,6 +232,15 @@ class RewardPipeline:
         if outcome.sandbox == "none":
             return _label(reward, _NO_SANDBOX_REASON)
         return _label(reward, self._explain_unisolated(program.isolation or outcome.isolation))
+
+
+def _group_equal_programs(programs: Mapping[int, ProgramToJudge]) -> list[list[int]]:
+    """Return the indexes of each distinct program. The groups of one problem are consecutive."""
+    by_problem: dict[tuple[str, str], dict[str, list[int]]] = {}
+    for index, program in programs.items():
+        by_code = by_problem.setdefault((program.problem.name, program.problem.digest), {})
+        by_code.setdefault(program.code.text, []).append(index)
+    return [group for by_code in by_problem.values() for group in by_code.values()]
 
 
 def _label(reward: Reward, unisolated_reason: str) -> Reward:
