@@ -16,6 +16,7 @@ from accord.client.json_values import to_builtin
 from accord.core.model.limits import MIN_LIMITS, format_limit
 from accord.grader.formats.fields import USUAL_NAMES, check_roles
 from accord.grader.formats.problems import build_read_options
+from accord.grader.labels import start_call
 from accord.grader.memo import Memo
 from accord.grader.messages import Reply
 from accord.grader.options import TaskOptions
@@ -28,6 +29,7 @@ from accord.grader.runner import (
 
 _MAX_ASYNC_CALLS = 64
 """Further calls wait for their turn. A gateway allows each user 100 connections."""
+_MAX_NAME_CHARS = 64
 _MAX_PIPELINES = 16
 _MIN_TTL_SECONDS = 1.0
 _TRL_ARGUMENTS = ("completion_ids", "environments")
@@ -46,6 +48,7 @@ class Grader:
     Args:
         url: the server's address, with the default of ``accord.client.Client``.
         token: the user's token, with the default of ``accord.client.Client``.
+        name: the grader's name on the website, and in TRL's metrics.
         fields: the paths of the fields that have unusual names, such as ``{"tests": "info.asserts"}``.
             A path of None says that the rows have no such field.
         partial_credit: give the share of passed tests, instead of all or nothing.
@@ -72,6 +75,7 @@ class Grader:
         url: str | None = None,
         token: str | None = None,
         *,
+        name: str = "accord",
         fields: Mapping[str, str | None] | None = None,
         partial_credit: bool = False,
         skip_broken: bool = False,
@@ -87,6 +91,9 @@ class Grader:
     ) -> None:
         fields = dict(fields or {})
         check_roles(fields, [role for role in USUAL_NAMES if role != "sample_id"])
+        name = str(name)  # verl's settings turn a name of digits into a number
+        if not (0 < len(name) <= _MAX_NAME_CHARS and name.isprintable()):
+            raise ValueError(f"name must have 1 to {_MAX_NAME_CHARS} printable characters.")
         if ttl < _MIN_TTL_SECONDS:
             raise ValueError("ttl must be at least a second, so that the results can be read.")
         self._options = GraderOptions(
@@ -103,7 +110,7 @@ class Grader:
         )
         self._server = resolve_server(url, token)
         self._id = new_idempotency_key()
-        self.__name__ = "accord"  # TRL names a reward's metrics after its function
+        self.__name__ = name  # TRL names a reward's metrics after its function
 
     def grade(self, row: Mapping[str, Any], reply: Reply) -> Reward:
         """Return the reward of one reply, which runs as one task. Raises what ``grade_batch`` raises."""
@@ -143,7 +150,7 @@ class Grader:
         pipeline = _pipelines.get(
             f"{self._id} {os.getpid()}", lambda: RewardPipeline(*self._server, self._options)
         )
-        return pipeline.grade(all_rows, all_replies)
+        return pipeline.grade(all_rows, all_replies, start_call(self._id, self.__name__))
 
     async def agrade(self, row: Mapping[str, Any], reply: Reply) -> Reward:
         """The async form of ``grade``."""

@@ -17,6 +17,7 @@ from accord.grader.errors import BrokenProblem, DataError, MissingField, locate_
 from accord.grader.formats.encodings import to_builtins
 from accord.grader.formats.fields import Document, FieldPaths, Row
 from accord.grader.formats.problems import MISSING_TESTS_WARNING, Problem, read_id, read_problem
+from accord.grader.labels import Call
 from accord.grader.memo import Memo
 from accord.grader.messages import Reply
 from accord.grader.options import ReadOptions, TaskOptions
@@ -90,14 +91,14 @@ class RewardPipeline:
         self._problems: Memo[Problem] = Memo(_MAX_CACHED_ROWS)
         self._warnings: Memo[None] = Memo(_MAX_REMEMBERED_WARNINGS)
 
-    def grade(self, rows: Sequence[Any], replies: Sequence[Any] | None) -> list[Reward]:
+    def grade(self, rows: Sequence[Any], replies: Sequence[Any] | None, call: Call) -> list[Reward]:
         """Return the rewards. Raises the errors of ``Grader.grade_batch``."""
         outage = Outage(self._options.outage_timeout)
         lost_count = 0
         while True:
             try:
                 with self._session.runner.evict_afterwards():
-                    return self._grade_once(rows, replies)
+                    return self._grade_once(rows, replies, call)
             except (Unreachable, Unavailable) as error:  # the runner has waited already
                 raise outage.explain_timeout(error.message) from error
             except StorageFull as error:  # earlier tasks will be evicted, or expire
@@ -111,7 +112,9 @@ class RewardPipeline:
                 self._session.forget_uploads()
                 self._problems.clear()
 
-    def _grade_once(self, rows: Sequence[Any], replies: Sequence[Any] | None) -> list[Reward]:
+    def _grade_once(
+        self, rows: Sequence[Any], replies: Sequence[Any] | None, call: Call
+    ) -> list[Reward]:
         rewards: dict[int, Reward] = {}
         problems: dict[int, Problem] = {}
         all_replies = []
@@ -143,7 +146,11 @@ class RewardPipeline:
                 programs[index] = msgspec.structs.replace(
                     program, partial_credit=self._options.partial_credit
                 )
-        rewards |= self._judge(programs)
+        statuses = [reward.status for reward in rewards.values()]
+        labels = call.build_batch_labels(
+            replies=len(rows), no_code=statuses.count("no_code"), skipped=statuses.count("skipped")
+        )
+        rewards |= self._judge(programs, call, labels if len(rows) > 1 else {})
         return [rewards[index] for index in range(len(rows))]
 
     def _find_reply(
@@ -206,11 +213,15 @@ class RewardPipeline:
         # Not warnings.warn, which a filter can turn into an error.
         self._warnings.get(message, lambda: log.warning("%s", message))
 
-    def _judge(self, programs: Mapping[int, ProgramToJudge]) -> dict[int, Reward]:
+    def _judge(
+        self, programs: Mapping[int, ProgramToJudge], call: Call, batch_labels: Mapping[str, str]
+    ) -> dict[int, Reward]:
         """Return the rewards by index. Equal programs run once."""
         groups = _group_equal_programs(programs)
         tasks = [self._session.builder.build(programs[group[0]]) for group in groups]
-        outcomes = self._session.runner.run("rewards", tasks)
+        for task, group in zip(tasks, groups, strict=True):
+            task["labels"] |= call.build_task_labels(copies=len(group))
+        outcomes = self._session.runner.run(call.name, tasks, batch_labels)
         for outcome in outcomes:
             if lack := self._session.libraries.explain_failed_import(outcome.reason):
                 self._warn_once(f"A reply imports a missing module, and fails. {lack}")

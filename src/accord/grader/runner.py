@@ -22,6 +22,7 @@ from accord.core.model.spec import LANDLOCK_SCORE_WARNING
 from accord.core.model.user import MAX_EVICTABLE_IDS
 from accord.grader.contents import Fields
 from accord.grader.errors import NoVerdict
+from accord.grader.labels import FOLLOWS_LABEL, GRADER_LABELS
 from accord.grader.memo import Memo
 from accord.grader.outcomes import NOT_SUBMITTED, SampleResult, read_outcome, read_task_outcome
 from accord.system.batcher import Batcher
@@ -176,17 +177,25 @@ class TaskRunner:
         except AccordClientError as error:
             log.info("Some tasks will stay until their TTL expires. %s", error.message)
 
-    def run(self, name: str, tasks: Sequence[Fields]) -> list[SampleResult]:
-        """Return the outcome of each task. Several run as one batch with this name."""
+    def run(
+        self, name: str, tasks: Sequence[Fields], batch_labels: Mapping[str, str] | None = None
+    ) -> list[SampleResult]:
+        """Return the outcome of each task. They run as one batch with this name.
+
+        A single task gets a batch only if there are ``batch_labels``.
+        """
+        tasks = [task | {"labels": GRADER_LABELS | task.get("labels", {})} for task in tasks]
+        labels = {**GRADER_LABELS, **(batch_labels or {})}
         if (ids := _submitted_ids.get(None)) is not None:
             ids += _find_uploads(tasks)
         outcomes: dict[int, SampleResult] = {}
         outage = Outage(self._outage_timeout)
         while pending := [index for index in range(len(tasks)) if index not in outcomes]:
-            if len(pending) == 1:
+            if len(pending) == 1 and not batch_labels:
                 results = [read_task_outcome(self.run_task(tasks[pending[0]]))]
             else:
-                results = self._run_batch(name, [tasks[index] for index in pending])
+                batch_id, results = self._run_batch(name, labels, [tasks[n] for n in pending])
+                labels.setdefault(FOLLOWS_LABEL, batch_id)
             pairs = zip(pending, results, strict=True)
             outcomes |= {index: result for index, result in pairs if result.has_verdict}
             if failure := next((result for result in results if not result.has_verdict), None):
@@ -207,9 +216,12 @@ class TaskRunner:
                 return task
             outage.wait(f"Task {task.id} has failed: {outcome.reason}")
 
-    def _run_batch(self, name: str, tasks: list[Fields]) -> list[SampleResult]:
+    def _run_batch(
+        self, name: str, labels: Mapping[str, str], tasks: list[Fields]
+    ) -> tuple[str, list[SampleResult]]:
+        """Return the id of the batch, and the outcome of each task."""
         try:
-            batch = self.client.stream_batch(tasks, name=name, ttl=self._ttl)
+            batch = self.client.stream_batch(tasks, name=name, labels=labels, ttl=self._ttl)
         except AccordClientError as error:
             if batch_id := error.document.get("batch"):  # it has the tasks before the rejected one
                 _submitted_ids.get([]).append(batch_id)
@@ -220,7 +232,7 @@ class TaskRunner:
         if batch.counts.get("cancelled"):
             raise NoVerdict(f"Someone has cancelled a task of the batch {batch.id}.")
         # A batch that expires while it is read lacks some lines.
-        return [
+        return batch.id, [
             read_outcome(lines[index]) if index in lines else NOT_SUBMITTED
             for index in range(len(tasks))
         ]

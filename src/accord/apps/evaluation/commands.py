@@ -19,7 +19,6 @@ from typer import Argument, Option, Typer
 
 from accord import __version__
 from accord.apps.evaluation.comparison import Comparison, ProblemPair, compare
-from accord.apps.evaluation.labels import FOLLOWS_LABEL
 from accord.apps.evaluation.summaries import (
     LABEL_FILTERS,
     Overview,
@@ -39,6 +38,7 @@ from accord.cli.output import (
     print_table,
 )
 from accord.client import Batch, Client, NotFound
+from accord.grader.labels import FOLLOWS_LABEL
 from accord.grader.outcomes import SampleResult
 from accord.system import user_cache
 

@@ -11,9 +11,9 @@ from collections.abc import Callable, Mapping, Sequence
 
 import msgspec
 
-from accord.apps.evaluation.labels import FOLLOWS_LABEL
 from accord.cli.progress import ProgressDisplay, ProgressState, batch_progress
 from accord.client import Batch, Client
+from accord.grader.labels import FOLLOWS_LABEL
 from accord.grader.outcomes import NOT_SUBMITTED, SampleResult, read_outcome
 from accord.grader.tasks import ProgramToJudge, TaskBuilder
 

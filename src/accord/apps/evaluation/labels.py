@@ -1,8 +1,6 @@
 """The labels of an evaluation's batches. Those of its tasks are in ``accord.grader.outcomes``."""
 
 BATCH_LABELS = {"app": "eval"}
-FOLLOWS_LABEL = "follows"
-"""The label of a batch in which samples are judged again. Its value is the id of the first batch."""
 KS_LABEL = "k"
 """The label of a batch with the values of k that were asked for, separated by commas."""
 SAMPLE_COUNT_LABEL = "samples"

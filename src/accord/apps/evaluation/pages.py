@@ -16,7 +16,7 @@ from markupsafe import Markup
 from pydantic import Field
 
 from accord.apps.evaluation.comparison import compare
-from accord.apps.evaluation.labels import BATCH_LABELS, FOLLOWS_LABEL
+from accord.apps.evaluation.labels import BATCH_LABELS
 from accord.apps.evaluation.summaries import (
     LABEL_FILTERS,
     Overview,
@@ -37,6 +37,7 @@ from accord.gateway.http.auth import current_caller, current_services
 from accord.gateway.http.fairness import yield_to_others
 from accord.gateway.http.parsing import QueryModel
 from accord.gateway.web.widgets.highlight import highlight_lines
+from accord.grader.labels import FOLLOWS_LABEL
 from accord.grader.outcomes import PROBLEM_LABEL, SAMPLE_LABEL, SampleResult, read_outcome
 
 MAX_PAGE_SAMPLES = 1000

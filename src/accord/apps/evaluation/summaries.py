@@ -13,13 +13,13 @@ from accord.apps.evaluation.labels import (
     BASE_LABEL,
     BATCH_LABELS,
     DATASET_LABEL,
-    FOLLOWS_LABEL,
     KS_LABEL,
     SAMPLE_COUNT_LABEL,
 )
 from accord.apps.evaluation.scores import DEFAULT_KS, Score, break_down, compute_score
 from accord.client.model import Batch
 from accord.core.model.units import pluralize
+from accord.grader.labels import FOLLOWS_LABEL
 from accord.grader.outcomes import SAMPLE_LABEL, SampleResult, read_outcome
 
 LABEL_FILTERS = [f"{key}:{value}" for key, value in BATCH_LABELS.items()]
