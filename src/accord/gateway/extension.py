@@ -75,9 +75,9 @@ class GatewayExtension(msgspec.Struct, frozen=True, kw_only=True):
     menu: Sequence[MenuItem] = ()
     includes: Mapping[str, str] = {}
     """Maps the name of one of the gateway's own templates to the app's template that it includes."""
-    scoring_batch_labels: Mapping[str, str] = {}
-    """A batch with all of these labels scores programs. The website shows their verdicts as results, not as
-    failures, and does not offer to retry them.
+    scoring_labels: Sequence[Mapping[str, str]] = ()
+    """A batch or task with one of these sets of labels scores programs. The website shows their verdicts as
+    results, not as failures, and does not offer to retry them.
     """
     metrics: Callable[[], Iterable[MetricSample]] = tuple
     """Returns the app's samples during a request for ``/metrics``. May raise AccordError."""

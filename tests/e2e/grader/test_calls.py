@@ -3,11 +3,15 @@
 from __future__ import annotations
 
 import copy
+import html
 import multiprocessing
+import re
 from concurrent.futures import ProcessPoolExecutor
 
+import httpx
 import pytest
 
+from accord.client import Client
 from accord.grader import Grader
 from tests.e2e.grader.test_grader import HALF_RIGHT, RIGHT, ROW
 
@@ -39,3 +43,42 @@ def test_each_process_numbers_the_calls_of_its_copies_of_a_grader(server, client
 def test_a_name_that_does_not_fit_into_a_label_is_refused(name):
     with pytest.raises(ValueError, match="name must have"):
         Grader("http://localhost", name=name)
+
+
+def read_page(server, path: str) -> str:
+    page = httpx.get(server.url + path).raise_for_status().text
+    return " ".join(html.unescape(re.sub("<.*?>", " ", page)).split())
+
+
+def test_the_page_of_a_call_agrees_with_its_rewards(server, client):
+    first, second = {**ROW, "id": "first"}, {**ROW, "id": "second"}
+    rows = [first, second, first, first, first, first, {"tests": ["assert ("]}]
+    replies = [RIGHT, RIGHT, HALF_RIGHT, HALF_RIGHT, RIGHT, "No idea.", RIGHT]
+    rewards = Grader(server.url, name="on-page", skip_broken=True).grade_batch(rows, replies)
+    assert [reward.value for reward in rewards] == [1, 1, 0, 0, 1, 0, None]
+    page = read_page(server, f"/batches/{client.get(rewards[0].task_id).batch}")
+    assert "Passed all tests 50.0% 3 of 6 replies Not counted 1 reply" in page
+    assert "Wrong answer 2 No code 1" in page
+    assert f"first 2 of 4 {rewards[2].reason} Reply 2 (and 1 equal) second 1 of 1" in page
+    assert "on-page" not in read_page(server, "/evaluations")
+
+
+def test_no_page_offers_to_retry_a_wrong_reply_or_an_empty_program(server, client):
+    rows = [{"tests": [f"assert add({n}, 5) == {n + 5}"], "id": "unretried"} for n in (71, 72)]
+    Grader(server.url).grade_batch(rows, [HALF_RIGHT] * 2)
+    tasks = {task.batch: task.id for task in client.list(label=["problem:unretried"])}
+    assert len(tasks) == 2
+    for batch_id, task_id in tasks.items():
+        for path in (f"/batches/{batch_id}", f"/tasks?batch={batch_id}", f"/tasks/{task_id}"):
+            assert not re.search(r"\bRetry\b|with failed tasks", read_page(server, path))
+
+
+def test_a_resubmitted_reply_counts_once_on_the_page_of_its_call(server, client, monkeypatch):
+    grader = Grader(server.url, name="resubmitted")
+    grader.grade(ROW, "")  # tries the problem
+    read_results = Client.batch_results
+    monkeypatch.setattr(Client, "batch_results", lambda *args: list(read_results(*args))[:1])
+    grader.grade_batch([ROW] * 3, [HALF_RIGHT, RIGHT, RIGHT])
+    later, first = client.batches(label=["grader:resubmitted"])
+    assert re.search("2 of 3 replies.*judged again", read_page(server, f"/batches/{first.id}"))
+    assert "first batch has the score" in read_page(server, f"/batches/{later.id}")

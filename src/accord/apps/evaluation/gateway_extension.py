@@ -3,6 +3,7 @@
 from accord.apps.evaluation import pages
 from accord.apps.evaluation.labels import BATCH_LABELS
 from accord.gateway.extension import GatewayExtension, MenuItem
+from accord.grader.labels import GRADER_LABELS
 
 EVALUATION = GatewayExtension(
     pages=[pages.blueprint],
@@ -12,5 +13,5 @@ EVALUATION = GatewayExtension(
         )
     ],
     includes={"batch.html": "batch_problems.html"},
-    scoring_batch_labels=BATCH_LABELS,
+    scoring_labels=[BATCH_LABELS, GRADER_LABELS],
 )

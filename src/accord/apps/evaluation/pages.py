@@ -1,4 +1,4 @@
-"""The list of evaluations, the comparison of two, and the sections of an evaluation's batch page."""
+"""The list of evaluations, the comparison of two, and the batch page of an evaluation or a grader's call."""
 
 from __future__ import annotations
 
@@ -15,6 +15,7 @@ from flask.typing import ResponseReturnValue
 from markupsafe import Markup
 from pydantic import Field
 
+from accord.apps.evaluation.calls import CallSummary, count_copies, count_replies, is_call
 from accord.apps.evaluation.comparison import compare
 from accord.apps.evaluation.labels import BATCH_LABELS
 from accord.apps.evaluation.summaries import (
@@ -60,8 +61,8 @@ class ProblemRow(msgspec.Struct, frozen=True, kw_only=True):
     samples: int
     passed: int
     unfinished: int
-    failures: list[tuple[str, list[tuple[str, str]]]]
-    """The failed samples as (reason, [(sample, task id)]), the most common reason first."""
+    failures: list[tuple[str, list[tuple[str, str, int]]]]
+    """The failed samples as (reason, [(sample, task id, copies)]), the most common reason first."""
 
 
 class ProblemsPage(msgspec.Struct, frozen=True, kw_only=True):
@@ -72,6 +73,7 @@ class ProblemsPage(msgspec.Struct, frozen=True, kw_only=True):
     """The value of ``after`` for the next page."""
     later_batches: list[Batch]
     """The batches in which some samples were judged again."""
+    is_call: bool
 
 
 class Listing(msgspec.Struct, frozen=True):
@@ -97,6 +99,7 @@ _summaries: LRUCache[str, Summary] = LRUCache(
 """A summary reads every result, so it is kept until one of its batches changes."""
 _overviews: LRUCache[str, Overview] = LRUCache(_MAX_CACHED_OVERVIEWS)
 """Overviews are small, so they outlast their summaries."""
+_call_summaries: LRUCache[str, CallSummary] = LRUCache(_MAX_CACHED_OVERVIEWS)
 
 
 @blueprint.get("/evaluations")
@@ -144,11 +147,11 @@ def show_comparison() -> ResponseReturnValue:
 
 @blueprint.app_template_global()
 def group_by_problem(batch: BatchOut) -> ProblemsPage | None:
-    """Return the page that the request asks for, or None if the batch is not an evaluation.
+    """Return the page that the request asks for, or None if the batch is not an evaluation or a call.
 
     The caller must be allowed to see the batch. Raises Invalid for a malformed ``after``.
     """
-    if not BATCH_LABELS.items() <= batch.labels.items():
+    if not (BATCH_LABELS.items() <= batch.labels.items() or is_call(batch.labels)):
         return None
     results = _read_results(batch.id, request.args.get("after", ""))
     lines = list(itertools.islice(results, MAX_PAGE_SAMPLES + 1))
@@ -161,6 +164,7 @@ def group_by_problem(batch: BatchOut) -> ProblemsPage | None:
         rows=[_build_row(name, group) for name, group in groups],
         next=groups[-1][1][-1]["id"] if has_more else None,
         later_batches=_load_evaluation(batch).batches[1:],
+        is_call=is_call(batch.labels),
     )
 
 
@@ -171,6 +175,19 @@ def summarize_evaluation(batch: BatchOut) -> Summary | None:
     The caller must be allowed to see the batch.
     """
     return _load_summary(_load_evaluation(batch)) if is_evaluation(batch.labels) else None
+
+
+@blueprint.app_template_global()
+def summarize_call(batch: BatchOut) -> CallSummary | None:
+    """Return the summary of a call, or None if it is unfinished or this is not its first batch.
+
+    The caller must be allowed to see the batch.
+    """
+    if FOLLOWS_LABEL in batch.labels or not (call := _load_evaluation(batch)).is_done:
+        return None
+    summary = _call_summaries.get(call.cache_key) or count_replies(call, _read_results)
+    _call_summaries[call.cache_key] = summary
+    return summary
 
 
 def _get_evaluation(reference: str) -> StoredEvaluation:
@@ -240,15 +257,24 @@ def _read_results(batch_id: str, cursor: str | None = "") -> Iterator[dict[str, 
 
 
 def _build_row(name: str, lines: list[dict[str, Any]]) -> ProblemRow:
-    finished = [line for line in lines if line["status"] not in UNFINISHED_STATUSES]
+    samples = passed = unfinished = 0
     failures = defaultdict(list)
-    for line in finished:
-        if not (outcome := read_outcome(line)).passed:
-            failures[outcome.reason].append((line["labels"].get(SAMPLE_LABEL, "?"), line["id"]))
+    for line in lines:
+        copies = count_copies(line["labels"])
+        samples += copies
+        if line["status"] in UNFINISHED_STATUSES:
+            unfinished += copies
+        elif (outcome := read_outcome(line)).passed:
+            passed += copies
+        else:
+            sample = line["labels"].get(SAMPLE_LABEL, "?")
+            failures[outcome.reason].append((sample, line["id"], copies))
     return ProblemRow(
         name=name,
-        samples=len(lines),
-        passed=len(finished) - sum(map(len, failures.values())),
-        unfinished=len(lines) - len(finished),
-        failures=sorted(failures.items(), key=lambda item: -len(item[1])),
+        samples=samples,
+        passed=passed,
+        unfinished=unfinished,
+        failures=sorted(
+            failures.items(), key=lambda item: -sum(copies for _, _, copies in item[1])
+        ),
     )

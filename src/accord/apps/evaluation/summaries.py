@@ -30,7 +30,7 @@ ResultReader = Callable[[str], Iterable[Mapping[str, Any]]]
 
 
 class StoredEvaluation(msgspec.Struct, frozen=True):
-    """The batches of one evaluation."""
+    """The batches of one evaluation, or of one call of a grader."""
 
     batch: Batch
     follow_ups: Sequence[Batch]
@@ -106,14 +106,14 @@ def summarize(evaluation: StoredEvaluation, read_results: ResultReader) -> Summa
     if not evaluation.is_done:
         return Summary(overview=Overview(no_score_reason="not finished"))
     batch = evaluation.batch
-    results = _merge_results(evaluation, read_results)
-    total = max([len(results), *_read_numbers(batch, SAMPLE_COUNT_LABEL)])
+    results = [result for result, _ in merge_results(evaluation, read_results)]
+    total = max([len(results), *read_numbers(batch.labels, SAMPLE_COUNT_LABEL)])
     if unjudged := total - sum(result.has_verdict for result in results):
         reason = f"{pluralize(unjudged, 'sample')} not judged"
         return Summary(overview=Overview(no_score_reason=reason), unjudged=unjudged)
     if not results:
         return Summary(overview=Overview(no_score_reason="no samples"))
-    ks = _read_numbers(batch, KS_LABEL) or DEFAULT_KS
+    ks = read_numbers(batch.labels, KS_LABEL) or DEFAULT_KS
     groups = break_down(results, ks)
     if len(groups["language"]) == 1:
         del groups["language"]
@@ -138,19 +138,21 @@ def find_code_path(sample: SampleResult, paths: Collection[str]) -> str | None:
     return next((path for path in candidates if path in paths), None)
 
 
-def _merge_results(evaluation: StoredEvaluation, read_results: ResultReader) -> list[SampleResult]:
-    """Return each sample's result in the last batch that has it."""
+def merge_results(
+    evaluation: StoredEvaluation, read_results: ResultReader
+) -> list[tuple[SampleResult, Mapping[str, str]]]:
+    """Return each sample's result and labels, from the last batch that has it."""
     results = {}
     for batch in evaluation.batches:
         for line in read_results(batch.id):
-            result = read_outcome(line)
-            results[result.problem, line["labels"].get(SAMPLE_LABEL, result.task_id)] = result
+            result, labels = read_outcome(line), line["labels"]
+            results[result.problem, labels.get(SAMPLE_LABEL, result.task_id)] = result, labels
     return list(results.values())
 
 
-def _read_numbers(batch: Batch, label: str) -> list[int]:
+def read_numbers(labels: Mapping[str, str], label: str) -> list[int]:
     """Return the positive numbers in a label, which anyone may have set to anything."""
-    return [int(word) for word in re.findall(r"\b[1-9][0-9]{0,8}\b", batch.labels.get(label, ""))]
+    return [int(word) for word in re.findall(r"\b[1-9][0-9]{0,8}\b", labels.get(label, ""))]
 
 
 def _summarize_problem(samples: Sequence[SampleResult]) -> ProblemSummary:

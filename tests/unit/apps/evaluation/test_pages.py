@@ -9,6 +9,7 @@ from typing import Any
 from accord.apps.evaluation import pages
 from accord.apps.evaluation.labels import BATCH_LABELS
 from accord.core.model.result import Feedback, Verdict
+from accord.grader.labels import GRADER_LABELS
 from tests.support.builders import make_result
 from tests.unit.gateway.api.test_batches import submit, wait_until_done
 
@@ -78,3 +79,21 @@ def test_there_is_no_score_until_every_sample_has_a_verdict(site):
     assert "no score , because 1 sample could not" in read_text(site, first["links"]["page"])
     judge(site, {"A2x": Verdict.WRONG_ANSWER}, {"follows": first["id"]})
     assert "pass@1 50.0%" in read_text(site, first["links"]["page"])
+
+
+def test_a_call_has_no_score_until_every_reply_has_a_verdict(site):
+    labels = GRADER_LABELS | {"call": "1", "replies": "2"}
+    first = judge(site, {"A0x": Verdict.OK}, labels)
+    assert "no verdict for 1 reply" in read_text(site, first["links"]["page"])
+    judge(site, {"A1x": Verdict.WRONG_ANSWER}, labels | {"follows": first["id"]})
+    assert "50.0% 1 of 2 replies" in read_text(site, first["links"]["page"])
+
+
+def test_retrying_all_tasks_skips_those_of_the_grader(site):
+    tasks = [{"execute": {"command": "true"}, "labels": labels} for labels in (GRADER_LABELS, {})]
+    batch = submit(site, tasks=tasks)
+    for _ in tasks:
+        site.executor.finish(site.executor.take(), make_result(verdict=Verdict.WRONG_ANSWER))
+    wait_until_done(site, batch)
+    assert "Retry all" in read_text(site, "/tasks")
+    assert "1 task retried" in site.post("/tasks", data={"action_name": "retry"}).text

@@ -18,7 +18,7 @@ from accord.gateway.http.auth import current_caller, current_services
 from accord.gateway.http.fairness import render_cooperatively, yield_to_others
 from accord.gateway.http.parsing import parse_timestamp
 from accord.gateway.http.slow_clients import IS_DISCONNECTED_KEY
-from accord.gateway.web.widgets.progress_bar import DONE_STATUSES, FAILED_STATUS_FILTER
+from accord.gateway.web.widgets.progress_bar import DONE_STATUSES, FAILED_STATUS_FILTER, is_scoring
 from accord.gateway.web.widgets.scatter_plot import build_scatter_plot
 from accord.system.clock import format_timestamp
 
@@ -153,6 +153,8 @@ def _cancel_or_retry(task: TaskSummary) -> bool:
     """Retry a task if it is done, otherwise cancel it. Return whether that succeeded."""
     yield_to_others()
     if task.status.done and task.problem:  # a retry would count as another attempt at the problem
+        return False
+    if task.status.done and is_scoring(task.labels):  # a retry would not change the score
         return False
     with suppress(AlreadyDone, NotFound):  # the task ended or was deleted meanwhile
         if task.status.done:

@@ -96,15 +96,15 @@ def segment_kind(status: str) -> str:
     return next((kind for kind, statuses in _STATUSES_BY_SEGMENT.items() if status in statuses), "")
 
 
-def is_scoring(batch: BatchOut) -> bool:
-    """Return whether a batch scores programs, so that only a task without a verdict has failed."""
-    label_sets = (app.scoring_batch_labels for app in current_extensions())
-    return any(labels and labels.items() <= batch.labels.items() for labels in label_sets)
+def is_scoring(labels: Mapping[str, str]) -> bool:
+    """Return whether a batch or task with these labels scores programs, so that any verdict is a result."""
+    label_sets = (required for app in current_extensions() for required in app.scoring_labels)
+    return any(required.items() <= labels.items() for required in label_sets)
 
 
 def batch_color(batch: BatchOut) -> str:
     """Return the color for a batch's status. A finished batch with failed tasks gets the failure color."""
-    failed = {Status.FAILED} if is_scoring(batch) else FAILED_STATUSES
+    failed = {Status.FAILED} if is_scoring(batch.labels) else FAILED_STATUSES
     has_failures = batch.reduce_status in failed or any(
         batch.counts.get(status) for status in failed
     )
