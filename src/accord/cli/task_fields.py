@@ -22,6 +22,8 @@ SETTABLE_FIELDS = (
     "check",
     "stop_at_failure",
     "total_timeout",
+    "max_timeouts",
+    "max_initial_timeouts",
 )
 _TEXT_FIELDS = ("env", "umask")
 """The fields whose values are never JSON: ``umask=77`` is octal."""

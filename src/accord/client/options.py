@@ -150,6 +150,8 @@ class TaskOptions(_EditableOptions, total=False):
     interactor: JsonObject | None
     """A program that interacts with this one and decides the verdict."""
     total_timeout: float | None
+    max_timeouts: int | None
+    max_initial_timeouts: int | None
     """The most seconds of wall time for all test cases together."""
 
 

@@ -42,6 +42,7 @@ class BatchResult(_TaskOutcome):
     index: int
     """The task's position in the batch, starting at 0."""
     feedback: str | None
+    feedback_check: str | None
     test_isolation: TestIsolation | None
     error: str | None
     error_class: str | None

@@ -79,6 +79,13 @@ class Command(msgspec.Struct, frozen=True, kw_only=True):
     """Called once the sandbox has been asked to start the program."""
     responses: int | None = None
     """A pipe that the program gets as descriptor 3, instead of ``record_crash``. The caller closes it."""
+    watchdog: float | None = None
+    """The seconds of wall time after which the program hits its wall limit, unless it resets this timer.
+
+    It gets a file of 32 bytes as descriptor 3, instead of ``record_crash``. Each change of the contents
+    resets the timer. If they start with a smaller number and a space, that is the new time, and 0 stops the
+    timer. ``limits`` still hold.
+    """
     on_running: Callable[[LapStarter], None] | None = None
     """A callback for a program that serves several tasks. It receives the function that starts a
     new lap: a part of the run with its own limits and measurements.

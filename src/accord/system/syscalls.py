@@ -27,6 +27,7 @@ _F_ADD_SEALS = 1033
 _F_GET_SEALS = 1034
 _IMMUTABLE_SEALS = 0b1111
 """The seals that make a memfd immutable: F_SEAL_SEAL, F_SEAL_SHRINK, F_SEAL_GROW and F_SEAL_WRITE."""
+_F_SEAL_WRITE = 0b1000
 _M_ARENA_MAX = -8
 _MAX_MALLOC_ARENAS = 2
 _AT_FDCWD = -100
@@ -57,6 +58,11 @@ def memfd_create(name: str) -> int:
 def seal(memfd: int) -> None:
     """Make a memfd's contents immutable."""
     fcntl.fcntl(memfd, _F_ADD_SEALS, _IMMUTABLE_SEALS)
+
+
+def seal_size(memfd: int) -> None:
+    """Fix a memfd's size. Its contents can still be overwritten."""
+    fcntl.fcntl(memfd, _F_ADD_SEALS, _IMMUTABLE_SEALS & ~_F_SEAL_WRITE)
 
 
 def is_sealed(fd: int) -> bool:

@@ -223,7 +223,8 @@ def expand_spec(spec: Spec, tests: TestSet) -> Spec:
     their checker could leak hidden test cases.
     """
     if spec.problem:
-        spec = replace(spec, check=(), expected=None, interactor=None, total_timeout=None)
+        spec = replace(spec, check=(), expected=None, interactor=None)
+        spec = replace(spec, total_timeout=None, max_timeouts=None, max_initial_timeouts=None)
     if spec.case_pack and (included := tests.include.get(spec.language or "")):
         included = replace(included, files={**tests.files, **included.files})
         spec = include_code(spec, included, spec.case_pack.source_name)

@@ -12,11 +12,13 @@ from typing import TypeVar
 
 import msgspec
 
+from accord.core.grading.checks import MAX_FEEDBACK_CHARS
 from accord.core.model.ids import Digest
 from accord.core.model.limits import Limits
 from accord.core.model.result import (
     CaseResult,
     Content,
+    Feedback,
     Result,
     SpilledCases,
     StepResult,
@@ -44,6 +46,9 @@ replace = msgspec.structs.replace
 # -- cases -------------------------------------------------------------------------------
 
 
+MAX_TIMEOUTS_CHECK = "max_timeouts"
+"""The ``check`` of a task's feedback if ``max_timeouts`` or ``max_initial_timeouts`` has ended it."""
+MAX_TIMEOUTS_MESSAGE = "Too many tests timed out, so the rest were not run and count as failed."
 _MAX_SPILLED_FEEDBACK_CHARS = 1 << 20
 """The maximum total length of the feedback in test case results that are spilled: stored in a blob,
 because they are too many for the task's document.
@@ -262,6 +267,20 @@ def combine_case_results(
         encoded_cases=encode_cases(limit_total_feedback(cases)),
         test_isolation=combine_isolations(c.test_isolation for c in cases if c.test_isolation),
     )
+
+
+def has_too_many_timeouts(spec: Spec, timeout_count: int, *, has_passed: bool) -> bool:
+    """Return whether the remaining test cases are skipped. ``has_passed`` is true if any has passed."""
+    limits = (spec.max_timeouts, None if has_passed else spec.max_initial_timeouts)
+    return any(timeout_count >= limit for limit in limits if limit)
+
+
+def note_too_many_timeouts(result: Result) -> Result:
+    """Return a combined result whose feedback also says why test cases were skipped."""
+    feedback = result.feedback or Feedback(check="", message="")
+    first_failure = feedback.message[: MAX_FEEDBACK_CHARS - len(MAX_TIMEOUTS_MESSAGE) - 1]
+    message = f"{first_failure} {MAX_TIMEOUTS_MESSAGE}".lstrip()
+    return replace(result, feedback=replace(feedback, check=MAX_TIMEOUTS_CHECK, message=message))
 
 
 def count_cases(result: Result) -> tuple[int, int]:

@@ -61,12 +61,24 @@ UNSUPPORTED_CHECK = "unsupported"
 """The ``check`` of the feedback when a run needs something that isolation does not support, such as an
 argument that cannot be copied between the sandboxes.
 """
+NO_ANSWER_CHECK = "no_answer"
+"""The ``check`` of the feedback if a program times out before an isolated test has got any value or
+exception from it.
+"""
 SKIPPED_SHARE = 2**-14
 """The share of its points that a skipped part of a script earns (see accord_isolation/parts.py).
 
 Even ``MAX_CASES`` of them add up to less than 1, so a score tells both how many parts have passed and how
 many were skipped.
 """
+_TESTER_FIELDS = (
+    "modules",
+    "entry_points",
+    "isolated",
+    "require_isolation",
+    "reference",
+    "watchdog",
+)
 _ANY_NAME = "*"
 _REPORT_START = b"\0report\0"
 """The marker that precedes the report in the tester's output. It must match ``REPORT_START`` in
@@ -105,7 +117,9 @@ class TestMode(msgspec.Struct, frozen=True, kw_only=True):
 class _Report(msgspec.Struct, frozen=True, kw_only=True):
     """What the tester writes when it ends."""
 
-    status: Literal["passed", "skipped", "failed", "assertion_failed", "unsupported", "invalid"]
+    status: Literal[
+        "passed", "skipped", "failed", "assertion_failed", "no_answer", "unsupported", "invalid"
+    ]
     message: str = ""
     location: str = ""
     expected: str | None = None
@@ -240,7 +254,7 @@ def check_function_tests(spec: Spec) -> None:
     """Validate a task's function tests, if it has any. Raises Invalid, naming the field."""
     tester = spec.interactor
     if tester is None or not has_function_tests(spec):
-        for name in ("modules", "entry_points", "isolated", "require_isolation", "reference"):
+        for name in _TESTER_FIELDS:
             if getattr(tester, name, None):
                 raise Invalid(f"{name} needs the protocol python.", field=f"interactor.{name}")
         if any(case.unisolated for case in spec.cases):
@@ -468,6 +482,8 @@ def _grade(report: _Report, verdict: Verdict) -> CheckResult:
     if report.status == "invalid":
         raise Invalid(report.message[:MAX_FEEDBACK_CHARS], field="test")
     checks = {"assertion_failed": ASSERTION_CHECK, "unsupported": UNSUPPORTED_CHECK}
+    if verdict is Verdict.TIME_LIMIT:
+        checks["no_answer"] = NO_ANSWER_CHECK
     feedback = Feedback(
         check=checks.get(report.status, "test"),
         message=report.message[:MAX_FEEDBACK_CHARS],

@@ -224,7 +224,8 @@ def _check_spec(spec: Spec, caps: Limits) -> None:
     _require(cases_fit, "cases", f"takes at most {MAX_INLINE_CASES} here. Put more into a blob")
     check_cases(spec.cases, caps)
     has_cases = bool(spec.cases or spec.case_pack)
-    _require(has_cases or not spec.total_timeout, "total_timeout", "needs cases. Use limits.wall")
+    for name in ("total_timeout", "max_timeouts", "max_initial_timeouts"):
+        _require(has_cases or not getattr(spec, name), name, "needs cases. Use limits.wall")
     check_retry(spec.retry, caps)
     for field, item in contents_in(spec):
         _check_content(field, item)

@@ -346,6 +346,10 @@ class Interactor(Runnable, frozen=True, kw_only=True):
     test_isolation then says whether the test can be isolated, and which values of interface,
     write_back and entry_points it needs.
     """
+    watchdog: Annotated[float | None, constraint(exclusiveMinimum=0, maximum=YEAR_SECONDS)] = None
+    """For python: the program hits its wall limit if this many seconds pass without it resetting a timer.
+    The grader limits each call of a function in this way.
+    """
     passes: PassCount = 1
     """For kattis: the maximum number of runs per test case. The interactor writes the next run's input."""
 
@@ -758,6 +762,10 @@ class Spec(Runnable, frozen=True, kw_only=True, omit_defaults=True, dict=True):
     """Once the wall times of the test cases add up to more than this many seconds, the next one gets the
     verdict time_limit and the rest are skipped.
     """
+    max_timeouts: Annotated[int | None, constraint(minimum=1, maximum=MAX_CASES)] = None
+    """Skip the remaining test cases once this many have the verdict time_limit."""
+    max_initial_timeouts: Annotated[int | None, constraint(minimum=1, maximum=MAX_CASES)] = None
+    """The same, but only as long as no test case has passed."""
     toolchain: Toolchain | None = None
     """The program's toolchain. Set by Accord. If it is None, the executor chooses among its host
     toolchains.

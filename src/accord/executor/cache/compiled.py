@@ -47,6 +47,8 @@ FIELDS_NOT_IN_KEY = frozenset(
         "problem",
         "stop_at_failure",
         "total_timeout",
+        "max_timeouts",
+        "max_initial_timeouts",
         "check",
         "expected",
         "interactor",

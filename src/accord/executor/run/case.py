@@ -138,6 +138,7 @@ def judge(
         outputs=outputs,
         record_exceptions=hidden_index is None,
         overtime=overtime,
+        watchdog=spec.interactor.watchdog if spec.interactor else None,
     )
     interactor_output = None
     if function_tests.has_function_tests(spec):

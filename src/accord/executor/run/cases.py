@@ -19,13 +19,15 @@ from accord.core.grading.cases import (
     combine_case_results,
     encode_case_results,
     find_identical_cases,
+    has_too_many_timeouts,
     make_case_result,
     max_passes,
+    note_too_many_timeouts,
     spill_case_results,
 )
 from accord.core.grading.checks import CheckResult
 from accord.core.grading.exposure import starts_confidential
-from accord.core.grading.function_tests import has_function_tests
+from accord.core.grading.function_tests import SKIPPED_SHARE, has_function_tests
 from accord.core.grading.groups import AggregatorCall, Scorer, share_of
 from accord.core.grading.redaction import shows_only_score
 from accord.core.model import serialization
@@ -194,6 +196,8 @@ def _try_aggregator(run: Run, plan: CasePlan, call: AggregatorCall) -> CheckResu
 
 
 def _may_skip_cases(plan: CasePlan, verdict: Verdict) -> bool:
+    if verdict is Verdict.TIME_LIMIT and (plan.spec.max_timeouts or plan.spec.max_initial_timeouts):
+        return True
     return verdict is not Verdict.OK and (
         plan.spec.stop_at_failure
         or any(group.stop_at_failure or group.require_pass for group in plan.groups)
@@ -386,6 +390,10 @@ class CaseMerger:
         self._output_files: dict[str, Content] = {}
         self._dropped_paths: list[str] = []
         self._wall_seconds = 0.0
+        self._timeout_count = 0
+        self._has_passed = False
+        self._is_cut_short = False
+        """True if test cases are skipped because too many have timed out."""
 
     @property
     def position(self) -> int:
@@ -432,7 +440,16 @@ class CaseMerger:
             check = CheckResult(outcome.result.verdict, None, outcome.share, outcome.points)
             self._merge(outcome, share_of(self._plan.spec.cases[index], check))
             self.merged_end = index + 1
+            self._count_timeouts(check)
             self._scorer.advance(check)
+
+    def _count_timeouts(self, check: CheckResult) -> None:
+        spec = self._plan.spec
+        self._timeout_count += check.verdict is Verdict.TIME_LIMIT
+        self._has_passed |= check.verdict is Verdict.OK and check.share != SKIPPED_SHARE
+        if has_too_many_timeouts(spec, self._timeout_count, has_passed=self._has_passed):
+            self._scorer.stop_at_failure = True
+            self._is_cut_short = self.merged_end < len(spec.cases)
 
     def _merge_timeout(self, index: int) -> None:
         message = f"The earlier test cases used up the {self._plan.spec.total_timeout:g} s of total_timeout."
@@ -462,6 +479,8 @@ class CaseMerger:
             verdict = Verdict.WRONG_ANSWER
             points = 0.0
         result = combine_case_results(compiled, results, self._steps, stdout, stderr, verdict)
+        if self._is_cut_short:
+            result = note_too_many_timeouts(result)
         if len(results) > MAX_INLINE_CASES:
             file = self._outputs.save_file("cases", [encode_case_results(results)])
             result = spill_case_results(result, results, file, self._kept_samples)

@@ -193,7 +193,8 @@ class CheckerRunner:
                 )
             )
 
-        interaction = run_interaction(run_program, run_tester)
+        # The tester's report says who has failed, so the order of the exits does not matter.
+        interaction = run_interaction(run_program, run_tester, grace_seconds=0)
         try:
             return interaction.step, function_tests.grade_function_test(interaction)
         except Invalid as error:

@@ -66,6 +66,7 @@ class Pipe:
 def run_interaction(
     program: Callable[[Pipes], tuple[StepResult, Verdict]],
     interactor: Callable[[Pipes, Callable[[], None]], CheckerOutput],
+    grace_seconds: float = _INTERACTOR_GRACE_SECONDS,
 ) -> InteractionResult:
     """Run both sides concurrently and return their outcomes. Exceptions from either side propagate.
 
@@ -91,7 +92,7 @@ def run_interaction(
             if not _failed_to_start(interactor_future):
                 step, verdict = program((to_program.read_fd, to_interactor.write_fd))
             if verdict is not Verdict.OK:
-                wait([interactor_future], _INTERACTOR_GRACE_SECONDS)
+                wait([interactor_future], grace_seconds)
             program_first = not interactor_future.done()
             unread = to_interactor.unread_bytes()
         finally:

@@ -371,6 +371,7 @@ class ProgramRunner:
         pipes: Pipes | None = None,
         record_exceptions: bool = False,
         overtime: float = 1.0,
+        watchdog: float | None = None,
         on_start: Callable[[], None] | None = None,
     ) -> StepOutcome:
         """Run the prepared program. ``pipes`` connect it to another one, instead of stdin and stdout.
@@ -378,10 +379,12 @@ class ProgramRunner:
         The program is killed only at ``overtime`` times its time limits. ``on_start`` is called
         when it is started. Raises Stopped, SandboxError, or OSError if its output cannot be kept.
         """
+        record_exceptions &= not watchdog  # both use descriptor 3
         command = replace(
             self.build_command(step, stdin, record_exceptions=record_exceptions),
             pipes=pipes,
             overtime=overtime,
+            watchdog=watchdog,
             on_start=on_start,
             processors=self._run.cpu_count,
             is_last=not self._spec.outputs,

@@ -70,6 +70,7 @@ def result_record(
         "verdict": result.verdict if result else None,
         "score": score[0] if score and result else None,
         "feedback": result.feedback.message if result and result.feedback else None,
+        "feedback_check": result.feedback.check if result and result.feedback else None,
         "test_isolation": result.test_isolation if result else None,
         "error": failure_message(failure, replica)[:MAX_CAUSE_CHARS]
         if failure and replica

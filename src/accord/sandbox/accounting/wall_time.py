@@ -134,6 +134,11 @@ class WallMeter:
         return threads.read_clock() - self._started_at
 
     @property
+    def max_charged(self) -> float:
+        """The charged time if all the time since the last sample counts."""
+        return self.last_charged + threads.read_clock() - self._sampled_at
+
+    @property
     def seconds_until_due(self) -> float:
         """The time until ``sample_if_due`` takes a sample; negative if one is overdue."""
         return self._sampled_at + self._interval - threads.read_clock()

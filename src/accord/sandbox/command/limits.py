@@ -26,6 +26,7 @@ from accord.sandbox.accounting.wall_time import WallMeter
 from accord.sandbox.command.io import count_bytes
 from accord.sandbox.command.program import FLUSH_SIGNAL, Program
 from accord.sandbox.command.protocol import DoneFrame, ask_largest_file_size
+from accord.sandbox.command.watchdog import Watchdog
 from accord.sandbox.launch.bwrap import StartedSandbox
 
 _POLL_INTERVAL_SECONDS = 0.02
@@ -117,6 +118,7 @@ class LimitEnforcer:
         self.wall_meter = WallMeter(sandbox.pid, cpus, command.limits.wall)
         self.pause_meter = PauseMeter(clock)
         self.program = Program(clock, self.wall_meter)
+        self.watchdog: Watchdog | None = None
         self.schedule = _SampleSchedule(has_cgroup=has_cgroup)
         self.disk_usage: Sequence[DiskUsage] = ()
         """The most recent usage of the sandbox's writable directories."""
@@ -128,6 +130,11 @@ class LimitEnforcer:
         self._is_memory_short = False
         self._wall_at_kill = 0.0
         self._exceeded_limits: set[str] = set()
+
+    def close(self) -> None:
+        self.program.close()
+        if self.watchdog:
+            self.watchdog.close()
 
     def seconds_until_due(self, now: float) -> float:
         """Return how long the caller may wait before it calls ``enforce``."""
@@ -225,8 +232,24 @@ class LimitEnforcer:
         else:
             self._enforce_wall_limit(cpu)
 
-    def _enforce_wall_limit(self, cpu: float) -> None:
+    def _sample_wall_time(self, cpu: float) -> float | None:
+        """Return the charged time if a sample is due. A deadline that was missed becomes the wall limit."""
+        if self.watchdog is None:
+            return self.wall_meter.sample_if_due(cpu)
+        state = self.watchdog.read_state()
+        paused = self.pause_meter.paused_seconds
+        if self.watchdog.needs_sample(state, self.wall_meter.max_charged - paused):
+            self.wall_meter.request_sample()
         charged = self.wall_meter.sample_if_due(cpu)
+        if charged is not None and (
+            deadline := self.watchdog.find_missed_deadline(state, charged - paused)
+        ):
+            wall = min(self._limits.wall, deadline)
+            self._limits = msgspec.structs.replace(self._limits, wall=wall)
+        return charged
+
+    def _enforce_wall_limit(self, cpu: float) -> None:
+        charged = self._sample_wall_time(cpu)
         wall_limit, cpu_limit = (
             limit * self._command.overtime for limit in (self._limits.wall, self._limits.cpu)
         )

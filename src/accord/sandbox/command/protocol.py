@@ -104,7 +104,7 @@ def encode_run_header(command: Command, wipe: Wipe, quick_exit_ms: int) -> bytes
 
     The init sends no ``ready`` frame for a program that exits within ``quick_exit_ms``.
     """
-    has_fd_3 = command.record_crash or command.responses is not None
+    has_fd_3 = command.record_crash or command.responses is not None or bool(command.watchdog)
     counts = (len(command.argv), len(command.env))
     return b"%d %d %d %d %d %d" % (*counts, wipe, has_fd_3, quick_exit_ms, command.limits.file)
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import os
 import threading
 from collections.abc import Sequence
 from functools import partial
@@ -24,6 +25,7 @@ from accord.sandbox.command.protocol import (
     encode_run_header,
     parse_done_frame,
 )
+from accord.sandbox.command.watchdog import Watchdog
 from accord.sandbox.guest.frames import ConnectionBroken
 from accord.sandbox.launch.bwrap import StartedSandbox
 
@@ -106,6 +108,9 @@ class CommandRun:
         io = CommandIO(self._command, enforcer.wall_meter.note_blocked_by_host)
         laps = Laps(io, enforcer, self._clock)
         try:
+            if self._command.watchdog:
+                enforcer.watchdog = Watchdog(self._command.watchdog)
+                io.pipes.child_fds.append(os.dup(enforcer.watchdog.fd))
             io.prefill_stdin()
             self._start(io, laps)
             enforcer.schedule.start(self._clock.monotonic())
@@ -130,7 +135,7 @@ class CommandRun:
         finally:
             with laps.lock:
                 laps.is_over = True
-            enforcer.program.close()
+            enforcer.close()
             io.pipes.close()
 
     def _start(self, io: CommandIO, laps: Laps) -> None:

@@ -226,6 +226,27 @@ def test_the_total_timeout_ends_the_cases_with_a_time_limit(slots: Slots) -> Non
     assert run_result.verdict == "time_limit"
 
 
+@pytest.mark.parametrize(
+    ("field", "outcomes", "run_count"),
+    [
+        ("max_initial_timeouts", "TWTPP", 3),
+        ("max_initial_timeouts", "TPTTP", 5),
+        ("max_timeouts", "TPTTP", 3),
+        ("max_timeouts", "TPPPT", 5),
+    ],
+)
+def test_too_many_timeouts_skip_the_rest(slots: Slots, field, outcomes, run_count) -> None:
+    programs = {
+        "P": ScriptedProgram(echo_stdin=True),
+        "W": ScriptedProgram(stdout=b"?"),
+        "T": ScriptedProgram(limit="wall"),
+    }
+    slots.cases({b"%d" % n: programs[kind] for n, kind in enumerate(outcomes)}, **{field: 2})
+    run_result = result(slots.end())
+    assert len(run_result.cases) == run_count
+    assert ("timed out" in str(run_result.feedback)) == (run_count < len(outcomes))
+
+
 def test_a_lent_case_of_a_failed_group_does_not_count(slots: Slots) -> None:
     first = threading.Event()
     acts = {b"%d" % n: ScriptedProgram(echo_stdin=True) for n in range(4)}

@@ -107,6 +107,8 @@ class ProgramConnection(Codec):
         self.last_result: Any = None
         self.has_returned = False
         """Whether the last call has returned ``last_result``, as opposed to raising an exception."""
+        self.has_answered = False
+        """Whether the test has got anything but handles from the program, since importing it."""
 
     def refuse(self, message: str) -> NoReturn:
         """Fail the test as unsupported, because it needs something that cannot work across sandboxes."""
@@ -168,6 +170,7 @@ class ProgramConnection(Codec):
             finally:
                 self.transfer_seconds += process_time() - start
             self.is_ready = self.failure is None
+        self.has_answered |= operation not in ("import", "fetch") and not is_handle(value)
         for stream, text in ((sys.stdout, stdout), (sys.stderr, stderr)):
             if text:
                 stream.write(text)

@@ -188,6 +188,8 @@ class Script:
             return report
         if isinstance(error, ProgramEnded):
             message = f"{self._describe_call()} did not return, because {error}"
+            if self._connection and not self._connection.has_answered:
+                report["status"] = "no_answer"
         elif is_from_program:
             message = f"{self._describe_call()} raised {describe_error(error)}"
         elif returned := self._describe_result():
