@@ -174,6 +174,13 @@ class RunningServer(GatewayClient):
             self._process.wait()
         return pid
 
+    def signal_all(self, number: signal.Signals) -> None:
+        """Send a signal to all processes of the server."""
+        self.record_processes()
+        for process in self.surviving_processes():
+            with suppress(psutil.NoSuchProcess):
+                process.send_signal(number)
+
     def wait_replaced(self, service: str, old_pid: int) -> int:
         """Wait until the service runs as another process; returns its pid."""
 

@@ -17,6 +17,7 @@ from accord.grader.errors import (
     MissingField,
     MissingLibrary,
     NoVerdict,
+    ServersDiffer,
 )
 from accord.grader.rewards import Reward
 
@@ -29,4 +30,5 @@ __all__ = [
     "MissingLibrary",
     "NoVerdict",
     "Reward",
+    "ServersDiffer",
 ]

@@ -4,16 +4,20 @@ from __future__ import annotations
 
 import contextvars
 import functools
+import math
 import os
 import threading
 from collections.abc import Iterable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
+import msgspec
+
 from accord.client import new_idempotency_key
 from accord.client.api import resolve_server
 from accord.client.json_values import to_builtin
 from accord.core.model.limits import MIN_LIMITS, format_limit
+from accord.core.model.spec import MAX_CASES
 from accord.grader.formats.fields import USUAL_NAMES, check_roles
 from accord.grader.formats.problems import build_read_options
 from accord.grader.labels import start_call
@@ -26,6 +30,7 @@ from accord.grader.runner import (
     DEFAULT_TTL_SECONDS,
     call_cancelled,
 )
+from accord.grader.servers import ServerGroup
 
 _MAX_ASYNC_CALLS = 64
 """Further calls wait for their turn. A gateway allows each user 100 connections."""
@@ -35,7 +40,7 @@ _MIN_TTL_SECONDS = 1.0
 _TRL_ARGUMENTS = ("completion_ids", "environments")
 """TRL passes these lists beside the data set's columns."""
 
-_pipelines: Memo[RewardPipeline] = Memo(_MAX_PIPELINES)
+_pipelines: Memo[RewardPipeline | ServerGroup] = Memo(_MAX_PIPELINES)
 """Connections and caches are kept here, so that all copies of a grader in one process share them."""
 
 
@@ -46,8 +51,9 @@ class Grader:
     function for TRL: ``GRPOTrainer(model, reward_funcs=Grader(), ...)``.
 
     Args:
-        url: the server's address, with the default of ``accord.client.Client``.
-        token: the user's token, with the default of ``accord.client.Client``.
+        url: the server's address, with the default of ``accord.client.Client``. Given a list of
+            independent servers, the grader divides the problems between those that are up.
+        token: the user's token, or a list with one for each server. The default is the client's.
         name: the grader's name on the website, and in TRL's metrics.
         fields: the paths of the fields that have unusual names, such as ``{"tests": "info.asserts"}``.
             A path of None says that the rows have no such field.
@@ -55,6 +61,11 @@ class Grader:
         skip_broken: give no reward for a broken problem, instead of raising BrokenProblem.
         allow_unisolated: accept the problems whose tests must run in the reply's process.
         limits: ``wall`` in seconds and ``memory`` in bytes, in place of the data set's own limits.
+        time_factor: lower each problem's time limit to this multiple of its own solution's time, rounded
+            up to a power of two. EvalPlus uses 4.
+        min_time_limit: with ``time_factor``, the seconds below which no limit is lowered. The default is 1.
+        max_timeouts: with partial credit, a reply's remaining tests fail once this many have timed out.
+            They always do if three time out before any has passed.
         environment: the name of an environment with the packages that replies and tests import.
         checkers: the directory of the checkers that rows name.
         compare: how to compare the outputs of all problems without a checker, such as ``"numbers"`` or
@@ -72,8 +83,8 @@ class Grader:
 
     def __init__(
         self,
-        url: str | None = None,
-        token: str | None = None,
+        url: str | Sequence[str] | None = None,
+        token: str | Sequence[str | None] | None = None,
         *,
         name: str = "accord",
         fields: Mapping[str, str | None] | None = None,
@@ -81,6 +92,9 @@ class Grader:
         skip_broken: bool = False,
         allow_unisolated: bool = False,
         limits: Mapping[str, float] | None = None,
+        time_factor: float | None = None,
+        min_time_limit: float | None = None,
+        max_timeouts: int | None = None,
         environment: str | None = None,
         checkers: str | os.PathLike[str] | None = None,
         compare: str | Mapping[str, Any] | None = None,
@@ -96,8 +110,9 @@ class Grader:
             raise ValueError(f"name must have 1 to {_MAX_NAME_CHARS} printable characters.")
         if ttl < _MIN_TTL_SECONDS:
             raise ValueError("ttl must be at least a second, so that the results can be read.")
+        task_options = _read_task_options(dict({} if limits is None else limits), environment)
         self._options = GraderOptions(
-            task=_read_task_options(dict({} if limits is None else limits), environment),
+            task=_add_time_options(task_options, time_factor, min_time_limit, max_timeouts),
             fields=fields,
             read=build_read_options(
                 checkers, compare, language, starts_in_reasoning=starts_in_reasoning
@@ -108,7 +123,7 @@ class Grader:
             outage_timeout=outage_timeout,
             ttl=ttl,
         )
-        self._server = resolve_server(url, token)
+        self._tokens_by_url = _resolve_servers(url, token)
         self._id = new_idempotency_key()
         self.__name__ = name  # TRL names a reward's metrics after its function
 
@@ -128,10 +143,11 @@ class Grader:
             replies: texts, or lists of chat messages. By default, each row has its own reply.
 
         Raises:
-            BrokenProblem: a problem is broken or cannot be isolated. No reply has run.
+            BrokenProblem: a problem is broken or cannot be isolated. No reply has run on its server.
             MissingField: a row has no tests under any usual name, or lacks one of the ``fields``.
             MissingLibrary: the server cannot run a problem's language.
             NoVerdict: an outage has outlasted ``outage_timeout``, or someone has cancelled the tasks.
+            ServersDiffer: two servers have different toolchains, packages or sandboxes.
             accord.client.AccordClientError: the server refuses the token, the limits or the environment.
             ValueError: the numbers of rows and replies differ.
         """
@@ -147,10 +163,16 @@ class Grader:
                 "each of its replies."
             )
         # A forked process gets its own, because its parent's threads may have held locks.
-        pipeline = _pipelines.get(
-            f"{self._id} {os.getpid()}", lambda: RewardPipeline(*self._server, self._options)
-        )
-        return pipeline.grade(all_rows, all_replies, start_call(self._id, self.__name__))
+        pipeline = _pipelines.get(f"{self._id} {os.getpid()}", self._connect)
+        call = start_call(self._id, self.__name__)
+        rewards = pipeline.grade(dict(enumerate(all_rows)), all_replies, call)
+        return [rewards[index] for index in range(len(all_rows))]
+
+    def _connect(self) -> RewardPipeline | ServerGroup:
+        if len(self._tokens_by_url) > 1:
+            return ServerGroup(self._tokens_by_url, self._options)
+        ((url, token),) = self._tokens_by_url.items()
+        return RewardPipeline(url, token, self._options)
 
     async def agrade(self, row: Mapping[str, Any], reply: Reply) -> Reward:
         """The async form of ``grade``."""
@@ -210,6 +232,41 @@ def _read_task_options(limits: dict[str, float], environment: str | None) -> Tas
         memory=int(limits.get("memory", 0)) or None,
         environment=environment,
     )
+
+
+def _add_time_options(
+    options: TaskOptions, factor: float | None, floor: float | None, max_timeouts: int | None
+) -> TaskOptions:
+    factor, floor, max_timeouts = map(to_builtin, (factor, floor, max_timeouts))
+    if factor is not None and not _is_number_from(factor, 1):
+        raise ValueError("time_factor must be a number of at least 1, such as 4.")
+    if floor is not None and not (factor and _is_number_from(floor, MIN_LIMITS.wall)):
+        raise ValueError(
+            f"min_time_limit needs time_factor, and at least {MIN_LIMITS.wall} seconds."
+        )
+    if max_timeouts is not None and not (type(max_timeouts) is int and max_timeouts > 0):
+        raise ValueError("max_timeouts must be a positive integer.")
+    return msgspec.structs.replace(
+        options,
+        time_factor=factor,
+        min_time_limit=float(floor or options.min_time_limit),
+        max_timeouts=max_timeouts and min(max_timeouts, MAX_CASES),
+    )
+
+
+def _is_number_from(value: float, minimum: float) -> bool:
+    return type(value) in (int, float) and minimum <= value < math.inf
+
+
+def _resolve_servers(
+    url: str | Sequence[str] | None, token: str | Sequence[str | None] | None
+) -> dict[str, str | None]:
+    """Return the token for each server's URL."""
+    urls: list[str | None] = [url] if url is None or isinstance(url, str) else list(url)
+    tokens = [token] * len(urls) if token is None or isinstance(token, str) else list(token)
+    if not urls or len(tokens) != len(urls):
+        raise ValueError("Give at least one URL, and either one token or one for each URL.")
+    return dict(map(resolve_server, urls, tokens))
 
 
 @functools.cache

@@ -41,6 +41,8 @@ class Decision(msgspec.Struct, frozen=True, omit_defaults=True):
     """The evidence for the flaw."""
     results: dict[str, list[str]] = {}
     """For an EvalPlus problem with a slow canonical solution, its encoded results for each test case."""
+    solution_seconds: float | None = None
+    """With ``time_factor``, a bound on the solution's time for one test, if replies have its language."""
     is_lasting: bool = True
     """False if it rests on a timeout or on the server's settings, so that the next process decides again."""
 

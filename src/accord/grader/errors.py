@@ -26,6 +26,10 @@ class MissingLibrary(GraderError):
     """The server lacks a language or a library that correct programs need."""
 
 
+class ServersDiffer(GraderError):
+    """A grader's servers have different toolchains, packages or sandboxes."""
+
+
 # This must not be a TimeoutError, which verl's naive reward manager turns into a reward of 0.
 class NoVerdict(GraderError):
     """An outage has outlasted the timeout, or someone has cancelled the tasks."""

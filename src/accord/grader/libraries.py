@@ -71,6 +71,11 @@ class LibraryChecker:
         except Unschedulable as error:
             raise _language_error(language, f"cannot run ({str(error).rstrip('.')})") from error
 
+    def clear(self) -> None:
+        """Forget what the server has answered."""
+        self._identities.clear()
+        self._is_missing.clear()
+
     def explain_lacks(self, problems: Sequence[Problem]) -> list[str]:
         """Return for each problem which of its Python modules are missing, or an empty string."""
         required = list(map(_list_required_modules, problems))
@@ -132,7 +137,7 @@ class LibraryChecker:
         fields = {"language": "python", "source": source, "stdin": json.dumps(modules)}
         task = self._run({"name": "libraries of python", **fields})
         missing, packages = json.loads(_read_output(task))
-        return missing, repr((task.toolchain, task.isolation, packages))
+        return missing, f"{_describe_runtime(task)}, with the packages {packages[:16]}"
 
     def _probe_language(self, language: str, libraries: list[str], canary: Fields) -> str:
         """Look for benchmark libraries, run a correct program, and return the toolchain's identity."""
@@ -148,7 +153,15 @@ class LibraryChecker:
             message = " ".join((task.compile_stderr or task.stderr or task.status).split())
             fault = f"fails on a correct program ({message[:_MAX_QUOTED_CHARS]})"
             raise _language_error(language, fault)
-        return repr((task.toolchain, task.isolation))
+        return _describe_runtime(task)
+
+
+def _describe_runtime(task: Task) -> str:
+    toolchain = task.toolchain
+    name = (
+        f"{toolchain['version']} {toolchain['digest'][:16]}".strip() if toolchain else "a toolchain"
+    )
+    return f"{name} in the sandbox {task.isolation}"
 
 
 def _read_output(task: Task) -> str:

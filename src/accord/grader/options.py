@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
 import msgspec
+
+DEFAULT_MIN_TIME_LIMIT_SECONDS = 1.0
+"""The floor of a limit that a solution sets, as in EvalPlus 0.3.1."""
 
 
 class TaskOptions(msgspec.Struct, frozen=True, kw_only=True):
@@ -17,6 +21,25 @@ class TaskOptions(msgspec.Struct, frozen=True, kw_only=True):
     memory: int | None = None
     """Bytes."""
     environment: str | None = None
+    time_factor: float | None = None
+    """The multiple of the time of a problem's solution that a reply gets."""
+    min_time_limit: float = DEFAULT_MIN_TIME_LIMIT_SECONDS
+    max_timeouts: int | None = None
+
+    def derive_time_limit(self, solution_seconds: float | None) -> float:
+        """Return the seconds that a solution's time allows, which are infinite if it does not count.
+
+        They are rounded up to a power of two, so that another measurement seldom gives another limit.
+
+        >>> [TaskOptions(time_factor=4).derive_time_limit(s) for s in (0, 0.2, 0.3, 0.6, None)]
+        [1.0, 1.0, 2.0, 4.0, inf]
+        """
+        if self.time_factor is None or solution_seconds is None:
+            return math.inf
+        seconds = self.time_factor * solution_seconds
+        if seconds <= self.min_time_limit:
+            return self.min_time_limit
+        return 2.0 ** math.ceil(math.log2(seconds))
 
 
 class ReadOptions(msgspec.Struct, frozen=True, kw_only=True):

@@ -9,6 +9,8 @@ from typing import Any
 import msgspec
 
 from accord.client import Task
+from accord.core.grading.cases import MAX_TIMEOUTS_CHECK
+from accord.core.grading.function_tests import NO_ANSWER_CHECK
 from accord.core.lifecycle.status import Reason
 from accord.core.model.failures import FAILURE_KINDS, KILLS_EXECUTORS_MESSAGE
 from accord.core.model.result import TestIsolation
@@ -27,7 +29,6 @@ CODE_LABEL = "code"
 REFUSAL_LABEL = "refusal"
 """The label of a task that stands for a reply without code. Its value is the reason."""
 _DESCRIPTION_BY_CODE = {kind.code: kind.description for kind in FAILURE_KINDS}
-CALL_TIMEOUT_ERROR = "CallTimeout"
 _CHUNK_CALL_PATTERN = re.compile(r"accord_call_all\(.*\)(?= did not return)")
 """Feedback names the request for a chunk if the program ends in it, which means nothing to users."""
 
@@ -48,6 +49,11 @@ class SampleResult(msgspec.Struct, frozen=True, kw_only=True):
     passed: bool
     points: float = 0.0
     timed_out: bool
+    never_answered: bool = False
+    """True if it timed out before a function test had got anything from it."""
+    is_cut_short: bool = False
+    """True if test cases were skipped, because too many had timed out."""
+    wall_seconds: float = 0.0
     cpu_seconds: float = 0.0
     reason: str
     """Why the sample did not pass."""
@@ -86,7 +92,7 @@ class SampleResult(msgspec.Struct, frozen=True, kw_only=True):
             return "kills executors"
         if self.isolation.unsupported:
             return "unsupported"
-        return "time limit" if self.timed_out else (self.verdict or "").replace("_", " ")
+        return (self.verdict or "").replace("_", " ")
 
     @property
     def result(self) -> str:
@@ -109,8 +115,8 @@ def read_task_outcome(task: Task) -> SampleResult:
         error = f"It ended with exit code {task.exit_code}."
     else:
         error = _DESCRIPTION_BY_CODE.get(task.error_code or "", "")
-    feedback = task.feedback.message if task.feedback else None
-    return read_outcome({**task.raw, "feedback": feedback, "error": error})
+    message, check = (task.feedback.message, task.feedback.check) if task.feedback else (None, None)
+    return read_outcome({**task.raw, "feedback": message, "feedback_check": check, "error": error})
 
 
 def read_outcome(line: Mapping[str, Any]) -> SampleResult:
@@ -144,7 +150,10 @@ def read_outcome(line: Mapping[str, Any]) -> SampleResult:
         has_verdict=line["verdict"] is not None or is_bad_input or kills_executors,
         passed=line["verdict"] == "ok",
         points=line["score"] or 0.0,
-        timed_out=line["verdict"] == "time_limit" or f" raised {CALL_TIMEOUT_ERROR}" in reason,
+        timed_out=line["verdict"] == "time_limit",
+        never_answered=line.get("feedback_check") == NO_ANSWER_CHECK,
+        is_cut_short=line.get("feedback_check") == MAX_TIMEOUTS_CHECK,
+        wall_seconds=line["wall_time"] or 0.0,
         cpu_seconds=line["cpu_time"] or 0.0,
         reason=labels.get(REFUSAL_LABEL, reason),
         has_code=REFUSAL_LABEL not in labels,

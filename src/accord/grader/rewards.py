@@ -4,24 +4,27 @@ from __future__ import annotations
 
 import hashlib
 import marshal
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import Any
 
 import msgspec
 
 from accord.client import NotFound, StorageFull, Unavailable, Unreachable
 from accord.client.display import format_repr
+from accord.client.errors import hide_password
 from accord.core.model.result import TestIsolation
+from accord.grader.credit import Credit, add_partial_credit, count_passed
 from accord.grader.decisions import Decision, Flaw
 from accord.grader.errors import BrokenProblem, DataError, MissingField, locate_errors
+from accord.grader.extraction import Code
 from accord.grader.formats.encodings import to_builtins
 from accord.grader.formats.fields import Document, FieldPaths, Row
 from accord.grader.formats.problems import MISSING_TESTS_WARNING, Problem, read_id, read_problem
+from accord.grader.kinds.base import Stage
 from accord.grader.labels import Call
 from accord.grader.memo import Memo
 from accord.grader.messages import Reply
 from accord.grader.options import ReadOptions, TaskOptions
-from accord.grader.outcomes import SampleResult
 from accord.grader.reasoning import (
     UNOPENED_REASONING_WARNING,
     closes_unopened_reasoning,
@@ -58,6 +61,20 @@ class Reward(msgspec.Struct, frozen=True, kw_only=True):
     """False if the reply could have read or faked its tests. ``reason`` then says why."""
     code: str = ""
     """The code that was found in the reply."""
+    passed_tests: int = 0
+    """Without partial credit, this is a lower bound for a reply that fails: its run ends at the first
+    failure, and the tests of one script, or a function's recorded calls, fail together.
+    """
+    total_tests: int = 0
+    """The number of tests, as partial credit counts them. Skipped ones are left out only if the tests have
+    run one by one.
+    """
+    cpu_time: float = 0.0
+    """The seconds of CPU time that the code has used in all its runs."""
+    time_limit: float | None = None
+    """The seconds that were allowed for each input, call or script. None if the problem was skipped."""
+    server: str = ""
+    """The URL of the server that has the task. Empty if nothing ran."""
     task_id: str = ""
     """The task that judged the code, for ``accord show``. Empty if nothing ran.
 
@@ -82,22 +99,39 @@ class GraderOptions(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class RewardPipeline:
-    """Grades replies in one process. Thread-safe."""
+    """Grades replies on one server. Thread-safe.
 
-    def __init__(self, url: str, token: str | None, options: GraderOptions) -> None:
+    ``check`` gets the problems of each call before anything of them runs, and may raise an error.
+    """
+
+    def __init__(
+        self,
+        url: str,
+        token: str | None,
+        options: GraderOptions,
+        check: Callable[[RewardPipeline, Collection[Problem]], None] = lambda *_: None,
+    ) -> None:
+        self.server = hide_password(url)
+        self._check = check
         self._options = options
         runner = TaskRunner(url, token, options.outage_timeout, options.ttl)
         self._session = Session(runner, options.task, partial_credit=options.partial_credit)
         self._problems: Memo[Problem] = Memo(_MAX_CACHED_ROWS)
         self._warnings: Memo[None] = Memo(_MAX_REMEMBERED_WARNINGS)
 
-    def grade(self, rows: Sequence[Any], replies: Sequence[Any] | None, call: Call) -> list[Reward]:
-        """Return the rewards. Raises the errors of ``Grader.grade_batch``."""
+    def identify(self, language: str, problem: Problem) -> str:
+        """Describe the server's toolchain, packages and sandbox. Raises the errors of the runner."""
+        return self._session.libraries.identify(language, problem)
+
+    def grade(
+        self, rows: Mapping[int, Any], replies: Sequence[Any] | None, call: Call
+    ) -> dict[int, Reward]:
+        """Return the reward for each row, by its reply's index. Raises as ``Grader.grade_batch`` does."""
         outage = Outage(self._options.outage_timeout)
         lost_count = 0
         while True:
             try:
-                with self._session.runner.evict_afterwards():
+                with self._session.runner.track_call():
                     return self._grade_once(rows, replies, call)
             except (Unreachable, Unavailable) as error:  # the runner has waited already
                 raise outage.explain_timeout(error.message) from error
@@ -113,23 +147,22 @@ class RewardPipeline:
                 self._problems.clear()
 
     def _grade_once(
-        self, rows: Sequence[Any], replies: Sequence[Any] | None, call: Call
-    ) -> list[Reward]:
+        self, rows: Mapping[int, Any], replies: Sequence[Any] | None, call: Call
+    ) -> dict[int, Reward]:
         rewards: dict[int, Reward] = {}
         problems: dict[int, Problem] = {}
-        all_replies = []
-        for index, row in enumerate(rows):
-            document = to_builtins(row)
-            if not isinstance(document, dict):
-                raise TypeError(f"A row must be a mapping, not a {type(row).__name__}.")
+        all_replies = {}
+        for index, row in rows.items():
+            document = read_row(row)
             with locate_errors(f"Row {index}"):
                 reply_name, reply = self._find_reply(document, replies, index)
                 problem = self._read_or_explain(document, reply_name)
-            all_replies.append(self._open_reasoning(document, reply))
+            all_replies[index] = self._open_reasoning(document, reply)
             if isinstance(problem, Problem):
                 problems[index] = problem
             else:
                 rewards[index] = self._skip_or_raise(index, problem)
+        self._check(self, problems.values())
         decisions = self._session.validator.decide(list(problems.values()))
         programs: dict[int, ProgramToJudge] = {}
         for (index, problem), decision in zip(problems.items(), decisions, strict=True):
@@ -138,20 +171,18 @@ class RewardPipeline:
                 continue
             if problem.missing_tests:
                 self._warn_once(MISSING_TESTS_WARNING)
-            if (code := problem.tests.extract_code(all_replies[index], problem.language)).refusal:
-                reward = Reward(value=0.0, status="no_code", reason=code.refusal)
+            code = problem.tests.extract_code(all_replies[index], problem.language)
+            program = self._plan_reply(problem, decision, code, index)
+            if code.refusal:
+                reward = self._build_refusal(program)
                 rewards[index] = _label(reward, self._explain_unisolated(decision.isolation))
             else:
-                program = plan_program(problem, decision, code, str(index))
-                programs[index] = msgspec.structs.replace(
-                    program, partial_credit=self._options.partial_credit
-                )
+                programs[index] = program
         statuses = [reward.status for reward in rewards.values()]
         labels = call.build_batch_labels(
             replies=len(rows), no_code=statuses.count("no_code"), skipped=statuses.count("skipped")
         )
-        rewards |= self._judge(programs, call, labels if len(rows) > 1 else {})
-        return [rewards[index] for index in range(len(rows))]
+        return rewards | self._judge(programs, call, labels if len(rows) > 1 else {})
 
     def _find_reply(
         self, document: Document, replies: Sequence[Any] | None, index: int
@@ -176,7 +207,7 @@ class RewardPipeline:
             return read_problem(row, self._session.store, self._options.read)
 
         try:
-            key = _digest_row(document, reply_name)
+            key = digest_fields((document, reply_name))
             return self._problems.get(key, read) if key else read()
         except MissingField:  # skipping would hide a wrong option, which affects all rows
             raise
@@ -218,26 +249,62 @@ class RewardPipeline:
     ) -> dict[int, Reward]:
         """Return the rewards by index. Equal programs run once."""
         groups = _group_equal_programs(programs)
-        tasks = [self._session.builder.build(programs[group[0]]) for group in groups]
+        distinct = [programs[group[0]] for group in groups]
+        builder = self._session.builder
+        tasks = list(map(builder.build, distinct))
         for task, group in zip(tasks, groups, strict=True):
             task["labels"] |= call.build_task_labels(copies=len(group))
         outcomes = self._session.runner.run(call.name, tasks, batch_labels)
         for outcome in outcomes:
             if lack := self._session.libraries.explain_failed_import(outcome.reason):
                 self._warn_once(f"A reply imports a missing module, and fails. {lack}")
+        totals = (builder.count_tests(program.problem) for program in distinct)
+        results = list(map(count_passed, outcomes, totals))
+        if self._options.partial_credit:
+            name = f"{call.name}, partial credit"
+            results = add_partial_credit(self._session, name, distinct, results)
         return {
-            index: self._build_reward(programs[index], outcome)
-            for group, outcome in zip(groups, outcomes, strict=True)
+            index: self._build_reward(programs[index], credit)
+            for group, credit in zip(groups, results, strict=True)
             for index in group
         }
 
-    def _build_reward(self, program: ProgramToJudge, outcome: SampleResult) -> Reward:
-        value = self._session.builder.compute_reward(program, outcome)
+    def _plan_reply(
+        self, problem: Problem, decision: Decision, code: Code, index: int
+    ) -> ProgramToJudge:
+        is_apart = self._options.partial_credit and not self._session.builder.has_parts(problem)
+        return msgspec.structs.replace(
+            plan_program(problem, decision, code, str(index)),
+            stage=Stage.APART if is_apart else Stage.TOGETHER,
+            max_seconds=self._options.task.derive_time_limit(decision.solution_seconds),
+        )
+
+    def _build_refusal(self, program: ProgramToJudge) -> Reward:
+        return Reward(
+            value=0.0,
+            status="no_code",
+            reason=program.code.refusal,
+            total_tests=self._session.builder.count_tests(program.problem),
+            time_limit=self._session.builder.choose_seconds(program),
+        )
+
+    def _build_reward(self, program: ProgramToJudge, credit: Credit) -> Reward:
+        outcome = credit.outcome
+        seconds = self._session.builder.choose_seconds(program)
+        reason = "All tests pass." if outcome.passed else outcome.reason
+        if outcome.timed_out and seconds == program.max_seconds:
+            reason += f" The limit is {seconds:g} s, from the time of the problem's solution."
+        share = credit.passed / credit.total
         reward = Reward(
-            value=value,
-            status="passed" if value == 1 else outcome.failure_kind.replace(" ", "_"),
-            reason="All tests pass." if value == 1 else outcome.reason,
+            value=share if self._options.partial_credit else float(outcome.passed),
+            status="passed" if outcome.passed else outcome.failure_kind.replace(" ", "_"),
+            reason=reason,
             code=program.code.text,
+            passed_tests=credit.passed,
+            total_tests=credit.total,
+            cpu_time=outcome.cpu_seconds,
+            time_limit=seconds,
+            server=self.server,
             task_id=outcome.task_id,
         )
         if outcome.sandbox == "none":
@@ -265,10 +332,18 @@ def _name_problem(problem_id: str) -> str:
     return f"Problem {problem_id}" if problem_id else "The problem"
 
 
-def _digest_row(document: Document, reply_name: str) -> str:
-    """Return a key for equal rows, or an empty string if the row has more than builtin types."""
+def read_row(row: object) -> Document:
+    """Return a row with builtin types in place of NumPy's and the like. Raises TypeError."""
+    document = to_builtins(row)
+    if not isinstance(document, dict):
+        raise TypeError(f"A row must be a mapping, not a {type(row).__name__}.")
+    return document
+
+
+def digest_fields(fields: Any) -> str:
+    """Return a key for equal values, or an empty string if they have more than builtin types."""
     try:
-        data = marshal.dumps((document, reply_name), 2)  # later versions depend on identity
+        data = marshal.dumps(fields, 2)  # later versions depend on identity
     except ValueError:
         return ""
     return hashlib.sha256(data).hexdigest()

@@ -12,7 +12,10 @@ from contextvars import ContextVar
 from typing import TypeVar
 from weakref import WeakSet
 
+import msgspec
+
 from accord.client import AccordClientError, Batch, Client, Task, Unavailable, Unreachable
+from accord.client.model import UNFINISHED_STATUSES
 from accord.client.transport import Transport, check_schedulable
 from accord.client.waiting import ExplainingClient
 from accord.core.model.failures import exponential_delay
@@ -24,7 +27,13 @@ from accord.grader.contents import Fields
 from accord.grader.errors import NoVerdict
 from accord.grader.labels import FOLLOWS_LABEL, GRADER_LABELS
 from accord.grader.memo import Memo
-from accord.grader.outcomes import NOT_SUBMITTED, SampleResult, read_outcome, read_task_outcome
+from accord.grader.outcomes import (
+    LIMITS_LABEL,
+    NOT_SUBMITTED,
+    SampleResult,
+    read_outcome,
+    read_task_outcome,
+)
 from accord.system.batcher import Batcher
 from accord.system.clock import SystemClock
 
@@ -35,17 +44,25 @@ _POLL_SECONDS = 5.0
 _MIN_RETRY_SECONDS = 0.1
 _MAX_RETRY_SECONDS = 3.0
 _WARN_AFTER_SECONDS = 10.0
+_LONG_CALL_SECONDS = 30.0
 
 _HARMLESS_PROBLEM_CODES = USER_PROBLEM_CODES | {"etcd_down"}
 """Tasks still run despite these problems. A full quota may be another user's."""
 
 _Resource = TypeVar("_Resource", Task, Batch)
 
+
+class _CallState(msgspec.Struct):
+    started_at: float
+    used_ids: list[str] = []
+    """Its tasks, batches and uploads."""
+    is_explained: bool = False
+
+
 log = logging.getLogger("accord.grader")
 call_cancelled: ContextVar[threading.Event] = ContextVar("call_cancelled")
 """In the thread of an async call, the event that is set when that call is cancelled."""
-_submitted_ids: ContextVar[list[str]] = ContextVar("submitted_ids")
-"""The tasks, batches and uploads that were used within ``TaskRunner.evict_afterwards``."""
+_current_call: ContextVar[_CallState] = ContextVar("current_call")
 _batchers: WeakSet[Batcher[str]] = WeakSet()
 
 
@@ -68,6 +85,39 @@ def _find_uploads(value: object) -> Iterator[str]:
 def _sleep(seconds: float) -> None:
     if call_cancelled.get(threading.Event()).wait(seconds):
         raise NoVerdict("The call was cancelled.")
+
+
+def raise_if_cancelled() -> None:
+    _sleep(0)
+
+
+def _note_used(ids: Iterable[str]) -> None:
+    if call := _current_call.get(None):
+        call.used_ids += ids
+
+
+def find_outage(client: Client) -> str:
+    """Return why the server runs no tasks, or an empty string."""
+    try:
+        problems = client.health().get("problems", ())
+    except (Unreachable, Unavailable) as error:
+        return error.message
+    return " ".join(
+        problem["message"] for problem in problems if problem["code"] not in _HARMLESS_PROBLEM_CODES
+    )
+
+
+def _describe_wait(client: Client, resource: Task | Batch) -> str:
+    """Return what an unfinished task is doing, or how far a batch is. Raises the client's errors."""
+    if isinstance(resource, Task):
+        limits = resource.labels.get(LIMITS_LABEL)
+        sentence = f" Its limits are {limits}." if limits else ""
+        return f'Task {resource.id} ("{resource.name}"): {client.explain(resource.id)}{sentence}'
+    counts = ", ".join(f"{count} {status}" for status, count in resource.counts.items() if count)
+    statuses = sorted(UNFINISHED_STATUSES)
+    oldest = next(client.list(batch=resource.id, status=statuses, order="oldest", limit=1), None)
+    cause = _describe_wait(client, oldest) if oldest else resource.explanation
+    return f'Its batch "{resource.name}" has {resource.total} tasks ({counts}). {cause}'
 
 
 class Outage:
@@ -145,6 +195,7 @@ class TaskRunner:
         _batchers.add(self._evictable)
         self._warn = report_wait or log.warning
         self._warnings: Memo[None] = Memo(1)
+        self._explained_at = 0.0
 
     def warn_about_sandbox(self, outcomes: Iterable[SampleResult]) -> None:
         """Warn the first time that a program has run under Landlock."""
@@ -152,22 +203,22 @@ class TaskRunner:
             self._warnings.get("landlock", lambda: self._warn(LANDLOCK_SCORE_WARNING))
 
     @contextmanager
-    def evict_afterwards(self) -> Iterator[None]:
-        """After this block, let the server delete what the block has submitted if the quota gets full.
+    def track_call(self) -> Iterator[None]:
+        """Treat a block as one call of the grader, which says why if it lasts long.
 
-        That holds after an error too, because another attempt submits new tasks. Only the uploads stay,
-        for that attempt.
+        Afterwards, the server may delete what the block has submitted if the quota gets full. That holds
+        after an error too, because another attempt submits new tasks. Only the uploads stay for it.
         """
-        ids: list[str] = []
-        token = _submitted_ids.set(ids)
+        call = _CallState(SystemClock().monotonic())
+        token = _current_call.set(call)
         try:
             yield
         except BaseException:
-            ids = [id_ for id_ in ids if not is_digest(id_)]
+            call.used_ids = [id_ for id_ in call.used_ids if not is_digest(id_)]
             raise
         finally:
-            _submitted_ids.reset(token)
-            self._evictable.add(*dict.fromkeys(ids))
+            _current_call.reset(token)
+            self._evictable.add(*dict.fromkeys(call.used_ids))
 
     def _mark_evictable(self, ids: list[str]) -> None:
         try:
@@ -186,11 +237,11 @@ class TaskRunner:
         """
         tasks = [task | {"labels": GRADER_LABELS | task.get("labels", {})} for task in tasks]
         labels = {**GRADER_LABELS, **(batch_labels or {})}
-        if (ids := _submitted_ids.get(None)) is not None:
-            ids += _find_uploads(tasks)
+        _note_used(_find_uploads(tasks))
         outcomes: dict[int, SampleResult] = {}
         outage = Outage(self._outage_timeout)
         while pending := [index for index in range(len(tasks)) if index not in outcomes]:
+            raise_if_cancelled()
             if len(pending) == 1 and not batch_labels:
                 results = [read_task_outcome(self.run_task(tasks[pending[0]]))]
             else:
@@ -224,7 +275,7 @@ class TaskRunner:
             batch = self.client.stream_batch(tasks, name=name, labels=labels, ttl=self._ttl)
         except AccordClientError as error:
             if batch_id := error.document.get("batch"):  # it has the tasks before the rejected one
-                _submitted_ids.get([]).append(batch_id)
+                _note_used([batch_id])
                 self._cancel(Client.cancel_batch, batch_id)
             raise
         batch = self._wait(batch, self.client.batch, Client.cancel_batch)
@@ -244,14 +295,15 @@ class TaskRunner:
         cancel: Callable[[Client, str], object],
     ) -> _Resource:
         """Wait until a task or batch is done. A long queue or a slow program is not an outage."""
-        _submitted_ids.get([]).append(resource.id)
+        _note_used([resource.id])
         outage = Outage(self._outage_timeout)
         try:
             while not resource.done:
-                _sleep(0)
+                raise_if_cancelled()
                 check_schedulable(resource)
+                self._explain_long_call(resource)
                 resource = poll(resource.id, _POLL_SECONDS)
-                if not resource.done and (cause := self._find_outage()):
+                if not resource.done and (cause := find_outage(self.client)):
                     outage.wait(cause)
                 else:
                     outage = Outage(self._outage_timeout)
@@ -262,17 +314,18 @@ class TaskRunner:
             raise NoVerdict(f"Someone has cancelled {resource.id}.")
         return resource
 
-    def _find_outage(self) -> str:
-        """Return why the server runs no tasks, or an empty string."""
-        try:
-            problems = self.client.health().get("problems", ())
-        except (Unreachable, Unavailable) as error:
-            return error.message
-        return " ".join(
-            problem["message"]
-            for problem in problems
-            if problem["code"] not in _HARMLESS_PROBLEM_CODES
-        )
+    def _explain_long_call(self, resource: Task | Batch) -> None:
+        """Say once in a call what it waits for. Of many concurrent calls, only one says so."""
+        call = _current_call.get(None)
+        now = SystemClock().monotonic()
+        if call is None or call.is_explained or now - call.started_at < _LONG_CALL_SECONDS:
+            return
+        call.is_explained = True
+        if self._explained_at < call.started_at:
+            self._explained_at = now
+            with suppress(AccordClientError):  # the next poll reports it
+                cause = _describe_wait(self.client, resource)
+                log.warning("A call has taken %.0f s so far. %s", now - call.started_at, cause)
 
     def _cancel(self, cancel: Callable[[Client, str], object], resource_id: str) -> None:
         # If the server is down, the tasks still end and expire. This client does not wait for it.

@@ -32,3 +32,4 @@ class Session:
         """Upload all files again, unless the server still has them. Problems must be read again."""
         self.store.clear()
         self.builder.clear()
+        self.libraries.clear()  # the server may have been installed again

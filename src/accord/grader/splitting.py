@@ -35,8 +35,33 @@ def split_scripts(scripts: Sequence[str], entry_points: Collection[str]) -> list
     >>> [part.test for part in split_scripts(["import math\nassert f(1)\nassert f(2)"], ["f"])]
     ['import math\nassert f(1)', 'import math\nassert f(2)']
     """
-    max_count = MAX_CASES // len(scripts) - 1  # the task also has each whole script
+    max_count = MAX_CASES // len(scripts)
     return [part for script in scripts for part in _split_script(script, entry_points, max_count)]
+
+
+def starts_with_first_part(script: str, entry_points: Collection[str]) -> bool:
+    r"""Return whether the source shows that a script runs the test of its first part first.
+
+    >>> tests = "def test_a(): assert f(1)\ndef test_b(): assert f(2)\n"
+    >>> [starts_with_first_part(tests + end, ["f"]) for end in ("", "test_a()", "test_b()", "assert f(3)")]
+    [True, True, False, False]
+    """
+    body, collector = _collect(script, entry_points)
+    if not (tests := collector.tests):
+        return True
+    statements = [node for node in body if not isinstance(node, _DECLARATIONS)]
+    dependents = _find_dependents(body, {*entry_points, *(test.name for test in tests)})
+    if first_use := next((node for node in statements if node in dependents), None):
+        return ast.unparse(first_use) == f"{tests[0].name}()"
+    # Classes run after functions, and unittest sorts them by name.
+    return len(tests) == 1 or not any(isinstance(test, ast.ClassDef) for test in tests)
+
+
+def _collect(script: str, entry_points: Collection[str]) -> tuple[list[ast.stmt], Collector]:
+    body = _inline_main_guards(python_source.parse(script).body)
+    collector = Collector(ast.Module(body, []), script.encode(), entry_points)
+    collector.collect_for_parts()
+    return body, collector
 
 
 def _split_script(script: str, entry_points: Collection[str], max_count: int) -> list[Part]:
@@ -55,9 +80,7 @@ def _split_script(script: str, entry_points: Collection[str], max_count: int) ->
 
 
 def _generate_parts(script: str, entry_points: Collection[str]) -> Iterator[Part]:
-    body = _inline_main_guards(python_source.parse(script).body)
-    collector = Collector(ast.Module(body, []), script.encode(), entry_points)
-    collector.collect_for_parts()
+    body, collector = _collect(script, entry_points)
     test_names = {node.name for node in collector.tests}
     about_tests = _find_dependents(body, test_names, {*collector.tests, *collector.runner_calls})
     rest = [node for node in body if node not in about_tests]

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Mapping
 
 import msgspec
@@ -13,17 +14,17 @@ from accord.grader import outcomes
 from accord.grader.contents import ContentStore, Fields
 from accord.grader.extraction import Code
 from accord.grader.formats.problems import Problem
-from accord.grader.kinds.base import Files, RunMode, Suite, Tests
+from accord.grader.kinds.base import Files, RunMode, Stage, Tests
 from accord.grader.memo import Memo
 from accord.grader.options import TaskOptions
-from accord.grader.outcomes import SampleResult
 
 _MAX_LABEL_CHARS = 128
 _MAX_CACHED_SUITES = 1024
+_MAX_CACHED_COUNTS = 200_000
 
 
 class ProgramToJudge(msgspec.Struct, frozen=True, kw_only=True):
-    """A program to judge. Its last three fields are those of ``RunMode``."""
+    """A program to judge. Its last four fields are those of ``RunMode``."""
 
     problem: Problem
     code: Code
@@ -32,7 +33,8 @@ class ProgramToJudge(msgspec.Struct, frozen=True, kw_only=True):
     """The name that distinguishes this program from the problem's others."""
     isolation: TestIsolation | None
     results: Mapping[str, list[str]] = {}
-    partial_credit: bool = False
+    stage: Stage = Stage.TOGETHER
+    max_seconds: float = math.inf
 
 
 class TaskBuilder:
@@ -42,7 +44,8 @@ class TaskBuilder:
         self.store = store
         self.options = options
         self._environment = {"environment": options.environment} if options.environment else {}
-        self._suites: Memo[Suite] = Memo(_MAX_CACHED_SUITES)
+        self._suites: Memo[Fields] = Memo(_MAX_CACHED_SUITES)
+        self._test_counts: Memo[int] = Memo(_MAX_CACHED_COUNTS)
 
     def build(self, program: ProgramToJudge) -> Fields:
         """Return the task that judges a program. Raises DataError, and the client's errors."""
@@ -57,7 +60,7 @@ class TaskBuilder:
                 "language": program.language,
                 "limits": tests.choose_limits(mode),
                 **self._environment,
-                **self._get_suite(program).fields,
+                **self._get_suite(program),
             }
         return {
             "name": f"{program.problem.name}, sample {program.name}",
@@ -76,12 +79,15 @@ class TaskBuilder:
             **self._environment,
         }
 
-    def compute_reward(self, program: ProgramToJudge, outcome: SampleResult) -> float:
-        """Return a value from 0 to 1. It is 1 exactly if the program would pass without partial credit."""
-        if outcome.passed or not program.partial_credit:
-            return float(outcome.passed)
-        suite = self._get_suite(program)
-        return program.problem.tests.count_passed(suite, outcome) / suite.count_tests(outcome)
+    def count_tests(self, problem: Problem) -> int:
+        return self._test_counts.get(problem.tests_digest, problem.tests.count_tests)
+
+    def has_parts(self, problem: Problem) -> bool:
+        """Return whether partial credit needs other test cases than those that decide."""
+        return self.count_tests(problem) > problem.tests.count_cases()
+
+    def choose_seconds(self, program: ProgramToJudge) -> float:
+        return program.problem.tests.choose_seconds(self._get_mode(program))
 
     def clear(self) -> None:
         """Forget what was uploaded."""
@@ -92,12 +98,13 @@ class TaskBuilder:
             options=self.options,
             isolation=program.isolation,
             results=program.results,
-            partial_credit=program.partial_credit,
+            stage=program.stage,
+            max_seconds=program.max_seconds,
         )
 
-    def _get_suite(self, program: ProgramToJudge) -> Suite:
+    def _get_suite(self, program: ProgramToJudge) -> Fields:
         problem = program.problem
-        variant = (program.isolation, bool(program.results), program.partial_credit)
+        variant = (program.isolation, bool(program.results), program.stage, program.max_seconds)
         return self._suites.get(
             f"{problem.tests_digest} {variant}",
             lambda: problem.tests.build_suite(self._get_mode(program), self.store),

@@ -15,7 +15,7 @@ from accord.grader.decisions import Decision, DecisionCache, Flaw
 from accord.grader.errors import DataError
 from accord.grader.extraction import Code
 from accord.grader.formats.problems import MAX_TRIED_SOLUTIONS, Problem
-from accord.grader.kinds.base import DATA_ISOLATION, make_unisolated
+from accord.grader.kinds.base import DATA_ISOLATION, Stage, make_unisolated
 from accord.grader.libraries import LibraryChecker
 from accord.grader.memo import Memo
 from accord.grader.outcomes import SampleResult
@@ -97,8 +97,7 @@ class ProblemValidator:
         return decisions | tried
 
     def _identify_toolchains(self, problem: Problem) -> list[str]:
-        languages = {problem.language, problem.solution_language, problem.tests.checker_language}
-        return [self._libraries.identify(name, problem) for name in sorted(languages - {""})]
+        return [self._libraries.identify(name, problem) for name in problem.languages]
 
     def _try_all(self, problems: Sequence[Problem]) -> _Decisions:
         """Try the problems together. If the server rejects a task, find its problem by bisection."""
@@ -144,19 +143,45 @@ class ProblemValidator:
             for problem in problems
         ]
         runs = self._run("own solutions", programs)
-        decisions = {run[0].problem.digest: _decide_by_solution(*run) for run in runs}
+        decisions = {run[0].problem.digest: self._decide_by_solution(*run) for run in runs}
         retries = [
             replace(program, isolation=make_unisolated(outcome.isolation.reason or outcome.reason))
             for program, outcome in runs
             if program.isolation is None and not outcome.passed
         ]
         for program, outcome in self._run("own solutions without isolation", retries):
-            decision = _decide_by_solution(program, outcome)
+            decision = self._decide_by_solution(program, outcome)
             is_lasting = decision.is_lasting and decisions[program.problem.digest].is_lasting
             decisions[program.problem.digest] = replace(decision, is_lasting=is_lasting)
         for digest, results in self._record_slow_solutions(runs).items():
             decisions[digest] = replace(decisions[digest], results=results)
         return decisions
+
+    def _decide_by_solution(self, program: ProgramToJudge, outcome: SampleResult) -> Decision:
+        if outcome.is_bad_input or outcome.kills_executors:
+            return _cannot_run(outcome.reason)
+        isolation = program.isolation or outcome.isolation
+        if outcome.passed:
+            return Decision(isolation, solution_seconds=self._time_solution(program, outcome))
+        return Decision(
+            isolation, Flaw.SOLUTION_FAILS, outcome.reason, is_lasting=not outcome.timed_out
+        )
+
+    def _time_solution(self, program: ProgramToJudge, outcome: SampleResult) -> float | None:
+        """Return ``Decision.solution_seconds``.
+
+        That is CPU time, unless the solution sleeps or waits for its test, which the limit counts too.
+        Neither time includes waiting for a CPU.
+        """
+        options = self._builder.options
+        if options.time_factor is None or program.language != program.problem.language:
+            return None
+        total = max(outcome.cpu_seconds, outcome.wall_seconds)
+        is_below_floor = options.derive_time_limit(total) == options.min_time_limit
+        if is_below_floor or program.problem.tests.count_cases() == 1:
+            return total
+        cases = self._runner.client.cases(outcome.task_id)
+        return max(max(case.cpu_time or 0.0, case.wall_time or 0.0) for case in cases)
 
     def _record_slow_solutions(
         self, runs: Sequence[tuple[ProgramToJudge, SampleResult]]
@@ -223,19 +248,15 @@ class ProblemValidator:
     def _try_empty_programs(self, problems: Sequence[Problem], decisions: _Decisions) -> _Decisions:
         """Return the decisions, corrected by what empty programs show."""
         programs = [
-            replace(
-                plan_program(problem, decisions[problem.digest], Code(text), "empty"),
-                language=problem.tests.choose_language("python"),
-                partial_credit=self._partial_credit and problem.tests.has_split_code,
-            )
+            program
             for problem in problems
             if not decisions[problem.digest].flaw
-            for text in problem.tests.list_empty_programs()
+            for program in self._plan_empty_programs(problem, decisions[problem.digest])
         ]
         corrected = dict(decisions)
         for program, outcome in self._run("empty programs", programs):
             digest = program.problem.digest
-            passed = self._builder.compute_reward(program, outcome) == 1
+            passed = outcome.passed and program.stage is Stage.TOGETHER
             corrected[digest] = _correct_by_empty_program(
                 corrected[digest], program, replace(outcome, passed=passed)
             )
@@ -243,6 +264,17 @@ class ProblemValidator:
             p for p in problems if corrected[p.digest].isolation != decisions[p.digest].isolation
         ]
         return self._try_empty_programs(unisolated, corrected) if unisolated else corrected
+
+    def _plan_empty_programs(self, problem: Problem, decision: Decision) -> list[ProgramToJudge]:
+        language = problem.tests.choose_language("python")
+        programs = [
+            plan_program(problem, decision, Code(text), "empty", language)
+            for text in problem.tests.list_empty_programs()
+        ]
+        if self._partial_credit and self._builder.has_parts(problem):
+            # The parts are new code, which the server may refuse.
+            programs.append(replace(programs[-1], stage=Stage.APART))
+        return programs
 
 
 def _cannot_run(reason: str) -> Decision:
@@ -267,17 +299,6 @@ def _find_checker_flaw(outcomes: Mapping[str, SampleResult]) -> Decision | None:
             + wrong[_EMPTY_OUTPUT].reason
         )
     return None
-
-
-def _decide_by_solution(program: ProgramToJudge, outcome: SampleResult) -> Decision:
-    if outcome.is_bad_input or outcome.kills_executors:
-        return _cannot_run(outcome.reason)
-    isolation = program.isolation or outcome.isolation
-    if outcome.passed:
-        return Decision(isolation)
-    return Decision(
-        isolation, Flaw.SOLUTION_FAILS, outcome.reason, is_lasting=not outcome.timed_out
-    )
 
 
 def _correct_by_empty_program(

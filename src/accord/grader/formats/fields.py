@@ -72,6 +72,20 @@ def check_roles(paths: FieldPaths, roles: Collection[str]) -> None:
         raise ValueError(f"{unknown[0]!r} is not the role of a field. Use: {', '.join(roles)}.")
 
 
+def select_test_fields(document: Document, paths: FieldPaths) -> list[Any]:
+    """Return the fields that hold a row's tests, without decoding them. All rows of a problem share them.
+
+    >>> select_test_fields({"info": {"asserts": "assert f()", "step": 7}}, {"tests": "info.asserts"})
+    ['assert f()']
+    """
+    if not (path := paths.get("tests")):
+        return [document.get(name) for name in (*USUAL_NAMES["tests"], "inputs", "outputs")]
+    value: Any = document
+    for name in [path] if path in document else path.split("."):
+        value = value.get(name, value) if isinstance(value, dict) else value
+    return [value]
+
+
 def advise_option(role: str) -> str:
     return f'Name the field with --field {role}=PATH, or in Python with fields={{"{role}": PATH}}.'
 

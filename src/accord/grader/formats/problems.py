@@ -66,6 +66,11 @@ class Problem(msgspec.Struct, frozen=True, kw_only=True, dict=True):
         return hashlib.sha256(repr(parts).encode()).hexdigest()
 
     @property
+    def languages(self) -> list[str]:
+        """The languages of the replies, the solutions and the checker."""
+        return sorted({self.language, self.solution_language, self.tests.checker_language} - {""})
+
+    @property
     def name(self) -> str:
         return self.id or self.tests_digest[:12]
 

@@ -1,15 +1,15 @@
 """Makes a chunk of calls of a sample's function. This file runs in the sample's sandbox, beside ``main.py``.
 
-``chunks.py`` is the test's half. Nothing here is trusted: a sample that replaces it gains no more than by
-returning other results.
+``chunks.py`` is the test's half. Nothing here is trusted: a sample that replaces it can return other
+results, and spend the time of all calls on one.
 """
 
 from __future__ import annotations
 
 import _pickle
+import itertools
 import marshal
 import os
-import signal
 import sys
 import time
 
@@ -21,45 +21,44 @@ _MAX_CHUNK_SECONDS = 0.05
 """A chunk ends after this time, so that the test soon sees a wrong result of a slow sample."""
 _MAX_CHUNK_BYTES = 1 << 18
 _IMMUTABLE_TYPES = frozenset((bool, int, float, str, type(None)))
+_WATCHDOG_FD = 3
+_reset_numbers = itertools.count()
 _errors: list[BaseException] = []
 
 
-class CallTimeout(Exception):
-    """A call has exceeded its CPU time."""
+def _reset_watchdog(seconds: float) -> None:
+    """Have the executor stop this process after so long, or after the task's ``watchdog``. 0 means never.
 
-
-def _raise_timeout(*_: object) -> NoReturn:
-    raise CallTimeout
-
-
-def start_timer(seconds: float) -> None:
-    """Raise CallTimeout after so much CPU time, or never if it is 0."""
-    signal.setitimer(signal.ITIMER_PROF, seconds)
+    A timer in this process would not do: samples catch its exception, or block where it cannot be raised.
+    """
+    os.pwrite(_WATCHDOG_FD, b"%-15g %16d" % (seconds, next(_reset_numbers)), 0)
 
 
 def accord_call_all(expression: str, request: bytes) -> tuple[list[Any], bool]:
     """Return the results of the first calls in a request, and whether the next call has raised an error.
 
-    ``expression`` evaluates to the function. ``request`` is a marshalled list of (marshalled arguments, CPU
+    ``expression`` evaluates to the function. ``request`` is a marshalled list of (marshalled arguments,
     seconds).
     """
+    try:
+        return _call_all(expression, request)
+    finally:
+        _reset_watchdog(0)
+
+
+def _call_all(expression: str, request: bytes) -> tuple[list[Any], bool]:
     function = compile(expression, "<entry point>", "eval")
     results: list[Any] = []
     size = 0
     deadline = time.monotonic() + _MAX_CHUNK_SECONDS
     for encoded, seconds in marshal.loads(request):  # noqa: S302 - from the test
         arguments = marshal.loads(encoded)  # noqa: S302 - from the test
+        _reset_watchdog(seconds)
         try:
-            start_timer(seconds)
-            result = eval(function, vars(_sample))(*arguments)  # noqa: S307 - sandboxed
-            if not signal.getitimer(signal.ITIMER_PROF)[0]:  # the sample has caught CallTimeout
-                _raise_timeout()
-            results.append(result)
+            results.append(eval(function, vars(_sample))(*arguments))  # noqa: S307 - sandboxed
         except BaseException as error:  # noqa: BLE001 - the test has it raised again
             _errors.append(error)
             return results, True
-        finally:
-            start_timer(0)
         if time.monotonic() > deadline:
             break
         if type(results[-1]) not in _IMMUTABLE_TYPES:
@@ -87,7 +86,6 @@ def __getattr__(name: str) -> Any:
 
 def _load_sample() -> Any:
     """Run ``prelude.py``, if there is one, and ``main.py`` as one module. What they print is dropped."""
-    signal.signal(signal.SIGPROF, _raise_timeout)
     sys.stdout = open(os.devnull, "w", encoding="utf-8", errors="replace")  # noqa: SIM115 - kept open
     module = sys.modules["main"] = type(sys)("main")
     module.__file__ = "main.py"
@@ -95,9 +93,10 @@ def _load_sample() -> Any:
         for path in filter(os.path.exists, ("prelude.py", "main.py")):
             with open(path, "rb") as file:
                 code = compile(file.read(), path, "exec", dont_inherit=True)
+            _reset_watchdog(float("inf"))
             exec(code, vars(module))  # noqa: S102 - sandboxed
     finally:
-        start_timer(0)
+        _reset_watchdog(0)
     return module
 
 

@@ -22,7 +22,7 @@ if TYPE_CHECKING:
         """Python code that gives the function, in the sample's module."""
 
         def calls(self) -> Iterator[tuple[list[Any], Any, float]]:
-            """Yield (arguments, expected result, CPU seconds allowed)."""
+            """Yield (arguments, expected result, seconds allowed)."""
 
         def accepts(self, arguments: list[Any], actual: Any, expected: Any) -> bool:
             """Return whether a result is right. May raise if it has the wrong type."""
@@ -38,8 +38,9 @@ _MAX_VALUE_CHARS = 120
 def check(caller: Any, suite: Suite) -> None:
     """Test all calls, up to a failure. Raises SystemExit for a wrong result, or the sample's error."""
     calls = suite.calls()
-    pending: list[tuple[list[Any], Any, tuple[bytes, float]]] = []
-    while pending := pending or _take_chunk(calls):
+    # The first call goes alone, so that the tester can tell a program that answers nothing.
+    pending = _take_chunk(calls, 1)
+    while pending := pending or _take_chunk(calls, _MAX_CHUNK_CALLS):
         request = marshal.dumps([call for _, _, call in pending])
         results, has_raised = caller.accord_call_all(suite.expression, request)
         is_valid = type(results) is list and type(has_raised) is bool
@@ -57,7 +58,7 @@ def check(caller: Any, suite: Suite) -> None:
 
 
 def _take_chunk(
-    calls: Iterator[tuple[list[Any], Any, float]],
+    calls: Iterator[tuple[list[Any], Any, float]], max_calls: int
 ) -> list[tuple[list[Any], Any, tuple[bytes, float]]]:
     """Return the next calls, each as (arguments, expected result, its part of a request)."""
     chunk = []
@@ -67,7 +68,7 @@ def _take_chunk(
         encoded = marshal.dumps(arguments)
         chunk.append((arguments, expected, (encoded, seconds)))
         size += len(encoded)
-        if len(chunk) == _MAX_CHUNK_CALLS or size > _MAX_CHUNK_BYTES or time.monotonic() > deadline:
+        if len(chunk) == max_calls or size > _MAX_CHUNK_BYTES or time.monotonic() > deadline:
             break
     return chunk
 

@@ -25,29 +25,28 @@ RELATIVE_TOLERANCE = 1e-6
 
 
 class ContestSuite:
-    """The calls of a function, or of a method of ``Solution``, each with ``seconds`` of CPU time.
+    """The calls of a function, or of a method of ``Solution``.
 
     ``indexes`` selects the calls. With ``may_wrap``, an expected list of one item may also stand for that
     item, as in APPS.
     """
 
-    def __init__(self, name: str, indexes: range, seconds: float, *, may_wrap: bool) -> None:
+    def __init__(self, name: str, indexes: range, *, may_wrap: bool) -> None:
         self.name = name
         self.expression = (
             f"Solution().{name} if hasattr(globals().get('Solution'), {name!r}) else {name}"
         )
         self._indexes = indexes
-        self._seconds = seconds
         self._may_wrap = may_wrap
 
     def calls(self) -> Iterator[tuple[list[Any], Any, float]]:
-        """Yield (arguments, expected result, CPU seconds allowed)."""
+        """Yield (arguments, expected result, seconds allowed). The task's watchdog has the limit."""
         with open(CALLS_PATH, "rb") as file:
             for index in range(self._indexes.stop):
                 call = marshal.load(file)  # noqa: S302 - from the data set
                 if index in self._indexes:
                     arguments, expected = marshal.loads(call)  # noqa: S302 - from the data set
-                    yield arguments, expected, self._seconds
+                    yield arguments, expected, math.inf
 
     def accepts(self, _arguments: list[Any], actual: Any, expected: Any) -> bool:
         """Return whether a result is right. May raise if it has the wrong type."""

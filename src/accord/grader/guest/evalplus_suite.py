@@ -104,7 +104,7 @@ class EvalPlusSuite:
         ]
 
     def calls(self) -> Iterator[tuple[list[Any], Any, float]]:
-        """Yield (arguments, expected result, CPU seconds allowed)."""
+        """Yield (arguments, expected result, seconds allowed)."""
         if not (recorded := self._problem.get("results")):
             yield from self._run_canonical_solution()
             return

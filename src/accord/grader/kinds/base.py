@@ -2,15 +2,16 @@
 
 from __future__ import annotations
 
+import enum
 import functools
 import importlib.resources
+import math
 from abc import abstractmethod
 from collections.abc import Mapping
 from typing import ClassVar
 
 import msgspec
 
-from accord.core.grading.function_tests import SKIPPED_SHARE
 from accord.core.model.errors import Invalid
 from accord.core.model.languages import PRESETS, parse_language
 from accord.core.model.result import MAX_REASON_CHARS, TestIsolation
@@ -19,13 +20,25 @@ from accord.grader.errors import DataError
 from accord.grader.extraction import Code
 from accord.grader.messages import Reply
 from accord.grader.options import TaskOptions
-from accord.grader.outcomes import SampleResult
 
 DATA_ISOLATION = TestIsolation(isolated=True, used_interface=())
 """How inputs and outputs are tested. They are only data, so no solution has to decide that."""
+_MAX_INITIAL_TIMEOUTS = 3
+"""A program that times out in this many tests before it passes any is taken to never answer."""
 
 Files = dict[str, str]
 """Texts by their paths."""
+
+
+class Stage(enum.Enum):
+    """Which test cases a task has. ``credit.py`` says when each stage runs."""
+
+    TOGETHER = enum.auto()
+    """The tests as the data set has them, up to the first failure."""
+    APART = enum.auto()
+    """Each test by itself."""
+    APART_AFTER_TIMEOUT = enum.auto()
+    """The same, but the first test has timed out already. That timeout counts, and the test comes last."""
 
 
 class RunMode(msgspec.Struct, frozen=True, kw_only=True):
@@ -39,25 +52,9 @@ class RunMode(msgspec.Struct, frozen=True, kw_only=True):
     """
     results: Mapping[str, list[str]] = {}
     """What the program of ``Tests.write_recorder`` has printed, if it has run."""
-    partial_credit: bool = False
-    """True if all tests must run, each by itself."""
-
-
-class Suite(msgspec.Struct, frozen=True):
-    """What all tasks of a problem have in common."""
-
-    fields: Fields
-    whole_count: int
-    """The number of leading test cases, which decide whether a program passes."""
-    part_count: int = 0
-    """The number of further test cases, each of which repeats one test for partial credit."""
-
-    def count_tests(self, outcome: SampleResult) -> int:
-        """Return the number of tests of which partial credit is a share. Skipped ones do not count."""
-        if not self.part_count:
-            return self.whole_count
-        skipped_count = round(outcome.points % 1 / SKIPPED_SHARE)
-        return max(1, self.part_count - skipped_count)
+    stage: Stage = Stage.TOGETHER
+    max_seconds: float = math.inf
+    """A bound on the time limit, from the time of the problem's solution."""
 
 
 class Leniency(msgspec.Struct, frozen=True, kw_only=True):
@@ -86,8 +83,6 @@ class Tests(msgspec.Struct, frozen=True, kw_only=True):
 
     is_always_isolated: ClassVar[bool] = False
     """True if they cannot run in the program's process, even on request."""
-    has_split_code: ClassVar[bool] = False
-    """True if partial credit turns them into new code, which the server may refuse."""
     supports_checker: ClassVar[bool] = False
     has_base_inputs: ClassVar[bool] = False
     """True if their first test case has a score of its own, as in EvalPlus."""
@@ -116,7 +111,7 @@ class Tests(msgspec.Struct, frozen=True, kw_only=True):
         """The time limit of the data set's own harness."""
 
     def choose_seconds(self, mode: RunMode) -> float:
-        return mode.options.wall or self.seconds
+        return min(mode.options.wall or self.seconds, mode.max_seconds)
 
     @abstractmethod
     def choose_limits(self, mode: RunMode) -> dict[str, float]:
@@ -127,15 +122,20 @@ class Tests(msgspec.Struct, frozen=True, kw_only=True):
         """Return a task's source files, the one with ``code`` first."""
 
     @abstractmethod
-    def build_suite(self, mode: RunMode, store: ContentStore) -> Suite:
+    def build_suite(self, mode: RunMode, store: ContentStore) -> Fields:
         """Return the rest of a task, and upload its files. Raises DataError, and the client's errors."""
 
     @abstractmethod
-    def count_passed(self, suite: Suite, outcome: SampleResult) -> int:
-        """Return how many tests a program has passed, in a run with partial credit.
+    def count_cases(self) -> int:
+        """Return the number of test cases that decide whether a program passes."""
 
-        That is ``suite.count_tests`` exactly if the program would pass without partial credit.
-        """
+    def count_tests(self) -> int:
+        """Return the number of tests for partial credit. A test case may have several."""
+        return self.count_cases()
+
+    def starts_in_order(self) -> bool:
+        """Return whether the first of those tests is also the first when they run together."""
+        return True
 
     # -- trials ------------------------------------------------------------------------------
 
@@ -210,6 +210,18 @@ def choose_memory(mode: RunMode, default_bytes: int | None) -> dict[str, float]:
     """Return the limit ``memory``, or nothing for the server's default."""
     memory_bytes = mode.options.memory or default_bytes
     return {"memory": memory_bytes} if memory_bytes else {}
+
+
+def choose_stop_rules(mode: RunMode) -> Fields:
+    """Return the fields that say when a task skips its remaining test cases."""
+    if mode.stage is Stage.TOGETHER:
+        return {"stop_at_failure": True}
+    earlier_count = int(mode.stage is Stage.APART_AFTER_TIMEOUT)
+    limits = {
+        "max_initial_timeouts": _MAX_INITIAL_TIMEOUTS,
+        "max_timeouts": mode.options.max_timeouts,
+    }
+    return {name: count - earlier_count for name, count in limits.items() if count}
 
 
 def make_unisolated(reason: str) -> TestIsolation:

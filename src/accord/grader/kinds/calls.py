@@ -54,27 +54,31 @@ class CallTests(FunctionTests, frozen=True, kw_only=True):
         }
 
     def write_program(self, code: str, language: str, mode: RunMode) -> Files:
-        timer = f"__import__('caller').start_timer({self.choose_seconds(mode)})\n"
         return {
             "main.py": code,
-            "prelude.py": self.write_prelude(code) + timer,
+            "prelude.py": self.write_prelude(code),
             "caller.py": read_guest_file("caller.py"),
         }
 
     def build_tester(self, mode: RunMode, store: ContentStore) -> Fields:
-        tester = build_chunked_tester(_SUITE_MODULE, self.function, {CALLS_PATH: self.calls}, store)
+        tester = build_chunked_tester(
+            _SUITE_MODULE, self.function, {CALLS_PATH: self.calls}, self.choose_seconds(mode), store
+        )
         disk_bytes = DEFAULT_EXECUTE_LIMITS.disk + self.calls_bytes
-        return tester | {"limits": self.choose_limits(mode) | {"disk": disk_bytes}}
+        return tester | {"limits": self.choose_tester_limits(mode) | {"disk": disk_bytes}}
 
-    def list_whole_cases(self, mode: RunMode) -> list[Fields]:
-        return [{"test": self._write_test(mode, range(self.count))}]
+    def list_whole_cases(self) -> list[Fields]:
+        return [{"test": self._write_test(range(self.count))}]
 
     def list_part_cases(self, mode: RunMode) -> list[Fields]:
         limits = {"wall": self._choose_wall_seconds(mode, 1)}
         return [
-            {"test": self._write_test(mode, range(index, index + 1)), "limits": limits}
+            {"test": self._write_test(range(index, index + 1)), "limits": limits}
             for index in range(self.count)
         ]
+
+    def count_tests(self) -> int:
+        return self.count
 
     @property
     def fixed_isolation(self) -> TestIsolation:
@@ -98,7 +102,6 @@ class CallTests(FunctionTests, frozen=True, kw_only=True):
         """Return the time for a test case. Each call has its own timer, and so has the import."""
         return min(self.choose_seconds(mode) * (call_count + 1), DEFAULT_MAX_LIMITS.wall)
 
-    def _write_test(self, mode: RunMode, indexes: range) -> str:
-        arguments = f"{self.function!r}, {indexes}, {self.choose_seconds(mode)}"
-        suite = f"ContestSuite({arguments}, may_wrap={self.may_wrap})"
+    def _write_test(self, indexes: range) -> str:
+        suite = f"ContestSuite({self.function!r}, {indexes}, may_wrap={self.may_wrap})"
         return write_chunked_test(_SUITE_MODULE, suite)

@@ -79,9 +79,11 @@ class EvalPlusTests(FunctionTests, frozen=True, kw_only=True):
     def build_tester(self, mode: RunMode, store: ContentStore) -> Fields:
         inputs = self._write_inputs(mode.results)
         data = {path: store.add_shared(text) for path, text in inputs.items()}
-        return build_chunked_tester(_SUITE_MODULE, self.function, data, store)
+        return build_chunked_tester(
+            _SUITE_MODULE, self.function, data, self.choose_seconds(mode), store
+        )
 
-    def list_whole_cases(self, mode: RunMode) -> list[Fields]:
+    def list_whole_cases(self) -> list[Fields]:
         return [
             {"name": name, "test": write_chunked_test(_SUITE_MODULE, f"load('{name}.json')")}
             for name in _CASE_NAMES

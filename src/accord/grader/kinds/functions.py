@@ -2,33 +2,43 @@
 
 from __future__ import annotations
 
+import math
 from abc import abstractmethod
 from collections.abc import Collection, Mapping
-from typing import ClassVar
+
+from msgspec.structs import replace
 
 from accord.core.model.result import TestIsolation
 from accord.grader.contents import Content, ContentStore, Fields
 from accord.grader.errors import DataError
-from accord.grader.kinds.base import RunMode, Suite, Tests, read_guest_file, read_language
-from accord.grader.outcomes import SampleResult
+from accord.grader.kinds.base import (
+    RunMode,
+    Stage,
+    Tests,
+    choose_stop_rules,
+    read_guest_file,
+    read_language,
+)
 
 
 class FunctionTests(Tests, frozen=True, kw_only=True):
     """Tests that run as a task's function tests."""
-
-    has_split_code: ClassVar[bool] = True
 
     @abstractmethod
     def build_tester(self, mode: RunMode, store: ContentStore) -> Fields:
         """Return the fields of a task's ``interactor`` that depend on the kind."""
 
     @abstractmethod
-    def list_whole_cases(self, mode: RunMode) -> list[Fields]:
+    def list_whole_cases(self) -> list[Fields]:
         """Return the test cases that decide whether a program passes."""
 
     def list_part_cases(self, mode: RunMode) -> list[Fields]:
-        """Return a test case for each test that counts for partial credit, if the whole ones have several."""
-        return []
+        """Return a test case for each test that counts for partial credit."""
+        return self.list_whole_cases()
+
+    def choose_tester_limits(self, mode: RunMode) -> dict[str, float]:
+        """Return the limits of the test's own process, about which a solution's time says nothing."""
+        return self.choose_limits(replace(mode, max_seconds=math.inf))
 
     def describe_interface(self, isolation: TestIsolation) -> Fields:
         """Return the fields that say what an isolated test case may use of the program."""
@@ -39,8 +49,8 @@ class FunctionTests(Tests, frozen=True, kw_only=True):
             raise DataError(f"Its problem's tests call Python functions, but it is in {language}.")
         return language
 
-    def build_suite(self, mode: RunMode, store: ContentStore) -> Suite:
-        tester: Fields = {"protocol": "python", "limits": self.choose_limits(mode)}
+    def build_suite(self, mode: RunMode, store: ContentStore) -> Fields:
+        tester: Fields = {"protocol": "python", "limits": self.choose_tester_limits(mode)}
         tester |= self.build_tester(mode, store)
         access: Fields = {}
         if mode.isolation is None:
@@ -50,39 +60,32 @@ class FunctionTests(Tests, frozen=True, kw_only=True):
         else:
             access = self.describe_interface(mode.isolation)
             tester["entry_points"] = mode.isolation.entry_points or tester["entry_points"]
-        wholes = self.list_whole_cases(mode)
-        parts = self.list_part_cases(mode) if mode.partial_credit else []
-        if len(parts) == len(wholes):
-            parts = []
-        # Tests may depend on each other, so only the whole decides whether a program passes. It is worth
-        # more than all parts together, so that both counts can be read from the task's score.
-        cases = [*(case | {"points": len(parts) + 1} for case in wholes), *parts]
+        cases = self._list_cases(mode)
         contents = store.add_all(case["test"] for case in cases)
         cases = [case | access | {"test": test} for case, test in zip(cases, contents, strict=True)]
-        fields = {
-            "cases": store.add_cases(cases),
-            "interactor": tester,
-            "stop_at_failure": not mode.partial_credit,
-        }
-        return Suite(fields, len(wholes), len(parts))
+        return {"cases": store.add_cases(cases), "interactor": tester, **choose_stop_rules(mode)}
 
-    def count_passed(self, suite: Suite, outcome: SampleResult) -> int:
-        test_count = suite.count_tests(outcome)
-        passed_wholes, passed_parts = divmod(int(outcome.points), suite.part_count + 1)
-        if passed_wholes == suite.whole_count:
-            return test_count
-        if outcome.isolation.unsupported:
-            return 0
-        return min(passed_parts, test_count - 1) if suite.part_count else passed_wholes
+    def count_cases(self) -> int:
+        return len(self.list_whole_cases())
+
+    def _list_cases(self, mode: RunMode) -> list[Fields]:
+        if mode.stage is Stage.TOGETHER:
+            return self.list_whole_cases()
+        first, *rest = self.list_part_cases(mode)
+        return [*rest, first] if mode.stage is Stage.APART_AFTER_TIMEOUT else [first, *rest]
 
 
 def build_chunked_tester(
-    module: str, function: str, data: Mapping[str, Content], store: ContentStore
+    module: str, function: str, data: Mapping[str, Content], seconds: float, store: ContentStore
 ) -> Fields:
-    """Return a tester that calls a function in chunks, by the suite in a module of ``guest``."""
+    """Return a tester that calls a function in chunks, by the suite in a module of ``guest``.
+
+    ``seconds`` is the time limit of the import and of each call. The suite may lower it for a call.
+    """
     code = {path: store.add(read_guest_file(path)) for path in ("chunks.py", f"{module}.py")}
     return {
         "modules": ["caller"],
+        "watchdog": seconds,
         "entry_points": [function, "accord_call_all"],
         "source": {"files": {**code, **data}},
     }

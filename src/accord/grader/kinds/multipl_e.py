@@ -19,9 +19,8 @@ from accord.grader import python_source
 from accord.grader.contents import ContentStore, Fields
 from accord.grader.errors import DataError
 from accord.grader.extraction import Code, Target, extract_code
-from accord.grader.kinds.base import Files, RunMode, Suite, Tests, choose_memory, make_unisolated
+from accord.grader.kinds.base import Files, RunMode, Tests, choose_memory, make_unisolated
 from accord.grader.messages import Reply
-from accord.grader.outcomes import SampleResult
 
 _MEMORY_BYTES = 1024 * MIB
 _IMPORT_PATTERN = re.compile(
@@ -171,11 +170,11 @@ class MultiplETests(Tests, frozen=True, kw_only=True):
     def write_program(self, code: str, language: str, mode: RunMode) -> Files:
         return {self._file: f"{code}\n{self.tests}"}
 
-    def build_suite(self, mode: RunMode, store: ContentStore) -> Suite:
-        return Suite(self._build_steps(), 1)
+    def build_suite(self, mode: RunMode, store: ContentStore) -> Fields:
+        return self._build_steps()
 
-    def count_passed(self, suite: Suite, outcome: SampleResult) -> int:
-        return int(outcome.passed)
+    def count_cases(self) -> int:
+        return 1
 
     @property
     def fixed_isolation(self) -> TestIsolation:

@@ -15,7 +15,7 @@ from accord.grader.kinds.base import Files, RunMode, choose_memory, make_unisola
 from accord.grader.kinds.functions import FunctionTests, write_stubs
 from accord.grader.messages import Reply
 from accord.grader.scaffolds import Scaffold
-from accord.grader.splitting import split_scripts
+from accord.grader.splitting import split_scripts, starts_with_first_part
 
 
 class ScriptTests(FunctionTests, frozen=True, kw_only=True):
@@ -46,11 +46,17 @@ class ScriptTests(FunctionTests, frozen=True, kw_only=True):
             tester["modules"] = [self.needs.module]
         return tester
 
-    def list_whole_cases(self, mode: RunMode) -> list[Fields]:
+    def list_whole_cases(self) -> list[Fields]:
         return [{"test": script} for script in self.scripts]
 
     def list_part_cases(self, mode: RunMode) -> list[Fields]:
         return list(map(asdict, split_scripts(self.scripts, self.scaffold.entry_points)))
+
+    def count_tests(self) -> int:
+        return len(split_scripts(self.scripts, self.scaffold.entry_points))
+
+    def starts_in_order(self) -> bool:
+        return starts_with_first_part(self.scripts[0], self.scaffold.entry_points)
 
     def describe_interface(self, isolation: TestIsolation) -> Fields:
         if isolation.used_interface is None:  # no solution has shown it

@@ -21,14 +21,13 @@ from accord.grader.kinds.base import (
     Files,
     Leniency,
     RunMode,
-    Suite,
     Tests,
     choose_memory,
+    choose_stop_rules,
     read_guest_file,
     read_language,
 )
 from accord.grader.messages import Reply
-from accord.grader.outcomes import SampleResult
 from accord.grader.preludes import Prelude, build_prelude
 
 _RUN_SOLUTION = 'exec(compile(open("solution.py", "rb").read(), "solution.py", "exec"))\n'
@@ -108,18 +107,18 @@ class StdinTests(Tests, frozen=True, kw_only=True):
             return {preset.file: code}
         return {"solution.py": code, preset.file: self.write_prelude(code) + _RUN_SOLUTION}
 
-    def build_suite(self, mode: RunMode, store: ContentStore) -> Suite:
+    def build_suite(self, mode: RunMode, store: ContentStore) -> Fields:
         fields: Fields = {
             "cases": self.cases,
             "expected": self.comparison,
-            "stop_at_failure": not mode.partial_credit,
+            **choose_stop_rules(mode),
         }
         if output_file := self.comparison.get("file"):
             fields["outputs"] = [output_file]
-        return Suite(fields, self.count)
+        return fields
 
-    def count_passed(self, suite: Suite, outcome: SampleResult) -> int:
-        return round(outcome.points)
+    def count_cases(self) -> int:
+        return self.count
 
     @property
     def fixed_isolation(self) -> TestIsolation:
