@@ -7,6 +7,7 @@ import html
 import multiprocessing
 import re
 from concurrent.futures import ProcessPoolExecutor
+from typing import Any
 
 import httpx
 import pytest
@@ -52,7 +53,7 @@ def read_page(server, path: str) -> str:
 
 def test_the_page_of_a_call_agrees_with_its_rewards(server, client):
     first, second = {**ROW, "id": "first"}, {**ROW, "id": "second"}
-    rows = [first, second, first, first, first, first, {"tests": ["assert ("]}]
+    rows: list[Any] = [first, second, first, first, first, first, {"tests": ["assert ("]}]
     replies = [RIGHT, RIGHT, HALF_RIGHT, HALF_RIGHT, RIGHT, "No idea.", RIGHT]
     rewards = Grader(server.url, name="on-page", skip_broken=True).grade_batch(rows, replies)
     assert [reward.value for reward in rewards] == [1, 1, 0, 0, 1, 0, None]
