@@ -33,7 +33,9 @@ def test_rewards_are_right_after_a_restart(server, victim):
     assert grader.grade(ROW, RIGHT).value == 1
     with ThreadPoolExecutor() as pool, Client(server.url) as client:
         single = pool.submit(grader.grade, ROW, SLOW_REPLIES[0])
-        batch = pool.submit(grader.grade_batch, [ROW] * 6, SLOW_REPLIES * 3)
+        batch = pool.submit(
+            grader.grade_batch, [{**ROW, "id": n} for n in range(6)], SLOW_REPLIES * 3
+        )
         poll_until(lambda: client.count(status="running"), 60)
         if victim == "all":
             server.stop()
