@@ -23,6 +23,7 @@ from accord.grader.formats.problems import build_read_options
 from accord.grader.labels import start_call
 from accord.grader.memo import Memo
 from accord.grader.messages import Reply
+from accord.grader.metrics import compute_shares
 from accord.grader.options import TaskOptions
 from accord.grader.rewards import GraderOptions, Reward, RewardPipeline
 from accord.grader.runner import (
@@ -200,7 +201,8 @@ class Grader:
         """Return the values of the rewards, as TRL's trainers call a reward function.
 
         ``columns`` has the data set's other columns, each as a list with an item per completion. TRL
-        ignores the None of a skipped problem. The reasons go into its table of completions.
+        ignores the None of a skipped problem. The reasons go into its table of completions, and the shares
+        of timeouts, errors, missing code and skipped problems into its metrics.
         """
         lists = {
             name: values
@@ -211,6 +213,9 @@ class Grader:
         rewards = self.grade_batch(rows, completions)
         if log_extra := columns.get("log_extra"):
             log_extra("reason", [reward.reason for reward in rewards])
+        if log_metric := columns.get("log_metric"):
+            for metric, share in compute_shares(rewards).items():
+                log_metric(f"rewards/{self.__name__}/{metric}", share)
         return [reward.value for reward in rewards]
 
 

@@ -6,6 +6,7 @@ from typing import Any
 
 from accord.grader.api import Grader
 from accord.grader.memo import Memo
+from accord.grader.metrics import compute_shares
 from accord.grader.rewards import Reward
 
 _SAMPLE_ARGUMENTS = ("data_source", "solution_str", "ground_truth", "extra_info")
@@ -19,9 +20,9 @@ def compute_score(*args: Any, **keywords: Any) -> float | dict[str, Any] | list[
     """Grade replies for any of verl's reward managers. Raises what ``Grader.grade_batch`` raises.
 
     Most managers pass ``data_source``, ``solution_str``, ``ground_truth`` and ``extra_info``, and get a
-    dictionary with ``score``, ``acc``, ``isolated``, ``skipped`` and ``reason``. The manager ``batch``
-    passes lists under the plural names, and gets a list. The manager ``prime`` passes the four by position,
-    and gets only the score, because it would turn a dictionary into 0.
+    dictionary with ``score``, ``acc``, ``isolated``, ``timeout``, ``error``, ``no_code``, ``skipped`` and
+    ``reason``. The manager ``batch`` passes lists under the plural names, and gets a list. The manager
+    ``prime`` passes the four by position, and gets only the score, because it would turn a dictionary into 0.
 
     Other keywords, from ``reward_kwargs``, are the arguments of ``Grader``. Each reply to a skipped problem
     gets 0, because verl needs a number.
@@ -50,6 +51,6 @@ def _describe(reward: Reward) -> dict[str, Any]:
         "score": reward.value or 0.0,
         "acc": float(reward.value == 1),
         "isolated": float(reward.isolated),
-        "skipped": float(reward.value is None),
+        **compute_shares([reward]),
         "reason": reward.reason,
     }

@@ -284,3 +284,15 @@ def test_trl_and_verl_get_the_shapes_that_they_expect(server):
         solution_str=HALF_RIGHT, ground_truth=truth, url=server.url, partial_credit=True
     )
     assert (score["score"], score["acc"], score["isolated"]) == (0.5, 0, 1)
+
+
+def test_trl_and_verl_get_every_metric_in_every_call(server):
+    grader = Grader(server.url, name="sums", skip_broken=True, limits={"wall": 1})
+    loop, crash = "x = 1\nwhile x: ...", "def add(a, b): return 1 / 0"
+    replies = [RIGHT, HALF_RIGHT, loop, *[crash] * 2, *[""] * 3, *[RIGHT] * 4]
+    logged: dict[str, float] = {}
+    grader(completions=replies, tests=[ASSERTIONS] * 8 + [None] * 4, log_metric=logged.__setitem__)
+    counts = {"timeout": 1, "error": 2, "no_code": 3, "skipped": 4}
+    assert logged == {f"rewards/sums/{name}": count / 12 for name, count in counts.items()}
+    score: Any = compute_score(solution_str="", ground_truth=ASSERTIONS, url=server.url)
+    assert [score[name] for name in counts] == [0, 0, 1, 0]

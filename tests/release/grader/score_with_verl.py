@@ -10,6 +10,7 @@ import torch
 import verl
 from hydra import compose, initialize_config_dir
 from transformers import AutoTokenizer
+from verl.trainer.ppo.ray_trainer import RayPPOTrainer
 from verl.trainer.ppo.reward import get_custom_reward_fn, load_reward_manager
 from verl.workers.reward_manager import get_reward_manager_cls
 
@@ -42,13 +43,25 @@ def build_batch(tokenizer, tests):
     )
 
 
-def score_one_by_one(manager, batch):
+def run_one_by_one(manager, batch):
     calls = (manager.run_single(batch[n : n + 1]) for n in range(len(batch)))
-    return [manager.loop.run_until_complete(call)["reward_score"] for call in calls]
+    return [manager.loop.run_until_complete(call) for call in calls]
+
+
+def score_one_by_one(manager, batch):
+    return [result["reward_score"] for result in run_one_by_one(manager, batch)]
 
 
 def score_together(manager, batch):
     return manager(batch).sum(1).tolist()
+
+
+def compute_validation_metrics(manager, batch):
+    """Return what the trainer logs. The rest of its validation needs GPUs."""
+    infos = [result["reward_extra_info"] for result in run_one_by_one(manager, batch)]
+    columns = {key: [info[key] for info in infos] for key in infos[0]}
+    sources = batch.non_tensor_batch["data_source"]
+    return RayPPOTrainer._val_metrics_update(None, sources, ["problem"] * len(batch), columns, [])
 
 
 def try_scoring(score, batch):
@@ -63,6 +76,8 @@ def main() -> None:
     tokenizer = AutoTokenizer.from_pretrained(model)
     with initialize_config_dir(f"{verl.__path__[0]}/trainer/config", version_base=None):
         config = compose("ppo_trainer", settings)
+    default_manager = load_reward_manager(config, tokenizer)
+    metrics = compute_validation_metrics(default_manager, build_batch(tokenizer, SOUND))
     scorers = {}
     for name in ("naive", "dapo", "rate_limited"):
         config.reward.reward_manager.name = name
@@ -74,7 +89,7 @@ def main() -> None:
         name: [try_scoring(score, build_batch(tokenizer, tests)) for tests in (SOUND, BROKEN)]
         for name, score in scorers.items()
     }
-    Path("result.json").write_text(json.dumps(results))
+    Path("result.json").write_text(json.dumps([results, metrics]))
 
 
 if __name__ == "__main__":

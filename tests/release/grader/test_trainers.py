@@ -20,6 +20,7 @@ pytestmark = pytest.mark.timeout(1800)
 
 TRAINER_PACKAGES = ("trl==1.21.0", "verl==0.9.1", "torch==2.14.1", "transformers==5.10.4")
 MODEL = "HuggingFaceTB/SmolLM2-135M-Instruct"
+METRICS = ("timeout", "error", "no_code", "skipped")
 
 
 @pytest.fixture(scope="module")
@@ -43,8 +44,9 @@ def run(python: Path, server, directory: Path, script: str, *args: str) -> Any:
 
 def test_grpo_learns_from_the_graders_rewards(python, server, tmp_path):
     steps = run(python, server, tmp_path, "train_with_trl.py")
-    means = [step["rewards/accord/mean"] for step in steps]
-    assert len(means) == 3
+    assert all(0 <= step[f"rewards/tests/{name}"] <= 1 for step in steps for name in METRICS)
+    assert sorted(step["rewards/tests/skipped"] for step in steps) == [0, 0, 0, 1]
+    means = [step["rewards/tests/mean"] for step in steps if not step["rewards/tests/skipped"]]
     assert 0 < sum(means) < len(means)
     assert any(step["grad_norm"] > 0 for step in steps)
 
@@ -52,7 +54,8 @@ def test_grpo_learns_from_the_graders_rewards(python, server, tmp_path):
 def test_verls_reward_managers_behave_as_the_guide_says(python, server, tmp_path):
     guide = (ROOT / "docs/howto/training/rewards.md").read_text(encoding="utf-8")
     settings = re.findall(r"\+?reward\.custom_reward_function[^\s`]+", guide)
-    results = run(python, server, tmp_path, "score_with_verl.py", *settings)
+    results, metrics = run(python, server, tmp_path, "score_with_verl.py", *settings)
+    assert [metrics[f"val-aux/code/{name}/mean@3"] for name in METRICS] == [0, 0, 1 / 3, 0]
     rewards = [1, 0.5, 0]
     assert results == {
         **{name: [rewards, "raised"] for name in ("naive", "dapo", "older naive", "older batch")},

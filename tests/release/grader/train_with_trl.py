@@ -1,4 +1,4 @@
-"""Runs three steps of GRPO on the last layer of a small model, and writes TRL's metrics."""
+"""Runs four steps of GRPO on the last layer of a small model, and writes TRL's metrics."""
 
 import json
 import sys
@@ -15,6 +15,7 @@ TESTS = {
     "add(a, b) that returns the sum of a and b": ["assert add(1, 2) == 3", "assert add(2, 5) == 7"],
     "square(x) that returns x times x": ["assert square(3) == 9", "assert square(4) == 16"],
     "is_even(n) that returns whether n is even": ["assert is_even(2)", "assert not is_even(3)"],
+    "one() that returns 1": ["assert ("],  # a broken problem
 }
 
 
@@ -44,7 +45,8 @@ def main() -> None:
         report_to="none",
     )
     dataset = Dataset.from_list(rows)
-    trainer = GRPOTrainer(model, reward_funcs=Grader(), train_dataset=dataset, args=config)
+    grader = Grader(name="tests", skip_broken=True)
+    trainer = GRPOTrainer(model, reward_funcs=grader, train_dataset=dataset, args=config)
     trainer.train()
     steps = [entry for entry in trainer.state.log_history if "reward" in entry]
     Path("result.json").write_text(json.dumps(steps))
