@@ -26,7 +26,10 @@ from accord.futures import Executor
 PYTHON = shutil.which("python3", path=DEFAULT_PATH) or sys.executable
 """The one that runs programs in sandboxes."""
 CLIENTS = 16
-PYTHON_SOURCE = """import sys
+PYTHON_SOURCE = """import bisect, heapq, itertools, math, sys
+from collections import defaultdict
+from functools import lru_cache
+from typing import List
 numbers = [int(word) for word in sys.stdin.read().split()[1:]]
 best = here = numbers[0]
 for number in numbers[1:]:
@@ -174,7 +177,7 @@ def run_without_server(_url: str, count: int) -> None:
 _BARE_PYTHON = "bare processes", partial(spawn, [PYTHON, "-c", "print(1)"])
 JOBS = {
     "batch": Job(
-        "judge a Python program on 10 test cases",
+        "judge a Python program with the usual imports on 10 test cases",
         60,
         partial(judge_batch, "python"),
         "bare processes",
