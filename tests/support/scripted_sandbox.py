@@ -24,6 +24,7 @@ from accord.ports.sandbox import (
     Mount,
     OutputFile,
     OutputSink,
+    Preload,
     ProgramFiles,
 )
 
@@ -43,6 +44,7 @@ class ScriptedProgram(msgspec.Struct, frozen=True, kw_only=True):
     record: bytes = b""
     """What it writes to descriptor 3 if the command is recorded."""
     wall_time: float = 0.01
+    peak_memory: int = 1 << 20
     files: Mapping[str, bytes] = {}
     """What it leaves in the work directory."""
     modes: Mapping[str, int] = {}
@@ -122,7 +124,7 @@ class ScriptedSandbox:
             signal=program.signal,
             wall_time=program.wall_time,
             cpu_time=program.wall_time,
-            peak_memory=1 << 20,
+            peak_memory=program.peak_memory,
             limit=program.limit,
             saw_oom_kill=program.saw_oom_kill,
             crash_record=program.record if command.record_crash else b"",
@@ -182,6 +184,7 @@ class ScriptedSandboxProvider:
         isolation: Isolation | None = None,
     ) -> None:
         self.acts = dict(acts)
+        self.preloads: list[Preload] = []
         self.sandboxes: list[ScriptedSandbox] = []
         self.open_fails: Exception | None = None
         self.close_fails: SandboxError | None = None
@@ -224,7 +227,7 @@ class ScriptedSandboxProvider:
         *,
         network: bool = False,
         snapshot_fd: int | None = None,
-        preload_module: str = "",
+        preload: Preload = Preload(),
         confidential: bool = False,
         image: ImageRoot | None = None,
     ) -> ScriptedSandbox:
@@ -238,6 +241,7 @@ class ScriptedSandboxProvider:
             if snapshot_fd is not None:
                 sandbox.restore(snapshot_fd)
             self.sandboxes.append(sandbox)
+            self.preloads.append(preload)
             self._changed.notify_all()
         return sandbox
 

@@ -31,6 +31,18 @@ class Mount(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=Tru
     writable: bool = False
 
 
+class Preload(msgspec.Struct, frozen=True, kw_only=True):
+    """Python modules that a sandbox may import once for all its programs. They are never a user's code.
+
+    Their memory does not count against a program's limit.
+    """
+
+    imported: tuple[str, ...] = ()
+    """Modules that each program will import. They are in its ``sys.modules`` and its peak memory."""
+    cached: tuple[str, ...] = ()
+    """Modules of the standard library, which a program does not see unless it imports them."""
+
+
 class ImageRoot(msgspec.Struct, frozen=True, kw_only=True):
     """Unpacked layers that replace the host's files as the root of a sandbox."""
 
@@ -287,7 +299,7 @@ class SandboxProvider(Protocol):
         *,
         network: bool = False,
         snapshot_fd: int | None = None,
-        preload_module: str = "",
+        preload: Preload = Preload(),
         confidential: bool = False,
         image: ImageRoot | None = None,
     ) -> Sandbox:
@@ -300,9 +312,6 @@ class SandboxProvider(Protocol):
 
         ``snapshot_fd`` fills the working directory with a snapshot from ``Sandbox.save``. The copy is skipped
         if the slot's previous sandbox had that snapshot and no program modified it.
-
-        ``preload_module`` is a module of the host's Python that ``python3 main.py`` will import. It may be
-        imported before the program starts.
 
         A ``confidential`` sandbox is for hidden test cases. It is never reused as any other kind, and its
         programs cannot pin pages in memory. With a cgroup, closing it

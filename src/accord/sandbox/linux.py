@@ -24,6 +24,7 @@ from accord.ports.clock import Clock
 from accord.ports.sandbox import (
     ImageRoot,
     Mount,
+    Preload,
     Sandbox,
 )
 from accord.sandbox.accounting.base import Accounting
@@ -357,7 +358,7 @@ class LinuxSandboxProvider:
         *,
         network: bool = False,
         snapshot_fd: int | None = None,
-        preload_module: str = "",
+        preload: Preload = Preload(),
         confidential: bool = False,
         image: ImageRoot | None = None,
     ) -> Sandbox:
@@ -375,7 +376,7 @@ class LinuxSandboxProvider:
             user,
             network=network,
             snapshot_fd=snapshot_fd,
-            preload_module=preload_module,
+            preload=preload,
             confidential=confidential,
             image=image,
         )
@@ -396,24 +397,25 @@ class LinuxSandboxProvider:
         *,
         network: bool = False,
         snapshot_fd: int | None = None,
-        preload_module: str = "",
+        preload: Preload = Preload(),
         confidential: bool = False,
         image: ImageRoot | None = None,
     ) -> LinuxSandbox:
         mounts = (*self._settings.mounts, *mounts)
+        if disk > MAX_IN_MEMORY_DISK_BYTES and self._scratch:
+            # Clearing the owner keeps the sandbox from being reused, because a wipe cannot fully
+            # reset directories on a disk.
+            owner = ""
         key = pool_key(
             slot,
             disk,
             mounts,
             network=network,
-            preload_module=preload_module,
+            # A cache does not pay off in a sandbox that is used once.
+            preload=preload if owner else Preload(imported=preload.imported),
             confidential=confidential,
             image=image,
         )
-        if disk > MAX_IN_MEMORY_DISK_BYTES and self._scratch:
-            # Clearing the owner keeps the sandbox from being reused, because a wipe cannot fully
-            # reset directories on a disk.
-            owner = ""
         running = self._pool.acquire(key, owner, snapshot_fd)
         return_to_pool = partial(self._pool.release, running, key, owner)
         return LinuxSandbox(

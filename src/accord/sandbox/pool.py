@@ -1,7 +1,9 @@
 """Running sandboxes, and the pool that keeps them between tasks.
 
 For each slot, the pool keeps the wiped (emptied) sandbox of the last task, which only the same user may
-reuse, and an unused spare. A background thread starts spares and destroys idle sandboxes.
+reuse, and an unused spare. It also keeps that user's earlier sandboxes that differ only in their preloaded
+modules, because the tasks of one batch alternate between them.
+A background thread starts spares and destroys idle sandboxes.
 """
 
 from __future__ import annotations
@@ -16,7 +18,7 @@ import msgspec
 
 from accord.core.model.errors import SandboxError
 from accord.ports.clock import Clock
-from accord.ports.sandbox import ImageRoot, Mount
+from accord.ports.sandbox import ImageRoot, Mount, Preload
 from accord.sandbox.accounting.base import Account, Accounting
 from accord.sandbox.accounting.copy_up import CopyUpMonitor
 from accord.sandbox.accounting.disk import DiskUsage
@@ -287,7 +289,7 @@ class PoolKey(msgspec.Struct, frozen=True):
     mount_inodes: tuple[tuple[int, int] | None, ...]
     """(device, inode) of each mount source, so that a replaced directory changes the key."""
     network: bool = False
-    preload_module: str = ""
+    preload: Preload = Preload()
     confidential: bool = False
     image: ImageRoot | None = None
 
@@ -298,14 +300,12 @@ def pool_key(
     mounts: Sequence[Mount],
     *,
     network: bool,
-    preload_module: str = "",
+    preload: Preload = Preload(),
     confidential: bool = False,
     image: ImageRoot | None = None,
 ) -> PoolKey:
     mount_inodes = tuple(_device_and_inode(mount.source) for mount in mounts)
-    return PoolKey(
-        slot, disk, tuple(mounts), mount_inodes, network, preload_module, confidential, image
-    )
+    return PoolKey(slot, disk, tuple(mounts), mount_inodes, network, preload, confidential, image)
 
 
 def _device_and_inode(path: str) -> tuple[int, int] | None:
@@ -337,7 +337,7 @@ class SandboxPool:
         self._clock = clock
         self._idle_ttl = idle_ttl
         self._changed = threading.Condition()
-        self._last_used: dict[int, _IdleSandbox] = {}
+        self._used: dict[PoolKey, _IdleSandbox] = {}
         self._spares: dict[int, _IdleSandbox] = {}
         self._spare_requests: dict[int, PoolKey] = {}
         self._to_destroy: list[RunningSandbox] = []
@@ -352,12 +352,9 @@ class SandboxPool:
         The owner's last one may still contain the files of ``snapshot_fd``. Raises SandboxError.
         """
         with self._changed:
-            last_used = self._last_used.pop(key.slot, None)
-        # A used sandbox never goes to another owner, even after a wipe.
-        matches = (
-            last_used is not None and owner and (last_used.key, last_used.owner) == (key, owner)
-        )
-        if last_used is not None and matches and last_used.sandbox.prepare_for_reuse(snapshot_fd):
+            self._evict_unrelated(key, owner)
+            last_used = self._used.pop(key, None)
+        if last_used is not None and last_used.sandbox.prepare_for_reuse(snapshot_fd):
             self.reuse_count += 1
             return last_used.sandbox
         with self._changed:
@@ -367,11 +364,23 @@ class SandboxPool:
             if spare is not None and spare.key != key:
                 self._to_destroy.append(spare.sandbox)
                 spare = None
-            # No spare is started for a sandbox that imports a module in advance, because that is slow.
-            if owner and not self._closed and not key.preload_module:
+            # No spare is started for a sandbox with numpy or the test runner, because that is slow.
+            if owner and not self._closed and not key.preload.imported:
                 self._spare_requests[key.slot] = key
             self._wake_worker()
         return spare.sandbox if spare is not None else self._start_sandbox(key)
+
+    def _evict_unrelated(self, key: PoolKey, owner: str) -> None:
+        """Destroy the slot's used sandboxes, except those that similar tasks can reuse. Requires the lock."""
+        for idle in [idle for idle in self._used.values() if idle.key.slot == key.slot]:
+            is_useful = idle.key == key or (
+                msgspec.structs.replace(idle.key, preload=key.preload) == key
+                and not idle.sandbox.has_large_files
+            )
+            # A used sandbox never goes to another owner, even after a wipe.
+            if idle.owner != owner or not is_useful:
+                self._to_destroy.append(self._used.pop(idle.key).sandbox)
+                self._wake_worker()
 
     def release(self, sandbox: RunningSandbox, key: PoolKey, owner: str) -> bool:
         """Wipe a sandbox and keep it for its owner. If this returns False, the caller must destroy it."""
@@ -385,7 +394,7 @@ class SandboxPool:
             if sandbox.has_large_files:
                 # Backdate the sandbox, so that it expires sooner and frees the memory.
                 idle_since -= max(0.0, self._idle_ttl - _LARGE_IDLE_TTL_SECONDS)
-            self._last_used[key.slot] = _IdleSandbox(sandbox, key, owner, idle_since)
+            self._used[key] = _IdleSandbox(sandbox, key, owner, idle_since)
             self._wake_worker()
         return True
 
@@ -401,17 +410,17 @@ class SandboxPool:
         with self._changed:
             remaining = [*self._to_destroy, *(idle.sandbox for idle in self._idle_sandboxes())]
             self._to_destroy = []
-            self._last_used.clear()
+            self._used.clear()
             self._spares.clear()
         for sandbox in remaining:
             sandbox.close()
 
     def _idle_sandboxes(self) -> list[_IdleSandbox]:
-        return [*self._last_used.values(), *self._spares.values()]
+        return [*self._used.values(), *self._spares.values()]
 
     def _wake_worker(self) -> None:
         """Start or notify the background thread if it has work or sandboxes to expire. Requires the lock."""
-        if self._closed or not (self._to_destroy or self._spare_requests or self._last_used):
+        if self._closed or not (self._to_destroy or self._spare_requests or self._used):
             return
         if self._worker is None:
             self._worker = threading.Thread(
@@ -447,10 +456,12 @@ class SandboxPool:
 
     def _expires_at(self, idle: _IdleSandbox) -> float:
         deadline = idle.idle_since + self._idle_ttl
-        last_used = self._last_used.get(idle.key.slot)
-        if idle.owner or last_used is None:
+        releases = [
+            used.idle_since for key, used in self._used.items() if key.slot == idle.key.slot
+        ]
+        if idle.owner or not releases:
             return deadline
-        return min(deadline, max(idle.idle_since, last_used.idle_since) + _SPARE_TTL_SECONDS)
+        return min(deadline, max(idle.idle_since, *releases) + _SPARE_TTL_SECONDS)
 
     def _expired_sandboxes(self) -> list[_IdleSandbox]:
         now = self._clock.monotonic()
@@ -458,9 +469,10 @@ class SandboxPool:
 
     def _evict_expired(self) -> None:
         for idle in self._expired_sandboxes():
-            for by_slot in (self._last_used, self._spares):
-                if by_slot.get(idle.key.slot) is idle:
-                    del by_slot[idle.key.slot]
+            if idle.owner:
+                del self._used[idle.key]
+            else:
+                del self._spares[idle.key.slot]
             self._to_destroy.append(idle.sandbox)
 
     def _start_spare(self, key: PoolKey) -> None:

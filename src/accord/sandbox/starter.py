@@ -81,7 +81,7 @@ class SandboxStarter:
             key.disk,
             key.mounts,
             network=key.network and not has_router,
-            preload_module=key.preload_module,
+            preload=key.preload,
             confidential=key.confidential,
         )
         name = f"{key.slot}-{next(_SANDBOX_IDS)}"

@@ -18,7 +18,7 @@ from accord.core.model.errors import Invalid, SandboxError
 from accord.core.model.limits import MIB
 from accord.executor.run.step import open_anonymous_file
 from accord.executor.toolchains import sandbox_env
-from accord.ports.sandbox import Command
+from accord.ports.sandbox import Command, Preload
 from accord.sandbox.guest.attacks import ATTACKS, ROOT_ATTACKS
 from accord.sandbox.handle import LinuxSandbox
 from accord.sandbox.linux import LinuxSandboxProvider
@@ -147,7 +147,7 @@ def test_main_need_not_be_source_code(kind, provider):
 
 
 def test_preloaded_random_is_reseeded(provider):
-    sandbox = provider.open(0, DISK_BYTES, user="ann", preload_module="random")
+    sandbox = provider.open(0, DISK_BYTES, user="ann", preload=Preload(imported=("random",)))
     sandbox.write("main.py", [b"import random; print(random.random())"])
     assert run_main(sandbox)[1] != run_main(sandbox)[1]
     sandbox.close()
@@ -160,7 +160,9 @@ def test_forked_program_behaves_the_same_with_a_preloaded_module(scenario, provi
         skip_before_python_3_10(provider)
     outcomes = []
     for own in (True, False):
-        sandbox = provider.open(0, DISK_BYTES, user="ann", preload_module="multiprocessing.heap")
+        sandbox = provider.open(
+            0, DISK_BYTES, user="ann", preload=Preload(imported=("multiprocessing.heap",))
+        )
         sandbox.write("main.py", [f"import multiprocessing.heap\n{PROGRAMS[scenario]}".encode()])
         ran, *output = run_main(sandbox, fresh_interpreter=own)
         sandbox.close()
@@ -349,7 +351,7 @@ def test_module_can_be_preloaded(provider):
     program = "import sys; print('decimal' in sys.modules); import random; print(random.random())"
     outcomes = []
     for preloads in ("decimal", "", "no_such_module"):
-        sandbox = provider.open(0, DISK_BYTES, user="ann", preload_module=preloads)
+        sandbox = provider.open(0, DISK_BYTES, user="ann", preload=Preload(imported=(preloads,)))
         sandbox.write("main.py", [program.encode()])
         outcomes += [run_main(sandbox)[1].split() for _ in range(2)]
         sandbox.close()
@@ -360,7 +362,7 @@ def test_module_can_be_preloaded(provider):
 def test_inherited_memory_of_a_fork_is_counted(provider):
     peaks = []
     for own in (True, False):
-        sandbox = provider.open(0, DISK_BYTES, user="ann", preload_module="asyncio")
+        sandbox = provider.open(0, DISK_BYTES, user="ann", preload=Preload(imported=("asyncio",)))
         sandbox.write("main.py", [b"import asyncio"])
         peaks.append(run_main(sandbox, fresh_interpreter=own)[0].peak_memory)
         sandbox.close()

@@ -12,14 +12,18 @@ from pathlib import Path
 
 import pytest
 
-from tests.integration.sandbox import test_fork_server
+from tests.integration.sandbox import test_fork_server, test_module_cache
 from tests.support.conda_programs import install_for_tests
 
 pytestmark = pytest.mark.timeout(900)
 
 VERSIONS = ("3.10", "3.12", "3.13", "3.14")
 """Those of Ubuntu 22.04, Ubuntu 24.04, Debian 13 and Ubuntu 26.04."""
-TEST_FILES = (test_fork_server.__file__, str(Path(__file__).with_name("with_numpy.py")))
+TEST_FILES = (
+    test_fork_server.__file__,
+    test_module_cache.__file__,
+    str(Path(__file__).with_name("with_numpy.py")),
+)
 _OVERLAY_SCRIPT = """
 mount -t tmpfs tmpfs "$1"
 cp -a "$0/." "$1"

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from contextlib import closing
 
+from accord.ports.sandbox import Preload
 from tests.integration.sandbox.test_fork_server import provider, run_main
 from tests.support.suites.sandbox_suite import DISK_BYTES
 
@@ -11,7 +12,9 @@ __all__ = ["provider"]
 
 
 def run_with_numpy(provider, program, *, fresh):
-    with closing(provider.open(0, DISK_BYTES, user="ann", preload_module="numpy")) as sandbox:
+    with closing(
+        provider.open(0, DISK_BYTES, user="ann", preload=Preload(imported=("numpy",)))
+    ) as sandbox:
         sandbox.write("main.py", [program.encode()])
         ran, *output = run_main(sandbox, fresh_interpreter=fresh)
     return ran.exit_code, *output

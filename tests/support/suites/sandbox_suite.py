@@ -28,6 +28,7 @@ from accord.ports.sandbox import (
     ImageRoot,
     Mount,
     OutputFile,
+    Preload,
     Sandbox,
     SandboxProvider,
 )
@@ -109,7 +110,7 @@ class SingleUserProvider:
         *,
         network: bool = False,
         snapshot_fd: int | None = None,
-        preload_module: str = "",
+        preload: Preload = Preload(),
         confidential: bool = False,
         image: ImageRoot | None = None,
     ) -> Sandbox:
@@ -121,7 +122,7 @@ class SingleUserProvider:
             user or self._user,
             network=network,
             snapshot_fd=snapshot_fd,
-            preload_module=preload_module,
+            preload=preload,
             confidential=confidential,
             image=image,
         )

@@ -45,7 +45,6 @@ from accord.executor.cache.shared_layers import find_shared_layers, link_tree
 from accord.executor.cache.unpacking import (
     ARCHIVE_NAME,
     FILES_NAME,
-    PACKAGES_MOUNT_POINT,
     DiskNeed,
     Unpacker,
     UnpackPermits,
@@ -59,6 +58,7 @@ from accord.executor.layer_checksums import (
 from accord.ports.clock import Clock
 from accord.ports.sandbox import ImageRoot, Mount, SandboxProvider
 from accord.sandbox.guest.file_trees import hash_tree
+from accord.sandbox.launch.mounts import PACKAGES_MOUNT_POINT
 from accord.system import logs, syscalls
 from accord.system.disk import is_full_error
 

@@ -24,11 +24,11 @@ from accord.ports.clock import Clock
 from accord.ports.sandbox import Command, CommandResult, Mount, OutputSink, SandboxProvider
 from accord.sandbox.guest.unpack_layer import EXIT_BAD_ARCHIVE, EXIT_NO_SPACE
 from accord.sandbox.launch.code_bundle import read_source
+from accord.sandbox.launch.mounts import PACKAGES_MOUNT_POINT
 
 ARCHIVE_NAME = "archive"
 FILES_NAME = "files"
 """The names of the archive and of its unpacked files within a staging directory."""
-PACKAGES_MOUNT_POINT = "/env"
 _SANDBOX_DISK_BYTES = MIB
 _UNPACK_MEMORY_BYTES = 256 * MIB
 _COMPILE_MEMORY_BYTES = 512 * MIB

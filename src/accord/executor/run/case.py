@@ -7,8 +7,7 @@ A task without test cases is judged by the same function. ``cases`` decides whic
 
 from __future__ import annotations
 
-import re
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterator
 from functools import partial
 from pathlib import Path
 
@@ -42,8 +41,9 @@ from accord.executor.run.checker_runner import CheckerRequest, CheckerRunner, Ru
 from accord.executor.run.context import NO_CASE_CUTOFF, Run
 from accord.executor.run.interactor import Pipes, run_with_report
 from accord.executor.run.outputs import STREAM_NAMES, Outputs
+from accord.executor.run.preload import choose_preload, may_owe_success_to_preload
 from accord.executor.run.program_runner import ProgramRunner, StepOutcome
-from accord.sandbox.guest.unzip import MAX_TEXT_BYTES
+from accord.ports.sandbox import Preload
 from accord.sandbox.launch.mounts import FUNCTION_TEST_FILES, HOST_RUNTIME_DIR
 
 _USAGE_FIELDS = ("wall_time", "cpu_time", "peak_memory")
@@ -53,12 +53,6 @@ limits. One that exceeds a limit but ends by then is borderline, because CPU tim
 much between runs.
 """
 _MAX_BORDERLINE_RUNS = 3
-_PYTHON_MAIN_FILE = "main.py"
-_NUMPY_IMPORT_PATTERN = re.compile(rb"^[ \t]*(?:import|from)[ \t]+numpy\b", re.MULTILINE)
-"""Matches an import of numpy. It never matches across lines, which would take hours on a program
-full of empty lines.
-"""
-_MIN_CASES_FOR_PRELOAD = 3
 
 replace = msgspec.structs.replace
 
@@ -258,10 +252,39 @@ def run_case(run: Run, runner: ProgramRunner, plan: CasePlan, index: int) -> Cas
         runs += 1
         outcome = _run_passes(run, runner, plan, index, f"case-{index}.{runs}-")
         fastest, slower = sorted((fastest, outcome), key=_slowness)
-        spilled = (stream.path for stream in slower.streams if isinstance(stream, SpilledStream))
-        for path in (*spilled, *slower.file_paths.values()):
-            Path(path).unlink(missing_ok=True)
-    return replace(fastest, runs=runs)
+        _delete_outputs(slower)
+    return replace(_confirm_memory_verdict(run, runner, plan, fastest), runs=runs)
+
+
+def _confirm_memory_verdict(
+    run: Run, runner: ProgramRunner, plan: CasePlan, outcome: CaseOutcome
+) -> CaseOutcome:
+    """Repeat a test case without preloading if it came close to its memory limit.
+
+    The second run can change the verdict only to a memory limit, so the program gets no second guess.
+    """
+    preload = runner.preload
+    if preload == Preload():
+        return outcome
+    limits = plan.spec.cases[outcome.index].limits or plan.spec.execute.limits
+    if not may_owe_success_to_preload(outcome.result.execute or StepResult(), limits.memory):
+        return outcome
+    runner.preload = Preload()
+    try:
+        repeated = _run_passes(run, runner, plan, outcome.index, f"case-{outcome.index}.memory-")
+    finally:
+        runner.preload = preload
+    if repeated.result.verdict is Verdict.MEMORY_LIMIT:
+        _delete_outputs(outcome)
+        return repeated
+    _delete_outputs(repeated)
+    return outcome
+
+
+def _delete_outputs(outcome: CaseOutcome) -> None:
+    spilled = (stream.path for stream in outcome.streams if isinstance(stream, SpilledStream))
+    for path in (*spilled, *outcome.file_paths.values()):
+        Path(path).unlink(missing_ok=True)
 
 
 def _is_borderline(result: Result) -> bool:
@@ -448,32 +471,4 @@ def load_cases(run: Run) -> CasePlan:
 
 
 def create_case_runner(run: Run, plan: CasePlan) -> ProgramRunner:
-    return ProgramRunner(run, plan.spec, preload_module=module_to_preload(plan.spec, run.read))
-
-
-def module_to_preload(spec: Spec, read: Callable[[Content], Iterable[bytes]]) -> str:
-    """Return a module whose import would take longer than most test cases, or an empty string.
-
-    That is ``numpy`` if the program imports it, or else the module that serves the calls of
-    function tests. ``read`` returns the bytes of a content.
-    """
-    if _can_preload_numpy(spec, read):
-        return "numpy"
-    return "accord_program" if function_tests.has_function_tests(spec) else ""
-
-
-def _can_preload_numpy(spec: Spec, read: Callable[[Content], Iterable[bytes]]) -> bool:
-    """Return whether the program imports numpy, and numpy may be imported ahead of it.
-
-    The task needs several test cases, and no other file, which could shadow a module that numpy uses.
-    """
-    source = spec.source
-    if source is None or source.zip or list(source.files) != [_PYTHON_MAIN_FILE]:
-        return False
-    if source.files[_PYTHON_MAIN_FILE].size > MAX_TEXT_BYTES:
-        return False
-    if spec.compile or spec.environment or len(spec.cases) < _MIN_CASES_FOR_PRELOAD:
-        return False
-    if any(case.files for case in spec.cases):
-        return False
-    return bool(_NUMPY_IMPORT_PATTERN.search(b"".join(read(source.files[_PYTHON_MAIN_FILE]))))
+    return ProgramRunner(run, plan.spec, preload=choose_preload(plan.spec, run.read))

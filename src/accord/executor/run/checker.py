@@ -46,7 +46,7 @@ def run_checker(run: Run, request: CheckerRequest, *, keep_prepared: bool) -> Ch
     snapshot = _snapshot_path(run, request) if keep_prepared else None
     try:
         with ProgramRunner(
-            run, spec, slot=slot, mounts=request.mounts, preload_module=request.preload_module
+            run, spec, slot=slot, mounts=request.mounts, preload=request.preload
         ) as runner:
             verdict = _open_prepared(runner, outputs, snapshot)
             if verdict is not Verdict.OK:

@@ -27,7 +27,8 @@ from accord.core.model.task import MAX_INLINE_STREAM_BYTES
 from accord.core.scheduling.executor import MAX_SLOTS
 from accord.executor.cache.precompiled import mount_for
 from accord.executor.run.interactor import Pipes, run_interaction
-from accord.ports.sandbox import Mount, SandboxProvider
+from accord.executor.run.preload import TESTER_PRELOAD
+from accord.ports.sandbox import Mount, Preload, SandboxProvider
 
 FIRST_CHECKER_SLOT = MAX_SLOTS
 """The first sandbox slot number for checkers.
@@ -76,7 +77,7 @@ class CheckerRequest(msgspec.Struct, frozen=True, kw_only=True):
     on_start: Callable[[], None] = _do_nothing
     """Called once the checker has been started."""
     mounts: tuple[Mount, ...] = ()
-    preload_module: str = ""
+    preload: Preload = Preload()
     """A Python module that may be imported before the checker starts."""
 
 
@@ -189,7 +190,7 @@ class CheckerRunner:
                     files=files,
                     pipes=pipes,
                     on_start=on_start,
-                    preload_module="accord_tester",
+                    preload=TESTER_PRELOAD,
                 )
             )
 

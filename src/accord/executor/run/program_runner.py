@@ -45,6 +45,7 @@ from accord.ports.sandbox import (
     ImageRoot,
     Mount,
     OutputFile,
+    Preload,
     ProgramFiles,
     Sandbox,
 )
@@ -75,7 +76,7 @@ class ProgramRunner:
     Args:
         slot: the sandbox slot; the run's own if None.
         mounts: in addition to those of the toolchain and the environment.
-        preload_module: a Python module that may be imported before the program starts.
+        preload: the Python modules for the sandboxes that it opens.
     """
 
     def __init__(
@@ -85,7 +86,7 @@ class ProgramRunner:
         *,
         slot: int | None = None,
         mounts: Sequence[Mount] = (),
-        preload_module: str = "",
+        preload: Preload = Preload(),
     ) -> None:
         self._run = run
         self._context = run.context
@@ -95,7 +96,7 @@ class ProgramRunner:
         self._mounts = mounts
         self._toolchain = SandboxSetup()
         self._toolchain_files: UnpackedEnvironment | None = None
-        self._preload_module = preload_module
+        self.preload = preload
         self._disk_bytes = find_disk_limit(spec)
         self._sandbox: Sandbox | None = None
         self._environment: UnpackedEnvironment | None = None
@@ -166,7 +167,7 @@ class ProgramRunner:
                 user,
                 network=spec.network,
                 snapshot_fd=file.fileno() if file else None,
-                preload_module=self._preload_module,
+                preload=self.preload,
                 confidential=self._run.is_confidential,
                 image=image,
             )

@@ -102,11 +102,8 @@ class LimitEnforcer:
         *,
         cpus: Sequence[int],
         has_cgroup: bool,
-        preloaded_bytes: int,
+        is_fork: bool,
     ) -> None:
-        """``preloaded_bytes`` is memory that the program inherits from the fork server. It counts as the
-        program's own.
-        """
         self._sandbox = sandbox
         self._meter = meter
         self._supervisor_meter = SupervisorMeter(sandbox.supervisor_pid)
@@ -114,7 +111,8 @@ class LimitEnforcer:
         self._limits = command.limits
         self._cpu_count = len(cpus)
         self._has_cgroup = has_cgroup
-        self._preloaded_bytes = preloaded_bytes
+        self._imported_bytes = sandbox.imported_bytes if is_fork else 0
+        self._cached_bytes = sandbox.cached_bytes if is_fork else 0
         self.wall_meter = WallMeter(sandbox.pid, cpus, command.limits.wall)
         self.pause_meter = PauseMeter(clock)
         self.program = Program(clock, self.wall_meter)
@@ -200,7 +198,9 @@ class LimitEnforcer:
         memory_file_bytes = file_bytes if self._sandbox.disk_meter.in_memory else 0
         sample = self._meter.sample(memory_file_bytes, shm_bytes)
         cpu = self._sampled_cpu = sample.cpu + self._supervisor_meter.read_seconds()
-        free_memory = self._limits.memory - sample.memory - self._preloaded_bytes
+        free_memory = self._limits.memory - sample.memory
+        if not self._has_cgroup:
+            free_memory += self._imported_bytes + self._cached_bytes
         seconds_on_one_cpu = min(
             self._limits.cpu - cpu,
             free_memory / _MAX_MEMORY_BYTES_PER_SECOND,
@@ -373,8 +373,9 @@ class LimitEnforcer:
         max_cpu = (wall + 1.0) * _CPU_COUNT
         cpu = total.cpu if total.cpu is not None else min(done.cpu_time, max_cpu)
         cpu = max(cpu, total.sampled_cpu) + self._supervisor_meter.read_seconds()
-        peak_memory = max(total.peak_memory, min(done.max_rss_bytes, total.max_peak_memory))
-        peak_memory += self._preloaded_bytes
+        max_rss = done.max_rss_bytes - self._cached_bytes
+        peak_memory = max(total.peak_memory, min(max_rss, total.max_peak_memory))
+        peak_memory += self._imported_bytes if self._has_cgroup else -self._cached_bytes
         if not self._has_cgroup or not peak_memory:  # a cgroup may miss a very short program
-            peak_memory = max(peak_memory, done.max_rss_bytes)
+            peak_memory = max(peak_memory, max_rss)
         return cpu, max(0, peak_memory)

@@ -19,7 +19,7 @@ from accord.core.model.errors import SandboxError
 from accord.core.model.limits import Limits
 from accord.ports.sandbox import Command
 from accord.sandbox.guest.frames import FrameSocket, SandboxFrame
-from accord.sandbox.launch.mounts import RUNTIME_DIR
+from accord.sandbox.launch.mounts import PACKAGES_MOUNT_POINT, RUNTIME_DIR
 from accord.sandbox.launch.spawner import MAX_STACK_BYTES
 
 _CPU_BACKSTOP_FACTOR = 2
@@ -126,7 +126,9 @@ def _parse_number(field: bytes) -> int:
     return int(field)
 
 
-def can_use_fork_server(command: Command, server_env: Mapping[str, str] | None) -> bool:
+def can_use_fork_server(
+    command: Command, server_env: Mapping[str, str] | None, *, allows_packages: bool
+) -> bool:
     """Return whether a fork of the running Python would behave like a new interpreter started for this
     command.
     """
@@ -137,7 +139,11 @@ def can_use_fork_server(command: Command, server_env: Mapping[str, str] | None) 
     startup_env = {
         name: value for name, value in command.env.items() if name.startswith(_STARTUP_ENV_PREFIXES)
     }
-    return startup_env.pop("PYTHONPATH", RUNTIME_DIR) == RUNTIME_DIR and startup_env == server_env
+    python_path = startup_env.pop("PYTHONPATH", RUNTIME_DIR)
+    if allows_packages and python_path.removeprefix(f"{RUNTIME_DIR}:") == PACKAGES_MOUNT_POINT:
+        path = startup_env.get("PATH", "").removeprefix(f"{PACKAGES_MOUNT_POINT}/.python/bin:")
+        return startup_env | {"PATH": path} == server_env
+    return python_path == RUNTIME_DIR and startup_env == server_env
 
 
 @functools.lru_cache

@@ -64,7 +64,9 @@ class CommandRun:
         wipe = Wipe.NOTHING
         if command.is_last and not sandbox.disk_meter.is_on_data_disk:
             wipe = Wipe.ALL_BUT_WORK_DIR if reuses_files else Wipe.EVERYTHING
-        is_fork = can_use_fork_server(command, sandbox.fork_server_env)
+        is_fork = can_use_fork_server(
+            command, sandbox.fork_server_env, allows_packages=sandbox.can_fork_with_packages
+        )
         self._request = (
             b"fork" if is_fork else b"run",
             encode_run_header(command, wipe, self._fast_path_wait_ms - 1),
@@ -78,7 +80,7 @@ class CommandRun:
             command,
             cpus=cpus,
             has_cgroup=has_cgroup,
-            preloaded_bytes=sandbox.preloaded_bytes if is_fork and has_cgroup else 0,
+            is_fork=is_fork,
         )
         self._done: DoneFrame | None = None
 

@@ -26,6 +26,7 @@ import time
 
 from accord.sandbox.guest.frames import ConnectionBroken
 from accord.sandbox.guest.init import WRITABLE_DIRS, main, serve
+from accord.sandbox.guest.module_cache import REINITIALIZERS, ModuleCache, list_module_names
 from accord.sandbox.guest.privileges import Confinement
 
 TYPE_CHECKING = False
@@ -34,12 +35,13 @@ if TYPE_CHECKING:
     from types import FrameType
     from typing import Any
 
-__all__ = ["main", "run_fork_server"]  # main is for sandboxes without a fork server
+__all__ = ["ModuleCache", "main", "run_fork_server"]  # main is for sandboxes without a fork server
 
 _MAX_FRAME_BYTES = 65600
 _HAS_OTHER_STREAMS = 1
 _MAY_BE_ARCHIVE = 2
 """The frame size and the two flags above must match native_init.c."""
+_PACKAGES_DIR = "/env"
 _MODULES_TO_FINALIZE = ("sys", "builtins", "__main__")
 _CAN_EXIT_FAST = (3, 10) <= sys.version_info < (3, 15)
 """``_FastExit`` relies on the order of interpreter shutdown, which was verified for these versions."""
@@ -53,16 +55,17 @@ class _Char(_ctypes._SimpleCData):  # type: ignore[type-arg]  # not generic befo
 
 def run_fork_server(
     startup_modules: Collection[str],
+    cache: ModuleCache,
     socket_fd: int,
     library_fd: int,
-    preloaded_bytes: int,
+    preloaded_bytes: tuple[int, int],
     on_fork: Callable[[], None],
 ) -> bool:
     """Serve until the executor disconnects. Returns only in a fork that is to run main.py: True if that
     may be a zip file or a directory.
 
-    ``startup_modules`` stay imported for every program. ``preloaded_bytes`` is the extra memory that
-    preloading took. Each fork calls ``on_fork`` once it has its arguments and environment.
+    ``startup_modules`` stay imported for every program. ``preloaded_bytes`` is the memory of the imported
+    and of the cached modules. Each fork calls ``on_fork`` once it has its arguments and environment.
     """
     watch_main: Any = None
 
@@ -70,8 +73,10 @@ def run_fork_server(
         nonlocal watch_main
         fast_exit = _FastExit(
             [name for name in startup_modules if name not in _MODULES_TO_FINALIZE],
+            cache,
             _ctypes.dlsym(library, "exit_program"),
         )
+        cache.install()
         has_fork_hooks = _freeze_heap(startup_modules, fast_exit)
         watch_main = fast_exit.watch_main
         _replace_main_module()
@@ -85,9 +90,8 @@ def run_fork_server(
         words: Any = (_Char * _MAX_FRAME_BYTES).from_address(
             _ctypes.dlsym(library, "program_words")
         )
-        work_fd = serve(
-            socket_fd, WRITABLE_DIRS, library_fd, Confinement(), prepare_forks, preloaded_bytes
-        )
+        traits = (*preloaded_bytes, _can_add_packages(startup_modules))
+        work_fd = serve(socket_fd, WRITABLE_DIRS, library_fd, Confinement(), prepare_forks, traits)
         length = _ctypes.call_function(become_program, (socket_fd, work_fd))
         may_be_archive = _update_interpreter(words[:length].split(b"\0"))
         on_fork()
@@ -96,11 +100,21 @@ def run_fork_server(
     except BaseException as error:  # noqa: BLE001 - otherwise the init would run main.py
         os.write(2, f"accord: the init has failed: {error!r}\n".encode())
         os._exit(1)
-    if _CAN_EXIT_FAST:
+    if _CAN_EXIT_FAST and _PACKAGES_DIR not in sys.path:  # packages may have exit handlers in C
         sys.settrace(watch_main)
     # This stack frame is never freed, and must not keep ``fast_exit`` alive.
     watch_main = None
     return may_be_archive
+
+
+def _can_add_packages(startup_modules: Collection[str]) -> bool:
+    """Return whether Python would have started in the same way with the task's packages on its path."""
+    try:
+        names = list_module_names(_PACKAGES_DIR)
+    except OSError:
+        return False
+    has_interpreter = os.path.lexists(f"{_PACKAGES_DIR}/.python/bin/python3")
+    return not has_interpreter and names.isdisjoint(("sitecustomize", *startup_modules))
 
 
 def _freeze_heap(startup_modules: Collection[str], fast_exit: _FastExit) -> bool:
@@ -131,6 +145,8 @@ def _update_interpreter(words: list[bytes]) -> bool:
     for variable in words[env_start:]:
         name, _, value = variable.partition(b"=")
         posix.environ[name] = value  # the dict behind os.environ
+    if posix.environ.get(b"PYTHONPATH", b"").endswith(_PACKAGES_DIR.encode()):
+        sys.path.insert(1, _PACKAGES_DIR)  # after the runtime directory
     if b"TZ" in posix.environ:
         time.tzset()
     if words[3:env_start] != [b"main.py"]:
@@ -139,7 +155,9 @@ def _update_interpreter(words: list[bytes]) -> bool:
             sys.orig_argv[1:] = sys.argv
     if flags & _HAS_OTHER_STREAMS:
         _reopen_std_streams()
-    _reinit_preloaded_modules()
+    for module in REINITIALIZERS:
+        if module in sys.modules:
+            REINITIALIZERS[module](sys.modules[module])
     return bool(flags & _MAY_BE_ARCHIVE)
 
 
@@ -152,14 +170,6 @@ def _replace_main_module() -> None:
     vars(program).update(vars(frozen))
     if "__annotations__" in vars(frozen):  # before Python 3.14
         vars(program)["__annotations__"] = {}
-
-
-def _reinit_preloaded_modules() -> None:
-    """Repeat the import-time initialization that must differ between programs."""
-    if "threading" in sys.modules:
-        sys.modules["threading"].main_thread()._set_native_id()
-    if "numpy.random" in sys.modules:
-        sys.modules["numpy.random"].seed()
 
 
 def _open_usual_streams() -> None:
@@ -204,7 +214,8 @@ class _FastExit:
 
     __call__ = int
 
-    def __init__(self, modules: Collection[str], c_exit: int) -> None:
+    def __init__(self, modules: Collection[str], cache: ModuleCache, c_exit: int) -> None:
+        self._cache = cache
         self._modules = modules
         self._c_exit = c_exit
         self._exits_with_zero = False
@@ -224,6 +235,7 @@ class _FastExit:
         self._has_called_c = "_ctypes" in sys.modules
         for name in self._modules:
             sys.modules.pop(name, None)
+        self._cache.prepare_exit()
         self._exits_with_zero = has_returned and _try_flush_streams()
 
     def __del__(self) -> None:

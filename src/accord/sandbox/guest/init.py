@@ -73,7 +73,7 @@ def serve(
     library_fd: int,
     confinement: Confinement,
     prepare_fork_server: Callable[[], bool] | None = None,
-    preloaded_bytes: int = 0,
+    fork_traits: tuple[int, int, bool] = (0, 0, False),
     overlay_fds: Sequence[int] = (),
 ) -> int:
     """Serve the executor until it disconnects. ``writable_dirs`` are the work directory, /tmp and
@@ -82,7 +82,8 @@ def serve(
     If ``prepare_fork_server`` is given, it is called before the first request, and programs can be forks
     of this process (see fork_server.py). It returns whether they may be forked without ``os.fork``. In such
     a fork, this returns the work directory's descriptor, with the request still unread.
-    ``preloaded_bytes`` is the memory that those forks inherit from preloading.
+    ``fork_traits`` are the bytes that forks inherit from imported and from cached modules, and whether they
+    can use the mounted packages.
 
     ``overlay_fds`` are the upper and the work directory of an image's overlay, if there is one.
     """
@@ -94,7 +95,9 @@ def serve(
     runner = _ProgramRunner(connection, libc, work_dir, confinement)
     wiper = Wiper(root_fds, has_namespaces=not confinement.shares_host_namespaces)
     native_serve = load_native_serve(library_fd)
-    connection.send(b"hello", b"%d" % preloaded_bytes, fds=[*root_fds, *overlay_fds])
+    connection.send(
+        b"hello", *[b"%d" % trait for trait in fork_traits], fds=[*root_fds, *overlay_fds]
+    )
     handlers = {
         b"write": _handle_write,
         b"unpack": _handle_unpack,

@@ -11,7 +11,7 @@ from typing import Protocol
 
 from accord.config import SandboxSettings
 from accord.core.model.errors import SandboxError
-from accord.ports.sandbox import Mount
+from accord.ports.sandbox import Mount, Preload
 from accord.sandbox.guest.frames import SandboxFrame
 from accord.sandbox.launch.bwrap import BwrapLauncher, Spawner, StartedSandbox, find_bwrap
 from accord.sandbox.launch.landlock import LandlockLauncher
@@ -72,7 +72,7 @@ class SandboxLauncher(Protocol):
         mounts: Sequence[Mount],
         *,
         network: bool = False,
-        preload_module: str = "",
+        preload: Preload = Preload(),
         confidential: bool = False,
     ) -> StartedSandbox:
         """Start a sandbox that runs as ``uid``, with ``disk`` bytes of space. Raises SandboxError with a

@@ -24,7 +24,7 @@ from pathlib import Path
 import msgspec
 
 from accord.core.model.errors import SandboxError, Unavailable
-from accord.ports.sandbox import ImageRoot, Mount
+from accord.ports.sandbox import ImageRoot, Mount, Preload
 from accord.programs.locate import BWRAP, find_program
 from accord.sandbox.accounting.disk import DiskMeter
 from accord.sandbox.guest.container.network import MISSING_NETWORK_MESSAGE, ROUTER_ADDRESS
@@ -295,8 +295,11 @@ class StartedSandbox(msgspec.Struct, frozen=True, kw_only=True):
     disk_meter: DiskMeter = DiskMeter()
     fork_server_env: Mapping[str, str] | None = None
     """If Python programs can start as forks of the init, the variables that its Python started with."""
-    preloaded_bytes: int = 0
-    """Memory that a fork of the init inherits, and that no cgroup charges to it."""
+    imported_bytes: int = 0
+    cached_bytes: int = 0
+    """The memory of both kinds of preloaded modules. It is in a fork's RSS, but no cgroup charges it."""
+    can_fork_with_packages: bool = False
+    """True if the mounted Python packages would not change how the interpreter starts."""
     supervisor_pid: int | None = None
     """The process that performs system calls for programs, if any. Its CPU time counts as theirs."""
 
@@ -385,7 +388,7 @@ class BwrapLauncher:
         extra_mounts: Sequence[Mount],
         *,
         network: bool = False,
-        preload_module: str = "",
+        preload: Preload = Preload(),
         confidential: bool = False,
         image: ImageRoot | None = None,
         host_dir: str = "",
@@ -449,7 +452,7 @@ class BwrapLauncher:
                 fds_to_close.append(child_fds[2])
             argv += ["--remount-ro", "/", "--chdir", mounts.WORK_DIR]
             argv += (
-                mounts.fork_server_args("@2", "@1", library_arg, preload_module, fork_env)
+                mounts.fork_server_args("@2", "@1", library_arg, preload, fork_env)
                 if use_fork_server
                 else ["--", *self._init_command(), library_arg]
             )
@@ -628,7 +631,9 @@ def wait_for_init(
         root_fds=tuple(hello.fds[:3]),
         overlay_fds=tuple(hello.fds[3:]),
         disk_meter=make_disk_meter(hello.pid),
-        preloaded_bytes=int(hello.fields[0]),
+        imported_bytes=int(hello.fields[0]),
+        cached_bytes=int(hello.fields[1]),
+        can_fork_with_packages=hello.fields[2] == b"1",
     )
 
 

@@ -16,7 +16,7 @@ from pathlib import Path
 import msgspec
 
 from accord.core.model.errors import SandboxError
-from accord.ports.sandbox import Mount
+from accord.ports.sandbox import Mount, Preload
 from accord.sandbox.accounting.disk import WalkingDiskMeter
 from accord.sandbox.guest.frames import SandboxFrame
 from accord.sandbox.guest.landlock_versions import REFER_VERSION
@@ -147,7 +147,7 @@ class LandlockLauncher:
         mounts: Sequence[Mount],
         *,
         network: bool = False,
-        preload_module: str = "",  # noqa: ARG002 - no fork server here
+        preload: Preload = Preload(),  # noqa: ARG002 - no fork server here
         confidential: bool = False,
     ) -> StartedSandbox:
         """Start a sandbox. The ``disk`` limit is monitored, not enforced by the kernel. Raises

@@ -10,7 +10,7 @@ from pathlib import Path, PurePosixPath
 import msgspec
 
 from accord.core.model.errors import SandboxError
-from accord.ports.sandbox import ImageRoot, Mount
+from accord.ports.sandbox import ImageRoot, Mount, Preload
 from accord.sandbox.guest import image_init
 
 WORK_DIR = "/box"
@@ -37,6 +37,8 @@ STDIN_MEMFD_NAME = "/../dev/stdin"
 DEFAULT_PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 FORK_SERVER_ENV = {"PATH": "/usr/local/bin:/usr/bin:/bin", "HOME": WORK_DIR, "LANG": "C.UTF-8"}
 """The environment of the fork server."""
+PACKAGES_MOUNT_POINT = "/env"
+"""Where a task's Python packages are. It must match ``_PACKAGES_DIR`` in guest/fork_server.py."""
 GUEST_UID = 1000
 """The uid and gid that the program sees.
 
@@ -246,12 +248,13 @@ def fork_server_args(
     bundle_fd: str,
     socket_fd: str,
     library_fd: str,
-    preload_module: str,
+    preload: Preload,
     startup_env: Mapping[str, str],
 ) -> list[str]:
     """Return the arguments that start the init as a fork server (see guest/fork_server.py)."""
     settings = {"ACCORD_CODE": bundle_fd, "ACCORD_LINE": socket_fd, "ACCORD_LIBRARY": library_fd}
-    settings["ACCORD_PRELOADS"] = preload_module
+    settings["ACCORD_PRELOADS"] = " ".join(preload.imported)
+    settings["ACCORD_CACHED"] = " ".join(preload.cached)
     env = {**startup_env, "PYTHONPATH": RUNTIME_DIR, **settings}
     variables = [word for pair in env.items() for word in ("--setenv", *pair)]
     return [*variables, "--", "python3", "main.py"]

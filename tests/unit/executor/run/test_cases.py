@@ -13,9 +13,11 @@ import pytest
 from accord.config import Settings
 from accord.core.grading.case_pack import TestSet as CaseSet
 from accord.core.grading.case_pack import encode_pack, make_pack_ref
+from accord.core.grading.function_tests import DEFAULT_TESTER
 from accord.core.grading.groups import TestGroup as Group
 from accord.core.model.errors import SandboxError
 from accord.core.model.ids import RegistrationId
+from accord.core.model.limits import MIB, Limits
 from accord.core.model.result import Failure, Result, Verdict, inline_content
 from accord.core.model.spec import Case, ExpectedLines, Source
 from accord.core.scheduling.matching import ExecutorResources
@@ -23,12 +25,12 @@ from accord.executor.exposure_gate import MAX_WAIT_SECONDS, ExposureGate
 from accord.executor.job import Job
 from accord.executor.job_table import JobTable
 from accord.executor.jobs.dispatcher import HELP_DELAY_SECONDS
-from accord.executor.run.case import module_to_preload
+from accord.executor.run.preload import ALL_MODULES, USUAL_MODULES, choose_preload
 from accord.executor.slots.slot import Slot, SlotParts
 from accord.executor.workers.messages import WorkerSetup
 from accord.executor.workers.shared import SharedParts
 from accord.ports.reports import AssignedReplica, FinishedReplica
-from accord.ports.sandbox import Command
+from accord.ports.sandbox import Command, Preload
 from accord.sandbox.guest.unzip import MAX_TEXT_BYTES
 from tests.support.builders import make_problem, make_spec, make_step, make_task, make_task_id
 from tests.support.clock import FakeIds
@@ -296,6 +298,8 @@ def test_sandbox_failure_ends_the_run_and_all_its_cases(slots: Slots) -> None:
         ("def f():\n    from numpy.linalg import det\n", None, 3, "numpy"),
         ("import numpy", None, 2, ""),
         ("import numpy", "random.py", 3, ""),
+        ("import numpy", "numpy/__init__.py", 3, ""),
+        ("import numpy", "solution.py", 3, "numpy"),
         ("import numpyro\n# import numpy\n", None, 3, ""),
         pytest.param("\n" * 1_000_000, None, 3, "", id="empty lines"),
         pytest.param("import numpy" + " " * MAX_TEXT_BYTES, None, 3, "", id="too long to read"),
@@ -307,8 +311,67 @@ def test_numpy_is_preloaded_if_many_cases_import_it_unambiguously(
     files = {"main.py": inline_content(program.encode())} | (
         {other: inline_content(b"x")} if other else {}
     )
-    spec = make_spec(source=Source(files=files), cases=(Case(),) * cases)
-    assert module_to_preload(spec, lambda _: [program.encode()]) == expected
+    spec = make_spec(language="python", source=Source(files=files), cases=(Case(),) * cases)
+    assert "".join(choose_preload(spec, lambda _: [program.encode()]).imported) == expected
+
+
+@pytest.mark.parametrize(
+    ("runs", "verdict"),
+    [
+        ([ScriptedProgram(peak_memory=50 * MIB)], Verdict.OK),
+        ([ScriptedProgram(peak_memory=65 * MIB, limit="memory")], Verdict.MEMORY_LIMIT),
+        (
+            [ScriptedProgram(peak_memory=63 * MIB), ScriptedProgram(limit="memory")],
+            Verdict.MEMORY_LIMIT,
+        ),
+        (
+            [ScriptedProgram(peak_memory=63 * MIB, exit_code=1), ScriptedProgram()],
+            Verdict.RUNTIME_ERROR,
+        ),
+    ],
+)
+def test_a_run_without_preloading_decides_a_close_memory_verdict(
+    slots: Slots, monkeypatch: pytest.MonkeyPatch, runs: list[ScriptedProgram], verdict: Verdict
+) -> None:
+    preload = Preload(cached=("typing",))
+    monkeypatch.setattr("accord.executor.run.case.choose_preload", lambda *_: preload)
+    remaining = iter(runs)
+    slots.provider.acts["cat"] = lambda _: next(remaining)
+    cases = (Case(limits=Limits(memory=64 * MIB)),)
+    slots.assign(1, execute=make_step(command=("cat",)), cases=cases)
+    assert result(slots.end()).verdict is verdict
+    assert slots.provider.preloads == [preload, Preload()][: len(runs)]
+
+
+def test_numpy_is_preloaded_beside_the_runner_of_a_single_function_test() -> None:
+    files = {"main.py": inline_content(b"pass"), "prelude.py": inline_content(b"import numpy")}
+    spec = make_spec(
+        source=Source(files=files),
+        cases=(Case(test=inline_content(b"assert f()")),),
+        interactor=DEFAULT_TESTER,
+    )
+    preload = choose_preload(spec, lambda content: [content.inline or b""])
+    assert {"numpy", "accord_program"} <= set(preload.imported)
+    assert "typing" in preload.cached
+
+
+@pytest.mark.parametrize(
+    ("program", "cases", "mebibytes", "expected"),
+    [
+        (b"from typing import List", 2, 32, USUAL_MODULES),
+        (b"import sys, fractions", 2, 32, ALL_MODULES),
+        (b"import sys\nstring = input()", 2, 32, ()),
+        (b"import typing", 1, 32, ()),
+        (b"import typing", 2, 16, ()),
+    ],
+)
+def test_modules_are_cached_where_that_pays_off(
+    program: bytes, cases: int, mebibytes: int, expected: tuple[str, ...]
+) -> None:
+    step = make_step(limits=Limits(memory=mebibytes * MIB))
+    source = Source(files={"main.py": inline_content(program)})
+    spec = make_spec(language="python", source=source, execute=step, cases=(Case(),) * cases)
+    assert choose_preload(spec, lambda _: [program]).cached == expected
 
 
 def submit_with_samples(slots: Slots, number: int, acts: Mapping[bytes, ScriptedProgram]) -> None:

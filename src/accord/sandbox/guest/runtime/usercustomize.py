@@ -91,21 +91,21 @@ def _print_exception(
     sys.__excepthook__(exc_type, value, traceback)
 
 
-def _preload(name: str) -> int:
-    """Import a module, and return the bytes of memory that this took."""
+def _read_private_bytes() -> int:
+    with open("/proc/self/statm") as file:  # noqa: PTH123 - pathlib is slow to import
+        pages = file.read().split()
+    return (int(pages[1]) - int(pages[2])) * os.sysconf("SC_PAGESIZE")
 
-    def private_bytes() -> int:
-        with open("/proc/self/statm") as file:  # noqa: PTH123 - pathlib is slow to import
-            pages = file.read().split()
-        return (int(pages[1]) - int(pages[2])) * os.sysconf("SC_PAGESIZE")
 
-    before = private_bytes()
-    try:
-        if name:
+def _preload(names: list[str]) -> int:
+    """Import modules, and return the bytes of memory that this took."""
+    before = _read_private_bytes()
+    for name in names:
+        try:
             __import__(name)
-    except Exception:  # noqa: BLE001 - the program's own import will report it
-        return 0
-    return max(0, private_bytes() - before)
+        except Exception:  # noqa: BLE001, S112 - the program's own import will report it
+            continue
+    return max(0, _read_private_bytes() - before)
 
 
 def _run_as_init(path: str) -> None:
@@ -117,7 +117,7 @@ def _run_as_init(path: str) -> None:
     if not path.endswith("main.py"):
         raise ImportError
     sys.path_hooks = _PATH_HOOKS[1:]  # a copy, because Python is iterating over the list
-    preloaded_bytes = _preload(os.environ["ACCORD_PRELOADS"])
+    imported_bytes = _preload(os.environ["ACCORD_PRELOADS"].split())
     startup_modules = frozenset(sys.modules)
     with open(int(os.environ["ACCORD_CODE"]), "rb") as file:  # noqa: PTH123 - pathlib is slow to import
         modules = marshal.load(file)  # noqa: S302 - the executor compiled it
@@ -126,8 +126,11 @@ def _run_as_init(path: str) -> None:
         sys.modules[name] = module
         exec(code, vars(module))  # noqa: S102 - the executor compiled it
     socket_fd, library_fd = (int(os.environ[name]) for name in ("ACCORD_LINE", "ACCORD_LIBRARY"))
+    before = _read_private_bytes()
+    cache = module.ModuleCache(os.environ["ACCORD_CACHED"].split(), startup_modules)
+    preloaded_bytes = imported_bytes, max(0, _read_private_bytes() - before)
     if module.run_fork_server(
-        startup_modules, socket_fd, library_fd, preloaded_bytes, _set_up_fork
+        startup_modules, cache, socket_fd, library_fd, preloaded_bytes, _set_up_fork
     ):
         raise ImportError
 
@@ -135,14 +138,14 @@ def _run_as_init(path: str) -> None:
 def _set_up_fork() -> None:
     """Prepare a fork of the fork server to look like a newly started Python.
 
-    It installs the hooks if the program's environment has PYTHONPATH, and otherwise removes all
+    It installs the hooks if this directory is on the program's PYTHONPATH, and otherwise removes all
     traces of this module.
     """
     if sys.argv[0] != "main.py":  # a script of this directory, whose main never returns
         script = __import__(sys.argv[0][len(_RUNTIME_DIR) + 1 : -len(".py")])
         _install_hooks()
         script.main()
-    if b"PYTHONPATH" in posix.environ:
+    if posix.environ.get(b"PYTHONPATH", b"").startswith(_RUNTIME_DIR.encode()):
         _install_hooks()
     else:
         sys.path.remove(_RUNTIME_DIR)
