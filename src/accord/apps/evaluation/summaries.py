@@ -145,7 +145,8 @@ def merge_results(
     results = {}
     for batch in evaluation.batches:
         for line in read_results(batch.id):
-            result, labels = read_outcome(line), line["labels"]
+            result = read_outcome(line)
+            labels = line["labels"]
             results[result.problem, labels.get(SAMPLE_LABEL, result.task_id)] = result, labels
     return list(results.values())
 
