@@ -10,7 +10,7 @@ import torch
 import verl
 from hydra import compose, initialize_config_dir
 from transformers import AutoTokenizer
-from verl.trainer.ppo.ray_trainer import RayPPOTrainer
+from verl.trainer.ppo.metric_utils import process_validation_metrics
 from verl.trainer.ppo.reward import get_custom_reward_fn, load_reward_manager
 from verl.workers.reward_manager import get_reward_manager_cls
 
@@ -57,11 +57,11 @@ def score_together(manager, batch):
 
 
 def compute_validation_metrics(manager, batch):
-    """Return what the trainer logs. The rest of its validation needs GPUs."""
+    """Return what verl's trainers log, by data source. The trainers themselves need GPUs."""
     infos = [result["reward_extra_info"] for result in run_one_by_one(manager, batch)]
     columns = {key: [info[key] for info in infos] for key in infos[0]}
     sources = batch.non_tensor_batch["data_source"]
-    return RayPPOTrainer._val_metrics_update(None, sources, ["problem"] * len(batch), columns, [])
+    return process_validation_metrics(sources, ["problem"] * len(batch), columns)
 
 
 def try_scoring(score, batch):

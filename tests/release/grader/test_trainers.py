@@ -55,7 +55,7 @@ def test_verls_reward_managers_behave_as_the_guide_says(python, server, tmp_path
     guide = (ROOT / "docs/howto/training/rewards.md").read_text(encoding="utf-8")
     settings = re.findall(r"\+?reward\.custom_reward_function[^\s`]+", guide)
     results, metrics = run(python, server, tmp_path, "score_with_verl.py", *settings)
-    assert [metrics[f"val-aux/code/{name}/mean@3"] for name in METRICS] == [0, 0, 1 / 3, 0]
+    assert [metrics["code"][name]["mean@3"] for name in METRICS] == [0, 0, 1 / 3, 0]
     rewards = [1, 0.5, 0]
     assert results == {
         **{name: [rewards, "raised"] for name in ("naive", "dapo", "older naive", "older batch")},
