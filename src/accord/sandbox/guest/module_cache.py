@@ -206,6 +206,9 @@ class ModuleCache:
     def _collect_leftovers(self) -> None:
         """Finalize the program's globals if a cached module keeps them alive, as ``List[Node]`` does."""
         if any(type(obj) is dict and "__builtins__" in obj for obj in gc.get_objects()):
+            # On Python 3.12, typing's caches outlive the collection below.
+            for clear_cache in getattr(self._modules.get("typing"), "_cleanups", ()):
+                clear_cache()
             self._hidden.clear()
             self._modules.clear()
             self._attributes.clear()
