@@ -43,6 +43,7 @@ class BatchResult(_TaskOutcome):
     """The task's position in the batch, starting at 0."""
     feedback: str | None
     feedback_check: str | None
+    feedback_location: str | None
     test_isolation: TestIsolation | None
     error: str | None
     error_class: str | None

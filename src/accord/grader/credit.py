@@ -47,7 +47,7 @@ def add_partial_credit(
         if program.stage is not Stage.TOGETHER or outcome.passed or _forfeits_credit(outcome):
             continue
         stage = Stage.APART
-        if outcome.never_answered and not credit.passed and program.problem.tests.starts_in_order():
+        if program.problem.tests.has_first_test_timed_out(outcome):
             stage = Stage.APART_AFTER_TIMEOUT
         if stage is Stage.APART_AFTER_TIMEOUT and session.builder.options.max_timeouts == 1:
             results[index] = replace(credit, outcome=_note_cut(outcome))

@@ -29,6 +29,7 @@ CODE_LABEL = "code"
 REFUSAL_LABEL = "refusal"
 """The label of a task that stands for a reply without code. Its value is the reason."""
 _DESCRIPTION_BY_CODE = {kind.code: kind.description for kind in FAILURE_KINDS}
+_LINE_PATTERN = re.compile(r"line ([0-9]{1,9})")
 _CHUNK_CALL_PATTERN = re.compile(r"accord_call_all\(.*\)(?= did not return)")
 """Feedback names the request for a chunk if the program ends in it, which means nothing to users."""
 
@@ -51,6 +52,8 @@ class SampleResult(msgspec.Struct, frozen=True, kw_only=True):
     timed_out: bool
     never_answered: bool = False
     """True if it timed out before a function test had got anything from it."""
+    failed_line: int = 0
+    """The line that the feedback names, or 0. For a function test, it is one of the test's code."""
     is_cut_short: bool = False
     """True if test cases were skipped, because too many had timed out."""
     wall_seconds: float = 0.0
@@ -115,8 +118,12 @@ def read_task_outcome(task: Task) -> SampleResult:
         error = f"It ended with exit code {task.exit_code}."
     else:
         error = _DESCRIPTION_BY_CODE.get(task.error_code or "", "")
-    message, check = (task.feedback.message, task.feedback.check) if task.feedback else (None, None)
-    return read_outcome({**task.raw, "feedback": message, "feedback_check": check, "error": error})
+    feedback = {
+        "feedback": task.feedback and task.feedback.message,
+        "feedback_check": task.feedback and task.feedback.check,
+        "feedback_location": task.feedback and task.feedback.location,
+    }
+    return read_outcome({**task.raw, **feedback, "error": error})
 
 
 def read_outcome(line: Mapping[str, Any]) -> SampleResult:
@@ -138,6 +145,7 @@ def read_outcome(line: Mapping[str, Any]) -> SampleResult:
     is_bad_input = line["error_class"] == "bad_input"
     if kills_executors := line.get("reason") == Reason.KILLS_EXECUTORS:
         reason = KILLS_EXECUTORS_MESSAGE
+    location = _LINE_PATTERN.fullmatch(line.get("feedback_location") or "")
     return SampleResult(
         task_id=line["id"],
         tests=labels.get(TESTS_LABEL, ""),
@@ -152,6 +160,7 @@ def read_outcome(line: Mapping[str, Any]) -> SampleResult:
         points=line["score"] or 0.0,
         timed_out=line["verdict"] == "time_limit",
         never_answered=line.get("feedback_check") == NO_ANSWER_CHECK,
+        failed_line=int(location[1]) if location else 0,
         is_cut_short=line.get("feedback_check") == MAX_TIMEOUTS_CHECK,
         wall_seconds=line["wall_time"] or 0.0,
         cpu_seconds=line["cpu_time"] or 0.0,

@@ -72,7 +72,10 @@ class Reward(msgspec.Struct, frozen=True, kw_only=True):
     cpu_time: float = 0.0
     """The seconds of CPU time that the code has used in all its runs."""
     time_limit: float | None = None
-    """The seconds that were allowed for each input, call or script. None if the problem was skipped."""
+    """The seconds that were allowed for each input, call or script. None if the problem was skipped.
+
+    For EvalPlus, that is a list of inputs. Each of its calls also has EvalPlus's own limit.
+    """
     server: str = ""
     """The URL of the server that has the task. Empty if nothing ran."""
     task_id: str = ""

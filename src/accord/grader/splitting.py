@@ -39,22 +39,27 @@ def split_scripts(scripts: Sequence[str], entry_points: Collection[str]) -> list
     return [part for script in scripts for part in _split_script(script, entry_points, max_count)]
 
 
-def starts_with_first_part(script: str, entry_points: Collection[str]) -> bool:
-    r"""Return whether the source shows that a script runs the test of its first part first.
+def is_in_first_part(script: str, entry_points: Collection[str], line: int) -> bool:
+    r"""Return whether a script's first part runs a line, as its own test or as an import.
 
-    >>> tests = "def test_a(): assert f(1)\ndef test_b(): assert f(2)\n"
-    >>> [starts_with_first_part(tests + end, ["f"]) for end in ("", "test_a()", "test_b()", "assert f(3)")]
-    [True, True, False, False]
+    >>> [is_in_first_part("import f\nassert callable(f)\nassert f(1)", ["f"], line) for line in (1, 2, 3)]
+    [True, True, False]
     """
     body, collector = _collect(script, entry_points)
-    if not (tests := collector.tests):
-        return True
-    statements = [node for node in body if not isinstance(node, _DECLARATIONS)]
-    dependents = _find_dependents(body, {*entry_points, *(test.name for test in tests)})
-    if first_use := next((node for node in statements if node in dependents), None):
-        return ast.unparse(first_use) == f"{tests[0].name}()"
-    # Classes run after functions, and unittest sorts them by name.
-    return len(tests) == 1 or not any(isinstance(test, ast.ClassDef) for test in tests)
+    if collector.tests:
+        tests = collector.list_methods(collector.tests[0])
+        if collector.is_test_case(collector.tests[0]):
+            tests.sort(key=lambda method: method.name)  # as unittest does
+    else:
+        checkers = collector.list_asserting_helpers()
+        statements = check.body if (check := _find_check(body)) else body
+        tests = [node for node in statements if _is_assertion(node, checkers)]
+    imports = [node for node in body if isinstance(node, ast.Import | ast.ImportFrom)]
+    return any(node.lineno <= line <= (node.end_lineno or 0) for node in (*imports, *tests[:1]))
+
+
+def _find_check(body: Sequence[ast.stmt]) -> ast.FunctionDef | None:
+    return next((n for n in body if isinstance(n, ast.FunctionDef) and n.name == "check"), None)
 
 
 def _collect(script: str, entry_points: Collection[str]) -> tuple[list[ast.stmt], Collector]:
@@ -144,7 +149,7 @@ def _is_assertion(node: ast.stmt, checkers: Collection[str]) -> bool:
 
 def _split_check(body: Sequence[ast.stmt], checkers: Collection[str]) -> Iterator[str] | None:
     """Return a script for each assertion in ``check``, if it has several and the script calls it."""
-    check = next((n for n in body if isinstance(n, ast.FunctionDef) and n.name == "check"), None)
+    check = _find_check(body)
     callers = (n for n in body if n is not check and "check" in python_source.list_read_names(n))
     if not check or not any(callers):
         return None

@@ -18,6 +18,8 @@ from accord.grader.kinds.base import Files, RunMode, Stage, Tests
 from accord.grader.memo import Memo
 from accord.grader.options import TaskOptions
 
+_MIN_WALL_SECONDS = 1.0
+"""A lower limit from a solution bounds only CPU time, which a busy machine measures more exactly."""
 _MAX_LABEL_CHARS = 128
 _MAX_CACHED_SUITES = 1024
 _MAX_CACHED_COUNTS = 200_000
@@ -56,9 +58,12 @@ class TaskBuilder:
             fields: Fields = {"execute": {"command": ["false"]}}
         else:
             files = tests.write_program(program.code.text, program.language, mode)
+            limits = tests.choose_limits(mode)
+            if program.max_seconds < tests.choose_seconds(mode):
+                limits["cpu"] = program.max_seconds
             fields = {
                 "language": program.language,
-                "limits": tests.choose_limits(mode),
+                "limits": limits,
                 **self._environment,
                 **self._get_suite(program),
             }
@@ -87,7 +92,9 @@ class TaskBuilder:
         return self.count_tests(problem) > problem.tests.count_cases()
 
     def choose_seconds(self, program: ProgramToJudge) -> float:
-        return program.problem.tests.choose_seconds(self._get_mode(program))
+        return min(
+            program.problem.tests.choose_seconds(self._get_mode(program)), program.max_seconds
+        )
 
     def clear(self) -> None:
         """Forget what was uploaded."""
@@ -99,7 +106,7 @@ class TaskBuilder:
             isolation=program.isolation,
             results=program.results,
             stage=program.stage,
-            max_seconds=program.max_seconds,
+            max_seconds=max(program.max_seconds, _MIN_WALL_SECONDS),
         )
 
     def _get_suite(self, program: ProgramToJudge) -> Fields:

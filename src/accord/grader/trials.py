@@ -25,6 +25,8 @@ from accord.grader.tasks import ProgramToJudge, TaskBuilder
 _MAX_DECISIONS = 200_000
 _SLOW_SOLUTION_SECONDS = 0.25
 """From this CPU time on, recording a solution's results costs less than computing them for each sample."""
+_MAX_WALL_ERROR_SECONDS = 0.5
+"""By so much a very busy machine can inflate the wall time of a short run."""
 _STRICT_ISOLATION = TestIsolation(isolated=True)
 _RIGHT_OUTPUT = "expected output"
 _EMPTY_OUTPUT = "empty output"
@@ -168,20 +170,16 @@ class ProblemValidator:
         )
 
     def _time_solution(self, program: ProgramToJudge, outcome: SampleResult) -> float | None:
-        """Return ``Decision.solution_seconds``.
-
-        That is CPU time, unless the solution sleeps or waits for its test, which the limit counts too.
-        Neither time includes waiting for a CPU.
-        """
+        """Return ``Decision.solution_seconds``."""
         options = self._builder.options
         if options.time_factor is None or program.language != program.problem.language:
             return None
-        total = max(outcome.cpu_seconds, outcome.wall_seconds)
+        total = _choose_time(outcome.cpu_seconds, outcome.wall_seconds)
         is_below_floor = options.derive_time_limit(total) == options.min_time_limit
         if is_below_floor or program.problem.tests.count_cases() == 1:
             return total
         cases = self._runner.client.cases(outcome.task_id)
-        return max(max(case.cpu_time or 0.0, case.wall_time or 0.0) for case in cases)
+        return max(_choose_time(case.cpu_time or 0.0, case.wall_time or 0.0) for case in cases)
 
     def _record_slow_solutions(
         self, runs: Sequence[tuple[ProgramToJudge, SampleResult]]
@@ -275,6 +273,11 @@ class ProblemValidator:
             # The parts are new code, which the server may refuse.
             programs.append(replace(programs[-1], stage=Stage.APART))
         return programs
+
+
+def _choose_time(cpu_seconds: float, wall_seconds: float) -> float:
+    """Return a solution's CPU time, unless it has slept or waited for its test, which limits count."""
+    return wall_seconds if wall_seconds - cpu_seconds > _MAX_WALL_ERROR_SECONDS else cpu_seconds
 
 
 def _cannot_run(reason: str) -> Decision:

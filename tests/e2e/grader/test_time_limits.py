@@ -20,6 +20,11 @@ STDIN = {"inputs": [*map(str, NUMBERS)], "outputs": [*map(str, NUMBERS)]}
 CALLS = {"fn_name": "f", "inputs": [[n] for n in NUMBERS], "outputs": [*NUMBERS]}
 ASSERTIONS = {"tests": [f"assert f({n}) == {n}" for n in NUMBERS]}
 FUNCTIONS = {"test": "".join(f"def test_{n}(): assert f({n}) == {n}\n" for n in NUMBERS)}
+METHODS = {
+    "test": "import unittest\nclass T(unittest.TestCase):\n"
+    + "".join(f" def test_{n}(self): assert f({n}) == {n}\n" for n in NUMBERS)
+}
+SKIPS_FIRST = METHODS["test"].replace(" def", " @unittest.skip('')\n def", 1)
 
 
 def sleep_for(row: dict[str, Any], *numbers: int) -> str:
@@ -39,6 +44,7 @@ def test_a_call_that_never_returns_costs_one_limit_whatever_it_does(server, clie
         SLEEPS,
         sleep_for(CALLS, 4),
         "def f(n):\n while 1:\n  try:\n   while 1: n += 1\n  except BaseException: pass",
+        "import time\nclass f:\n __init__ = print\n def __repr__(self): time.sleep(999)",
         "def f(n): return sum(range(10**15))",
         "import signal as s\ndef f(n): s.pthread_sigmask(s.SIG_BLOCK, s.valid_signals()); s.pause()",
         "import os, time\ndef f(n): os.pwrite(3, b'nan ', 0); os.close(3); time.sleep(999)",
@@ -55,7 +61,7 @@ def test_the_import_and_each_call_have_their_own_limit(server):
     assert Grader(server.url, limits={"wall": 1}).grade(CALLS, slow).value == 1
 
 
-@pytest.mark.parametrize("row", [STDIN, CALLS, ASSERTIONS, FUNCTIONS])
+@pytest.mark.parametrize("row", [STDIN, CALLS, ASSERTIONS, METHODS])
 def test_partial_credit_ends_after_three_timeouts_unless_a_test_has_passed(
     server, client, row, request
 ):
@@ -68,10 +74,45 @@ def test_partial_credit_ends_after_three_timeouts_unless_a_test_has_passed(
     assert list_verdicts(client, request.node.name) == ["time_limit"] * 3
 
 
-def test_a_timeout_counts_once_if_a_script_starts_with_a_later_test(server):
-    row = {"test": FUNCTIONS["test"] + "test_1()"}
+@pytest.mark.parametrize(
+    ("script", "passed"),
+    [
+        (FUNCTIONS["test"] + "test_1()", 4),
+        ("\n".join(["assert callable(f)", *ASSERTIONS["tests"][1:]]), 4),
+        (SKIPS_FIRST, 3),
+    ],
+)
+def test_a_timeout_counts_once_if_a_later_test_makes_the_first_call(server, script, passed):
+    row = {"test": script, "entry_point": "f"}
     grader = Grader(server.url, limits=LIMITS, partial_credit=True)
-    assert grader.grade(row, sleep_for(row, 1, 2)).passed_tests == 4
+    assert grader.grade(row, sleep_for(row, 1, 2)).passed_tests == passed
+
+
+def test_a_skipped_test_is_no_sign_that_a_reply_answers(server):
+    grader = Grader(server.url, limits=LIMITS, partial_credit=True)
+    assert "count as failed" in grader.grade({"test": SKIPS_FIRST}, SLEEPS).reason
+
+
+def test_a_limit_below_a_second_bounds_only_cpu_time(server):
+    grader = Grader(server.url, time_factor=1, min_time_limit=0.2)
+    computes = f"import time\nwhile time.process_time() < 0.3: pass\n{RIGHT}"
+    rewards = grade(
+        grader,
+        {**ASSERTIONS, "solution": RIGHT},
+        f"import time; time.sleep(0.3)\n{RIGHT}",
+        computes,
+    )
+    assert [(r.status, r.time_limit) for r in rewards] == [("passed", 0.2), ("time_limit", 0.2)]
+
+
+def test_a_stopped_watchdog_lets_the_test_take_its_time(client):
+    task = client.run(
+        "import os\ndef f(): return os.pwrite(3, b'0 ', 0)",
+        language="python",
+        interactor={"protocol": "python", "isolated": True, "watchdog": SECONDS},
+        cases=[{"test": "import time\nassert f()\ntime.sleep(1.2)\nassert f()"}],
+    )
+    assert task.verdict == "ok"
 
 
 def test_an_option_ends_partial_credit_after_any_timeouts(server):

@@ -92,8 +92,9 @@ def test_neither_a_cancellation_nor_the_loss_of_all_servers_is_hidden(servers):
 @pytest.mark.requires("namespaces")
 def test_a_server_with_another_sandbox_is_refused_at_once_or_when_it_returns(servers):
     urls = [server.url for server in servers]
-    servers[1].stop()
     grader = Grader(urls)
+    run_step(grader)
+    servers[1].stop()
     run_step(grader)
     servers[1] = RunningServer(servers[1].data, ["--sandbox-backend=landlock"])
     servers[1].url = urls[1]

@@ -445,7 +445,8 @@ class CaseMerger:
 
     def _count_timeouts(self, check: CheckResult) -> None:
         spec = self._plan.spec
-        self._timeout_count += check.verdict is Verdict.TIME_LIMIT
+        if check.verdict is Verdict.TIME_LIMIT:
+            self._timeout_count += 1
         self._has_passed |= check.verdict is Verdict.OK and check.share != SKIPPED_SHARE
         if has_too_many_timeouts(spec, self._timeout_count, has_passed=self._has_passed):
             self._scorer.stop_at_failure = True

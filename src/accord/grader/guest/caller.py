@@ -22,6 +22,7 @@ _MAX_CHUNK_SECONDS = 0.05
 _MAX_CHUNK_BYTES = 1 << 18
 _IMMUTABLE_TYPES = frozenset((bool, int, float, str, type(None)))
 _WATCHDOG_FD = 3
+_FULL_TIME = float("inf")
 _reset_numbers = itertools.count()
 _errors: list[BaseException] = []
 
@@ -40,10 +41,20 @@ def accord_call_all(expression: str, request: bytes) -> tuple[list[Any], bool]:
     ``expression`` evaluates to the function. ``request`` is a marshalled list of (marshalled arguments,
     seconds).
     """
-    try:
-        return _call_all(expression, request)
-    finally:
+    results, has_raised = _call_all(expression, request)
+    # Sending data is not the sample's time. But to describe other objects, the test runs their methods.
+    _reset_watchdog(_FULL_TIME)
+    if not has_raised and _is_plain_data(results):
         _reset_watchdog(0)
+    return results, has_raised
+
+
+def _is_plain_data(results: list[Any]) -> bool:
+    try:
+        marshal.dumps([result for result in results if type(result) not in _IMMUTABLE_TYPES])
+    except ValueError:
+        return False
+    return True
 
 
 def _call_all(expression: str, request: bytes) -> tuple[list[Any], bool]:
@@ -89,14 +100,12 @@ def _load_sample() -> Any:
     sys.stdout = open(os.devnull, "w", encoding="utf-8", errors="replace")  # noqa: SIM115 - kept open
     module = sys.modules["main"] = type(sys)("main")
     module.__file__ = "main.py"
-    try:
-        for path in filter(os.path.exists, ("prelude.py", "main.py")):
-            with open(path, "rb") as file:
-                code = compile(file.read(), path, "exec", dont_inherit=True)
-            _reset_watchdog(float("inf"))
-            exec(code, vars(module))  # noqa: S102 - sandboxed
-    finally:
-        _reset_watchdog(0)
+    for path in filter(os.path.exists, ("prelude.py", "main.py")):
+        with open(path, "rb") as file:
+            code = compile(file.read(), path, "exec", dont_inherit=True)
+        _reset_watchdog(_FULL_TIME)
+        exec(code, vars(module))  # noqa: S102 - sandboxed
+    _reset_watchdog(0)
     return module
 
 

@@ -20,6 +20,7 @@ from accord.grader.errors import DataError
 from accord.grader.extraction import Code
 from accord.grader.messages import Reply
 from accord.grader.options import TaskOptions
+from accord.grader.outcomes import SampleResult
 
 DATA_ISOLATION = TestIsolation(isolated=True, used_interface=())
 """How inputs and outputs are tested. They are only data, so no solution has to decide that."""
@@ -133,9 +134,9 @@ class Tests(msgspec.Struct, frozen=True, kw_only=True):
         """Return the number of tests for partial credit. A test case may have several."""
         return self.count_cases()
 
-    def starts_in_order(self) -> bool:
-        """Return whether the first of those tests is also the first when they run together."""
-        return True
+    def has_first_test_timed_out(self, outcome: SampleResult) -> bool:
+        """Return whether a run of all tests together shows that the first would time out by itself."""
+        return outcome.never_answered and not outcome.points
 
     # -- trials ------------------------------------------------------------------------------
 

@@ -14,8 +14,9 @@ from accord.grader.extraction import Code, extract_code
 from accord.grader.kinds.base import Files, RunMode, choose_memory, make_unisolated
 from accord.grader.kinds.functions import FunctionTests, write_stubs
 from accord.grader.messages import Reply
+from accord.grader.outcomes import SampleResult
 from accord.grader.scaffolds import Scaffold
-from accord.grader.splitting import split_scripts, starts_with_first_part
+from accord.grader.splitting import is_in_first_part, split_scripts
 
 
 class ScriptTests(FunctionTests, frozen=True, kw_only=True):
@@ -55,8 +56,12 @@ class ScriptTests(FunctionTests, frozen=True, kw_only=True):
     def count_tests(self) -> int:
         return len(split_scripts(self.scripts, self.scaffold.entry_points))
 
-    def starts_in_order(self) -> bool:
-        return starts_with_first_part(self.scripts[0], self.scaffold.entry_points)
+    def has_first_test_timed_out(self, outcome: SampleResult) -> bool:
+        # Earlier tests may have been skipped, or have passed without an answer, as in: assert callable(f)
+        line = outcome.failed_line
+        return super().has_first_test_timed_out(outcome) and (
+            not line or is_in_first_part(self.scripts[0], self.scaffold.entry_points, line)
+        )
 
     def describe_interface(self, isolation: TestIsolation) -> Fields:
         if isolation.used_interface is None:  # no solution has shown it

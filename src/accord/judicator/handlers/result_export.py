@@ -71,6 +71,7 @@ def result_record(
         "score": score[0] if score and result else None,
         "feedback": result.feedback.message if result and result.feedback else None,
         "feedback_check": result.feedback.check if result and result.feedback else None,
+        "feedback_location": result.feedback.location if result and result.feedback else None,
         "test_isolation": result.test_isolation if result else None,
         "error": failure_message(failure, replica)[:MAX_CAUSE_CHARS]
         if failure and replica

@@ -120,7 +120,7 @@ class Collector:
                 self.functions.append(node)
                 self.helper_names.discard(node.name)
                 is_test = True
-            if is_test or self._is_test_case(node):  # its methods may be generated
+            if is_test or self.is_test_case(node):  # its methods may be generated
                 self.tests.append(node)
 
     def _fails_without_assertion(self, node: Any) -> bool:
@@ -143,7 +143,7 @@ class Collector:
         members = self._list_members(test)
         methods = [member for member in members.values() if isinstance(member, FUNCTIONS)]
         tests = list(filter(self._looks_like_test, methods))
-        if self._is_test_case(test):
+        if self.is_test_case(test):
             return tests or [method for method in methods if method.name == "runTest"]
         return [method for method in tests if method in self.functions]
 
@@ -159,7 +159,7 @@ class Collector:
         builds_one = not self.used_names.isdisjoint(
             ("TestCase", "FunctionTestCase", "DocTestSuite")
         )
-        return builds_one or any(map(self._is_test_case, self.outline.statements))
+        return builds_one or any(map(self.is_test_case, self.outline.statements))
 
     def _list_framework_calls(self, *prefixes: str) -> list[Any]:
         if not self._names_framework:  # most tests need no walk over the whole tree
@@ -171,11 +171,11 @@ class Collector:
 
     def _looks_like_test(self, node: Any) -> bool:
         if isinstance(node, _ast.ClassDef):
-            return node.name.startswith("Test") or self._is_test_case(node)
+            return node.name.startswith("Test") or self.is_test_case(node)
         is_fixture = "pytest.fixture" in map(self.outline.resolve, node.decorator_list)
         return node.name.startswith("test") and not is_fixture
 
-    def _is_test_case(self, node: Any, suffix: str = "TestCase") -> bool:
+    def is_test_case(self, node: Any, suffix: str = "TestCase") -> bool:
         if not isinstance(node, _ast.ClassDef):
             return False
         bases = [base for ancestor in self.outline.list_ancestors(node) for base in ancestor.bases]
@@ -192,7 +192,7 @@ class Collector:
                 methods.append(member)
             elif member.name not in self.used_names and self._has_assertion(member):
                 raise InvalidTest(f"{member.name} is a nested class. Move it to the top level.")
-        if self._is_test_case(node):
+        if self.is_test_case(node):
             for method in methods:
                 self._check_unittest_method(method, node)
             return bool(methods) or "runTest" in members
@@ -258,7 +258,7 @@ class Collector:
         decorators = map(self.outline.resolve, method.decorator_list)
         is_wrapped = any(not name.startswith(("unittest.", "pytest.")) for name in decorators)
         is_coroutine = isinstance(method, _ast.AsyncFunctionDef) and not is_wrapped
-        if is_coroutine and not self._is_test_case(owner, "IsolatedAsyncioTestCase"):
+        if is_coroutine and not self.is_test_case(owner, "IsolatedAsyncioTestCase"):
             raise InvalidTest(
                 f"{method.name} is async. Derive {owner.name} from unittest.IsolatedAsyncioTestCase."
             )
