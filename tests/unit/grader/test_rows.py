@@ -278,7 +278,7 @@ def test_without_a_solution_the_source_shows_what_cannot_be_isolated(test, obsta
         ("if __name__ == '__main__':\n    assert test_entry(1)\n    assert test_entry(2)", 2),
         ("def check(x): assert f(x)\ndef test():\n    check(1)\n    check(2)", 1),
         pytest.param(
-            f"@pytest.mark.parametrize('n', {[0] * 10_000})\ndef test(n): f(n)", 1, id="many"
+            f"@pytest.mark.parametrize('n', {[0] * 10_001})\ndef test(n): f(n)", 1, id="many"
         ),
     ],
 )
