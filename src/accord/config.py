@@ -208,9 +208,10 @@ class ExecutorSettings(msgspec.Struct, frozen=True, kw_only=True):
     """
     cache_bytes: int = 1 << 30
     """Bytes on disk for the cache of inputs and compiled programs. 0 means no cache."""
-    environment_bytes: int = 20 << 30
-    """Disk space for unpacked images and Python packages, in bytes, and the maximum size of one. The least
-    recently used are evicted first, and sooner if the disk is nearly full.
+    environment_bytes: int = 0
+    """Disk space for unpacked images and Python packages, in bytes. Tasks have one cache of this size, and
+    workspaces and autograders another. With 0, the first has 20 GiB, and the second two thirds of the space
+    that other files leave free. The least recently used layers are evicted first.
     """
     languages: tuple[ToolchainSettings, ...] = ()
     """Additional toolchains; see docs/howto/administration/toolchains.md."""

@@ -6,15 +6,18 @@ The ``accord`` commands use this client and Accord's own HTTP API. Users' progra
 from __future__ import annotations
 
 import base64
+import contextlib
 import json
+import threading
 from collections.abc import Callable, Mapping
 from typing import Any
 from urllib.parse import quote
 
 from accord.client.api import Client
-from accord.client.errors import Unavailable, Unreachable
+from accord.client.errors import AccordClientError, Unavailable, Unreachable
 
 _BUILD_POLL_SECONDS = 0.5
+_PROGRESS_INTERVAL_SECONDS = 5.0
 _START_SECONDS = 3600.0
 """The timeout for starting a workspace. The first workspace on an executor waits for its image."""
 _CALL_SECONDS = 60.0
@@ -37,6 +40,26 @@ class WorkspaceClient:
             method, _path(*parts), idempotent=method == "GET", extra_time=_START_SECONDS, **options
         )
         return json.loads(response.content) if response.content else None
+
+    def create(self, template: str, report: Callable[[str], None], **fields: Any) -> str:
+        """Return the ID of a new workspace. Another thread passes the progress of its pull to ``report``."""
+        done = threading.Event()
+
+        def watch() -> None:
+            with contextlib.suppress(AccordClientError):  # the request itself reports it
+                while not done.wait(_PROGRESS_INTERVAL_SECONDS):
+                    items = self.call("GET", "workspaces")["items"]
+                    texts = (
+                        item["pull_progress"] for item in items if item["template"] == template
+                    )
+                    if text := next(filter(None, texts), ""):
+                        report(text)
+
+        threading.Thread(target=watch, daemon=True).start()
+        try:
+            return str(self.call("POST", "workspaces", template=template, **fields)["id"])
+        finally:
+            done.set()
 
     def build(self, snapshot: str, **fields: Any) -> Any:
         """Build a snapshot, and return the build's JSON once it is ready or has failed."""

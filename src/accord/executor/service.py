@@ -22,7 +22,7 @@ from accord.core.scheduling.executor import SETUP_SLOT, ExecutorInfo, Isolation
 from accord.core.scheduling.matching import SMALL_TASK_MEMORY_BYTES
 from accord.executor import host_info
 from accord.executor.cache.disk import CacheIndex, DiskCache, SingleFlight
-from accord.executor.cache.environments import EnvironmentCache
+from accord.executor.cache.environments import DEFAULT_CACHE_BYTES, EnvironmentCache
 from accord.executor.cache.inputs import InputFetcher, LiveInputFeeder, PacedBlobSource
 from accord.executor.cache.precompiled import LibraryCache
 from accord.executor.capacity import measure_capacity
@@ -346,7 +346,7 @@ class ExecutorService:
         inputs = InputFetcher(blobs, cache, calls, clock, self._ids)
         environments = EnvironmentCache(
             self._data / "environments",
-            settings.environment_bytes,
+            settings.environment_bytes or DEFAULT_CACHE_BYTES,
             provider,
             inputs,
             clock,

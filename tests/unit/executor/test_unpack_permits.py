@@ -5,13 +5,13 @@ from contextlib import ExitStack
 
 import pytest
 
-from accord.executor.cache.unpacking import UnpackPermits
+from accord.executor.cache.unpacking import Permits
 from accord.executor.stopping import Stopped
 from tests.support.clock import FakeClock
 
 
 def test_one_user_cannot_take_all_permits_and_tasks_need_none():
-    permits = UnpackPermits(FakeClock())
+    permits = Permits(FakeClock())
     stop = threading.Event()
     stop.set()  # so that a caller who would have to wait fails instead
     with ExitStack() as held:

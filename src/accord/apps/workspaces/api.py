@@ -60,7 +60,7 @@ class WorkspaceIn(_Body):
 
     template: str = Field(
         "base",
-        description="The snapshot or environment to start from. 'base' has the executor's own programs.",
+        description="A snapshot, an environment or an image. 'base' has the executor's own programs.",
     )
     timeout: Timeout = Field(
         DEFAULT_TIMEOUT_SECONDS, description="The workspace's lifetime, in seconds."
@@ -93,14 +93,18 @@ class CommandOut(BaseModel):
 
 
 class WorkspaceOut(BaseModel):
-    """A workspace. In a list it has no commands, and only its latest loss."""
+    """A workspace. In a list it has no image and no commands, and only its latest loss."""
 
     id: str
     user: str
     template: str
-    state: Literal["running", "idle", "paused", "lost"] = Field(
+    state: Literal["pulling", "running", "idle", "paused", "lost"] = Field(
         description="idle: the next request starts it. lost: requests fail until it is restored."
     )
+    pull_progress: str = Field(
+        description="How far the pull of its image is, in the state pulling."
+    )
+    image: str | None = Field(description="The reference by digest, if its image is in a registry.")
     created: str | None
     expires: str | None = Field(description="When it is killed or paused, or when it was paused.")
     memory: int
@@ -242,11 +246,14 @@ def workspace_out(workspace: Workspace) -> WorkspaceOut:
         )
         for c in workspace.commands
     ]
+    image = workspace.setup.image
     return WorkspaceOut(
         id=workspace.id,
         user=workspace.user,
         template=workspace.template,
         state=services.describe_state(workspace, current_services().clock.now()),
+        pull_progress=workspace.pull_progress,
+        image=image.pinned_reference if image and image.repository else None,
         created=format_timestamp(workspace.created_at),
         expires=format_timestamp(workspace.expires_at),
         memory=workspace.setup.memory,
@@ -279,7 +286,7 @@ def create(body: WorkspaceIn) -> Response:
     context = current_services()
     user = current_caller().user
     setup = services.customize(
-        services.find_setup(context, user, body.template), body.env, body.memory, None
+        services.find_request_setup(body.template), body.env, body.memory, None
     )
     fields = body.model_dump(include={"timeout", "metadata", "network"})
     on_timeout = Expiry.KILL if body.on_timeout == "kill" else Expiry.STOP

@@ -21,13 +21,14 @@ from msgspec.structs import replace
 
 from accord.apps.workspaces import access
 from accord.apps.workspaces.build_cache import BuildCache, derive_key
+from accord.apps.workspaces.images.lookup import ImageFinder
+from accord.apps.workspaces.images.references import parse_reference
 from accord.apps.workspaces.interface import WorkspaceCalls
 from accord.apps.workspaces.model import DeadlineChange, Setup, Snapshot
-from accord.apps.workspaces.protocol import End
-from accord.apps.workspaces.pulls import Pull, Reference, parse_reference
+from accord.apps.workspaces.protocol import End, NoRoom
 from accord.apps.workspaces.services import (
     create_workspace,
-    find_setup,
+    find_setup_or_image,
     find_snapshot,
     list_snapshots,
     make_setup,
@@ -38,7 +39,6 @@ from accord.core.model.images import MAX_LAYERS
 from accord.core.model.result import Content
 from accord.core.model.serialization import encode
 from accord.core.model.spec import Environment
-from accord.core.scheduling.executor import select_pool_executors
 from accord.gateway.buffers import MemoryBudget
 from accord.gateway.http.auth import Services
 from accord.sandbox.guest.container.accounts import DEFAULT_USER
@@ -60,7 +60,7 @@ _BYTES_PER_BUILD = 512 << 10
 
 It lets a user run about 250 builds at once.
 """
-_PULLED_PREFIX = "pulled-"
+_WAIT_NOTE_INTERVAL_SECONDS = 30.0
 _KEPT_BUILDS = 100
 """How many builds of one name and tag are kept.
 
@@ -116,7 +116,7 @@ done
 
 _log = logs.get_logger("workspaces")
 _turns: WeakValueDictionary[tuple[str, str], threading.Semaphore] = WeakValueDictionary()
-"""The locks that make a user's builds take turns: one for pulling images, and one for each recipe."""
+"""The locks that make a user's builds take turns: one for copying images, and one for each recipe."""
 
 
 class BuildStep(msgspec.Struct, frozen=True, kw_only=True):
@@ -139,7 +139,9 @@ class Recipe(msgspec.Struct, frozen=True, kw_only=True):
     courses: tuple[str, ...] = ()
     """The courses whose hidden test cases the build has."""
     skips_cache: bool = False
-    """True if the image must be pulled again, and all steps must run again."""
+    """True if the image's tag must be resolved again, and all steps must run again."""
+    is_for_tasks: bool = False
+    """True if all layers of the result must be in the store."""
 
 
 class Build:
@@ -160,6 +162,8 @@ class Build:
         self._cache = BuildCache(services, snapshot.user, snapshot.name)
         self._lines: list[tuple[float, str]] = []
         self._log_chars = 0
+        self._next_note_at = 0.0
+        self._images = ImageFinder(services, snapshot.user, recipe.courses, self._check_wanted)
         self._current_step = ""
         self._is_deleted = False
         self._session: Session | None = None
@@ -251,7 +255,9 @@ class Build:
             # E2B's builds do not inherit the image's WORKDIR, and their relative paths rely on that.
             base = replace(make_setup(self._find_image(recipe.image)), cwd="")
         else:
-            base = find_setup(self._services, self._snapshot.user, recipe.template)
+            base = find_setup_or_image(
+                self._services, self._snapshot.user, recipe.template, self._images
+            )
         with self._get_lock(derive_key("", (base, recipe.steps))):
             return self._apply_resources(self._run_steps(base), recipe.start_commands)
 
@@ -305,15 +311,23 @@ class Build:
 
     def _start_workspace(self, setup: Setup) -> Session:
         self._check_wanted()
-        self._session = create_workspace(
-            self._services,
-            self._snapshot.user,
-            f"{self._snapshot.name} (build)",
-            self._apply_resources(setup),
-            courses=self._recipe.courses,
-            network=True,
-            timeout=LEASE_SECONDS,
-        )
+        deadline = self._clock.monotonic() + _STEP_TIMEOUT_SECONDS
+        while self._session is None:
+            try:
+                self._session = create_workspace(
+                    self._services,
+                    self._snapshot.user,
+                    f"{self._snapshot.name} (build)",
+                    self._apply_resources(setup),
+                    self._note_wait,
+                    courses=self._recipe.courses,
+                    network=True,
+                    timeout=LEASE_SECONDS,
+                )
+            except NoRoom as error:  # it has waited already
+                if self._clock.monotonic() > deadline:
+                    raise
+                self._note_wait(f"Waiting. {error.message}")
         self._session.file_user = "root"
         return self._session
 
@@ -409,36 +423,20 @@ class Build:
     # -- images ------------------------------------------------------------------------------
 
     def _find_image(self, text: str) -> Environment:
-        """Return the user's environment that came from this reference, or else pull the image as one."""
         if (reference := parse_reference(text)) is None:
             raise Invalid(f"{text[:200]!r} is not the name of an image.")
-        stem = re.sub(r"[^A-Za-z0-9]+", "-", f"{reference.repository}-{reference.version}")[:50]
-        name = f"{_PULLED_PREFIX}{stem}-{derive_key('', reference)[:8]}"
-        found = self._find_environment(reference)
-        if found and not (self._recipe.skips_cache and found.name.startswith(_PULLED_PREFIX)):
-            return found
-        judicator = self._services.judicator
-        with self._get_lock("pull"):
-            if (latest := self._find_environment(reference)) and latest != found:
-                return latest  # another build has pulled it meanwhile
-            pull = Pull(self._services, self._snapshot.user, reference, self._check_wanted)
-            self._say(f"Pulling {text}")
-            executors = select_pool_executors(judicator.executors(), self._pool)
-            offered = (executor.info.image_architecture for executor in executors)
-            image = pull.run(text, next(filter(None, offered), "amd64"))
-            environment = Environment(name=found.name if found else name, image=image)
-            judicator.put_environment(self._snapshot.user, environment)
-            return environment
+        self._say(f"FROM {text}")
+        if not self._recipe.is_for_tasks:
+            return self._images.resolve(reference, skips_cache=self._recipe.skips_cache)
+        with self._get_lock("copy"):
+            return self._images.copy(reference)
 
-    def _find_environment(self, reference: Reference) -> Environment | None:
-        cursor: str | None = ""
-        while cursor is not None:
-            page = self._services.judicator.find_environments(self._snapshot.user, "", cursor)
-            for environment in page.all:
-                if environment.image and parse_reference(environment.image.reference) == reference:
-                    return environment
-            cursor = page.next
-        return None
+    def _note_wait(self, reason: str) -> None:
+        """Log now and then why the build's workspace has not started."""
+        self._check_wanted()
+        if (now := self._clock.monotonic()) >= self._next_note_at:
+            self._next_note_at = now + _WAIT_NOTE_INTERVAL_SECONDS
+            self._say(reason)
 
 
 def describe_failure(snapshot: Snapshot, now: float) -> str:

@@ -131,6 +131,7 @@ def start(path: BuildsPath, body: BuildIn) -> Response:
             builds.BuildStep(kind="RUN", args=(body.script,)),
         ],
         start_commands=(),
+        is_for_tasks=True,
         courses=read_request_courses(),
     )
     pool = context.judicator.pool_assignments().find_pool(user, recipe.courses)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import functools
 import os
 import shlex
 import shutil
@@ -42,7 +43,7 @@ def create(
     template: Annotated[
         str,
         Argument(
-            help="The snapshot or environment to start from. Default: the executor's own programs."
+            help="A snapshot, an environment or an image's reference. Default: the executor's own programs."
         ),
     ] = "base",
     timeout: Timeout = "1h",
@@ -62,16 +63,8 @@ def create(
     """
     fields = without_none(timeout=parse_duration(timeout), memory=memory and parse_memory(memory))
     with _connect(url, token) as client:
-        print(
-            client.call(
-                "POST",
-                "workspaces",
-                template=template,
-                network=network,
-                on_timeout="pause",
-                **fields,
-            )["id"]
-        )
+        report = functools.partial(print, file=sys.stderr)
+        print(client.create(template, report, network=network, on_timeout="pause", **fields))
 
 
 @app.command(name="list")
@@ -92,6 +85,8 @@ def show(workspace: WorkspaceId, json: Json = False, url: Url = None, token: Tok
         print_json(item)
         return
     fields = [(name, item[name]) for name in ("id", "state", "template", "created", "expires")]
+    optional = {"image": item["image"], "progress": item["pull_progress"]}
+    fields += [(name, value) for name, value in optional.items() if value]
     fields.append(("users", "root only" if item["single_user"] else "any"))
     currency = "current" if item["checkpoint_current"] else "not current"
     fields.append(("checkpoint", f"{item['checkpoint'] or 'its template'} ({currency})"))

@@ -107,6 +107,13 @@ class WorkspaceCalls(Protocol):
         """
 
     @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
+    def choose_resolver(self, pool: str, reference: str) -> Host:
+        """Return the executor that resolves an image's reference for a pool, and so caches the result.
+
+        Raises Invalid if the pool's executors do not allow the registry, and Unavailable if it has none now.
+        """
+
+    @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
     def restore_workspace(self, workspace_id: str, loss_count: int) -> Workspace:
         """Let a lost workspace continue from its checkpoint. Raises NotFound.
 

@@ -50,11 +50,16 @@ def _create(arguments: _Create) -> str:
     context = current_services()
     user = current_caller().user
     template = arguments.template
-    setup = services.find_setup(context, user, template)
-    fields = {"on_timeout": Expiry.STOP, "network": True}
+    setup = services.find_request_setup(template)
     with services.hold_stream(user):
         session = services.create_workspace(
-            context, user, template, setup, timeout=_IDLE_TIMEOUT_SECONDS, **fields
+            context,
+            user,
+            template,
+            setup,
+            timeout=_IDLE_TIMEOUT_SECONDS,
+            on_timeout=Expiry.STOP,
+            network=True,
         )
     return session.workspace.id
 

@@ -14,7 +14,7 @@ from accord.core.model.images import MAX_LAYERS
 from accord.core.model.limits import MIB
 from accord.core.model.network import NetworkRules
 from accord.core.model.result import Content
-from accord.core.model.spec import Environment
+from accord.core.model.spec import Environment, Image
 
 DEFAULT_MEMORY_BYTES = 512 * MIB
 MIN_MEMORY_BYTES = 16 * MIB
@@ -57,9 +57,13 @@ class Setup(msgspec.Struct, frozen=True, kw_only=True):
     cpus: int = 0
     """The number of cores, or 0 for all of the executor's."""
 
+    @property
+    def image(self) -> Image | None:
+        return self.environment.image if self.environment else None
+
     def list_shared_layers(self) -> tuple[Content, ...]:
         """Return the first ``layers`` if they are worth unpacking once, on the image, for all workspaces."""
-        image = self.environment.image if self.environment else None
+        image = self.image
         digests = [layer.digest for layer in self.layers[:_MAX_SHARED_LAYERS]]
         if image is None or self.last_shared_layer not in digests:
             return ()
@@ -150,6 +154,10 @@ class Workspace(msgspec.Struct, frozen=True, kw_only=True):
     loss_count: int = msgspec.field(default=0, name="restart_count")
     losses: tuple[Loss, ...] = msgspec.field(default=(), name="restarts")
     commands: tuple[CommandRecord, ...] = ()
+    pull_progress: str = ""
+    """A sentence about the pull for which its sandbox waits, if there is one."""
+    full_executors: tuple[str, ...] = ()
+    """The executors that have had no room for it since it last ran, the latest last."""
 
     @property
     def deleted_at(self) -> float:
@@ -164,7 +172,7 @@ class Workspace(msgspec.Struct, frozen=True, kw_only=True):
         Unless its checkpoint is current, the workspace is marked as lost, with ``reason`` as the
         explanation.
         """
-        released = replace(self, executor="", session="")
+        released = replace(self, executor="", session="", pull_progress="")
         if self.is_checkpoint_current:
             return released
         loss = Loss(at=now, reason=reason or "Its sandbox has ended.")

@@ -11,7 +11,9 @@ from collections.abc import Mapping
 
 import msgspec
 
+from accord.apps.workspaces.images.references import Reference
 from accord.apps.workspaces.model import CommandRecord, Expiry, Workspace
+from accord.core.model.errors import Unavailable
 from accord.core.model.network import NetworkRules
 from accord.core.model.result import Content
 
@@ -21,6 +23,10 @@ READ_WAIT_SECONDS = 3.0
 MAX_STREAM_STALL_SECONDS = 900.0
 """For this long, output is kept for a client that has an open stream but does not read it."""
 OUT_OF_MEMORY_NOTE = "out of memory: a process was killed at the workspace's limit"
+
+
+class NoRoom(Unavailable):
+    """No executor has room for the workspace. Try again, or delete or pause other workspaces."""
 
 
 class _Operation(msgspec.Struct, frozen=True, kw_only=True, tag=True):
@@ -107,7 +113,16 @@ class Refresh(_Operation, frozen=True, kw_only=True):
     """Fetch the workspace's state from a judicator, and return once it has been applied to the sandbox."""
 
 
-Operation = Start | Read | TakeLines | Control | ListProcesses | Checkpoint | Measure | Refresh
+class Resolve(_Operation, frozen=True, kw_only=True):
+    """Return the ``Image`` that a reference stands for. This call belongs to no workspace."""
+
+    reference: Reference
+    skips_cache: bool = False
+
+
+Operation = (
+    Start | Read | TakeLines | Control | ListProcesses | Checkpoint | Measure | Refresh | Resolve
+)
 
 
 class ProcessInfo(msgspec.Struct, frozen=True, kw_only=True):
@@ -217,6 +232,8 @@ class Reply(msgspec.Struct, frozen=True, kw_only=True):
     message: str = ""
     is_moving: bool = False
     """True if the sandbox is ending, and may still be storing its files. The gateway keeps waiting."""
+    lacks_room: bool = False
+    """True if the sandbox has not started because the user's share of a resource is used up."""
 
 
 class Calls(msgspec.Struct, frozen=True):
@@ -241,6 +258,17 @@ class Host(msgspec.Struct, frozen=True, kw_only=True):
     """The fraction that one user may reserve of the memory that other users have not reserved."""
     memory_by_user: Mapping[str, int] = {}
     """The bytes that each user's workspaces have reserved."""
+    workspace_count: int = 0
+    registries: tuple[str, ...] = ()
+    """The registries from which it pulls."""
+    max_image_bytes: int = 0
+    image_bytes_by_user: Mapping[str, int] = {}
+    """The part of ``max_image_bytes`` that each user's workspaces and pulls keep from being evicted."""
+    layer_ids: str | None = None
+    """The starts of the digests of the layers that it has or is fetching, concatenated.
+
+    None if the previous offer's still hold. An executor polls after each call, and they take kilobytes.
+    """
 
 
 class Hosts(msgspec.Struct, frozen=True):
@@ -267,6 +295,9 @@ class Update(msgspec.Struct, frozen=True, kw_only=True):
     """True if the sandbox has ended."""
     reason: str = ""
     """Why the sandbox has ended. The owner sees this if the checkpoint is not current."""
+    lacks_room: bool = False
+    """True if the sandbox could not start, but might on another executor."""
+    pull_progress: str = ""
 
 
 class Updates(msgspec.Struct, frozen=True):

@@ -10,14 +10,16 @@ import contextlib
 import re
 import threading
 from collections import Counter
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any, Literal
 
 from flask import request
 from msgspec.structs import replace
-from werkzeug.exceptions import TooManyRequests
+from werkzeug.exceptions import GatewayTimeout, TooManyRequests
 
 from accord.apps.workspaces import access
+from accord.apps.workspaces.images.lookup import ImageFinder
+from accord.apps.workspaces.images.references import parse_reference
 from accord.apps.workspaces.interface import WorkspaceCalls
 from accord.apps.workspaces.model import (
     MAX_TIMEOUT_SECONDS,
@@ -39,6 +41,7 @@ from accord.core.model.serialization import encode
 from accord.core.model.spec import Environment
 from accord.core.model.units import format_size
 from accord.core.model.user import Role
+from accord.gateway.api.abandoned import is_client_disconnected
 from accord.gateway.buffers import REQUEST_MEMORY
 from accord.gateway.http.auth import Services, current_caller, current_services
 from accord.gateway.http.slow_clients import MARK_STREAM_KEY
@@ -107,7 +110,7 @@ def list_own_workspaces() -> Sequence[Workspace]:
 
 def describe_state(
     workspace: Workspace, now: float
-) -> Literal["running", "idle", "paused", "lost"]:
+) -> Literal["pulling", "running", "idle", "paused", "lost"]:
     """Return a workspace's state.
 
     An ``idle`` one has no sandbox, and its next request starts one. A ``lost`` one has unexpectedly
@@ -117,6 +120,8 @@ def describe_state(
         return "lost"
     if workspace.is_paused(now):
         return "paused"
+    if workspace.pull_progress:
+        return "pulling"
     return "running" if workspace.executor else "idle"
 
 
@@ -166,12 +171,24 @@ def check_timeout(seconds: float) -> float:
     return seconds
 
 
+def check_connected(_progress: str = "") -> None:
+    """Raise GatewayTimeout if the client of the current request has stopped waiting."""
+    if is_client_disconnected():
+        raise GatewayTimeout
+
+
 def create_workspace(
-    services: Services, user: UserName, template: str, setup: Setup, **fields: Any
+    services: Services,
+    user: UserName,
+    template: str,
+    setup: Setup,
+    on_pull: Callable[[str], None] = check_connected,
+    **fields: Any,
 ) -> Session:
     """Store a workspace and start it.
 
-    ``fields`` are those of ``Workspace``. If it fails to start, it is deleted again.
+    ``fields`` are those of ``Workspace``, and ``on_pull`` is as in ``Session``. If it fails to start, it is
+    deleted again.
     """
     fields.setdefault("has_private_ports", True)
     workspace = Workspace(
@@ -185,6 +202,7 @@ def create_workspace(
     _check_workspace(workspace, services.settings.caps.memory)
     created = services.judicator.channel.call(WorkspaceCalls.create_workspace, workspace)
     session = Session(services, created)
+    session.on_pull = on_pull
     with contextlib.ExitStack() as on_failure:
         on_failure.callback(session.delete)
         with REQUEST_MEMORY.reserve(user, len(encode(created))):
@@ -246,10 +264,46 @@ def find_setup(services: Services, user: UserName, template: str) -> Setup:
     if template in DEFAULT_TEMPLATES and not default_name:
         return Setup()
     raise NotFound(
-        f"The template {names[-1][:200]} does not exist. Take a snapshot, or create an environment of that "
-        "name: accord env create NAME --image REFERENCE",
+        f"The template {names[-1][:200]} does not exist. Name an image with its tag, such as debian:12, "
+        "take a snapshot, or create an environment of that name: accord env create NAME --image REFERENCE",
         field="template",
     )
+
+
+def find_setup_or_image(
+    services: Services, user: UserName, template: str, images: ImageFinder
+) -> Setup:
+    """Like ``find_setup``, but also for an image's reference. Raises the errors of ``images`` too.
+
+    A reference needs a tag, a digest or a slash, so that a mistyped template is not taken for an image.
+    """
+    try:
+        return find_setup(services, user, template)
+    except NotFound as missing:
+        name = template.partition(":")[0]
+        may_be_template = "/" not in template and NAME_PATTERN.fullmatch(name)
+        reference = parse_reference(template)
+        if not reference or (
+            may_be_template and (name == template or list_snapshots(services, user, name))
+        ):
+            raise
+        try:
+            return make_setup(images.resolve(reference))
+        except (Invalid, NotFound) as error:
+            if not may_be_template:
+                raise
+            message = f"The template {template} does not exist. {error.message}"
+            raise NotFound(message, field="template") from missing
+
+
+def find_request_setup(template: str) -> Setup:
+    """Call ``find_setup_or_image`` for the current request, which may have to wait for a registry."""
+    services = current_services()
+    user = current_caller().user
+    with hold_stream(user):
+        return find_setup_or_image(
+            services, user, template, ImageFinder(services, user, (), check_connected)
+        )
 
 
 def make_setup(environment: Environment, *, is_default: bool = False) -> Setup:

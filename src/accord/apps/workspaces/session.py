@@ -23,6 +23,7 @@ from accord.apps.workspaces.protocol import (
     Control,
     End,
     FileInfo,
+    NoRoom,
     Output,
     ProcessInfo,
     Reply,
@@ -48,7 +49,7 @@ load_service(SERVICE)  # at import, so that no request waits for it and no two t
 
 T = TypeVar("T")
 _RELAY_WAIT_SECONDS = protocol.READ_WAIT_SECONDS + 1.0
-_OUTAGE_TIMEOUT_SECONDS = 45.0
+OUTAGE_TIMEOUT_SECONDS = 45.0
 """How long a call waits for a judicator, or for an executor with room."""
 _MAX_HELPER_OUTPUT_BYTES = 16 << 20
 _MAX_HELPER_ERROR_BYTES = 1000
@@ -75,10 +76,6 @@ class ContainerEnded(Unavailable):
 
 class WorkspaceLost(ContainerEnded):
     """The workspace has lost processes or files. Every call fails until its owner restores it."""
-
-
-class NoRoom(Unavailable):
-    """No executor has room for the workspace. Try again, or delete or pause other workspaces."""
 
 
 class _Unplaceable(Unavailable):
@@ -110,6 +107,8 @@ class Session:
         self.generation = generation
         """The serial number of the workspace's sandbox that this session uses, or 0 if it has none yet."""
         self._was_read_empty = False
+        self.on_pull: Callable[[str], None] = lambda _progress: None
+        """Called every few seconds while a call waits for the workspace's image. It may raise."""
 
     def call(self, operation: protocol.Operation, result_type: type[T]) -> T:
         """Perform an operation exactly once, or raise."""
@@ -125,7 +124,7 @@ class Session:
             or isinstance(operation, Start)
             or operation == protocol.Checkpoint(merges_all=True)
         )
-        deadline = self._clock.monotonic() + _OUTAGE_TIMEOUT_SECONDS
+        deadline = self._clock.monotonic() + OUTAGE_TIMEOUT_SECONDS
         failure = Unavailable()
         while self._clock.monotonic() < deadline:
             try:
@@ -144,10 +143,13 @@ class Session:
                 if reply.outcome is CallState.DONE:
                     return msgspec.msgpack.decode(reply.result, type=result_type)
                 if reply.outcome is CallState.FAILED:
-                    raise _rebuild_error(reply)
+                    raise rebuild_error(reply)
                 if reply.outcome is CallState.PENDING or reply.is_moving:
-                    deadline = self._clock.monotonic() + _OUTAGE_TIMEOUT_SECONDS
-                failure = Unavailable(reply.message or "The workspace's executor does not respond.")
+                    deadline = self._clock.monotonic() + OUTAGE_TIMEOUT_SECONDS
+                if reply.outcome is CallState.PENDING and self.workspace.pull_progress:
+                    self.on_pull(self.workspace.pull_progress)
+                error_type = NoRoom if reply.lacks_room else Unavailable
+                failure = error_type(reply.message or "The workspace's executor does not respond.")
             if may_have_started and not is_query:
                 may_move = False
             is_placed = False
@@ -291,7 +293,7 @@ class Session:
 
     def list_processes(self) -> list[ProcessInfo]:
         """Return the running processes, without their arguments and variables. Raises OverBudget."""
-        if (turn := self._wait_for_turn("lists", _OUTAGE_TIMEOUT_SECONDS)) is None:
+        if (turn := self._wait_for_turn("lists", OUTAGE_TIMEOUT_SECONDS)) is None:
             raise OverBudget
         with turn:
             return self.call(protocol.ListProcesses(), list[ProcessInfo])
@@ -523,7 +525,7 @@ def _address(workspace: Workspace, call_id: str, operation: bytes) -> Call:
     )
 
 
-def _rebuild_error(reply: Reply) -> AccordError:
+def rebuild_error(reply: Reply) -> AccordError:
     if reply.error_code in ("sandbox", "corrupt"):  # the user can do nothing but try again
         return Unavailable(reply.message)
     return errors_by_code().get(reply.error_code, AccordError)(reply.message)

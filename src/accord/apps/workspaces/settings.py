@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
-from accord.config import AppSettings
+from pathlib import Path
+
+from accord.config import AppSettings, Settings
+from accord.core.model.errors import Invalid
 
 
 class WorkspaceSettings(AppSettings, frozen=True, kw_only=True):
@@ -20,7 +23,7 @@ class WorkspaceSettings(AppSettings, frozen=True, kw_only=True):
     ``memory_share``. If they really use more than that share, some are lost. It needs cgroups.
     """
     user_share: float = 0.75
-    """The fraction of an executor's workspace memory and file descriptors that one user may
+    """The fraction of an executor's workspace memory, images and file descriptors that one user may
     reserve. It applies to the amount that other users have not reserved. Set it to 1 on a server
     with only one user.
     """
@@ -47,9 +50,29 @@ class WorkspaceSettings(AppSettings, frozen=True, kw_only=True):
     issued, or ``*`` for all. Other submitters always may.
     """
     registries: tuple[str, ...] = ()
-    """The registries from which the gateway pulls images for template builds, such as ``docker.io``, or
-    ``docker.io=mirror.example:5000`` for a mirror.
+    """The registries from which images are pulled, such as ``docker.io``, or
+    ``docker.io=mirror.example:5000`` for a mirror. Executors pull for workspaces, and gateways for
+    autograders.
     """
+    registry_credentials: str = ""
+    """A file in the format of Docker's ``config.json``, with which an executor pulls private images.
+    Everyone who may use its pool can then pull whatever those accounts can read.
+    """
+
+    def check(self, settings: Settings) -> None:
+        if not self.registry_credentials:
+            return
+        path = Path(self.registry_credentials).expanduser().resolve()
+        visible = ["/usr", *(mount.source for mount in settings.sandbox.mounts)]
+        visible += [
+            source for language in settings.executor.languages for source in language.mounts
+        ]
+        for source in visible:
+            if path.is_relative_to(Path(source).expanduser().resolve()):
+                raise Invalid(
+                    f"Programs could read workspaces.registry_credentials, because sandboxes see {source}. "
+                    "Move the file."
+                )
 
     @property
     def host_names(self) -> tuple[str, ...]:

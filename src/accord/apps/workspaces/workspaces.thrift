@@ -14,6 +14,7 @@ service Workspaces {
   void set_network_rules(1: string workspace_id, 2: binary rules) throws (1: accord.Fault fault)
   void delete_workspace(1: string workspace_id) throws (1: accord.Fault fault)
   binary place_workspace(1: string workspace_id) throws (1: accord.Fault fault)
+  binary choose_resolver(1: string pool, 2: string reference) throws (1: accord.Fault fault)
   binary restore_workspace(1: string workspace_id, 2: i64 loss_count) throws (1: accord.Fault fault)
   void put_snapshot(1: binary snapshot) throws (1: accord.Fault fault)
   binary list_snapshots(1: string user, 2: string name) throws (1: accord.Fault fault)

@@ -39,7 +39,7 @@ from accord.core.model.result import Content, inline_content
 from accord.core.model.spec import WEAK_ISOLATION_NOTICES, Toolchain
 from accord.core.scheduling.executor import matches_version
 from accord.executor.cache.disk import DiskCache, SingleFlight
-from accord.executor.cache.environments import EnvironmentCache
+from accord.executor.cache.environments import DEFAULT_CACHE_BYTES, EnvironmentCache
 from accord.executor.cache.inputs import InputFetcher
 from accord.executor.host_info import find_toolchain_architecture
 from accord.executor.toolchains import DEFAULT_PATH, Toolchains, run_probe, sandbox_env
@@ -304,7 +304,7 @@ class _Builder:
         clock = self._clock
         no_cache = DiskCache(self._directory.with_name("cache"), 0)
         inputs = InputFetcher(local, no_cache, SingleFlight(clock), clock, SystemIds())
-        max_bytes = self._settings.executor.environment_bytes
+        max_bytes = self._settings.executor.environment_bytes or DEFAULT_CACHE_BYTES
         first_uid = self._settings.executor.first_uid
         cache = EnvironmentCache(
             self._directory, max_bytes, self._provider, inputs, clock, first_uid

@@ -135,6 +135,12 @@ class DiskFull(StorageFull, Unavailable):
     """The disk of the server is full. Free up disk space, or delete done tasks: accord delete --done"""
 
 
+class PullFailed(AccordError):
+    """An image could not be pulled from its registry. The message says why."""
+
+    code = "pull_failed"
+
+
 class Corrupt(AccordError):
     """Stored or received data cannot be read. The server logs have the details."""
 

@@ -24,6 +24,8 @@ MAX_IMAGE_DOCUMENT_BYTES = 4 << 20
 """The maximum size of an image's manifest or configuration. Registries have the same limit."""
 MAX_LAYERS = 128
 """The maximum number of layers in an image. Docker's own limit is slightly lower."""
+LAYER_ID_CHARS = 8
+"""An executor lists its cached layers by this many leading characters of their digests."""
 _MAX_ENV_BYTES = 32 << 10
 """The maximum size of an image's environment variables, which are stored in every task that uses it."""
 DEFAULT_IMAGE_PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"

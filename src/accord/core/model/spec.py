@@ -492,7 +492,7 @@ class Requirements(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True
 
 
 class Image(msgspec.Struct, frozen=True, kw_only=True):
-    """An OCI image whose blobs have been uploaded; see ``images.parse_image``."""
+    """An OCI image; see ``images.parse_image``."""
 
     reference: str = ""
     """The registry reference from which the image was pulled. It is only displayed."""
@@ -509,6 +509,16 @@ class Image(msgspec.Struct, frozen=True, kw_only=True):
     """The image's ``USER``, or empty if it has none. Tasks do not use it."""
     working_dir: str = ""
     """The image's ``WORKDIR``, or empty if it has none. Tasks do not use it."""
+    repository: str = ""
+    """REGISTRY/PATH, if the manifest and the first ``pulled_count`` layers are there and not in the store.
+    Only workspaces have such images.
+    """
+    pulled_count: int = 0
+
+    @property
+    def pinned_reference(self) -> str:
+        """The reference by digest of an image with a ``repository``."""
+        return f"{self.repository}@sha256:{self.manifest.digest}"
 
 
 class Environment(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -530,7 +540,9 @@ class Environment(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True)
 
     @property
     def contents(self) -> tuple[Content, ...]:
-        """All blobs of the environment. The digest of the first blob identifies the environment."""
+        """The environment's blobs in the store. The digest of the first identifies a task's environment."""
+        if self.image and self.image.repository:
+            return self.layers[self.image.pulled_count :]
         return (self.image.manifest, *self.layers) if self.image else self.layers
 
     @property

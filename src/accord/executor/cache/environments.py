@@ -6,8 +6,9 @@ Python packages are one layer. A layer of an image may link to or delete files o
 it is keyed by its own digest and theirs, like containerd's chain IDs. Images with the same base
 share its layers.
 
-A layer is unpacked in ``staging`` and then renamed to ``layers/KEY-BYTES-RANDOM``, so that a crash leaves
-it whole or absent. A name is never reused, because idle sandboxes may still mount an evicted layer.
+A layer is unpacked in ``staging`` and then renamed to ``layers/KEY-BYTES-IDRANDOM``, so that a crash
+leaves it whole or absent. ID is the start of its archive's digest. A name is never reused, because idle
+sandboxes may still mount an evicted layer.
 
 ``checksums/KEY`` holds the digest of a layer's files. A layer that no longer matches it is fetched
 again.
@@ -17,6 +18,7 @@ from __future__ import annotations
 
 import errno
 import hashlib
+import heapq
 import math
 import os
 import re
@@ -24,8 +26,10 @@ import shutil
 import tempfile
 import threading
 from collections import OrderedDict
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager, suppress
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
+from functools import partial
 from pathlib import Path
 from typing import Protocol
 
@@ -33,8 +37,8 @@ import msgspec
 from cachetools import LRUCache
 
 from accord.core.model.errors import Corrupt, Invalid, NoSpace
+from accord.core.model.images import LAYER_ID_CHARS
 from accord.core.model.limits import MIB
-from accord.core.model.result import Content
 from accord.core.model.spec import Environment
 from accord.core.model.units import format_size
 from accord.core.scheduling.executor import SETUP_SLOT
@@ -46,8 +50,8 @@ from accord.executor.cache.unpacking import (
     ARCHIVE_NAME,
     FILES_NAME,
     DiskNeed,
+    Permits,
     Unpacker,
-    UnpackPermits,
 )
 from accord.executor.layer_checksums import (
     CHECKSUMS_DIR_NAME,
@@ -55,6 +59,7 @@ from accord.executor.layer_checksums import (
     SUSPECT_SUFFIX,
     hash_metadata,
 )
+from accord.executor.stopping import Stopped
 from accord.ports.clock import Clock
 from accord.ports.sandbox import ImageRoot, Mount, SandboxProvider
 from accord.sandbox.guest.file_trees import hash_tree
@@ -62,6 +67,16 @@ from accord.sandbox.launch.mounts import PACKAGES_MOUNT_POINT
 from accord.system import logs, syscalls
 from accord.system.disk import is_full_error
 
+DEFAULT_CACHE_BYTES = 20 << 30
+_DISK_SHARE = 2 / 3
+"""A cache without a fixed size takes this part of the space that other files leave free."""
+_GUESSED_EXPANSION = 5
+"""The files of most layers take less than this multiple of their archive's size."""
+_MIN_GUESSED_BYTES = 256 << 10
+_MAX_GUESSED_SHARE = 0.25
+"""A guess may take this part of the user's spare room. It can evict layers, and delay other pulls."""
+_MAX_REMEMBERED_SIZES = 100_000
+_BLOCK_BYTES = 4096
 _LAYER_NAME_PATTERN = re.compile(r"(?P<key>[0-9a-f]{64})-(?P<size>\d+)-\w+")
 _MAX_DISK_RESERVE_BYTES = 1024 * MIB
 _DISK_RESERVE_DIVISOR = 20
@@ -146,9 +161,75 @@ class LayerFiles:
         shutil.rmtree(path, ignore_errors=True)
 
 
+class LayerSource:
+    """Provides an environment's archives from the store. A subclass can read elsewhere, and bound the room.
+
+    Layers are given by their index in the environment.
+    """
+
+    max_parallel_downloads = 1
+    """Above 1, a layer that fails sets the caller's ``stop``, to end the other downloads."""
+
+    def __init__(self, inputs: InputFetcher, environment: Environment) -> None:
+        self._inputs = inputs
+        self.environment = environment
+
+    def identify(self, index: int) -> str:
+        """Return a layer's part of its cache key."""
+        return self.environment.layers[index].digest
+
+    def admit(self, _stop: threading.Event, /) -> AbstractContextManager[None]:
+        """Return the context in which missing layers are fetched."""
+        return nullcontext()
+
+    def download(
+        self, index: int, save: Callable[[Iterator[bytes]], None], stop: threading.Event
+    ) -> None:
+        """Pass an archive's chunks to ``save``. Another call of that starts over."""
+        save(self._inputs.download(self.environment.layers[index], stop))
+
+    def note_ready(self, index: int) -> None:
+        """Hear that a layer is in the cache."""
+
+    def charge(self, sizes: Mapping[str, int]) -> None:
+        """Hear how many bytes some layers are about to take, by cache key, and raise if they may not."""
+
+    def count_spare_bytes(self) -> int | None:
+        """Return how many more bytes can be charged, or None if nothing is counted."""
+        return None
+
+
+class _Acquisition(msgspec.Struct, kw_only=True, eq=False):
+    """One call of ``acquire``."""
+
+    source: LayerSource
+    unpacker: Unpacker
+    slot: int
+    keys: list[str]
+    held: dict[int, _Layer] = {}
+    fetches: dict[int, Future[None]] = {}
+
+    def wait_for_lower(self, index: int) -> list[_Layer]:
+        """Return the layers below this one. Raises what has kept one of them from being fetched."""
+        for lower in range(index):
+            if lower in self.fetches:
+                self.fetches[lower].result()
+        return [self.held[lower] for lower in range(index)]
+
+
+class _Reservation(msgspec.Struct, eq=False):
+    """The disk space of a layer that is being fetched, including its archive."""
+
+    size: int = 0
+    inodes: int = 1
+    written: int = 0
+    """The part of ``size`` that is known to be on the disk already."""
+
+
 class EnvironmentCache:
     """Keeps up to ``max_bytes`` of layers, and more only while they are all in use. Thread-safe.
 
+    With a ``max_bytes`` of 0, the size follows the disk's free space.
     ``first_uid`` is the lowest uid that sandboxes run as. Under root it decides who owns the layers.
     Layers that are already unpacked in ``toolchains_dir`` are linked instead of fetched.
     """
@@ -175,13 +256,16 @@ class EnvironmentCache:
         self._inputs = inputs
         self._owner = first_uid + SETUP_SLOT if os.geteuid() == 0 else 0
         self._singleflight = SingleFlight(clock)
-        self._unpack_permits = UnpackPermits(clock)
-        self._check_permits = UnpackPermits(clock)
+        self._unpack_permits = Permits(clock)
+        self._check_permits = Permits(clock)
         """Cached layers have their own permits, so that slow archives of others cannot hold them up."""
         self._lock = threading.Lock()
         self._layers: OrderedDict[str, _Layer] = OrderedDict()
         """The unpacked layers by key, the most recently used last."""
-        self._reservations: list[DiskNeed] = []
+        self._reservations: list[_Reservation] = []
+        self._acquisitions: set[_Acquisition] = set()
+        self._needed_bytes: LRUCache[str, int] = LRUCache(_MAX_REMEMBERED_SIZES)
+        """What fetching a layer has needed, so that one without room is not downloaded again and again."""
         self._errors: LRUCache[_ErrorKey, str] = LRUCache(_MAX_REMEMBERED_ERRORS)
         """Recent unpacking errors, which are remembered so that a batch does not fetch a bad
         archive once per task.
@@ -200,34 +284,102 @@ class EnvironmentCache:
                 self._layers[match["key"]] = _Layer(path, int(match["size"]))
         self._evict_to_limit()
 
+    @property
+    def capacity(self) -> int:
+        """The bytes that the cache may take now."""
+        if self._max_bytes:
+            return self._max_bytes
+        with self._lock:
+            written = sum(reservation.written for reservation in self._reservations)
+        return int(
+            _DISK_SHARE * (shutil.disk_usage(self._layers_dir).free + self._count_bytes() + written)
+        )
+
+    def list_layer_ids(self, max_count: int) -> list[str]:
+        """Return the starts of the archives' digests, for the largest layers."""
+        with self._lock:
+            largest = heapq.nlargest(max_count, self._layers.values(), key=lambda layer: layer.size)
+        return [layer.path.name.split("-")[2][:LAYER_ID_CHARS] for layer in largest]
+
     def acquire(
-        self, requested: Environment, slot: int, stop: threading.Event, user: str = ""
+        self,
+        requested: Environment,
+        slot: int,
+        stop: threading.Event,
+        user: str = "",
+        source: LayerSource | None = None,
     ) -> UnpackedEnvironment:
         """Return an environment for a sandbox, fetching it if necessary. Call ``release`` afterwards.
 
         ``user`` is charged for the work. A task needs none, because its slot is charged already.
 
         Raises Invalid if it cannot be unpacked, NoSpace if the disk is too full, and the errors of
-        ``Unpacker`` and ``InputFetcher.chunks``.
+        ``Unpacker`` and of ``source``, which is the store by default.
         """
         mount = mount_for(self._provider, self._layers_dir, PACKAGES_MOUNT_POINT)
         cpu_seconds = requested.max_fetch_seconds / 2  # the rest is for the download
         unpacker = Unpacker(requested.name, self._provider, cpu_seconds, stop, user)
-        layers: list[_Layer] = []
-        key = self._find_base_key(requested)
+        source = source or LayerSource(self._inputs, requested)
+        job = _Acquisition(
+            source=source, unpacker=unpacker, slot=slot, keys=self._list_keys(source)
+        )
+        is_cached = all(key in self._layers for key in job.keys)
         try:
-            for archive in requested.layers:
-                key = hashlib.sha256(f"{key} {archive.digest}".encode()).hexdigest()
-                layers.append(
-                    self._hold(key) or self._fetch_once(key, requested, layers, unpacker, slot)
-                )
+            with nullcontext() if is_cached else source.admit(stop):
+                source.charge(self._estimate_sizes(job))
+                self._acquisitions.add(job)
+                self._hold_all(job)
         except BaseException:
-            self._release_layers([layer.path.name for layer in layers])
+            self._release_layers([job.held[index].path.name for index in sorted(job.held)])
             raise
+        finally:
+            self._acquisitions.discard(job)
         if requested.image is None:
-            return Mount(source=str(layers[0].path), target=mount.target)
-        names = tuple(layer.path.name for layer in layers)
+            return Mount(source=str(job.held[0].path), target=mount.target)
+        names = tuple(job.held[index].path.name for index in sorted(job.held))
         return ImageRoot(directory=str(self._layers_dir), layers=names)
+
+    def _list_keys(self, source: LayerSource) -> list[str]:
+        keys = [self._find_base_key(source.environment)]
+        for index in range(len(source.environment.layers)):
+            keys.append(hashlib.sha256(f"{keys[-1]} {source.identify(index)}".encode()).hexdigest())
+        return keys[1:]
+
+    def _estimate_sizes(self, job: _Acquisition) -> dict[str, int]:
+        """Return the bytes for each layer. A new one needs its archive, and files of at least that size."""
+        sizes = {}
+        with self._lock:
+            for key, archive in zip(job.keys, job.source.environment.layers, strict=True):
+                layer = self._layers.get(key)
+                sizes[key] = layer.size if layer else self._needed_bytes.get(key, 2 * archive.size)
+        return sizes
+
+    def _hold_all(self, job: _Acquisition) -> None:
+        """Download the missing layers in parallel. Each is unpacked once those below it are."""
+        pending = list(range(len(job.keys)))
+        is_serial = job.source.max_parallel_downloads == 1
+        # Cached layers come first, so that the downloads cannot evict them.
+        while pending and (is_serial or job.keys[pending[0]] in self._layers):
+            self._hold_or_fetch(job, pending.pop(0))
+        errors: list[BaseException] = []
+
+        def stop_on_error(fetch: Future[None]) -> None:
+            if error := fetch.exception():
+                errors.append(error)
+                job.unpacker.stop.set()
+
+        with ThreadPoolExecutor(job.source.max_parallel_downloads, "layer") as pool:
+            for index in pending:
+                job.fetches[index] = pool.submit(self._hold_or_fetch, job, index)
+                job.fetches[index].add_done_callback(stop_on_error)
+        if errors:
+            raise errors[0]
+
+    def _hold_or_fetch(self, job: _Acquisition, index: int) -> None:
+        key = job.keys[index]
+        layer = job.held[index] = self._hold(key) or self._fetch_once(job, index)
+        job.source.charge({key: layer.size})
+        job.source.note_ready(index)
 
     def _find_base_key(self, requested: Environment) -> str:
         """Return the text from which the key of an environment's first layer is derived.
@@ -279,17 +431,18 @@ class EnvironmentCache:
 
     # -- fetching ------------------------------------------------------------------------
 
-    def _fetch_once(
-        self, key: str, requested: Environment, lower: list[_Layer], unpacker: Unpacker, slot: int
-    ) -> _Layer:
-        """Mark the layer above ``lower`` as in use, fetching it unless another run does so first."""
-        with self._lock:
-            permits = self._check_permits if key in self._layers else self._unpack_permits
-        with (
-            permits.hold(unpacker.user, unpacker.stop),
-            self._singleflight.join(key, unpacker.stop),  # no result is shared, so runs take turns
-        ):
-            if (layer := self._hold(key) or self._check_and_hold(key, unpacker.user)) is not None:
+    def _fetch_once(self, job: _Acquisition, index: int) -> _Layer:
+        """Mark a layer as in use, fetching it unless another run does so first."""
+        key = job.keys[index]
+        requested = job.source.environment
+        with self._singleflight.join(
+            key, job.unpacker.stop
+        ):  # no result is shared, so runs take turns
+            layer = self._hold(key)
+            if layer is None and key in self._layers:
+                with self._hold_permit(self._check_permits, job, key):
+                    layer = self._check_and_hold(key, job.unpacker.user)
+            if layer is not None:
                 return layer
             error_key = (requested.name, key, *(archive.digest for archive in requested.layers))
             with self._lock:
@@ -297,8 +450,7 @@ class EnvironmentCache:
             if message is not None:
                 raise Invalid(message, field="environment")
             try:
-                linked = self._link(key, lower, unpacker.user)
-                return linked or self._fetch(key, requested, lower, unpacker, slot)
+                return self._link(job, index) or self._fetch(job, index)
             except Invalid as error:
                 self._remember_error(error_key, error.message)
                 raise
@@ -309,6 +461,18 @@ class EnvironmentCache:
                     f"The executor's disk has no room for the environment {requested.name}: "
                     f"{error.strerror}. Free some, or use a smaller environment."
                 ) from error
+
+    def _hold_permit(
+        self, permits: Permits, job: _Acquisition, key: str
+    ) -> AbstractContextManager[None]:
+        """Return a permit. A layer that another user needs must not wait behind this user's slow ones."""
+        user = job.unpacker.user
+
+        def is_shared() -> bool:
+            others = (other for other in self._acquisitions.copy() if other.unpacker.user != user)
+            return any(key in other.keys for other in others)
+
+        return permits.hold(user, job.unpacker.stop, is_shared)
 
     def _check_and_hold(self, key: str, user: str) -> _Layer | None:
         """Use a layer if it is intact, and otherwise delete it. Raises Corrupt if other runs still use it."""
@@ -339,12 +503,13 @@ class EnvironmentCache:
         with self._lock:
             self._errors[key] = message
 
-    def _link(self, key: str, lower: list[_Layer], user: str) -> _Layer | None:
+    def _link(self, job: _Acquisition, index: int) -> _Layer | None:
         """Use a layer of a toolchain on this machine. Return None if none is intact and can be linked."""
+        key = job.keys[index]
         shared = find_shared_layers(self._toolchains_dir, key) if self._toolchains_dir else ()
         for source, checksum in shared:
             size = read_layer_size(source.name)
-            if size + sum(layer.size for layer in lower) > self._max_bytes:
+            if size + sum(layer.size for layer in job.wait_for_lower(index)) > self.capacity:
                 return None
             self._evict_to_limit(size)
             try:
@@ -361,7 +526,7 @@ class EnvironmentCache:
                 continue
             with self._lock:
                 self._layers[key] = _Layer(path, size)
-            if (linked := self._check_and_hold(key, user)) is not None:
+            if (linked := self._check_and_hold(key, job.unpacker.user)) is not None:
                 return linked
         return None
 
@@ -371,10 +536,12 @@ class EnvironmentCache:
             (self._checksums_dir / key).write_bytes(digest)
             (self._checksums_dir / f"{key}{METADATA_SUFFIX}").write_bytes(metadata)
 
-    def _fetch(
-        self, key: str, requested: Environment, lower: list[_Layer], unpacker: Unpacker, slot: int
-    ) -> _Layer:
-        archive = requested.layers[len(lower)]
+    def _fetch(self, job: _Acquisition, index: int) -> _Layer:
+        key = job.keys[index]
+        requested = job.source.environment
+        archive = requested.layers[index]
+        if job.unpacker.stop.is_set():
+            raise Stopped
         _log.info(
             "Fetching a layer of an environment",
             extra={
@@ -383,31 +550,82 @@ class EnvironmentCache:
                 "layer": archive.digest,
             },
         )
-        max_bytes = self._max_bytes - sum(layer.size for layer in lower)
-        with self._create_staging() as staging:
-            self._download(archive, staging / ARCHIVE_NAME, unpacker.stop)
-            # The archive is measured first, so that a decompression bomb neither evicts nor writes
-            # anything.
-            need = self._files.measure(unpacker, staging, max_bytes)
-            self._evict_to_limit(need.size)
-            with self._reserve(need):
-                if requested.image is None:
-                    size = self._unpack_packages(staging, max_bytes, unpacker, slot)
-                else:
-                    lower_dirs = [layer.path for layer in lower]
-                    free_bytes = need.size + max(0, -self._measure_lacking_bytes())
-                    size = self._files.unpack(unpacker, staging, max_bytes, lower_dirs, free_bytes)
-            (staging / ARCHIVE_NAME).unlink()
+        with (
+            self._reserve(DiskNeed(archive.size)) as room,
+            self._create_staging(archive.digest[:LAYER_ID_CHARS]) as staging,
+        ):
+            save = partial(self._save_archive, job, key, room, staging / ARCHIVE_NAME)
+            job.source.download(index, save, job.unpacker.stop)
+            lower = job.wait_for_lower(index)
+            with self._hold_permit(self._unpack_permits, job, key):
+                size = self._unpack(job, lower, room, staging)
+                (staging / ARCHIVE_NAME).unlink()
+                room.size = room.written = size
+                digest, trusted_until = self._hash_layer(staging / FILES_NAME, job.unpacker.user)
             syscalls.sync_file_system(str(staging))
             path = self._layers_dir / f"{key}-{size}-{staging.name}"
             (staging / FILES_NAME).rename(path)
-            layer = _Layer(path, size, users=1)
-            metadata = hash_metadata(path)
-            digest, layer.trusted_until = self._hash_layer(path, unpacker.user)
-            self._write_checksums(key, digest, metadata)
+            self._write_checksums(key, digest, hash_metadata(path))
+            layer = _Layer(path, size, users=1, trusted_until=trusted_until)
             with self._lock:
                 self._layers[key] = layer
+                room.size = room.written = 0
             return layer
+
+    def _save_archive(
+        self, job: _Acquisition, key: str, room: _Reservation, path: Path, chunks: Iterator[bytes]
+    ) -> None:
+        room.written = 0
+        with path.open("wb") as file:
+            path.chmod(0o644)
+            for chunk in chunks:
+                if (size := room.written + len(chunk)) > room.size:  # the source decompresses it
+                    self._charge_need(job, key, 2 * size)
+                    self._resize(room, DiskNeed(2 * size - room.written))
+                room.written += file.write(chunk)
+
+    def _charge_need(self, job: _Acquisition, key: str, size: int) -> None:
+        with self._lock:
+            self._needed_bytes[key] = size
+        job.source.charge({key: size})
+
+    def _unpack(
+        self, job: _Acquisition, lower: list[_Layer], room: _Reservation, staging: Path
+    ) -> int:
+        """Unpack a downloaded archive within reserved room, and return the size of its files."""
+        key = job.keys[len(lower)]
+        unpacker = job.unpacker
+        is_image = job.source.environment.image is not None
+        max_bytes = self._max_bytes or shutil.disk_usage(staging).total
+        max_bytes -= sum(layer.size for layer in lower)
+        unpack = partial(
+            self._files.unpack, unpacker, staging, max_bytes, [layer.path for layer in lower]
+        )
+        # Measuring an archive costs half as much as unpacking it. With ample room, a guess will do.
+        guess = _GUESSED_EXPANSION * room.written + _MIN_GUESSED_BYTES
+        if is_image and guess <= _MAX_GUESSED_SHARE * (job.source.count_spare_bytes() or 0):
+            try:
+                job.source.charge({key: room.written + guess})
+                self._resize(room, DiskNeed(guess, guess // _BLOCK_BYTES))
+                return unpack(guess)
+            except (NoSpace, OSError):
+                self._files.delete(staging / FILES_NAME)
+        # The archive is measured first, so that a decompression bomb neither evicts nor writes anything.
+        need = self._files.measure(unpacker, staging, max_bytes)
+        self._charge_need(job, key, room.written + need.size)
+        self._resize(room, need)
+        if not is_image:
+            return self._unpack_packages(staging, max_bytes, unpacker, job.slot)
+        if job.source.count_spare_bytes() is None:
+            return unpack(need.size + max(0, -self._measure_lacking_bytes()))
+        while True:  # links can make it take more than was measured, and that must be charged too
+            try:
+                return unpack(need.size)
+            except NoSpace:
+                self._files.delete(staging / FILES_NAME)
+            need = DiskNeed(need.size + max(need.size // 2, MIB), need.inodes)
+            self._charge_need(job, key, room.written + need.size)
+            self._resize(room, need)
 
     def _unpack_packages(self, staging: Path, max_bytes: int, unpacker: Unpacker, slot: int) -> int:
         size = unpacker.unpack_packages(staging, max_bytes).size
@@ -416,14 +634,9 @@ class EnvironmentCache:
                 size += unpacker.unpack_packages(staging, max_bytes - size).size
         return size
 
-    def _download(self, archive: Content, path: Path, stop: threading.Event) -> None:
-        with self._reserve(DiskNeed(archive.size)), path.open("wb") as file:
-            path.chmod(0o644)
-            file.writelines(self._inputs.download(archive, stop))
-
     @contextmanager
-    def _create_staging(self) -> Iterator[Path]:
-        staging = Path(tempfile.mkdtemp(dir=self._staging_dir))
+    def _create_staging(self, prefix: str = "tmp") -> Iterator[Path]:
+        staging = Path(tempfile.mkdtemp(prefix=prefix, dir=self._staging_dir))
         try:
             staging.chmod(0o777)  # for the sandbox's uid. Others cannot enter the cache's directory
             yield staging
@@ -433,22 +646,29 @@ class EnvironmentCache:
     # -- making room ---------------------------------------------------------------------
 
     @contextmanager
-    def _reserve(self, need: DiskNeed) -> Iterator[None]:
+    def _reserve(self, need: DiskNeed) -> Iterator[_Reservation]:
         """Reserve disk space for the duration of a ``with`` block. Raises OSError if there is none."""
+        reservation = _Reservation()
         with self._lock:
-            self._reservations.append(need)
+            self._reservations.append(reservation)
         try:
-            while (lacking := self._measure_lacking_bytes()) > 0:
-                with self._lock:
-                    idle = sum(layer.size for layer in self._layers.values() if not layer.users)
-                if idle < lacking or not self._evict_oldest():
-                    raise OSError(errno.ENOSPC, f"it lacks {format_size(lacking)}")
-            yield
+            self._resize(reservation, need)
+            yield reservation
         finally:
             with self._lock:
-                self._reservations.remove(need)
+                self._reservations.remove(reservation)
 
-    def _measure_lacking_bytes(self) -> int:
+    def _resize(self, reservation: _Reservation, need: DiskNeed) -> None:
+        """Make room for ``need`` beyond what has been written. Raises OSError if there is none."""
+        reservation.size = reservation.written + need.size
+        reservation.inodes = need.inodes
+        if lacking := self.shrink():
+            reservation.size = reservation.written
+            reservation.inodes = 1
+            raise OSError(errno.ENOSPC, f"it lacks {format_size(lacking)}")
+        self._evict_to_limit()
+
+    def _measure_lacking_bytes(self, extra_bytes: int = 0) -> int:
         """Return by how many bytes the reservations exceed the free space; negative if they fit.
 
         A missing inode counts as one block.
@@ -458,20 +678,30 @@ class EnvironmentCache:
             _MAX_DISK_RESERVE_BYTES, disk.f_blocks * disk.f_frsize // _DISK_RESERVE_DIVISOR
         )
         with self._lock:
-            size = sum(need.size for need in self._reservations)
+            size = extra_bytes + sum(need.size - need.written for need in self._reservations)
             inodes = sum(need.inodes for need in self._reservations)
         free_inodes = disk.f_favail if disk.f_files else disk.f_blocks  # Btrfs has no limit
         lacking_inodes = inodes + _RESERVED_INODES - free_inodes
         return max(size + reserve - disk.f_bavail * disk.f_frsize, lacking_inodes * disk.f_frsize)
 
-    def shrink(self, extra_bytes: int = 0) -> None:
-        """Delete idle layers if that restores the disk's minimum free space, plus ``extra_bytes``."""
-        # OSError means that deleting all idle layers would not be enough.
-        with suppress(OSError), self._reserve(DiskNeed(extra_bytes)):
-            pass
+    def shrink(self, extra_bytes: int = 0, *, is_urgent: bool = False) -> int:
+        """Delete idle layers until the disk has its minimum free space, plus ``extra_bytes``.
+
+        Return the bytes that are still lacking. If all idle layers would not be enough, they are deleted
+        only with ``is_urgent``.
+        """
+        while (lacking := self._measure_lacking_bytes(extra_bytes)) > 0:
+            with self._lock:
+                idle = sum(layer.size for layer in self._layers.values() if not layer.users)
+            if (idle < lacking and not is_urgent) or not self._evict_oldest():
+                return lacking
+        return 0
 
     def _evict_to_limit(self, incoming_bytes: int = 0) -> None:
-        while self._count_bytes() + incoming_bytes > self._max_bytes and self._evict_oldest():
+        with self._lock:
+            incoming_bytes += sum(reservation.size for reservation in self._reservations)
+        capacity = self.capacity
+        while self._count_bytes() + incoming_bytes > capacity and self._evict_oldest():
             pass
 
     def _count_bytes(self) -> int:

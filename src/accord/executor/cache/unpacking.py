@@ -8,7 +8,7 @@ from __future__ import annotations
 import sys
 import threading
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 
@@ -60,23 +60,32 @@ class DiskNeed(msgspec.Struct, frozen=True):
     inodes: int = 1
 
 
-class UnpackPermits:
-    """Limits how many layers are unpacked at once, in all and for each user. Thread-safe."""
+class Permits:
+    """Limits concurrent work, such as unpacking layers, in all and for each user. Thread-safe."""
 
-    def __init__(self, clock: Clock) -> None:
+    def __init__(
+        self, clock: Clock, max_count: int = _MAX_UNPACKS, max_per_user: int = _MAX_UNPACKS_PER_USER
+    ) -> None:
         self._clock = clock
+        self._max_count = max_count
+        self._max_per_user = max_per_user
         self._released = threading.Condition()
         self._counts: Counter[str] = Counter()
 
     @contextmanager
-    def hold(self, user: str, stop: threading.Event) -> Iterator[None]:
-        """Wait for a permit, unless ``user`` is empty, and hold it during the block. Raises Stopped."""
+    def hold(
+        self, user: str, stop: threading.Event, is_urgent: Callable[[], bool] = lambda: False
+    ) -> Iterator[None]:
+        """Hold a permit during the block. Raises Stopped.
+
+        Work without a ``user`` needs none, and urgent work does not wait for one.
+        """
         if not user:
             yield
             return
         with self._released:
-            while (
-                self._counts[user] >= _MAX_UNPACKS_PER_USER or self._counts.total() >= _MAX_UNPACKS
+            while not is_urgent() and (
+                self._counts[user] >= self._max_per_user or self._counts.total() >= self._max_count
             ):
                 if stop.is_set():
                     raise Stopped

@@ -39,6 +39,7 @@ STATUS_BY_CODE = {
     "key_reused": 409,
     "name_taken": 409,
     "too_large": 413,
+    "pull_failed": 424,
     "unauthenticated": 401,
     "forbidden": 403,
     "unavailable": 503,

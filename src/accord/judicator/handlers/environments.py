@@ -67,6 +67,12 @@ class EnvironmentHandler(EnvironmentCalls):
             )
         if (environment.archive is None) == (environment.image is None):
             raise Invalid("An environment has either packages or an image.", field="image")
+        if environment.image and environment.image.repository:
+            raise Invalid(
+                "Tasks cannot use an image whose layers are in a registry. Upload its base image, and "
+                "build again: accord env create NAME --image REFERENCE",
+                field="image",
+            )
         self._require_blobs(user, environment.contents)
         if growth > 0:
             self._storage.charge(user, growth)

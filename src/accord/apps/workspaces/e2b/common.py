@@ -10,8 +10,9 @@ import msgspec
 from flask import Response, g, request
 from werkzeug.exceptions import HTTPException
 
-from accord.apps.workspaces.session import ContainerEnded, NoRoom
-from accord.core.model.errors import AccordError, Invalid
+from accord.apps.workspaces.protocol import NoRoom
+from accord.apps.workspaces.session import ContainerEnded
+from accord.core.model.errors import AccordError, Invalid, PullFailed
 from accord.gateway.api.responses import plain_json_response
 from accord.gateway.buffers import REQUEST_MEMORY, Buffer, OverBudget
 from accord.gateway.http.auth import current_caller
@@ -89,7 +90,8 @@ def describe_error(error: AccordError | HTTPException) -> tuple[int, str]:
     # Harbor, a client of E2B, waits for capacity if it finds these words.
     if isinstance(error, NoRoom):
         return 429, f"You have reached the maximum number of concurrent sandboxes. {error.message}"
-    if isinstance(error, ContainerEnded):  # clients would report a 503 as a timeout of the command
+    # Clients would report a 503 as a timeout of the command.
+    if isinstance(error, ContainerEnded | PullFailed):
         return 500, error.message
     if isinstance(error, OverBudget):
         return 429, error.message

@@ -24,6 +24,7 @@ from accord.apps.workspaces.e2b.common import (
     parse_body,
     release_request,
 )
+from accord.apps.workspaces.images.references import UPLOAD_ADVICE
 from accord.apps.workspaces.interface import WorkspaceCalls
 from accord.apps.workspaces.model import (
     DEFAULT_MEMORY_BYTES,
@@ -35,7 +36,7 @@ from accord.apps.workspaces.model import (
     Snapshot,
     Workspace,
 )
-from accord.apps.workspaces.protocol import Measure, Usage
+from accord.apps.workspaces.protocol import Measure, NoRoom, Usage
 from accord.apps.workspaces.session import Session
 from accord.apps.workspaces.settings import WorkspaceSettings
 from accord.core.model.errors import AccordError, Invalid, NotDone, NotFound, NotSupported
@@ -49,6 +50,9 @@ blueprint.teardown_request(release_request)
 _OWN_METADATA_KEYS = ("accord.lost", "accord.memory", "accord.restarts", "accord.users")
 """The keys that Accord adds to a sandbox's metadata."""
 _UPLOAD_TTL_SECONDS = 86400.0
+_HARBOR_METADATA_KEY = "harbor.trial_name"
+_MAX_HARBOR_WAIT_SECONDS = 30.0
+"""Harbor fails a trial whose request takes 60 s, but asks again if there is no room. The pull goes on."""
 _Size = Annotated[int, msgspec.Meta(ge=0, le=1 << 30)]
 _memory_field: Any = msgspec.field(default=None, name="memoryMB")
 
@@ -194,7 +198,14 @@ def create() -> Response:
     network = body.network or _Network()
     for key in body.metadata.keys() & _OWN_METADATA_KEYS:
         raise Invalid(f"Accord sets {key} itself. Leave it out of the metadata.")
-    setup = services.find_setup(context, user, body.template_id)
+    deadline = context.clock.monotonic() + _MAX_HARBOR_WAIT_SECONDS
+
+    def check_waiting(progress: str) -> None:
+        services.check_connected()
+        if _HARBOR_METADATA_KEY in body.metadata and context.clock.monotonic() > deadline:
+            raise NoRoom(progress)
+
+    setup = services.find_request_setup(body.template_id)
     on_pause = Expiry.FREEZE if body.auto_pause_memory else Expiry.STOP
     with services.hold_stream(user):
         session = services.create_workspace(
@@ -202,6 +213,7 @@ def create() -> Response:
             user,
             body.template_id,
             services.customize(setup, body.env_vars, (body.memory_mb or 0) * MIB, body.cpu_count),
+            check_waiting,
             timeout=body.timeout,
             metadata=body.metadata,
             # Always enable the network, because rules that deny everything can be changed later.
@@ -446,6 +458,7 @@ class _Step(Body):
 
 class _Recipe(Body):
     from_image: str | None = None
+    from_image_registry: dict[str, Any] | None = None
     from_template: str | None = None
     force: bool | None = None
     steps: Annotated[tuple[_Step, ...], msgspec.Meta(max_length=1000)] = ()
@@ -565,6 +578,11 @@ def start_build(name: str, build_id: str) -> Response:
     body = parse_body(_Recipe)
     if snapshot.log:
         raise Invalid("This build has been started already.")
+    if body.from_image_registry:
+        raise NotSupported(
+            "Accord does not take your credentials for a registry. Leave them out, and ask an administrator "
+            f"to add them to workspaces.registry_credentials. {UPLOAD_ADVICE}"
+        )
     commands = (body.start_cmd or "", body.ready_cmd or "")
     recipe = builds.Recipe(
         image=body.from_image or "",

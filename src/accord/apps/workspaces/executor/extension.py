@@ -8,6 +8,7 @@ from pathlib import Path
 
 from accord.apps.workspaces.executor.host import WorkspaceHost
 from accord.apps.workspaces.executor.judicators import Judicators
+from accord.apps.workspaces.images.credentials import read_logins
 from accord.apps.workspaces.interface import SERVICE
 from accord.apps.workspaces.settings import WorkspaceSettings
 from accord.config import Settings
@@ -42,6 +43,8 @@ def serve(
     directory = Path(settings.data, "executor", DIRECTORY_NAME).resolve()
     directory.mkdir(0o700, exist_ok=True)
     own = WorkspaceSettings.of(settings)
+
+    read_logins(own.registry_credentials)  # report a wrong file now, and not at the first pull
 
     def choose_containers() -> Containers:
         if own.memory_share <= 0:

@@ -26,19 +26,23 @@ from accord.apps.workspaces.executor.call_ledger import CallLedger
 from accord.apps.workspaces.executor.fair_semaphore import FairSemaphore
 from accord.apps.workspaces.executor.instance import Instance, NotStarted
 from accord.apps.workspaces.executor.judicators import Judicators
-from accord.apps.workspaces.executor.shares import CorePool, SharedPool
+from accord.apps.workspaces.executor.pulls import Puller
+from accord.apps.workspaces.executor.shares import CorePool, ImageShares, SharedPool
 from accord.apps.workspaces.executor.tenant import HostParts, Tenant
-from accord.apps.workspaces.protocol import Call, CallState, Host, Reply, Update
+from accord.apps.workspaces.images.references import parse_registries
+from accord.apps.workspaces.protocol import Call, CallState, Host, NoRoom, Reply, Update
 from accord.apps.workspaces.settings import WorkspaceSettings
 from accord.config import Settings
 from accord.core.model.errors import (
     AccordError,
     Forbidden,
+    Invalid,
     NotFound,
     NotSupported,
     SandboxError,
     Unavailable,
 )
+from accord.core.model.images import LAYER_ID_CHARS
 from accord.executor.containers import ContainerLayers, Containers
 from accord.executor.extension import ExecutorKernel
 from accord.executor.stopping import Stopped
@@ -53,6 +57,8 @@ _IDLE_WATCH_INTERVAL_SECONDS = 10.0
 _LEASE_INTERVAL_SECONDS = 10.0
 _MAX_UPDATES_PER_CALL = 20
 _MAX_CONCURRENT_DOWNLOADS = 4
+_INVENTORY_INTERVAL_SECONDS = 0.5
+_MAX_OFFERED_LAYERS = 2048
 _RETRY_SECONDS = 0.2
 _UNSUPPORTED_RETRY_SECONDS = 5.0
 _REFUSED_RETRY_SECONDS = 600.0
@@ -111,9 +117,12 @@ class WorkspaceHost:
                 extra={"action": "no_workspaces", "reason": self._refusal},
             )
         max_descriptors = int(_DESCRIPTOR_SHARE * resource.getrlimit(resource.RLIMIT_NOFILE)[0])
-        max_image_bytes = settings.executor.environment_bytes
-        if disk_size := disk.measure(directory).size:
-            max_image_bytes = min(max_image_bytes, disk_size // 2)
+        images = self._containers.images if self._containers else kernel.environments
+        image_shares = ImageShares(lambda: images.capacity, self._settings.user_share)
+        self._puller = Puller(self._settings, image_shares, kernel.inputs, clock)
+        self._images = images
+        self._image_capacity = 0
+        self._next_inventory_at = 0.0
         self._parts = HostParts(
             settings=settings,
             kernel=kernel,
@@ -127,11 +136,7 @@ class WorkspaceHost:
                 lambda reserved: kernel.withhold_memory(min(reserved, max_memory)),
             ),
             descriptors=SharedPool("file descriptors", max_descriptors, self._settings.user_share),
-            images=SharedPool(
-                "space for images (executor.environment_bytes)",
-                max_image_bytes,
-                self._settings.user_share,
-            ),
+            puller=self._puller,
             cores=CorePool(),
             disk_budget=DiskBudget(directory, clock),
             download_permits=FairSemaphore(_MAX_CONCURRENT_DOWNLOADS, clock),
@@ -159,6 +164,7 @@ class WorkspaceHost:
         with self._lock:
             self._parts.stopping.set()
             tenants = [*self._tenants.values()]
+        self._puller.cancel_all()
         in_use = tenants
         while not all(t.closed.is_set() for t in tenants) and self._kernel.is_in_grace_period():
             in_use = [tenant for tenant in in_use if not self._end_if_unused(tenant)]
@@ -215,6 +221,7 @@ class WorkspaceHost:
         refusal = self._refusal
         if not refusal and self._is_short_of_disk():
             refusal = "Its disk is almost full. Free some space."
+        layer_ids = self._take_inventory()
         return Host(
             name=info.name,
             session=info.registration,
@@ -224,7 +231,22 @@ class WorkspaceHost:
             max_memory=self._parts.memory.capacity,
             user_share=self._settings.user_share,
             memory_by_user=self._parts.memory.list_reserved(),
+            workspace_count=len(self._tenants),
+            registries=(*parse_registries(self._settings.registries),),
+            max_image_bytes=self._image_capacity,
+            image_bytes_by_user=self._puller.shares.list_reserved(),
+            layer_ids=layer_ids,
         )
+
+    def _take_inventory(self) -> str | None:
+        """Return ``Host.layer_ids``, and measure the cache, unless that was done a moment ago."""
+        if (now := self._clock.monotonic()) < self._next_inventory_at:
+            return None
+        self._next_inventory_at = now + _INVENTORY_INTERVAL_SECONDS
+        self._image_capacity = self._images.capacity
+        pending = {layer.digest[:LAYER_ID_CHARS] for layer in self._puller.list_pending_layers()}
+        cached = self._images.list_layer_ids(_MAX_OFFERED_LAYERS)
+        return "".join([*pending, *cached][:_MAX_OFFERED_LAYERS])
 
     def _poll(self) -> float:
         if self._judicators.stop.is_set():
@@ -264,6 +286,8 @@ class WorkspaceHost:
         # The call was queued before this executor restarted.
         if call.session != self._kernel.info.registration:
             return reply(outcome=CallState.NOT_STARTED)
+        if isinstance(operation, protocol.Resolve):
+            return self._resolve(call.id, operation)
         try:
             if isinstance(operation, protocol.Refresh):
                 if tenant := self._tenants.get(call.workspace):
@@ -277,9 +301,23 @@ class WorkspaceHost:
         except NotStarted:
             return reply(outcome=CallState.NOT_STARTED, is_moving=True)
         except (NotFound, Unavailable, Stopped) as error:
-            return reply(outcome=CallState.NOT_STARTED, message=str(error))
+            return reply(
+                outcome=CallState.NOT_STARTED,
+                message=str(error),
+                lacks_room=isinstance(error, NoRoom),
+            )
         except AccordError as error:
             return reply(outcome=CallState.FAILED, error_code=error.code, message=error.message)
+
+    def _resolve(self, call_id: str, operation: protocol.Resolve) -> Reply:
+        reply = partial(Reply, id=call_id)
+        try:
+            if self._refusal:
+                raise Invalid(f"No executor can run this workspace. {self._refusal}")
+            image = self._puller.resolve(operation, self._kernel.info.image_architecture)
+        except AccordError as error:
+            return reply(outcome=CallState.FAILED, error_code=error.code, message=error.message)
+        return reply(outcome=CallState.DONE, result=msgspec.msgpack.encode(image))
 
     def _perform_in(
         self, tenant: Tenant, instance: Instance, call_id: str, operation: protocol.Operation
@@ -356,10 +394,13 @@ class WorkspaceHost:
         for user, polled in polled_by_user.items():
             self._act((user, "memory"), partial(_enforce_without_cgroups, polled))
             self._act((user, "memfds"), partial(self._measure_memfds, polled))
+        self._puller.cancel_unwanted()
         space = disk.measure(self._directory)
         if self._containers is not None and count_spare_bytes(space) < space.reserve():
-            # Unused images are evicted before any workspace is.
-            self._act("images", self._containers.images.shrink)
+            # Unused images are evicted, and pulls cancelled, before any workspace is evicted.
+            self._act("images", partial(self._images.shrink, is_urgent=bool(tenants)))
+            if count_spare_bytes(space) < space.reserve() / 2:
+                self._puller.cancel_all()
             if tenants:
                 extra_bytes = (ContainerLayers.reserve_factor - 1) * space.reserve()
                 self._act("environments", partial(self._kernel.environments.shrink, extra_bytes))
@@ -392,7 +433,7 @@ class WorkspaceHost:
                 with contextlib.suppress(SandboxError):  # the container has ended
                     instance.container.measure_deleted_files()
 
-    def _act(self, key: Hashable, action: Callable[[], None]) -> None:
+    def _act(self, key: Hashable, action: Callable[[], object]) -> None:
         """Run an action in a thread, unless one with the same key is still running."""
 
         def run() -> None:

@@ -11,7 +11,6 @@ import threading
 import zlib
 from collections.abc import Callable, Sequence
 from functools import partial
-from pathlib import Path
 from typing import IO
 
 import msgspec
@@ -21,9 +20,10 @@ from accord.apps.workspaces.executor.checkpoints import Checkpoints
 from accord.apps.workspaces.executor.fair_semaphore import FairSemaphore
 from accord.apps.workspaces.executor.instance import Instance, NotStarted
 from accord.apps.workspaces.executor.judicators import Judicators
+from accord.apps.workspaces.executor.pulls import Puller
 from accord.apps.workspaces.executor.shares import CorePool, SharedPool
 from accord.apps.workspaces.model import Expiry, Workspace
-from accord.apps.workspaces.protocol import Lease, Update
+from accord.apps.workspaces.protocol import Lease, NoRoom, Update
 from accord.apps.workspaces.settings import WorkspaceSettings
 from accord.config import Settings
 from accord.core.grading.exposure import Exposure
@@ -39,16 +39,15 @@ from accord.core.model.errors import (
 from accord.core.model.network import HostRules
 from accord.core.model.result import Content
 from accord.core.model.spec import Environment
-from accord.core.scheduling.executor import SETUP_SLOT
 from accord.executor.cache.environments import (
     EnvironmentCache,
     UnpackedEnvironment,
-    read_layer_size,
 )
 from accord.executor.cache.unpacking import package_variables
 from accord.executor.containers import Containers
 from accord.executor.exposure_gate import GatePass
 from accord.executor.extension import ExecutorKernel
+from accord.executor.stopping import Stopped
 from accord.executor.toolchains import add_fallback_python
 from accord.ports.clock import Clock
 from accord.ports.sandbox import ImageRoot, Mount
@@ -68,6 +67,7 @@ _DRAINING_IDLE_SECONDS = 5.0
 is being drained.
 """
 _IDLE_RETRY_SECONDS = 60.0
+_PROGRESS_INTERVAL_SECONDS = 2.0
 _LEASE_TOLERANCE_SECONDS = 2.0
 
 
@@ -82,8 +82,7 @@ class HostParts(msgspec.Struct, frozen=True, kw_only=True):
     """Raises Unavailable if containers fail the self-test."""
     memory: SharedPool
     descriptors: SharedPool
-    images: SharedPool
-    """The budget, in bytes, for the unpacked images and packages that workspaces keep from being evicted."""
+    puller: Puller
     cores: CorePool
     disk_budget: DiskBudget
     download_permits: FairSemaphore
@@ -116,6 +115,7 @@ class Tenant:
         self._router: EgressProxy | None = None
         self._lease: Lease | None = None
         self._idle_retry_at = 0.0
+        self._next_report_at = 0.0
         self._saved_use_at = 0.0
         """The value of ``used_at`` at the latest checkpoint of the idle workspace."""
         self.gate_pass = GatePass()
@@ -140,16 +140,18 @@ class Tenant:
             if self.is_ending:
                 raise NotStarted
             if self.instance is None:
+                release = Update(workspace=self.id, generation=self.generation, is_release=True)
                 try:
                     self.instance = self._create_instance()
+                except NoRoom:
+                    release = replace(release, lacks_room=True)
+                    raise
                 except OSError as error:
                     raise NoSpace(f"The workspace could not be started: {error}.") from error
                 finally:
                     if self.instance is None:
                         self.is_ending = True
-                        self._release(
-                            Update(workspace=self.id, generation=self.generation, is_release=True)
-                        )
+                        self._release(release)
             return self.instance
 
     def _create_instance(self) -> Instance:
@@ -209,26 +211,41 @@ class Tenant:
         if (environment := workspace.setup.environment) is None:
             return None, ()
         if (image := environment.image) is None:
-            return self._acquire(self._parts.kernel.environments, environment, workspace.user), ()
+            return self._acquire(self._parts.kernel.environments, environment, workspace), ()
         if shared := workspace.setup.list_shared_layers():
             extended = replace(environment, image=replace(image, layers=(*image.layers, *shared)))
             # Layers that do not fit or cannot be part of an image, as with very deep paths, are copied.
-            with contextlib.suppress(Invalid, NoSpace, Unavailable):
-                return self._acquire(containers.images, extended, workspace.user), shared
-        return self._acquire(containers.images, environment, workspace.user), ()
+            with contextlib.suppress(Invalid, TooLarge, Unavailable):
+                return self._acquire(containers.images, extended, workspace), shared
+        return self._acquire(containers.images, environment, workspace), ()
 
     def _acquire(
-        self, cache: EnvironmentCache, environment: Environment, user: str
+        self, cache: EnvironmentCache, environment: Environment, workspace: Workspace
     ) -> UnpackedEnvironment:
-        with contextlib.ExitStack() as stack:
-            unpacked = cache.acquire(environment, SETUP_SLOT + 1, self._cancel, user)
-            stack.callback(cache.release, unpacked)
-            for name in (
-                unpacked.layers if isinstance(unpacked, ImageRoot) else [Path(unpacked.source).name]
-            ):
-                stack.enter_context(self._parts.images.reserve(user, read_layer_size(name), name))
-            self._file_resources.push(stack.pop_all())
+        clock = self._parts.clock
+        self._next_report_at = clock.monotonic() + _PROGRESS_INTERVAL_SECONDS
+        has_reported = False
+
+        def on_wait(describe: Callable[[], str]) -> None:
+            nonlocal has_reported
+            if self._cancel.is_set():
+                raise Stopped
+            if clock.monotonic() >= self._next_report_at:
+                self._next_report_at = clock.monotonic() + _PROGRESS_INTERVAL_SECONDS
+                has_reported = True
+                self._report_progress(describe())
+
+        holding = self._parts.puller.hold(cache, environment, workspace, on_wait)
+        unpacked = self._file_resources.enter_context(holding)
+        if has_reported:
+            self._report_progress("")
         return unpacked
+
+    def _report_progress(self, text: str) -> None:
+        """Raises Stopped if the workspace has been deleted, or has moved."""
+        update = Update(workspace=self.id, generation=self.generation, pull_progress=text)
+        if self.id not in self._parts.judicators.update(update).items:
+            raise Stopped
 
     def _create_container(self, runtime: Runtime, spec: ContainerSpec, lease: Lease) -> Container:
         budget = self._parts.disk_budget
@@ -310,6 +327,7 @@ class Tenant:
 
         Raises AccordError if no judicator responds.
         """
+        self._next_report_at = 0.0  # a start that waits for a pull asks with its next report
         with self._lease_lock:
             if (instance := self.instance) is None or self.is_ending:
                 return

@@ -11,7 +11,7 @@ import threading
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping
 
-from cachetools import LRUCache
+from cachetools import LRUCache, TTLCache
 from msgspec.structs import replace
 
 from accord.apps.workspaces.interface import WorkspaceCalls
@@ -29,7 +29,7 @@ from accord.apps.workspaces.model import (
     move_deadline,
     owner_key,
 )
-from accord.apps.workspaces.protocol import Lease, Leases, Placement, Update, Updates
+from accord.apps.workspaces.protocol import Host, Lease, Leases, Placement, Update, Updates
 from accord.core.model.errors import Invalid, NotFound
 from accord.core.model.ids import Digest, ExecutorName, UserName
 from accord.core.model.network import NetworkRules
@@ -50,6 +50,10 @@ MAX_WORKSPACES_PER_USER = 2000
 MAX_SNAPSHOTS_PER_USER = 2000
 _START_SECONDS = 3600.0
 _MAX_CACHED_GRANTS = 100_000
+_MAX_SENT_LAYERS = 100_000
+_SENT_LAYERS_TTL_SECONDS = 10.0
+_MAX_FULL_EXECUTORS = 16
+_MAX_PROGRESS_CHARS = 800
 _decode_workspace = Decoder(Workspace)
 _decode_snapshot = Decoder(Snapshot)
 
@@ -66,6 +70,10 @@ class WorkspaceHandler(WorkspaceCalls):
         self._lock = threading.Lock()
         self._min_isolation = context.settings.min_isolation
         self._grants: LRUCache[tuple[str, Digest], None] = LRUCache(_MAX_CACHED_GRANTS)
+        self._sent_layers: TTLCache[tuple[str, Digest], None] = TTLCache(
+            _MAX_SENT_LAYERS, _SENT_LAYERS_TTL_SECONDS, context.clock.monotonic
+        )
+        """The layers that executors are about to fetch, until their offers show that."""
         self._workspace_quota = DocumentQuota(context, "workspaces", MAX_WORKSPACES_PER_USER)
         self._snapshot_quota = DocumentQuota(
             context, "snapshots and builds", MAX_SNAPSHOTS_PER_USER
@@ -189,7 +197,14 @@ class WorkspaceHandler(WorkspaceCalls):
         workspace = self._put_in_pool(workspace)
         executors = [*map(assignments.mark_executor, self._context.executors.all())]
         hosts = self._relay.find_all_hosts()
-        host = placement.choose_host(workspace, executors, hosts, self._min_isolation)
+        with self._lock:
+            host = placement.choose_host(
+                workspace, executors, hosts, self._min_isolation, self._sent_layers
+            )
+            if host and (image := workspace.setup.image):
+                self._sent_layers.update(
+                    {(host.name, layer.digest): None for layer in image.layers}
+                )
         if host is not None:
             return replace(
                 workspace,
@@ -204,6 +219,13 @@ class WorkspaceHandler(WorkspaceCalls):
         ):
             raise Invalid(reason)
         return workspace
+
+    def choose_resolver(self, pool: str, reference: str) -> Host:
+        executors = map(
+            self._context.pools.read_cached().mark_executor, self._context.executors.all()
+        )
+        host = placement.choose_resolver(pool, reference, executors, self._relay.find_all_hosts())
+        return Host(name=host.name, session=host.session, max_memory=host.max_memory)
 
     def restore_workspace(self, workspace_id: str, loss_count: int) -> Workspace:
         return self._change(
@@ -322,8 +344,10 @@ class WorkspaceHandler(WorkspaceCalls):
         commands = {command.id: command for command in (*workspace.commands, *update.commands)}
         workspace = replace(workspace, commands=(*commands.values(),)[-MAX_HISTORY_ENTRIES:])
         if update.is_release:
-            return workspace.release(self._store.now(), update.reason)
-        return workspace
+            others = [name for name in workspace.full_executors if name != executor]
+            full = (*others, executor)[-_MAX_FULL_EXECUTORS:] if update.lacks_room else ()
+            return replace(workspace, full_executors=full).release(self._store.now(), update.reason)
+        return replace(workspace, pull_progress=update.pull_progress[:_MAX_PROGRESS_CHARS])
 
     def _replace_layers(self, workspace: Workspace, layers: tuple[Content, ...]) -> Workspace:
         """Return the workspace with these layers as its stored files.

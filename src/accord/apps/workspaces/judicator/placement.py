@@ -1,15 +1,23 @@
 """Decides on which executor a workspace may run.
 
 The executor must meet the same requirements as for a task. Its ``Host`` must also accept workspaces, and
-have enough memory for this one.
+have enough memory for this one. Among those, the one that has most of the workspace's image is preferred.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+import hashlib
+from collections import Counter
+from collections.abc import Container, Iterable, Mapping
+from typing import NamedTuple
 
+from accord.apps.workspaces.images.references import refuse_registry
 from accord.apps.workspaces.model import Workspace, count_available
 from accord.apps.workspaces.protocol import Host
+from accord.core.model.errors import Unavailable
+from accord.core.model.ids import Digest
+from accord.core.model.images import LAYER_ID_CHARS
+from accord.core.model.spec import Image
 from accord.core.model.units import format_size
 from accord.core.scheduling.executor import Executor, ExecutorState, own_executors
 from accord.core.scheduling.matching import (
@@ -23,12 +31,19 @@ from accord.core.scheduling.pools import explain_empty_pool
 _RESTART_SECONDS = 60.0
 """An executor that has reported this recently may only be restarting, so it still counts as a candidate."""
 _MAX_REASONS = 3
+_PULL_EXPANSION = 4
+"""A usual layer's archive and files together take this multiple of the archive's size."""
+_GROUP_SIZE = 8
+"""The first workspace of an image prefers an executor with memory for this many rollouts."""
+_MAX_EXCESS_WITH_BASE = 4
+_MAX_EXCESS_WITH_IMAGE = 32
+"""How many more workspaces than others an executor gets for having some layers of an image, or all."""
 
 
 def describe_requirements(workspace: Workspace) -> RequirementClass:
     """Return what a workspace needs from an executor, in the terms of tasks."""
     setup = workspace.setup
-    image = setup.environment.image if setup.environment else None
+    image = setup.image
     return RequirementClass(
         cpus=setup.cpus or 1,
         reserved_memory=setup.memory,
@@ -58,6 +73,9 @@ def _explain_unfit(
         return f"lacks a network. {executor.info.no_route_reason}"
     if host is None:
         return ""
+    image = workspace.setup.image
+    if image and (registry := image.repository.partition("/")[0]) not in ("", *host.registries):
+        return f"lacks {registry} in workspaces.registries."
     if workspace.is_single_user not in (None, host.is_single_user):
         return "has another value of workspaces.single_user than the workspace started with."
     max_memory = count_available(host.max_memory, host.user_share, {}, workspace.user)
@@ -74,30 +92,128 @@ def _find_offer(executor: Executor, hosts: Mapping[str, Host]) -> Host | None:
     return host if host is not None and host.session == executor.info.registration else None
 
 
+def _list_offers(
+    executors: Iterable[Executor], hosts: Mapping[str, Host]
+) -> list[tuple[Executor, Host]]:
+    offers = (
+        (executor, _find_offer(executor, hosts)) for executor in filter(accepts_work, executors)
+    )
+    return [(executor, host) for executor, host in offers if host and not host.is_stopping]
+
+
+def _count_memory(workspace: Workspace, host: Host) -> int:
+    return count_available(host.max_memory, host.user_share, host.memory_by_user, workspace.user)
+
+
+def _hash_pair(host: Host, subject: str) -> bytes:
+    """Rendezvous hashing lets all judicators choose alike without talking to each other."""
+    return hashlib.sha256(f"{host.name} {subject}".encode()).digest()
+
+
 def choose_host(
     workspace: Workspace,
     executors: Iterable[Executor],
     hosts: Mapping[str, Host],
     min_isolation: str,
+    sent_layers: Container[tuple[str, Digest]],
 ) -> Host | None:
-    """Return the offer with the most memory for the workspace's owner, or None if none has enough."""
-    best = None
-    best_room = workspace.setup.memory - 1
-    for executor in filter(accepts_work, executors):
-        host = _find_offer(executor, hosts)
-        if (
-            host is None
-            or host.is_stopping
-            or _explain_unfit(workspace, executor, host, min_isolation)
-        ):
-            continue
-        room = count_available(
-            host.max_memory, host.user_share, host.memory_by_user, workspace.user
+    """Return the best offer that has enough memory for the workspace's owner, if there is one.
+
+    ``sent_layers`` are those that executors are fetching, although their offers do not show it yet.
+    """
+    offers = [
+        (executor, host)
+        for executor, host in _list_offers(executors, hosts)
+        if not _explain_unfit(workspace, executor, host, min_isolation)
+        and _count_memory(workspace, host) >= workspace.setup.memory
+    ]
+    if not offers:
+        return None
+    min_load = min(host.workspace_count / max(1, executor.info.slots) for executor, host in offers)
+    refusals = {name: number for number, name in enumerate(workspace.full_executors, 1)}
+
+    def rank(offer: tuple[Executor, Host]) -> tuple[int, _ImageRank | int]:
+        executor, host = offer
+        if (image := workspace.setup.image) is None:
+            return -refusals.get(host.name, 0), _count_memory(workspace, host)
+        excess_count = host.workspace_count - (min_load + 1) * executor.info.slots
+        return -refusals.get(host.name, 0), _rank_for_image(
+            workspace, image, host, excess_count, sent_layers
         )
-        if room > best_room:
-            best = host
-            best_room = room
-    return best
+
+    return max(offers, key=rank)[1]
+
+
+class _ImageRank(NamedTuple):
+    """How well an executor suits an image. Earlier fields decide."""
+
+    has_room: bool
+    has_all_layers: bool
+    is_uncrowded: bool
+    """Without this, the first executor that has a data set's base would get all its images."""
+    cached_bytes: int
+    free_memory: int
+    tiebreak: bytes
+
+
+def _rank_for_image(
+    workspace: Workspace,
+    image: Image,
+    host: Host,
+    excess_count: float,
+    sent_layers: Container[tuple[str, Digest]],
+) -> _ImageRank:
+    """``excess_count`` is the executor's workspaces beyond one more per slot than the idlest one has."""
+    cached_bytes = sum(
+        layer.size
+        for layer in image.layers
+        if layer.digest[:LAYER_ID_CHARS] in (host.layer_ids or "")
+        or (host.name, layer.digest) in sent_layers
+    )
+    missing_bytes = sum(layer.size for layer in image.layers) - cached_bytes
+    room = count_available(
+        host.max_image_bytes, host.user_share, host.image_bytes_by_user, workspace.user
+    )
+    memory = _count_memory(workspace, host)
+    max_memory = count_available(host.max_memory, host.user_share, {}, workspace.user)
+    group_memory = min(_GROUP_SIZE * workspace.setup.memory, max_memory // 2)
+    return _ImageRank(
+        has_room=_PULL_EXPANSION * missing_bytes <= max(0, room),
+        has_all_layers=not missing_bytes and excess_count < _MAX_EXCESS_WITH_IMAGE,
+        is_uncrowded=excess_count < _MAX_EXCESS_WITH_BASE and memory >= group_memory,
+        cached_bytes=cached_bytes,
+        free_memory=0
+        if missing_bytes
+        else memory,  # a pull must not depend on each judicator's view
+        tiebreak=_hash_pair(host, image.layers[-1].digest),
+    )
+
+
+def choose_resolver(
+    pool: str, reference: str, executors: Iterable[Executor], hosts: Mapping[str, Host]
+) -> Host:
+    """Implement ``WorkspaceCalls.choose_resolver``. The pool's most common architecture is preferred."""
+    offers = _list_offers((e for e in executors if is_in_pool(e, pool)), hosts)
+    if not offers:
+        raise Unavailable(
+            "No executor of your pool is online to pull the image. See: accord status"
+        )
+    registry = reference.partition("/")[0]
+    if not (
+        offers := [(executor, host) for executor, host in offers if registry in host.registries]
+    ):
+        raise refuse_registry(registry)
+    counts = Counter(executor.info.image_architecture for executor, _ in offers)
+
+    def rank(offer: tuple[Executor, Host]) -> tuple[bool, int, bytes]:
+        executor, host = offer
+        return (
+            not host.refusal,
+            counts[executor.info.image_architecture],
+            _hash_pair(host, reference),
+        )
+
+    return max(offers, key=rank)[1]
 
 
 def explain_unplaceable(

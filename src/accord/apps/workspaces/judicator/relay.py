@@ -14,6 +14,7 @@ from concurrent import futures
 from functools import partial
 
 from cachetools import TTLCache
+from msgspec.structs import replace
 
 from accord.apps.workspaces.interface import RelayCalls
 from accord.apps.workspaces.model import get_owner_key
@@ -125,6 +126,8 @@ class Relay(RelayCalls):
             if self._is_closed:
                 raise Unavailable("The judicator is stopping.")
             mailbox = self._mailboxes.setdefault(executor, _Mailbox(host, self._lock))
+            if host.layer_ids is None:
+                host = replace(host, layer_ids=mailbox.host.layer_ids)
             mailbox.host = host
             mailbox.absent_at = self._clock.monotonic() + _PRESENCE_SECONDS
             mailbox.poll_count = number = mailbox.poll_count + 1

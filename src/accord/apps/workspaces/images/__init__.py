@@ -1,0 +1,1 @@
+"""Images in registries. ``executor/pulls.py`` brings their layers into an executor's cache."""
