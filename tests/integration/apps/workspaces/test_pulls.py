@@ -1,101 +1,64 @@
-"""Pulls from a registry that serves crafted images. Like Docker Hub, it wants a token and redirects blobs."""
+"""The client for registries, and the gateway's copies, against crafted images and faults."""
 
-import hashlib
 import json
-import threading
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
 from msgspec.structs import replace
 
 from accord import config
-from accord.apps.workspaces import pulls
 from accord.apps.workspaces.builds import Build, Recipe
+from accord.apps.workspaces.images import registry as client
+from accord.apps.workspaces.images.credentials import Login, read_logins
+from accord.apps.workspaces.images.lookup import ImageFinder
+from accord.apps.workspaces.images.references import Reference
 from accord.apps.workspaces.interface import WorkspaceCalls
 from accord.apps.workspaces.model import Snapshot
-from accord.apps.workspaces.services import list_snapshots
-from accord.core.model.errors import Invalid, StorageFull
+from accord.apps.workspaces.settings import WorkspaceSettings
+from accord.core.model.errors import Invalid, NotFound, PullFailed, StorageFull
 from accord.core.model.ids import UserName
 from accord.core.model.user import User
+from tests.support.clock import FakeClock
+from tests.support.fake_registry import (
+    ARCHITECTURE,
+    corrupt,
+    cut_off,
+    digest_of,
+    fail_with,
+    run_fake_registry,
+    stall,
+)
 from tests.support.site import open_site
 from tests.support.waiting import poll_until
 
 ANN = UserName("ann")
-compress = vars(pulls)["zstd"].compress
+LAYER = b"0123456789"
+LOGIN = Login("team", "example")
+compress = vars(client)["zstd"].compress
 
 
-class Handler(BaseHTTPRequestHandler):
-    server: "Registry"
-
-    def do_GET(self):
-        self.server.paths.append(self.path)
-        name = self.path.rpartition("/")[2]
-        if name == "slow":
-            self.server.may_continue.wait()
-        if self.path.startswith("/token"):
-            self.respond(200, b'{"token": "anonymous"}')
-        elif self.headers["Authorization"] != "Bearer anonymous":
-            self.respond(401, b"", "WWW-Authenticate", f'Bearer realm="{self.server.realm}"')
-        elif "/blobs/" in self.path:
-            self.respond(307, b"", "Location", f"{self.server.storage}/{name}")
-        else:
-            self.respond(200, self.server.files.get(name, b""))
-
-    def respond(self, status, body, *header):
-        self.send_response(status)
-        self.send_header("Content-Length", str(len(body)))
-        if header:
-            self.send_header(*header)
-        self.end_headers()
-        self.wfile.write(body)
-
-
-class Registry(ThreadingHTTPServer):
+class Observer:
     def __init__(self):
-        super().__init__(("127.0.0.1", 0), Handler)
-        self.paths: list[str] = []
-        self.files: dict[str, bytes] = {}
-        self.realm = "/token"
-        self.storage = "/storage"
-        self.internal_url = f"http://localhost:{self.server_port}/internal"
-        self.may_continue = threading.Event()
+        self.clock = FakeClock()
+        self.waits = []
 
-    def add(self, data, kind, **fields):
-        digest = f"sha256:{hashlib.sha256(data).hexdigest()}"
-        self.files[digest] = data
-        return {
-            "mediaType": f"application/vnd.oci.image.{kind}",
-            "digest": digest,
-            "size": len(data),
-            **fields,
-        }
+    def note_received(self, _layer, _size):
+        """Let the pull go on."""
 
-    def publish(self, layer, kind="layer.v1.tar", **fields):
-        platform = {"os": "linux", "architecture": "amd64"}
-        manifest = {
-            "schemaVersion": 2,
-            "config": self.add(json.dumps(platform).encode(), "config.v1+json", **fields),
-            "layers": [self.add(layer, kind, **fields)],
-        }
-        entries = [
-            self.add(b"", "manifest.v1+json", platform=platform | {"architecture": "arm64"}),
-            self.add(json.dumps(manifest).encode(), "manifest.v1+json", platform=platform),
-        ]
-        self.files["latest"] = json.dumps({"manifests": entries}).encode()
+    def wait(self, seconds, _reason):
+        self.waits.append(seconds)
+        self.clock.advance(seconds)
 
 
 @pytest.fixture
 def registry():
-    with Registry() as server:
-        threading.Thread(target=server.serve_forever, args=(0.01,)).start()
+    with run_fake_registry() as server:
+        server.publish("latest", LAYER)
         yield server
-        server.may_continue.set()
-        server.shutdown()
 
 
 @pytest.fixture
 def services(tmp_path, registry):
-    environ = {"ACCORD_WORKSPACES_REGISTRIES": f"docker.io=127.0.0.1:{registry.server_port}"}
+    environ = {"ACCORD_WORKSPACES_REGISTRIES": f"docker.io={registry.address}"}
     with open_site(tmp_path) as site:
         site.judicator.set_quotas(User(name=UserName("poor"), storage=1 << 20))
         site.pass_time(60)
@@ -103,52 +66,138 @@ def services(tmp_path, registry):
         yield replace(site.app.extensions["accord"], settings=config.load(None, environ, {}))
 
 
-def pull(services, user=ANN):
-    reference = pulls.Reference("docker.io", "a/b", "latest")
-    image = pulls.Pull(services, user, reference, lambda: None).run("a/b", "amd64")
-    return services.judicator.read_blob(image.layers[0].digest, 0, 100)
+def pull(registry, observer=None, *, logins=None, others=(), version="latest"):
+    observer = observer or Observer()
+    allowed = [f"docker.io={registry.address}", *others]
+    repository = client.Repository("docker.io/a/b", allowed, logins or {}, observer.clock)
+    image, _ = repository.resolve(version, ARCHITECTURE, observer)
+    return repository.download(image, image.layers[0], b"".join, observer)
 
 
-def test_an_image_cannot_make_the_gateway_request_an_address(services, registry):
-    registry.publish(b"layer", urls=[registry.internal_url])
-    assert pull(services) == b"layer"
+def copy(services, user=ANN):
+    reference = Reference(
+        "docker.io", "swebench/sweb.eval.x86_64.scikit-learn_1776_scikit-learn-10297", "latest"
+    )
+    return ImageFinder(services, user, (), lambda: None).copy(reference)
+
+
+def test_an_image_cannot_make_the_server_request_an_address(registry):
+    internal_url = f"http://localhost:{registry.server_port}/internal"
+    registry.publish("latest", LAYER, urls=[internal_url])
+    assert pull(registry) == LAYER
     for setting in ("storage", "realm"):
-        for url in (registry.internal_url, "https://127.0.0.1:1", "file:///etc"):
+        for url in (internal_url, "https://127.0.0.1:1", "file:///etc"):
             setattr(registry, setting, url)
-            with pytest.raises(Invalid, match="neither a public HTTPS host"):
-                pull(services)
-    assert not any("internal" in path for path in registry.paths)
+            with pytest.raises(PullFailed, match="neither a public HTTPS host"):
+                pull(registry)
+    assert not any("internal" in path for path, _ in registry.requests)
 
 
 def test_a_layer_expands_only_within_a_ratio_and_the_quota(services, registry):
-    registry.publish(compress(bytes(2 << 20)), "layer.v1.tar+zstd")
-    assert pull(services) == bytes(100)
+    registry.publish("latest", compress(bytes(2 << 20)), kind="layer.v1.tar+zstd")
+    assert copy(services).layers[0].size == 2 << 20
     with pytest.raises(StorageFull):
-        pull(services, UserName("poor"))
-    registry.publish(compress(bytes(30 << 20)), "layer.v1.tar+zstd", size=1 << 40)
-    with pytest.raises(Invalid, match="expands too much"):
-        pull(services)
+        copy(services, UserName("poor"))
+    registry.publish("latest", compress(bytes(30 << 20)))
+    with pytest.raises(PullFailed, match="expands too much"):
+        pull(registry)
 
 
-def test_a_layer_must_have_its_digest(services, registry):
-    registry.publish(b"layer")
-    registry.files[registry.add(b"layer", "")["digest"]] = b"other"
-    with pytest.raises(Invalid):
-        pull(services)
+@pytest.mark.parametrize("size", [-1, 5, 1 << 39])
+def test_a_wrong_size_fails_without_waiting(registry, size):
+    registry.publish("latest", LAYER, size=size)
+    with pytest.raises(PullFailed, match="size"):
+        pull(registry, observer := Observer())
+    assert not observer.waits
+
+
+@pytest.mark.parametrize("part", ["manifest", "layer"])
+def test_corrupt_bytes_are_downloaded_again_but_never_accepted(registry, part):
+    version = registry.publish("latest", LAYER)
+    faults = registry.faults[version if part == "manifest" else digest_of(LAYER)]
+    faults += [corrupt]
+    assert pull(registry, version=version) == LAYER
+    faults += [corrupt] * 10
+    with pytest.raises(PullFailed, match="wrong digest"):
+        pull(registry, version=version)
+
+
+@pytest.mark.parametrize("second", [[], [lambda handler, body: handler.respond(200, body)]])
+def test_a_download_is_resumed_with_or_without_support_for_ranges(registry, second):
+    registry.faults["latest"] = [cut_off]
+    registry.faults[digest_of(LAYER)] = [cut_off, *second]
+    assert pull(registry) == LAYER
+    assert registry.downloads[digest_of(LAYER)] == [None, "bytes=5-"]
+
+
+def test_retries_honour_retry_after_and_end(registry):
+    registry.faults["latest"] = [fail_with(429, 300)]
+    registry.faults[digest_of(LAYER)] = [fail_with(503, 7), fail_with(502, "soon")]
+    assert pull(registry, observer := Observer()) == LAYER
+    assert observer.waits[:2] == [300, 7]
+    for fault, message in (
+        (fail_with(503), "503. Try again later"),
+        (fail_with(429, 9000), "9000 s"),
+    ):
+        registry.faults["latest"] = [fault] * 100
+        with pytest.raises(PullFailed, match=message):
+            pull(registry)
+
+
+def test_a_password_goes_only_to_its_own_host_and_no_token_follows_a_redirect(registry):
+    registry.login = LOGIN.authorization
+    with pytest.raises(NotFound, match="registry_credentials"):
+        pull(registry, logins={"docker.io": LOGIN})
+    other_host = f"localhost:{registry.server_port}"
+    registry.storage = f"http://{other_host}/storage"
+    assert pull(registry, logins={registry.address: LOGIN}, others=[other_host]) == LAYER
+    assert {header for path, header in registry.requests if "storage" in path} == {None}
+
+
+def test_credentials_are_read_as_docker_writes_them_or_refused(tmp_path):
+    auths = {
+        "https://index.docker.io/v1/": {"auth": LOGIN.authorization.split()[1]},
+        "r.example/team": {"username": "team", "password": "example"},
+    }
+    (path := tmp_path / "config.json").write_text(json.dumps({"auths": auths}))
+    assert read_logins(str(path)) == {"docker.io": LOGIN, "r.example/team": LOGIN}
+    path.write_text(json.dumps({"auths": {"ghcr.io": {}}, "credsStore": "desktop"}))
+    with pytest.raises(PullFailed, match="credential helpers"):
+        read_logins(str(path))
+    with pytest.raises(Invalid, match="sandboxes see /usr"):
+        WorkspaceSettings(registry_credentials="/usr/local/etc/config.json").check(
+            config.Settings()
+        )
+
+
+def test_an_image_for_tasks_needs_its_registry_only_once(services, registry):
+    environment = copy(services)
+    registry.files.clear()
+    assert copy(services) == environment
+    assert services.judicator.read_blob(environment.contents[1].digest, 0, 100) == LAYER
+    remote = replace(environment.image, repository="docker.io/a/b", pulled_count=1)
+    with pytest.raises(Invalid, match="layers are in a registry"):
+        services.judicator.put_environment(ANN, replace(environment, image=remote))
 
 
 def test_a_slow_pull_delays_no_other_user(services, registry):
+    call = services.judicator.channel.call
+
     def start_build(user, image):
         snapshot = Snapshot(user=user, name="t", id="1")
-        services.judicator.channel.call(WorkspaceCalls.put_snapshot, snapshot)
-        Build(
-            services, snapshot, Recipe(image=image, template="", steps=(), start_commands=()), ""
-        ).start()
+        call(WorkspaceCalls.put_snapshot, snapshot)
+        recipe = Recipe(image=image, template="", steps=(), start_commands=(), is_for_tasks=True)
+        Build(services, snapshot, recipe, "").start()
 
+    def read_error(user):
+        return call(WorkspaceCalls.get_snapshot, user, "t", "1").error
+
+    registry.files["slow"] = b""
+    registry.faults["slow"] = [stall]
     start_build(ANN, "a/b:slow")
-    poll_until(lambda: registry.paths)
+    poll_until(lambda: registry.requests)
     start_build("bob", "a/b:missing")
-    poll_until(lambda: list_snapshots(services, UserName("bob"))[0].error)
-    assert not list_snapshots(services, ANN)[0].error
+    poll_until(lambda: read_error("bob"))
+    assert not read_error(ANN)
     registry.may_continue.set()
-    poll_until(lambda: list_snapshots(services, ANN)[0].error)
+    poll_until(lambda: read_error(ANN))

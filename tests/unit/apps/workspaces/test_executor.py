@@ -9,7 +9,7 @@ import pytest
 from accord.apps.workspaces.executor.call_ledger import CallLedger
 from accord.apps.workspaces.executor.fair_semaphore import FairSemaphore
 from accord.apps.workspaces.executor.host import _start_thread
-from accord.apps.workspaces.executor.shares import CorePool, SharedPool
+from accord.apps.workspaces.executor.shares import CorePool, ImageShares, SharedPool
 from accord.apps.workspaces.protocol import CallState, Reply
 from accord.core.model.errors import Unavailable
 from accord.system.clock import call_in_thread
@@ -54,11 +54,12 @@ def test_one_user_always_leaves_room_for_another():
 
 
 def test_an_image_counts_once_for_all_workspaces_of_a_user():
-    pool = SharedPool("space for images", 100, 0.75)
-    with pool.reserve("ann", 70, "layer"):
-        with pool.reserve("ann", 70, "layer"):
-            assert pool.list_reserved() == {"ann": 70}
-        assert pool.list_reserved() == {"ann": 70}
+    shares = ImageShares(lambda: 100, 0.75)
+    for workspace in (1, 2):
+        shares.charge("ann", workspace, {"layer": 70})
+    assert shares.list_reserved() == {"ann": 70}
+    shares.release("ann", 1)
+    assert shares.list_reserved() == {"ann": 70}
 
 
 def test_a_call_is_remembered_for_as_long_as_it_is_repeated():
