@@ -8,7 +8,8 @@ import pytest
 
 from accord.apps.problems.catalog.handler import ENTRY_PREFIX
 from accord.apps.problems.model.problem import ProblemEntry
-from accord.apps.workspaces.judicator.handler import SNAPSHOT_PREFIX, WORKSPACE_PREFIX
+from accord.apps.workspaces.judicator.handler import WORKSPACE_PREFIX
+from accord.apps.workspaces.judicator.snapshots import SNAPSHOT_PREFIX
 from accord.apps.workspaces.model import Setup, Snapshot, Workspace
 from accord.boot.data_dir import DataLayout
 from accord.boot.errors import AlreadyRunning

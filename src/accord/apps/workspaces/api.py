@@ -163,9 +163,16 @@ class SnapshotOut(BaseModel):
 
 
 class SnapshotsOut(BaseModel):
-    """Your snapshots, the newest first."""
+    """A page of your snapshots, by name."""
 
     items: list[SnapshotOut]
+    next: str | None = Field(description="The cursor of the next page; null on the last.")
+
+
+class SnapshotsQuery(NoQuery):
+    """Selects a page of snapshots."""
+
+    cursor: str = Field(default="", max_length=300, description="The previous page's 'next'.")
 
 
 class ProcessIn(_Body):
@@ -392,16 +399,17 @@ def snapshot(path: WorkspacePath, body: SnapshotIn) -> Response:
 
 
 @api.get("/snapshots", responses={200: SnapshotsOut}, operation_id="list_snapshots")
-def list_snapshots(query: NoQuery) -> Response:  # noqa: ARG001  # refuses parameters
+def list_snapshots(query: SnapshotsQuery) -> Response:
     """List your snapshots, including the templates that you have built."""
     current_caller().require_role(Role.READER)
-    found = services.list_snapshots(current_services(), current_caller().user)
+    page = services.list_snapshot_page(
+        query.cursor, services.MAX_SNAPSHOT_PAGE_SIZE, lambda s: s.is_ready
+    )
     items = [
         SnapshotOut(name=s.name, tags=[*s.tags], created=format_timestamp(s.created_at))
-        for s in found
-        if s.is_ready
+        for s in page.items
     ]
-    return json_response(SnapshotsOut(items=items))
+    return json_response(SnapshotsOut(items=items, next=page.next))
 
 
 @api.delete("/snapshots/<name>", responses={204: None}, operation_id="delete_snapshot")

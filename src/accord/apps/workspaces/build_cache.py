@@ -11,14 +11,13 @@ import hashlib
 import msgspec
 
 from accord.apps.workspaces.interface import WorkspaceCalls
-from accord.apps.workspaces.model import Setup, Snapshot
-from accord.apps.workspaces.services import BUILD_CACHE_NAME, find_snapshot, list_snapshots
+from accord.apps.workspaces.model import BUILD_CACHE_NAME, Setup, Snapshot
+from accord.apps.workspaces.services import find_snapshot
 from accord.core.model.errors import Invalid, NotFound, StorageFull
 from accord.core.model.ids import UserName
 from accord.gateway.http.auth import Services
 
-_TTL_SECONDS = 7 * 86400.0
-_MAX_ENTRIES_PER_USER = 500
+CACHE_TTL_SECONDS = 7 * 86400.0
 
 
 def derive_key(previous_key: str, step: object) -> str:
@@ -38,6 +37,7 @@ class BuildCache:
         self._channel = services.judicator.channel
         self._user = user
         self._template = template
+        self.used_keys: list[str] = []
 
     def find(self, key: str) -> Setup | None:
         """Return an entry, and renew it. Return None if there is none, or if its files are damaged."""
@@ -60,13 +60,8 @@ class BuildCache:
             tags=(self._template,),
             setup=setup,
             created_at=now,
-            expires_at=now + _TTL_SECONDS,
+            expires_at=now + CACHE_TTL_SECONDS,
         )
         with contextlib.suppress(Invalid, StorageFull):  # the next build repeats the step
             self._channel.call(WorkspaceCalls.put_snapshot, entry)
-
-    def evict(self) -> None:
-        """Delete the least recently used entries beyond the limit."""
-        entries = list_snapshots(self._services, self._user, BUILD_CACHE_NAME)
-        for entry in entries[_MAX_ENTRIES_PER_USER:]:
-            self._channel.call(WorkspaceCalls.delete_snapshot, self._user, entry.name, entry.id)
+            self.used_keys.append(key)

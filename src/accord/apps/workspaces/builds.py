@@ -20,7 +20,7 @@ import msgspec
 from msgspec.structs import replace
 
 from accord.apps.workspaces import access
-from accord.apps.workspaces.build_cache import BuildCache, derive_key
+from accord.apps.workspaces.build_cache import CACHE_TTL_SECONDS, BuildCache, derive_key
 from accord.apps.workspaces.images.lookup import ImageFinder
 from accord.apps.workspaces.images.references import parse_reference
 from accord.apps.workspaces.interface import WorkspaceCalls
@@ -62,7 +62,7 @@ It lets a user run about 250 builds at once.
 """
 _WAIT_NOTE_INTERVAL_SECONDS = 30.0
 _KEPT_BUILDS = 100
-"""How many builds of one name and tag are kept.
+"""How many successful builds of one name and tag are kept, and how many failed ones.
 
 Older ones are deleted, because some clients build their template again for every sample that they
 evaluate.
@@ -195,7 +195,9 @@ class Build:
 
     def _store(self, **fields: object) -> None:
         """Update the build's document. Raises NotFound if the build is not wanted any more."""
-        snapshot = replace(self._snapshot, log=(*self._lines,), **fields)
+        snapshot = replace(
+            self._snapshot, log=(*self._lines,), cache_keys=(*self._cache.used_keys,), **fields
+        )
         if find_snapshot(self._services, snapshot.user, snapshot.name, snapshot.id) is None:
             self._is_deleted = True
         self._check_wanted()
@@ -225,10 +227,10 @@ class Build:
         except Exception as error:  # noqa: BLE001 - nothing else would report it
             if not isinstance(error, AccordError):
                 _log.exception("A build failed unexpectedly", extra={"action": "build_failed"})
+            # Deleting a template finds its cached steps through this document.
+            ttl = CACHE_TTL_SECONDS if self._cache.used_keys else FAILED_TTL_SECONDS
             with contextlib.suppress(AccordError):  # on failure, the document expires
-                self._store(
-                    error=str(error)[:5000], expires_at=self._clock.now() + FAILED_TTL_SECONDS
-                )
+                self._store(error=str(error)[:5000], expires_at=self._clock.now() + ttl)
 
     def _delete_workspace(self) -> None:
         if self._session is not None:
@@ -240,9 +242,11 @@ class Build:
         builds = [
             other
             for other in list_snapshots(self._services, own.user, own.name)
-            if other.is_ready and not other.source and other.tags == own.tags
+            if not other.source and other.tags == own.tags
         ]
-        for old in builds[_KEPT_BUILDS:]:
+        ready = [build for build in builds if build.is_ready]
+        failed = [build for build in builds if build.error]
+        for old in ready[_KEPT_BUILDS:] + failed[_KEPT_BUILDS:]:
             if old.created_at < own.created_at - _MIN_BUILD_TTL_SECONDS:
                 self._channel.call(WorkspaceCalls.delete_snapshot, own.user, own.name, old.id)
 
@@ -290,7 +294,6 @@ class Build:
             key = derive_key(_derive_step_key(key, step), setup)
         if may_reuse and (merged := self._cache.find(key)) is not None:
             return merged
-        self._cache.evict()
         session = self._start_workspace(setup)
         for number, step in enumerate(steps[done_count:], done_count + 1):
             self._current_step = self._describe_step(number)
@@ -441,7 +444,7 @@ class Build:
 
 def describe_failure(snapshot: Snapshot, now: float) -> str:
     """Return why a build has failed, or "" if it has not."""
-    if not snapshot.error and snapshot.expires_at is not None and snapshot.expires_at < now:
+    if not snapshot.error and snapshot.is_expired(now):
         return "The gateway that ran the build has stopped. Build again."
     return snapshot.error
 

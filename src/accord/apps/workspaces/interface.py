@@ -35,7 +35,7 @@ from accord.ports.calls import (
 SERVICE = ThriftService(
     path=Path(__file__).with_name("workspaces.thrift"),
     name="Workspaces",
-    revision=2,
+    revision=3,
     request_documents=dict.fromkeys(
         (
             Workspace,
@@ -126,10 +126,13 @@ class WorkspaceCalls(Protocol):
 
     @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
     def list_snapshots(self, user: UserName, name: str) -> Snapshots:
-        """Return summaries of the user's snapshots with this name, or of all if the name is empty.
+        """Return the user's snapshots with this name, the newest first."""
 
-        A summary lacks the files and settings (``setup``), and has only the start of the log and of
-        the error.
+    @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
+    def list_snapshot_page(self, user: UserName, cursor: str, limit: int) -> Snapshots:
+        """Return up to ``limit`` of the user's snapshots, by name. The first page's cursor is empty.
+
+        Cached steps and uploads, whose names start with a dot, are left out.
         """
 
     @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)

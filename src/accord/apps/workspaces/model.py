@@ -23,6 +23,8 @@ MAX_TIMEOUT_SECONDS = 7 * 86400.0
 PAUSED_TTL_SECONDS = 30 * 86400.0
 MAX_HISTORY_ENTRIES = 50
 """How many commands, and how many losses, a workspace remembers."""
+BUILD_CACHE_NAME = ".cache"
+"""The reserved snapshot name under which the results of image build steps are cached."""
 _OWNER_KEY_CHARS = 8
 _MIN_SHARED_BYTES = 16 * MIB
 _MAX_SHARED_LAYERS = 16
@@ -215,10 +217,20 @@ class Snapshot(msgspec.Struct, frozen=True, kw_only=True):
     error: str = ""
     log: tuple[tuple[float, str], ...] = ()
     """The times and lines of its build."""
+    cache_keys: tuple[str, ...] = ()
+    """The IDs of the cached steps that its build has used."""
+
+    @property
+    def cursor(self) -> str:
+        """The cursor of the page that starts after this snapshot."""
+        return f"{self.name}/{self.id}"
 
     @property
     def is_ready(self) -> bool:
         return self.expires_at is None
+
+    def is_expired(self, now: float) -> bool:
+        return self.expires_at is not None and self.expires_at <= now
 
 
 class Workspaces(msgspec.Struct, frozen=True):
@@ -229,9 +241,11 @@ class Workspaces(msgspec.Struct, frozen=True):
 
 
 class Snapshots(msgspec.Struct, frozen=True):
-    """A list of snapshots, the newest first."""
+    """Summaries of snapshots: without ``setup`` and ``cache_keys``, and with the start of log and error."""
 
     items: tuple[Snapshot, ...]
+    next: str | None = None
+    """The cursor of the next page, or None on the last."""
 
 
 def owner_key(user: UserName) -> str:

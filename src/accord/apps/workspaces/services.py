@@ -22,12 +22,14 @@ from accord.apps.workspaces.images.lookup import ImageFinder
 from accord.apps.workspaces.images.references import parse_reference
 from accord.apps.workspaces.interface import WorkspaceCalls
 from accord.apps.workspaces.model import (
+    BUILD_CACHE_NAME,
     MAX_TIMEOUT_SECONDS,
     MIN_MEMORY_BYTES,
     DeadlineChange,
     Expiry,
     Setup,
     Snapshot,
+    Snapshots,
     Workspace,
     owner_key,
 )
@@ -54,8 +56,7 @@ They then select the environment configured for the E2B API, or else the executo
 and interpreters.
 """
 NAME_PATTERN = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,127}")
-BUILD_CACHE_NAME = ".cache"
-"""The reserved snapshot name under which the results of image build steps are cached."""
+MAX_SNAPSHOT_PAGE_SIZE = 1000
 _MAX_METADATA_BYTES = 2048
 _MAX_METADATA_KEYS = 64
 _READY_TIMEOUT_SECONDS = 300.0
@@ -460,9 +461,21 @@ def parse_name(text: str) -> tuple[str, tuple[str, ...]]:
     return name, (*tags,)
 
 
-def list_snapshots(services: Services, user: UserName, name: str = "") -> Sequence[Snapshot]:
-    """Return summaries of the user's snapshots with this name, or of all if the name is empty."""
+def list_snapshots(services: Services, user: UserName, name: str) -> Sequence[Snapshot]:
+    """Return summaries of the user's snapshots with this name, the newest first."""
     return services.judicator.channel.call(WorkspaceCalls.list_snapshots, user, name).items
+
+
+def list_snapshot_page(cursor: str, limit: int, matches: Callable[[Snapshot], bool]) -> Snapshots:
+    """Return up to ``limit`` of the caller's snapshots that match, by name.
+
+    Only one page of the store is searched, so even an empty result can have a next page.
+    """
+    page = current_services().judicator.channel.call(
+        WorkspaceCalls.list_snapshot_page, current_caller().user, cursor, MAX_SNAPSHOT_PAGE_SIZE
+    )
+    found = tuple(filter(matches, page.items))
+    return Snapshots(found[:limit], found[limit - 1].cursor if len(found) > limit else page.next)
 
 
 def find_snapshot(
@@ -487,15 +500,22 @@ def delete_snapshots(template: str) -> None:
     (name, _, tag) = template.partition(":")
     found = list_snapshots(services, user, name) if NAME_PATTERN.fullmatch(name) else ()
     found = [snapshot for snapshot in found if not tag or tag in (*snapshot.tags, snapshot.id)]
-    if not tag:
-        found += [
-            entry
-            for entry in list_snapshots(services, user, BUILD_CACHE_NAME)
-            if name in entry.tags
-        ]
     if not found:
         raise NotFound(f"There is no snapshot {template[:200]}.")
+    if not tag:
+        _delete_cached_steps(services, user, name, found)
     for snapshot in found:
         services.judicator.channel.call(
             WorkspaceCalls.delete_snapshot, user, snapshot.name, snapshot.id
         )
+
+
+def _delete_cached_steps(
+    services: Services, user: UserName, name: str, builds: Sequence[Snapshot]
+) -> None:
+    """Delete the cached steps of one template's builds, unless another template has used them since."""
+    documents = (find_snapshot(services, user, name, build.id) for build in builds)
+    for key in {key for build in documents if build for key in build.cache_keys}:
+        entry = find_snapshot(services, user, BUILD_CACHE_NAME, key)
+        if entry is not None and name in entry.tags:
+            services.judicator.channel.call(WorkspaceCalls.delete_snapshot, user, entry.name, key)

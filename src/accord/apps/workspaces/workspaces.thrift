@@ -18,6 +18,7 @@ service Workspaces {
   binary restore_workspace(1: string workspace_id, 2: i64 loss_count) throws (1: accord.Fault fault)
   void put_snapshot(1: binary snapshot) throws (1: accord.Fault fault)
   binary list_snapshots(1: string user, 2: string name) throws (1: accord.Fault fault)
+  binary list_snapshot_page(1: string user, 2: string cursor, 3: i64 limit) throws (1: accord.Fault fault)
   binary get_snapshot(1: string user, 2: string name, 3: string snapshot_id) throws (1: accord.Fault fault)
   void delete_snapshot(1: string user, 2: string name, 3: string snapshot_id) throws (1: accord.Fault fault)
   binary open_workspace(1: string executor, 2: string workspace_id, 3: i64 generation) throws (1: accord.Fault fault)

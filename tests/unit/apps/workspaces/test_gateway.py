@@ -18,7 +18,7 @@ def test_a_build_does_not_bring_back_its_deleted_template(site):
     recipe = Recipe(image="", template="missing", steps=(), start_commands=())
     with pytest.raises(NotFound):
         Build(services, deleted, recipe, "").start()
-    assert not list_snapshots(services, LOCAL_USER)
+    assert not list_snapshots(services, LOCAL_USER, "deleted")
 
 
 def test_a_workspace_gets_no_more_memory_than_a_task(site):

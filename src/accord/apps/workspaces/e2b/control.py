@@ -258,10 +258,14 @@ def _parse_time(text: str) -> float:
         raise Invalid("A time must be as RFC 3339 has it.") from error
 
 
+def _read_page_limit() -> int:
+    return max(1, request.args.get("limit", 100, type=int))
+
+
 def _paginate(items: Sequence[tuple[str, Any]], *, is_ascending: bool = False) -> Response:
     """Respond with the requested page of (sort key, item) pairs. A page's token is its first item's key."""
     token = request.args.get("nextToken")
-    limit = max(1, request.args.get("limit", 100, type=int))
+    limit = _read_page_limit()
     ordered = sorted(items, key=lambda item: item[0], reverse=not is_ascending)
     rest = [
         item
@@ -413,18 +417,25 @@ def create_snapshot(sandbox_id: str) -> Response:
 
 @blueprint.get("/snapshots")
 def list_snapshots() -> Response:
-    """List the caller's snapshots."""
+    """List a page of the caller's snapshots."""
     get = request.args.get
-    return _paginate(
-        [
-            (format_time(snapshot.created_at), _describe_snapshot(snapshot))
-            for snapshot in services.list_snapshots(current_services(), current_caller().user)
-            if snapshot.source
-            and get("sandboxID", snapshot.source) == snapshot.source
-            and get("name", snapshot.name)
-            in (snapshot.name, *_describe_snapshot(snapshot)["names"])
-        ]
-    )
+
+    def matches(snapshot: Snapshot) -> bool:
+        return bool(snapshot.source) and get("sandboxID", snapshot.source) == snapshot.source
+
+    if (name := get("name")) is not None:
+        return _paginate(
+            [
+                (format_time(snapshot.created_at), _describe_snapshot(snapshot))
+                for snapshot in filter(matches, _find_snapshots(name.partition(":")[0]))
+                if name in (snapshot.name, *_describe_snapshot(snapshot)["names"])
+            ]
+        )
+    page = services.list_snapshot_page(get("nextToken", ""), _read_page_limit(), matches)
+    response = plain_json_response([*map(_describe_snapshot, page.items)])
+    if page.next:
+        response.headers["X-Next-Token"] = page.next
+    return response
 
 
 @blueprint.delete("/templates/<template_id>")

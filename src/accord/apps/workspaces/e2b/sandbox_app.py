@@ -242,7 +242,11 @@ def _store_upload(user: str, upload_id: str, secret: str) -> Response:
     """Store an archive for a build. The secret in the URL authorizes the upload."""
     services: Services = g.services
     offer = workspaces.find_snapshot(services, UserName(user), UPLOADS_NAME, upload_id)
-    if offer is None or not is_same_secret(secret, offer.tags[0]):
+    if (
+        offer is None
+        or offer.is_expired(services.clock.now())
+        or not is_same_secret(secret, offer.tags[0])
+    ):
         raise NotFound("This address for an upload is not valid any more.")
     check_access = partial(_check_access, services, offer.tags[1:])
     check_access()

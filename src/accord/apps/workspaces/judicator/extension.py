@@ -13,6 +13,7 @@ from accord.apps.workspaces.judicator.handler import (
     count_document_bytes,
 )
 from accord.apps.workspaces.judicator.relay import Relay
+from accord.apps.workspaces.judicator.snapshots import SweepSnapshots
 from accord.apps.workspaces.protocol import Host
 from accord.config import Settings
 from accord.core.model.ids import ExecutorName, UserName
@@ -58,7 +59,11 @@ def extend(settings: Settings, kernel: Kernel) -> JudicatorExtension:
     handler = WorkspaceHandler(context, relay)
     return JudicatorExtension(
         handlers=[handler, relay, GrantHandler(store)],
-        leader_jobs=[DeleteExpired(context), EndLostAccess(kernel, handler)],
+        leader_jobs=[
+            DeleteExpired(context),
+            SweepSnapshots(handler.snapshots),
+            EndLostAccess(kernel, handler),
+        ],
         reference_readers=REFERENCE_READERS,
         storage_usage=functools.partial(count_document_bytes, store),
         may_read_blob=handler.may_read_blob,

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import heapq
 import threading
-from collections import Counter
 from collections.abc import Callable, Iterator, Mapping
 
 from cachetools import LRUCache, TTLCache
@@ -17,6 +16,12 @@ from msgspec.structs import replace
 from accord.apps.workspaces.interface import WorkspaceCalls
 from accord.apps.workspaces.judicator import placement
 from accord.apps.workspaces.judicator.relay import Relay
+from accord.apps.workspaces.judicator.snapshots import (
+    SNAPSHOT_PREFIX,
+    SnapshotStore,
+    decode_snapshot,
+    read_snapshot_usage,
+)
 from accord.apps.workspaces.model import (
     MAX_HISTORY_ENTRIES,
     DeadlineChange,
@@ -45,9 +50,7 @@ from accord.ports.store import KeyValue, KeyValueStore, ReferenceReaders, ValueR
 from accord.system import logs
 
 WORKSPACE_PREFIX = "workspace/"
-SNAPSHOT_PREFIX = "snapshot/"
 MAX_WORKSPACES_PER_USER = 2000
-MAX_SNAPSHOTS_PER_USER = 2000
 _START_SECONDS = 3600.0
 _MAX_CACHED_GRANTS = 100_000
 _MAX_SENT_LAYERS = 100_000
@@ -55,7 +58,6 @@ _SENT_LAYERS_TTL_SECONDS = 10.0
 _MAX_FULL_EXECUTORS = 16
 _MAX_PROGRESS_CHARS = 800
 _decode_workspace = Decoder(Workspace)
-_decode_snapshot = Decoder(Snapshot)
 
 _log = logs.get_logger("workspaces")
 
@@ -75,9 +77,7 @@ class WorkspaceHandler(WorkspaceCalls):
         )
         """The layers that executors are about to fetch, until their offers show that."""
         self._workspace_quota = DocumentQuota(context, "workspaces", MAX_WORKSPACES_PER_USER)
-        self._snapshot_quota = DocumentQuota(
-            context, "snapshots and builds", MAX_SNAPSHOTS_PER_USER
-        )
+        self.snapshots = SnapshotStore(context)
 
     # -- workspaces --------------------------------------------------------------------------
 
@@ -179,9 +179,7 @@ class WorkspaceHandler(WorkspaceCalls):
         self._change(workspace_id, change)
 
     def delete_workspace(self, workspace_id: str) -> None:
-        self._delete(WORKSPACE_PREFIX + workspace_id)
-
-    def _delete(self, key: str) -> None:
+        key = WORKSPACE_PREFIX + workspace_id
         update_value(self._store, key, lambda _: (None, None), subject="workspace")
 
     # -- placement ---------------------------------------------------------------------------
@@ -381,31 +379,20 @@ class WorkspaceHandler(WorkspaceCalls):
     # -- snapshots ---------------------------------------------------------------------------
 
     def put_snapshot(self, snapshot: Snapshot) -> None:
-        key = _snapshot_key(snapshot.user, snapshot.name, snapshot.id)
-        stored = self._store.get_value(key)
-        self._snapshot_quota.charge(
-            snapshot.user, _snapshot_key(snapshot.user), stored, encode(snapshot)
-        )
         self._keep_blobs(snapshot.user, snapshot.setup)
-        update_value(self._store, key, lambda _: (encode(snapshot), None), subject="snapshot")
+        self.snapshots.put(snapshot)
 
     def list_snapshots(self, user: UserName, name: str) -> Snapshots:
-        prefix = _snapshot_key(user, name, "") if name else _snapshot_key(user)
-        found = (_decode_snapshot(entry.value) for entry in scan_all(self._store, prefix))
-        items = (
-            replace(s, setup=Setup(), log=s.log[:1], error=s.error[:100])
-            for s in found
-            if s.user == user
-        )
-        return Snapshots(tuple(sorted(items, key=lambda snapshot: -snapshot.created_at)))
+        return self.snapshots.list_named(user, name)
+
+    def list_snapshot_page(self, user: UserName, cursor: str, limit: int) -> Snapshots:
+        return self.snapshots.list_page(user, cursor, limit)
 
     def get_snapshot(self, user: UserName, name: str, snapshot_id: str) -> Snapshot:
-        if stored := self._store.get_value(_snapshot_key(user, name, snapshot_id)):
-            return _decode_snapshot(stored)
-        raise NotFound("There is no such snapshot.")
+        return self.snapshots.get(user, name, snapshot_id)
 
     def delete_snapshot(self, user: UserName, name: str, snapshot_id: str) -> None:
-        self._delete(_snapshot_key(user, name, snapshot_id))
+        self.snapshots.delete(user, name, snapshot_id)
 
 
 def _migrate_user(workspace: Workspace) -> Workspace:
@@ -424,22 +411,11 @@ def _migrate_user(workspace: Workspace) -> Workspace:
     return replace(workspace, setup=replace(setup, user="root", cwd=setup.cwd or home, env=env))
 
 
-def _snapshot_key(user: UserName, *parts: str) -> str:
-    return f"{SNAPSHOT_PREFIX}{user}/{'/'.join(parts)}"
-
-
 def scan_workspaces(store: KeyValueStore, id_prefix: str = "") -> Iterator[Workspace]:
     """Yield the stored workspaces, including those that have timed out."""
     return (
         _decode_workspace(entry.value) for entry in scan_all(store, WORKSPACE_PREFIX + id_prefix)
     )
-
-
-def _scan_documents(store: KeyValueStore) -> Iterator[tuple[str, bytes, Workspace | Snapshot]]:
-    for entry in scan_all(store, WORKSPACE_PREFIX):
-        yield entry.name, entry.value, _decode_workspace(entry.value)
-    for entry in scan_all(store, SNAPSHOT_PREFIX):
-        yield entry.name, entry.value, _decode_snapshot(entry.value)
 
 
 def _read_workspace_references(pair: KeyValue) -> ValueReferences:
@@ -449,7 +425,7 @@ def _read_workspace_references(pair: KeyValue) -> ValueReferences:
 
 
 def _read_snapshot_references(pair: KeyValue) -> ValueReferences:
-    snapshot = _decode_snapshot(pair.value)
+    snapshot = decode_snapshot(pair.value)
     description = f"snapshot {snapshot.name} of {snapshot.user}"
     return ValueReferences(snapshot.user, [*snapshot.setup.blobs], description)
 
@@ -462,14 +438,14 @@ REFERENCE_READERS: ReferenceReaders = {
 
 def count_document_bytes(store: KeyValueStore) -> Mapping[UserName, int]:
     """Return the size of each user's documents."""
-    sizes: Counter[UserName] = Counter()
-    for _, stored, document in _scan_documents(store):
-        sizes[document.user] += len(stored)
+    sizes = read_snapshot_usage(store)
+    for entry in scan_all(store, WORKSPACE_PREFIX):
+        sizes[_decode_workspace(entry.value).user] += len(entry.value)
     return sizes
 
 
 class DeleteExpired:
-    """Deletes the workspaces whose time is up, and builds that have not succeeded."""
+    """Deletes the workspaces whose time is up."""
 
     name = "delete_expired_workspaces"
     interval_seconds = 60.0
@@ -479,10 +455,7 @@ class DeleteExpired:
 
     def run(self, now: float) -> int:
         """Do one pass. Return 0, because no work is left over."""
-        for key, stored, document in _scan_documents(self._store):
-            ends_at = (
-                document.deleted_at if isinstance(document, Workspace) else document.expires_at
-            )
-            if ends_at is not None and ends_at <= now:
-                self._store.compare_and_swap(key, None, stored)
+        for entry in scan_all(self._store, WORKSPACE_PREFIX):
+            if _decode_workspace(entry.value).deleted_at <= now:
+                self._store.compare_and_swap(entry.name, None, entry.value)
         return 0
