@@ -12,7 +12,8 @@ import contextlib
 import re
 import shlex
 import threading
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from functools import partial
 from typing import Any
 from weakref import WeakValueDictionary
 
@@ -68,6 +69,8 @@ Older ones are deleted, because some clients build their template again for ever
 evaluate.
 """
 _MIN_BUILD_TTL_SECONDS = 600.0
+_MIN_LAYER_BYTES = 1 << 20
+"""Smaller changes join the next step's layer, because each layer costs an unpacking and a new workspace."""
 _MAKE_DIRECTORY_FUNCTION = r"""
 set -e
 make_directory() {
@@ -116,7 +119,7 @@ done
 
 _log = logs.get_logger("workspaces")
 _turns: WeakValueDictionary[tuple[str, str], threading.Semaphore] = WeakValueDictionary()
-"""The locks that make a user's builds take turns: one for copying images, and one for each recipe."""
+"""The locks that make a user's builds take turns: one for copying images, and one for each step."""
 
 
 class BuildStep(msgspec.Struct, frozen=True, kw_only=True):
@@ -207,9 +210,10 @@ class Build:
         self._store(expires_at=self._clock.now() + LEASE_SECONDS)
         if (session := self._session) is not None:
             deadline = DeadlineChange(seconds=LEASE_SECONDS)
-            self._channel.call(
-                WorkspaceCalls.move_workspace_deadline, session.workspace.id, deadline
-            )
+            with contextlib.suppress(NotFound):  # the build has just deleted this workspace
+                self._channel.call(
+                    WorkspaceCalls.move_workspace_deadline, session.workspace.id, deadline
+                )
         return LEASE_SECONDS / 4
 
     def _run(self, resources: contextlib.ExitStack) -> None:
@@ -233,9 +237,10 @@ class Build:
                 self._store(error=str(error)[:5000], expires_at=self._clock.now() + ttl)
 
     def _delete_workspace(self) -> None:
-        if self._session is not None:
+        session, self._session = self._session, None
+        if session is not None:
             with contextlib.suppress(AccordError):  # on failure, the workspace times out
-                self._session.delete()
+                session.delete()
 
     def _delete_superseded_builds(self) -> None:
         own = self._snapshot
@@ -262,8 +267,7 @@ class Build:
             base = find_setup_or_image(
                 self._services, self._snapshot.user, recipe.template, self._images
             )
-        with self._get_lock(derive_key("", (base, recipe.steps))):
-            return self._apply_resources(self._run_steps(base), recipe.start_commands)
+        return self._apply_resources(self._run_steps(base), recipe.start_commands)
 
     def _apply_resources(self, setup: Setup, start_commands: tuple[str, ...] = ()) -> Setup:
         wanted = self._snapshot.setup
@@ -276,37 +280,71 @@ class Build:
         )
 
     def _run_steps(self, setup: Setup) -> Setup:
-        """Return the result of all steps on a base. Only those after the last cached one are run."""
-        steps = self._recipe.steps
-        done_count = 0
+        """Return the result of all steps on a base. Only those that are not cached are run."""
         # A cache key covers the files that a step starts from. So once a step runs again, the later
         # ones do too. It also covers the pool, because an executor can put any file into a step's layer.
         key = derive_key(self._pool, setup)
         may_reuse = not self._recipe.skips_cache
-        for step in steps if may_reuse else ():
-            cached = None if step.skips_cache else self._cache.find(_derive_step_key(key, step))
-            if cached is None:
-                may_reuse = False
-                break
-            done_count += 1
-            self._say(f"CACHED {self._describe_step(done_count)}")
-            setup = cached
-            key = derive_key(_derive_step_key(key, step), setup)
-        if may_reuse and (merged := self._cache.find(key)) is not None:
-            return merged
-        session = self._start_workspace(setup)
-        for number, step in enumerate(steps[done_count:], done_count + 1):
+        for number, step in enumerate(self._recipe.steps, 1):
             self._current_step = self._describe_step(number)
-            self._say(self._current_step)
-            setup = self._apply(session, setup, step)
-            session.checkpoint()
-            setup = replace(setup, layers=session.workspace.setup.layers)
-            self._cache.put(_derive_step_key(key, step), setup)
-            key = derive_key(_derive_step_key(key, step), setup)
+            may_reuse = may_reuse and not step.skips_cache
+            key = _derive_step_key(key, step)
+            setup = self._run_cached(key, partial(self._run_step, setup, step), may_reuse=may_reuse)
+            key = derive_key(key, setup)
+        # A build without steps starts a workspace too, which shows that its base is usable.
+        if not self._recipe.steps or 0 < _count_free_layers(setup) < len(setup.layers):
+            self._current_step = "Saving the files"
+            setup = self._run_cached(key, partial(self._merge_layers, setup), may_reuse=may_reuse)
+        return _share_layers(setup)
+
+    def _run_cached(self, key: str, run: Callable[[], Setup], *, may_reuse: bool) -> Setup:
+        """Return a step's cached result, or else run the step and cache its result."""
+        if not may_reuse:
+            setup = run()
+            self._cache.put(key, setup)
+            return setup
+        with self._lock_step(key):
+            if (cached := self._cache.find(key)) is None:
+                setup = run()
+                # If another gateway process was faster, both builds continue from its layer.
+                if (cached := self._cache.find(key)) is None:
+                    self._cache.put(key, setup)
+                    return setup
+        self._say(f"CACHED {self._current_step}")
+        self._delete_workspace()  # it lacks the cached files
+        return cached
+
+    @contextlib.contextmanager
+    def _lock_step(self, key: str) -> Iterator[None]:
+        """Keep the user's other builds in this process from running the same step during the block."""
+        lock = self._get_lock(key)
+        if not lock.acquire(blocking=False):
+            self._delete_workspace()  # the other build may be waiting for its memory
+            lock.acquire()
+        try:
+            yield
+        finally:
+            lock.release()
+
+    def _run_step(self, setup: Setup, step: BuildStep) -> Setup:
+        """Return a step's result. Changes are merged until they are large enough to be an image's layer."""
+        if self._session and self._session.workspace.setup.environment != setup.environment:
+            self._delete_workspace()  # its changes have become a layer of the image
+        session = self._session or self._start_workspace(setup)
+        self._say(self._current_step)
+        setup = self._apply(session, setup, step)
+        may_add_layer = _count_free_layers(setup) > 1  # the last one is for all remaining steps
+        session.checkpoint(merges_all=may_add_layer)
+        setup = replace(setup, layers=session.workspace.setup.layers)
+        is_large = sum(layer.size for layer in setup.layers) >= _MIN_LAYER_BYTES
+        if is_large and len(setup.layers) < _count_free_layers(setup):
+            return _share_layers(setup)
+        return setup
+
+    def _merge_layers(self, setup: Setup) -> Setup:
+        session = self._session or self._start_workspace(setup)
         session.checkpoint(merges_all=True)
-        merged = _share_layers(replace(setup, layers=session.workspace.setup.layers))
-        self._cache.put(key, merged)
-        return merged
+        return replace(setup, layers=session.workspace.setup.layers)
 
     def _describe_step(self, number: int) -> str:
         step = self._recipe.steps[number - 1]
@@ -315,9 +353,10 @@ class Build:
     def _start_workspace(self, setup: Setup) -> Session:
         self._check_wanted()
         deadline = self._clock.monotonic() + _STEP_TIMEOUT_SECONDS
-        while self._session is None:
+        session = None
+        while session is None:
             try:
-                self._session = create_workspace(
+                session = create_workspace(
                     self._services,
                     self._snapshot.user,
                     f"{self._snapshot.name} (build)",
@@ -331,8 +370,9 @@ class Build:
                 if self._clock.monotonic() > deadline:
                     raise
                 self._note_wait(f"Waiting. {error.message}")
-        self._session.file_user = "root"
-        return self._session
+        session.file_user = "root"
+        self._session = session
+        return session
 
     # -- steps -------------------------------------------------------------------------------
 
@@ -466,14 +506,22 @@ def _derive_step_key(previous_key: str, step: BuildStep) -> str:
     return derive_key(previous_key, replace(step, skips_cache=False))
 
 
+def _count_free_layers(setup: Setup) -> int:
+    """Return how many layers can be added to the setup's image, or 0 if it has no image."""
+    image = setup.environment.image if setup.environment else None
+    return MAX_LAYERS - len(image.layers) if image else 0
+
+
 def _share_layers(setup: Setup) -> Setup:
     """Make the changes part of the image, so that each executor unpacks them once for all workspaces."""
     environment = setup.environment
     if (
         environment is None
         or environment.image is None
-        or len(environment.image.layers) + len(setup.layers) > MAX_LAYERS
+        or len(setup.layers) > _count_free_layers(setup)
     ):
         return setup
     image = replace(environment.image, layers=(*environment.image.layers, *setup.layers))
-    return replace(setup, environment=replace(environment, image=image), layers=())
+    return replace(
+        setup, environment=replace(environment, image=image), layers=(), last_shared_layer=""
+    )

@@ -14,6 +14,7 @@ import sys
 import threading
 import zipfile
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, suppress
 
 import e2b
@@ -263,6 +264,30 @@ def test_build_steps_are_cached_for_each_user(server):
     rebuilt = build("a", skip_cache=True)
     assert not {*rebuilt} & {*first}
     assert build("b")[0] == rebuilt[0]
+
+
+def test_concurrent_builds_share_layers_with_deletions(server, token, tmp_path):
+    image = build_image(tmp_path, [BASH])
+    assert not accord(server, "env", "create", "own", "--image", image, "--token", token).returncode
+    fill = "head -c 1100000 /dev/urandom >"
+
+    def build(name: str) -> str:
+        steps = e2b.Template().from_template("own")
+        for command in (
+            f"mkdir -p /a/dir; touch /a/dir/old /a/gone /a/x /a/y; {fill} /a/first",
+            "rm -r /a/dir /a/gone; mkdir /a/dir; touch /a/dir/new",
+            f"rm /a/first; {fill} /a/second",
+            f"rm /a/{name}",
+        ):
+            steps = steps.run_cmd(command)
+        e2b.Template.build(steps, name, memory_mb=128)
+        with Sandbox.create(name) as box:
+            files = box.commands.run("cd /a; find * -type f").stdout.split()
+            assert {*files} == {"dir/new", "second", "x", "y"} - {name}
+            return str(box.commands.run("stat -c %i /a/second; md5sum /a/second").stdout)
+
+    with ThreadPoolExecutor() as pool:
+        assert len({*pool.map(build, "xy")}) == 1
 
 
 def test_a_running_sandbox_can_narrow_its_network(registry):
