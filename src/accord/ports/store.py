@@ -435,6 +435,8 @@ class ValueReferences(NamedTuple):
     digests: Collection[Digest]
     description: str = ""
     """What the pair is, for administrators, such as "problem sum"."""
+    registry_image: str = ""
+    """The reference by digest of an image that it needs, if that is in a registry and not in the store."""
 
 
 ReferenceReaders = Mapping[str, Callable[[KeyValue], ValueReferences]]

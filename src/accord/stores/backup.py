@@ -102,6 +102,8 @@ class BackupContents(msgspec.Struct, frozen=True, kw_only=True):
     digest: str
     """SHA-256 of names, sizes and content of all members before this one."""
     lacks: Damage = Damage()
+    registry_images: tuple[str, ...] = ()
+    """The references by digest of the images that the records need, and that only their registries have."""
 
 
 class _RecordChunk(msgspec.Struct, frozen=True):
@@ -154,6 +156,7 @@ def write_backup(
             blobs=archive.blob_count,
             bytes=archive.blob_bytes,
             digest=archive.digest.hexdigest(),
+            registry_images=tuple(sorted(scan.registry_images)),
             lacks=scan.finish(),
         )
         archive.add(_TRAILER_NAME, msgspec.json.encode(contents))

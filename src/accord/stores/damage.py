@@ -63,6 +63,8 @@ class StoreScan:
         """The needed blobs that have not been checked yet, each with one of the objects that need it."""
         self._damaged: set[Digest] = set()
         self._defects: dict[str, None] = {}
+        self.registry_images: set[str] = set()
+        """The images that the records read so far need from registries."""
 
     def records(self) -> Iterator[Record]:
         """Yield the records of one snapshot, except those that cannot be read."""
@@ -90,6 +92,8 @@ class StoreScan:
             for prefix, read in self._readers.items():
                 if pair.name.startswith(prefix):
                     references = read(pair)
+                    if references.registry_image:
+                        self.registry_images.add(references.registry_image)
                     return references.description, references.digests
         if record.kind is not RecordKind.TASK:
             return "", ()

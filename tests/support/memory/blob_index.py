@@ -41,7 +41,7 @@ class MemoryBlobIndex(KeyValueStore, BlobIndex):
     def _index_value(self, name: str, value: bytes | None, now: float) -> None:
         for prefix, read in self._reference_readers.items():
             if name.startswith(prefix):
-                user, digests, _ = (
+                user, digests, *_ = (
                     (UserName(""), (), "")
                     if value is None
                     else read(KeyValue(name=name, value=value))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from pathlib import Path
 
 import pytest
@@ -19,7 +20,7 @@ from accord.core.model.errors import Corrupt, Invalid, Unavailable
 from accord.core.model.ids import Digest, ProblemName, TaskId, UserName
 from accord.core.model.result import Content
 from accord.core.model.serialization import encode
-from accord.core.model.spec import Environment
+from accord.core.model.spec import Environment, Image
 from accord.entrypoints.cli import build_app
 from accord.judicator.handlers.environments import ENVIRONMENT_KEY_PREFIX
 from accord.stores.factory import open_storage
@@ -102,6 +103,40 @@ def test_interrupted_restore_preserves_existing_data(backup, tmp_path, monkeypat
 def test_restore_is_refused_while_the_server_runs(backup, tmp_path):
     with DataLayout(tmp_path / "old").claim(), pytest.raises(AlreadyRunning):
         accord("admin", "restore", backup, "--data", tmp_path / "old", "--force")
+
+
+def test_backup_and_restore_name_the_images_that_only_registries_have(tmp_path, capsys):
+    content, ann = Content(digest=Digest("0" * 64), size=1), UserName("ann")
+
+    def pull(name: str) -> Setup:
+        image = Image(
+            manifest=content,
+            architecture="amd64",
+            layers=(content,),
+            repository=f"docker.io/a/{name}",
+            pulled_count=1,
+        )
+        return Setup(environment=Environment(name=name, image=image))
+
+    documents = {
+        f"{WORKSPACE_PREFIX}w": Workspace(
+            id="w", user=ann, secret="", template="", setup=pull("w")
+        ),
+        f"{SNAPSHOT_PREFIX}ann/s/1": Snapshot(user=ann, name="s", id="1", setup=pull("s")),
+        f"{SNAPSHOT_PREFIX}ann/.cache/1": Snapshot(
+            user=ann, name=".cache", id="1", setup=pull("cached"), expires_at=1
+        ),
+    }
+    DataLayout(tmp_path / "old").create_dirs()
+    with open_storage(Settings(data=str(tmp_path / "old"))) as (store, _):
+        for key, document in documents.items():
+            store.put_if_absent(key, encode(document))
+    images = [f"docker.io/a/{name}@sha256:{content.digest}" for name in "sw"]
+    for command, data in (("backup", "old"), ("restore", "new")):
+        accord("admin", command, tmp_path / "file", "--data", tmp_path / data)
+        assert capsys.readouterr().out.split()[-2:] == images
+    accord("admin", "restore", tmp_path / "file", "--check", "--json")
+    assert json.loads(capsys.readouterr().out)["registry_images"] == images
 
 
 def test_verification_names_what_uses_a_missing_file(tmp_path, capsys):

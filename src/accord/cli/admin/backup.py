@@ -39,6 +39,7 @@ _REPAIR_ADVICE = (
 )
 _MAX_PRINTED_USERS = 20
 """How many of the tasks or other objects that need a lost file are printed. ``--json`` lists all."""
+_MAX_PRINTED_IMAGES = 20
 
 
 def _load_reference_readers(context: typer.Context) -> ReferenceReaders:
@@ -61,6 +62,19 @@ def _print_damage(damage: Damage, file: IO[str]) -> None:
         lines.append(f"File {lost.sha256} {state}. Used by: {users}")
     for line in lines:
         print(escape_unprintable(line), file=file)
+
+
+def _print_lacks(contents: BackupContents, file: IO[str]) -> None:
+    if images := contents.registry_images:
+        print(
+            "The backup needs these images, but lacks them. Keep them in their registries:",
+            file=file,
+        )
+        for image in images[:_MAX_PRINTED_IMAGES]:
+            print(f"  {escape_unprintable(image)}", file=file)
+        if (more := len(images) - _MAX_PRINTED_IMAGES) > 0:
+            print(f"  and {more:,} more. See: accord admin restore FILE --check --json", file=file)
+    _print_damage(contents.lacks, file)
 
 
 def verify_store(
@@ -192,14 +206,19 @@ def backup(
         else:
             file, contents = _write_private_file(file, write)
     if file == "-":
-        _print_damage(contents.lacks, sys.stderr)
+        _print_lacks(contents, sys.stderr)
     elif json:
         print_json(
-            {"file": file, **_content_counts(contents), "lacks": to_builtins(contents.lacks)}
+            {
+                "file": file,
+                **_content_counts(contents),
+                "lacks": to_builtins(contents.lacks),
+                "registry_images": contents.registry_images,
+            }
         )
     else:
         print(f"{file} contains {_describe_contents(contents)}")
-        _print_damage(contents.lacks, sys.stdout)
+        _print_lacks(contents, sys.stdout)
     if contents.lacks.is_found:
         raise CliError(f"The backup is incomplete, because the store is damaged. {_REPAIR_ADVICE}")
 
@@ -281,13 +300,14 @@ def restore(
                 "restored": not check,
                 **_content_counts(contents),
                 "lacks": to_builtins(contents.lacks),
+                "registry_images": contents.registry_images,
             }
         )
     else:
         state = "incomplete" if contents.lacks.is_found else "complete"
         outcome = f"is {state} and contains" if check else "is restored:"
         print(f"{file} of {created} {outcome} {_describe_contents(contents)}")
-        _print_damage(contents.lacks, sys.stdout)
+        _print_lacks(contents, sys.stdout)
     if check and contents.lacks.is_found:
         raise CliError("The backup lacks what is listed above. The rest can be restored.")
 

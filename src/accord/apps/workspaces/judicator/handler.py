@@ -418,16 +418,23 @@ def scan_workspaces(store: KeyValueStore, id_prefix: str = "") -> Iterator[Works
     )
 
 
+def _name_registry_image(setup: Setup) -> str:
+    return setup.image.pinned_reference if setup.image and setup.image.repository else ""
+
+
 def _read_workspace_references(pair: KeyValue) -> ValueReferences:
     workspace = _decode_workspace(pair.value)
     description = f"workspace {workspace.id} of {workspace.user}"
-    return ValueReferences(workspace.user, [*workspace.setup.blobs], description)
+    return ValueReferences(
+        workspace.user, [*workspace.setup.blobs], description, _name_registry_image(workspace.setup)
+    )
 
 
 def _read_snapshot_references(pair: KeyValue) -> ValueReferences:
     snapshot = decode_snapshot(pair.value)
     description = f"snapshot {snapshot.name} of {snapshot.user}"
-    return ValueReferences(snapshot.user, [*snapshot.setup.blobs], description)
+    image = _name_registry_image(snapshot.setup) if snapshot.is_ready else ""  # not a cached step
+    return ValueReferences(snapshot.user, [*snapshot.setup.blobs], description, image)
 
 
 REFERENCE_READERS: ReferenceReaders = {
