@@ -242,7 +242,7 @@ def test_output_waits_on_the_executor_while_a_users_other_streams_are_unread(sit
 
 
 def test_a_list_of_processes_waits_for_the_users_budget(site, monkeypatch):
-    monkeypatch.setattr("accord.apps.workspaces.session._OUTAGE_TIMEOUT_SECONDS", 0.0)
+    monkeypatch.setattr("accord.apps.workspaces.session.OUTAGE_TIMEOUT_SECONDS", 0.0)
     session = EndlessOutput(site)
     turn = session._try_transfer("lists", 16 * MIB)
     assert turn is not None
@@ -261,7 +261,7 @@ def test_a_list_of_processes_waits_for_the_users_budget(site, monkeypatch):
     ],
 )
 def test_a_request_that_a_workspace_can_delay_counts_as_a_stream(site, monkeypatch, method, path):
-    monkeypatch.setattr("accord.apps.workspaces.session._OUTAGE_TIMEOUT_SECONDS", 0.0)
+    monkeypatch.setattr("accord.apps.workspaces.session.OUTAGE_TIMEOUT_SECONDS", 0.0)
     monkeypatch.setattr(services, "MAX_STREAMS_PER_PROCESS", 0)
     body = {"name": "s"} if path.endswith("snapshots") else {}
     response = site.call(method, path, json=body, token=site.token(ANN, Role.SUBMITTER))
