@@ -22,7 +22,7 @@ from msgspec.structs import replace
 
 from accord.apps.workspaces import access
 from accord.apps.workspaces.build_cache import CACHE_TTL_SECONDS, BuildCache, derive_key
-from accord.apps.workspaces.images.lookup import ImageFinder
+from accord.apps.workspaces.image_finder import ImageFinder
 from accord.apps.workspaces.images.references import parse_reference
 from accord.apps.workspaces.interface import WorkspaceCalls
 from accord.apps.workspaces.model import DeadlineChange, Setup, Snapshot

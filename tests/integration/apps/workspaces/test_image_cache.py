@@ -95,7 +95,7 @@ def test_layers_are_downloaded_in_parallel_and_each_once(node):
 
 def test_a_pull_outlives_a_request_that_gives_up(node):
     def give_up(describe):
-        assert describe() == f"Pulling a: 0 B of {len(BASE)} B."
+        assert describe() == f"Pulling a: 0 bytes of {len(BASE)} bytes."
         raise Stopped
 
     image = node.publish(BASE)

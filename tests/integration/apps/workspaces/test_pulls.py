@@ -7,9 +7,9 @@ from msgspec.structs import replace
 
 from accord import config
 from accord.apps.workspaces.builds import Build, Recipe
+from accord.apps.workspaces.image_finder import ImageFinder
 from accord.apps.workspaces.images import registry as client
 from accord.apps.workspaces.images.credentials import Login, read_logins
-from accord.apps.workspaces.images.lookup import ImageFinder
 from accord.apps.workspaces.images.references import Reference
 from accord.apps.workspaces.interface import WorkspaceCalls
 from accord.apps.workspaces.model import Snapshot

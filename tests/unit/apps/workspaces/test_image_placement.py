@@ -24,7 +24,7 @@ def world(tmp_path):
     created = WorkspaceWorld(tmp_path)
     for name in "xy":
         created.machine(name, "s", image_architecture="amd64")
-        created.offer(name, **OFFER)
+        created.offer(name, "s", **OFFER)
     return created
 
 

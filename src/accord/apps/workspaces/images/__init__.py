@@ -1,1 +1,1 @@
-"""Images in registries. ``executor/pulls.py`` brings their layers into an executor's cache."""
+"""The registry client that executors (``executor/pulls.py``) and gateways (``image_finder.py``) use."""
