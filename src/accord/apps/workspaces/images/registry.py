@@ -15,7 +15,7 @@ import socket
 import ssl
 import sys
 import urllib.request
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
 from typing import Annotated, Protocol, TypeVar
 from urllib.parse import unquote, urlencode, urljoin, urlsplit
 
@@ -219,18 +219,21 @@ class Repository:
         If the layer is corrupt, the chunks end with an exception, and ``save`` is called again. zstd is
         decompressed, because few Pythons can read it in a sandbox.
         """
+
+        def attempt() -> T:
+            with contextlib.closing(self._stream(layer, observer)) as chunks:
+                return save(_expand_zstd(chunks, layer.size))
+
         try:
             with _translate_errors(image.pinned_reference):
-                return _retry_corrupt(
-                    lambda: save(_expand_zstd(self._stream(layer, observer), layer.size))
-                )
+                return _retry_corrupt(attempt)
         except _Missing as error:
             raise PullFailed(
                 f"The registry no longer has the image {image.pinned_reference}, or no longer lets this "
                 "server read it. Push it again, or start from another image."
             ) from error
 
-    def _stream(self, layer: Content, observer: PullObserver) -> Iterator[bytes]:
+    def _stream(self, layer: Content, observer: PullObserver) -> Generator[bytes]:
         """Yield a blob's chunks, resuming after each failure."""
         retries = _Retries(observer, self._clock)
         digest = hashlib.sha256()
