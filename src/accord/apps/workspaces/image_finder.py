@@ -23,6 +23,7 @@ from accord.apps.workspaces.session import OUTAGE_TIMEOUT_SECONDS, rebuild_error
 from accord.apps.workspaces.settings import WorkspaceSettings
 from accord.core.model.errors import Unavailable
 from accord.core.model.ids import UserName
+from accord.core.model.images import count_manifest_layers
 from accord.core.model.result import Content, inline_content
 from accord.core.model.spec import Environment, Image
 from accord.core.scheduling.executor import select_pool_executors
@@ -118,10 +119,20 @@ class ImageFinder:
         while cursor is not None:
             page = self._judicator.find_environments(self._user, "", cursor)
             for environment in page.all:
-                if environment.image and parse_reference(environment.image.reference) == reference:
+                image = environment.image
+                if (
+                    image
+                    and parse_reference(image.reference) == reference
+                    and not self._is_built(image)
+                ):
                     return environment
             cursor = page.next
         return None
+
+    def _is_built(self, image: Image) -> bool:
+        """Return whether a build has added layers, such as hidden tests. It keeps its base's reference."""
+        manifest = self._judicator.read_blob(image.manifest.digest, 0, image.manifest.size)
+        return count_manifest_layers(manifest) != len(image.layers)
 
     def _ask_executor(self, operation: Resolve) -> Image:
         channel = self._judicator.channel
@@ -149,7 +160,7 @@ class ImageFinder:
                     return msgspec.msgpack.decode(reply.result, type=Image)
                 if reply.outcome is CallState.FAILED:
                     raise rebuild_error(reply)
-                if reply.outcome is CallState.PENDING:
+                if reply.outcome is CallState.PENDING or reply.lacks_room:
                     deadline = self._clock.monotonic() + OUTAGE_TIMEOUT_SECONDS
             self.wait(_RETRY_SECONDS)
         raise failure

@@ -114,7 +114,7 @@ class Refresh(_Operation, frozen=True, kw_only=True):
 
 
 class Resolve(_Operation, frozen=True, kw_only=True):
-    """Return the ``Image`` that a reference stands for. This call belongs to no workspace."""
+    """Return the ``Image`` that a reference stands for. Its call has an ``owner_key`` as its workspace."""
 
     reference: Reference
     skips_cache: bool = False
@@ -233,7 +233,7 @@ class Reply(msgspec.Struct, frozen=True, kw_only=True):
     is_moving: bool = False
     """True if the sandbox is ending, and may still be storing its files. The gateway keeps waiting."""
     lacks_room: bool = False
-    """True if the sandbox has not started because the user's share of a resource is used up."""
+    """True if the call has not started because the user's share of a resource is used up."""
 
 
 class Calls(msgspec.Struct, frozen=True):

@@ -107,6 +107,11 @@ def parse_image(
     )
 
 
+def count_manifest_layers(manifest: bytes) -> int:
+    """Return the number of layers that a manifest lists. Raises Invalid."""
+    return len(_decode(manifest, _Manifest, "manifest").layers)
+
+
 def _decode(document: bytes, type_: type[_Document], name: str) -> _Document:
     try:
         return msgspec.json.decode(document, type=type_)

@@ -264,7 +264,7 @@ class EnvironmentCache:
         """The unpacked layers by key, the most recently used last."""
         self._reservations: list[_Reservation] = []
         self._acquisitions: set[_Acquisition] = set()
-        self._needed_bytes: LRUCache[str, int] = LRUCache(_MAX_REMEMBERED_SIZES)
+        self._needs: LRUCache[str, DiskNeed] = LRUCache(_MAX_REMEMBERED_SIZES)
         """What fetching a layer has needed, so that one without room is not downloaded again and again."""
         self._errors: LRUCache[_ErrorKey, str] = LRUCache(_MAX_REMEMBERED_ERRORS)
         """Recent unpacking errors, which are remembered so that a batch does not fetch a bad
@@ -291,9 +291,14 @@ class EnvironmentCache:
             return self._max_bytes
         with self._lock:
             written = sum(reservation.written for reservation in self._reservations)
-        return int(
-            _DISK_SHARE * (shutil.disk_usage(self._layers_dir).free + self._count_bytes() + written)
-        )
+        disk = shutil.disk_usage(self._layers_dir)
+        spare = disk.free - self._count_reserved_bytes(disk.total)
+        return max(0, int(_DISK_SHARE * (spare + self._count_bytes() + written)))
+
+    @property
+    def max_capacity(self) -> int:
+        """The bytes that the cache could take if its disk had nothing else."""
+        return self._max_bytes or int(_DISK_SHARE * shutil.disk_usage(self._layers_dir).total)
 
     def list_layer_ids(self, max_count: int) -> list[str]:
         """Return the starts of the archives' digests, for the largest layers."""
@@ -326,9 +331,11 @@ class EnvironmentCache:
         is_cached = all(key in self._layers for key in job.keys)
         try:
             with nullcontext() if is_cached else source.admit(stop):
-                source.charge(self._estimate_sizes(job))
+                self._charge_all(job)
                 self._acquisitions.add(job)
                 self._hold_all(job)
+            # Archives count until now, so that an image needs the same room whether or not its size is known.
+            self._charge_all(job)
         except BaseException:
             self._release_layers([job.held[index].path.name for index in sorted(job.held)])
             raise
@@ -345,14 +352,24 @@ class EnvironmentCache:
             keys.append(hashlib.sha256(f"{keys[-1]} {source.identify(index)}".encode()).hexdigest())
         return keys[1:]
 
-    def _estimate_sizes(self, job: _Acquisition) -> dict[str, int]:
-        """Return the bytes for each layer. A new one needs its archive, and files of at least that size."""
-        sizes = {}
+    def _estimate_need(self, job: _Acquisition, index: int) -> DiskNeed:
+        """Return what a layer takes. A new one needs its archive, and files of at least that size."""
+        key = job.keys[index]
         with self._lock:
-            for key, archive in zip(job.keys, job.source.environment.layers, strict=True):
-                layer = self._layers.get(key)
-                sizes[key] = layer.size if layer else self._needed_bytes.get(key, 2 * archive.size)
-        return sizes
+            if layer := self._layers.get(key):
+                return DiskNeed(layer.size)
+            return self._needs.get(key) or DiskNeed(2 * job.source.environment.layers[index].size)
+
+    def _charge_all(self, job: _Acquisition) -> None:
+        sizes = {key: self._estimate_need(job, index).size for index, key in enumerate(job.keys)}
+        job.source.charge(sizes)
+
+    def _check_disk(self, job: _Acquisition, indexes: Sequence[int]) -> None:
+        """Raise NoSpace if these layers are known not to fit, before any of them is downloaded."""
+        needs = [self._estimate_need(job, index) for index in indexes]
+        size, inodes = sum(need.size for need in needs), sum(need.inodes for need in needs)
+        if (lacking := self._measure_lacking_bytes(size, inodes) - self._count_idle_bytes()) > 0:
+            raise NoSpace(f"The executor's disk lacks {format_size(lacking)} for the image.")
 
     def _hold_all(self, job: _Acquisition) -> None:
         """Download the missing layers in parallel. Each is unpacked once those below it are."""
@@ -361,6 +378,11 @@ class EnvironmentCache:
         # Cached layers come first, so that the downloads cannot evict them.
         while pending and (is_serial or job.keys[pending[0]] in self._layers):
             self._hold_or_fetch(job, pending.pop(0))
+        if pending:
+            self._check_disk(job, pending)
+            self._fetch_in_parallel(job, pending)
+
+    def _fetch_in_parallel(self, job: _Acquisition, indexes: Sequence[int]) -> None:
         errors: list[BaseException] = []
 
         def stop_on_error(fetch: Future[None]) -> None:
@@ -369,7 +391,7 @@ class EnvironmentCache:
                 job.unpacker.stop.set()
 
         with ThreadPoolExecutor(job.source.max_parallel_downloads, "layer") as pool:
-            for index in pending:
+            for index in indexes:
                 job.fetches[index] = pool.submit(self._hold_or_fetch, job, index)
                 job.fetches[index].add_done_callback(stop_on_error)
         if errors:
@@ -377,8 +399,7 @@ class EnvironmentCache:
 
     def _hold_or_fetch(self, job: _Acquisition, index: int) -> None:
         key = job.keys[index]
-        layer = job.held[index] = self._hold(key) or self._fetch_once(job, index)
-        job.source.charge({key: layer.size})
+        job.held[index] = self._hold(key) or self._fetch_once(job, index)
         job.source.note_ready(index)
 
     def _find_base_key(self, requested: Environment) -> str:
@@ -560,6 +581,7 @@ class EnvironmentCache:
             with self._hold_permit(self._unpack_permits, job, key):
                 size = self._unpack(job, lower, room, staging)
                 (staging / ARCHIVE_NAME).unlink()
+                job.source.charge({key: room.written + size})
                 room.size = room.written = size
                 digest, trusted_until = self._hash_layer(staging / FILES_NAME, job.unpacker.user)
             syscalls.sync_file_system(str(staging))
@@ -580,14 +602,15 @@ class EnvironmentCache:
             path.chmod(0o644)
             for chunk in chunks:
                 if (size := room.written + len(chunk)) > room.size:  # the source decompresses it
-                    self._charge_need(job, key, 2 * size)
-                    self._resize(room, DiskNeed(2 * size - room.written))
+                    self._charge_need(job, key, room, DiskNeed(2 * size - room.written))
                 room.written += file.write(chunk)
 
-    def _charge_need(self, job: _Acquisition, key: str, size: int) -> None:
+    def _charge_need(self, job: _Acquisition, key: str, room: _Reservation, need: DiskNeed) -> None:
+        """Get room for ``need`` beside a layer's archive, and remember that the layer takes both."""
         with self._lock:
-            self._needed_bytes[key] = size
-        job.source.charge({key: size})
+            self._needs[key] = DiskNeed(room.written + need.size, need.inodes)
+        job.source.charge({key: room.written + need.size})
+        self._resize(room, need)
 
     def _unpack(
         self, job: _Acquisition, lower: list[_Layer], room: _Reservation, staging: Path
@@ -596,8 +619,7 @@ class EnvironmentCache:
         key = job.keys[len(lower)]
         unpacker = job.unpacker
         is_image = job.source.environment.image is not None
-        max_bytes = self._max_bytes or shutil.disk_usage(staging).total
-        max_bytes -= sum(layer.size for layer in lower)
+        max_bytes = self.max_capacity - sum(layer.size for layer in lower)
         unpack = partial(
             self._files.unpack, unpacker, staging, max_bytes, [layer.path for layer in lower]
         )
@@ -612,8 +634,7 @@ class EnvironmentCache:
                 self._files.delete(staging / FILES_NAME)
         # The archive is measured first, so that a decompression bomb neither evicts nor writes anything.
         need = self._files.measure(unpacker, staging, max_bytes)
-        self._charge_need(job, key, room.written + need.size)
-        self._resize(room, need)
+        self._charge_need(job, key, room, need)
         if not is_image:
             return self._unpack_packages(staging, max_bytes, unpacker, job.slot)
         if job.source.count_spare_bytes() is None:
@@ -624,8 +645,7 @@ class EnvironmentCache:
             except NoSpace:
                 self._files.delete(staging / FILES_NAME)
             need = DiskNeed(need.size + max(need.size // 2, MIB), need.inodes)
-            self._charge_need(job, key, room.written + need.size)
-            self._resize(room, need)
+            self._charge_need(job, key, room, need)
 
     def _unpack_packages(self, staging: Path, max_bytes: int, unpacker: Unpacker, slot: int) -> int:
         size = unpacker.unpack_packages(staging, max_bytes).size
@@ -668,20 +688,28 @@ class EnvironmentCache:
             raise OSError(errno.ENOSPC, f"it lacks {format_size(lacking)}")
         self._evict_to_limit()
 
-    def _measure_lacking_bytes(self, extra_bytes: int = 0) -> int:
+    def _count_reserved_bytes(self, disk_bytes: int) -> int:
+        """Return how much of a disk unpacking leaves free."""
+        return self._files.reserve_factor * min(
+            _MAX_DISK_RESERVE_BYTES, disk_bytes // _DISK_RESERVE_DIVISOR
+        )
+
+    def _count_idle_bytes(self) -> int:
+        with self._lock:
+            return sum(layer.size for layer in self._layers.values() if not layer.users)
+
+    def _measure_lacking_bytes(self, extra_bytes: int = 0, extra_inodes: int = 0) -> int:
         """Return by how many bytes the reservations exceed the free space; negative if they fit.
 
         A missing inode counts as one block.
         """
         disk = os.statvfs(self._layers_dir)
-        reserve = self._files.reserve_factor * min(
-            _MAX_DISK_RESERVE_BYTES, disk.f_blocks * disk.f_frsize // _DISK_RESERVE_DIVISOR
-        )
+        reserve = self._count_reserved_bytes(disk.f_blocks * disk.f_frsize)
         with self._lock:
             size = extra_bytes + sum(need.size - need.written for need in self._reservations)
-            inodes = sum(need.inodes for need in self._reservations)
+            inodes = extra_inodes + sum(need.inodes for need in self._reservations)
         free_inodes = disk.f_favail if disk.f_files else disk.f_blocks  # Btrfs has no limit
-        lacking_inodes = inodes + _RESERVED_INODES - free_inodes
+        lacking_inodes = inodes + self._files.reserve_factor * _RESERVED_INODES - free_inodes
         return max(size + reserve - disk.f_bavail * disk.f_frsize, lacking_inodes * disk.f_frsize)
 
     def shrink(self, extra_bytes: int = 0, *, is_urgent: bool = False) -> int:
@@ -691,9 +719,7 @@ class EnvironmentCache:
         only with ``is_urgent``.
         """
         while (lacking := self._measure_lacking_bytes(extra_bytes)) > 0:
-            with self._lock:
-                idle = sum(layer.size for layer in self._layers.values() if not layer.users)
-            if (idle < lacking and not is_urgent) or not self._evict_oldest():
+            if (self._count_idle_bytes() < lacking and not is_urgent) or not self._evict_oldest():
                 return lacking
         return 0
 

@@ -8,6 +8,7 @@ import os
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
@@ -50,7 +51,7 @@ class Node:
         settings = WorkspaceSettings(
             registries=(registry.address,), registry_credentials=str(self.credentials)
         )
-        shares = ImageShares(lambda: machine.cache.capacity, 0.5)
+        shares = ImageShares(lambda: machine.cache.capacity, 8 * MIB, 0.5)
         self.puller = Puller(settings, shares, machine.cache._inputs, SystemClock())
 
     def publish(self, *layers):
@@ -151,6 +152,17 @@ def test_an_image_without_room_waits_without_further_downloads_and_then_evicts(n
         assert node.count_downloads(layers[1]) == 1
     assert (node.use(second), node.use(third)) == (["b"], ["c"])
     assert len(node.machine.list_files("layers")) == 2
+
+
+def test_an_image_that_does_not_fit_the_disk_is_downloaded_once(node, monkeypatch):
+    image = node.publish(layer := make_layer("a", bytes(3 * MIB)))
+    disk = SimpleNamespace(f_blocks=MIB, f_bavail=2 * MIB, f_frsize=1, f_files=MIB, f_favail=MIB)
+    statvfs = os.statvfs
+    monkeypatch.setattr(os, "statvfs", lambda p: disk if str(p).endswith("layers") else statvfs(p))
+    for _ in range(2):
+        with pytest.raises(NoRoom, match="disk"):
+            node.use(image)
+    assert node.count_downloads(layer) == 1
 
 
 def test_links_cannot_take_an_image_beyond_the_share(node):

@@ -9,7 +9,7 @@ from accord import config
 from accord.apps.workspaces.builds import Build, Recipe
 from accord.apps.workspaces.image_finder import ImageFinder
 from accord.apps.workspaces.images import registry as client
-from accord.apps.workspaces.images.credentials import Login, read_logins
+from accord.apps.workspaces.images.credentials import Login, find_login, read_logins
 from accord.apps.workspaces.images.references import Reference
 from accord.apps.workspaces.interface import WorkspaceCalls
 from accord.apps.workspaces.model import Snapshot
@@ -104,11 +104,11 @@ def test_a_layer_expands_only_within_a_ratio_and_the_quota(services, registry):
 
 
 @pytest.mark.parametrize("size", [-1, 5, 1 << 39])
-def test_a_wrong_size_fails_without_waiting(registry, size):
+def test_a_wrong_size_is_not_taken_for_an_outage(registry, size):
     registry.publish("latest", LAYER, size=size)
     with pytest.raises(PullFailed, match="size"):
         pull(registry, observer := Observer())
-    assert not observer.waits
+    assert sum(observer.waits) < 10
 
 
 @pytest.mark.parametrize("part", ["manifest", "layer"])
@@ -150,6 +150,7 @@ def test_a_password_goes_only_to_its_own_host_and_no_token_follows_a_redirect(re
         pull(registry, logins={"docker.io": LOGIN})
     other_host = f"localhost:{registry.server_port}"
     registry.storage = f"http://{other_host}/storage"
+    registry.faults[digest_of(LAYER)] = [fail_with(403)]  # as for a signed URL that has expired
     assert pull(registry, logins={registry.address: LOGIN}, others=[other_host]) == LAYER
     assert {header for path, header in registry.requests if "storage" in path} == {None}
 
@@ -162,8 +163,9 @@ def test_credentials_are_read_as_docker_writes_them_or_refused(tmp_path):
     (path := tmp_path / "config.json").write_text(json.dumps({"auths": auths}))
     assert read_logins(str(path)) == {"docker.io": LOGIN, "r.example/team": LOGIN}
     path.write_text(json.dumps({"auths": {"ghcr.io": {}}, "credsStore": "desktop"}))
+    assert find_login(read_logins(str(path)), "docker.io/a/b") is None
     with pytest.raises(PullFailed, match="credential helpers"):
-        read_logins(str(path))
+        find_login(read_logins(str(path)), "ghcr.io/a/b")
     with pytest.raises(Invalid, match="sandboxes see /usr"):
         WorkspaceSettings(registry_credentials="/usr/local/etc/config.json").check(
             config.Settings()
@@ -178,6 +180,19 @@ def test_an_image_for_tasks_needs_its_registry_only_once(services, registry):
     remote = replace(environment.image, repository="docker.io/a/b", pulled_count=1)
     with pytest.raises(Invalid, match="layers are in a registry"):
         services.judicator.put_environment(ANN, replace(environment, image=remote))
+
+
+def test_a_reference_never_stands_for_an_image_that_was_built_on_it(services):
+    base = copy(services)
+    built = replace(base.image, layers=base.layers * 2)
+    services.judicator.put_environment(ANN, replace(base, name="autograder", image=built))
+    assert copy(services) == base
+
+
+def test_a_password_is_not_sent_without_https():
+    repository = client.Repository("r.example/a", ["r.example"], {"r.example": LOGIN}, FakeClock())
+    with pytest.raises(ValueError, match="without HTTPS"):
+        repository._authenticate('Bearer realm="http://r.example/token"')
 
 
 def test_a_slow_pull_delays_no_other_user(services, registry):

@@ -59,6 +59,7 @@ _MAX_UPDATES_PER_CALL = 20
 _MAX_CONCURRENT_DOWNLOADS = 4
 _INVENTORY_INTERVAL_SECONDS = 0.5
 _MAX_OFFERED_LAYERS = 2048
+_MAX_LOOKUPS_PER_USER = 32
 _RETRY_SECONDS = 0.2
 _UNSUPPORTED_RETRY_SECONDS = 5.0
 _REFUSED_RETRY_SECONDS = 600.0
@@ -118,7 +119,9 @@ class WorkspaceHost:
             )
         max_descriptors = int(_DESCRIPTOR_SHARE * resource.getrlimit(resource.RLIMIT_NOFILE)[0])
         images = self._containers.images if self._containers else kernel.environments
-        image_shares = ImageShares(lambda: images.capacity, self._settings.user_share)
+        image_shares = ImageShares(
+            lambda: images.capacity, images.max_capacity, self._settings.user_share
+        )
         self._puller = Puller(self._settings, image_shares, kernel.inputs, clock)
         self._images = images
         self._image_capacity = 0
@@ -287,7 +290,7 @@ class WorkspaceHost:
         if call.session != self._kernel.info.registration:
             return reply(outcome=CallState.NOT_STARTED)
         if isinstance(operation, protocol.Resolve):
-            return self._resolve(call.id, operation)
+            return self._resolve(call, operation)
         try:
             if isinstance(operation, protocol.Refresh):
                 if tenant := self._tenants.get(call.workspace):
@@ -309,8 +312,10 @@ class WorkspaceHost:
         except AccordError as error:
             return reply(outcome=CallState.FAILED, error_code=error.code, message=error.message)
 
-    def _resolve(self, call_id: str, operation: protocol.Resolve) -> Reply:
-        reply = partial(Reply, id=call_id)
+    def _resolve(self, call: Call, operation: protocol.Resolve) -> Reply:
+        reply = partial(Reply, id=call.id)
+        if self._open_calls[call.workspace] > _MAX_LOOKUPS_PER_USER:
+            return reply(outcome=CallState.NOT_STARTED, lacks_room=True)
         try:
             if self._refusal:
                 raise Invalid(f"No executor can run this workspace. {self._refusal}")

@@ -87,13 +87,16 @@ class _Pull(LayerSource):
         # Anyone can write any digest into a manifest. So a cached layer is found only by those who would
         # have downloaded it with the same permissions, and never in place of a layer of the store.
         if self._repository and index < self._pulled_count:
-            return repr((self._pool, self._repository.account, super().identify(index)))
+            layer = self.environment.layers[index]
+            return repr((self._pool, self._repository.account, layer.digest, layer.size))
         return super().identify(index)
 
     @contextlib.contextmanager
     def admit(self, stop: threading.Event) -> Iterator[None]:
         self._is_queued = True
-        with self._puller.permits.hold(self._user, stop):
+        with self._puller.get_permits(self._repository.account if self._repository else "").hold(
+            self._user, stop
+        ):
             self._is_queued = False
             yield
 
@@ -166,13 +169,19 @@ class Puller:
         self.shares = shares
         self.inputs = inputs
         self.clock = clock
-        self.permits = Permits(clock, _MAX_PULLS, _MAX_PULLS_PER_USER)
+        self._permits: dict[str, Permits] = {}
         self._lock = threading.RLock()
         self._pulls: dict[Hashable, _Pull] = {}
         """The pulls that have not finished."""
         self._resolving: dict[Hashable, futures.Future[Image]] = {}
         self._resolved: TTLCache[Hashable, Image] = TTLCache(
             _MAX_RESOLVED_BYTES, _TAG_TTL_SECONDS, clock.monotonic, lambda image: len(encode(image))
+        )
+
+    def get_permits(self, account: str) -> Permits:
+        """Return the permits for one registry, or for the store, so that an outage holds up no other."""
+        return self._permits.setdefault(
+            account, Permits(self.clock, _MAX_PULLS, _MAX_PULLS_PER_USER)
         )
 
     def open_repository(self, name: str) -> Repository:

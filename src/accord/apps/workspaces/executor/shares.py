@@ -67,8 +67,11 @@ class ImageShares:
     once for each user who needs it.
     """
 
-    def __init__(self, get_capacity: Callable[[], int], user_share: float) -> None:
-        self.get_capacity = get_capacity
+    def __init__(
+        self, get_capacity: Callable[[], int], max_capacity: int, user_share: float
+    ) -> None:
+        self._get_capacity = get_capacity
+        self._max_capacity = max_capacity
         self._user_share = user_share
         self._lock = threading.Lock()
         self._claims: dict[str, dict[Hashable, Mapping[str, int]]] = {}
@@ -80,7 +83,7 @@ class ImageShares:
             return dict(self._reserved)
 
     def count_available(self, user: str) -> int:
-        return count_available(self.get_capacity(), self._user_share, self.list_reserved(), user)
+        return count_available(self._get_capacity(), self._user_share, self.list_reserved(), user)
 
     def charge(self, user: str, holder: Hashable, sizes: Mapping[str, int]) -> None:
         """Set the bytes of some of a holder's layers. Raises NoRoom, or TooLarge if waiting cannot help."""
@@ -97,9 +100,12 @@ class ImageShares:
             self._reserved[user] = total
 
     def _check_growth(self, user: str, growth: int, image_bytes: int) -> None:
-        capacity = self.get_capacity()
+        capacity = self._get_capacity()
         if image_bytes > (max_bytes := count_available(capacity, self._user_share, {}, user)):
-            raise TooLarge(
+            may_fit_later = image_bytes <= count_available(
+                self._max_capacity, self._user_share, {}, user
+            )
+            raise (NoRoom if may_fit_later else TooLarge)(
                 f"Pulling the image takes at least {format_size(image_bytes)}, but an executor offers a user "
                 f"{format_size(max_bytes)} for images. Ask an administrator for more disk space, or to raise "
                 "executor.environment_bytes or workspaces.user_share."

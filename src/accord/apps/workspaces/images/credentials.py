@@ -53,18 +53,23 @@ def read_logins(path: str) -> dict[str, Login]:
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
         raise _describe_bad_file("is not in the format of Docker's config.json") from error
     entries = dict.fromkeys(config.cred_helpers, _Entry()) | config.auths
-    return {_normalize_key(key): _read_login(key, entry) for key, entry in entries.items()}
+    return {_normalize_key(key): _read_login(entry) for key, entry in entries.items()}
 
 
 def find_login(logins: Mapping[str, Login], repository: str) -> Login | None:
-    """Return the login with the longest key that covers HOST/PATH, as Kubernetes chooses it.
+    """Return the login with the longest key that covers HOST/PATH, as Kubernetes does. Raises PullFailed.
 
     >>> logins = {"r.example": Login("all", "x"), "r.example/a": Login("a", "x")}
     >>> [find_login(logins, name) for name in ("r.example/a/b", "r.example/ab", "r.example.org/a")]
     [Login('a'), Login('all'), None]
     """
     keys = [key for key in logins if f"{repository}/".startswith(f"{key}/")]
-    return logins[max(keys, key=len)] if keys else None
+    login = logins.get(key := max(keys, key=len, default=""))
+    if login and not login.password:
+        raise _describe_bad_file(
+            f"has no password for {key}. Accord uses neither credential helpers nor identity tokens"
+        )
+    return login
 
 
 def _normalize_key(key: str) -> str:
@@ -72,14 +77,11 @@ def _normalize_key(key: str) -> str:
     return normalize_registry(host) + slash + path
 
 
-def _read_login(key: str, entry: _Entry) -> Login:
+def _read_login(entry: _Entry) -> Login:
+    """Return a login, without a password if the entry needs a helper or has an identity token."""
     username, _, password = entry.auth.decode(errors="replace").partition(":")
-    login = Login(username or entry.username, password or entry.password)
-    if not login.password or entry.identitytoken:
-        raise _describe_bad_file(
-            f"has no password for {key}. Accord uses neither credential helpers nor identity tokens"
-        )
-    return login
+    password = "" if entry.identitytoken else password or entry.password
+    return Login(username or entry.username, password)
 
 
 def _describe_bad_file(problem: str) -> PullFailed:

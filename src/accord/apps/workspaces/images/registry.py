@@ -1,7 +1,8 @@
 """A client for registries, as the OCI distribution specification describes them.
 
 Anyone can publish an image, so nothing in one is trusted. Its blobs come only from its registry, whatever
-``urls`` they name. Credentials go only to the registry and to its token service, and follow no redirect.
+``urls`` they name. Credentials go only to the registry and to its token service, and
+follow no redirect to another host.
 """
 
 from __future__ import annotations
@@ -195,9 +196,13 @@ class Repository:
                 manifest = msgspec.json.decode(document, type=_Manifest)
                 config = read(f"blobs/{manifest.config.digest}")
         except _Missing as error:
+            alternative = (
+                "the registry rejects the login in workspaces.registry_credentials"
+                if self._login
+                else "it is private. For workspaces, an administrator can set workspaces.registry_credentials"
+            )
             raise NotFound(
-                f"The image {self._name} ({version}) does not exist, or it is private. For workspaces, an "
-                f"administrator can set workspaces.registry_credentials. {UPLOAD_ADVICE}"
+                f"The image {self._name} ({version}) does not exist, or {alternative}. {UPLOAD_ADVICE}"
             ) from error
         for layer in manifest.layers:  # as ``download`` delivers them
             layer.media_type = layer.media_type.removesuffix("+zstd")
@@ -226,7 +231,7 @@ class Repository:
 
         try:
             with _translate_errors(image.pinned_reference):
-                return _retry_corrupt(attempt)
+                return _retry_corrupt(attempt, observer)
         except _Missing as error:
             raise PullFailed(
                 f"The registry no longer has the image {image.pinned_reference}, or no longer lets this "
@@ -280,7 +285,7 @@ class Repository:
         retries = _Retries(observer, self._clock)
         while True:
             try:
-                return _retry_corrupt(read)
+                return _retry_corrupt(read, observer)
             except _Outage as outage:
                 retries.wait(outage)
 
@@ -297,6 +302,10 @@ class Repository:
                 elif response.status == 401 and is_registry and may_authenticate:
                     may_authenticate = False
                     self._authenticate(response.headers.get("WWW-Authenticate"))
+                elif (
+                    response.status in (401, 403) and not is_registry
+                ):  # a signed URL may have expired
+                    raise _Outage(f"the registry's storage responds with status {response.status}")
                 else:
                     _check_status(response)
                     yield response
@@ -314,12 +323,21 @@ class Repository:
         if basic and urlsplit(realm).scheme not in ("https", urlsplit(self._base_url).scheme):
             raise ValueError("the registry asks for its password without HTTPS")
         query = urlencode({"service": challenge.get("service") or "", "scope": self._scope})
-        with self._get(f"{realm}{'&' if '?' in realm else '?'}{query}", {}, basic) as response:
-            _check_status(response)
-            reply = msgspec.json.decode(_read_small_body(response), type=_Token)
+        reply = self._fetch_token(f"{realm}{'&' if '?' in realm else '?'}{query}", basic)
         if not (token := reply.token or reply.access_token).isprintable():
             raise ValueError("the registry's token is malformed")  # urllib3's error would quote it
         self._authorization = f"Bearer {token}"
+
+    def _fetch_token(self, realm_url: str, basic: str) -> _Token:
+        url = realm_url
+        for _ in range(_MAX_REQUESTS_PER_OBJECT):
+            is_realm = urlsplit(url)[:2] == urlsplit(realm_url)[:2]
+            with self._get(url, {}, basic if is_realm else "") as response:
+                if not (location := response.get_redirect_location()):
+                    _check_status(response)
+                    return msgspec.json.decode(_read_small_body(response), type=_Token)
+            url = urljoin(url, location)
+        raise ValueError("the registry redirects too often")
 
     @contextlib.contextmanager
     def _get(
@@ -415,10 +433,12 @@ def _choose_platform(entries: Sequence[_Descriptor], architecture: str) -> _Desc
     raise ValueError(f"it has no version for linux/{architecture}")
 
 
-def _retry_corrupt(download: Callable[[], T]) -> T:
-    for _ in range(_MAX_CORRUPT_DOWNLOADS - 1):
-        with contextlib.suppress(_Corrupt, zstd.ZstdError):
+def _retry_corrupt(download: Callable[[], T], observer: PullObserver) -> T:
+    for failures in range(1, _MAX_CORRUPT_DOWNLOADS):
+        try:
             return download()
+        except (_Corrupt, zstd.ZstdError) as error:
+            observer.wait(exponential_delay(failures, 1.0, _MAX_RETRY_SECONDS), str(error))
     return download()
 
 
