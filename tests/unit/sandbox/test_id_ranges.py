@@ -7,6 +7,7 @@ import pytest
 from accord.sandbox.container.id_ranges import fit_range
 from accord.sandbox.guest.container.accounts import DEFAULT_USER_ID
 from accord.sandbox.guest.container.id_map import MIN_ID_COUNT, list_id_blocks
+from accord.sandbox.guest.unpack_layer import SPARE_ID
 from tests.support.paths import ROOT
 from tests.support.pod import IMAGE_RANGES
 
@@ -43,7 +44,7 @@ def test_the_range_never_has_the_ids_of_root_or_the_executor():
 def test_every_range_has_the_ids_that_images_commonly_use(count):
     ids = [number for block in list_id_blocks(count) for number in block]
     assert len(ids) == len(set(ids)) == count
-    assert {0, 999, 1000, 1999, DEFAULT_USER_ID, 65_532, 65_534} <= set(ids)
+    assert {0, 999, 1000, 1999, DEFAULT_USER_ID, 65_532, 65_534, SPARE_ID} <= set(ids)
 
 
 def test_the_stand_in_for_a_pod_has_the_ranges_of_the_image():

@@ -21,6 +21,7 @@ import os
 import re
 import shutil
 import stat
+import struct
 import sys
 import tarfile
 from typing import IO, TYPE_CHECKING, Any
@@ -44,7 +45,14 @@ _MAX_MTIME = 1 << 33
 _MAX_OUTPUT_CHARS = 1000
 ID_COUNT = 65_536
 """How many uids, and how many gids, a container has at most."""
+SPARE_ID = ID_COUNT - 1
+"""Replaces the owners and groups that no container has. No distribution assigns it: it is -1 in 16 bits."""
 _XATTR_PREFIX = "SCHILY.xattr."
+_ACL_XATTRS = ("system.posix_acl_access", "system.posix_acl_default")
+_ACL_HEADER_BYTES = 4
+_ACL_ENTRY = struct.Struct("<HHI")
+_ACL_NAMED_TAGS = (2, 8)
+"""ACL_USER and ACL_GROUP of linux/posix_acl.h. Only their entries have an id."""
 MTIME_HEADER = "ACCORD.mtime_ns"
 """The exact modification time of an entry. tarfile rounds times, but build tools compare them exactly."""
 _WHITEOUT_PREFIX = ".wh."
@@ -451,8 +459,7 @@ class _ContainerLayer(_Layer):
     """Writes a layer with the owners, modes and extended attributes that the archive names."""
 
     def _set_attributes(self, path: str, entry: tarfile.TarInfo) -> None:
-        if not (0 <= entry.uid < ID_COUNT and 0 <= entry.gid < ID_COUNT):
-            raise BadLayer(f"the owner or group of {_quote(entry.name)} is above {ID_COUNT - 1}")
+        _replace_large_ids(entry)
         restore_attributes(path, entry)
 
     def _copy_attributes(self, source: str, target: str) -> None:
@@ -461,11 +468,34 @@ class _ContainerLayer(_Layer):
         shutil.copystat(source, target, follow_symlinks=False)
 
 
+def _replace_large_ids(entry: tarfile.TarInfo) -> None:
+    """Remove the ids that no container has from an entry. Archives from Windows leave them in images."""
+    uid = entry.uid if 0 <= entry.uid < ID_COUNT else SPARE_ID
+    gid = entry.gid if 0 <= entry.gid < ID_COUNT else SPARE_ID
+    if (uid, gid) != (entry.uid, entry.gid) and not entry.isdir():
+        # The program would get access to the files of all replaced owners.
+        entry.mode &= ~(stat.S_ISUID | stat.S_ISGID)
+    entry.uid, entry.gid = uid, gid
+    for name in _ACL_XATTRS:
+        if acl := entry.pax_headers.get(key := _XATTR_PREFIX + name):
+            entry.pax_headers = {**entry.pax_headers, key: _drop_large_acl_ids(os.fsencode(acl))}
+
+
+def _drop_large_acl_ids(acl: bytes) -> str:
+    """Return an ACL's tar header without the entries that no process of a container can match."""
+    kept = (
+        _ACL_ENTRY.pack(tag, permissions, number)
+        for tag, permissions, number in _ACL_ENTRY.iter_unpack(acl[_ACL_HEADER_BYTES:])
+        if tag not in _ACL_NAMED_TAGS or number < ID_COUNT
+    )
+    return os.fsdecode(acl[:_ACL_HEADER_BYTES] + b"".join(kept))
+
+
 def is_portable_xattr(name: str) -> bool:
     """Return whether an extended attribute belongs to its file, and not to the host or to overlayfs."""
     if name.startswith("user."):
         return not name.startswith("user.overlay.")
-    return name in ("security.capability", "system.posix_acl_access", "system.posix_acl_default")
+    return name in ("security.capability", *_ACL_XATTRS)
 
 
 def encode_xattr_name(name: str) -> str:
