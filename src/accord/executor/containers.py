@@ -19,6 +19,7 @@ from accord.core.scheduling.executor import ContainerFeature
 from accord.executor.cache.environments import EnvironmentCache, LayerFiles
 from accord.executor.cache.inputs import InputFetcher
 from accord.executor.cache.unpacking import ARCHIVE_NAME, FILES_NAME, DiskNeed, Unpacker
+from accord.executor.stopping import Stopped
 from accord.ports.clock import Clock
 from accord.ports.sandbox import SandboxProvider
 from accord.sandbox.container.id_ranges import IdRange, choose_single_id, find_id_range
@@ -72,14 +73,20 @@ class ContainerLayers(LayerFiles):
     ) -> DiskNeed:
         arguments = [action, f"/staging/{ARCHIVE_NAME}", str(max_bytes), str(free_bytes)]
         arguments += [f"/staging/{FILES_NAME}", *(f"/layers/{path.name}" for path in lower[::-1])]
-        exit_code, output, cpu_seconds = self._runtime.run_image_job(
-            unpacker.user,
-            "unpack",
-            staging_dir=str(staging),
-            layers_dir=str(lower[0].parent if lower else staging),
-            cpu_seconds=unpacker.cpu_seconds_left,
-            arguments=arguments,
-        )
+        try:
+            exit_code, output, cpu_seconds = self._runtime.run_image_job(
+                unpacker.user,
+                "unpack",
+                unpacker.stop,
+                staging_dir=str(staging),
+                layers_dir=str(lower[0].parent if lower else staging),
+                cpu_seconds=unpacker.cpu_seconds_left,
+                arguments=arguments,
+            )
+        except SandboxError as error:
+            if unpacker.stop.is_set():
+                raise Stopped from error
+            raise
         unpacker.charge(cpu_seconds)
         if exit_code == EXIT_NO_SPACE:
             raise NoSpace("The image cannot be unpacked, because the executor's disk is full.")

@@ -2,39 +2,39 @@
 
 from __future__ import annotations
 
+import gzip
 import os
 import stat
 import struct
+import tarfile
 import threading
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from pathlib import Path
 
-import msgspec
 import pytest
 
 from accord.config import SandboxSettings
-from accord.core.model.errors import Invalid
 from accord.executor.cache.unpacking import ARCHIVE_NAME, FILES_NAME, Unpacker
 from accord.executor.containers import ContainerLayers, create_runtime
+from accord.executor.stopping import Stopped
 from accord.sandbox.container.id_ranges import find_id_range
-from accord.sandbox.guest.container.id_map import MIN_ID_COUNT, list_id_blocks
 from accord.sandbox.guest.unpack_layer import SPARE_ID
 from accord.sandbox.linux import LinuxSandboxProvider
 from accord.system.clock import SystemClock
 from tests.support.images import entry, hard_link, make_tar
 from tests.support.uids import FIRST_UID
+from tests.support.waiting import poll_until
 
-pytestmark = pytest.mark.requires("uid range")
-
-IDS = [number for block in list_id_blocks(MIN_ID_COUNT) for number in block]
+pytestmark = pytest.mark.requires("root", "uid range")
 
 
 class Staging:
-    """Unpacks one layer with the smallest range of ids."""
+    """Unpacks one layer."""
 
     def __init__(self, provider: LinuxSandboxProvider, directory: Path) -> None:
-        ids = msgspec.structs.replace(find_id_range(), count=MIN_ID_COUNT)
+        ids = find_id_range()
         self.runtime = create_runtime(provider, ids, directory / "sandboxes", SystemClock())
         self.unpacker = Unpacker("test", provider, 600, threading.Event(), "ann")
         self.path = directory / "staging"
@@ -49,8 +49,8 @@ class Staging:
     def describe(self, name: str) -> tuple[int, int, int]:
         """Return a file's uid, gid and mode, as a container sees them."""
         status = (self.files / name).lstat()
-        uid = IDS[status.st_uid - self.runtime.ids.first_uid]
-        return uid, IDS[status.st_gid - self.runtime.ids.first_gid], stat.S_IMODE(status.st_mode)
+        uid = status.st_uid - self.runtime.ids.first_uid
+        return uid, status.st_gid - self.runtime.ids.first_gid, stat.S_IMODE(status.st_mode)
 
 
 @pytest.fixture(scope="module")
@@ -76,18 +76,13 @@ def test_large_ids_become_the_spare_id_and_their_files_lose_setuid(staging: Stag
         link,
         entry("group", uid=5, gid=197_121, mode=0o6755),
         entry("directory/", uid=(1 << 32) - 1, gid=-2, mode=0o2775),
-        entry("small", uid=65_534, gid=1999, mode=0o6755),
+        entry("small", uid=65_534, gid=50_000, mode=0o6755),
     ]
     staging.unpack(make_tar(layer))
     assert staging.describe("owner") == staging.describe("link") == (SPARE_ID, 5, 0o755)
     assert staging.describe("group") == (5, SPARE_ID, 0o755)
     assert staging.describe("directory") == (SPARE_ID, SPARE_ID, 0o2775)
-    assert staging.describe("small") == (65_534, 1999, 0o6755)
-
-
-def test_a_smaller_id_that_the_executor_lacks_is_not_replaced(staging: Staging) -> None:
-    with pytest.raises(Invalid, match="range of ids is too small"):
-        staging.unpack(make_tar([entry("file", uid=50_000, gid=197_121)]))
+    assert staging.describe("small") == (65_534, 50_000, 0o6755)
 
 
 def test_an_acl_loses_only_its_entries_for_large_ids(staging: Staging) -> None:
@@ -99,3 +94,14 @@ def test_an_acl_loses_only_its_entries_for_large_ids(staging: Staging) -> None:
     headers = {f"SCHILY.xattr.{name}": os.fsdecode(pack_acl(5, 197_609))}
     staging.unpack(make_tar([entry("file", mode=0o444, pax_headers=headers)]))
     assert os.getxattr(staging.files / "file", name) == pack_acl(staging.runtime.ids.first_uid + 5)
+
+
+def test_a_stop_ends_the_unpacking_of_a_layer(staging: Staging) -> None:
+    header, records = entry("header", b"6 a=b\n" * 100 * tarfile.BLOCKSIZE, type=tarfile.XHDTYPE)
+    slow = gzip.compress(header.tobuf() + records + tarfile.TarInfo("first").tobuf()) * 200
+    with ThreadPoolExecutor() as pool:
+        unpacking = pool.submit(staging.unpack, slow + gzip.compress(make_tar([entry("last")])))
+        poll_until((staging.files / "first").exists)
+        staging.unpacker.stop.set()
+        assert isinstance(unpacking.exception(), Stopped)
+    assert not (staging.files / "last").exists()

@@ -193,10 +193,12 @@ class Runtime:
 
     # -- files with several owners -----------------------------------------------------------
 
-    def run_image_job(self, user: str, job: str, **arguments: object) -> Any:
+    def run_image_job(
+        self, user: str, job: str, stop: threading.Event | None = None, **arguments: object
+    ) -> Any:
         """Run a job of ``guest.container.zygote`` as the owner of the images, in a user's cgroup."""
         with self.join_group(user) as group, self.open_filter() as filter_fd:
-            return self._own_zygote.run(job, [filter_fd], group.jobs_cgroup, **arguments)
+            return self._own_zygote.run(job, [filter_fd], group.jobs_cgroup, stop, **arguments)
 
     def delete(self, path: Path) -> None:
         with contextlib.suppress(OSError):  # it is missing, or not empty

@@ -10,6 +10,7 @@ import _socket
 import contextlib
 import json
 import os
+import select
 import socket
 import threading
 from collections.abc import Sequence
@@ -26,6 +27,7 @@ from accord.system.syscalls import wait_for_exit
 _ZYGOTE_MODULE = "accord.sandbox.guest.container.zygote"
 _ENDED_MESSAGE = "Its sandbox has ended unexpectedly."
 _EXIT_TIMEOUT_SECONDS = 5.0
+_STOP_CHECK_MS = 100
 
 
 class Zygote:
@@ -61,13 +63,18 @@ class Zygote:
         job: str,
         fds: Sequence[int] = (),
         cgroup: ContainerCgroup | None = None,
+        stop: threading.Event | None = None,
         **arguments: object,
     ) -> Any:
-        """Return a job's result. Raises Invalid if it fails, and SandboxError if it is killed."""
+        """Return a job's result. Raises Invalid if it fails, and SandboxError if it is killed.
+
+        Setting ``stop`` kills it. It has ended when this raises, so its files can be deleted.
+        """
         connection = self.fork()
         with contextlib.closing(connection.socket), open_entry_files(cgroup) as cgroup_fds:
             arguments["cgroup_count"] = len(cgroup_fds)
-            response = send_request(connection, job, [*fds, *cgroup_fds], arguments)
+            arguments["is_stoppable"] = stop is not None
+            response = send_request(connection, job, [*fds, *cgroup_fds], arguments, stop)
         return json.loads(response.fields[0])
 
     def _connect(self) -> FrameSocket:
@@ -110,7 +117,11 @@ class Zygote:
 
 
 def send_request(
-    connection: FrameSocket, name: str, fds: Sequence[int], arguments: object
+    connection: FrameSocket,
+    name: str,
+    fds: Sequence[int],
+    arguments: object,
+    stop: threading.Event | None = None,
 ) -> SandboxFrame:
     """Send a request to a fork of the zygote or to a container's pid 1, and return the response.
 
@@ -120,7 +131,19 @@ def send_request(
         connection.send(name.encode(), json.dumps(arguments, ensure_ascii=False).encode(), fds=fds)
     except ConnectionBroken as error:
         raise SandboxError(_ENDED_MESSAGE) from error
+    if stop is not None:
+        _wait_or_shut_down(connection, stop)
     return receive_response(connection)
+
+
+def _wait_or_shut_down(connection: FrameSocket, stop: threading.Event) -> None:
+    """Wait until a response can be read. If ``stop`` is set first, ask the job to exit."""
+    poll = select.poll()
+    poll.register(connection.socket, select.POLLIN)
+    while not poll.poll(_STOP_CHECK_MS):
+        if stop.is_set():
+            connection.socket.shutdown(socket.SHUT_WR)
+            return
 
 
 def receive_response(connection: FrameSocket) -> SandboxFrame:

@@ -82,6 +82,7 @@ _PR_SET_CHILD_SUBREAPER = 36
 _JOB_MEMORY_BYTES = 256 << 20
 """The memory limit of a job on files. Saving a container may use as much again as the container has."""
 _CPU_GRACE_SECONDS = 10
+_SHUTDOWN_CHECK_SECONDS = 0.1
 _SHARED_COUNTERS = ("max_inotify_instances", "max_inotify_watches")
 """The limits in /proc/sys/user that the kernel also charges to the creator of a user namespace."""
 
@@ -254,6 +255,18 @@ def _charge_job(fds: list[int], cgroup_count: int, extra_memory_bytes: int) -> N
     lower_limit(resource.RLIMIT_AS, _JOB_MEMORY_BYTES + extra_memory_bytes)
 
 
+def _exit_on_shutdown(connection: FrameSocket) -> None:
+    """Make this process exit soon after the executor has shut down its side of the connection."""
+
+    def check(*_: object) -> None:
+        with contextlib.suppress(BlockingIOError):
+            connection.socket.recv(1, _socket.MSG_DONTWAIT)
+            os._exit(0)
+
+    signal.signal(signal.SIGALRM, check)
+    signal.setitimer(signal.ITIMER_REAL, _SHUTDOWN_CHECK_SECONDS, _SHUTDOWN_CHECK_SECONDS)
+
+
 def _run_job(socket_fd: int) -> NoReturn:
     connection = FrameSocket(_socket.socket(fileno=socket_fd))
     try:
@@ -266,6 +279,8 @@ def _run_job(socket_fd: int) -> NoReturn:
             _charge_job(
                 request.fds, arguments.pop("cgroup_count"), arguments.pop("memory_bytes", 0)
             )
+            if arguments.pop("is_stoppable"):
+                _exit_on_shutdown(connection)
             result = _JOBS[request.verb](request.fds, **arguments)
             connection.send(b"ok", json.dumps(result).encode())
     except Exception as error:  # noqa: BLE001 - the executor reports it
