@@ -131,7 +131,9 @@ class ImageFinder:
 
     def _is_built(self, image: Image) -> bool:
         """Return whether a build has added layers, such as hidden tests. It keeps its base's reference."""
-        manifest = self._judicator.read_blob(image.manifest.digest, 0, image.manifest.size)
+        blob, manifest = image.manifest, b""
+        while chunk := self._judicator.read_blob(blob.digest, len(manifest), blob.size):
+            manifest += chunk
         return count_manifest_layers(manifest) != len(image.layers)
 
     def _ask_executor(self, operation: Resolve) -> Image:
