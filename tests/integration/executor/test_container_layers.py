@@ -42,9 +42,9 @@ class Staging:
         self.path.chmod(0o777)
         self.files = self.path / FILES_NAME
 
-    def unpack(self, archive: bytes) -> None:
+    def unpack(self, archive: bytes) -> int:
         (self.path / ARCHIVE_NAME).write_bytes(archive)
-        ContainerLayers(self.runtime).unpack(self.unpacker, self.path, 1 << 30, (), 1 << 30)
+        return ContainerLayers(self.runtime).unpack(self.unpacker, self.path, 1 << 30, (), 1 << 30)
 
     def describe(self, name: str) -> tuple[int, int, int]:
         """Return a file's uid, gid and mode, as a container sees them."""
@@ -105,3 +105,12 @@ def test_a_stop_ends_the_unpacking_of_a_layer(staging: Staging) -> None:
         staging.unpacker.stop.set()
         assert isinstance(unpacking.exception(), Stopped)
     assert not (staging.files / "last").exists()
+
+
+def test_extended_attributes_count_toward_a_layers_size(staging: Staging) -> None:
+    layer = [
+        entry(f"file{number}", b"1", pax_headers={"SCHILY.xattr.user.a": f"{number:3000}"})
+        for number in range(20)
+    ]
+    size = staging.unpack(make_tar(layer))
+    assert size >= sum(path.stat().st_blocks * 512 for path in staging.files.iterdir())

@@ -48,6 +48,7 @@ ID_COUNT = 65_536
 SPARE_ID = ID_COUNT - 1
 """Replaces the owners and groups that no container has. No distribution assigns it: it is -1 in 16 bits."""
 _XATTR_PREFIX = "SCHILY.xattr."
+_XATTR_HEADER_BYTES = 16
 _ACL_XATTRS = ("system.posix_acl_access", "system.posix_acl_default")
 _ACL_HEADER_BYTES = 4
 _ACL_ENTRY = struct.Struct("<HHI")
@@ -87,8 +88,11 @@ class _Usage:
         self.inodes = 0
 
     def add_file(self, size: int = 0) -> None:
-        self.bytes += max(1, -(-size // _BLOCK_BYTES)) * _BLOCK_BYTES
         self.inodes += 1
+        self.add_blocks(max(1, size))
+
+    def add_blocks(self, size: int) -> None:
+        self.bytes += -(-size // _BLOCK_BYTES) * _BLOCK_BYTES
         if self.bytes > self._max_bytes:
             raise BadLayer(
                 "it is larger than the executor's space for environments (executor.environment_bytes)"
@@ -218,6 +222,7 @@ def measure(archive: str, usage: _Usage) -> None:
         current_dir = parts if entry.isdir() else directory
         # Even a repeated entry counts, or a small archive could take hours to read.
         usage.add_file(entry.size if entry.isreg() else 0)
+        usage.add_blocks(_measure_xattrs(_read_xattrs(entry)))
 
 
 # -- writing ---------------------------------------------------------------------------------
@@ -338,6 +343,8 @@ class _Layer:
             os.mkdir(path, self._directory_mode(mode))
             if len(stack) > 1:
                 self._copy_attributes(stack[1], path)
+            else:
+                self._count_attributes(path)  # it inherits its parent's default ACL
             if existing is not None:
                 # The replaced entry hid the lower layers' directories, so their contents must stay
                 # hidden.
@@ -358,6 +365,9 @@ class _Layer:
         """Copy a lower layer's file attributes to ``target``. This base class does nothing, because all
         its files have one owner.
         """
+
+    def _count_attributes(self, path: str) -> None:
+        """Add a file's extended attributes to the usage. This base class writes none."""
 
     def _directory_mode(self, mode: int) -> int:
         """Return the mode for an unpacked directory.
@@ -461,11 +471,18 @@ class _ContainerLayer(_Layer):
     def _set_attributes(self, path: str, entry: tarfile.TarInfo) -> None:
         _replace_large_ids(entry)
         restore_attributes(path, entry)
+        self._usage.add_blocks(_measure_xattrs(_read_xattrs(entry)))
 
     def _copy_attributes(self, source: str, target: str) -> None:
         status = os.lstat(source)
         os.lchown(target, status.st_uid, status.st_gid)
         shutil.copystat(source, target, follow_symlinks=False)
+        self._count_attributes(target)
+
+    def _count_attributes(self, path: str) -> None:
+        names = filter(is_portable_xattr, os.listxattr(path, follow_symlinks=False))
+        xattrs = {name: os.getxattr(path, name, follow_symlinks=False) for name in names}
+        self._usage.add_blocks(_measure_xattrs(xattrs))
 
 
 def _replace_large_ids(entry: tarfile.TarInfo) -> None:
@@ -511,6 +528,19 @@ def _decode_xattr_name(key: str) -> str:
     )
 
 
+def _read_xattrs(entry: tarfile.TarInfo) -> dict[str, bytes]:
+    return {
+        name: os.fsencode(value)
+        for key, value in entry.pax_headers.items()
+        if key.startswith(_XATTR_PREFIX) and is_portable_xattr(name := _decode_xattr_name(key))
+    }
+
+
+def _measure_xattrs(xattrs: dict[str, bytes]) -> int:
+    """Return about how many bytes they take on disk, in blocks that a file's size does not include."""
+    return sum(_XATTR_HEADER_BYTES + len(name) + len(value) for name, value in xattrs.items())
+
+
 def restore_attributes(path: str, entry: tarfile.TarInfo) -> None:
     """Give a file the owner, mode, extended attributes and time of an archive's entry. Raises OSError."""
     # The owner comes first, because changing it clears setuid bits and capabilities.
@@ -528,9 +558,8 @@ def restore_attributes(path: str, entry: tarfile.TarInfo) -> None:
         # It may have attributes from an earlier layer, or from its directory's default ACL.
         for name in filter(is_portable_xattr, os.listxattr(path)):
             os.removexattr(path, name)
-        for key, value in entry.pax_headers.items():
-            if key.startswith(_XATTR_PREFIX) and is_portable_xattr(name := _decode_xattr_name(key)):
-                os.setxattr(path, name, os.fsencode(value))
+        for name, value in _read_xattrs(entry).items():
+            os.setxattr(path, name, value)
         os.chmod(path, entry.mode & 0o7777)
     mtime_ns = int(entry.pax_headers.get(MTIME_HEADER, 1e9 * max(0, min(entry.mtime, _MAX_MTIME))))
     os.utime(path, ns=(mtime_ns, mtime_ns), follow_symlinks=False)
