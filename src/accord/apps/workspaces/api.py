@@ -104,7 +104,9 @@ class WorkspaceOut(BaseModel):
     pull_progress: str = Field(
         description="How far the pull of its image is, in the state pulling."
     )
-    image: str | None = Field(description="The reference by digest, if its image is in a registry.")
+    image: str | None = Field(
+        description="The reference by digest, if its image is in a registry. It is null in lists."
+    )
     created: str | None
     expires: str | None = Field(description="When it is killed or paused, or when it was paused.")
     memory: int
