@@ -78,8 +78,20 @@ executors:
   imageRepository: ""
   # Settings that only these executors get.
   settings: {}
-  # NetworkPolicy rules for the destinations in the setting sandbox.allowed_hosts.
+  # Where the images of workspaces come from.
+  registries:
+    # Such as docker.io, or docker.io=mirror.example:5000 for a mirror. Also allow them in egress.
+    allowed: []
+    # A Secret of the type kubernetes.io/dockerconfigjson. Every user of the pool can pull what it can read.
+    pullSecret: ""
+    # A ConfigMap whose key ca.crt has the certificate authority of a private registry.
+    caConfigMap: ""
+  # NetworkPolicy rules for the registries, and for the destinations in the setting sandbox.allowed_hosts.
   egress: []
+  # The size of a volume for each pod's cached images and workspaces, such as 500Gi. It is deleted with its pod.
+  # Empty means the node's disk, and 20 GiB as the default of the setting executor.environment_bytes.
+  storage: ""
+  storageClassName: ""
   resources:
     requests: {cpu: 500m, memory: 1Gi}
     limits: {memory: 2Gi}

@@ -11,6 +11,7 @@ import kubernetes_validate
 import pytest
 import yaml
 
+from accord.apps.workspaces.settings import WorkspaceSettings
 from accord.config import Settings, load
 from tests.support.helm import GUIDE, render_chart, run_helm
 
@@ -25,10 +26,22 @@ EXAMPLES = [
     yaml.safe_load(block)
     for block in re.findall(r"```yaml\n(.*?)```", GUIDE.read_text("utf-8"), re.DOTALL)
 ]
+(REGISTRY_EXAMPLE,) = (item for item in EXAMPLES if "registries" in item.get("executors", {}))
+EXAMPLES.remove(REGISTRY_EXAMPLE)
 VALUES: dict[str, Any] = {
     "default": {},
     "guide": {key: value for example in EXAMPLES[:-1] for key, value in example.items()},
     "restricted": EXAMPLES[-1],
+    "registries": {
+        **REGISTRY_EXAMPLE,
+        "pools": {
+            "own": {
+                "registries": {"allowed": ["own.example"], "pullSecret": "1", "caConfigMap": "2"},
+                "storageClassName": "fast",
+            },
+            "none": {"registries": {"allowed": [], "pullSecret": ""}, "egress": [], "storage": ""},
+        },
+    },
     "unusual": {
         "image": {"tag": "1.0", "pullSecrets": ["registry"]},
         "settings": {"workspaces": {"domain": "boxes.example"}, "caps": {"disk": 1 << 34}},
@@ -137,6 +150,37 @@ def test_a_pool_overrides_the_defaults_also_with_zero_and_false(load_settings):
     assert not load_settings("unusual", "executor-no").sandbox.has_network
 
 
+def test_each_pool_has_its_own_registries_and_only_executors_get_credentials(load_settings):
+    mirror = ("docker.io=mirror.example:5000",)
+    for name, registries, secrets in (
+        ("executor-default", mirror, ["registry"]),
+        ("executor-own", ("own.example",), ["1"]),
+        ("executor-none", (), []),
+        ("gateway", mirror, []),
+    ):
+        settings = WorkspaceSettings.of(load_settings("registries", name))
+        volumes = find_pod("registries", f"Deployment/{name}")["volumes"]
+        assert settings.registries == registries
+        assert bool(settings.registry_credentials) == bool(secrets)
+        assert [v["secret"]["secretName"] for v in volumes if v["name"] == "pull-secret"] == secrets
+
+
+def test_only_pools_with_an_egress_rule_reach_the_registry():
+    (rule,) = REGISTRY_EXAMPLE["executors"]["egress"]
+    assert rule in render("registries")["NetworkPolicy/executor-default"]["spec"]["egress"]
+    assert rule not in render("registries")["NetworkPolicy/executor-none"]["spec"]["egress"]
+
+
+def test_the_cache_is_sized_by_the_disk_only_on_a_volume_of_its_own(load_settings):
+    volume = find_pod("registries", "Deployment/executor-own")["volumes"][0]
+    claim = volume["ephemeral"]["volumeClaimTemplate"]["spec"]
+    assert claim["resources"]["requests"] == {"storage": "500Gi"}
+    assert claim["storageClassName"] == "fast"
+    assert load_settings("registries", "executor-own").executor.environment_bytes == 0
+    assert find_pod("registries", "Deployment/executor-none")["volumes"][0]["emptyDir"] == {}
+    assert load_settings("registries", "executor-none").executor.environment_bytes == 20 << 30
+
+
 def test_every_role_is_placed_as_asked():
     for workload in ("StatefulSet/judicator", "Deployment/gateway", "Deployment/executor-y"):
         assert PLACEMENT.items() <= find_pod("unusual", workload).items()
@@ -165,6 +209,9 @@ def test_more_judicators_do_not_restart_the_first_and_two_releases_share_no_obje
         ({"pools": {"a": {"replicas": 2, "autoscaling": {"enabled": True}}}}, "is autoscaled"),
         ({"executors": {"resources": {"limits": None}}}, "needs resources.limits.memory"),
         ({"ingress": {"enabled": True}}, "needs ingress.host"),
+        ({"settings": {"workspaces": {"registries": ["a"]}}}, "to executors.registries.allowed"),
+        ({"executors": {"registries": {"allowed": ["a"]}}}, "Allow them in egress"),
+        ({"executors": {"storageClassName": "fast"}}, "Set its size in storage"),
     ],
 )
 def test_values_that_would_be_ignored_or_unsafe_are_refused(values, reason):

@@ -37,6 +37,16 @@ labels:
     {{- if not (dig "resources" "limits" "memory" "" $pool) }}
       {{- fail (printf "pools.%s needs resources.limits.memory. Otherwise each pod offers its node's whole memory." $name) }}
     {{- end }}
+    {{- $settings := mergeOverwrite (deepCopy ($.Values.settings | default dict)) ($pool.settings | default dict) }}
+    {{- if dig "workspaces" "registries" false $settings }}
+      {{- fail "Move workspaces.registries from settings to executors.registries.allowed." }}
+    {{- end }}
+    {{- if and $pool.registries.allowed $.Values.networkPolicy.enabled (not $pool.egress) }}
+      {{- fail (printf "The network policy keeps pools.%s from its registries. Allow them in egress." $name) }}
+    {{- end }}
+    {{- if and $pool.storageClassName (not $pool.storage) }}
+      {{- fail (printf "pools.%s has a storageClassName, but no volume. Set its size in storage." $name) }}
+    {{- end }}
     {{- $_ := set $pools $name $pool }}
   {{- end }}
 {{- end }}

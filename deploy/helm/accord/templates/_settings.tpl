@@ -82,6 +82,9 @@ gateway:
   # A pod gets SIGTERM before the nodes have removed it from the Service.
   shutdown_delay: 10
   drain: {{ int .Values.gateways.drainSeconds }}
+# Gateways copy the base images of autograders, without credentials.
+workspaces:
+  registries: {{ .Values.executors.registries.allowed | default list | toJson }}
 {{- end }}
 
 {{- define "accord.gatewaySettings" -}}
@@ -99,11 +102,20 @@ executor:
   {{- include "accord.metricsSettings" .root | nindent 2 }}
 sandbox:
   backend: {{ ternary "landlock" "bwrap" (eq .pool.sandbox "landlock") }}
+workspaces:
+  registries: {{ .pool.registries.allowed | default list | toJson }}
+  {{- if .pool.registries.pullSecret }}
+  registry_credentials: /srv/pull-secret/config.json
+  {{- end }}
 {{- end }}
 
 {{- define "accord.executorSettings" -}}
 {{- $own := include "accord.executorOwnSettings" . | fromYaml }}
 {{- $given := mergeOverwrite (deepCopy (.root.Values.settings | default dict)) (.pool.settings | default dict) }}
 {{- $defaults := ternary (dict "judicator" (dict "min_isolation" "landlock")) dict (eq .pool.sandbox "landlock") }}
+{{- if not .pool.storage }}
+  {{- /* Caches that are sized by a node's disk would fill it until the kubelet evicts pods. */}}
+  {{- $_ := set $defaults "executor" (dict "environment_bytes" "20G") }}
+{{- end }}
 {{- include "accord.mergeSettings" (dict "given" $given "own" $own "defaults" $defaults) }}
 {{- end }}

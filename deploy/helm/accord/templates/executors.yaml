@@ -45,6 +45,9 @@ spec:
           env:
             - name: ACCORD_NODE_NAME
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
+            {{- if $pool.registries.caConfigMap }}
+            - {name: SSL_CERT_FILE, value: /srv/registry-ca/ca.crt}
+            {{- end }}
           ports:
             - {name: probe, containerPort: 7010}
             - {name: metrics, containerPort: 7011}
@@ -68,9 +71,34 @@ spec:
             - {name: data, mountPath: /var/lib/accord}
             - {name: settings, mountPath: /etc/accord, readOnly: true}
             - {name: join, mountPath: /srv/join, readOnly: true}
+            {{- if $pool.registries.pullSecret }}
+            - {name: pull-secret, mountPath: /srv/pull-secret, readOnly: true}
+            {{- end }}
+            {{- if $pool.registries.caConfigMap }}
+            - {name: registry-ca, mountPath: /srv/registry-ca, readOnly: true}
+            {{- end }}
       volumes:
-        # Without a sizeLimit, because the executor schedules by the disk's free space.
+        {{- if $pool.storage }}
+        - name: data
+          ephemeral:
+            volumeClaimTemplate:
+              spec:
+                accessModes: [ReadWriteOnce]
+                resources: {requests: {storage: {{ quote $pool.storage }}}}
+                {{- with $pool.storageClassName }}
+                storageClassName: {{ quote . }}
+                {{- end }}
+        {{- else }}
+        # Without a sizeLimit: the executor would still see the disk's free space, and be evicted for using it.
         - {name: data, emptyDir: {}}
+        {{- end }}
+        {{- with $pool.registries.pullSecret }}
+        - name: pull-secret
+          secret: {secretName: {{ quote . }}, defaultMode: 0440, items: [{key: .dockerconfigjson, path: config.json}]}
+        {{- end }}
+        {{- with $pool.registries.caConfigMap }}
+        - {name: registry-ca, configMap: {name: {{ quote . }}, items: [{key: ca.crt, path: ca.crt}]}}
+        {{- end }}
         - {name: settings, configMap: {name: {{ $name }}}}
         # Only this pool's token, so that an escape cannot join another pool.
         - {name: join, secret: {secretName: join-{{ $name }}, defaultMode: 0440}}
