@@ -17,11 +17,11 @@ from pathlib import Path
 
 from accord import __version__
 from tests.support.chaos import network
+from tests.support.debian import CERTIFICATES, bootstrap_debian
 from tests.support.mongodb_server import launch_server
 from tests.support.paths import ROOT
 from tests.support.requirements import require, skip_missing_dependency
 from tests.support.waiting import poll_until
-from tests.system.debian import CERTIFICATES, bootstrap_debian
 
 DEPLOY = ROOT / "deploy"
 PROGRAMS = ("dockerd", "docker", "runc", "mmdebstrap", "iptables")

@@ -23,6 +23,9 @@ from tests.support.requirements import require, skip_missing_dependency
 Entry = tuple[tarfile.TarInfo, bytes]
 MARKER_PATH, MARKER = "/etc/image-name", "test image\n"
 """A file that every image of ``build_image`` has, and no host."""
+LOGIN = "ada:lovelace"
+HTPASSWD = "ada:$2b$04$eEUa0U6g0ul2NZFC9iv2peJaIeU5DFDd/kUF6EUOvYkWUAYEzsFoS"
+"""The registry takes only bcrypt."""
 
 
 def require_program(name: str) -> str:
@@ -112,9 +115,19 @@ def push_image(source: str, registry: str, name: str = "test:1", *options: str) 
 
 
 @contextmanager
-def run_registry(directory: Path, htpasswd: str = "") -> Iterator[str]:
-    """Run docker-registry with its files in ``directory/registry``, and yield its HOST:PORT."""
-    config = "version: 0.1\nhttp: {addr: '127.0.0.1:0'}\nlog: {accesslog: {disabled: true}}\n"
+def run_registry(directory: Path, htpasswd: str = "", tls_address: str = "") -> Iterator[str]:
+    """Run docker-registry with its files in ``directory/registry``, and yield its HOST:PORT.
+
+    With ``tls_address``, it serves HTTPS on that IP address, with the certificate ``directory/ca.crt``.
+    """
+    config = "version: 0.1\nlog: {accesslog: {disabled: true}}\n"
+    config += f"http:\n  addr: '{tls_address or '127.0.0.1'}:0'\n"
+    if tls_address:
+        certificate, key = f"{directory}/ca.crt", f"{directory}/ca.key"
+        request = ["req", "-x509", "-newkey", "rsa:2048", "-nodes", "-subj", "/CN=registry"]
+        request += ["-addext", f"subjectAltName=IP:{tls_address}"]
+        _run(require_program("openssl"), *request, "-out", certificate, "-keyout", key)
+        config += f"  tls: {{certificate: '{certificate}', key: '{key}'}}\n"
     config += f"storage: {{filesystem: {{rootdirectory: '{directory}/registry'}}}}\n"
     if htpasswd:
         (directory / "htpasswd").write_text(htpasswd)

@@ -18,12 +18,12 @@ from pathlib import Path
 from accord.cli.admin.launcher import find_free_ports
 from accord.core.model.spec import WEAK_ISOLATION_NOTICES
 from tests.support.conda_programs import install_for_tests
+from tests.support.debian import CERTIFICATES, bootstrap_debian
 from tests.support.machines import MACHINES
 from tests.support.paths import ROOT
 from tests.support.readme import find_block
 from tests.support.requirements import require
 from tests.support.uids import FIRST_UID
-from tests.system.debian import CERTIFICATES, bootstrap_debian
 
 GATE_ROWS = ("debian", "default-container")
 """The rows of ``MACHINES`` on which the merge gate runs the quick start."""

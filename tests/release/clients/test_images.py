@@ -15,16 +15,22 @@ import pytest
 from accord.client import Client
 from accord.core.model.images import IMAGE_ARCHITECTURES
 from tests.support import unprivileged
-from tests.support.images import MARKER, MARKER_PATH, build_image, entry, push_image, run_registry
+from tests.support.images import (
+    HTPASSWD,
+    LOGIN,
+    MARKER,
+    MARKER_PATH,
+    build_image,
+    entry,
+    push_image,
+    run_registry,
+)
 from tests.support.other_user import public_directory
 from tests.support.running_server import RunningServer, clean_env
 
 pytestmark = [pytest.mark.requires("root"), pytest.mark.timeout(300)]
 
 UID = unprivileged.UID
-LOGIN = "ada:lovelace"
-HTPASSWD = "ada:$2b$04$eEUa0U6g0ul2NZFC9iv2peJaIeU5DFDd/kUF6EUOvYkWUAYEzsFoS"
-"""The registry takes only bcrypt."""
 
 
 class Account:

@@ -13,8 +13,8 @@ from accord.client import Client
 from accord.client.workspaces import WorkspaceClient
 from tests.e2e.apps.workspaces.test_workspaces import Workspace
 from tests.release.kubernetes.installation import SETTLE_TIMEOUT_SECONDS, Installation
+from tests.support.debian import bootstrap_debian
 from tests.support.images import build_image
-from tests.system.debian import bootstrap_debian
 
 pytestmark = [pytest.mark.timeout(3600), pytest.mark.requires("mmdebstrap")]
 

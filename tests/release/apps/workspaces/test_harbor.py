@@ -2,22 +2,19 @@
 
 from __future__ import annotations
 
-import json
-import os
 import subprocess
 
 import pytest
 
-from tests.support.conda_programs import install_for_tests
+from tests.support.debian import bootstrap_debian
+from tests.support.harbor import read_result, run_trial, start_trial
 from tests.support.images import push_image, run_registry
 from tests.support.requirements import require
 from tests.support.running_server import RunningServer
 from tests.support.waiting import poll_until
-from tests.system.debian import bootstrap_debian
 
 pytestmark = pytest.mark.timeout(900)
 
-HARBOR_PACKAGES = ("harbor[e2b]==0.26.0", "e2b==2.68.0")
 DOCKERFILE = """FROM debian:test
 WORKDIR /app
 RUN useradd -m -u 1000 agent && echo 42 > /etc/key && chmod 600 /etc/key
@@ -36,18 +33,14 @@ class Agent(NopAgent):
         open("thinking", "w").close()
         input()
 """
-
-
-@pytest.fixture(scope="module")
-def harbor(tmp_path_factory):
-    """The command, in an environment of its own, because it needs a newer Python than Accord does."""
-    directory = tmp_path_factory.mktemp("harbor")
-    programs = install_for_tests("harbor-python", "python 3.12.*", "uv")
-    subprocess.run([programs / "uv", "venv", "-p", programs / "python3", directory], check=True)
-    subprocess.run(
-        [programs / "uv", "pip", "install", "-p", directory, *HARBOR_PACKAGES], check=True
-    )
-    return directory / "bin/harbor"
+FILES = {
+    "thinking_agent.py": THINKING_AGENT,
+    "task/task.toml": 'version = "1.0"\n[agent]\nuser = "agent"\n[verifier]\nuser = "root"\n',
+    "task/instruction.md": "Start the web server.",
+    "task/environment/Dockerfile": DOCKERFILE,
+    "task/solution/solve.sh": f"#!/bin/bash\n{SOLUTION}\n",
+    "task/tests/test.sh": f"#!/bin/bash\n{VERIFIER}\necho $((! $?)) > /logs/verifier/reward.txt\n",
+}
 
 
 @pytest.fixture(scope="module")
@@ -71,44 +64,12 @@ def server(tmp_path_factory):
         running.stop()
 
 
-def start_trial(harbor, server, directory, agent):
-    files = {
-        "thinking_agent.py": THINKING_AGENT,
-        "task/task.toml": 'version = "1.0"\n[agent]\nuser = "agent"\n[verifier]\nuser = "root"\n',
-        "task/instruction.md": "Start the web server.",
-        "task/environment/Dockerfile": DOCKERFILE,
-        "task/solution/solve.sh": f"#!/bin/bash\n{SOLUTION}\n",
-        "task/tests/test.sh": f"#!/bin/bash\n{VERIFIER}\necho $((! $?)) > /logs/verifier/reward.txt\n",
-    }
-    for name, text in files.items():
-        (directory / name).parent.mkdir(parents=True, exist_ok=True)
-        (directory / name).write_text(text)
-    env = {
-        **os.environ,
-        "E2B_API_URL": server.url,
-        "E2B_SANDBOX_URL": server.url,
-        "E2B_API_KEY": "none",
-        "HARBOR_TELEMETRY": "0",
-        "PYTHONPATH": str(directory),
-    }
-    argv = [harbor, "run", "-p", "task", "-e", "e2b", "-a", agent, "-o", "jobs"]
-    return subprocess.Popen(argv, cwd=directory, env=env, stdin=subprocess.PIPE)
+def test_a_task_with_users_and_a_daemon_gets_its_reward(server, tmp_path):
+    assert run_trial(tmp_path, FILES, "oracle", server.url) == 1
 
 
-def read_result(directory):
-    (path,) = directory.glob("jobs/*/*/result.json")
-    return json.loads(path.read_text())
-
-
-def test_a_task_with_users_and_a_daemon_gets_its_reward(harbor, server, tmp_path):
-    start_trial(harbor, server, tmp_path, "oracle").communicate()
-    result = read_result(tmp_path)
-    assert result["exception_info"] is None
-    assert result["verifier_result"]["rewards"] == {"reward": 1}
-
-
-def test_a_sandbox_that_is_lost_between_commands_gives_an_exception(harbor, server, tmp_path):
-    with start_trial(harbor, server, tmp_path, "thinking_agent:Agent") as trial:
+def test_a_sandbox_that_is_lost_between_commands_gives_an_exception(server, tmp_path):
+    with start_trial(tmp_path, FILES, "thinking_agent:Agent", server.url) as trial:
         poll_until((tmp_path / "thinking").exists, 300)
         server.wait_replaced("executor", server.kill("executor"))
         trial.communicate(b"\n")
