@@ -21,6 +21,8 @@ from tests.support.running_server import clean_env
 
 KUBERNETES_VERSION = "1.34"
 NODE_NUMBERS = (1, 2, 3)
+MACHINE_ADDRESS = "10.24.0.2"
+"""Where pods reach the machine that runs the tests."""
 COMMAND_TIMEOUT_SECONDS = 1200
 _NODES_SCRIPT = Path(__file__).with_name("nodes.sh")
 _CONTENT_DIR = "state/n1/containerd/io.containerd.content.v1.content/blobs/sha256"
