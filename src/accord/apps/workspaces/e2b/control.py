@@ -8,7 +8,7 @@ from typing import Annotated, Any
 from urllib.parse import parse_qsl, quote, unquote
 
 import msgspec
-from flask import Blueprint, Response, request
+from flask import Blueprint, Response, after_this_request, request
 from msgspec.structs import replace
 from werkzeug.exceptions import HTTPException
 
@@ -61,6 +61,13 @@ _memory_field: Any = msgspec.field(default=None, name="memoryMB")
 @blueprint.errorhandler(HTTPException)
 def _handle_error(error: AccordError | HTTPException) -> Response:
     return error_response(*describe_error(error))
+
+
+def _leave_retry_to_harbor(response: Response) -> Response:
+    """Keep E2B's SDK from retrying a 429. Its attempts share one timeout, so Harbor would only see that."""
+    if response.status_code == 429:
+        response.headers["Should-Retry"] = "false"
+    return response
 
 
 # -- sandboxes -------------------------------------------------------------------------------
@@ -199,10 +206,12 @@ def create() -> Response:
     for key in body.metadata.keys() & _OWN_METADATA_KEYS:
         raise Invalid(f"Accord sets {key} itself. Leave it out of the metadata.")
     deadline = context.clock.monotonic() + _MAX_HARBOR_WAIT_SECONDS
+    if is_harbor := _HARBOR_METADATA_KEY in body.metadata:
+        after_this_request(_leave_retry_to_harbor)
 
     def check_waiting(progress: str) -> None:
         services.check_connected()
-        if _HARBOR_METADATA_KEY in body.metadata and context.clock.monotonic() > deadline:
+        if is_harbor and context.clock.monotonic() > deadline:
             raise NoRoom(progress)
 
     setup = services.find_request_setup(body.template_id)
