@@ -131,7 +131,8 @@ class ImageFinder:
 
     def _is_built(self, image: Image) -> bool:
         """Return whether a build has added layers, such as hidden tests. It keeps its base's reference."""
-        blob, manifest = image.manifest, b""
+        blob = image.manifest
+        manifest = b""
         while chunk := self._judicator.read_blob(blob.digest, len(manifest), blob.size):
             manifest += chunk
         return count_manifest_layers(manifest) != len(image.layers)

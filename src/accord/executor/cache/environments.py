@@ -367,7 +367,8 @@ class EnvironmentCache:
     def _check_disk(self, job: _Acquisition, indexes: Sequence[int]) -> None:
         """Raise NoSpace if these layers are known not to fit, before any of them is downloaded."""
         needs = [self._estimate_need(job, index) for index in indexes]
-        size, inodes = sum(need.size for need in needs), sum(need.inodes for need in needs)
+        size = sum(need.size for need in needs)
+        inodes = sum(need.inodes for need in needs)
         if (lacking := self._measure_lacking_bytes(size, inodes) - self._count_idle_bytes()) > 0:
             raise NoSpace(f"The executor's disk lacks {format_size(lacking)} for the image.")
 

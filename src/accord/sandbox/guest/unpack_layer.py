@@ -492,7 +492,8 @@ def _replace_large_ids(entry: tarfile.TarInfo) -> None:
     if (uid, gid) != (entry.uid, entry.gid) and not entry.isdir():
         # The program would get access to the files of all replaced owners.
         entry.mode &= ~(stat.S_ISUID | stat.S_ISGID)
-    entry.uid, entry.gid = uid, gid
+    entry.uid = uid
+    entry.gid = gid
     for name in _ACL_XATTRS:
         if acl := entry.pax_headers.get(key := _XATTR_PREFIX + name):
             entry.pax_headers = {**entry.pax_headers, key: _drop_large_acl_ids(os.fsencode(acl))}

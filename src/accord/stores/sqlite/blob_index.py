@@ -59,7 +59,8 @@ class SqliteBlobIndex(SqliteRecordStore):
     def _index_value(
         self, tx: sqlite3.Connection, name: str, references: ValueReferences, now: float
     ) -> None:
-        user, digests = references.user, references.digests
+        user = references.user
+        digests = references.digests
         blobs = json_array(sorted({*digests}))
         select = "SELECT user, blobs FROM value_blobs WHERE name = ?"
         old_user, old_blobs = tx.execute(select, (name,)).fetchone() or (user, "[]")
