@@ -23,7 +23,7 @@ from benchmarks.server import read_machine_cpu_seconds, start_server
 
 DOCS_DIR = Path(__file__).parent.parent / "docs"
 ROUNDS = 3
-ROW_PIXELS, DOUBLING_PIXELS, LABEL_PIXELS, AXIS_PIXELS = 30, 44, 470, 600
+ROW_PIXELS, DOUBLING_PIXELS, LABEL_PIXELS, AXIS_PIXELS = 30, 44, 590, 720
 
 
 class Row(msgspec.Struct, frozen=True):
@@ -80,9 +80,9 @@ def draw_chart(rows: Sequence[Row]) -> str:
     """Return an SVG with a bar for each ratio, on a logarithmic scale."""
     height = ROW_PIXELS * (len(rows) + 1)
     parts = [
-        f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 920 {height}" font-family="sans-serif" '
+        f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 1040 {height}" font-family="sans-serif" '
         'font-size="14">',
-        f'<rect width="920" height="{height}" fill="white"/>',
+        f'<rect width="1040" height="{height}" fill="white"/>',
         f'<text x="{AXIS_PIXELS - 8}" y="18" text-anchor="end">less CPU time</text>',
         f'<text x="{AXIS_PIXELS + 8}" y="18">more CPU time</text>',
     ]
