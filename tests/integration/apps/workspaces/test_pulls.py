@@ -40,9 +40,10 @@ class Observer:
     def __init__(self):
         self.clock = FakeClock()
         self.waits = []
+        self.received_bytes = 0
 
-    def note_received(self, _layer, _size):
-        """Let the pull go on."""
+    def note_received(self, _layer, size):
+        self.received_bytes = size
 
     def wait(self, seconds, _reason):
         self.waits.append(seconds)
@@ -109,6 +110,20 @@ def test_a_wrong_size_is_not_taken_for_an_outage(registry, size):
     with pytest.raises(PullFailed, match="size"):
         pull(registry, observer := Observer())
     assert sum(observer.waits) < 10
+
+
+def test_a_response_without_a_length_is_read_only_up_to_the_layers_size(registry):
+    def send_too_much(handler, body):
+        handler.send_response(200)
+        handler.send_header("Connection", "close")
+        handler.end_headers()
+        handler.wfile.write(body * 100)
+
+    registry.faults[digest_of(LAYER)] = [send_too_much] * 10
+    observer = Observer()
+    with pytest.raises(PullFailed):
+        pull(registry, observer)
+    assert observer.received_bytes <= len(LAYER)
 
 
 @pytest.mark.parametrize("part", ["manifest", "layer"])
