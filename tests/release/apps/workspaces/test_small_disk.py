@@ -47,7 +47,7 @@ def start_workspace(server, api, directory, image_mib):
 
 
 def test_a_user_has_only_a_share_of_the_space_for_images(server, client, tmp_path):
-    with pytest.raises(Unavailable, match="space for images"):
+    with pytest.raises(Unavailable, match=r"offers a user .* for images"):
         start_workspace(server, WorkspaceClient(client), tmp_path, 45)
 
 
