@@ -20,7 +20,7 @@ from pathlib import Path
 
 import msgspec
 
-from accord.core.model.errors import SandboxError
+from accord.core.model.errors import OwnLimitExceeded, SandboxError
 from accord.core.model.units import format_size
 from accord.core.model.user import RESERVE_INODES, DiskSpace
 from accord.ports.clock import Clock
@@ -60,9 +60,9 @@ class BoundedDirectory(msgspec.Struct, kw_only=True, eq=False):
     max_bytes: int
     measure: Callable[[], Measurement]
     """A function that runs in a separate thread. If it raises SandboxError, the directory is evicted."""
-    evict: Callable[[str], None]
-    """Kills the sandbox, deletes the directory and removes it from the budget. It receives the reason as a
-    sentence, in a thread of its own.
+    evict: Callable[[SandboxError], None]
+    """Kills the sandbox, deletes the directory and removes it from the budget. It receives the reason, in a
+    thread of its own. That is OwnLimitExceeded if no other directory has a part in it.
     """
     is_exact: bool = False
     """True if ``measure`` misses nothing and returns at once. ``enforce`` then calls it each time."""
@@ -256,9 +256,8 @@ def _enforce_limits(directories: Sequence[BoundedDirectory]) -> None:
     total = 0
     for directory in sorted(directories, key=lambda item: item.used_bytes):
         if directory.used_bytes > directory.max_bytes:
-            _evict(
-                directory, f"Its files exceeded the limit of {format_size(directory.max_bytes)}."
-            )
+            limit = format_size(directory.max_bytes)
+            _evict(directory, f"Its files exceeded the limit of {limit}.", is_at_fault=True)
             continue
         total += directory.used_bytes
         if total > directory.max_user_bytes:
@@ -266,10 +265,12 @@ def _enforce_limits(directories: Sequence[BoundedDirectory]) -> None:
             _evict(
                 directory,
                 f"Its owner's files on the executor exceeded the storage quota of {quota}.",
+                is_at_fault=directory.used_bytes > directory.max_user_bytes,
             )
 
 
-def _evict(directory: BoundedDirectory, reason: str) -> None:
+def _evict(directory: BoundedDirectory, reason: str, *, is_at_fault: bool = False) -> None:
     if not directory.is_evicted:
         directory.is_evicted = True
-        call_in_thread(partial(directory.evict, reason))
+        error = OwnLimitExceeded(reason) if is_at_fault else SandboxError(reason)
+        call_in_thread(partial(directory.evict, error))

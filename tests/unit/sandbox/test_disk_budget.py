@@ -1,9 +1,11 @@
 """Whose directories are evicted when sandboxes write too much."""
 
+import queue
 import threading
 
 import pytest
 
+from accord.core.model.errors import OwnLimitExceeded, SandboxError
 from accord.core.model.limits import MIB
 from accord.core.model.user import DiskSpace
 from accord.sandbox.disk_budget import BoundedDirectory, DiskBudget, Measurement
@@ -18,6 +20,7 @@ class Disk:
 
     def __init__(self, path):
         self.free_mib = 1000
+        self.evictions: queue.SimpleQueue[SandboxError] = queue.SimpleQueue()
         self.clock = FakeClock()
         self.budget = DiskBudget(path, self.clock)
 
@@ -26,7 +29,7 @@ class Disk:
         directory = BoundedDirectory(
             user=user,
             measure=measure or (lambda: Measurement(mib * MIB)),
-            evict=lambda _: None,
+            evict=self.evictions.put,
             may_have_changed=True,
             **{"max_bytes": 500 * MIB, **limits},
         )
@@ -50,6 +53,24 @@ def shared(tmp_path, monkeypatch):
 
 def test_a_directory_has_a_limit(shared):
     assert [shared.write("ann", mib).is_evicted for mib in (200, 501)] == [False, True]
+
+
+@pytest.mark.parametrize(
+    ("sizes_mib", "quota_mib", "error_type"),
+    [
+        ([501], 1000, OwnLimitExceeded),
+        ([301], 300, OwnLimitExceeded),
+        ([200, 200], 300, SandboxError),
+        ([450, 450], 1000, SandboxError),
+    ],
+    ids=["its limit", "the quota alone", "the quota together", "the disk"],
+)
+def test_a_directory_is_at_fault_only_for_what_it_exceeds_alone(
+    shared, sizes_mib, quota_mib, error_type
+):
+    for mib in sizes_mib:
+        shared.write("ann", mib, max_user_bytes=quota_mib * MIB)
+    assert type(shared.evictions.get(timeout=30)) is error_type
 
 
 def test_a_measurement_after_the_kill_does_not_erase_the_excess(shared):

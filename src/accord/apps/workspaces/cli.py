@@ -90,7 +90,10 @@ def show(workspace: WorkspaceId, json: Json = False, url: Url = None, token: Tok
     fields.append(("users", "root only" if item["single_user"] else "any"))
     currency = "current" if item["checkpoint_current"] else "not current"
     fields.append(("checkpoint", f"{item['checkpoint'] or 'its template'} ({currency})"))
-    fields += [("loss", f"{loss['at']}  {loss['reason']}") for loss in item["restarts"]]
+    fields += [
+        ("loss", f"{loss['at']}  {loss['reason']} (cause: {loss['caused_by']})")
+        for loss in item["restarts"]
+    ]
     print_fields(
         [*fields, *(("command", f"{c['command']}  ({c['outcome']})") for c in item["commands"])]
     )

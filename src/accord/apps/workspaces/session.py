@@ -215,10 +215,13 @@ class Session:
         """Raise WorkspaceLost if the workspace is lost, or has been lost and restored during this session."""
         workspace = self.workspace
         if workspace.is_lost or workspace.loss_count > self._loss_count:
+            loss = workspace.losses[-1]
+            # E2B's clients and Harbor keep only the message, so programs search it for the cause.
             raise WorkspaceLost(
-                f"The workspace was lost. {workspace.losses[-1].reason} Its processes, and the file changes "
-                "since its last checkpoint, are gone. Create a new one, or continue from that checkpoint: "
-                f"accord workspace restore {workspace.id}",
+                f"The workspace was lost. {loss.reason} [caused_by={loss.caused_by}] Its processes, and "
+                "the file changes since its last checkpoint, are gone. Create a new one, or continue "
+                f"from that checkpoint: accord workspace restore {workspace.id}",
+                caused_by=loss.caused_by,
                 restarts=workspace.loss_count,
                 lost=True,
             )

@@ -162,6 +162,10 @@ class CheckerFailed(SandboxError):
     """The problem's checker failed on this output. Accord grades it once more."""
 
 
+class OwnLimitExceeded(SandboxError):
+    """A container cannot go on, because its own programs have exceeded a limit."""
+
+
 class Starved(SandboxError):
     """Other programs left the run too little CPU time for a verdict. Accord runs it again."""
 

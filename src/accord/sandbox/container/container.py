@@ -21,7 +21,7 @@ from typing import IO, Any
 import msgspec
 import psutil
 
-from accord.core.model.errors import Invalid, SandboxError, Unavailable
+from accord.core.model.errors import Invalid, OwnLimitExceeded, SandboxError, Unavailable
 from accord.core.model.limits import MIB
 from accord.ports.clock import Clock
 from accord.ports.sandbox import ImageRoot, Mount
@@ -353,7 +353,7 @@ class Container:
     def enforce_memory_limit(self) -> None:
         """Without a cgroup, kill the largest process if the limit is exceeded, as the kernel would.
 
-        Raises SandboxError if it is exceeded without any process.
+        Raises OwnLimitExceeded if it is exceeded without any process.
         """
         if self.read_memory_bytes() <= self.spec.memory_bytes:
             return
@@ -368,7 +368,7 @@ class Container:
         if self.read_memory_bytes() <= self.spec.memory_bytes:
             return
         if not sizes:
-            raise SandboxError("Its shared memory exceeded its memory limit.")
+            raise OwnLimitExceeded("Its shared memory exceeded its memory limit.")
         self._polled_kill_count += 1
         with contextlib.suppress(psutil.NoSuchProcess):
             max(sizes, key=sizes.__getitem__).kill()
@@ -396,6 +396,25 @@ class Container:
                     raise SandboxError("Its executor ran out of memory.")
                 self._explained_kill_count = count
         return count
+
+    def has_ended_at_memory_limit(self) -> bool:
+        """Return whether the agent has just ended while the kernel killed at the container's own limit.
+
+        The kernel kills the agent if killing the others frees too little, as with shared memory.
+        """
+        if self._cgroup is None:
+            return False
+        try:
+            self.count_memory_kills(())
+        except SandboxError:  # it is closed, or the machine lacks memory
+            return False
+        # The agent's connection breaks a moment before its exit is visible.
+        deadline = self._explained_until
+        while not self._is_killed and self._clock.monotonic() < deadline:
+            if not self.is_alive:
+                return True
+            self._clock.wait_event(threading.Event(), _KILL_INTERVAL_SECONDS)
+        return False
 
     # -- files -------------------------------------------------------------------------------
 

@@ -39,6 +39,15 @@ for _ in range(30):
         socket.send_fds(sender, [b"x"], [file.fileno()])
 signal.pause()
 """
+FILL_SHARED_MEMORY = """
+import ctypes
+libc = ctypes.CDLL(None)
+libc.shmat.restype = ctypes.c_void_p
+while True:
+    address = ctypes.c_void_p(libc.shmat(libc.shmget(0, 1 << 20, 0o600), None, 0))
+    ctypes.memset(address, 1, 1 << 20)
+    libc.shmdt(address)
+"""
 
 
 class Mirror(http.server.BaseHTTPRequestHandler):
@@ -131,6 +140,7 @@ def test_after_the_loss_of_its_executor_a_workspace_continues_exactly_or_fails(
         with pytest.raises(Unavailable, match="workspace restore") as raised:
             unsaved.call("POST", action, **fields)
         assert raised.value.document["lost"]
+        assert raised.value.document["caused_by"] == "infrastructure"
     for page in open_page(browser, server):
         page.goto(f"/workspaces/{unsaved.id}")
         page.get_by_role("button", name="Restore the checkpoint").click()
@@ -268,6 +278,17 @@ def test_limits_bound_a_workspace(create):
         workspace.run("true")
     with pytest.raises(AccordClientError, match="Ask for less"):
         create(memory=1 << 45)
+
+
+@pytest.mark.requires("root")
+def test_a_workspace_that_gets_its_own_sandbox_killed_is_named_as_the_cause(create):
+    workspace = create()
+    with pytest.raises(Unavailable, match=r"memory limit\. \[caused_by=workspace\]") as raised:
+        workspace.run(
+            f"echo 0 > /proc/$$/oom_score_adj; while :; do python3 -c '{FILL_SHARED_MEMORY}'; done"
+        )
+    assert raised.value.document["caused_by"] == "workspace"
+    assert workspace.call("GET")["restarts"][0]["caused_by"] == "workspace"
 
 
 @pytest.mark.requires("loop devices", "mkfs.ext4")

@@ -18,7 +18,14 @@ from accord.apps.workspaces.executor.judicators import Judicators
 from accord.apps.workspaces.executor.shares import SharedPool
 from accord.apps.workspaces.protocol import ListProcesses, Read, Start
 from accord.config import SandboxSettings
-from accord.core.model.errors import AccordError, Invalid, SandboxError, TooLarge, Unavailable
+from accord.core.model.errors import (
+    AccordError,
+    Invalid,
+    OwnLimitExceeded,
+    SandboxError,
+    TooLarge,
+    Unavailable,
+)
 from accord.core.model.limits import MIB
 from accord.sandbox.accounting.cgroup import CgroupManager
 from accord.sandbox.container.container import Container, ContainerSpec
@@ -97,7 +104,7 @@ class Box:
             CLOCK,
             variables={"PATH": f"{HOST_BIN_DIR}:/usr/sbin:/usr/bin:/bin"},
             descriptors=SharedPool("file descriptors", 40, 1.0),
-            fail=pytest.fail,
+            fail=lambda error: pytest.fail(error.message),
             executor_stopping=self.executor_stopping,
         )
         self._ids = map(str, itertools.count())
@@ -481,11 +488,11 @@ def test_a_write_that_the_disk_has_lost_fails_commands_and_checkpoints(box):
     (box.container._volume._counters_dir / "trigger_fs_error").write_text("a test")
     with pytest.raises(AccordError, match="disk was full"):
         box.instance.save()
-    reasons: list[str] = []
+    reasons: list[SandboxError] = []
     box.instance._fail = reasons.append
     with pytest.raises(SandboxError):
         box.run("true")
-    assert reasons == ["Its executor's disk was full or has failed."]
+    assert [*map(str, reasons)] == ["Its executor's disk was full or has failed."]
 
 
 @pytest.mark.parametrize(
@@ -511,11 +518,11 @@ def test_a_kill_for_memory_is_blamed_on_the_limit_that_caused_it(box, create):
     other = create(user="squeezed")
     other.run("head -c 150M /dev/zero > fills-the-page-cache; rm fills-the-page-cache")
     other.container.group.cgroup.set_limits(memory_bytes=64 * MIB, processes=100)
-    reasons: list[str] = []
+    reasons: list[SandboxError] = []
     other.instance._fail = reasons.append
     with pytest.raises(SandboxError):
         other.run(hog)
-    assert reasons == ["Its executor ran out of memory."]
+    assert [*map(str, reasons)] == ["Its executor ran out of memory."]
 
 
 def exceed_memory_between_commands(box):
@@ -540,7 +547,7 @@ def test_no_checkpoint_hides_a_kill_at_a_limit_that_nobody_chose(box, world):
     exceed_memory_between_commands(box)
     box.instance.save()
     assert not world.read().is_checkpoint_current
-    with pytest.raises(SandboxError, match="default memory limit"):
+    with pytest.raises(OwnLimitExceeded, match="default memory limit"):
         box.start("true")
 
 

@@ -47,7 +47,13 @@ from accord.gateway.http.auth import current_caller, current_services
 
 blueprint = Blueprint("e2b", __name__)
 blueprint.teardown_request(release_request)
-_OWN_METADATA_KEYS = ("accord.lost", "accord.memory", "accord.restarts", "accord.users")
+_OWN_METADATA_KEYS = (
+    "accord.caused_by",
+    "accord.lost",
+    "accord.memory",
+    "accord.restarts",
+    "accord.users",
+)
 """The keys that Accord adds to a sandbox's metadata."""
 _UPLOAD_TTL_SECONDS = 86400.0
 _HARBOR_METADATA_KEY = "harbor.trial_name"
@@ -143,6 +149,7 @@ def _describe_metadata(workspace: Workspace) -> dict[str, str]:
     metadata = dict(workspace.metadata)
     if workspace.is_lost:
         metadata["accord.lost"] = workspace.losses[-1].reason
+        metadata["accord.caused_by"] = workspace.losses[-1].caused_by
     if workspace.loss_count:
         metadata["accord.restarts"] = str(workspace.loss_count)
     if workspace.setup.lacks_memory:
