@@ -282,6 +282,7 @@ class JudicatorService(JudicatorStub):
                     servers,
                     node_names,
                     self._failing_jobs,
+                    lambda: [context.blobs.warning(), *extensions.list_warnings()],
                 ),
                 nodes or NullCertificateAuthority(),
                 *extensions.handlers,

@@ -63,7 +63,17 @@ _log = logs.get_logger("sandbox.egress")
 
 
 class Refused(Exception):
-    """A connection is not made, or a name is not resolved. The message is for the sandbox's owner."""
+    """A connection is not made, or a name is not resolved. The message is for the sandbox's owner.
+
+    Args:
+        host: ``HOST`` or ``HOST:PORT`` if ``sandbox.allowed_hosts`` is the reason, and otherwise empty.
+        is_requested: True if the sandbox's owner has switched its network off.
+    """
+
+    def __init__(self, message: str, *, host: str = "", is_requested: bool = False) -> None:
+        super().__init__(message)
+        self.host = host
+        self.is_requested = is_requested
 
 
 class Destination(msgspec.Struct, frozen=True):
@@ -102,7 +112,7 @@ class EgressProxy:
 
     Args:
         listener_fd: The listening socket. The proxy takes ownership of it.
-        on_refusal: Receives a sentence for the sandbox's owner, from any thread.
+        on_refusal: Receives each refusal before the program notices it, from any thread.
     """
 
     def __init__(
@@ -111,7 +121,7 @@ class EgressProxy:
         host_rules: HostRules,
         own_rules: NetworkRules,
         limits: RelayLimits,
-        on_refusal: Callable[[str], None],
+        on_refusal: Callable[[Refused], None],
     ) -> None:
         self._limits = limits
         self._on_refusal = on_refusal
@@ -190,7 +200,9 @@ class EgressProxy:
                             self._forward(client)
                         self._wait_until_received(client)
                 except (Refused, Unavailable) as error:
-                    self._on_refusal(str(error))
+                    self._on_refusal(
+                        error if isinstance(error, Refused) else Refused(error.message)
+                    )
                     # The program would take any response for the host's own, so it gets a reset.
                     client.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _RESET_ON_CLOSE)
         finally:
@@ -254,8 +266,10 @@ class EgressProxy:
         reason = (
             "it leads to a private address. An administrator can add that to sandbox.allowed_hosts"
         )
+        forbidden_host = host[:200]
         for address in self._resolve(host, port):
             if self._host_rules.allows(host, port, address):
+                forbidden_host = ""
                 try:
                     upstream = self._open_upstream(address, port)
                 except OSError as error:
@@ -263,7 +277,7 @@ class EgressProxy:
                 else:
                     return upstream, Destination(host, port, address)
         _log.info("A connection was refused", extra={"action": "egress_refused", "reason": reason})
-        raise Refused(f"{host[:200]} cannot be reached: {reason}.")
+        raise Refused(f"{host[:200]} cannot be reached: {reason}.", host=forbidden_host)
 
     def _open_upstream(self, address: str, port: int) -> socket.socket:
         """Connect to an address. Raises OSError.
@@ -301,11 +315,14 @@ class EgressProxy:
         # A name from a wildcard can carry data to a DNS server, wherever its address turns out to be.
         is_fixed = is_network(host) or self._host_rules.lists_name(host)
         if not self.own_rules.allows_name(host, is_fixed=is_fixed):
-            raise Refused(f"The sandbox's own rules deny {host[:200]}.")
+            raise Refused(
+                f"The sandbox's own rules deny {host[:200]}.", is_requested=not self.own_rules.allow
+            )
         if not self._host_rules.allows_name(host, port):
             subject = host[:200] if port is None else f"{host[:200]}:{port}"
             raise Refused(
-                f"{subject} is not allowed. An administrator can add it to sandbox.allowed_hosts."
+                f"{subject} is not allowed. An administrator can add it to sandbox.allowed_hosts.",
+                host=subject,
             )
 
     def _resolve(self, host: str, port: int | None) -> list[str]:

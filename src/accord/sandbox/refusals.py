@@ -1,4 +1,4 @@
-"""Tells a task's user why its program could not reach a host. The program itself sees only an error code."""
+"""Tells a user why their program could not reach a host. The program itself sees only an error code."""
 
 from __future__ import annotations
 
@@ -19,9 +19,9 @@ class RefusalLog:
         self._reasons: dict[str, None] = {}
         self._taken_count = 0
 
-    def add(self, reason: str) -> None:
+    def add(self, refusal: Exception) -> None:
         if len(self._reasons) < _MAX_REFUSALS:
-            self._reasons[reason] = None
+            self._reasons[str(refusal)] = None
 
     def take_lines(self) -> bytes:
         """Return a line for each refusal that has not been returned yet."""

@@ -49,7 +49,7 @@ class Router(EgressProxy):
         host_rules: HostRules,
         own_rules: NetworkRules,
         limits: RelayLimits,
-        on_refusal: Callable[[str], None],
+        on_refusal: Callable[[Refused], None],
     ) -> None:
         listener_fd, dns_fd = map(os.dup, router_fds)
         self._dns_socket = socket.socket(fileno=dns_fd)
@@ -107,7 +107,7 @@ class Router(EgressProxy):
         except Refused as error:
             response.set_rcode(dns.rcode.NXDOMAIN)
             if is_for_address:
-                self._on_refusal(str(error))
+                self._on_refusal(error)
         return response
 
     def _assign_alias(self, name: str) -> str:

@@ -44,7 +44,7 @@ class Network:
             HostRules([f"{host}:{self._port}", "127.0.0.1"]),
             NetworkRules(),
             RelayLimits(CpuThrottle(clock or SystemClock()), max_connections),
-            self.refusals.put,
+            lambda refusal: self.refusals.put(str(refusal)),
         )
         stack.callback(self.proxy.close)
 

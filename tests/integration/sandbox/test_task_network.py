@@ -14,6 +14,7 @@ from accord.core.model.limits import MIB
 from accord.core.model.policy import Policy
 from accord.core.scheduling.executor import ContainerFeature
 from accord.ports.sandbox import Command, LapStarter
+from accord.sandbox.egress import Refused
 from accord.sandbox.linux import LinuxSandboxProvider
 from accord.sandbox.refusals import RefusalLog, RefusalWriter
 from accord.system.clock import SystemClock
@@ -108,7 +109,7 @@ def test_a_refusal_does_not_split_a_line_of_the_program():
     refusals, stderr = RefusalLog(), bytearray()
     writer = RefusalWriter(refusals, stderr.extend)
     writer.write(b"sec")
-    refusals.add("Why.")
+    refusals.add(Refused("Why."))
     writer.write(b"ret")
     writer.finish_task()
     assert stderr == b"secret\nAccord: a connection was refused. Why.\n"

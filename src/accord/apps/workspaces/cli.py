@@ -85,7 +85,11 @@ def show(workspace: WorkspaceId, json: Json = False, url: Url = None, token: Tok
         print_json(item)
         return
     fields = [(name, item[name]) for name in ("id", "state", "template", "created", "expires")]
-    optional = {"image": item["image"], "progress": item["pull_progress"]}
+    optional = {
+        "image": item["image"],
+        "progress": item["pull_progress"],
+        "refused": ", ".join(item["refused_hosts"]),
+    }
     fields += [(name, value) for name, value in optional.items() if value]
     fields.append(("users", "root only" if item["single_user"] else "any"))
     currency = "current" if item["checkpoint_current"] else "not current"

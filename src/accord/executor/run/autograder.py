@@ -27,7 +27,7 @@ from accord.executor.run.step import open_anonymous_file, step_result, verdict_o
 from accord.ports.sandbox import CommandResult
 from accord.sandbox.container.container import Container, ContainerSpec
 from accord.sandbox.container.supervisor import SupervisedCommand
-from accord.sandbox.egress import RelayLimits
+from accord.sandbox.egress import Refused, RelayLimits
 from accord.sandbox.guest.unzip import looks_executable
 from accord.sandbox.handle import MAX_ARCHIVE_DEPTH
 from accord.sandbox.refusals import RefusalLog
@@ -95,7 +95,7 @@ def run_autograder(run: Run, pack: CasePackRef, metadata: Content, outputs: Outp
 
 
 @contextlib.contextmanager
-def _open_container(run: Run, on_refusal: Callable[[str], None]) -> Iterator[Container]:
+def _open_container(run: Run, on_refusal: Callable[[Refused], None]) -> Iterator[Container]:
     task = run.assignment.task
     spec = task.spec
     context = run.context

@@ -35,6 +35,7 @@ REGISTRY_TIMEOUT_SECONDS = 0.5
 """If the registry does not respond within this time, the last known judicators are used. The
 registry cannot respond while etcd has no majority.
 """
+_WARNINGS_TIMEOUT_SECONDS = 0.5
 MAX_SERVERS_AGE_SECONDS = 15.0
 MEMBER_CACHE_TTL_SECONDS = 1.0
 _NO_CERTIFICATES_MESSAGE = "This server does not issue node certificates. Only clusters do."
@@ -44,6 +45,7 @@ class ClusterHandler(ClusterCalls):
     """Reports the status of the cluster. Disk usage is measured on the file system of ``data_dir``.
 
     ``list_nodes`` returns the names of all judicator nodes, including those that are down.
+    ``list_warnings`` concerns the whole cluster, so only the leader calls it. Empty strings are skipped.
     """
 
     def __init__(
@@ -55,9 +57,10 @@ class ClusterHandler(ClusterCalls):
         list_servers: Callable[[], Sequence[ServerStatus]],
         list_nodes: Callable[[], Sequence[str]],
         failing_jobs: FailingJobs,
+        list_warnings: Callable[[], Sequence[str]],
     ) -> None:
         self._store = context.store
-        self._blobs = context.blobs
+        self._warnings = Probe(list_warnings, context.clock)
         self._recent_runs = context.recent_runs
         self._run_counter = context.run_counter
         self._clock = context.clock
@@ -91,8 +94,11 @@ class ClusterHandler(ClusterCalls):
             clock_offset=self._clock.now() - now,
             disk_free=free,
             disk_size=size,
-            warning="" if term is None else self._blobs.warning(),  # only the leader deletes blobs
+            warning="" if term is None else self._describe_warnings(),
         )
+
+    def _describe_warnings(self) -> str:
+        return " ".join(filter(None, self._warnings.ask(_WARNINGS_TIMEOUT_SECONDS, math.inf) or ()))
 
     def judicators(self) -> list[JudicatorStatus]:
         """Return the status of every judicator. Unresponsive ones delay the call by up to two seconds."""

@@ -71,6 +71,8 @@ class ContainerSpec(msgspec.Struct, frozen=True, kw_only=True):
     """True if it sees hidden test cases, which must not stay in the page cache."""
     has_network: bool = False
     """True if the container gets a network interface. Nothing responds on it without a ``Router``."""
+    is_network_optional: bool = False
+    """True if the container starts without that interface where the kernel cannot provide one."""
 
 
 class Container:
@@ -195,6 +197,7 @@ class Container:
             "links": links,
             "keeps_name_files": spec.keeps_name_files,
             "has_network": spec.has_network,
+            "is_network_optional": spec.is_network_optional,
             "id_count": ids.count,
             "cores": sorted(spec.cores if is_pinned else os.sched_getaffinity(0)),
             "memory_bytes": spec.memory_bytes,

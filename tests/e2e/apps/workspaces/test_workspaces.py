@@ -313,7 +313,9 @@ def test_only_allowed_hosts_are_reached_and_only_on_request(client, create, mirr
     assert create().run(fetch) == "failed\n"
     workspace = create(network=True)
     assert workspace.run(fetch) == "a package\n"
-    assert workspace.run(get("example.org")) == "unreachable\n"
+    output, end = workspace.wait(workspace.api.start(workspace.id, get("example.org")))
+    assert output.startswith("unreachable\nAccord: a connection was refused. example.org is not")
+    assert end["refused_hosts"] == workspace.call("GET")["refused_hosts"] == ["example.org"]
     task = client.run(execute=get("example.org"), network=True)
     assert (task.stdout, "example.org is not allowed" in task.stderr) == ("unreachable\n", True)
 

@@ -5,6 +5,7 @@ import socket
 
 import pytest
 
+from accord.apps.workspaces.protocol import Control, Start
 from accord.core.model.network import ALL_ADDRESSES, HostRules, NetworkRules
 from accord.sandbox.egress import RelayLimits
 from accord.sandbox.router import Router
@@ -65,7 +66,8 @@ class Network:
         return self.box.start(f"env -i {python(code)}", "1000")
 
     def read_output(self, process):
-        return self.box.wait(process)[0].strip()
+        """Return the program's line. Accord's notes follow it."""
+        return self.box.wait(process)[0].splitlines()[0]
 
     def list_refusals(self):
         records = self.box.instance.make_update().commands
@@ -103,10 +105,36 @@ def test_a_program_without_proxy_variables_reaches_an_allowed_name(network, data
 )
 def test_anything_else_fails_at_once_and_the_owner_sees_why(network, host, port, error, reason):
     for _ in range(2):
-        assert network.read_output(network.send(host, b"", port)) == error
+        text, end = network.box.wait(network.send(host, b"", port))
+        assert text.startswith(f"{error}\nAccord: a connection was refused.")
+        assert reason in text
+        hosts = [refused.partition(":")[0] for refused in end.refused_hosts]
+        assert hosts == ([] if host == "absent.site.test" else [host])
+    assert network.box.run("true") == ""
     (refusal,) = network.list_refusals()
     assert reason in refusal
     assert all(name.endswith(".site.test") for name in network.lookups)
+
+
+def test_a_workspace_whose_owner_has_switched_the_network_off_gets_no_note(network):
+    network.router.restrict(NetworkRules(deny=(ALL_ADDRESSES,)))
+    text, end = network.box.wait(network.send("other.test"))
+    assert (text, end.refused_hosts) == ("gaierror\n", ())
+
+
+@pytest.mark.parametrize(
+    "start",
+    [
+        Start(argv=("write", '["/tmp/file"]'), cwd="/", has_stdin=True, is_helper=True),
+        Start(argv=("cat",), cwd="/", has_stdin=True, is_internal=True),
+    ],
+    ids=["helper", "code context"],
+)
+def test_output_that_a_gateway_parses_gets_no_note(network, start):
+    network.box.instance.perform("own", start)
+    network.read_output(network.send("other.test"))
+    network.box.instance.perform("", Control(process="own", closes_stdin=True))
+    assert "refused" not in network.box.wait("own")[0]
 
 
 def test_tls_for_another_name_does_not_reach_the_site(network):

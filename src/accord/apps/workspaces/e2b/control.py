@@ -51,6 +51,7 @@ _OWN_METADATA_KEYS = (
     "accord.caused_by",
     "accord.lost",
     "accord.memory",
+    "accord.refused_hosts",
     "accord.restarts",
     "accord.users",
 )
@@ -152,6 +153,8 @@ def _describe_metadata(workspace: Workspace) -> dict[str, str]:
         metadata["accord.caused_by"] = workspace.losses[-1].caused_by
     if workspace.loss_count:
         metadata["accord.restarts"] = str(workspace.loss_count)
+    if workspace.refused_hosts:
+        metadata["accord.refused_hosts"] = ",".join(workspace.refused_hosts)
     if workspace.setup.lacks_memory:
         metadata["accord.memory"] = "not copied"
     if workspace.is_single_user:

@@ -12,9 +12,11 @@ import termios
 import threading
 from collections import deque
 from collections.abc import Callable, Sequence
+from functools import partial
 
 import msgspec
 
+from accord.apps.workspaces.model import add_refused_hosts
 from accord.apps.workspaces.protocol import (
     MAX_CHUNK_BYTES,
     MAX_STREAM_STALL_SECONDS,
@@ -27,6 +29,8 @@ from accord.apps.workspaces.protocol import (
 from accord.core.model.errors import Invalid, SandboxError, TooLarge
 from accord.ports.clock import Clock
 from accord.sandbox.container.container import Container
+from accord.sandbox.egress import Refused
+from accord.sandbox.refusals import RefusalLog, RefusalWriter
 
 _READ_BYTES = 64 << 10
 _CHUNK_OVERHEAD_BYTES = 128
@@ -97,6 +101,9 @@ class Process:
         self._changed = threading.Condition()
         self._input_lock = threading.Lock()
         self._chunks: deque[tuple[str, bytes]] = deque()
+        self._refusals = RefusalLog()
+        self._refused_hosts: tuple[str, ...] = ()
+        self._stderr = RefusalWriter(self._refusals, partial(self._append, "stderr"))
         self._first_offset = 0
         self._next_offset = 0
         self._read_offset = 0
@@ -136,7 +143,10 @@ class Process:
             if exit_status is not None:
                 self._wait_for_children()
                 self._drain_streams()
-                end = finish(exit_status)
+                self._stderr.finish_task()
+                end = finish(
+                    msgspec.structs.replace(exit_status, refused_hosts=self._refused_hosts)
+                )
         finally:
             os.close(self._status_fd)
             with self._changed:
@@ -232,15 +242,19 @@ class Process:
             del self._streams[fd]
             os.close(fd)
             return 0
+        if (stream := self._streams[fd]) == "stderr":
+            self._stderr.write(data)
+        else:
+            self._append(stream, data)
+        return len(data)
+
+    def _append(self, stream: str, data: bytes) -> None:
         with self._changed:
-            stream = self._streams[fd]
             self._next_offset += len(data)
-            size = len(data)
             if self._chunks and self._chunks[-1][0] == stream and len(self._chunks[-1][1]) < 4096:
                 data = self._chunks.pop()[1] + data
             self._chunks.append((stream, data))
             self._changed.notify_all()
-        return size
 
     def _wait_for_turn_to_drop(self) -> None:
         with self._container.group.pause_lock:
@@ -286,6 +300,14 @@ class Process:
             output = self._slice(offset)
             self._was_read_to_end |= output.end is not None
             return output
+
+    def report_refusal(self, refusal: Refused) -> None:
+        """Add a refusal to the process's result, and to its standard error unless it has a terminal."""
+        if not self.start.terminal:  # a note would garble the screen
+            self._refusals.add(refusal)
+        if refusal.host:
+            with self._changed:
+                self._refused_hosts = add_refused_hosts(self._refused_hosts, refusal.host)
 
     def is_awaited(self) -> bool:
         """Return whether a client is expected to read the process's exit status, and has not yet."""

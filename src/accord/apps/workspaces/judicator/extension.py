@@ -12,6 +12,7 @@ from accord.apps.workspaces.judicator.handler import (
     WorkspaceHandler,
     count_document_bytes,
 )
+from accord.apps.workspaces.judicator.refusals import describe_refusals
 from accord.apps.workspaces.judicator.relay import Relay
 from accord.apps.workspaces.judicator.snapshots import SweepSnapshots
 from accord.apps.workspaces.protocol import Host
@@ -68,5 +69,6 @@ def extend(settings: Settings, kernel: Kernel) -> JudicatorExtension:
         storage_usage=functools.partial(count_document_bytes, store),
         may_read_blob=handler.may_read_blob,
         list_running=handler.list_running,
+        describe_warning=functools.partial(describe_refusals, store),
         close=relay.close,
     )

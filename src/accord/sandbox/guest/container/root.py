@@ -214,7 +214,11 @@ def enter_root(
     _mount_overlay([open_path(_SCAFFOLD), *layers, open_path(_DEFAULTS)], state_dir)
     are_private = [_mount_host_path(*arguments) for arguments in mounts]
     mount("proc", f"{_ROOT}/proc")
-    router_fds = _create_network() if options["has_network"] else []
+    router_fds = (
+        _create_network(is_optional=options["is_network_optional"])
+        if options["has_network"]
+        else []
+    )
     _configure_namespaces(options["memory_bytes"], options["id_count"])
     _mount_devices(options["memory_bytes"] // 2)
     _mount_sys(has_cgroup=has_cgroup)
@@ -223,13 +227,16 @@ def enter_root(
     return all(are_private), router_fds
 
 
-def _create_network() -> list[int]:
+def _create_network(*, is_optional: bool) -> list[int]:
     """Turn this network namespace into a router, enter a new one behind it, and return its sockets."""
     try:
         router = RouterNamespace(f"{_ROOT}/proc")
         unshare("net")
         return router.connect()
     except OSError as error:
+        if is_optional:
+            unshare("net")  # the present namespace is partly configured
+            return []
         raise OSError(MISSING_NETWORK_MESSAGE.format(reason=error.strerror)) from error
 
 
