@@ -66,6 +66,8 @@ class BoundedDirectory(msgspec.Struct, kw_only=True, eq=False):
     """
     is_exact: bool = False
     """True if ``measure`` misses nothing and returns at once. ``enforce`` then calls it each time."""
+    limits_itself: bool = False
+    """True if writes fail at about ``max_bytes``, so that it is not evicted for reaching that."""
     max_user_bytes: float = math.inf
     """The limit for all directories of the user together."""
     may_have_changed: bool = False
@@ -255,7 +257,7 @@ def _enforce_limits(directories: Sequence[BoundedDirectory]) -> None:
     """Evict a user's directories that exceed their own limit, and the largest ones beyond the user's."""
     total = 0
     for directory in sorted(directories, key=lambda item: item.used_bytes):
-        if directory.used_bytes > directory.max_bytes:
+        if directory.used_bytes > directory.max_bytes and not directory.limits_itself:
             limit = format_size(directory.max_bytes)
             _evict(directory, f"Its files exceeded the limit of {limit}.", is_at_fault=True)
             continue

@@ -39,6 +39,11 @@ _FORMAT_OPTIONS = (
 """A volume never outlives the machine, so it needs no journal and no spare superblocks."""
 _MOUNT_OPTIONS = ("discard", "nobarrier", "noauto_da_alloc", "noinit_itable")
 """With ``discard``, the backing file shrinks when files are deleted. The others avoid needless writes."""
+_ROOM_DIVISOR = 32
+_MAX_EXCESS_DIVISOR = 4
+"""``make_room`` provides 1/32 of the limit at a time, and 1/4 in all."""
+_ROOM_INODES = 64
+_SPARE_INODES = 2 * _ROOM_INODES
 
 # These constants are from linux/loop.h.
 _LOOP_CTL_GET_FREE = 0x4C82
@@ -55,10 +60,14 @@ class Volume:
     """An empty file system on the disk of ``directory``. Creating it raises OSError.
 
     It has room for about twice ``max_bytes``, so that a measurement can show that this limit is exceeded.
+    After ``limit_writes``, it is full at ``max_bytes`` instead.
     """
 
     def __init__(self, directory: Path, max_bytes: int) -> None:
         size = min(2 * max_bytes + _OVERHEAD_BYTES, _MAX_SIZE_BYTES)
+        self._max_bytes = max_bytes
+        self._spare_files: list[str] = []
+        """Empty files in the top directory, which hold inodes back for ``make_room``."""
         with contextlib.ExitStack() as stack:
             self._backing_fd = stack.enter_context(tempfile.TemporaryFile(dir=directory)).fileno()
             # The kernel may release the file late, and others would be blamed for its space until then.
@@ -77,6 +86,36 @@ class Volume:
     def path(self) -> Path:
         """The volume's top directory, for processes that run as root on the host."""
         return Path(f"/proc/{os.getpid()}/fd/{self.mount_fd}")
+
+    @functools.cached_property
+    def can_limit_writes(self) -> bool:
+        """False if /sys is read-only."""
+        return os.access(self._counters_dir / "reserved_clusters", os.W_OK)
+
+    def limit_writes(self) -> None:
+        """Make writes beyond ``max_bytes`` fail with ENOSPC. Raises OSError."""
+        for number in range(min(_SPARE_INODES, os.statvfs(self.mount_fd).f_ffree)):
+            name = f"spare-{number}"
+            os.mknod(name, dir_fd=self.mount_fd)
+            self._spare_files.append(name)
+        self._set_capacity(self._max_bytes)
+
+    def make_room(self) -> None:
+        """After ``limit_writes``, let a full volume take a little more. Raises OSError."""
+        status = os.statvfs(self.mount_fd)
+        used_bytes = (status.f_blocks - status.f_bfree) * _BLOCK_BYTES
+        excess_bytes = max(0, used_bytes + self._max_bytes // _ROOM_DIVISOR - self._max_bytes)
+        self._set_capacity(
+            self._max_bytes + min(excess_bytes, self._max_bytes // _MAX_EXCESS_DIVISOR)
+        )
+        for _ in range(min(_ROOM_INODES - status.f_ffree, len(self._spare_files))):
+            os.unlink(self._spare_files.pop(), dir_fd=self.mount_fd)
+
+    def _set_capacity(self, size_bytes: int) -> None:
+        # Not even root may use these blocks, but ext4 does, to complete writes that it has accepted.
+        blocks = os.statvfs(self.mount_fd).f_blocks - size_bytes // _BLOCK_BYTES
+        if blocks > 0:
+            (self._counters_dir / "reserved_clusters").write_text(str(blocks))
 
     def measure(self) -> Measurement:
         """Return the usage, including deleted files that are still in use. This takes constant time."""

@@ -49,3 +49,31 @@ def test_data_that_the_host_had_no_room_for_is_noticed(host_disk):
         with suppress(OSError):
             syscalls.sync_file_system(str(volume.path))
         assert volume.is_damaged()
+
+
+def test_the_room_for_uploads_is_bounded_and_taken_back(host_disk):
+    def fill():
+        argv = ["dd", "if=/dev/zero", f"of={volume.path}/file", "bs=4k", "count=2k"]
+        assert b"No space" in subprocess.run(argv, capture_output=True, check=False).stderr
+        return (volume.path / "file").stat().st_size
+
+    with closing(Volume(host_disk, 4 * MIB)) as volume:
+        volume.limit_writes()
+        for _ in range(20):
+            volume.make_room()
+            size = fill()
+        assert 4.5 * MIB < size <= 5 * MIB
+        (volume.path / "file").unlink()
+        volume.make_room()
+        assert 3.5 * MIB < fill() <= 4 * MIB
+        syscalls.sync_file_system(str(volume.path))
+        assert not volume.is_damaged()
+
+
+def test_a_volume_without_free_inodes_has_room_for_an_upload(host_disk):
+    with closing(Volume(host_disk, MIB)) as volume:
+        volume.limit_writes()
+        for number in range(os.statvfs(volume.path).f_ffree):
+            os.mknod(volume.path / str(number))
+        volume.make_room()
+        (volume.path / "upload").write_text("a test")

@@ -426,6 +426,22 @@ class Container:
         """True if the files have a file system of their own, so that ``measure_disk`` is exact and fast."""
         return self._volume is not None
 
+    @property
+    def can_limit_writes(self) -> bool:
+        return self._volume is not None and self._volume.can_limit_writes
+
+    def limit_writes(self) -> None:
+        """If ``can_limit_writes``, make the disk full at its limit from now on. Raises OSError."""
+        with self._while_open():
+            if self._volume is not None and self.can_limit_writes:
+                self._volume.limit_writes()
+
+    def make_room(self) -> None:
+        """After ``limit_writes``, let a full disk take a little more. Raises OSError."""
+        with self._while_open():
+            if self._volume is not None and self.can_limit_writes:
+                self._volume.make_room()
+
     def check_files(self) -> None:
         """Raise SandboxError if the kernel has failed to write some of the files to the disk."""
         with self._while_open():

@@ -267,12 +267,6 @@ def test_limits_bound_a_workspace(create):
     hog = "python3 -c 'import time; data = b\"x\" * (200 << 20); time.sleep(600)'"
     _, end = workspace.wait(workspace.api.start(workspace.id, hog))
     assert (end["signal"], end["out_of_memory"]) == (9, True)
-    workspace.run("echo kept > small")
-    workspace.call("POST", "snapshots", name="small")
-    with pytest.raises(Unavailable, match="exceeded the limit of 20"):
-        workspace.run("for n in 1 2 3; do head -c 10M /dev/zero > $n; done; sleep 600")
-    workspace.call("POST", "restore")
-    assert workspace.run("ls") == "small\n"
     workspace.call("POST", "resume", timeout=0)
     with pytest.raises(NotFound):
         workspace.run("true")
@@ -296,9 +290,22 @@ def test_hidden_files_cost_only_the_workspace_that_holds_them(create):
     offender = create()
     honest = create()
     honest.run("head -c 15M /dev/zero > large; sleep 600 >/dev/null 2>&1 & echo $! > pid")
-    with pytest.raises(Unavailable, match="exceeded the limit of 20"):
-        offender.run(f"timeout 20 python3 -c '{HIDE_FILES}'")
+    assert "No space left" in offender.run(f"! timeout 20 python3 -c '{HIDE_FILES}'")
     honest.run("kill $(cat pid)")
+
+
+@pytest.mark.requires("loop devices", "mkfs.ext4")
+def test_a_workspace_with_a_full_disk_goes_on_and_has_room_for_its_tests(client, create):
+    workspace = create()
+    fill = "! sudo sh -c 'cat /dev/zero >> large'"
+    assert "No space left" in workspace.run(fill)
+    assert 19 << 20 < int(workspace.run("stat -c %s large")) <= 20 << 20
+    url = f"/api/v1/workspaces/{workspace.id}/files?path=test.sh"
+    client._http.request("PUT", url, data=b"echo 0 > reward" + b"\n" * 100_000, idempotent=True)
+    workspace.run(f"sh test.sh && {fill}")
+    workspace.call("POST", "pause")
+    workspace.call("POST", "resume")
+    assert workspace.run("rm -f large && head -c 15M /dev/zero > new && cat reward") == "0\n"
 
 
 @pytest.mark.requires("curl")

@@ -58,3 +58,25 @@ def test_an_unused_image_is_deleted_before_any_workspace_is_ended(server, client
     with tempfile.TemporaryFile(dir=server.data) as filler:
         os.posix_fallocate(filler.fileno(), 0, shutil.disk_usage(server.data).free - 70 * MIB)
         poll_until(lambda: shutil.disk_usage(server.data).free > 80 * MIB)
+
+
+@pytest.mark.requires("mounts")
+def test_where_writes_cannot_be_limited_a_full_workspace_has_caused_its_loss(tmp_path):
+    running = RunningServer(tmp_path / "data", ACCORD_WORKSPACES_DISK_BYTES="20M")
+    hide_loop_devices = 'mount --bind /dev/null /dev/loop-control; exec "$@"'
+    running.python = ("unshare", "-m", "sh", "-c", hide_loop_devices, "sh", *running.python)
+    running.start()
+    try:
+        with Client(running.url) as client:
+            api = WorkspaceClient(client)
+            workspace = api.call("POST", "workspaces")["id"]
+            process = api.start(workspace, "head -c 30M /dev/zero > large; sleep 600")
+            with pytest.raises(Unavailable, match="exceeded the limit of 20") as raised:
+                api.wait(workspace, process, print)
+            assert raised.value.document["caused_by"] == "workspace"
+            api.call("POST", "workspaces", workspace, "restore")
+            assert (
+                api.wait(workspace, api.start(workspace, "[ -e large ]"), print)["exit_code"] == 1
+            )
+    finally:
+        running.stop()
