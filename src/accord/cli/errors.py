@@ -46,7 +46,8 @@ def run_with_error_handling(command: Callable[[], int]) -> int:
     try:
         # Treat these signals like Ctrl-C, so that commands clean up and cancel their tasks.
         signal.signal(signal.SIGTERM, _raise_keyboard_interrupt)
-        if sys.platform != "win32":
+        # nohup ignores SIGHUP, so that a long command outlives its terminal.
+        if sys.platform != "win32" and signal.getsignal(signal.SIGHUP) != signal.SIG_IGN:
             signal.signal(signal.SIGHUP, _raise_keyboard_interrupt)
         code = command()
         sys.stdout.flush()
