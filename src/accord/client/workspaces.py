@@ -41,6 +41,24 @@ class WorkspaceClient:
         )
         return json.loads(response.content) if response.content else None
 
+    def call_once(
+        self, method: str, *parts: str, key: str, extra_time: float, **fields: Any
+    ) -> Any:
+        """Like ``call``, for a caller that retries with the same idempotency ``key``.
+
+        ``extra_time`` is added to the timeout, in seconds.
+        """
+        options: dict[str, Any] = {"json": fields} if method == "POST" else {"params": fields}
+        response = self._http.request(
+            method,
+            _path(*parts),
+            idempotent=False,
+            extra_time=extra_time,
+            headers={"Idempotency-Key": key},
+            **options,
+        )
+        return json.loads(response.content) if response.content else None
+
     def create(self, template: str, report: Callable[[str], None], **fields: Any) -> str:
         """Return the ID of a new workspace. Another thread passes the progress of its pull to ``report``."""
         done = threading.Event()

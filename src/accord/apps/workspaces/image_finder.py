@@ -145,7 +145,7 @@ class ImageFinder:
         while self._clock.monotonic() < deadline:
             try:
                 host = channel.call(
-                    WorkspaceCalls.choose_resolver, self._pool, str(operation.reference)
+                    WorkspaceCalls.choose_resolver, self._pool, operation.reference.repository
                 )
                 call = Call(
                     id=call_id,

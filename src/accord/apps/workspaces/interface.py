@@ -35,7 +35,7 @@ from accord.ports.calls import (
 SERVICE = ThriftService(
     path=Path(__file__).with_name("workspaces.thrift"),
     name="Workspaces",
-    revision=3,
+    revision=4,
     request_documents=dict.fromkeys(
         (
             Workspace,

@@ -307,6 +307,26 @@ def find_request_setup(template: str) -> Setup:
         )
 
 
+def find_request_image(name: str) -> tuple[str, Setup]:
+    """Return a template for an image, and its setup. A registry's image is named by its digest.
+
+    Like a local tag in Docker, the caller's environment or snapshot of that name comes first.
+    """
+    services = current_services()
+    user = current_caller().user
+    template = name.removesuffix(":latest")
+    with contextlib.suppress(NotFound):
+        if (setup := find_setup(services, user, template)).image:
+            return template, setup
+    if (reference := parse_reference(name)) is None:
+        raise Invalid("This is not an image's reference, such as debian:12.", field="name")
+    with hold_stream(user):
+        environment = ImageFinder(services, user, (), check_connected).resolve(reference)
+    image = environment.image
+    template = image.pinned_reference if image and image.repository else environment.name
+    return template, make_setup(environment)
+
+
 def make_setup(environment: Environment, *, is_default: bool = False) -> Setup:
     """Return the setup for an environment. As in Docker, an image's ``USER`` and ``WORKDIR`` apply.
 
@@ -328,7 +348,9 @@ def customize(setup: Setup, env: Mapping[str, str], memory: int | None, cpus: in
     """Return a template's setup with the variables, memory and CPUs that a request asks for."""
     if memory:
         setup = replace(setup, memory=memory, is_lost_at_memory_limit=False)
-    return replace(setup, env={**setup.env, **env}, cpus=cpus or setup.cpus)
+    if cpus:
+        setup = replace(setup, cpus=cpus, cpu_quota=0.0)
+    return replace(setup, env={**setup.env, **env})
 
 
 def set_network_rules(session: Session, rules: NetworkRules) -> None:

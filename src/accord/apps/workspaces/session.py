@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import errno
+import hashlib
 import json
 import posixpath
 import signal
@@ -61,7 +62,7 @@ _INPUT_TURN_TIMEOUT_SECONDS = 300.0
 _MAX_ARGUMENT_BYTES = 128 << 10
 """Linux's limit on one argument of a program (MAX_ARG_STRLEN), including the final NUL."""
 _SIZE_DIGITS = 20
-_READING_HELPERS = ("read", "stat", "list")
+_READING_HELPERS = ("read", "stat", "list", "pack")
 _ERRORS_BY_ERRNO: dict[int, type[AccordError]] = {
     errno.ENOENT: NotFound,
     errno.EEXIST: NameTaken,
@@ -106,14 +107,16 @@ class Session:
         self._ids = services.ids
         self.generation = generation
         """The serial number of the workspace's sandbox that this session uses, or 0 if it has none yet."""
+        self.idempotency_key: str | None = None
+        """With a key, an executor performs equal operations only once, even from different gateways."""
         self._was_read_empty = False
         self.on_pull: Callable[[str], None] = lambda _progress: None
         """Called every few seconds while a call waits for the workspace's image. It may raise."""
 
     def call(self, operation: protocol.Operation, result_type: type[T]) -> T:
         """Perform an operation exactly once, or raise."""
-        call_id = self._ids.random_string()
         encoded = msgspec.msgpack.encode(operation)
+        call_id = self._make_call_id(encoded)
         backoff = Backoff(self._ids.jitter, 0.02, 0.5)
         is_checkpoint = isinstance(operation, protocol.Checkpoint)
         is_placed = self._is_ready()
@@ -155,6 +158,12 @@ class Session:
             is_placed = False
             self._clock.wait_event(threading.Event(), backoff.next())
         raise failure
+
+    def _make_call_id(self, operation: bytes) -> str:
+        if self.idempotency_key is None:
+            return self._ids.random_string()
+        scope = f"{self.workspace.id}\n{self.idempotency_key}\n"
+        return hashlib.sha256(scope.encode() + operation).hexdigest()[:32]
 
     def _is_ready(self) -> bool:
         workspace = self.workspace
@@ -309,9 +318,9 @@ class Session:
             return path
         return posixpath.join(self.workspace.setup.cwd or "~", path)
 
-    def control(self, process: str | int, **fields: Any) -> None:
-        """Act on a process. ``fields`` are those of ``Control``."""
-        self.call(Control(process=process, **fields), type(None))
+    def control(self, process: str | int, **fields: Any) -> int:
+        """Act on a process, and return the bytes written. ``fields`` are those of ``Control``."""
+        return self.call(Control(process=process, **fields), int)
 
     def write(self, process: str | int, chunks: Iterable[bytes], *, closes: bool = False) -> None:
         """Send input of any size to a process."""

@@ -16,7 +16,7 @@ import msgspec
 from accord.core.model.errors import Invalid
 from accord.core.model.languages import PRESETS, Preset
 from accord.core.model.result import Content
-from accord.core.model.spec import Image
+from accord.core.model.spec import Image, ImageCommand
 
 IMAGE_ARCHITECTURES = {"x86_64": "amd64", "aarch64": "arm64"}
 """The OCI name of each CPU architecture, keyed by what ``uname -m`` prints."""
@@ -28,6 +28,7 @@ LAYER_ID_CHARS = 8
 """An executor lists its cached layers by this many leading characters of their digests."""
 _MAX_ENV_BYTES = 32 << 10
 """The maximum size of an image's environment variables, which are stored in every task that uses it."""
+_MAX_COMMAND_BYTES = 16 << 10
 DEFAULT_IMAGE_PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 """Docker's default PATH, for an image that sets none."""
 _LAYER_TYPE_PATTERN = re.compile(r"application/vnd\.(oci|docker)\.image\.[\w.]+\.tar([+.]gzip)?")
@@ -48,6 +49,9 @@ class _Manifest(msgspec.Struct):
 
 class _RuntimeConfig(msgspec.Struct, rename="pascal"):
     env: tuple[str, ...] | None = None
+    entrypoint: tuple[str, ...] | None = None
+    cmd: tuple[str, ...] | None = None
+    stop_signal: str | None = None
     user: Annotated[str, msgspec.Meta(max_length=200, pattern=r"^[^\x00]*$")] | None = None
     working_dir: Annotated[str, msgspec.Meta(max_length=4096, pattern=r"^[^\x00]*$")] | None = None
 
@@ -95,6 +99,11 @@ def parse_image(
             "linux/arm64"
         )
     runtime = config.config or _RuntimeConfig()
+    command = ImageCommand(
+        entrypoint=runtime.entrypoint or (),
+        cmd=runtime.cmd or (),
+        stop_signal=runtime.stop_signal or "",
+    )
     return Image(
         reference=reference,
         manifest=manifest,
@@ -103,6 +112,7 @@ def parse_image(
         env=parse_env(runtime.env or ()),
         user=runtime.user or "",
         working_dir=runtime.working_dir or "",
+        command=command if len(msgspec.json.encode(command)) <= _MAX_COMMAND_BYTES else None,
         commands=tuple(sorted(_KNOWN_COMMANDS.intersection(commands))),
     )
 

@@ -491,6 +491,14 @@ class Requirements(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True
     """
 
 
+class ImageCommand(msgspec.Struct, frozen=True, kw_only=True):
+    """An image's ``ENTRYPOINT``, ``CMD`` and ``STOPSIGNAL``. Only clients act on them."""
+
+    entrypoint: tuple[str, ...] = ()
+    cmd: tuple[str, ...] = ()
+    stop_signal: str = ""
+
+
 class Image(msgspec.Struct, frozen=True, kw_only=True):
     """An OCI image; see ``images.parse_image``."""
 
@@ -509,6 +517,8 @@ class Image(msgspec.Struct, frozen=True, kw_only=True):
     """The image's ``USER``, or empty if it has none. Tasks do not use it."""
     working_dir: str = ""
     """The image's ``WORKDIR``, or empty if it has none. Tasks do not use it."""
+    command: ImageCommand | None = None
+    """None if the image was stored before version 0.6, or its command is too long to store."""
     repository: str = ""
     """REGISTRY/PATH, if the manifest and the first ``pulled_count`` layers are there and not in the store.
     Only workspaces have such images.

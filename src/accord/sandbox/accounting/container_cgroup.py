@@ -94,9 +94,9 @@ class ContainerCgroup:
         self._write("cpu.weight", 100 * task_count)
         self._write("cpu.shares", 1024 * task_count)
 
-    def limit_cpus(self, count: int) -> bool:
+    def limit_cpus(self, count: float) -> bool:
         """Allow as much CPU time as this many cores have, or any with 0. Return whether that works."""
-        quota = count * _CPU_PERIOD_MICROSECONDS
+        quota = round(count * _CPU_PERIOD_MICROSECONDS)
         if self._is_v2:
             self._write("cpu.max", quota or "max")
         else:

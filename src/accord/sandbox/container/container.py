@@ -62,6 +62,8 @@ class ContainerSpec(msgspec.Struct, frozen=True, kw_only=True):
 
     It is pinned to them only if there is no cgroup to limit its time.
     """
+    cpu_quota: float = 0.0
+    """A lower limit than ``cores`` give, in cores, or 0. It needs a cgroup."""
     image: ImageRoot | None = None
     """The root file system, or None for the executor's own toolchains."""
     mounts: Sequence[Mount] = ()
@@ -125,9 +127,13 @@ class Container:
                     memory_bytes=spec.memory_bytes + _AGENT_MEMORY_BYTES,
                     processes=spec.processes + 1,
                 )
-                self._has_cpu_quota = self._cgroup.limit_cpus(len(spec.cores))
+                self._has_cpu_quota = self._cgroup.limit_cpus(spec.cpu_quota or len(spec.cores))
                 if spec.is_confidential:
                     stack.callback(self._cgroup.evict_page_cache)
+            if spec.cpu_quota and not self._has_cpu_quota:
+                raise Invalid(
+                    "The executor has no cgroup for a fraction of a CPU. Ask for whole CPUs."
+                )
             self._start_agent(stack)
             self._cleanup = stack.pop_all()
 

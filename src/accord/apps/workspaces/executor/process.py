@@ -226,7 +226,7 @@ class Process:
             size = len(self._chunks[0][1])
             if has_reader and self._first_offset + size > self._read_offset:
                 return False
-            self._has_dropped_output = not has_reader
+            self._has_dropped_output = not has_reader or self._read_offset > self._next_offset
             self._chunks.popleft()
             self._first_offset += size
         return True
@@ -242,7 +242,8 @@ class Process:
             del self._streams[fd]
             os.close(fd)
             return 0
-        if (stream := self._streams[fd]) == "stderr":
+        # A harness parses a direct command's log of tests, so its refusals come only at the end.
+        if (stream := self._streams[fd]) == "stderr" and not self.start.is_direct:
             self._stderr.write(data)
         else:
             self._append(stream, data)
@@ -350,14 +351,18 @@ class Process:
             self._read_at = -math.inf
             self._changed.notify_all()
 
-    def write(self, data: bytes) -> None:
-        """Send input to the process. Raises Invalid if it takes none."""
-        deadline = self._clock.monotonic() + _INPUT_TIMEOUT_SECONDS
+    def write(self, data: bytes, *, may_write_part: bool = False) -> int:
+        """Send input to the process, and return the bytes written. Raises Invalid if it takes none."""
+        size = len(data)
+        timeout = READ_WAIT_SECONDS if may_write_part else _INPUT_TIMEOUT_SECONDS
+        deadline = self._clock.monotonic() + timeout
         with self._input_lock:
             while data:
                 if self._input_fd is None or self.has_exited:
                     raise Invalid("The process's standard input is closed, or was never opened.")
                 if self._clock.monotonic() > deadline:
+                    if may_write_part:
+                        break
                     raise Invalid("The process does not read its input. A part of it was not sent.")
                 try:
                     data = data[os.write(self._input_fd, data) :]
@@ -365,6 +370,7 @@ class Process:
                     _poll([self._input_fd], _POLL_SECONDS, select.POLLOUT)
                 except OSError as error:
                     raise Invalid("The process has closed its standard input.") from error
+        return size - len(data)
 
     def resize(self, rows: int, columns: int) -> None:
         """Resize the process's terminal. Raises Invalid if it has none."""

@@ -13,6 +13,7 @@ from concurrent import futures
 from functools import partial
 
 from cachetools import TTLCache
+from msgspec.structs import replace
 
 from accord.apps.workspaces.executor.shares import ImageShares
 from accord.apps.workspaces.images.credentials import read_logins
@@ -201,6 +202,9 @@ class Puller:
                 image, _ = repository.resolve(reference.version, architecture, observer)
                 with self._lock:
                     self._resolved[key] = image
+                    # A client may ask by digest next, and registries count each lookup as a pull.
+                    pinned = replace(reference, version=f"sha256:{image.manifest.digest}")
+                    self._resolved[pinned, repository.account] = image
                 return image
             finally:
                 with self._lock:

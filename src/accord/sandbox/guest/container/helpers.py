@@ -19,6 +19,7 @@ import stat
 import struct
 
 from accord.sandbox.guest.container.accounts import UnixAccount, read_names
+from accord.sandbox.guest.container.archives import pack_archive, unpack_archive
 from accord.sandbox.guest.container.layers import remove
 from accord.sandbox.guest.image_init import call_libc
 
@@ -215,6 +216,8 @@ def _connect(port: int) -> None:
                 _write_all(targets[source], chunk)
             else:
                 del targets[source]
+                with contextlib.suppress(OSError):  # the program has closed the connection
+                    connection.shutdown(_socket.SHUT_WR)
 
 
 _HELPERS: dict[str, Callable[..., None]] = {
@@ -227,6 +230,8 @@ _HELPERS: dict[str, Callable[..., None]] = {
     "remove": remove,
     "watch": _watch,
     "connect": _connect,
+    "pack": pack_archive,
+    "unpack": unpack_archive,
 }
 
 

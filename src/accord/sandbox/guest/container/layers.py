@@ -289,7 +289,7 @@ def apply_layer(file: IO[bytes]) -> None:
             directory, name = os.path.split(path)
             remove(os.path.join(directory, name[len(_WHITEOUT_PREFIX) :]))
             continue
-        _create_entry(path, info, file)
+        create_entry(path, info, file)
         if info.isdir():
             directories.append(info)
     for info in directories:  # creating their entries has changed their times
@@ -313,7 +313,7 @@ def remove(path: str) -> None:
                 os.rmdir(short)
 
 
-def _create_entry(path: str, info: tarfile.TarInfo, file: IO[bytes]) -> None:
+def create_entry(path: str, info: tarfile.TarInfo, file: IO[bytes]) -> None:
     """Create or replace an entry. A directory keeps its contents, and does not get its attributes yet."""
     with _shorten(path) as short:
         if info.isdir() and os.path.isdir(short) and not os.path.islink(short):
