@@ -84,6 +84,8 @@ def build_image(
     architecture: str = "",
     user: str = "",
     working_dir: str = "",
+    entrypoint: Sequence[str] = (),
+    cmd: Sequence[str] = (),
 ) -> str:
     """Build an image of ``busybox_layer`` and ``layers`` in a new layout. Return its ``oci:`` reference."""
     umoci = require_program("umoci")
@@ -96,6 +98,8 @@ def build_image(
         _run(umoci, "raw", "add-layer", *image, str(directory / "layer.tar"))
     options = [f"--config.env={name}={value}" for name, value in (env or {}).items()]
     options += [f"--config.user={user}", f"--config.workingdir={working_dir}"]
+    options += [f"--config.entrypoint={word}" for word in entrypoint]
+    options += [f"--config.cmd={word}" for word in cmd]
     _run(
         umoci, "config", *image, *options, *(["--architecture", architecture] * bool(architecture))
     )

@@ -89,6 +89,7 @@ APP_COMMANDS: tuple[CliCommand, ...] = (
     CliCommand("dataset audit", "accord.apps.evaluation.audit_cli:audit"),
     CliCommand("mcp", "accord.apps.compat.cli:mcp"),
     CliCommand("workspace", "accord.apps.workspaces.cli:app"),
+    CliCommand("docker", "accord.apps.docker.cli:docker", {"allow_interspersed_args": False}),
     CliCommand("problem", "accord.apps.problems.commands:problem_app"),
     CliCommand("course", "accord.apps.problems.commands:course_app"),
     CliCommand("user login", "accord.apps.oidc.cli:login"),
@@ -122,7 +123,7 @@ COMMON_COMMANDS = {
 }
 """The commands that ``accord --help`` describes, with the first sentence of their help."""
 OTHER_COMMANDS = {
-    "Verbs": ["map", "logs", "get", "cancel", "retry", "delete", "mcp"],
+    "Verbs": ["map", "logs", "get", "cancel", "retry", "delete", "mcp", "docker"],
     "Nouns": [
         "batch",
         "evaluation",

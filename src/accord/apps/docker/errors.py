@@ -1,0 +1,40 @@
+"""The errors that Docker's clients receive."""
+
+from __future__ import annotations
+
+from http import HTTPStatus
+
+
+class DaemonError(Exception):
+    """An error response. Its text is the response's ``message``."""
+
+    status = HTTPStatus.INTERNAL_SERVER_ERROR
+
+
+class Lost(DaemonError):
+    """The container has lost its workspace, or never got one, so it has no result."""
+
+
+class BadRequest(DaemonError):
+    """Docker would reject the request too."""
+
+    status = HTTPStatus.BAD_REQUEST
+
+
+class Unsupported(BadRequest):
+    """Docker would serve the request, but Accord cannot."""
+
+    def __init__(self, feature: str, advice: str) -> None:
+        super().__init__(f"accord docker does not support {feature}. {advice}")
+
+
+class Missing(DaemonError):
+    """There is no such image, container, exec or file."""
+
+    status = HTTPStatus.NOT_FOUND
+
+
+class Conflict(DaemonError):
+    """The container's state does not allow the request, or its name is taken."""
+
+    status = HTTPStatus.CONFLICT

@@ -1,0 +1,101 @@
+"""Forwards a TCP port on the client's loopback address to a workspace."""
+
+from __future__ import annotations
+
+import base64
+import contextlib
+import socket
+import threading
+from collections.abc import Callable, Iterator
+
+from accord.apps.docker.config import PublishedPort
+from accord.apps.docker.errors import DaemonError
+from accord.apps.docker.workspace import FIRST_OUTPUT_SECONDS, MAX_INPUT_BYTES, Process, Workspace
+
+_MAX_FIRST_BYTES = 3000
+_FIRST_BYTE_TIMEOUT_SECONDS = 0.05
+_NEXT_BYTE_TIMEOUT_SECONDS = 0.002
+MAX_CONNECTIONS = 64
+"""Further connections wait. Each takes one of the 128 commands that a workspace can run."""
+
+
+class PortForwarder:
+    """Listens from its creation until ``close``. Raises DaemonError if the port is taken."""
+
+    def __init__(
+        self, wanted: PublishedPort, workspace: Workspace, is_running: Callable[[], bool]
+    ) -> None:
+        address = wanted.host_address, wanted.host_port
+        try:
+            self._listener = socket.create_server(address, backlog=socket.SOMAXCONN)
+        except OSError as error:
+            raise DaemonError(
+                f"Bind for {wanted.host_address}:{wanted.host_port} failed: {error.strerror}"
+            ) from error
+        self.published = wanted._replace(host_port=self._listener.getsockname()[1])
+        self._workspace = workspace
+        self._is_running = is_running
+        self._permits = threading.Semaphore(MAX_CONNECTIONS)
+        threading.Thread(target=self._accept, daemon=True).start()
+
+    def close(self) -> None:
+        _shut_down(self._listener)
+        self._listener.close()
+
+    def _accept(self) -> None:
+        with contextlib.suppress(OSError):  # the listener has been closed
+            while True:
+                connection, _ = self._listener.accept()
+                threading.Thread(target=self._serve, args=(connection,), daemon=True).start()
+
+    def _serve(self, connection: socket.socket) -> None:
+        # As with Docker, the client of a port that does not respond only sees its connection close.
+        with self._permits, connection, contextlib.suppress(DaemonError, OSError):
+            if self._is_running():
+                connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+                self._relay(connection)
+
+    def _relay(self, connection: socket.socket) -> None:
+        # SWE-ReX gives its health check 150 ms, so a small request must take only one round trip.
+        first = _receive_first(connection)
+        process = Process(
+            self._workspace,
+            "connections",
+            port=self.published.port,
+            data=base64.b64encode(first).decode(),
+            wait=FIRST_OUTPUT_SECONDS if 0 < len(first) < _MAX_FIRST_BYTES else 0,
+        )
+        threading.Thread(target=process.feed, args=(_receive(connection),), daemon=True).start()
+        try:
+            for stream, data in process.read():
+                if stream == "stdout":
+                    connection.sendall(data)
+        except OSError:  # the client has gone
+            process.abandon()
+        finally:
+            _shut_down(connection)
+
+
+def _receive_first(connection: socket.socket) -> bytes:
+    data = b""
+    connection.settimeout(_FIRST_BYTE_TIMEOUT_SECONDS)
+    with contextlib.suppress(TimeoutError):  # the client waits for a response
+        while len(data) < _MAX_FIRST_BYTES and (
+            chunk := connection.recv(_MAX_FIRST_BYTES - len(data))
+        ):
+            data += chunk
+            connection.settimeout(_NEXT_BYTE_TIMEOUT_SECONDS)
+    connection.settimeout(None)
+    return data
+
+
+def _receive(connection: socket.socket) -> Iterator[bytes]:
+    with contextlib.suppress(OSError):  # a reset ends the input too
+        while chunk := connection.recv(MAX_INPUT_BYTES):
+            yield chunk
+
+
+def _shut_down(connection: socket.socket) -> None:
+    """Wake the threads that wait for a socket, which closing it does not."""
+    with contextlib.suppress(OSError):  # it is not connected any more
+        connection.shutdown(socket.SHUT_RDWR)

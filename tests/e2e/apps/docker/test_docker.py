@@ -1,0 +1,165 @@
+"""What ``accord docker`` promises beyond Docker. The release tier compares the rest with a real engine."""
+
+from __future__ import annotations
+
+import signal
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from accord.client import Client
+from accord.client.workspaces import WorkspaceClient
+from tests.support.accord_docker import open_daemon
+from tests.support.fake_registry import run_fake_registry
+from tests.support.images import busybox_layer, make_tar
+from tests.support.requirements import require
+from tests.support.running_server import RunningServer
+from tests.support.waiting import poll_until
+
+START = "docker run -d --name box test sleep 600 > /dev/null"
+LOST = "lost container box (test), caused by "
+
+
+@pytest.fixture(scope="module")
+def server(tmp_path_factory):
+    """A server with room for one container of 128 MiB."""
+    require("uid range", "docker")
+    with run_fake_registry() as registry:
+        registry.publish("latest", make_tar(busybox_layer()))
+        running = RunningServer(
+            tmp_path_factory.mktemp("docker") / "data",
+            ACCORD_WORKSPACES_REGISTRIES=f"docker.io={registry.address}",
+            ACCORD_EXECUTOR_MEMORY="2G",
+            ACCORD_WORKSPACES_MEMORY_SHARE="0.1",
+        )
+        running.start()
+        yield running
+        running.stop()
+
+
+@pytest.fixture
+def api(server):
+    with Client(server.url) as client:
+        yield WorkspaceClient(client)
+
+
+@pytest.fixture
+def daemon(server, api):
+    with open_daemon(server.url, "--memory", "128M") as opened:
+        yield opened
+    poll_until(lambda: not list_workspaces(api))
+
+
+def list_workspaces(api):
+    return api.call("GET", "workspaces")["items"]
+
+
+def start_docker(daemon, *arguments):
+    return subprocess.Popen(
+        ["docker", *arguments],
+        env=daemon.env,
+        stdin=subprocess.PIPE,
+        stdout=subprocess.PIPE,
+        bufsize=0,
+    )
+
+
+def test_what_it_cannot_honour_is_refused_by_name(daemon):
+    advice_by_command = {
+        "run -v /tmp:/tmp test true": "docker cp",
+        "run --gpus all test true": "GPUs",
+        "run --network host test true": "network host",
+        "run --read-only test true": "ReadonlyRootfs",
+        "run --shm-size 1g test true": "ShmSize",
+        "run -p 10.0.0.1:80:80 test true": "127.0.0.1",
+        "run --platform linux/s390x test true": "linux/s390x",
+        "run --cap-add SYS_ADMIN test true": "--ignore-cap-add",
+        "network create net": "networks",
+        "build - <<< 'FROM test'": "accord env create",
+    }
+    for command, advice in advice_by_command.items():
+        assert advice in daemon.run(f"docker {command}")
+        assert advice in daemon.read_warning()
+
+
+def test_the_default_memory_limit_is_a_named_loss_and_a_chosen_one_is_not(daemon):
+    assert daemon.run("docker run --rm -m 64m test tail /dev/zero; echo $?") == "137"
+    output = daemon.run(f"{START}; docker exec box tail /dev/zero")
+    assert "Error response from daemon: The container was lost" in output
+    code, report = daemon.finish()
+    assert (code, report.count("lost container")) == (69, 1)
+    assert LOST + "workspace" in report
+
+
+def test_a_command_that_its_own_container_kills_has_no_exit_code(daemon):
+    assert daemon.run("docker run --name box test sh -c 'kill $$'; echo $?").endswith("125")
+    assert LOST + "workspace" in daemon.finish()[1]
+
+
+def test_a_dead_executor_is_named_even_if_the_harness_only_removes_the_container(daemon, server):
+    daemon.run(START)
+    server.kill("executor")
+    assert daemon.run("docker rm -f box") == "box"
+    code, report = daemon.finish()
+    assert code == 69
+    assert LOST + "infrastructure" in report
+
+
+def test_a_command_and_its_input_survive_the_gateway(daemon, server):
+    daemon.run(START)
+    with start_docker(
+        daemon, "exec", "-i", "box", "sh", "-c", "echo ready; cat; exit 3"
+    ) as command:
+        assert command.stdout.readline() == b"ready\n"
+        server.kill("gateway")
+        assert command.communicate(b"more")[0] == b"more"
+    assert command.returncode == 3
+    assert daemon.finish() == (0, "")
+
+
+def test_a_repeated_request_starts_no_second_command(daemon, api):
+    daemon.run(START)
+    path = "workspaces", list_workspaces(api)[0]["id"], "processes"
+    pids = [
+        api.call_once("POST", *path, key=key, extra_time=0, command="true")["pid"] for key in "aab"
+    ]
+    assert pids[0] == pids[1] != pids[2]
+
+
+def test_a_start_waits_for_the_room_of_a_stopped_container_which_keeps_its_files(daemon, api):
+    daemon.run(f"{START}; docker exec box sh -c 'echo kept > /f'")
+    with start_docker(daemon, "run", "--rm", "test", "echo", "second") as second:
+        poll_until(lambda: len(list_workspaces(api)) == 2)
+        daemon.run("docker stop box")
+        assert second.communicate()[0] == b"second\n"
+    assert daemon.run("docker cp box:/f - | tar -xO") == "kept"
+
+
+def test_a_start_that_the_harness_gives_up_is_named_with_the_setting(daemon, api):
+    daemon.run(START)
+    with start_docker(daemon, "run", "-d", "test", "true") as second:
+        poll_until(lambda: len(list_workspaces(api)) == 2)
+        second.kill()
+    poll_until(lambda: daemon.run("docker ps -q -f status=dead"))
+    code, report = daemon.finish()
+    assert code == 69
+    assert "environment.pull_timeout" in report
+
+
+def test_a_container_that_was_refused_a_connection_is_named(daemon):
+    output = daemon.run(f"{START}; docker exec box wget -q http://203.0.113.7/")
+    assert "sandbox.allowed_hosts" in output
+    code, report = daemon.finish()
+    assert code == 0
+    assert "container box (test) was refused connections to 203.0.113.7" in report
+
+
+@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGKILL])
+def test_its_workspaces_and_its_command_end_when_it_is_killed(daemon, api, number):
+    daemon.run(START)
+    directory = Path(daemon.host.removeprefix("unix://")).parent
+    assert directory.stat().st_mode & 0o777 == 0o700
+    daemon.process.send_signal(number)
+    assert daemon.process.stdout.read() == ""
+    poll_until(lambda: not list_workspaces(api) and not directory.exists())

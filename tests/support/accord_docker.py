@@ -1,0 +1,61 @@
+"""A running ``accord docker``, whose socket the test uses itself."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from pathlib import Path
+
+from tests.support.running_server import clean_env
+
+
+def run_script(script: str, env: Mapping[str, str], cwd: Path | None = None) -> str:
+    """Return both outputs of a bash script."""
+    return subprocess.run(
+        ["bash", "-c", script],
+        env=env,
+        cwd=cwd,
+        stdin=subprocess.DEVNULL,
+        stdout=subprocess.PIPE,
+        stderr=subprocess.STDOUT,
+        text=True,
+        timeout=100,
+        check=False,
+    ).stdout.strip()
+
+
+class Daemon:
+    """Its command waits until ``finish``."""
+
+    def __init__(self, process: subprocess.Popen[str]) -> None:
+        assert process.stdout
+        assert process.stderr
+        self.process = process
+        self.read_warning = process.stderr.readline
+        self.host = process.stdout.readline().strip()
+        assert self.host, process.stderr.read()
+        self.env = clean_env(DOCKER_HOST=self.host)
+
+    def run(self, script: str) -> str:
+        return run_script(script, self.env)
+
+    def finish(self) -> tuple[int, str]:
+        """Return its exit code and its standard error."""
+        _, stderr = self.process.communicate()
+        return self.process.returncode, stderr
+
+
+@contextmanager
+def open_daemon(url: str, *options: str) -> Iterator[Daemon]:
+    argv = [sys.executable, "-m", "accord", "docker", "--url", url, *options]
+    with subprocess.Popen(
+        [*argv, "--", "sh", "-c", 'echo "$DOCKER_HOST"; exec cat'],
+        env=clean_env(),
+        stdin=subprocess.PIPE,
+        stdout=subprocess.PIPE,
+        stderr=subprocess.PIPE,
+        text=True,
+    ) as process:
+        yield Daemon(process)
