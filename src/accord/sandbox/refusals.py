@@ -44,11 +44,12 @@ class RefusalWriter:
         self._lock = threading.Lock()
         self._is_at_line_start = True
 
-    def write(self, data: bytes) -> None:
+    def write(self, data: bytes, *, may_insert: bool = True) -> None:
         """Pass on the program's output. A refusal precedes the error message that it causes."""
         with self._lock:
             # Inside a line, it could split a character, or a secret that would then not be masked.
-            self._stderr(self._refusals.take_lines() + data if self._is_at_line_start else data)
+            lines = self._refusals.take_lines() if may_insert and self._is_at_line_start else b""
+            self._stderr(lines + data)
             self._is_at_line_start = data.endswith(b"\n")
 
     def finish_task(self) -> None:

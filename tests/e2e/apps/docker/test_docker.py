@@ -6,6 +6,7 @@ import signal
 import subprocess
 from pathlib import Path
 
+import psutil
 import pytest
 
 from accord.client import Client
@@ -30,8 +31,7 @@ def server(tmp_path_factory):
         running = RunningServer(
             tmp_path_factory.mktemp("docker") / "data",
             ACCORD_WORKSPACES_REGISTRIES=f"docker.io={registry.address}",
-            ACCORD_EXECUTOR_MEMORY="2G",
-            ACCORD_WORKSPACES_MEMORY_SHARE="0.1",
+            ACCORD_WORKSPACES_MEMORY_SHARE=str((200 << 20) / psutil.virtual_memory().total),
         )
         running.start()
         yield running

@@ -242,9 +242,9 @@ class Process:
             del self._streams[fd]
             os.close(fd)
             return 0
-        # A harness parses a direct command's log of tests, so its refusals come only at the end.
-        if (stream := self._streams[fd]) == "stderr" and not self.start.is_direct:
-            self._stderr.write(data)
+        if (stream := self._streams[fd]) == "stderr":
+            # A harness parses a direct command's log of tests, so its refusals come only at the end.
+            self._stderr.write(data, may_insert=not self.start.is_direct)
         else:
             self._append(stream, data)
         return len(data)
