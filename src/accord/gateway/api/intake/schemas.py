@@ -20,6 +20,7 @@ from accord.core.model.spec import (
     Comparator,
     Environment,
     Image,
+    ImageCommand,
     ProblemRef,
     Runnable,
     Step,
@@ -92,7 +93,7 @@ def request_schemas(extensions: Iterable[GatewayExtension]) -> dict[str, _Schema
     del task["toolchain"], task["checker_toolchains"]
     del by_name[Toolchain.__name__], by_name[Canary.__name__]
     # Users refer to an environment or an image only by its name.
-    del by_name[Environment.__name__], by_name[Image.__name__]
+    del by_name[Environment.__name__], by_name[Image.__name__], by_name[ImageCommand.__name__]
     task["environment"] = {**_STRING_SCHEMA, "description": task["environment"]["description"]}
     task["check"] = {**task["check"], "anyOf": [task["check"]["items"], {"type": "array"}]}
     del task["check"]["type"]
