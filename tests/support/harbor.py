@@ -6,7 +6,7 @@ import functools
 import json
 import os
 import subprocess
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
@@ -39,6 +39,14 @@ def start_trial(
     directory: Path, files: Mapping[str, str], agent: str, url: str, token: str = ""
 ) -> subprocess.Popen[bytes]:
     """Write ``files``, which include the directory ``task``, and start an agent on that task."""
+    arguments = ["run", "-p", "task", "-e", "e2b", "-a", agent, "-o", "jobs"]
+    return start_harbor(directory, files, arguments, url, token)
+
+
+def start_harbor(
+    directory: Path, files: Mapping[str, str], arguments: Sequence[str], url: str, token: str = ""
+) -> subprocess.Popen[bytes]:
+    """Write ``files`` into the directory, and start Harbor there."""
     for name, text in files.items():
         (directory / name).parent.mkdir(parents=True, exist_ok=True)
         (directory / name).write_text(text)
@@ -50,7 +58,7 @@ def start_trial(
         "HARBOR_TELEMETRY": "0",
         "PYTHONPATH": str(directory),
     }
-    argv = [str(install_harbor()), "run", "-p", "task", "-e", "e2b", "-a", agent, "-o", "jobs"]
+    argv = [str(install_harbor()), *arguments]
     return subprocess.Popen(argv, cwd=directory, env=env, stdin=subprocess.PIPE)
 
 

@@ -6,10 +6,15 @@ import socket
 import pytest
 
 from accord.apps.workspaces.protocol import Control, Start
+from accord.core.model.errors import SandboxError
 from accord.core.model.network import ALL_ADDRESSES, HostRules, NetworkRules
+from accord.sandbox.container.runtime import Runtime
 from accord.sandbox.egress import RelayLimits
+from accord.sandbox.launch import code_bundle
 from accord.sandbox.router import Router
 from tests.integration.apps.workspaces.test_containers import (  # noqa: F401 - fixtures
+    CLOCK,
+    Box,
     create,
     python,
     runtime,
@@ -175,3 +180,27 @@ print(socket.gethostbyname("a.site.test"))
 def test_the_interface_has_no_neighbors_to_look_for(network):
     script = "cat /sys/class/net/eth0/flags; ! grep eth0 /proc/net/if_inet6"
     assert int(network.box.run(script), 16) & IFF_NOARP
+
+
+def test_a_missing_kernel_module_fails_only_a_container_that_needs_its_network(
+    runtime,  # noqa: F811 - the fixture
+    world,  # noqa: F811 - the fixture
+    tmp_path,
+    monkeypatch,
+):
+    collect = code_bundle.collect_sources
+
+    def ask_for_absent_module(*arguments):
+        return {
+            name: text.replace('b"veth', 'b"none') for name, text in collect(*arguments).items()
+        }
+
+    monkeypatch.setattr(code_bundle, "collect_sources", ask_for_absent_module)
+    broken = Runtime(runtime.launcher, runtime.accounting, runtime.ids, tmp_path / "broken", CLOCK)
+    with contextlib.closing(broken), contextlib.ExitStack() as cleanup:
+        with pytest.raises(SandboxError, match="nft_tproxy"):
+            Box(broken, world, cleanup, has_network=True)
+        box = Box(broken, world, cleanup, has_network=True, is_network_optional=True)
+        assert not box.container.router_fds
+        assert "unreachable" in box.run("! : < /dev/tcp/192.0.2.1/80")
+        assert "refused" in box.run("! : < /dev/tcp/127.0.0.1/80")

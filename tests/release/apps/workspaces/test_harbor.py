@@ -76,3 +76,4 @@ def test_a_sandbox_that_is_lost_between_commands_gives_an_exception(server, tmp_
     result = read_result(tmp_path)
     assert result["verifier_result"] is None
     assert "The workspace was lost" in result["exception_info"]["exception_traceback"]
+    assert "[caused_by=infrastructure]" in result["exception_info"]["exception_traceback"]

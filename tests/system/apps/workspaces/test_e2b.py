@@ -225,11 +225,12 @@ def test_a_kill_for_memory_is_a_result_only_if_the_build_chose_the_limit():
     with Sandbox.create("chosen") as box:
         assert "out of memory" in str(box.commands.run(hog).error)
     e2b.Template.build(e2b.Template().from_template("base"), "unlimited")
-    with (
-        Sandbox.create("unlimited") as box,
-        pytest.raises(e2b.SandboxException, match=r"was lost.*default memory limit.*memory_mb"),
-    ):
-        box.commands.run(hog)
+    with Sandbox.create("unlimited") as box:
+        with pytest.raises(
+            e2b.SandboxException, match=r"default memory limit.*memory_mb.*caused_by=workspace"
+        ):
+            box.commands.run(hog)
+        assert box.get_info().metadata["accord.caused_by"] == "workspace"
 
 
 def test_a_build_copies_files_as_a_dockerfile_does(tmp_path):
@@ -288,6 +289,12 @@ def test_concurrent_builds_share_layers_with_deletions(server, token, tmp_path):
 
     with ThreadPoolExecutor() as pool:
         assert len({*pool.map(build, "xy")}) == 1
+
+
+def test_a_refused_connection_is_reported():
+    with Sandbox.create() as box:
+        assert "sandbox.allowed_hosts" in box.commands.run("! getent ahostsv4 other.test").stderr
+        assert box.get_info().metadata["accord.refused_hosts"] == "other.test"
 
 
 def test_a_running_sandbox_can_narrow_its_network(registry):
