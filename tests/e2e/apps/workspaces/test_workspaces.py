@@ -301,7 +301,7 @@ def test_a_workspace_with_a_full_disk_goes_on_and_has_room_for_its_tests(client,
     assert "No space left" in workspace.run(fill)
     assert 19 << 20 < int(workspace.run("stat -c %s large")) <= 20 << 20
     url = f"/api/v1/workspaces/{workspace.id}/files?path=test.sh"
-    client._http.request("PUT", url, data=b"echo 0 > reward" + b"\n" * 100_000, idempotent=True)
+    client._http.request("PUT", url, content=b"echo 0 > reward" + b"\n" * 100_000, idempotent=True)
     workspace.run(f"sh test.sh && {fill}")
     workspace.call("POST", "pause")
     workspace.call("POST", "resume")

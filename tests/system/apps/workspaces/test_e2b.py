@@ -230,7 +230,8 @@ def test_a_kill_for_memory_is_a_result_only_if_the_build_chose_the_limit():
             e2b.SandboxException, match=r"default memory limit.*memory_mb.*caused_by=workspace"
         ):
             box.commands.run(hog)
-        assert box.get_info().metadata["accord.caused_by"] == "workspace"
+        listed = {info.sandbox_id: info for info in Sandbox.list().next_items()}
+        assert listed[box.sandbox_id].metadata["accord.caused_by"] == "workspace"
 
 
 def test_a_build_copies_files_as_a_dockerfile_does(tmp_path):
