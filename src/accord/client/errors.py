@@ -49,7 +49,7 @@ class Unreachable(AccordClientError):
 
 
 class Unavailable(AccordClientError):
-    """The gateway responds, but currently cannot reach a judicator."""
+    """The gateway currently cannot reach a judicator, or a proxy cannot reach the gateway."""
 
     retryable = True
 

@@ -82,6 +82,10 @@ class Response:
 COURSES_HEADER = "Accord-Courses"
 """The header with which a teacher names the courses whose hidden test cases a request's work has."""
 
+_PROBLEM_TYPE_PREFIX = "urn:accord:error:"
+_confirmed_urls: set[str] = set()
+"""The URLs at which Accord has responded. Clients share them, because many last for only one call."""
+
 
 class Transport:
     """Sends requests to one gateway. Thread-safe and picklable. ``timeout`` is in seconds."""
@@ -97,7 +101,13 @@ class Transport:
 
     def __getstate__(self) -> dict[str, object]:
         """Leave out the connections. A copy opens its own."""
-        return {name: value for name, value in vars(self).copy().items() if name != "_pool"}
+        state = {name: value for name, value in vars(self).copy().items() if name != "_pool"}
+        return {**state, "is_confirmed": self.url in _confirmed_urls}
+
+    def __setstate__(self, state: dict[str, Any]) -> None:
+        if state.pop("is_confirmed", False):
+            _confirmed_urls.add(state["url"])
+        vars(self).update(state)
 
     def copy_for_courses(self, courses: Iterable[str]) -> Transport:
         """Return a transport on the same connections whose work runs in the pool of these courses."""
@@ -153,10 +163,14 @@ class Transport:
         # Before the first attempt, because a generator can be read only once.
         options |= {name: to_json_value(options.get(name)) for name in ("json", "params")}
         options["is_retried"] = idempotent
-        for delay in self.retry_delays() if idempotent else ():
+        # A proxy's 404 means that nothing has reached Accord, so any change can be sent again.
+        is_repeatable_change = method != "GET" and isinstance(options.get("content"), bytes | None)
+        for delay in self.retry_delays():
             try:
                 return self._request_once(method, path, extra_time, expected, options)
-            except (Unreachable, Unavailable):
+            except (Unreachable, Unavailable) as error:
+                if not (idempotent or (is_repeatable_change and error.status == 404)):
+                    raise
                 self.sleep(delay)
         return self._request_once(method, path, extra_time, expected, options)
 
@@ -166,11 +180,35 @@ class Transport:
         with self._open(method, path, extra_time, **options) as stream:
             response = Response(stream.status, stream.headers, stream.read())
         self.is_unsandboxed |= response.headers.get("X-Accord-Isolation") == "none"
-        if response.status >= 300 and response.status != expected:
-            raise _parse_error_response(response.status, response.content)
+        self._check_status(response, expected)
         if warning := response.headers.get("Accord-Warning"):
             warnings.warn(warning, stacklevel=5)  # the line that called the client
         return response
+
+    def _check_status(self, response: Response, expected: int = 200) -> None:
+        """Raise an AccordClientError unless the status is 2xx, or Accord itself has sent ``expected``."""
+        status = response.status
+        if status < 300:
+            if response.headers.get("Content-Type", "").startswith("application/json"):
+                _confirmed_urls.add(self.url)
+            return
+        document = _parse_error_document(response.content)
+        if _is_own_error(response, document):
+            _confirmed_urls.add(self.url)
+        elif status == 404 or status >= 500:
+            raise self._explain_foreign_error(status)
+        if status != expected:
+            raise parse_error(status, document)
+
+    def _explain_foreign_error(self, status: int) -> AccordClientError:
+        url = hide_password(self.url)
+        if self.url in _confirmed_urls or status in (502, 503, 504):
+            message = f"A proxy at {url} cannot reach Accord: HTTP status {status}."
+            return Unavailable(message, status=status)
+        message = (
+            f"{url} is not an Accord server: it responds with HTTP status {status}. Check the URL."
+        )
+        return AccordClientError(message, status=status)
 
     def _open(
         self,
@@ -309,12 +347,26 @@ class Transport:
                 self.sleep(next(delays, RETRY_DELAYS_SECONDS[-1]))
 
     def download(self, path: str, file: IO[bytes], **options: Any) -> None:
-        """Write a response of any size to a file. Raises an AccordClientError."""
-        with self._open("GET", path, **options) as response:
-            if response.status >= 300:
-                raise _parse_error_response(response.status, response.read())
-            while chunk := response.read(_CHUNK_BYTES):
-                file.write(chunk)
+        """Write a response of any size to a file. Raises an AccordClientError.
+
+        The request is retried until the response has begun.
+        """
+        delays = self.retry_delays()
+        has_begun = False
+        while not has_begun:
+            try:
+                with self._open("GET", path, **options) as response:
+                    if response.status >= 300:
+                        self._check_status(
+                            Response(response.status, response.headers, response.read())
+                        )
+                    has_begun = True
+                    while chunk := response.read(_CHUNK_BYTES):
+                        file.write(chunk)
+            except (Unreachable, Unavailable):
+                if has_begun or (delay := next(delays, None)) is None:
+                    raise
+                self.sleep(delay)
 
     def lines(self, path: str, **options: Any) -> Iterator[str]:
         """Yield the lines of a stream as they arrive, for ``resume_stream``. Raises an AccordClientError."""
@@ -322,7 +374,7 @@ class Transport:
 
         with self._open("GET", path, is_retried=True, **options) as response:
             if response.status >= 300:
-                raise _parse_error_response(response.status, response.read())
+                self._check_status(Response(response.status, response.headers, response.read()))
             yield from iter_lines(response)
 
 
@@ -395,9 +447,16 @@ def _encode_query(params: Mapping[str, Any]) -> str:
     return urlencode(pairs)
 
 
-def _parse_error_response(status: int, content: bytes) -> AccordClientError:
+def _parse_error_document(content: bytes) -> Mapping[str, Any]:
     try:
         document = json.loads(content)
     except ValueError:
-        document = {}
-    return parse_error(status, document if isinstance(document, dict) else {})
+        return {}
+    return document if isinstance(document, dict) else {}
+
+
+def _is_own_error(response: Response, document: Mapping[str, Any]) -> bool:
+    """Return whether an error is Accord's problem document, or an error of its MCP endpoint."""
+    if not response.content:  # the response to HEAD
+        return response.headers.get("Content-Type") == "application/problem+json"
+    return str(document.get("type")).startswith(_PROBLEM_TYPE_PREFIX) or "jsonrpc" in document

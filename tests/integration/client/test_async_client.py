@@ -50,7 +50,11 @@ class FakeGateway:
         self.read[task_id] = self.read.get(task_id, 0) + 1
         self.queries.append(query)
         if task_id == "none":
-            return 404, {"code": "not_found", "detail": "There is no task none."}
+            return 404, {
+                "type": "urn:accord:error:not_found",
+                "code": "not_found",
+                "detail": "There is no task none.",
+            }
         if task_id == "away":
             return 503 if self.read[task_id] < 3 else 200, {"code": "unavailable", "id": task_id}
         return 200, {"id": task_id, "status": "success" if self.read[task_id] > 1 else "running"}

@@ -1,5 +1,5 @@
 // Updates a batch's progress live, and reloads the page when the batch is done.
-import { fetchPage, refresh } from "./site.js";
+import { fetchPage, refresh, reloadWhenServed } from "./site.js";
 
 (() => {
   const live = document.getElementById("live");
@@ -96,6 +96,6 @@ import { fetchPage, refresh } from "./site.js";
   });
   source.addEventListener("error", () => {
     // EventSource does not reconnect after a response that is not a stream, such as a 503 during startup.
-    if (source.readyState === EventSource.CLOSED) setTimeout(() => window.location.reload(), 3000);
+    if (source.readyState === EventSource.CLOSED) reloadWhenServed();
   });
 })();

@@ -2,6 +2,7 @@
 import { protectForms } from "./draft.js";
 
 const POLL_INTERVAL_MS = 2000;
+const RELOAD_DELAY_MS = 3000;
 const FETCH_TIMEOUT_MS = 30000;
 const today = new Date().toDateString();
 
@@ -37,6 +38,17 @@ export async function fetchPage(url) {
   } catch {
     return null;
   }
+}
+
+// Reloads the page once Accord responds. A proxy's own error page would never recover.
+export function reloadWhenServed() {
+  setTimeout(async () => {
+    const options = { headers: { Accept: "application/json" }, signal: AbortSignal.timeout(FETCH_TIMEOUT_MS) };
+    const response = await fetch(window.location.href, options).catch(() => null);
+    const isOwnError = response?.headers.get("Content-Type") === "application/problem+json";
+    if (response && (isOwnError || (response.status < 500 && response.status !== 404))) window.location.reload();
+    else reloadWhenServed();
+  }, RELOAD_DELAY_MS);
 }
 
 // Replaces each [data-fresh] element that differs in the newly fetched page.

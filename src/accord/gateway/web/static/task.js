@@ -1,5 +1,5 @@
 // Streams a task's status and output, then shows its result.
-import { fetchPage, parsePage, refresh } from "./site.js";
+import { fetchPage, parsePage, refresh, reloadWhenServed } from "./site.js";
 
 const MAX_OUTPUT_CHARS = 200000; // the download has the full output
 
@@ -104,7 +104,7 @@ export function follow(result, onDone) {
   source.addEventListener("done", finish);
   source.addEventListener("error", () => {
     // EventSource does not reconnect after a response that is not a stream, such as a 503 during startup.
-    if (source.readyState === EventSource.CLOSED) setTimeout(() => window.location.reload(), 3000);
+    if (source.readyState === EventSource.CLOSED) reloadWhenServed();
   });
   return source;
 }
