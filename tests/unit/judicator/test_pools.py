@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import threading
 from pathlib import Path
 
 import pytest
@@ -35,8 +36,9 @@ def world(tmp_path: Path) -> JudicatorHarness:
 
 
 def upload(judicator: Judicator, data: bytes, user: str = "") -> Content:
-    judicator.write_blob(f"{user}/1", 0, data)
-    digest, size = judicator.commit_blob(f"{user}/1", user)
+    name = f"{user}/{threading.get_ident()}"
+    judicator.write_blob(name, 0, data)
+    digest, size = judicator.commit_blob(name, user)
     return Content(digest=digest, size=size)
 
 
