@@ -10,7 +10,7 @@ from typing import Annotated, Any, Literal
 
 import msgspec
 from flask import Request, Response, g, request
-from pydantic import BaseModel, Field, StringConstraints
+from pydantic import BaseModel, Field, RootModel, StringConstraints
 from werkzeug.exceptions import TooManyRequests
 
 from accord.core.grading.redaction import has_hidden_cases
@@ -113,6 +113,18 @@ class ReadQuery(QueryModel):
     )
 
 
+class ShortTaskOut(BaseModel):
+    """A task with short=true. It also has the other fields of TaskOut, unless they are empty."""
+
+    id: str
+    status: str
+    done: bool
+
+
+class FullOrShortTaskOut(RootModel[TaskOut | ShortTaskOut]):
+    """A task, in the form that the parameter short selects."""
+
+
 class TasksQuery(ListFilters):
     """Filters for listing tasks. All must match."""
 
@@ -182,7 +194,10 @@ _SUBMIT_OPENAPI: dict[str, Any] = {
 
 
 @api.post(
-    "", responses={201: TaskOut}, openapi_extensions=_SUBMIT_OPENAPI, operation_id="submit_task"
+    "",
+    responses={201: FullOrShortTaskOut},
+    openapi_extensions=_SUBMIT_OPENAPI,
+    operation_id="submit_task",
 )
 def submit(query: ReadQuery) -> Response:
     """Submit a task. With 'wait', respond when it is done or after that many seconds.
@@ -461,7 +476,7 @@ def get_task_for_update(reference: str) -> TaskView:
     return view
 
 
-@api.get("/<task_id>", responses={200: TaskOut}, operation_id="get_task")
+@api.get("/<task_id>", responses={200: FullOrShortTaskOut}, operation_id="get_task")
 def get(path: TaskPath, query: ReadQuery) -> Response:
     """Get a task. With 'wait', respond when it is done or after that many seconds."""
     view = get_task(path.task_id, query.wait)
@@ -470,7 +485,7 @@ def get(path: TaskPath, query: ReadQuery) -> Response:
     return task_response(view, short=query.short)
 
 
-@api.post("/<task_id>/attach", responses={200: TaskOut}, operation_id="attach_to_task")
+@api.post("/<task_id>/attach", responses={200: FullOrShortTaskOut}, operation_id="attach_to_task")
 def attach(path: TaskPath, query: ReadQuery) -> Response:
     """Wait for a task for up to 'wait' seconds, and cancel it if the client disconnects meanwhile."""
     view = get_task_for_update(path.task_id)
