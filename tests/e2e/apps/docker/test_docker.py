@@ -97,6 +97,13 @@ def test_a_command_that_its_own_container_kills_has_no_exit_code(daemon):
     assert LOST + "workspace" in daemon.finish()[1]
 
 
+def test_too_many_running_commands_are_the_workspaces_own_loss(daemon):
+    # Long arguments reach the limit with fewer commands than their number would.
+    words = "$(printf '%0100000d ' $(seq 15))"
+    daemon.run(f"{START}; while docker exec -d box sh -c 'sleep 600' {words}; do :; done")
+    assert LOST + "workspace" in daemon.finish()[1]
+
+
 def test_a_dead_executor_is_named_even_if_the_harness_only_removes_the_container(daemon, server):
     daemon.run(START)
     server.kill("executor")
