@@ -66,6 +66,10 @@ class Engine:
                 self._warnings.add(message)
                 self._report(message)
 
+    def record_failure(self, message: str) -> None:
+        """Report a failed request at the end, like a loss."""
+        self._loss_lines.append(message)
+
     def pull_image(self, name: str, platform: str) -> Image:
         try:
             image = self.images.pull(name, platform)

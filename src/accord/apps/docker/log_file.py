@@ -7,6 +7,8 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import NamedTuple
 
+from accord.apps.docker.errors import Missing
+
 STDOUT = 1
 STDERR = 2
 """Docker's numbers of the streams. A terminal's output counts as standard output."""
@@ -44,7 +46,10 @@ class LogReader:
 
     def __init__(self, log: LogFile, offset: int) -> None:
         self._log = log
-        self._file = log.path.open("rb")
+        try:
+            self._file = log.path.open("rb")
+        except FileNotFoundError as error:  # it has just been removed
+            raise Missing(f"No such container: {log.path.name}") from error
         self._file.seek(offset)
 
     def has_more(self) -> bool:

@@ -46,7 +46,12 @@ def run_command(argv: Sequence[str], client: Client, token: str | None, options:
         engine = Engine(gateway, options, directory, _report)
         socket_path = directory / "docker.sock"
         server = stack.enter_context(
-            Server(socket_path, functools.partial(dispatch, engine), gateway.clock)
+            Server(
+                socket_path,
+                functools.partial(dispatch, engine),
+                engine.record_failure,
+                gateway.clock,
+            )
         )
         command = _start(argv, socket_path)
         stack.enter_context(clean_up_if_killed(client.url, token, run_id, directory, command.pid))

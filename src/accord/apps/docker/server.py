@@ -33,14 +33,24 @@ _HEADER_GUESS_SECONDS = 0.1
 
 
 class Server(socketserver.ThreadingUnixStreamServer):
-    """Passes each request to ``dispatch``, which responds or raises DaemonError."""
+    """Passes each request to ``dispatch``, which responds or raises DaemonError.
+
+    ``on_failure`` receives each failure of this machine, such as a full disk.
+    """
 
     daemon_threads = True
     request_queue_size = socket.SOMAXCONN
 
-    def __init__(self, path: Path, dispatch: Callable[[Request], None], clock: Clock) -> None:
+    def __init__(
+        self,
+        path: Path,
+        dispatch: Callable[[Request], None],
+        on_failure: Callable[[str], None],
+        clock: Clock,
+    ) -> None:
         super().__init__(str(path), Request)
         self.dispatch = dispatch
+        self.on_failure = on_failure
         self.clock = clock
 
 
@@ -77,12 +87,22 @@ class Request(BaseHTTPRequestHandler):
                 self._read_body()
                 self.server.dispatch(self)
         except DaemonError as error:
-            if self._has_responded:  # the missing last chunk tells the client
-                self.close_connection = True
-            else:
-                self.respond({"message": str(error)}, error.status)
+            self._respond_error(error)
+        except ConnectionError:
+            raise
+        except OSError as error:
+            message = f"{self.command} {self.route} failed on this machine: {error}. Check TMPDIR."
+            self.server.on_failure(message)
+            self.close_connection = True  # a part of the body may be unread
+            self._respond_error(DaemonError(message))
 
     do_GET = do_HEAD = do_POST = do_PUT = do_DELETE = _serve  # noqa: N815 - http.server's names
+
+    def _respond_error(self, error: DaemonError) -> None:
+        if self._has_responded:  # the missing last chunk tells the client
+            self.close_connection = True
+        else:
+            self.respond({"message": str(error)}, error.status)
 
     def _read_body(self) -> None:
         if self.headers.get("Transfer-Encoding", "").lower() == "chunked":

@@ -113,6 +113,15 @@ def test_a_dead_executor_is_named_even_if_the_harness_only_removes_the_container
     assert LOST + "infrastructure" in report
 
 
+def test_a_copy_that_fails_on_the_clients_disk_is_named(daemon):
+    daemon.run(START)
+    psutil.Process(daemon.process.pid).rlimit(psutil.RLIMIT_FSIZE, (1 << 20, 1 << 20))
+    daemon.run("head -c 2M /dev/zero | docker cp - box:/")
+    code, report = daemon.finish()
+    assert code == 69
+    assert "PUT /containers/box/archive failed on this machine" in report
+
+
 def test_a_command_and_its_input_survive_the_gateway(daemon, server):
     daemon.run(START)
     with start_docker(
