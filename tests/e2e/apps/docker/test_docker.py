@@ -134,6 +134,23 @@ def test_a_command_and_its_input_survive_the_gateway(daemon, server):
     assert daemon.finish() == (0, "")
 
 
+def test_a_timeout_is_a_loss_only_after_an_outage(daemon, server):
+    def time_out(before_timeout):
+        # Its output is too large to end before the daemon has seen that the client is gone.
+        script = "echo ready; cat; seq 200000; echo > /fifo; sleep 600"
+        with start_docker(daemon, "exec", "-i", "box", "sh", "-c", script) as command:
+            assert command.stdout.readline() == b"ready\n"
+            before_timeout()
+            command.kill()
+        return daemon.run("docker exec box cat /fifo")
+
+    daemon.run(f"{START}; docker exec box mkfifo /fifo")
+    assert time_out(lambda: None) == ""
+    server.kill("gateway")
+    assert daemon.run("docker kill box; docker start box") == "box\nbox"
+    assert "an outage had delayed" in time_out(lambda: server.kill("gateway"))
+
+
 def test_a_repeated_request_starts_no_second_command(daemon, api):
     daemon.run(START)
     path = "workspaces", list_workspaces(api)[0]["id"], "processes"
