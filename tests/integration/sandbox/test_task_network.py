@@ -41,12 +41,16 @@ def provider(site):
         yield created
 
 
+@contextlib.contextmanager
 def send_request(provider, site, host, *, network=True):
-    """Send a request from a program that has no variables and knows no proxy."""
+    """Send a request from a program that has no variables and knows no proxy, and yield its stderr.
+
+    The sandbox stays open during the block. Closing it cuts connections that the router has yet to relay.
+    """
     address = f"/dev/tcp/{host}/{site.getsockname()[1]}"
     with contextlib.closing(provider.open(0, MIB, network=network)) as sandbox:
         script = f'exec 3<>{address} && printf "GET / HTTP/1.0\\r\\n\\r\\n" >&3'
-        return bash(sandbox, f"env -i bash -c '{script}'")
+        yield bash(sandbox, f"env -i bash -c '{script}'").err
 
 
 def test_an_unmodified_program_reaches_an_allowed_name_only_on_request(provider, site, monkeypatch):
@@ -54,14 +58,17 @@ def test_an_unmodified_program_reaches_an_allowed_name_only_on_request(provider,
     monkeypatch.setattr(
         socket, "getaddrinfo", lambda _, *rest, **options: look_up("127.0.0.1", *rest, **options)
     )
-    assert send_request(provider, site, "site.test", network=False).err
-    assert not send_request(provider, site, "site.test").err
-    with site.accept()[0] as connection:
-        assert b"Host: site.test" in connection.recv(4096)
+    with send_request(provider, site, "site.test", network=False) as stderr:
+        assert stderr
+    with send_request(provider, site, "site.test") as stderr:
+        assert not stderr
+        with site.accept()[0] as connection:
+            assert b"Host: site.test" in connection.recv(4096)
 
 
 def test_a_refusal_is_explained_before_the_error_of_the_program(provider, site):
-    first_line, *_, last_line = send_request(provider, site, "other.test").err.splitlines()
+    with send_request(provider, site, "other.test") as stderr:
+        first_line, *_, last_line = stderr.splitlines()
     assert b"other.test is not allowed" in first_line
     assert last_line.startswith(b"bash:")
 
