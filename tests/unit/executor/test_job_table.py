@@ -64,12 +64,11 @@ def test_an_assignment_that_comes_twice_is_taken_once(jobs, dispatcher):
     assert jobs.assign([make_assignment()]) == 0
 
 
-def test_late_assignment_of_a_stored_replica_is_ignored(jobs, dispatcher):
+def test_a_replica_runs_again_if_a_restore_has_undone_its_result(jobs, dispatcher):
     jobs.assign([make_assignment()])
     dispatcher.finish(take(dispatcher), finished(), None)
     jobs.settle((make_task_id(1), 0))
-    assert jobs.assign([make_assignment()]) == 0
-    assert jobs.demand.vacant_slots() == 2
+    assert jobs.assign([make_assignment()]) == 1
 
 
 def test_replicas_are_listed_until_stored(jobs, dispatcher):
@@ -107,9 +106,9 @@ def test_cancel_of_an_unknown_replica_reports_it_killed_and_blocks_it(jobs):
     assert jobs.cancel([(make_task_id(1), 0)], S1) == 1
     (job,) = jobs.all_jobs()
     assert (job.finished.registration, job.finished.killed) == (S1, True)
-    jobs.settle(job.key)
     assert jobs.assign([make_assignment()]) == 0
     assert jobs.cancel([job.key], S1) == 0
+    jobs.settle(job.key)
     assert jobs.all_jobs() == []
 
 

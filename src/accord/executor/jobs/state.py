@@ -7,7 +7,6 @@ import threading
 from collections.abc import Callable, Collection, Iterable, Sequence
 
 import msgspec
-from cachetools import LRUCache
 
 from accord.core.model.ids import RegistrationId, TaskId
 from accord.core.model.replica import Phase
@@ -19,8 +18,6 @@ from accord.executor.spool import ReplicaKey, SpoolEntry
 from accord.ports.clock import Clock
 from accord.ports.reports import AssignedReplica, FinishedReplica, HeldReplica, TransferWait
 
-MAX_SETTLED_KEYS = 10_000
-"""How many delivered replicas are remembered, so that a late response does not run them again."""
 MIN_TRANSFER_WAIT_SECONDS = 1.0
 """A job that has waited less than this for transfers needs no later deadline."""
 
@@ -67,9 +64,6 @@ class JobState:
         self._spool_full = spool_full
         self._spool_was_full = False
         self._jobs: dict[ReplicaKey, Job] = {}
-        self._settled: LRUCache[tuple[TaskId, int, RegistrationId], None] = LRUCache(
-            MAX_SETTLED_KEYS
-        )
 
     @property
     def closed(self) -> bool:
@@ -156,7 +150,7 @@ class JobState:
 
     def _assign(self, assignment: AssignedReplica) -> bool:
         key = (assignment.task.id, assignment.number)
-        if key in self._jobs or (*key, assignment.registration) in self._settled:
+        if key in self._jobs:
             return False
         job = self._jobs[key] = Job(key, assignment.registration, assignment)
         if self.draining or self.closed:
@@ -184,8 +178,6 @@ class JobState:
     def _cancel(self, key: ReplicaKey, registration: RegistrationId) -> bool:
         job = self._jobs.get(key)
         if job is None:
-            if (*key, registration) in self._settled:
-                return False
             job = self._jobs[key] = Job(key, registration)
         elif job.needs_upload and not job.is_cancelled:
             job.is_cancelled = True  # the uploader deletes its files and reports it
@@ -265,11 +257,14 @@ class JobState:
             self.report_now()
 
     def settle(self, *keys: ReplicaKey) -> None:
-        """Remove jobs whose results are stored. Their keys are remembered for a while to prevent reruns."""
+        """Remove jobs whose results are stored.
+
+        Nothing is remembered of them. ``Reporter`` ignores late responses, so a replica is assigned again
+        only if the store has lost its result, as in a restore.
+        """
         for key in keys:
             self.outgoing.pop(key, None)
-            if job := self._jobs.pop(key, None):
-                self._settled[(*key, job.registration)] = None
+            self._jobs.pop(key, None)
         self.resume_if_spool_has_room()
         self.wake.observers()
 
