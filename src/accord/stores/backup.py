@@ -251,12 +251,13 @@ def _digest_separator(name: str, size: int) -> bytes:
     return f"\n{name} {size}\n".encode()
 
 
-def verify_backup(path: Path) -> tuple[BackupHeader, BackupContents]:
-    """Read the whole backup and return its header and totals. Raises Corrupt if it is truncated or
-    damaged.
+def verify_backup(path: Path, file: IO[bytes] | None = None) -> tuple[BackupHeader, BackupContents]:
+    """Read the whole backup and return its header and totals. Raises Corrupt if it is truncated or damaged.
+
+    With an open ``file``, the path only names it in errors.
     """
     with _translate_archive_errors(path):
-        header, contents, digest = _scan_archive(path)
+        header, contents, digest = _scan_archive(path, file)
     if header is None or contents is None:
         raise Corrupt(f"{path} is truncated. Use another backup.")
     if digest != contents.digest:
@@ -266,12 +267,14 @@ def verify_backup(path: Path) -> tuple[BackupHeader, BackupContents]:
     return header, contents
 
 
-def _scan_archive(path: Path) -> tuple[BackupHeader | None, BackupContents | None, str]:
+def _scan_archive(
+    path: Path, file: IO[bytes] | None
+) -> tuple[BackupHeader | None, BackupContents | None, str]:
     """Return the header and the trailer (None if missing), and the digest computed from the content."""
     digest = hashlib.sha256()
     header = None
     contents = None
-    for name, size, content in _iter_members(path):
+    for name, size, content in _iter_members(path, file):
         if contents is not None:
             break
         if name == _TRAILER_NAME:
@@ -306,9 +309,9 @@ def _parse_header(path: Path, data: bytes) -> BackupHeader:
     return _header_decoder.decode(data)
 
 
-def _iter_members(path: Path) -> Iterator[tuple[str, int, IO[bytes]]]:
+def _iter_members(path: Path, file: IO[bytes] | None) -> Iterator[tuple[str, int, IO[bytes]]]:
     """Yield the name, size and content of each member. Read the content before advancing."""
-    with gzip.open(path) as decompressed, tarfile.open(None, "r|", decompressed) as archive:
+    with gzip.open(file or path) as decompressed, tarfile.open(None, "r|", decompressed) as archive:
         tar: Any = archive
         while (member := tar.next()) is not None:
             content = tar.extractfile(member)
@@ -335,15 +338,20 @@ def _read_chunks(content: IO[bytes]) -> Iterator[bytes]:
 
 
 def restore_backup(
-    path: Path, store: Store, blobs: BlobStore, check_abort: Callable[[], None] = lambda: None
+    path: Path,
+    store: Store,
+    blobs: BlobStore,
+    check_abort: Callable[[], None] = lambda: None,
+    file: IO[bytes] | None = None,
 ) -> None:
     """Restore a verified backup into an empty store. Raises Corrupt if the file is damaged.
 
-    ``check_abort`` is called before each member and may raise to stop the restore.
+    ``check_abort`` is called before each member and may raise to stop the restore. ``file`` is as in
+    ``verify_backup``.
     """
     with _translate_archive_errors(path), ThreadPoolExecutor(_CONCURRENT_PUTS) as pool:
         puts: deque[Future[None]] = deque()
-        small_blobs = _restore_members(path, store, blobs, check_abort)
+        small_blobs = _restore_members(path, file, store, blobs, check_abort)
         for page in chunk_by_size(small_blobs, _measure_small_blob, _CHUNK_BYTES):
             puts.append(pool.submit(blobs.put_all, page))
             if len(puts) > _CONCURRENT_PUTS:
@@ -357,12 +365,16 @@ def _measure_small_blob(blob: SmallBlob) -> int:
 
 
 def _restore_members(
-    path: Path, store: Store, blobs: BlobStore, check_abort: Callable[[], None]
+    path: Path,
+    file: IO[bytes] | None,
+    store: Store,
+    blobs: BlobStore,
+    check_abort: Callable[[], None],
 ) -> Iterator[SmallBlob]:
     """Restore the records and the large blobs. Yield the small ones, which are best stored many at a time."""
     users: list[UserName] = []
     commit = partial(store.commit, _raise_fence(store))
-    for name, size, content in _iter_members(path):
+    for name, size, content in _iter_members(path, file):
         check_abort()
         if name.startswith(_USERS_PREFIX):
             users = [*map(UserName, content.read().decode().split())]

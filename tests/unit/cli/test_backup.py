@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import json
+import os
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -88,6 +90,26 @@ def test_a_broken_file_changes_nothing(backup, tmp_path):
     with pytest.raises(Corrupt, match="Use another"):
         accord("admin", "restore", backup, "--data", tmp_path / "old", "--force")
     assert len(stored_task_ids(tmp_path / "old")) == TASK_COUNT
+
+
+@pytest.mark.parametrize("name", ["-", "/dev/fd/{}"])
+def test_a_backup_from_a_pipe_is_verified_and_then_restored(backup, tmp_path, monkeypatch, name):
+    def restore(content: bytes) -> None:
+        read_fd, write_fd = os.pipe()
+
+        def write() -> None:
+            with os.fdopen(write_fd, "wb") as pipe:
+                pipe.write(content)
+
+        with ThreadPoolExecutor() as pool, os.fdopen(read_fd) as stdin:
+            pool.submit(write)
+            monkeypatch.setattr("sys.stdin", stdin)
+            accord("admin", "restore", name.format(read_fd), "--data", tmp_path / "new", "--force")
+
+    restore(backup.read_bytes())
+    with pytest.raises(Corrupt, match="truncated"):
+        restore(backup.read_bytes()[:-5000])
+    assert len(stored_task_ids(tmp_path / "new")) == TASK_COUNT
 
 
 def test_interrupted_restore_preserves_existing_data(backup, tmp_path, monkeypatch):

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import pkgutil
+import shutil
 import sys
+import tempfile
 from collections import ChainMap
 from collections.abc import Callable
 from contextlib import ExitStack, closing
@@ -257,7 +259,10 @@ def _describe_contents(contents: BackupContents) -> str:
 
 
 def restore(
-    file: Annotated[Path, Argument(metavar="FILE", help="A file that accord admin backup wrote.")],
+    file: Annotated[
+        Path,
+        Argument(metavar="FILE", help="A file that accord admin backup wrote, or - for stdin."),
+    ],
     check: Annotated[
         bool, Option("--check", help="Only check the file, and show what it contains.")
     ] = False,
@@ -270,8 +275,9 @@ def restore(
 
     The backup may come from one machine or a cluster, too.
 
-    On one machine: stop Accord first. In a cluster: start its nodes without data, and run this on
-    the machine of one judicator. The judicators wait until it is finished.
+    On one machine: stop Accord first. In a cluster: run this on the machine of one judicator. The
+    judicators pause once the backup is verified, until it is restored. A backup from a pipe needs room
+    for a temporary copy in the data directory.
 
     Examples:
       accord admin restore accord.tar.gz --check
@@ -281,14 +287,22 @@ def restore(
     from accord.stores import backup as service
     from accord.stores.factory import open_restore_target
 
-    header, contents = service.verify_backup(file)
-    if not check:
-        settings = load_server_settings(config, data, create=True, new_directory=True)
-        with ExitStack() as stack:
+    with ExitStack() as stack:
+        source = _open_backup(file, stack)
+        name = Path("The backup") if str(file) == "-" else file
+        if check:
+            header, contents = service.verify_backup(name, source)
+        else:
+            settings = load_server_settings(config, data, create=True, new_directory=True)
+            if not source.seekable():
+                source = _copy_pipe(source, settings.data, stack)
+            start = source.tell()
+            header, contents = service.verify_backup(name, source)
+            source.seek(start)
             if not settings.node.role:
                 stack.enter_context(data_dir_layout(Path(settings.data)).claim())
             store, blobs, proceed = stack.enter_context(open_restore_target(settings, force=force))
-            service.restore_backup(file, store, blobs, proceed)
+            service.restore_backup(name, store, blobs, proceed, source)
             if settings.node.role:
                 _copy_node_records_to_etcd(settings, store)
     created = datetime.fromtimestamp(header.created, UTC).isoformat(" ", "seconds")
@@ -306,10 +320,27 @@ def restore(
     else:
         state = "incomplete" if contents.lacks.is_found else "complete"
         outcome = f"is {state} and contains" if check else "is restored:"
-        print(f"{file} of {created} {outcome} {_describe_contents(contents)}")
+        print(f"{name} of {created} {outcome} {_describe_contents(contents)}")
         _print_lacks(contents, sys.stdout)
     if check and contents.lacks.is_found:
         raise CliError("The backup lacks what is listed above. The rest can be restored.")
+
+
+def _open_backup(file: Path, stack: ExitStack) -> IO[bytes]:
+    source = sys.stdin.buffer if str(file) == "-" else stack.enter_context(file.open("rb"))
+    if source.isatty():
+        raise CliError(
+            "A terminal cannot carry a backup. Redirect a file, and leave out the -t of kubectl or ssh."
+        )
+    return source
+
+
+def _copy_pipe(pipe: IO[bytes], directory: str, stack: ExitStack) -> IO[bytes]:
+    """Return a copy that can be read twice. It is not in /tmp, which a container may keep in memory."""
+    copy = stack.enter_context(tempfile.TemporaryFile(dir=directory))  # noqa: SIM115 - the stack closes it
+    shutil.copyfileobj(pipe, copy)
+    copy.seek(0)
+    return copy
 
 
 def _copy_node_records_to_etcd(settings: Settings, store: Store) -> None:
