@@ -21,17 +21,19 @@ from accord.programs.locate import install_directory
 from tests.support.debian import bootstrap_debian
 from tests.support.requirements import require
 
-_DIRECTORY = install_directory() / "tests" / "repository-images-1"
+_DIRECTORY = install_directory() / "tests" / "repository-images-2"
 """Raise the number after changing the images."""
 _GLIBC_VERSION = "2.36"
 _TEST_PACKAGES = ("python 3.11.*", "pytest 8.*", "pytz", "simplejson", "packaging")
 _BULK_PACKAGES = ("pandas", "scikit-learn", "matplotlib-base", "sympy", "numba", "pyarrow")
 """These give the environment the size and the number of files of a scientific project's."""
+_PATH = "/opt/miniconda3/bin:/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 _OWNER = 197_609
 """The owner of /testbed/docs. SWE-bench's Matplotlib images have files with such a uid."""
 _CREATE_REPOSITORY = """
 set -eu
-mkdir -p root/testbed fixed
+mkdir -p root/testbed root/root fixed
+echo 'source /opt/miniconda3/etc/profile.d/conda.sh && conda activate testbed' > root/root/.bashrc
 tar -xf marshmallow-$1.tar.gz --strip-components=1 --no-same-owner -C root/testbed
 tar -xf marshmallow-$2.tar.gz --strip-components=1 --no-same-owner -C fixed
 site=root/opt/miniconda3/envs/testbed/lib/python3.11/site-packages
@@ -95,7 +97,8 @@ def build_images() -> None:
         if "env" not in tags:
             _pack_conda_prefix("opt/miniconda3/envs/testbed", *_TEST_PACKAGES, *_BULK_PACKAGES)
             _add_layer("base", "env")
-        _run("umoci", "config", "--image=oci:env", "--no-history", "--config.workingdir=/testbed")
+        config = ["--config.workingdir=/testbed", f"--config.env=PATH={_PATH}"]
+        _run("umoci", "config", "--image=oci:env", "--no-history", *config)
         for instance in INSTANCES:
             if str(instance.number) not in tags:
                 _pack_repository(instance)
@@ -117,7 +120,8 @@ def _pack_repository(instance: Instance) -> None:
     for version in versions:
         _run(*download, f"--dest={directory}", f"marshmallow=={version}")
     _run("sh", "-c", _CREATE_REPOSITORY, "sh", *versions, str(_OWNER), cwd=directory)
-    _run("tar", "-cf", "layer.tar", "--sort=name", "-C", directory / "root", "opt", "testbed")
+    paths = ["opt", "root/.bashrc", "testbed"]
+    _run("tar", "-cf", "layer.tar", "--sort=name", "-C", directory / "root", *paths)
 
 
 def _add_layer(parent: str, tag: str) -> None:
