@@ -18,6 +18,7 @@ _TIER = Path(__file__).parent
 _GROUPS = {
     "containers/test_compose.py": "engine",
     "apps/autoscale/test_swarm.py": "engine",
+    "apps/docker/test_harnesses.py": "clusters",
     "cluster/test_cluster.py": "clusters",
     "cluster/test_joining.py": "clusters",
     "cluster/test_newest_mongodb.py": "clusters",

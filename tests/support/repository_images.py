@@ -45,6 +45,15 @@ git --work-tree=../../fixed diff src > ../../gold.patch
 git --work-tree=../../fixed diff tests > ../../test.patch
 chown -R $3:$3 docs
 """
+_PACK_PACKAGE = """
+set -eu
+rm -rf root
+site=root/opt/miniconda3/lib/python3.11/site-packages
+"$1" -m pip install --quiet --python-version=3.11 --only-binary=:all: --target=$site "$2"
+sed -i '1c #!/opt/miniconda3/bin/python3' $site/bin/*
+mv $site/bin root/opt/miniconda3
+tar -cf layer.tar --sort=name --remove-files -C root opt
+"""
 
 
 class Instance(msgspec.Struct, frozen=True):
@@ -103,6 +112,17 @@ def build_images() -> None:
             if str(instance.number) not in tags:
                 _pack_repository(instance)
                 _add_layer("env", str(instance.number))
+
+
+def build_image_with_package(instance: Instance, name: str, version: str) -> str:
+    """Add a package from PyPI to an image's base environment. Return the reference for ``push_image``."""
+    tag = f"{instance.number}-{name}-{version}"
+    with (_DIRECTORY / "lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        if tag not in _run("umoci", "list", "--layout=oci").split():
+            _run("sh", "-c", _PACK_PACKAGE, "sh", sys.executable, f"{name}=={version}")
+            _add_layer(str(instance.number), tag)
+    return f"oci:{_DIRECTORY}/oci:{tag}"
 
 
 def _pack_conda_prefix(prefix: str, *specs: str) -> None:
