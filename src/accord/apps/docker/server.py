@@ -82,6 +82,7 @@ class Request(BaseHTTPRequestHandler):
         self.route = _VERSION_PREFIX_PATTERN.sub("", unquote(path))
         self.query = dict(parse_qsl(query))
         self._has_responded = False
+        self._is_in_interim_response = False
         try:
             with tempfile.SpooledTemporaryFile(_MAX_BODY_BYTES_IN_MEMORY) as self.body:
                 self._read_body()
@@ -156,14 +157,18 @@ class Request(BaseHTTPRequestHandler):
     def extend_timeout(self) -> None:
         """Keep docker-py waiting, which by default gives up after 60 silent seconds.
 
-        The ``docker`` command has no timeout, and accepts only a few interim responses.
+        Python accepts only 100 interim responses. So each call adds a space to the status line of a single
+        one, which may have 64 KiB. The ``docker`` command has no timeout.
         """
         if self.is_from_docker_py:
             with contextlib.suppress(ConnectionError):  # ``is_connected`` tells
-                self.handle_expect_100()
+                self.wfile.write(b" " if self._is_in_interim_response else b"HTTP/1.1 100 Continue")
+                self._is_in_interim_response = True
 
     def send_head(self, status: HTTPStatus, headers: Mapping[str, str]) -> None:
         self._has_responded = True
+        if self._is_in_interim_response:
+            self.wfile.write(b"\r\n\r\n")
         self.send_response_only(status)
         for name, value in {"Api-Version": API_VERSION, "Ostype": "linux", **headers}.items():
             self.send_header(name, value)
