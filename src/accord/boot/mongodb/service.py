@@ -28,7 +28,7 @@ from accord.programs.locate import MONGOD
 from accord.stores.etcd.client import EtcdClient
 from accord.stores.mongodb.client import ETCD_KEYFILE_KEY, REPLICA_SET_NAME, load_shared_key
 from accord.system import logs
-from accord.system.clock import SystemClock, SystemIds
+from accord.system.clock import SystemClock, SystemIds, poll_until
 from accord.tls.credentials import Credentials
 
 BOOTSTRAP_TIMEOUT_SECONDS = 20.0
@@ -46,6 +46,7 @@ prove a hang: the machine may have been suspended.
 """
 _STEP_DOWN_CATCH_UP_SECONDS = 4
 """Time for a secondary to catch up with a primary that is stopping."""
+_SUCCESSOR_TIMEOUT_SECONDS = 3.0
 _STOP_TIMEOUT_SECONDS = 15.0
 
 _SHUTDOWN_QUIESCE_MS = 200
@@ -287,7 +288,12 @@ def _step_down_if_primary(mongod: MongodClient) -> None:
         status = mongod.status()
         if status.state is MemberState.PRIMARY and len(status.healthy) > 1:
             mongod.step_down(_STEP_DOWN_CATCH_UP_SECONDS)
-    except PyMongoError as error:
+            # mongod asks its successor to step up only after it has responded, and a shutdown cancels that
+            # request. The others would then wait for their election timeout.
+            poll_until(
+                lambda: mongod.status().has_primary, _SUCCESSOR_TIMEOUT_SECONDS, "a new primary"
+            )
+    except (PyMongoError, TimeoutError) as error:
         reason = f"{type(error).__name__}: {str(error)[:300]}"
         _log.info(
             "No other member could take over", extra={"action": "hand_over", "reason": reason}
