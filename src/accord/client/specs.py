@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
+from pathlib import Path
 from typing import Any, Unpack
 
 from accord.client.json_values import encode_base64, to_builtin, to_json_value
@@ -22,6 +24,11 @@ def spec(source: Source | None = None, **options: Unpack[TaskOptions]) -> dict[s
     >>> spec(compile={"command": "make", "limits": {"wall": 9}}, execute={"command": "./a"}, args=["b"])
     {'compile': {'command': 'make', 'limits': {'wall': 9}}, 'execute': {'args': ['b'], 'command': './a'}}
     """
+    commands = f"{options.get('compile')} {options.get('execute')}"
+    if isinstance(source, Path) and re.search(
+        rf"(?<![\w.-]){re.escape(source.name)}(?!\w)", commands
+    ):
+        source = {source.name: source}  # the server would give it the language's usual name
     fields: dict[str, Any] = {"source": _wrap_files(to_builtin(source)), **options}
     archive = _encode_zip(fields.pop("archive", None))
     fields = to_json_value(fields | {"data": _encode_zip(fields.get("data"))})

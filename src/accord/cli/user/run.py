@@ -56,6 +56,7 @@ from accord.client.links import check_link
 from accord.core.lifecycle.admission import normalize_path
 from accord.core.model.errors import Invalid
 from accord.core.model.languages import (
+    Preset,
     language_from_files,
     language_from_suffix,
     parse_language,
@@ -285,7 +286,7 @@ def program_fields(
 ) -> dict[str, Any]:
     """Return the submission fields for a source file, directory or zip archive.
 
-    A directory or archive with explicit ``commands`` needs no language. Raises CliError if the language is
+    A program with explicit ``commands`` needs no language. Raises CliError if the language is
     unknown, and OSError if a file cannot be read.
     """
     if file == "-" and stdin == "-":
@@ -299,16 +300,31 @@ def program_fields(
         language = language or detect_language(file)
     elif not commands:
         language = language or _detect_archive_language(archive)
-    if language is None and not (archive and commands):
+    if language is None and not (file != "-" and commands):
         raise CliError(
             f"The language of {file} is unknown. Specify it with --language, such as -l python."
         )
     fields: dict[str, Any] = {"args": args or (), **(language_fields(language) if language else {})}
     fields |= {"source": read_file_or_stdin(file)} if archive is None else {"archive": archive}
+    if commands and archive is None and file != "-":
+        fields["source"] = dict.fromkeys(
+            _name_source(Path(file), language, commands), fields["source"]
+        )
     fields["name"] = "" if file == "-" else Path(file).resolve().name
     if stdin is not None:
         fields["stdin"] = read_file_or_stdin(stdin)
     return {**fields, **(commands or {})}
+
+
+def _name_source(file: Path, language: str | None, commands: Mapping[str, str]) -> list[str]:
+    """Return the paths at which the user's own commands expect a single source file."""
+    path = _path_in_sandbox(file).as_posix()
+    name = path if any(path in command for command in commands.values()) else file.name
+    if language is None:
+        return [name]
+    return _find_preset(language).name_source(
+        name, commands.get("compile", ""), commands.get("execute", "")
+    )
 
 
 def detect_language(file: str) -> str | None:
@@ -320,8 +336,12 @@ def detect_language(file: str) -> str | None:
 
 def main_file_of(language: str) -> str:
     """Return the name that a language gives to a single source file. Raises Invalid if it is unknown."""
+    return _find_preset(language).file
+
+
+def _find_preset(language: str) -> Preset:
     try:
-        return parse_language(language, list_local_presets)[0].file
+        return parse_language(language, list_local_presets)[0]
     except Invalid as error:
         hint = "If only the server has the language, give a directory with all files."
         raise Invalid(f"{error.message}. {hint}", field="language") from error
@@ -343,7 +363,9 @@ def with_files(fields: dict[str, Any], paths: Sequence[Path] | None) -> dict[str
         }
     elif directories:
         updated["archive"] = _zip_files(_walk_files(directories))
-    if "source" in updated and (files or directories):
+    if isinstance(updated.get("source"), dict):
+        files |= updated["source"]
+    elif "source" in updated and (files or directories):
         files[main_file_of(updated["language"])] = updated["source"]
     return {**updated, "source": files} if files else updated
 

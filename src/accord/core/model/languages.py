@@ -199,6 +199,31 @@ class Preset(_Table, frozen=True, kw_only=True):
             return self.compile_all
         return self.compile
 
+    def name_source(self, name: str, compile_command: str, run_command: str) -> list[str]:
+        """Return the names in the sandbox of a single source file. An empty command is the default one.
+
+        The file keeps its name, unless the commands need the language's usual one instead, or both.
+
+        >>> c = PRESETS["c"]
+        >>> c.name_source("a.c", "make", "./main"), c.name_source("a.c", "", "")
+        (['a.c'], ['main.c'])
+        """
+        commands = f"{compile_command} {run_command}"
+        words = set(re.findall(r"[\w./-]+", commands))
+        words |= {word.rpartition("/")[2] for word in words if word.endswith(self.suffixes)}
+        name_pattern = rf"(?<![\w.-]){re.escape(name)}(?!\w)"
+        is_named = re.search(name_pattern, commands) or name.rpartition(".")[0] in words
+        compiles_any_name = is_named and self.compile_all and name.endswith(self.suffixes)
+        needs_usual_name = (
+            self.file in words
+            or (not is_named and self.file.rpartition(".")[0] in words)
+            or (not run_command and self.file in " ".join(self.run))
+            or (not compile_command and self.compile and not compiles_any_name)
+        )
+        if not needs_usual_name:
+            return [name]
+        return [name, self.file] if is_named and name != self.file else [self.file]
+
     def missing_file(self, files: Iterable[str]) -> str:
         """Return the name or glob of a required file that is not among ``files``, or an empty string."""
         if self.compile_all:

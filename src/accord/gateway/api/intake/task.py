@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import difflib
 import functools
+import io
 import re
 import tempfile
 import types
@@ -505,6 +506,9 @@ def expand_runnable(
     if language is None and document.get("protocol") == PYTHON_PROTOCOL:
         run_command = PYTHON_COMMAND
     source = expanded.get("source")
+    commands = _read_command_text(expanded.get("compile")), _read_command_text(step)
+    if language and isinstance(source, FilePart) and source.name and any(commands):
+        source = {"files": _copy_upload(source, language.name_source(source.name, *commands))}
     if isinstance(source, dict) and isinstance(files := source.get("files"), dict):
         source = expanded["source"] = {
             **source,
@@ -535,6 +539,20 @@ def expand_runnable(
     elif source == {}:
         raise Invalid("Give source.files or source.zip.", field=f"{field_prefix}source")
     return expanded
+
+
+def _read_command_text(step: object) -> str:
+    """Return the command and arguments of a step that is not validated yet, or "" if it has no command."""
+    fields = _as_dict(step)
+    return f"{fields['command']} {fields.get('args', '')}" if fields.get("command") else ""
+
+
+def _copy_upload(part: FilePart, names: list[str]) -> dict[str, FilePart]:
+    """Return an upload under each name. Each needs a stream of its own."""
+    if len(names) == 1:
+        return {names[0]: part}
+    content = part.stream.read()
+    return {name: FilePart(io.BytesIO(content)) for name in names}
 
 
 def _resolve_language(

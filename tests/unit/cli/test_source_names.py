@@ -1,0 +1,57 @@
+"""A single source file has the name by which the user's own commands refer to it."""
+
+import io
+from pathlib import Path
+
+import pytest
+
+from accord.cli.user.run import program_fields, with_files
+from accord.client import spec
+from accord.core.model.limits import DEFAULT_MAX_LIMITS
+from accord.gateway.api.intake.contents import FilePart
+from accord.gateway.api.intake.task import expand_runnable
+
+
+@pytest.mark.parametrize(
+    ("file", "commands", "names"),
+    [
+        ("prog.c", {"compile": "gcc -o main prog.c"}, ["prog.c"]),
+        ("prog.c", {"compile": "make", "execute": "./main"}, ["prog.c"]),
+        ("n.c", {"compile": "gcc -o p ./main.c", "execute": "./p"}, ["main.c"]),
+        ("prog.c", {"execute": "./main < in"}, ["main.c"]),
+        ("src/prog.c", {"compile": "gcc src/prog.c"}, ["src/prog.c"]),
+        ("src/job.py", {"execute": "python3 -m job"}, ["job.py"]),
+        ("test_job.py", {"execute": "pytest"}, ["test_job.py"]),
+        ("job.py", {"compile": "mypy job.py"}, ["job.py", "main.py"]),
+        ("Job.java", {"execute": "java Job"}, ["Job.java"]),
+        ("Job.java", {"execute": "java -Xss64m Main"}, ["Main.java"]),
+        ("job.unknown", {"execute": "cat job.unknown"}, ["job.unknown"]),
+    ],
+)
+def test_the_command_line(file, commands, names, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    Path("src").mkdir()
+    Path(file).touch()
+    Path("in").touch()
+    fields = with_files(program_fields(file, None, None, None, commands), [Path("in")])
+    assert list(fields["source"]) == ["in", *names]
+
+
+def test_an_upload():
+    request = {
+        "language": "python",
+        "source": FilePart(io.BytesIO(b"1"), "job.py"),
+        "compile": {"command": ["mypy", "job.py"]},
+    }
+    files = expand_runnable(request, DEFAULT_MAX_LIMITS, "")["source"]["files"]
+    assert {name: part.stream.read() for name, part in files.items()} == {
+        "job.py": b"1",
+        "main.py": b"1",
+    }
+
+
+def test_a_path_in_the_python_client(tmp_path):
+    (tmp_path / "job.py").write_text("1")
+    assert spec(tmp_path / "job.py", execute="python3 job.py")["source"] == {
+        "files": {"job.py": "1"}
+    }
