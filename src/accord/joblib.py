@@ -31,6 +31,7 @@ from joblib.parallel import (
 )
 
 from accord.client import Client, new_idempotency_key
+from accord.client.capacity import fetch_capacity
 from accord.futures import Executor
 from accord.futures.project import WORKER_PACKAGE
 
@@ -104,12 +105,8 @@ class AccordBackend(ParallelBackendBase):  # type: ignore[misc]  # joblib has no
         if n_jobs is not None and n_jobs > 0:
             return n_jobs
         with Client(self._options.get("url"), self._options.get("token")) as client:
-            slots = sum(
-                executor.slots
-                for executor in client.executors(own_pool=True)
-                if executor.state == "online"
-                and (self._options.get("public") or not executor.raw.get("public"))
-            )
+            executors = fetch_capacity(client, has_public=bool(self._options.get("public")))
+        slots = sum(executor.slots for executor in executors)
         return max(_MIN_JOBS, slots + 1 + (n_jobs or -1))
 
     def configure(self, n_jobs: int = 1, parallel: Any = None, **options: Any) -> int:

@@ -16,10 +16,10 @@ from pathlib import Path
 from typing import Any
 
 from accord.client import Client, Unavailable, new_idempotency_key, spec
+from accord.client.capacity import ExecutorSize, fetch_capacity
 from accord.client.credentials import read_saved_tokens
 from accord.client.environments import LOCAL_PYTHON_VERSION, detect_target
 from accord.client.function_calls import FUNCTIONS_LABEL
-from accord.client.model import Executor
 from accord.client.options import UploadRef
 from accord.futures.environment import (
     ImportScanner,
@@ -100,20 +100,12 @@ class TemplateBuilder:
         self._options = options
         self._target = detect_target(client)
         self._check_python_version()
-        executors = [
-            executor
-            for executor in client.executors(own_pool=True)
-            if executor.state == "online"
-            and (options.fields.get("public") or not executor.raw.get("public"))
-        ]
+        executors = fetch_capacity(client, has_public=bool(options.fields.get("public")))
         self.slots = sum(executor.slots for executor in executors)
         self._limits = _choose_limits(
             _lower_disk_cap(
                 _fetch_caps(client),
-                [
-                    (executor.raw.get("disk") or 0) // max(1, executor.slots)
-                    for executor in executors
-                ],
+                [(executor.disk or 0) // max(1, executor.slots) for executor in executors],
             ),
             [(_count_usable_memory(executor), executor.slots) for executor in executors],
             options.fields.get("limits") or {},
@@ -348,9 +340,9 @@ def _find_redirected_output(project: Project) -> list[Path]:
     return found
 
 
-def _count_usable_memory(executor: Executor) -> int:
+def _count_usable_memory(executor: ExecutorSize) -> int:
     """Return an executor's memory in bytes, without what the calls' files take if they are in memory."""
-    if executor.raw.get("disk") is not None:
+    if executor.disk is not None:
         return executor.memory
     return max(executor.memory // 2, executor.memory - executor.slots * _MIN_DEFAULT_DISK_BYTES)
 
@@ -397,5 +389,5 @@ def _fetch_caps(client: Client) -> Mapping[str, Any]:
     try:
         return client.health().get("caps") or {}
     except Unavailable:
-        client.executors()  # retried until the server is back
+        fetch_capacity(client, has_public=False)  # retried until the server is back
         return client.health().get("caps") or {}

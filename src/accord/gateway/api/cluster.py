@@ -26,6 +26,7 @@ from accord.core.model.user import MAX_EVICTABLE_IDS, Role
 from accord.core.scheduling.executor import (
     Credit,
     Executor,
+    ExecutorState,
     own_executors,
 )
 from accord.core.scheduling.matching import platform_of
@@ -112,6 +113,21 @@ class ExecutorsQuery(QueryModel):
     own_pool: bool = Field(
         default=False, description="Leave out the executors whose pool does not run your work."
     )
+
+
+class ExecutorSizeOut(BaseModel):
+    """What an executor offers. Sizes are in bytes."""
+
+    slots: int
+    memory: int
+    disk: int | None = Field(description="Null if working directories are in memory.")
+    public: bool
+
+
+class CapacityOut(BaseModel):
+    """The sizes of the online executors that run your work."""
+
+    items: list[ExecutorSizeOut]
 
 
 class ExecutorsOut(BaseModel):
@@ -206,11 +222,27 @@ def executors(query: ExecutorsQuery) -> Response:
     """
     listed = visible_executors()
     if query.own_pool:
-        assignments = current_services().judicator.pool_assignments()
-        pool = assignments.find_pool(current_caller().user, read_request_courses())
-        listed = [executor for executor in listed if executor.served_pool == pool]
+        listed = _select_own_pool(listed)
     items = [executor_out(e, list_executor_languages(e)) for e in listed]
     return json_response(ExecutorsOut(items=items))
+
+
+@api.get("/capacity", responses={200: CapacityOut}, operation_id="get_capacity")
+def capacity(query: NoQuery) -> Response:  # noqa: ARG001  # refuses parameters
+    """Get what a client needs to choose its concurrency and limits. It identifies no machine."""
+    current_caller().require_role(Role.SUBMITTER)
+    items = [
+        ExecutorSizeOut.model_validate(executor.info, from_attributes=True)
+        for executor in _select_own_pool(current_services().judicator.executors())
+        if executor.state is ExecutorState.ONLINE
+    ]
+    return json_response(CapacityOut(items=items))
+
+
+def _select_own_pool(listed: list[Executor]) -> list[Executor]:
+    assignments = current_services().judicator.pool_assignments()
+    pool = assignments.find_pool(current_caller().user, read_request_courses())
+    return [executor for executor in listed if executor.served_pool == pool]
 
 
 def visible_executors() -> list[Executor]:
