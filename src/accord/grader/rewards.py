@@ -12,6 +12,7 @@ import msgspec
 from accord.client import NotFound, StorageFull, Unavailable, Unreachable
 from accord.client.display import format_repr
 from accord.client.errors import hide_password
+from accord.core.lifecycle.sandbox_advice import LANDLOCK_ADVICE, names_denial
 from accord.core.model.result import TestIsolation
 from accord.grader.credit import Credit, add_partial_credit, count_passed
 from accord.grader.decisions import Decision, Flaw
@@ -297,6 +298,8 @@ class RewardPipeline:
         reason = "All tests pass." if outcome.passed else outcome.reason
         if outcome.timed_out and seconds == program.max_seconds:
             reason += f" The limit is {seconds:g} s, from the time of the problem's solution."
+        if outcome.sandbox == "landlock" and names_denial(reason):
+            reason += f" {LANDLOCK_ADVICE}"
         share = credit.passed / credit.total
         reward = Reward(
             value=share if self._options.partial_credit else float(outcome.passed),

@@ -29,6 +29,7 @@ _DENIAL_PATTERN = re.compile(
 """How C libraries and runtimes word the errors of forbidden calls."""
 _FORBIDDEN_USE_PATTERN = re.compile(
     rb"""(?<![\w.})\]])/(tmp|var/tmp|box|proc|dev/shm)[/"'\n]"""
+    rb"""|\b(cd|ls) +/(tmp|proc)\b|(sep|["']/[^"'\n]{0,40}["']), ?["']tmp["']|(glob|listdir)\(["']/\*?["']"""
     rb"|[sS]ocket ?\(|localhost|127\.0\.0\.1"
     rb"|\b(openpty|shmget|semget|msgget|mq_open) ?\("
 )
@@ -53,14 +54,17 @@ def advise_on_result(spec: Spec, result: Result) -> str:
     return LANDLOCK_ADVICE if result.isolation == "landlock" and _is_suspect(spec, result) else ""
 
 
+def names_denial(message: str) -> bool:
+    """Return whether a program's error message reads like that of a forbidden call."""
+    return bool(_DENIAL_PATTERN.search(message.encode(errors="replace")))
+
+
 def _is_suspect(spec: Spec, result: Result) -> bool:
     step = displayed_step(result) or StepResult()
     # Without a check, ok means only the exit code 0, which a shell also returns after a failed command.
     is_checked = spec.expected or spec.interactor or number_of_cases(spec)
     if result.verdict is Verdict.OK and is_checked:
         return False
-    if result.verdict is Verdict.RUNTIME_ERROR and step.exception is None:
-        return True  # the cause is unknown, as when C code goes on after a failed fopen
     if any(map(_DENIAL_PATTERN.search, _iter_messages(result, step))):
         return True
     has_run = result.execute is not None
