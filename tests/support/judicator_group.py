@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any
 
 from accord.config import JudicatorSettings
-from accord.core.model.errors import Unavailable
+from accord.core.model.errors import NoResponse, Unavailable
 from accord.core.scheduling.executor import ExecutorState
 from accord.judicator.service import JudicatorService
 from accord.ports.calls import Channel, RemoteCall
@@ -71,7 +71,7 @@ class Node(Channel):
 
     def send(self, call: RemoteCall, arguments: tuple[Any, ...]) -> Any:
         if not self.is_running:
-            raise Unavailable(None, tried=self.name)
+            raise NoResponse(tried=self.name)
         return self.judicator.served.channel.send(call, arguments)
 
     def reset(self) -> None:

@@ -19,7 +19,14 @@ from accord.config import Settings, config_error, is_loopback
 from accord.core.cluster import join_token, node_identity
 from accord.core.cluster.join_token import JoinToken
 from accord.core.cluster.node_identity import EXECUTOR, JUDICATOR, Peer
-from accord.core.model.errors import AccordError, Forbidden, Invalid, NameTaken, Unavailable
+from accord.core.model.errors import (
+    AccordError,
+    Forbidden,
+    Invalid,
+    NameTaken,
+    NoResponse,
+    Unavailable,
+)
 from accord.ports.clock import Clock
 from accord.ports.nodes import CertificateRequest
 from accord.ports.registry import RegisteredJudicator
@@ -317,7 +324,7 @@ class NodeCertificateManager:
 
 def _unreachable_message(error: Unavailable, addresses: Sequence[str]) -> str:
     """Return advice for the operator when no judicator accepts the join request."""
-    if "certificate" in error.message or "tried" not in error.fields:
+    if "certificate" in error.message or not isinstance(error, NoResponse):
         return error.message.rstrip(".")
     return (
         f"Nothing responds at {' or '.join(addresses)} yet. Check that Accord runs there, and that its "

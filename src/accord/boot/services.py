@@ -25,7 +25,7 @@ from accord.config import (
     dump,
     is_loopback,
 )
-from accord.core.model.errors import AccordError, Unavailable
+from accord.core.model.errors import AccordError, NoResponse
 from accord.core.model.ids import Digest
 from accord.ports.clock import Clock
 from accord.system.clock import SystemClock
@@ -117,8 +117,8 @@ def _responds_to_ping(judicator: Judicator) -> bool:
     """Return whether the judicator responds at all. A restart would not help if its store is down."""
     try:
         judicator.ping()
-    except Unavailable as error:
-        return "tried" not in error.fields
+    except NoResponse:
+        return False
     except AccordError:
         return True
     return True
@@ -128,8 +128,8 @@ def responds_without_store(judicator: Judicator) -> bool:
     """Return whether the judicator responds to a call that needs no store. Others may block on a failover."""
     try:
         judicator.blob_size(Digest(""))  # an invalid digest is rejected without reading the store
-    except Unavailable as error:
-        return "tried" not in error.fields
+    except NoResponse:
+        return False
     except AccordError:
         return True
     return True

@@ -15,7 +15,7 @@ from concurrent.futures import Future, wait
 from contextlib import contextmanager
 from typing import TypeVar
 
-from accord.core.model.errors import AccordError
+from accord.core.model.errors import AccordError, NoResponse
 from accord.executor.stopping import Stopped
 from accord.ports.clock import Clock
 from accord.ports.reports import MAX_UPLOAD_LEAD_BYTES
@@ -38,11 +38,6 @@ IDLE_RESET_SECONDS = 2.0
 _STOP_CHECK_INTERVAL_SECONDS = 0.1
 
 _Item = TypeVar("_Item")
-
-
-def is_link_failure(error: AccordError) -> bool:
-    """Return whether a call got no response, as opposed to a judicator's refusal."""
-    return "tried" in error.fields
 
 
 class ByteLimit:
@@ -103,7 +98,7 @@ class TransferWindow:
             yield size
         except AccordError as error:
             with self._lock:
-                if is_link_failure(error):
+                if isinstance(error, NoResponse):
                     self._limit.record_failure()
             raise
         else:

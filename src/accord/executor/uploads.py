@@ -19,6 +19,7 @@ from accord.core.model.errors import (
     AccordError,
     Corrupt,
     Invalid,
+    NoResponse,
     NotFound,
     StorageFull,
     TooLarge,
@@ -33,7 +34,6 @@ from accord.executor.link import (
     MAX_CHUNK_BYTES,
     MAX_CONCURRENT_CALLS,
     TransferWindow,
-    is_link_failure,
     run_ahead,
     run_concurrently,
 )
@@ -149,7 +149,7 @@ class BlobSender:
             except Unavailable as error:
                 extra = {"action": "upload_retry", "reason": error.message}
                 _log.warning("An upload was interrupted and will be resumed", extra=extra)
-                is_unreachable = is_link_failure(error)
+                is_unreachable = isinstance(error, NoResponse)
                 if is_unreachable and has_alternative:
                     raise _JudicatorGone(error.message) from error
                 failures += 1

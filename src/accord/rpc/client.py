@@ -16,7 +16,7 @@ from typing import Any, Self, cast
 import msgspec
 from cachetools import LRUCache
 
-from accord.core.model.errors import TooLarge, Unavailable
+from accord.core.model.errors import NoResponse, TooLarge, Unavailable
 from accord.core.model.ids import Digest
 from accord.ports.calls import TRY_NEXT_FIELD, Channel, RemoteCall, remote_call_of
 from accord.ports.judicator import ClusterCalls, UploadCalls
@@ -243,7 +243,7 @@ class ThriftChannel(Channel):
                 self._record_success(call, address)
                 return address, result
         message = f"No judicator can be reached. {trust_failure}." if trust_failure else None
-        raise Unavailable(message, tried="; ".join(failures) or "there is no address")
+        raise NoResponse(message, tried="; ".join(failures) or "there is no address")
 
     def _candidates(self) -> list[str]:
         addresses = self._addresses()
@@ -285,8 +285,8 @@ class RemoteJudicator(JudicatorStub):
         self._thrift.reset(address)
 
 
-def _outcome_unknown_error(name: str, failures: list[str]) -> Unavailable:
-    return Unavailable(
+def _outcome_unknown_error(name: str, failures: list[str]) -> NoResponse:
+    return NoResponse(
         f"The connection to the judicator broke during {name}: it may or may not have been done. "
         "Check before you retry.",
         tried="; ".join(failures),

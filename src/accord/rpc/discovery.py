@@ -12,7 +12,7 @@ import msgspec
 
 from accord.config import Settings, local_judicator_address
 from accord.core.cluster.node_identity import EXECUTOR, GATEWAY
-from accord.core.model.errors import Unavailable
+from accord.core.model.errors import NoResponse, Unavailable
 from accord.ports.registry import JudicatorAddresses, RegisteredJudicator
 from accord.rpc.client import RemoteJudicator
 from accord.rpc.failover import REFRESH_INTERVAL_SECONDS, JudicatorSelector
@@ -47,7 +47,7 @@ class JudicatorDirectory:
 
     def judicators(self) -> Sequence[RegisteredJudicator]:
         """Return the registered judicators, ordered by name. Raises Unavailable if none responds."""
-        failure = Unavailable(tried="there is no address")
+        failure: Unavailable = NoResponse(tried="there is no address")
         with self._lock:
             for address in dict.fromkeys((*self._addresses, *self._seeds)):
                 try:

@@ -22,10 +22,10 @@ from accord.boot.services import (
     write_configuration,
 )
 from accord.config import GatewaySettings, NodeSettings, Settings
-from accord.core.model.errors import Invalid, Unavailable
+from accord.core.model.errors import Invalid, NoResponse
 from tests.support.clock import FakeClock
 
-TIMEOUT_ERROR = Unavailable(tried="127.0.0.1:7001: timed out")
+TIMEOUT_ERROR = NoResponse(tried="127.0.0.1:7001: timed out")
 
 
 class JudicatorWithoutStore:

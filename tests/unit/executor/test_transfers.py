@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from accord.core.model.errors import Invalid, Unavailable
+from accord.core.model.errors import Invalid, NoResponse
 from accord.core.model.ids import Digest, RegistrationId
 from accord.core.model.replica import Phase
 from accord.core.model.result import Content
@@ -93,7 +93,7 @@ class InterruptedLink(NarrowLink):
     def carry(self, size: int) -> None:
         if self.failures and sum(self.sizes) > len(DATA) // 2:
             self.failures -= 1
-            raise Unavailable(tried="timed out")
+            raise NoResponse(tried="timed out")
         super().carry(size)
 
 
@@ -105,7 +105,7 @@ class LinkToDyingJudicator(NarrowLink):
     def write_blob(self, upload: str, offset: int, data: bytes) -> None:
         self.first_upload = self.first_upload or upload
         if upload == self.first_upload and offset > len(DATA) // 2:
-            raise Unavailable(tried="connection refused")
+            raise NoResponse(tried="connection refused")
         super().write_blob(upload, offset, data)
 
 

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 import pytest
 
-from accord.core.model.errors import Unavailable
+from accord.core.model.errors import NoResponse, Unavailable
 from accord.ports.registry import RegisteredJudicator
 from accord.rpc.discovery import JudicatorDirectory
 
@@ -23,7 +23,7 @@ class Judicators:
     def ask(self, address: str) -> list[RegisteredJudicator]:
         self.queried.append(address)
         if address in self.unreachable or address not in self.members:
-            raise Unavailable(tried=address)
+            raise NoResponse(tried=address)
         return [RegisteredJudicator(name=f"name of {a}", address=a) for a in self.members]
 
 

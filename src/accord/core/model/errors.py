@@ -119,6 +119,13 @@ class Unavailable(AccordError):
     retryable = True
 
 
+class NoResponse(Unavailable):
+    """The server is temporarily unavailable. Try again in a moment."""
+
+    # Raised by the caller's own RPC client. A judicator that passes it on has responded, so there it
+    # arrives as Unavailable. The field ``tried`` has each address with its failure.
+
+
 class NotLeader(Unavailable):
     """No judicator leads at the moment, so tasks cannot be added or changed. Try again in a few seconds."""
 

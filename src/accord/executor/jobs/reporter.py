@@ -9,12 +9,11 @@ from collections.abc import Callable
 from msgspec.structs import replace
 
 from accord.config import ExecutorSettings
-from accord.core.model.errors import AccordError, NotRegistered
+from accord.core.model.errors import AccordError, NoResponse, NotRegistered
 from accord.core.model.failures import Backoff
 from accord.core.scheduling.executor import ExecutorInfo
 from accord.executor.jobs.outbox import Outbox, ReportContent
 from accord.executor.jobs.state import JobState
-from accord.executor.link import is_link_failure
 from accord.ports.clock import Clock
 from accord.ports.reports import (
     Report,
@@ -215,7 +214,7 @@ class Reporter:
         if self._consecutive_failures:
             self._outbox.restart_output(report)
         self._consecutive_failures += 1
-        if is_link_failure(error):
+        if isinstance(error, NoResponse):
             self._outbox.record_failure()
         if isinstance(error, NotRegistered):
             self.is_registered = False

@@ -14,7 +14,7 @@ from typing import Any, cast
 import msgspec
 
 from accord import __version__
-from accord.core.model.errors import AccordError, NotFound, Unavailable
+from accord.core.model.errors import AccordError, NoResponse, NotFound, Unavailable
 from accord.core.model.health import HealthProblem
 from accord.core.scheduling.activity import Activity
 from accord.judicator.context import JudicatorContext
@@ -127,8 +127,10 @@ class ClusterHandler(ClusterCalls):
             return self._local_status()
         try:
             return cast(JudicatorStatus, self._call_peer(member.address, lambda peer: peer.ping()))
+        except NoResponse:
+            return ""
         except AccordError as error:
-            return "" if "tried" in error.fields else error.message
+            return error.message
 
     def _unreachable_status(
         self, member: RegisteredJudicator, error_message: str, leader: str | None

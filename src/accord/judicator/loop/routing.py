@@ -12,7 +12,7 @@ from typing import Any, Protocol
 
 from msgspec.structs import replace
 
-from accord.core.model.errors import AccordError, NotLeader, Unavailable
+from accord.core.model.errors import AccordError, NoResponse, NotLeader, Unavailable
 from accord.judicator.loop.leadership import Leadership
 from accord.judicator.loop.runner import SchedulerLoop
 from accord.ports.calls import TRY_NEXT_FIELD, Channel, RemoteCall, then
@@ -122,8 +122,8 @@ class LeaderRouter(Channel):
         has_reached_leader = True
         try:
             return leader.send(call, arguments)
-        except Unavailable as error:
-            has_reached_leader = "tried" not in error.fields
+        except NoResponse:
+            has_reached_leader = False
             raise
         finally:
             self._leadership.record_forwarding(has_reached_leader=has_reached_leader)
@@ -157,7 +157,7 @@ def _reject(error: BaseException, *, may_repeat: bool) -> Any:
 
 def _may_forward_again(error: AccordError) -> bool:
     """Return whether a call did not reach a working leader, and has had no effect or is idempotent."""
-    is_unreachable = "tried" in error.fields and "done" not in error.fields
+    is_unreachable = isinstance(error, NoResponse) and "done" not in error.fields
     return is_unreachable or bool(error.fields.get(TRY_NEXT_FIELD))
 
 

@@ -8,7 +8,7 @@ import pytest
 
 from accord.core.lifecycle.batch import BatchSource, BatchStatus, NewBatch
 from accord.core.lifecycle.status import Status, TaskQuery
-from accord.core.model.errors import NotFound, NotLeader, Superseded, Unavailable
+from accord.core.model.errors import NoResponse, NotFound, NotLeader, Superseded
 from accord.core.model.ids import UserName
 from accord.core.model.replica import Phase, ReplicaState
 from accord.core.scheduling.executor import ExecutorState
@@ -221,7 +221,7 @@ def test_leader_that_commits_but_cannot_be_reached_is_replaced(
     group: JudicatorGroup, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def refuse(*_: object) -> None:
-        raise Unavailable(None, tried="a")
+        raise NoResponse(tried="a")
 
     monkeypatch.setattr(routing, "LEADER_TIMEOUT_SECONDS", 0.0)
     monkeypatch.setattr(group.a, "send", refuse)
