@@ -27,6 +27,7 @@ from accord.ports.sandbox import (
     Preload,
     ProgramFiles,
 )
+from accord.sandbox.container.provider import ContainerHost
 
 SIGKILL = 9
 
@@ -214,6 +215,9 @@ class ScriptedSandboxProvider:
 
     def check_images(self, directory: str) -> str:
         return "Scripted sandboxes have no root."
+
+    def get_container_host(self) -> ContainerHost:
+        raise SandboxError("Scripted sandboxes have no containers.")
 
     def check_allowed_hosts(self) -> str:
         return ""

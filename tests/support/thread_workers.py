@@ -10,7 +10,7 @@ from contextlib import suppress
 from accord.executor.workers.messages import WorkerSetup, WorkerSockets
 from accord.executor.workers.worker import Worker
 from accord.ports.clock import Clock, IdGenerator
-from accord.ports.sandbox import SandboxProvider
+from accord.sandbox.container.provider import ContainerProvider
 
 
 class ThreadWorker:
@@ -49,7 +49,7 @@ class ThreadLauncher:
     setup: WorkerSetup
     launch_fails: Exception | None = None
 
-    def __init__(self, provider: SandboxProvider, clock: Clock, ids: IdGenerator) -> None:
+    def __init__(self, provider: ContainerProvider, clock: Clock, ids: IdGenerator) -> None:
         self.provider = provider
         self.clock = clock
         self.ids = ids

@@ -51,7 +51,7 @@ from accord.metrics.catalog import MetricSample
 from accord.metrics.counters import SampleCollector
 from accord.ports.clock import Clock, IdGenerator
 from accord.ports.reports import ExecutorCalls
-from accord.ports.sandbox import SandboxProvider
+from accord.sandbox.container.provider import ContainerProvider
 from accord.system import logs
 from accord.system.clock import call_in_thread
 from accord.system.user_data import find_toolchains_dir
@@ -92,7 +92,7 @@ class ExecutorService:
         data: Path,
         *,
         judicator: ExecutorCalls,
-        sandbox: SandboxProvider,
+        sandbox: ContainerProvider,
         workers: WorkerLauncher,
         clock: Clock,
         ids: IdGenerator,

@@ -31,6 +31,7 @@ from accord.sandbox.accounting.base import Accounting
 from accord.sandbox.accounting.copy_up import CopyUpMonitor
 from accord.sandbox.accounting.procfs import CpuAllocator
 from accord.sandbox.accounting.selection import choose_accounting
+from accord.sandbox.container.provider import ContainerHost
 from accord.sandbox.handle import LinuxSandbox
 from accord.sandbox.launch import toolchain_python
 from accord.sandbox.launch.backends import (
@@ -40,7 +41,7 @@ from accord.sandbox.launch.backends import (
     UNSAFE,
     BackendSelector,
 )
-from accord.sandbox.launch.bwrap import BwrapLauncher, Spawner
+from accord.sandbox.launch.bwrap import Spawner
 from accord.sandbox.launch.mounts import BwrapFeatures
 from accord.sandbox.pool import PoolKey, RunningSandbox, SandboxPool, pool_key
 from accord.sandbox.scratch import (
@@ -185,7 +186,11 @@ class LinuxSandboxProvider:
         """The disk space for large working directories, or None if they must be in memory. Read this
         only after the backend has been selected.
         """
-        if not (self._temp_dir and self.namespace_launcher and self._temp_dir.is_dir()):
+        if not (
+            self._temp_dir
+            and self._backends.launcher.has_user_namespaces
+            and self._temp_dir.is_dir()
+        ):
             return None
         try:
             # The directory is two levels down, because Accord's CLI makes the direct entries of
@@ -221,13 +226,19 @@ class LinuxSandboxProvider:
     def accounting(self) -> Accounting:
         return self._accounting
 
-    @property
-    def namespace_launcher(self) -> BwrapLauncher | None:
-        """The launcher of sandboxes with user namespaces, if they work here.
-
-        The value is final once ``isolation`` has returned.
-        """
-        return self._backends.launcher.namespace_launcher
+    def get_container_host(self) -> ContainerHost:
+        launcher = self._backends.launcher
+        if not launcher.has_user_namespaces:
+            raise SandboxError(
+                "It cannot create user namespaces. Run accord doctor on it for a fix."
+            )
+        return ContainerHost(
+            spawner=self._spawner,
+            accounting=self._accounting,
+            interpreter=launcher.interpreter,
+            interpreter_mounts=launcher.interpreter_mounts,
+            switches_uid=launcher.switches_uid,
+        )
 
     @property
     def python(self) -> str:
@@ -309,7 +320,8 @@ class LinuxSandboxProvider:
         return ""
 
     def _attack_image(self, directory: str) -> dict[str, str]:
-        if (launcher := self.namespace_launcher) is None:
+        launcher = self._backends.launcher
+        if not launcher.has_user_namespaces:
             raise SandboxError(IMAGES_NEED_BWRAP)
         with create_test_image(directory, self._starter.uid_for_slot(0)) as (image, mounts):
             return self._attack_sandbox((*mounts, *launcher.interpreter_mounts), image)
@@ -363,12 +375,9 @@ class LinuxSandboxProvider:
         image: ImageRoot | None = None,
     ) -> Sandbox:
         self.isolation()
-        python = toolchain_python.find_source(mounts)
-        launcher = self.namespace_launcher if python else None
-        if launcher and python not in launcher.toolchain_code:
-            launcher.toolchain_code[python] = toolchain_python.compile_guest_code(
-                python, lambda mount: self._open(slot, toolchain_python.DISK_BYTES, [mount], "")
-            )
+        self._backends.launcher.prepare_toolchain(
+            mounts, lambda mount: self._open(slot, toolchain_python.DISK_BYTES, [mount], "")
+        )
         sandbox = self._open(
             slot,
             disk,

@@ -68,9 +68,9 @@ class SandboxStarter:
             key.network and bool(self._settings.allowed_hosts) and not self._settings.network
         )
         if key.image is not None:
-            if launcher.namespace_launcher is None:
+            if not launcher.has_user_namespaces:
                 raise SandboxError(IMAGES_NEED_BWRAP)
-            start = partial(launcher.namespace_launcher.start, image=key.image)
+            start = partial(start, image=key.image)
         if has_router:
             start = partial(start, has_router=True)
         if scratch:

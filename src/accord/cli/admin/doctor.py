@@ -37,6 +37,7 @@ from accord.programs.locate import (
     install_advice,
     read_version,
 )
+from accord.sandbox.container.provider import ContainerProvider
 from accord.sandbox.diagnose import Diagnosis, diagnose
 from accord.sandbox.guest.container.id_map import describe_ids
 from accord.sandbox.launch.code_bundle import find_native_library
@@ -45,7 +46,6 @@ from accord.system.clock import SystemClock
 
 if TYPE_CHECKING:
     from accord.config import Settings
-    from accord.ports.sandbox import SandboxProvider
 
 LOW_DISK_BYTES = 1 << 30
 _STATE_SYMBOLS = {"ok": "✓", "warning": "!", "error": "✗"}
@@ -187,7 +187,7 @@ def _check_native_init() -> Diagnosis:
     return Diagnosis("native init", "warning", detail, remedy)
 
 
-def _check_images(settings: Settings, provider: SandboxProvider) -> Diagnosis:
+def _check_images(settings: Settings, provider: ContainerProvider) -> Diagnosis:
     """Repeat the self-test in an image on the data directory's file system, as an executor does."""
     directory = _find_nearest_existing(Path(settings.data))
     try:
@@ -199,7 +199,7 @@ def _check_images(settings: Settings, provider: SandboxProvider) -> Diagnosis:
     return Diagnosis("images", "ok", f"tasks can run in images that are kept under {directory}")
 
 
-def _check_containers(settings: Settings, provider: SandboxProvider) -> Diagnosis:
+def _check_containers(settings: Settings, provider: ContainerProvider) -> Diagnosis:
     """Try a container on the data directory's file system, as an executor does."""
     parent = _find_nearest_existing(Path(settings.data))
     with tempfile.TemporaryDirectory(prefix="self-test-", dir=parent) as directory:
@@ -217,7 +217,7 @@ def _check_containers(settings: Settings, provider: SandboxProvider) -> Diagnosi
     return Diagnosis("containers", "warning" if support.reason else "ok", detail, support.reason)
 
 
-def _check_allowed_hosts(provider: SandboxProvider) -> Diagnosis:
+def _check_allowed_hosts(provider: ContainerProvider) -> Diagnosis:
     if reason := provider.check_allowed_hosts():
         return Diagnosis("network", "warning", "sandboxes cannot reach the allowed hosts", reason)
     return Diagnosis("network", "ok", "sandboxes get a route to the allowed hosts")

@@ -29,7 +29,8 @@ from accord.executor.cache.inputs import BlobSource, InputFetcher, LiveInputFeed
 from accord.executor.cache.precompiled import LibraryCache, LibraryRequest
 from accord.executor.workers.messages import SharedCallReply, SharedCallRequest
 from accord.ports.clock import Clock
-from accord.ports.sandbox import ImageRoot, SandboxProvider
+from accord.ports.sandbox import ImageRoot
+from accord.sandbox.container.provider import ContainerProvider
 
 if TYPE_CHECKING:  # slow to import, and only autograders need them
     from accord.executor.containers import Containers
@@ -278,7 +279,7 @@ class SlotContainers:
     """A worker's ``ContainerSource``. The worker starts its containers itself, so that they die with it."""
 
     def __init__(
-        self, slot: int, link: ExecutorLink, provider: SandboxProvider, clock: Clock
+        self, slot: int, link: ExecutorLink, provider: ContainerProvider, clock: Clock
     ) -> None:
         self._slot = slot
         self._link = link

@@ -113,7 +113,7 @@ class Container:
                 stack.callback(self._volume.close)
                 self._files_dir = self._volume.path
                 stack.callback(runtime.delete, self._files_dir / "upper")
-            if runtime.launcher.switches_uid:
+            if runtime.host.switches_uid:
                 os.chown(
                     self._files_dir,
                     self.group.zygote.ids.first_uid,
@@ -172,7 +172,7 @@ class Container:
 
     def _describe_options(self) -> dict[str, Any]:
         spec = self.spec
-        spawner = self._runtime.launcher.spawner
+        spawner = self._runtime.host.spawner
         ids = self.group.zygote.ids
         is_pinned = spec.cores and not self._has_cpu_quota
         host_mounts = list(spec.mounts)
@@ -182,7 +182,7 @@ class Container:
         if spec.image is None:
             paths, links = _list_system_paths()
             binds = [(path, path, False) for path in paths]
-            host_mounts = [*self._runtime.launcher.interpreter_mounts, *host_mounts]
+            host_mounts = [*self._runtime.host.interpreter_mounts, *host_mounts]
         else:
             directory = spec.image.directory
             if spawner.switches_uids and can_mount():

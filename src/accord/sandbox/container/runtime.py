@@ -20,14 +20,14 @@ import msgspec
 
 from accord.core.model.errors import AccordError, SandboxError
 from accord.ports.clock import Clock
-from accord.sandbox.accounting.base import Accounting
 from accord.sandbox.accounting.container_cgroup import ContainerCgroup, open_container_cgroups
 from accord.sandbox.accounting.procfs import CpuBalancer
 from accord.sandbox.container.id_ranges import IdRange, reserve_user_range
+from accord.sandbox.container.provider import ContainerHost
 from accord.sandbox.container.zygote import Zygote
 from accord.sandbox.cpu_throttle import CpuThrottle
 from accord.sandbox.launch import code_bundle, seccomp
-from accord.sandbox.launch.bwrap import BwrapLauncher, host_architecture
+from accord.sandbox.launch.bwrap import host_architecture
 from accord.sandbox.volume import can_create_volumes
 
 _MAX_IDLE_USERS = 4
@@ -66,20 +66,19 @@ class Runtime:
 
     def __init__(
         self,
-        launcher: BwrapLauncher,
-        accounting: Accounting,
+        host: ContainerHost,
         ids: IdRange,
         directory: Path,
         clock: Clock,
     ) -> None:
-        self.launcher = launcher
-        self.accounting = accounting
+        self.host = host
+        self.accounting = host.accounting
         self.ids = ids
         self.directory = directory.resolve()
         self._clock = clock
-        self._cgroups = open_container_cgroups(accounting, clock)
+        self._cgroups = open_container_cgroups(host.accounting, clock)
         self._capped_cgroup: ContainerCgroup | None = None
-        self._own_zygote = Zygote(launcher, ids, os.geteuid())
+        self._own_zygote = Zygote(host, ids, os.geteuid())
         self._lock = threading.Lock()
         self._groups: dict[tuple[str, str, bool], UserGroup] = {}
         self.delete(self.directory)
@@ -112,7 +111,7 @@ class Runtime:
 
     def stage_directory(self) -> str:
         """Return the path at which the users' zygotes can reach ``directory``."""
-        return self.launcher.spawner.stage_path(str(self.directory))
+        return self.host.spawner.stage_path(str(self.directory))
 
     @contextlib.contextmanager
     def join_group(self, user: str) -> Iterator[UserGroup]:
@@ -145,7 +144,7 @@ class Runtime:
             if jobs_cgroup is not None:
                 stack.callback(jobs_cgroup.remove)
             zygote = Zygote(
-                self.launcher, ids, ids.first_uid if self.launcher.switches_uid else os.geteuid()
+                self.host, ids, ids.first_uid if self.host.switches_uid else os.geteuid()
             )
             stack.callback(zygote.close)
             return UserGroup(
@@ -206,7 +205,7 @@ class Runtime:
         if not path.exists():
             return
         with contextlib.suppress(AccordError, OSError):  # the executor's next start tries again
-            if self.launcher.switches_uid:
+            if self.host.switches_uid:
                 subprocess.run(["rm", "-rf", "--", path], check=False)
             else:
                 self._own_zygote.run("delete", path=str(path))

@@ -32,8 +32,8 @@ def run_self_test(runtime: Runtime, clock: Clock) -> dict[str, str]:
     spec = ContainerSpec(user="", memory_bytes=128 * MIB, disk_bytes=MIB, processes=8)
     with contextlib.closing(Container(runtime, spec, clock)) as container:
         first_uid = container.group.zygote.ids.first_uid
-        uid = first_uid if runtime.launcher.switches_uid else os.geteuid()
-        test = SelfTest(runtime.launcher.spawner, runtime.launcher.interpreter, uid)
+        uid = first_uid if runtime.host.switches_uid else os.geteuid()
+        test = SelfTest(runtime.host.spawner, runtime.host.interpreter, uid)
         return test.run(_TestedContainer(container), _HARMLESS_ATTACKS)
 
 

@@ -19,9 +19,9 @@ from typing import Any
 from accord.core.model.errors import Invalid, SandboxError
 from accord.sandbox.accounting.container_cgroup import ContainerCgroup, open_entry_files
 from accord.sandbox.container.id_ranges import IdRange, map_ids
+from accord.sandbox.container.provider import ContainerHost
 from accord.sandbox.guest.frames import ConnectionBroken, FrameSocket, SandboxFrame
 from accord.sandbox.launch import code_bundle
-from accord.sandbox.launch.bwrap import BwrapLauncher
 from accord.system.syscalls import wait_for_exit
 
 _ZYGOTE_MODULE = "accord.sandbox.guest.container.zygote"
@@ -36,9 +36,9 @@ class Zygote:
     ``owner`` is the host uid that creates the user namespace. The kernel charges its limits to that uid.
     """
 
-    def __init__(self, launcher: BwrapLauncher, ids: IdRange, owner: int) -> None:
+    def __init__(self, host: ContainerHost, ids: IdRange, owner: int) -> None:
         self.ids = ids
-        self._launcher = launcher
+        self._host = host
         self._owner = owner
         self._lock = threading.Lock()
         self._connection: FrameSocket | None = None
@@ -81,7 +81,7 @@ class Zygote:
         if self._connection is not None and not wait_for_exit(self._pidfd, 0):
             return self._connection
         self._disconnect()
-        interpreter = self._launcher.interpreter
+        interpreter = self._host.interpreter
         own_end, other_end = socket.socketpair()
         with (
             own_end,
@@ -91,13 +91,13 @@ class Zygote:
             bundle.seek(0)
             argv = [*code_bundle.loader_command(interpreter), "@1", "@2", str(self._owner)]
             fds = [2, bundle.fileno(), other_end.fileno()]
-            child = self._launcher.spawner.spawn(os.geteuid(), os.getegid(), argv, fds)
+            child = self._host.spawner.spawn(os.geteuid(), os.getegid(), argv, fds)
             self._pidfd = child.pidfd
             self._connection = connection = FrameSocket(_socket.socket(fileno=own_end.detach()))
         with contextlib.ExitStack() as on_failure:
             on_failure.callback(self._disconnect)
             _check_response(connection.recv())
-            map_ids(self._launcher.spawner, child.pid, self.ids)
+            map_ids(self._host.spawner, child.pid, self.ids)
             connection.send(b"mapped")
             on_failure.pop_all()
         return connection

@@ -6,12 +6,12 @@ error, never a reason to fall back to a weaker one.
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Protocol
 
 from accord.config import SandboxSettings
 from accord.core.model.errors import SandboxError
-from accord.ports.sandbox import Mount, Preload
+from accord.ports.sandbox import Mount, Preload, Sandbox
 from accord.sandbox.guest.frames import SandboxFrame
 from accord.sandbox.launch.bwrap import BwrapLauncher, Spawner, StartedSandbox, find_bwrap
 from accord.sandbox.launch.landlock import LandlockLauncher
@@ -46,8 +46,17 @@ class SandboxLauncher(Protocol):
     """True if each sandbox has its own mounts, process ids and network."""
 
     @property
-    def namespace_launcher(self) -> BwrapLauncher | None:
-        """This launcher if its sandboxes also have user namespaces, which images and containers need."""
+    def has_user_namespaces(self) -> bool:
+        """True if its sandboxes also have user namespaces, which images and containers need."""
+
+    @property
+    def interpreter_mounts(self) -> Sequence[Mount]:
+        """The files that ``interpreter`` needs, beside the system's."""
+
+    def prepare_toolchain(
+        self, mounts: Sequence[Mount], open_sandbox: Callable[[Mount], Sandbox]
+    ) -> None:
+        """Do what makes a Python among these mounts start faster, unless that has been done."""
 
     @property
     def features(self) -> BwrapFeatures | None:

@@ -24,7 +24,7 @@ from pathlib import Path
 import msgspec
 
 from accord.core.model.errors import SandboxError, Unavailable
-from accord.ports.sandbox import ImageRoot, Mount, Preload
+from accord.ports.sandbox import ImageRoot, Mount, Preload, Sandbox
 from accord.programs.locate import BWRAP, find_program
 from accord.sandbox.accounting.disk import DiskMeter
 from accord.sandbox.guest.container.network import MISSING_NETWORK_MESSAGE, ROUTER_ADDRESS
@@ -355,8 +355,15 @@ class BwrapLauncher:
         self.features = mounts.BwrapFeatures()
 
     @property
-    def namespace_launcher(self) -> BwrapLauncher | None:
-        return self if self.features.user_namespace else None
+    def has_user_namespaces(self) -> bool:
+        return self.features.user_namespace
+
+    def prepare_toolchain(
+        self, extra_mounts: Sequence[Mount], open_sandbox: Callable[[Mount], Sandbox]
+    ) -> None:
+        python = toolchain_python.find_source(extra_mounts)
+        if python and self.has_user_namespaces and python not in self.toolchain_code:
+            self.toolchain_code[python] = toolchain_python.compile_guest_code(python, open_sandbox)
 
     def adopt_features(self, features: mounts.BwrapFeatures) -> None:
         self.features = features

@@ -10,13 +10,13 @@ import shutil
 import socket
 import stat
 import tempfile
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 
 import msgspec
 
 from accord.core.model.errors import SandboxError
-from accord.ports.sandbox import Mount, Preload
+from accord.ports.sandbox import Mount, Preload, Sandbox
 from accord.sandbox.accounting.disk import WalkingDiskMeter
 from accord.sandbox.guest.frames import SandboxFrame
 from accord.sandbox.guest.landlock_versions import REFER_VERSION
@@ -87,7 +87,7 @@ class LandlockLauncher:
     """
 
     has_namespaces = False
-    namespace_launcher: None = None
+    has_user_namespaces = False
     features: None = None
 
     def __init__(
@@ -107,7 +107,7 @@ class LandlockLauncher:
         self._version = 0 if unconfined else version
         self._spawner = spawner
         self._unconfined = unconfined
-        self.interpreter, interpreter_mounts = find_interpreter()
+        self.interpreter, self.interpreter_mounts = find_interpreter()
         # Without mounts, other uids cannot reach a Python in root's home directory.
         self.switches_uid = (
             spawner.switches_uids and is_world_readable(self.interpreter) and _can_share_pipes()
@@ -120,7 +120,7 @@ class LandlockLauncher:
         self._scratch_dir = _find_scratch_dir(scratch, must_be_shared=self.switches_uid)
         self._in_memory = _is_tmpfs(self._scratch_dir, mountinfo)
         self._allow_unmapped_memory = allow_unmapped_memory
-        self._readable_paths = [mount.source for mount in interpreter_mounts]
+        self._readable_paths = [mount.source for mount in self.interpreter_mounts]
         self._bundle_fd = code_bundle.compile_bundle(
             self.interpreter, "accord.sandbox.guest.landlock_init"
         )
@@ -136,6 +136,11 @@ class LandlockLauncher:
 
     def identify(self) -> None:
         """Return None, so that the self-test always runs."""
+
+    def prepare_toolchain(
+        self, mounts: Sequence[Mount], open_sandbox: Callable[[Mount], Sandbox]
+    ) -> None:
+        """There is no fork server to compile."""
 
     def attach_router(self, started: StartedSandbox, uid: int) -> SandboxFrame:  # noqa: ARG002 - required by SandboxLauncher
         raise SandboxError("sandbox.allowed_hosts needs sandboxes with a network namespace.")

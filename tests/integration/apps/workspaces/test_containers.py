@@ -66,11 +66,8 @@ def runtime(tmp_path_factory):
     require("uid range", Path("/usr/bin/python3"))
     with contextlib.closing(LinuxSandboxProvider(SandboxSettings(), CLOCK)) as provider:
         provider.isolation()
-        assert provider.namespace_launcher is not None
         directory = tmp_path_factory.mktemp("executor") / "sandboxes"
-        created = Runtime(
-            provider.namespace_launcher, provider.accounting, find_id_range(), directory, CLOCK
-        )
+        created = Runtime(provider.get_container_host(), find_id_range(), directory, CLOCK)
         yield created
         created.close()
 
@@ -179,7 +176,7 @@ def test_root_has_no_power_outside(box, attack):
 
 
 def test_overcommitted_containers_are_lost_at_their_common_limit(runtime, world, tmp_path):
-    capped = Runtime(runtime.launcher, runtime.accounting, runtime.ids, tmp_path / "capped", CLOCK)
+    capped = Runtime(runtime.host, runtime.ids, tmp_path / "capped", CLOCK)
     with contextlib.ExitStack() as cleanup:
         cleanup.callback(capped.close)
         if not isinstance(runtime.accounting, CgroupManager):

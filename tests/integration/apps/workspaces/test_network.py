@@ -196,7 +196,7 @@ def test_a_missing_kernel_module_fails_only_a_container_that_needs_its_network(
         }
 
     monkeypatch.setattr(code_bundle, "collect_sources", ask_for_absent_module)
-    broken = Runtime(runtime.launcher, runtime.accounting, runtime.ids, tmp_path / "broken", CLOCK)
+    broken = Runtime(runtime.host, runtime.ids, tmp_path / "broken", CLOCK)
     with contextlib.closing(broken), contextlib.ExitStack() as cleanup:
         with pytest.raises(SandboxError, match="nft_tproxy"):
             Box(broken, world, cleanup, has_network=True)

@@ -53,10 +53,7 @@ def serve(
             raise SandboxError(
                 f"Its setting workspaces.memory_overcommit must be between 1 and {_MAX_OVERCOMMIT}."
             )
-        if provider.namespace_launcher is None:
-            raise SandboxError(
-                "It cannot create user namespaces. Run accord doctor on it for a fix."
-            )
+        provider.get_container_host()  # its error is the most basic reason
         if kernel.containers is None:
             raise SandboxError(kernel.no_range_reason)
         if kernel.containers.runtime.is_single_user == own.single_user:
