@@ -18,7 +18,7 @@ from accord.executor.workers.launcher import ProcessLauncher
 from accord.judicator.service import JudicatorService
 from accord.ports.judicator import Judicator as JudicatorPort
 from accord.ports.reports import Report, ReportResponse
-from accord.ports.sandbox import SandboxProvider
+from accord.sandbox.container.provider import ContainerProvider
 from accord.sandbox.linux import LinuxSandboxProvider
 from accord.system.clock import SystemClock, SystemIds
 from tests.support.apps import judicator_apps
@@ -131,7 +131,7 @@ class VirtualCluster:
 
     def executor(
         self,
-        acts: Mapping[str, ScriptedProgram | Callable[[Any], ScriptedProgram]] | SandboxProvider,
+        acts: Mapping[str, ScriptedProgram | Callable[[Any], ScriptedProgram]] | ContainerProvider,
         *,
         data: str = "e1",
         name: str = "e1",

@@ -17,7 +17,7 @@ class WorkspaceWorld(JudicatorHarness):
 
     def __init__(self, directory: Path, **settings: Any) -> None:
         super().__init__(directory, **settings)
-        workspace = Workspace(id="w", user=LOCAL_USER, secret="", template="", setup=Setup())
+        workspace = Workspace(id="w", user=LOCAL_USER, template="", setup=Setup())
         self.judicator.channel.call(WorkspaceCalls.create_workspace, workspace)
 
     def add_host(self, name: str = "e", session: str = "s", **offer: Any) -> None:

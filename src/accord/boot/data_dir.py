@@ -15,15 +15,10 @@ from accord.boot import pidfile
 from accord.boot.errors import AlreadyRunning, BootError
 from accord.boot.pidfile import PidFile
 from accord.config import Settings, format_address
-from accord.core.model.errors import Corrupt
 from accord.system.linux_constants import O_PATH
 
 _SERVICE_SUBDIRS = ("assimilated", "etcd", "executor", "mongodb", "node", "pools", "store")
 """Subdirectories that the services create."""
-_FORMAT_MARKER_NAME = "format-2"
-"""An empty file, created before any data. Directories in the pre-release format do not have it."""
-_DATA_FILES = ("store/accord.db", "executor/instance_key", "run/boot.lock", "logs/boot.log")
-"""A directory that has one of these files has been used by a server or node."""
 
 
 def make_private_dir(directory: Path) -> None:
@@ -70,25 +65,11 @@ class DataLayout(msgspec.Struct, frozen=True):
         """The directory with each service's log, and Boot's own."""
         return self.root / "logs"
 
-    def check_format(self) -> None:
-        """Raise Corrupt if the directory holds data in the pre-release format. Writes nothing."""
-        # Check for data before the marker, because another process may be creating the marker and then
-        # the data.
-        has_data = any((self.root / name).exists() for name in _DATA_FILES)
-        if has_data and not (self.root / _FORMAT_MARKER_NAME).exists():
-            raise Corrupt(
-                f"The data directory {self.root} is in a pre-release format that this Accord cannot read. "
-                "It was not changed. Choose another directory with --data, or move this one away to start "
-                "empty. To read its data, use the Accord that wrote it."
-            )
-
     def create_dirs(self) -> None:
         """Create the directories and make existing ones private: they hold programs, secrets and keys.
 
-        Every command calls this before it opens the store or starts a service. Raises Corrupt if
-        the directory is in the pre-release format.
+        Every command calls this before it opens the store or starts a service.
         """
-        self.check_format()
         existing = [
             directory for name in _SERVICE_SUBDIRS if (directory := self.root / name).is_dir()
         ]
@@ -97,7 +78,6 @@ class DataLayout(msgspec.Struct, frozen=True):
         except OSError as error:  # a container's user may have no home directory
             message = f"{self.root} cannot be created: {error.strerror}."
             raise BootError(f"{message} Choose another with --data or ACCORD_DATA.") from error
-        self._mark_format()
         owner = os.geteuid() or self.root.stat().st_uid
         for directory in (self.run_dir, self.log_dir, *existing):
             directory.mkdir(exist_ok=True, mode=0o700)
@@ -111,8 +91,7 @@ class DataLayout(msgspec.Struct, frozen=True):
         """Create the directories, and make this process their only owner within the context.
 
         Enter it before changing anything that a running server uses: certificates, logs,
-        configuration, the store's schema. Raises AlreadyRunning, or Corrupt if the directory is in
-        the pre-release format.
+        configuration, the store's schema. Raises AlreadyRunning.
         """
         self.create_dirs()
         lock = self.lock("boot")
@@ -132,19 +111,6 @@ class DataLayout(msgspec.Struct, frozen=True):
             self.url_file.unlink(missing_ok=True)
             pid_file.clear()
             lock.release()
-
-    def _mark_format(self) -> None:
-        try:
-            (self.root / _FORMAT_MARKER_NAME).touch(0o600, exist_ok=False)
-        except FileExistsError:
-            return
-        fd = os.open(self.root, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
-        try:
-            # If a power failure lost the marker but kept later data, the directory would be refused
-            # as pre-release.
-            os.fsync(fd)
-        finally:
-            os.close(fd)
 
     def service_dir(self, service: str) -> Path:
         """Return the directory for a service's socket. The service may own it, unlike ``run_dir``."""

@@ -173,22 +173,6 @@ def load_settings(
     overrides: Mapping[str, Any],
     defaults: Mapping[str, Any] = MappingProxyType({}),
 ) -> Settings:
-    """Return the settings from the config file, environment and options, for a command that uses
-    the data directory.
-
-    Raises Corrupt if the directory is in the pre-release format.
-    """
-    settings = merge_settings(config, data, overrides, defaults)
-    data_dir_layout(Path(settings.data)).check_format()
-    return settings
-
-
-def merge_settings(
-    config: Path | None,
-    data: Path | None,
-    overrides: Mapping[str, Any],
-    defaults: Mapping[str, Any] = MappingProxyType({}),
-) -> Settings:
     """Merge the config file, environment variables and options. The data directory is made absolute."""
     settings = load(config, os.environ, overrides, defaults)
     data_dir = data or (Path(settings.data) if settings.data else default_data_dir())

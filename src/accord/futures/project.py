@@ -44,7 +44,7 @@ WORKER_PACKAGE = "_accord_worker"
 _ACCORD_DIR = Path(__file__).resolve().parent.parent
 _SITE_DIRECTORY_NAMES = frozenset({"site-packages", "dist-packages"})
 _TOOL_DIRECTORY_NAMES = frozenset({"__pycache__", "node_modules", *_SITE_DIRECTORY_NAMES})
-_TOOL_DIRECTORY_MARKERS = ("pyvenv.cfg", "conda-meta", "CACHEDIR.TAG", "format-2")
+_TOOL_DIRECTORY_MARKERS = ("pyvenv.cfg", "conda-meta", "CACHEDIR.TAG", "run/boot.lock", "store/accord.db")
 """The file names that mark virtual environments, caches, and Accord's own data directory."""
 _PROJECT_MARKERS = (".git", "pyproject.toml", "setup.py")
 _CREDENTIAL_GLOBS = """
@@ -375,7 +375,7 @@ def _find_reason_to_skip(path: Path, rules: _IgnoreRules, *, is_dir: bool) -> st
         return "its name is that of a credential. Use env={NAME: {'secret': ...}}, or rename it"
     if is_dir and (
         path.name in _TOOL_DIRECTORY_NAMES
-        or any((path / marker).exists() for marker in _TOOL_DIRECTORY_MARKERS)
+        or any(os.path.lexists(path / marker) for marker in _TOOL_DIRECTORY_MARKERS)
     ):
         return _TOOL_REASON
     # A compiled extension module is part of the project's code, although Git rarely tracks it.

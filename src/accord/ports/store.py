@@ -263,8 +263,7 @@ class QueueStore(Protocol):
     def purge_keys(self, after: str, before: str, limit: int) -> list[str]:
         """Return the first ``limit`` values of ``TaskIndex.purge_key`` between ``after`` and ``before``.
 
-        The cost does not depend on the number of other tasks. For a task that an earlier version has
-        stored, the key may be too early, or exist although the task must stay.
+        The cost does not depend on the number of other tasks.
         """
 
     def tasks_held_by(self, holder: ExecutorName, limit: int = 0) -> list[Task]:

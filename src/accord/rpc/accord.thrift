@@ -211,7 +211,7 @@ struct TestIsolation {
   1: required bool isolated
   /** Why the test was not isolated. */
   2: optional string reason
-  // Field 3 was used by version 0.2.
+  // Field 3 is reserved.
   /** The number of test cases that needed something that cannot pass between the two sandboxes. */
   4: optional i32 unsupported
   /** The remaining fields say what the test needs of a reference solution. */

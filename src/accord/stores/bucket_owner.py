@@ -106,7 +106,7 @@ class BucketOwnership:
         self.register()
         owner = self._load()
         if owner is None:
-            return "no owner is recorded, as after an upgrade from version 0.2"
+            return "no owner is recorded"
         if owner.directory_ids.get(self._place.node) != self._place.directory_id:
             return "its data directory was copied, moved or replaced"
         if self._read_timestamp(owner.object_name) > owner.renewed_at:

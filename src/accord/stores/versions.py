@@ -1,8 +1,9 @@
 """The oldest data that this version reads, which is that of the previous minor version."""
 
-OLDEST_RELEASE = "0.4"
-OLDEST_SCHEMA_VERSION = 5
-"""That release's schema, in SQLite and in MongoDB. The first migration creates it."""
+OLDEST_RELEASE = "0.5"
+OLDEST_SQLITE_SCHEMA = 10
+OLDEST_MONGODB_SCHEMA = 9
+"""That release's schemas. The first migration of each store creates its own."""
 OLDEST_BACKUP_FORMAT = 5
 """The format of that release's backups."""
 OLD_STORE_ADVICE = (

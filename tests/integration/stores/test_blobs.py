@@ -451,7 +451,7 @@ class TestBucketBlobs(DamageSuite):
         assert list(self.blobs.move_to_bucket()) == [(digest, 5)]
         assert b"".join(self.blobs.read(digest)) == b"hello"
 
-    @pytest.mark.parametrize("kind", ["other directory", "machine image", "version 0.2"])
+    @pytest.mark.parametrize("kind", ["other directory", "machine image", "no owner"])
     def test_a_copy_deletes_nothing_until_it_claims_the_bucket(self, kind, tmp_path):
         def collect(blobs, *kept):
             self.clock.advance(GRACE_SECONDS + RENEW_OWNER_SECONDS + 1)
@@ -460,7 +460,7 @@ class TestBucketBlobs(DamageSuite):
         digest = self.put(b"hello")
         store = MemoryStore(self.clock)
         for pair in s3.scan_values(self.store):
-            if (kind, pair.name) != ("version 0.2", "blobs/owner"):
+            if (kind, pair.name) != ("no owner", "blobs/owner"):
                 store.put_if_absent(pair.name, pair.value)
         place = identify_place("", tmp_path if kind == "other directory" else self.directory)
         copy = TieredBlobStore(self.files, store, place)
@@ -471,7 +471,7 @@ class TestBucketBlobs(DamageSuite):
         assert "accord admin claim-bucket" in copy.warning()
         self.blobs.verify(digest)
         copy.claim_bucket()
-        if kind != "version 0.2":
+        if kind != "no owner":
             assert collect(self.blobs) == 0
         assert collect(copy) == 1
         assert not copy.warning()

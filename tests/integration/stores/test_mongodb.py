@@ -40,7 +40,6 @@ from tests.support.samples import (
     batch_id,
     executor,
     running,
-    succeeded,
     task,
     task_id,
 )
@@ -222,18 +221,14 @@ def test_a_database_that_needs_a_newer_accord_is_refused(stores, replica_set):
 
 @pytest.mark.parametrize(
     "versions",
-    [
-        {"version": 2, "needs": 1},
-        {"version": 3, "min_version": 3},
-        {"version": 4, "min_version": 5},
-    ],
-    ids=["pre-release", "0.3", "interrupted migration to 0.4"],
+    [{"version": 5, "min_version": 5}, {"version": 8, "min_version": 9}],
+    ids=["older", "interrupted migration"],
 )
 def test_too_old_database_is_refused_and_left_untouched(replica_set, versions):
     database = replica_set.client["old"]
     document = {"_id": "schema", **versions}
     database["schema"].insert_one(document)
-    with pytest.raises(Corrupt, match=r"run Accord 0\.4 on this data"):
+    with pytest.raises(Corrupt, match=r"run Accord 0\.5 on this data"):
         MongoStore(replica_set.client, SystemClock(), database="old")
     with pytest.raises(Corrupt, match="too old"):
         RestoreMarker(replica_set.client, "old").acquire()
@@ -253,25 +248,12 @@ def test_judicators_that_start_together_make_one_schema(replica_set):
     replica_set.client.drop_database("new")
 
 
-def test_the_migration_gives_done_tasks_a_purge_key(replica_set, monkeypatch):
-    monkeypatch.setattr(schema, "_MIGRATION_PAGE_SIZE", 2)
-    client, clock = replica_set.client, FakeClock()
-    done = [succeeded(number) for number in range(2, 6)]
-    with closing(MongoStore(client, clock, "unkeyed", clock.now)) as store:
-        add_tasks(store, [task(1), *done])
-        assert store.purge_keys("", "~", 10) == []
-        schema.MIGRATIONS[8](Database(client, "unkeyed"))
-        assert store.purge_keys("", "~", 10) == [f" {t.id[:10]} {t.id}" for t in done]
-    client.drop_database("unkeyed")
-
-
-def test_a_database_of_version_0_4_is_migrated(replica_set):
+def test_a_database_of_version_0_5_is_migrated(replica_set):
     client, clock = replica_set.client, FakeClock()
     database = Database(client, "previous")
     with closing(MongoStore(client, clock, "previous", clock.now)) as store:
         add_tasks(store, [task(1)])
-    database["batches"].drop_index("expires_at")
-    database["schema"].replace_one({"_id": "schema"}, {"version": 5, "min_version": 5})
+    database["schema"].replace_one({"_id": "schema"}, {"version": 9, "min_version": 9})
     with closing(MongoStore(client, clock, "previous", clock.now)) as store:
         assert store.get([task_id(1)]) == {task_id(1): task(1)}
     assert "expires_at" in database["batches"].index_information()

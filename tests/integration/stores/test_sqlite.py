@@ -23,7 +23,7 @@ from accord.stores.sqlite import SqliteStore, database
 from accord.stores.sqlite.database import connect, load_migrations, migrate, stop_at
 from accord.stores.sqlite.queues import QUEUE_ID_TTL_SECONDS
 from accord.stores.sqlite.writer import GroupCommitWriter
-from accord.stores.versions import OLDEST_SCHEMA_VERSION
+from accord.stores.versions import OLDEST_SQLITE_SCHEMA
 from tests.support.clock import FakeClock
 from tests.support.concurrency import in_background, run_concurrently
 from tests.support.leaks import open_descriptors
@@ -514,13 +514,13 @@ def test_newer_schema_is_rejected_with_advice(path):
     assert open_files(path) == 0
 
 
-def test_pre_release_database_is_refused_and_left_untouched(path):
+def test_a_foreign_database_is_refused_and_left_untouched(path):
     path.parent.mkdir()
     db = sqlite3.connect(path)
     db.executescript("PRAGMA journal_mode=WAL; CREATE TABLE schema (version, applied);")
     db.close()
     before = path.read_bytes()
-    with pytest.raises(Corrupt, match=r"pre-release format.*another data directory"):
+    with pytest.raises(Corrupt, match=r"not a database of Accord.*another data directory"):
         SqliteStore(path, FakeClock())
     assert {file: file.read_bytes() for file in path.parent.iterdir()} == {path: before}
 
@@ -552,22 +552,22 @@ def test_unopenable_file_raises_unavailable(path):
         SqliteStore(path, FakeClock())
 
 
-@pytest.mark.parametrize("version", [1, 3, 4])
-def test_a_store_older_than_version_0_4_is_refused_and_left_untouched(path, version):
+@pytest.mark.parametrize("version", [1, 9])
+def test_a_store_older_than_version_0_5_is_refused_and_left_untouched(path, version):
     path.parent.mkdir()
     with closing(connect(path, writable=True)) as db:
         db.execute("CREATE TABLE schema (version INTEGER PRIMARY KEY, applied REAL)")
         db.execute("INSERT INTO schema VALUES (?, 0)", (version,))
     before = path.read_bytes()
-    with pytest.raises(Corrupt, match=r"run Accord 0\.4 on this data"):
+    with pytest.raises(Corrupt, match=r"run Accord 0\.5 on this data"):
         SqliteStore(path, FakeClock())
     assert {file: file.read_bytes() for file in path.parent.iterdir()} == {path: before}
 
 
-def test_a_store_of_version_0_4_is_migrated(path):
+def test_a_store_of_version_0_5_is_migrated(path):
     path.parent.mkdir()
     with closing(connect(path, writable=True)) as db:
-        migrate(db, FakeClock(), {5: load_migrations()[5]})
+        migrate(db, FakeClock(), {10: load_migrations()[10]})
     with closing(SqliteStore(path, FakeClock())) as store:
         commit(store, added_batches=[batch()], added=[task(1, batch=BATCH_ID)])
         assert store.counts() == {Status.PENDING: 1}
@@ -583,7 +583,7 @@ def test_a_query_is_stopped_at_its_deadline_and_its_connection_still_works(tmp_p
 
 def test_migrations_are_numbered_without_gaps():
     versions = list(load_migrations())
-    assert versions == list(range(OLDEST_SCHEMA_VERSION, versions[-1] + 1))
+    assert versions == list(range(OLDEST_SQLITE_SCHEMA, versions[-1] + 1))
 
 
 def test_a_migration_that_fails_changes_nothing(tmp_path):

@@ -16,13 +16,13 @@ from tests.support.other_user import public_directory
 from tests.support.paths import ROOT
 from tests.support.running_server import clean_env
 
-VERSION = "0.4.0"
-PROTOCOL_REVISION = 2
+VERSION = "0.5.0"
+PROTOCOL_REVISION = 3
 """The revision of its judicator's Thrift service. Its nodes are refused only if ours differs."""
 REVISIONS = (
     f"v{VERSION}",
-    "7b5e0fd1",
-    "HEAD^{/^courses: count one added student in the singular}",
+    "351a8f31",
+    "HEAD^{/^tests: remove the volumes of executors that Compose has scaled down}",
 )
 """The first that exists is used. A clone may lack the tag, and a rebase changes the hash."""
 PENDING_TAG = "after-upgrade"

@@ -141,9 +141,7 @@ def test_backup_and_restore_name_the_images_that_only_registries_have(tmp_path, 
         return Setup(environment=Environment(name=name, image=image))
 
     documents = {
-        f"{WORKSPACE_PREFIX}w": Workspace(
-            id="w", user=ann, secret="", template="", setup=pull("w")
-        ),
+        f"{WORKSPACE_PREFIX}w": Workspace(id="w", user=ann, template="", setup=pull("w")),
         f"{SNAPSHOT_PREFIX}ann/s/1": Snapshot(user=ann, name="s", id="1", setup=pull("s")),
         f"{SNAPSHOT_PREFIX}ann/.cache/1": Snapshot(
             user=ann, name=".cache", id="1", setup=pull("cached"), expires_at=1
@@ -169,7 +167,7 @@ def test_verification_names_what_uses_a_missing_file(tmp_path, capsys):
         f"{ENTRY_PREFIX}sum": ProblemEntry(
             name=ProblemName("sum"), owner=ann, version=1, latest_version=1, blobs=(lost.digest,)
         ),
-        f"{WORKSPACE_PREFIX}w1": Workspace(id="w1", user=ann, secret="", template="", setup=setup),
+        f"{WORKSPACE_PREFIX}w1": Workspace(id="w1", user=ann, template="", setup=setup),
         f"{SNAPSHOT_PREFIX}ann/base/1": Snapshot(user=ann, name="base", id="1", setup=setup),
     }
     DataLayout(tmp_path).create_dirs()

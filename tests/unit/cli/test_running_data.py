@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import signal
+from pathlib import Path
 
 import pytest
 
@@ -14,7 +15,19 @@ from accord.core.cluster.node_identity import EXECUTOR
 from accord.entrypoints.cli import build_app
 from accord.tls.authority import CertificateAuthority
 from tests.support.tls_credentials import issue_credentials
-from tests.unit.cli.test_old_data import snapshot
+
+
+def snapshot(directory: Path) -> dict[Path, tuple[int, int, bytes]]:
+    """Return the mode, modification time and content of everything in a directory."""
+    return {
+        path: (
+            path.stat().st_mode,
+            path.stat().st_mtime_ns,
+            path.read_bytes() if path.is_file() else b"",
+        )
+        for path in (directory, *directory.rglob("*"))
+    }
+
 
 NOW = 1_700_000_000.0
 

@@ -38,7 +38,7 @@ def test_gitignore_applies_as_in_git(tmp_path: Path) -> None:
 def test_hidden_files_credentials_and_tools_are_never_sent(tmp_path: Path) -> None:
     key = "-----BEGIN " + "OPENSSH PRIVATE KEY-----\nb3Bl"
     names = ("tokenizer.py", ".env", ".aws/config", "id_rsa", "server.PEM", "conf/credentials.json")
-    tools = ("venv/pyvenv.cfg", "venv/x.py", "data/format-2", "data/store/accord.db")
+    tools = ("venv/pyvenv.cfg", "venv/x.py", "data/logs/boot.log", "data/store/accord.db")
     write(
         tmp_path / "lab", dict.fromkeys(names + tools, "") | {"deploy": key, "run.sh": f"T={TOKEN}"}
     )

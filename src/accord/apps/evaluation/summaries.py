@@ -43,7 +43,7 @@ class StoredEvaluation(msgspec.Struct, frozen=True):
 
     @property
     def dataset(self) -> str:
-        """The name of the data set. Accord 0.4 did not record it."""
+        """The name of the data set."""
         return self.batch.labels.get(DATASET_LABEL, "")
 
     @property
@@ -133,9 +133,7 @@ def summarize(evaluation: StoredEvaluation, read_results: ResultReader) -> Summa
 
 def find_code_path(sample: SampleResult, paths: Collection[str]) -> str | None:
     """Return which of its task's source files has a sample's code, or None if there is no such file."""
-    # Accord 0.4 did not record the path.
-    candidates = [sample.code_path] if sample.code_path else ["solution.py", "main.py", *paths]
-    return next((path for path in candidates if path in paths), None)
+    return sample.code_path if sample.code_path in paths else None
 
 
 def merge_results(

@@ -83,7 +83,7 @@ class Delivery(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     timestamp: float
     """When this grade was first seen. Retries keep it, so the LMS refuses them if it has a newer one."""
     comment: str | None = None
-    """The comment for the student. None in a delivery from version 0.2, which sent no comments."""
+    """The comment for the student."""
     is_sent: bool = False
     attempted: float = 0.0
     """When the last attempt ended."""

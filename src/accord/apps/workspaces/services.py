@@ -195,7 +195,6 @@ def create_workspace(
     workspace = Workspace(
         id=owner_key(user) + services.ids.random_string()[:24],
         user=user,
-        secret="",
         template=template,
         setup=setup,
         **fields,
@@ -321,7 +320,10 @@ def find_request_image(name: str) -> tuple[str, Setup]:
     if (reference := parse_reference(name)) is None:
         raise Invalid("This is not an image's reference, such as debian:12.", field="name")
     with hold_stream(user):
-        environment = ImageFinder(services, user, (), check_connected).resolve(reference)
+        finder = ImageFinder(services, user, (), check_connected)
+        environment = finder.resolve(reference)
+        if environment.image and environment.image.command is None:  # version 0.5 has pulled it
+            environment = finder.resolve(reference, skips_cache=True)
     image = environment.image
     template = image.pinned_reference if image and image.repository else environment.name
     return template, make_setup(environment)

@@ -32,7 +32,7 @@ from accord.boot.services import SERVICES_BY_ROLE, embedded_services, node_servi
 from accord.boot.signals import ShutdownSignalHandler
 from accord.boot.supervisor import Supervisor
 from accord.boot.uwsgi import check_can_bind, is_port_free
-from accord.cli.connection import default_data_dir, load_settings, merge_settings, print_progress
+from accord.cli.connection import default_data_dir, load_settings, print_progress
 from accord.cli.errors import CliError
 from accord.cli.local_sandbox import ACCEPT_LANDLOCK, check_sandbox
 from accord.client.local_server import LocalServer, register_server
@@ -436,7 +436,7 @@ def temporary_server(
     from accord.sandbox.uids import reserve_uids
     from accord.stores.factory import open_store
 
-    check_sandbox(merge_settings(None, None, overrides))
+    check_sandbox(load_settings(None, None, overrides))
     directory = Path(tempfile.mkdtemp(prefix="accord-"))
     (port,) = find_free_ports(1)
     merged_overrides: dict[str, Mapping[str, Any]] = {

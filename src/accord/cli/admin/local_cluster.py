@@ -82,7 +82,6 @@ class LocalCluster:
         return sorted(matching, key=lambda n: (role_order.index(n.role), len(n.name), n.name))
 
     def _load_node(self, path: Path) -> LocalNode:
-        DataLayout(path.parent).check_format()
         return LocalNode(path.parent, load(path, {}, {}))
 
     def node(self, name: str) -> LocalNode:

@@ -28,7 +28,6 @@ from accord.cli.connection import (
     default_data_dir,
     load_server_settings,
     load_settings,
-    merge_settings,
     print_progress,
 )
 from accord.cli.errors import CliError
@@ -94,7 +93,7 @@ def logs(
 
       accord node logs --service mongodb --follow
     """
-    layout = data_dir_layout(Path(merge_settings(config, data, {}).data))
+    layout = data_dir_layout(Path(load_settings(config, data, {}).data))
     print_logs({"": layout.log_dir}, service or (), level, lines, follow=follow, as_json=json)
 
 
@@ -161,10 +160,9 @@ def join(context: Context) -> None:
         setting_values.setdefault("node", {})["role"] = EXECUTOR
         if token:
             setting_values["node"]["join"] = token
-        settings = merge_settings(config, data, setting_values)
+        settings = load_settings(config, data, setting_values)
         if settings.data == str(default_data_dir()):  # a local server may be using it
             settings = replace(settings, data=f"{settings.data}-joined")
-        data_dir_layout(Path(settings.data)).check_format()
         _refuse_server_data(settings)
         # Show the hint only on a terminal, not in the log of a service or a Slurm job.
         hint = (

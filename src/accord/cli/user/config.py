@@ -16,7 +16,7 @@ from accord.cli.connection import (
     STATUS_TIMEOUT_SECONDS,
     data_dir_layout,
     is_reachable,
-    merge_settings,
+    load_settings,
     print_progress,
 )
 from accord.cli.errors import EXIT_USAGE, CliError
@@ -114,7 +114,7 @@ def _describe_client() -> Iterator[_Row]:
 
 
 def _describe_server(data: Path | None, file: Path | None) -> Iterator[_Row]:
-    configured = merge_settings(file, data, {})
+    configured = load_settings(file, data, {})
     running = _load_running_settings(Path(configured.data))
     sources = server_config.find_sources(file, os.environ)
     if data is not None and str(data) != os.environ.get("ACCORD_DATA"):

@@ -70,7 +70,7 @@ class TestSet(msgspec.Struct, frozen=True, kw_only=True):
     """Files added to the submission, by relative path. They replace its files of the same name."""
     include: Mapping[str, IncludedCode] = {}
     """Code that is compiled and run with the submission, by language."""
-    # Stored packs have this field under its name in version 0.4.
+    # Stored packs have this field under another name.
     aggregator: Runnable | None = msgspec.field(default=None, name="grader")
     """The program that computes the verdict and score of each group that sets ``aggregator_args``."""
 

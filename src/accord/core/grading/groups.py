@@ -90,7 +90,7 @@ class TestGroup(GroupRules, frozen=True, kw_only=True):
 
     number: int
     """The number of test cases directly in the group, not counting its subgroups."""
-    # Stored packs have this field under its name in version 0.4.
+    # Stored packs have this field under another name.
     aggregator_args: tuple[str, ...] | None = msgspec.field(default=None, name="grader_args")
 
 

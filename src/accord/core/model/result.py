@@ -343,7 +343,7 @@ class Result(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True, tag=
     toolchain: ToolchainInfo | None = None
     """The toolchain that compiled and ran the program. None if the task has no language."""
     isolation: str | None = None
-    """The isolation level of the sandboxes. None in results of version 0.3.0 and earlier."""
+    """The isolation level of the sandboxes, if any has run."""
 
     @functools.cached_property
     def cases(self) -> tuple[CaseResult, ...]:

@@ -112,7 +112,7 @@ class Task(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The idempotency key, which is unique per user."""
     retry_of: TaskId | None = None
     explicit: ExplicitFields | None = None
-    """None in tasks of version 0.3 and earlier."""
+    """Which fields its request gave, if that is known."""
     courses: tuple[str, ...] = ()
     """The courses whose hidden test cases the task has, although it is not a submission to them."""
     audited_user: UserName | None = None

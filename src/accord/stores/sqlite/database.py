@@ -26,13 +26,11 @@ from accord.core.model.user import FLOOR_DIVISOR
 from accord.ports.clock import Clock
 from accord.stores.directory import check_not_lost
 from accord.stores.paging import SearchTimeout, monotonic
-from accord.stores.versions import OLD_STORE_ADVICE, OLDEST_SCHEMA_VERSION
+from accord.stores.versions import OLD_STORE_ADVICE, OLDEST_SQLITE_SCHEMA
 from accord.system import disk
 
 APPLICATION_ID = int.from_bytes(b"Acrd")
-"""The value in the SQLite file header that marks Accord's databases. Databases in the pre-release
-format do not have it.
-"""
+"""The value in the SQLite file header that marks Accord's databases."""
 BUSY_TIMEOUT_SECONDS = 10.0
 """How long to wait for another process's write."""
 WAL_CHECKPOINT_BYTES = 64 << 20
@@ -84,7 +82,7 @@ def lock_directory(directory: Path) -> Iterator[None]:
 
 
 def check_format(path: Path) -> None:
-    """Raise Corrupt if the file is lost, or a database in the pre-release format. Writes nothing."""
+    """Raise Corrupt if the file is lost, or another program's database. Writes nothing."""
     check_not_lost(path)
     try:
         # An ordinary connection would create a write-ahead log, or checkpoint an existing one.
@@ -98,7 +96,7 @@ def check_format(path: Path) -> None:
         return
     if pages and application_id != APPLICATION_ID:
         raise Corrupt(
-            f"The store {path} is in a pre-release format that this Accord cannot read. It was not "
+            f"The store {path} is not a database of Accord. It was not "
             "changed. Use another data directory."
         )
 
@@ -153,7 +151,7 @@ def migrate(db: sqlite3.Connection, clock: Clock, migrations: dict[int, Traversa
         db.execute("CREATE TABLE IF NOT EXISTS schema (version INTEGER PRIMARY KEY, applied REAL)")
         current = db.execute("SELECT coalesce(max(version), 0) FROM schema").fetchone()[0]
         latest = max(migrations)
-        if 0 < current < OLDEST_SCHEMA_VERSION:
+        if 0 < current < OLDEST_SQLITE_SCHEMA:
             raise Corrupt(f"The store is too old, and was not changed. {OLD_STORE_ADVICE}")
         if current > latest:
             raise Corrupt(

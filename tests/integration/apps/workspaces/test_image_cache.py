@@ -60,7 +60,7 @@ class Node:
         return Environment(name="a", image=image)
 
     def hold(self, image, user="ann", pool="", on_wait=lambda _: None):
-        workspace = Workspace(id="w", user=user, pool=pool, secret="", template="", setup=Setup())
+        workspace = Workspace(id="w", user=user, pool=pool, template="", setup=Setup())
         return self.puller.hold(self.machine.cache, image, workspace, on_wait)
 
     def use(self, image, *arguments, **options):

@@ -147,7 +147,6 @@ def test_executor_with_a_workspace_is_not_removed(lab: Lab) -> None:
     workspace = Workspace(
         id="w",
         user=LOCAL_USER,
-        secret="",
         template="",
         setup=Setup(),
         executor="lab-1",

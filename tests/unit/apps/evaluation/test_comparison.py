@@ -136,15 +136,9 @@ def test_a_compile_error_says_nothing_about_isolation(site):
     assert "modes differ" not in compare(site, a, evaluate(site, {"P": "c"}))
 
 
-@pytest.mark.parametrize(
-    "files",
-    [{"main.py": "x", "solution.py": "old"}, {"caller.py": "x", "main.py": "old"}, {"a.c": "old"}],
-)
-def test_evaluations_of_0_4_are_compared_with_a_warning(site, files):
-    old = evaluate(site, {"P": "+"}, task_labels={}, files=files)
-    text = compare(site, old, evaluate(site, {"P": "-"}))
-    assert "The tests may differ" in text
-    assert "A: passed Task old B" in text
+def test_conditions_that_are_not_recorded_get_a_warning(site):
+    unlabeled = evaluate(site, {"P": "+"}, task_labels={})
+    assert "The tests may differ" in compare(site, unlabeled, evaluate(site, {"P": "-"}))
 
 
 def test_names_labels_and_code_are_untrusted(site):

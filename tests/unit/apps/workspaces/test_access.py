@@ -42,7 +42,7 @@ MIB = 1 << 20
 def site(tmp_path):
     with open_site(tmp_path, compat_apis=("e2b",), tokens=True) as opened:
         workspace = Workspace(
-            id=BOX, user=ANN, secret="", template="base", setup=Setup(), executor="e", session="s"
+            id=BOX, user=ANN, template="base", setup=Setup(), executor="e", session="s"
         )
         opened.judicator.channel.call(WorkspaceCalls.create_workspace, workspace)
         FakeExecutor(opened.judicator, "e", "s").hello()

@@ -21,7 +21,7 @@ from tests.unit.judicator.test_pools import upload
 
 class FakeSession:
     def __init__(self, builder, _services, user, template, setup, *_, **__):
-        self.workspace = Workspace(id="w", user=user, secret="", template=template, setup=setup)
+        self.workspace = Workspace(id="w", user=user, template=template, setup=setup)
         self.builder = builder
         self.size = 0
         builder.started.append(setup)

@@ -31,7 +31,7 @@ def world(tmp_path):
 def place(world, workspace_id="1", repository="docker.io/a/b"):
     image = replace(IMAGE, repository=repository, pulled_count=2)
     setup = Setup(environment=Environment(name="a", image=image))
-    workspace = Workspace(id=workspace_id, user=LOCAL_USER, secret="", template="", setup=setup)
+    workspace = Workspace(id=workspace_id, user=LOCAL_USER, template="", setup=setup)
     world.judicator.channel.call(WorkspaceCalls.create_workspace, workspace)
     return world.judicator.channel.call(WorkspaceCalls.place_workspace, workspace_id).executor
 

@@ -21,9 +21,7 @@ def put_layer(world, data):
 
 def create_workspace(world):
     setup = Setup(layers=(put_layer(world, b"first"),))
-    workspace = Workspace(
-        id="w", user=ANN, secret="", template="", setup=setup, executor="e", session="s"
-    )
+    workspace = Workspace(id="w", user=ANN, template="", setup=setup, executor="e", session="s")
     world.judicator.channel.call(WorkspaceCalls.create_workspace, workspace)
     return setup
 
@@ -49,7 +47,7 @@ def test_a_workspace_frees_its_storage_when_it_ends(tmp_path, end):
 def test_a_workspace_with_files_from_the_previous_version_is_read_as_roots(tmp_path):
     world = JudicatorHarness(tmp_path)
     setup = Setup(layers=(put_layer(world, b"old"),))
-    old = Workspace(id="w", user=ANN, secret="", template="", setup=setup, generation=1)
+    old = Workspace(id="w", user=ANN, template="", setup=setup, generation=1)
     world.judicator.channel.call(WorkspaceCalls.create_workspace, old)
     migrated = world.judicator.channel.call(WorkspaceCalls.get_workspace, "w").setup
     assert (migrated.user, migrated.cwd) == ("root", "/home/user")

@@ -82,7 +82,7 @@ def test_only_a_workspace_with_a_network_avoids_an_executor_without_a_route(tmp_
     world.offer()
     assert world.place().executor == "e"
     call = world.judicator.channel.call
-    online = Workspace(id="n", user=LOCAL_USER, secret="", template="", setup=Setup(), network=True)
+    online = Workspace(id="n", user=LOCAL_USER, template="", setup=Setup(), network=True)
     call(WorkspaceCalls.create_workspace, online)
     with pytest.raises(Invalid, match=r"lacks a network\. Load veth"):
         call(WorkspaceCalls.place_workspace, "n")

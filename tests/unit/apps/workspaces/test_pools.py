@@ -37,9 +37,7 @@ def test_dedicated_pool_gets_only_the_builds_of_its_course(world):
     assign(world.judicator, "exam", "algo", "course")
     add_host(world, "exam", "exam", max_memory=1 << 40)
     assert world.place().executor == "e"
-    build = Workspace(
-        id="b", user=LOCAL_USER, secret="", template="", setup=Setup(), courses=("algo",)
-    )
+    build = Workspace(id="b", user=LOCAL_USER, template="", setup=Setup(), courses=("algo",))
     world.judicator.channel.call(WorkspaceCalls.create_workspace, build)
     assert world.judicator.channel.call(WorkspaceCalls.place_workspace, "b").executor == "exam"
 

@@ -118,14 +118,11 @@ def test_retry_equals_a_new_submission(
         assert new_task == parse(shared_site, request)
 
 
-@pytest.mark.parametrize("is_from_0_3", [False, True])
 @pytest.mark.parametrize(("first", "changes"), EXAMPLES)
-def test_defaults_follow_the_changes(
-    shared_site: Site, first: Document, changes: Document, is_from_0_3: bool
-) -> None:
+def test_defaults_follow_the_changes(shared_site: Site, first: Document, changes: Document) -> None:
     original = parse(shared_site, first)
     assert original
-    task = store(replace(original, explicit=None) if is_from_0_3 else original)
+    task = store(original)
     retry, control = parse(shared_site, changes, task), parse(shared_site, merge(first, changes))
     assert retry
     assert control

@@ -72,8 +72,6 @@ class Extra(IsolationOptions):
     return_full_case: bool | None = None
     case_sensitive: bool | None = None
     """Accord's own option: letter case counts in ``stdin_stdout`` tests, as it does in all others."""
-    capabilities: Any = None
-    """An option of Accord 0.2 that is now rejected. Ignoring it would turn test isolation off."""
 
 
 class Config(BaseModel):
@@ -146,11 +144,6 @@ def _evaluate(body: EvaluateRequest) -> Response:
 
 def _check_isolation(language: str, extra: Extra) -> None:
     """Raise Invalid if an option for running tests in a separate sandbox would have no effect."""
-    if extra.capabilities is not None:
-        raise Invalid(
-            "capabilities was removed. Set isolated to true instead.",
-            field="config.extra.capabilities",
-        )
     if extra.isolated and language != "python":
         raise Invalid("Only Python assertions can be isolated.", field="config.extra.isolated")
     for name in ("entry_points", "interface", "write_back"):

@@ -141,7 +141,7 @@ class SubmissionHandler(SubmissionCalls):
     def _has_files(self, task: Task) -> bool:
         problem = task.spec.problem
         metadata = problem.autograder_metadata if problem else None
-        holder = name_hidden_account(task.user)  # version 0.3 gave the metadata only to the user
+        holder = name_hidden_account(task.user)
         if metadata and metadata.inline is None and not self._blobs.allow(metadata.digest, holder):
             return False
         contents = replace(
