@@ -83,7 +83,8 @@ class CourseMethods(ProblemMethods):
 
     def adjust(self, assignment: str, user: str, **fields: Unpack[AdjustmentOptions]) -> Adjustment:
         """Change a student's ``extension`` (a time), ``extra_attempts``, manual ``points`` or ``comment`` in
-        the assignment ``COURSE/NAME``, and return all of them.
+        the assignment ``COURSE/NAME``, and return all of them. ``excused`` leaves the assignment out of their
+        total. ``voided`` lists all their submissions that give no score and use no attempt.
 
         Omitted fields are unchanged, and None removes an extension or points. Raises Invalid if the
         user is not a student of the course.

@@ -248,6 +248,8 @@ class AdjustmentOptions(TypedDict, total=False):
     extra_attempts: int
     points: float | None
     comment: str
+    excused: bool
+    voided: Iterable[str]
 
 
 class MemberOptions(TypedDict, total=False):

@@ -356,6 +356,9 @@ class Adjustment(TypedDict):
     points: float | None
     """Manual points."""
     comment: str
+    excused: bool
+    voided: list[str]
+    """The IDs of the submissions that give no score and use no attempt."""
 
 
 class ScoreboardColumn(TypedDict):

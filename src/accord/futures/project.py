@@ -44,7 +44,13 @@ WORKER_PACKAGE = "_accord_worker"
 _ACCORD_DIR = Path(__file__).resolve().parent.parent
 _SITE_DIRECTORY_NAMES = frozenset({"site-packages", "dist-packages"})
 _TOOL_DIRECTORY_NAMES = frozenset({"__pycache__", "node_modules", *_SITE_DIRECTORY_NAMES})
-_TOOL_DIRECTORY_MARKERS = ("pyvenv.cfg", "conda-meta", "CACHEDIR.TAG", "run/boot.lock", "store/accord.db")
+_TOOL_DIRECTORY_MARKERS = (
+    "pyvenv.cfg",
+    "conda-meta",
+    "CACHEDIR.TAG",
+    "run/boot.lock",
+    "store/accord.db",
+)
 """The file names that mark virtual environments, caches, and Accord's own data directory."""
 _PROJECT_MARKERS = (".git", "pyproject.toml", "setup.py")
 _CREDENTIAL_GLOBS = """

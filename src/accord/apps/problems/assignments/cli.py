@@ -12,6 +12,7 @@ from accord.cli.errors import EXIT_USAGE, CliError
 from accord.cli.options import Json, Token, Url, parse_days, without_none
 from accord.cli.output import print_fields, print_json, print_json_or_table, print_table
 from accord.client import Assignment
+from accord.core.model.units import pluralize
 
 app = Typer(help="A course's problems: deadlines, attempts and extensions.", no_args_is_help=True)
 
@@ -148,11 +149,15 @@ def show(name: AssignmentName, json: Json = False, url: Url = None, token: Token
             format_time(entry["extension"], assignment.timezone),
             entry["extra_attempts"] or "",
             "" if entry["points"] is None else f"{entry['points']:g}",
+            "yes" if entry["excused"] else "",
+            len(entry["voided"]) or "",
         )
         for entry in adjustments
     ]
     if rows:
-        print_table(("user", "extension", "extra attempts", "manual points"), rows)
+        print_table(
+            ("user", "extension", "extra attempts", "manual points", "excused", "void"), rows
+        )
 
 
 def _print_assignment(assignment: Assignment, *, json: bool) -> None:
@@ -223,24 +228,44 @@ def adjust(
         float | None, Option(help="Points to add to the score. May be negative.")
     ] = None,
     comment: Annotated[str | None, Option(help="A comment that the student sees.")] = None,
+    excused: Annotated[
+        bool | None,
+        Option("--excused/--not-excused", help="Leave the assignment out of their total."),
+    ] = None,
+    void: Annotated[
+        list[str] | None,
+        Option(
+            metavar="TASK",
+            help="Void a submission: it gives no score and uses no attempt. 'none' restores all.",
+        ),
+    ] = None,
     clear: Annotated[bool, Option("--clear", help="Remove the points and the comment.")] = False,
     url: Url = None,
     token: Token = None,
 ) -> None:
     """Give one student a later deadline, extra attempts, manual points or a comment.
 
-    Each option replaces the value that the student had before.
+    It also excuses them, or voids submissions. Each option but --void replaces the value that the
+    student had before.
 
     Example: accord course assignment adjust algorithms/two-sum ada --points 5 --comment 'Clear names.'
     """
-    changes = without_none(points=points, comment=comment, extra_attempts=extra_attempts)
+    changes = without_none(
+        points=points, comment=comment, extra_attempts=extra_attempts, excused=excused
+    )
     changes |= _given_fields(extension=extension)
-    if bool(changes) == clear:
+    if bool(changes or void) == clear:
         raise CliError(
-            "Give --extension, --extra-attempts, --points or --comment; or only --clear.",
+            "Give --extension, --extra-attempts, --points, --comment, --excused or --void; or only --clear.",
             EXIT_USAGE,
         )
     with connect(url, token) as client:
+        if void:
+            earlier = [
+                task for a in client.adjustments(name) if a["user"] == user for task in a["voided"]
+            ]
+            added = [client.get(task).id for task in void if task != "none"]
+            changes["voided"] = added if "none" in void else earlier + added
         stored = client.adjust(name, user, **(changes or {"points": None, "comment": ""}))
         entry = next((entry for entry in client.scores(name) if entry.user == user), None)
         assignment = client.assignment(name)
@@ -250,6 +275,10 @@ def adjust(
         facts.append(f"{assignment.max_attempts + stored['extra_attempts']} attempts in total")
     if stored["extension"]:
         facts.append(f"until {format_time(stored['extension'], assignment.timezone)}")
+    if stored["voided"]:
+        facts.append(pluralize(len(stored["voided"]), "void submission"))
+    if stored["excused"]:
+        facts.append("is excused")
     print(f"{user} has {', and '.join(facts)}")
     if entry and score is not None and round(score - entry.max_score, 6) > 0:
         print(

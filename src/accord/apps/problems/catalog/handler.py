@@ -31,14 +31,17 @@ from accord.apps.problems.model.problem import (
     ProblemVersion,
     build_entry,
     is_shared_with,
+    judges_alike,
     scoped_name,
     short_name,
     summarize_entry,
 )
+from accord.core.grading.case_pack import PackReader, TestSet
 from accord.core.model import ids
-from accord.core.model.errors import Invalid, NameTaken, NotFound
+from accord.core.model.errors import Corrupt, Invalid, NameTaken, NotFound
 from accord.core.model.ids import ProblemName, UserName
 from accord.core.model.languages import DEFAULT_SELECTOR
+from accord.core.model.result import Content
 from accord.core.model.serialization import Decoder, encode
 from accord.core.model.spec import ISOLATION_LEVELS
 from accord.core.scheduling.executor import own_executors, select_pool_executors
@@ -111,6 +114,7 @@ class ProblemHandler(ProblemCalls):
         self._courses.check_assignable(assignment, new.owner, courses)
         self._check_entry_size(build_entry(new, entry))
         self._storage.charge(new.owner, size)
+        is_equivalent = active and not replaced_pins and self._judges_alike(active, new)
 
         def add_version(stored: bytes | None) -> tuple[bytes, ProblemVersion]:
             previous = _read_entry(stored) if stored else None
@@ -127,7 +131,11 @@ class ProblemHandler(ProblemCalls):
                     field="name",
                 )
             version = self._store_version(new, previous.latest_version + 1 if previous else 1)
-            return encode(build_entry(version, previous, size)), version
+            updated = build_entry(version, previous, size)
+            if active and is_equivalent:
+                equivalent = {version.number: updated.find_first_equivalent(active.number)}
+                updated = replace(updated, equivalents={**updated.equivalents, **equivalent})
+            return encode(updated), version
 
         version = update_value(self._store, ENTRY_PREFIX + new.name, add_version, subject="problem")
         self._toolchains.delete_pins(new.name, replaced_pins)
@@ -136,6 +144,17 @@ class ProblemHandler(ProblemCalls):
         for name in resets:
             self._toolchains.bind(make_pinning_task(version, name))
         return version
+
+    def _judges_alike(self, active: ProblemVersion, new: ProblemVersion) -> bool:
+        def read_tests(pack: Content) -> TestSet:
+            return PackReader(
+                lambda start, size: b"".join(self._blobs.read(pack.digest, start, size))
+            ).tests
+
+        try:
+            return judges_alike(active, new, read_tests)
+        except (NotFound, Corrupt):  # a push must be able to replace damaged tests
+            return False
 
     def _choose_name(self, name: ProblemName, owner: UserName) -> ProblemName:
         """Return the unique name of the problem that its owner calls ``name``. Raises Invalid."""
@@ -285,6 +304,7 @@ class ProblemHandler(ProblemCalls):
                 latest_version=entry.latest_version,
                 is_autograder=entry.is_autograder,
                 branches=entry.list_branches_after_push(),
+                equivalents=entry.equivalents,
             )
             return encode(tombstone), None
 

@@ -130,7 +130,8 @@ def _describe_user(target: Target, user: UserName) -> dict[str, Any]:
 
 def _list_previous_submissions(target: Target, user: UserName) -> list[dict[str, Any]]:
     """Return the user's submissions, oldest first. Only the latest one with a score has its results."""
-    submissions = problem_client().list_user_submissions(target.key, user).items
+    listed = problem_client().list_user_submissions(target.key, user).items
+    submissions = [submission for submission in listed if not submission.is_void]
     latest = next((s for s in reversed(submissions) if s.judging.points is not None), None)
     return [
         {

@@ -22,6 +22,7 @@ from accord.apps.problems.model.scores import (
     UNCOUNTED_STATUSES,
     Combine,
     MaxPoints,
+    drop_voided,
     find_free_tasks,
     group_submissions,
     has_full_points,
@@ -107,10 +108,13 @@ def compute_cells(
     Verdicts from the freeze are included only if ``jury`` is set, which is the staff's view.
     """
     hidden_from = math.inf if jury else contest.freezes
+    attempts = drop_voided(attempts, adjustments)
     submissions_by_user = group_submissions(attempts, target.entry)
     free = find_free_tasks(attempts, target)
     cells = {}
     for user in submissions_by_user.keys() | adjustments.items.keys():
+        if adjustments.of(user).excused:
+            continue
         end = max(contest.ends, adjustments.of(user).extension or 0)
         submissions = [
             submission

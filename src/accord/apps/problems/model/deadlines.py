@@ -16,7 +16,7 @@ from typing import Annotated, NamedTuple
 import msgspec
 
 from accord.core.model.errors import Invalid
-from accord.core.model.ids import UserName
+from accord.core.model.ids import TaskId, UserName
 from accord.core.model.serialization import constraint
 
 DAY_SECONDS = 24 * 3600
@@ -38,6 +38,10 @@ class Adjustment(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """The teacher's comment, which is shown to the student."""
     extra_attempts: Annotated[int, constraint(minimum=0, maximum=1_000_000)] = 0
     """The number of attempts that are added to the assignment's ``max_attempts``."""
+    excused: bool = False
+    """True if the assignment counts toward neither the student's total nor their maximum."""
+    voided: Annotated[tuple[TaskId, ...], constraint(maxItems=1000)] = ()
+    """The submissions that give no score and use no attempt, each by its first task."""
 
 
 NO_ADJUSTMENT = Adjustment()

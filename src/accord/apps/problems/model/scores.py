@@ -30,6 +30,7 @@ from accord.ports.store import TaskScore
 POINTS_DIGITS = 6
 """Points are compared after rounding to this many digits, so that the order of addition does not matter."""
 _FRACTION_DIGITS = 12
+EXCUSED = "excused"
 
 
 class ScoresQuery(msgspec.Struct, frozen=True, kw_only=True):
@@ -71,7 +72,7 @@ class Score(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     manual_points: float | None = None
     state: str = ""
     """``hidden`` if an autograder hides the score. ``ungraded`` if the submission that counts ended
-    without a result, whatever the manual points. Otherwise empty.
+    without a result, whatever the manual points. ``excused`` if the student is. Otherwise empty.
     """
     attempts: int = 1
     """The number of attempts used. Rejudging does not increase it."""
@@ -126,12 +127,12 @@ def has_full_points(points: float | None, max_points: float) -> bool:
 
 
 def is_outdated(submission: TaskScore, entry: ProblemEntry) -> bool:
-    """Return whether the task that counts for a submission is from another version than the active one.
+    """Return whether the task that counts for a submission is from a version that judged differently.
 
     A submission that was cancelled or abandoned has no result that could be outdated.
     """
     has_no_result = submission.status in (Status.CANCELLED, _ABANDONED)
-    return submission.version != entry.version and not has_no_result
+    return not entry.is_current(submission.version) and not has_no_result
 
 
 def _ordered_attempts(attempts: Iterable[TaskScore]) -> list[TaskScore]:
@@ -211,6 +212,7 @@ def compute_scores(
     combine: Combine | None = None,
 ) -> list[Score]:
     """Return the score of each user who has a submission or manual points."""
+    attempts = drop_voided(attempts, adjustments)
     by_user = group_submissions(attempts, target.entry)
     by_version = _scores_by_version(attempts, target, max_points, adjustments) if versions else {}
     free = find_free_tasks(attempts, target)
@@ -282,6 +284,9 @@ def score_submissions(
     ``combine`` adds up subtasks from several submissions, which may give a higher score. ``free`` holds
     the tasks that use no attempt.
     """
+    if adjustment.excused:
+        _, used = _select_eligible(submissions, target, adjustment, free)
+        return Score(user=user, problem=target.key, attempts=used, state=EXCUSED)
     manual = adjustment.points
     if not submissions:
         manual_only = Score(
@@ -309,9 +314,10 @@ def score_submissions(
     ]
     if combine:
         # Each version is combined on its own, because the groups of two versions need not correspond.
+        find_first = target.entry.find_first_equivalent
         scored = [attempt for attempt in candidates if attempt.points]
-        for version in {attempt.version for attempt in scored}:
-            parts = [attempt for attempt in scored if attempt.version == version]
+        for version in {find_first(attempt.version) for attempt in scored}:
+            parts = [attempt for attempt in scored if find_first(attempt.version) == version]
             combined = combine([(part, penalize(1, part.add_time)) for part in parts])
             candidates.append(max(parts, key=_by_points)._replace(points=combined))
     counted = _counted_submission(candidates, target, max_points)
@@ -368,6 +374,21 @@ def _original_task(attempt: TaskScore, roots: dict[TaskId, TaskId]) -> TaskId:
         return attempt.task
     root = roots[attempt.task] = roots.get(attempt.retry_of, attempt.retry_of)
     return root
+
+
+def map_to_submissions(attempts: Iterable[TaskScore]) -> dict[TaskId, TaskId]:
+    """Return for each task the ID of its submission, which is that of the submission's first task."""
+    roots: dict[TaskId, TaskId] = {}
+    return {attempt.task: _original_task(attempt, roots) for attempt in sorted(attempts)}
+
+
+def drop_voided(attempts: Sequence[TaskScore], adjustments: Adjustments) -> Sequence[TaskScore]:
+    """Return the tasks, except for all that have judged a voided submission."""
+    voided = {task for adjustment in adjustments.items.values() for task in adjustment.voided}
+    if not voided:
+        return attempts
+    submissions = map_to_submissions(attempts)
+    return [attempt for attempt in attempts if submissions[attempt.task] not in voided]
 
 
 def _rank_version(number: int, entry: ProblemEntry) -> tuple[bool, int]:
@@ -467,7 +488,7 @@ def select_repeatable(submissions: Sequence[TaskScore], target: Target) -> list[
         if submission.status in (*UNCOUNTED_STATUSES, _ABANDONED):
             continue
         is_current = (
-            submission.version == target.entry.version and submission.status != Status.CANCELLING
+            target.entry.is_current(submission.version) and submission.status != Status.CANCELLING
         )
         if is_current and not _may_get_another_result(submission, target):
             tasks.append(submission.task)

@@ -56,6 +56,7 @@ class Submission(msgspec.Struct, frozen=True, array_like=True):
     history: tuple[Judging, ...] = ()
     """Its other judgings, oldest first."""
     is_outdated: bool = False
+    is_void: bool = False
 
     def has_task(self, task: str) -> bool:
         return any(judging.task == task for judging in (self.judging, *self.history))
@@ -108,6 +109,7 @@ def list_submissions(
             judging=describe(counted),
             history=tuple(describe(attempt) for attempt in chain if attempt is not counted),
             is_outdated=is_outdated(counted, target.entry),
+            is_void=(first.retry_of or first.task) in adjustments.of(first.user).voided,
         )
         submissions.append(submission)
     return sorted(submissions, key=lambda submission: (submission.user, submission.submitted))

@@ -293,6 +293,7 @@ def adjust(course: str, name: str) -> Response | tuple[str, int]:
         fields = {
             "extension": request.form.get("extension", ""),
             "extra_attempts": read_integer("extra_attempts") or 0,
+            "excused": "excused" in request.form,
             "points": read_number("points"),
             "comment": forms.normalize_newlines(request.form.get("comment", "")).strip(),
         }

@@ -101,6 +101,21 @@ def save(course: str, name: str) -> Response | tuple[str, int]:
     return redirect(url, 303)
 
 
+@blueprint.post("/void")
+def void(course: str, name: str) -> Response:
+    """Void the submission in the query, or let it count again."""
+    target = get_graded_assignment(f"{course}/{name}")
+    user = UserName(request.args.get("user", ""))
+    task = request.args.get("task", "")
+    voided: set[str] = {*problem_client().all_adjustments(target.key).of(user).voided}
+    voided = voided | {task} if "void" in request.form else voided - {task}
+    save_adjustment(target.reference, user, {"voided": tuple(voided)})
+    section = request.args.get("section")
+    return redirect(
+        url_for(".show", course=course, name=name, user=user, section=section, task=task), 303
+    )
+
+
 def _render(target: Target, error: str = "") -> str:
     section = request.args.get("section") or None
     members = list_members(get_graded_course(target.course))

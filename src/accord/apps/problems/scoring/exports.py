@@ -49,6 +49,7 @@ _SUBMISSION_COLUMNS = (
     "version",
     "max points",
     "outdated",
+    "void",
 )
 
 Row = Sequence[object]
@@ -258,6 +259,7 @@ def zip_submissions(
                     judging.version,
                     format_points(judging.max_points),
                     int(submission.is_outdated),
+                    int(submission.is_void),
                 )
             )
             yield pipe.drain()

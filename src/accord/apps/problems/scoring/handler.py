@@ -48,6 +48,7 @@ from accord.apps.problems.model.problem import (
     GroupSummary,
 )
 from accord.apps.problems.model.scores import (
+    EXCUSED,
     Combine,
     MaxPoints,
     Score,
@@ -56,6 +57,7 @@ from accord.apps.problems.model.scores import (
     add_previous_scores,
     compute_scores,
     group_submissions,
+    map_to_submissions,
 )
 from accord.apps.problems.model.submissions import (
     Judging,
@@ -159,7 +161,10 @@ class ScoreHandler(ScoreCalls):
                     else ()
                 )
                 scores += [
-                    _hide(score, target) if score.user in hidden else score for score in computed
+                    _hide(score, target)
+                    if score.user in hidden and score.state != EXCUSED
+                    else score
+                    for score in computed
                 ]
         return ScoreList(items=tuple(sorted(scores, key=attrgetter("user"))))
 
@@ -397,6 +402,9 @@ class ScoreHandler(ScoreCalls):
         student = UserName(validate_name(user, "user"))
         check_constraints(change.values)
         self._check_adjustment(target, student, change.values)
+        if change.values.voided:
+            voided = self._identify_submissions(target, student, change.values.voided)
+            change = replace(change, values=replace(change.values, voided=voided))
         owner = self._courses.get_course(target.course).owner
         self._storage.charge(owner, len(encode(change.values)))
 
@@ -415,6 +423,21 @@ class ScoreHandler(ScoreCalls):
             return document, adjustment
 
         return update_value(self._store, ADJUSTMENTS_PREFIX + key, apply, subject="assignment")
+
+    def _identify_submissions(
+        self, target: Target, user: UserName, tasks: Sequence[TaskId]
+    ) -> tuple[TaskId, ...]:
+        """Return the submissions that these tasks have judged. Raises Invalid for any other task."""
+        # One that is void already may have been purged since.
+        known = {task: task for task in find_adjustments(self._store, target.key).of(user).voided}
+        known |= map_to_submissions(self.read_attempts(target, user))
+        for task in tasks:
+            if task not in known:
+                raise Invalid(
+                    f"{task[:100]} is not a submission of {user} to {target.reference}. Use its full ID.",
+                    field="voided",
+                )
+        return tuple(sorted({known[task] for task in tasks}))
 
     def _check_adjustment(self, target: Target, user: UserName, values: Adjustment) -> None:
         """Raise Invalid for a misspelled user, or a value that would have no effect."""

@@ -4,7 +4,7 @@
 
 from __future__ import annotations
 
-from typing import Literal
+from typing import Annotated, Literal
 
 from pydantic import BaseModel, ConfigDict, Field
 
@@ -51,6 +51,13 @@ class AdjustmentIn(BaseModel):
     )
     extra_attempts: int = Field(default=0, description="Added to max_attempts for this student.")
     comment: str = Field(default="", max_length=MAX_COMMENT_CHARS)
+    excused: bool = Field(
+        default=False, description="Leave the assignment out of their total and maximum."
+    )
+    voided: list[Annotated[str, Field(pattern="^[0-9A-Za-z]{26}$")]] = Field(
+        default=[],
+        description="All their submissions that give no score and use no attempt, by task ID.",
+    )
 
 
 class AdjustmentOut(ApiDocument):
@@ -64,6 +71,8 @@ class AdjustmentOut(ApiDocument):
     points: float | None = Field(description="Manual points.")
     extra_attempts: int
     comment: str
+    excused: bool
+    voided: list[str]
 
 
 class AdjustmentsOut(BaseModel):

@@ -137,6 +137,7 @@ def _list_submissions(reference: str, query: SubmissionsQuery) -> Response:
             days_late=submission.days_late,
             max_score=submission.judging.max_points,
             outdated=submission.is_outdated,
+            void=submission.is_void,
             history=submission.history,
         )
         for submission, summary in page.items

@@ -7,6 +7,7 @@ from collections.abc import Iterable, Mapping, Sequence
 import msgspec
 
 from accord.apps.problems.catalog.handler import PAGE_SIZE, find_version, problem_not_found
+from accord.apps.problems.courses.handler import find_adjustments
 from accord.apps.problems.interface import SubmissionCalls
 from accord.apps.problems.model.problem import (
     DuplicateSearch,
@@ -18,6 +19,7 @@ from accord.apps.problems.model.problem import (
 from accord.apps.problems.model.scoreboard import Verdicts
 from accord.apps.problems.model.scores import (
     collect_judgings,
+    drop_voided,
     group_submissions,
     select_for_rejudge,
     select_repeatable,
@@ -88,7 +90,8 @@ class SubmissionHandler(SubmissionCalls):
         attempts = self._scores.read_attempts(target, UserName(user))
         if version is None or not attempts:
             return DuplicateSearch()
-        submissions = group_submissions(attempts, target.entry)[UserName(user)]
+        counted = drop_voided(attempts, find_adjustments(self._store, key))
+        submissions = group_submissions(counted, target.entry).get(UserName(user), [])
         tasks = self._store.get(select_repeatable(submissions, target)[:MAX_TASKS_PER_CALL])
         duplicates = (t.id for t in tasks.values() if hash_program(t.spec, version) == program)
         return DuplicateSearch(

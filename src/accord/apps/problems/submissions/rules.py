@@ -26,7 +26,7 @@ from accord.apps.problems.model.problem import (
     is_shared_with,
     read_record,
 )
-from accord.apps.problems.model.scores import used_attempts
+from accord.apps.problems.model.scores import drop_voided, used_attempts
 from accord.apps.problems.model.target import Target
 from accord.core.lifecycle.status import Status, status_of
 from accord.core.model.errors import Forbidden, NotFound
@@ -161,7 +161,10 @@ class ProblemRules(SubmissionRules):
         self, change: Change, target: Target, user: UserName, task: Task | None
     ) -> str:
         now = self._store.now()
-        deadline = target.deadline(find_adjustments(self._store, target.key).of(user))
+        adjustment = find_adjustments(self._store, target.key).of(user)
+        if adjustment.voided and (task is None or (task.retry_of or task.id) in adjustment.voided):
+            return "a teacher has voided a submission"
+        deadline = target.deadline(adjustment)
         if (
             not (self._has_access(target, user) and target.is_published(now))
             or now >= deadline.cutoff
@@ -240,7 +243,9 @@ class ProblemRules(SubmissionRules):
             current = _read_reservations(stored)
             now = self._store.now()
             held = {task: expiry for task, expiry in current.expiry_by_task.items() if expiry > now}
-            used, roots = used_attempts(self._store.task_scores([target.key], user=user), target)
+            attempts = self._store.task_scores([target.key], user=user)
+            adjustments = find_adjustments(self._store, target.key)
+            used, roots = used_attempts(drop_voided(attempts, adjustments), target)
             used |= held.keys()
             wanted = [roots.get(t.retry_of, t.retry_of) if t.retry_of else t.id for t in tasks]
             if not used.isdisjoint(wanted):
@@ -272,5 +277,5 @@ def _read_reservations(stored: bytes | None) -> _Reservations:
 
 
 def _check_version(entry: ProblemEntry, tasks: Sequence[Task]) -> None:
-    if any(task.spec.problem and task.spec.problem.version != entry.version for task in tasks):
+    if any(task.spec.problem and not entry.is_current(task.spec.problem.version) for task in tasks):
         raise Forbidden(f"The problem {entry.name} has changed. Submit your program again.")

@@ -36,7 +36,9 @@ class JudgingOut(ApiDocument):
 class SubmissionOut(SummaryOut):
     """A submission, with the fields of the task that counts."""
 
-    COMPUTED = frozenset({"status", "add_time", "days_late", "history", "max_score", "outdated"})
+    COMPUTED = frozenset(
+        {"status", "add_time", "days_late", "history", "max_score", "outdated", "void"}
+    )
 
     status: str = Field(
         description="The task's status; or graded while an autograder hides the score from you, ungraded "
@@ -44,7 +46,10 @@ class SubmissionOut(SummaryOut):
     )
     days_late: int = Field(description="The days that had begun since the user's deadline.")
     max_score: float = Field(description="The points of all tests of the version that judged it.")
-    outdated: bool = Field(description="Whether that version is not the active one.")
+    outdated: bool = Field(
+        description="Whether that version judges differently from the active one."
+    )
+    void: bool = Field(description="Whether a teacher has voided it.")
     history: list[JudgingOut] = Field(description="Its other judgings, oldest first.")
 
 

@@ -66,6 +66,8 @@ class Submission:
     first_version: int
     shares: dict[int, Fraction | None]
     """The share of the tests that it passed in each version. None while it is being judged."""
+    program: Any = None
+    is_void: bool = False
 
 
 class Model:
@@ -80,6 +82,9 @@ class Model:
         self.extensions: dict[str, float] = {}
         self.manual_points: dict[str, float | None] = {}
         self.scoring = "best"
+        self.excused: set[str] = set()
+        self.tests = {1: 1}
+        """For each version, the one that last changed the tests."""
 
     def count_days_late(self, student: str, time: float) -> int:
         due = max(self.closes, self.extensions.get(student, 0))
@@ -100,15 +105,24 @@ class Model:
     def list_submissions(self, student: str) -> list[Submission]:
         return [submission for submission in self.submissions if submission.student == student]
 
+    def list_counting(self, student: str) -> list[Submission]:
+        submissions = [] if student in self.excused else self.list_submissions(student)
+        return [submission for submission in submissions if not submission.is_void]
+
+    def is_outdated(self, submission: Submission) -> bool:
+        return self.tests[self.choose_version(submission)] != self.tests[self.active]
+
     def count_outdated(self, student: str) -> int:
-        return sum(self.choose_version(s) != self.active for s in self.list_submissions(student))
+        return sum(map(self.is_outdated, self.list_counting(student)))
 
     def has_solved(self, student: str) -> bool:
-        return any(s.shares[self.choose_version(s)] == 1 for s in self.list_submissions(student))
+        return any(s.shares[self.choose_version(s)] == 1 for s in self.list_counting(student))
 
     def grade(self, student: str, *, rejudged: bool = True) -> Grade | None:
+        if student in self.excused:
+            return None
         results = []
-        for submission in self.list_submissions(student):
+        for submission in self.list_counting(student):
             version = self.choose_version(submission, rejudged=rejudged)
             if (share := submission.shares[version]) is not None:
                 days = self.count_days_late(student, submission.time)
@@ -180,8 +194,18 @@ class CourseMachine(RuleBasedStateMachine):
 
     @rule(case_count=case_counts)
     def push(self, case_count: int) -> None:
-        cases = [{"stdin": str(number), "expected": "1"} for number in range(case_count)]
-        version = self.course.push(groups=[{"cases": cases}])["version"]
+        self.store_version(case_count, max(self.model.tests) + 1)
+
+    @rule()
+    def correct_statement(self) -> None:
+        active = self.model.active
+        self.store_version(self.model.max_points[active], self.model.tests[active])
+
+    def store_version(self, case_count: int, tests: int) -> None:
+        cases = [{"stdin": str(number), "expected": str(tests)} for number in range(case_count)]
+        statement = f"Edition {len(self.model.tests)}"
+        version = self.course.push(groups=[{"cases": cases}], statement=statement)["version"]
+        self.model.tests[version] = tests
         self.model.max_points[version] = case_count
         self.model.ancestry[version] = [version, *self.model.ancestry[self.model.active]]
         self.model.active = version
@@ -204,11 +228,14 @@ class CourseMachine(RuleBasedStateMachine):
         model = self.model
         time = self.read_time()
         path = f"{ASSIGNMENT}/submissions"
-        response = self.site.post(path, json=new_program(), token=self.tokens[student])
+        program = new_program()
+        response = self.site.post(path, json=program, token=self.tokens[student])
         is_open = model.count_days_late(student, time) <= LATE_DAYS
         assert response.status_code == (201 if is_open else 403)
         if is_open:
-            model.submissions.append(Submission(student, time, model.active, {model.active: None}))
+            model.submissions.append(
+                Submission(student, time, model.active, {model.active: None}, program)
+            )
             self.by_task[(response.json or {})["id"]] = model.submissions[-1]
         self.judge(results)
 
@@ -248,6 +275,19 @@ class CourseMachine(RuleBasedStateMachine):
     def extend(self, student: str, days: int) -> None:
         self.model.extensions[student] = self.model.closes + days * DAY_SECONDS
         self.course.patch(f"adjustments/{student}", extension=self.model.extensions[student])
+
+    @rule(student=students)
+    def toggle_excused(self, student: str) -> None:
+        self.model.excused ^= {student}
+        self.course.patch(f"adjustments/{student}", excused=student in self.model.excused)
+
+    @rule(index=st.integers(0, 9))
+    def toggle_void(self, index: int) -> None:
+        task, submission = list(self.by_task.items())[index % len(self.by_task)]
+        submission.is_void = not submission.is_void
+        path = f"/courses/algo/assignments/sum/review/void?user={submission.student}&task={task}"
+        form = {"void" if submission.is_void else "restore": ""}
+        assert self.site.post(path, data=form, token=self.course.tina).status_code == 303
 
     @rule(student=students, points=st.sampled_from([1, -0.5, None]))
     def award_manual_points(self, student: str, points: float | None) -> None:
@@ -313,7 +353,8 @@ class CourseMachine(RuleBasedStateMachine):
             maximum = self.model.max_points[version]
             expected = None if share is None else Grade(float(share * maximum), maximum)
             assert parse_grade(row["points"], row["max points"]) == expected
-            assert int(row["outdated"]) == (version != self.model.active)
+            assert int(row["outdated"]) == self.model.is_outdated(submission)
+            assert int(row["void"]) == submission.is_void
 
     def check_gradebook(self) -> None:
         page = self.read_staff_page("/courses/algo/scores")
@@ -325,6 +366,9 @@ class CourseMachine(RuleBasedStateMachine):
             outdated = self.model.count_outdated(student)
             assert parse_grade(row["sum"], row["sum max points"]) == grade
             assert int(row["sum outdated submissions"] or 0) == outdated
+            if student in self.model.excused:
+                assert parse_grade(row["total"], row["max total"]) == (0, OTHER_ASSIGNMENT_POINTS)
+                assert f"{student} excused" in page
             if grade:
                 total = Grade(grade.points, grade.max_points + OTHER_ASSIGNMENT_POINTS)
                 assert parse_grade(row["total"], row["max total"]) == total
@@ -388,3 +432,28 @@ def test_a_push_after_a_rollback_does_not_revive_the_rolled_back_grades(
         machine.delete_and_push(6)
         machine.check_all_views()
         assert [*map(machine.model.grade, STUDENTS)] == [Grade(5, 5), Grade(2, 3)]
+
+
+@pytest.mark.parametrize("ranking", [None, "points", "icpc"])
+def test_a_correction_and_a_void_submission_cost_no_attempt(ranking: str | None) -> None:
+    machine = CourseMachine()
+
+    def send_again() -> int:
+        program = machine.model.submissions[0].program
+        return machine.site.post(
+            f"{ASSIGNMENT}/submissions", json=program, token=machine.course.sam
+        ).status_code
+
+    with machine.stack:
+        machine.change_rules("best", ranking)
+        machine.start(4, Fraction(1))
+        machine.submit("zoe", [Fraction(1)])
+        machine.course.patch("", max_attempts=1)
+        machine.correct_statement()
+        assert send_again() == 200
+        machine.check_all_views()
+        machine.rejudge(None, [Fraction(1), Fraction(1)])
+        machine.toggle_void(0)
+        machine.toggle_excused("zoe")
+        machine.check_all_views()
+        assert send_again() == 201
