@@ -20,20 +20,19 @@ import time
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor, wait
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from typing import NamedTuple
 
-import psutil
-
-from accord.boot.data_dir import DataLayout
 from accord.client import AccordClientError, Client
 from accord.client.workspaces import WorkspaceClient
+from accord.sandbox.uids import UIDS_PER_EXECUTOR
 from benchmarks.registry import Blob, FaultyProxy, Storage, start_registry
 from benchmarks.server import read_service_cpu_seconds, start_server
 
 MIB, GIB = 1 << 20, 1 << 30
 EXECUTOR_COUNT = 3
+FIRST_UID = 450_000
 CONCURRENT_IMAGES = 6
 GROUP_SIZE = 8
 """The concurrent rollouts of every tenth image."""
@@ -86,18 +85,35 @@ def create_images(storage: Storage, count: int, own_bytes: int) -> list[Image]:
 
 
 @contextmanager
+def join_executor(data: Path, config: Path, index: int) -> Iterator[None]:
+    """Run an executor whose data directory lies beside that of the server."""
+    accord = [sys.executable, "-m", "accord"]
+    token = subprocess.check_output(
+        [*accord, "token", "create", "--node", "executor", "--data", str(data)], text=True
+    )
+    name = f"executor-{index}"
+    argv = [*accord, "node", "join", token.strip(), "--node-name", name, "--config", str(config)]
+    argv += ["--data", str(data.with_name(name))]
+    argv += ["--executor-first-uid", str(FIRST_UID + index * UIDS_PER_EXECUTOR)]
+    with subprocess.Popen(argv, stdout=subprocess.DEVNULL) as process:
+        try:
+            yield
+        finally:
+            process.terminate()
+
+
+@contextmanager
 def start_executors(data: Path, registry_port: int, cache_bytes: int) -> Iterator[WorkspaceClient]:
     """Start a server, and yield its client once all executors have registered."""
     config = data.with_suffix(".toml")
     config.write_text(
         f"[executor]\nslots = 1\nenvironment_bytes = {cache_bytes}\n"
         f'[workspaces]\nregistries = ["docker.io=127.0.0.1:{registry_port}"]\n'
-        f'[[scaling.pools]]\nname = "lab"\nminimum = {EXECUTOR_COUNT}\nmaximum = {EXECUTOR_COUNT}\n'
     )
-    with (
-        start_server("--no-executor", "--config", str(config), data=str(data)) as url,
-        Client(url) as client,
-    ):
+    options = ["--no-executor", "--join", "--address", "127.0.0.1", "--config", str(config)]
+    with start_server(*options, data=str(data)) as url, Client(url) as client, ExitStack() as stack:
+        for index in range(EXECUTOR_COUNT):
+            stack.enter_context(join_executor(data, config, index))
         while len(client.executors()) < EXECUTOR_COUNT:
             time.sleep(1)
         yield WorkspaceClient(client)
@@ -143,7 +159,7 @@ def run_images(
         pending = groups = {pool.submit(run_group, api, image) for image in images}
         while pending:
             pending = wait(pending, SAMPLE_SECONDS).not_done
-            caches = data.glob("pools/lab/*/executor/workspaces/images")
+            caches = data.parent.glob("executor-*/executor/workspaces/images")
             peak_bytes = max([peak_bytes, *map(measure_cache_bytes, caches)])
     return Counter(executor for group in groups for executor in group.result()), peak_bytes
 
@@ -187,11 +203,7 @@ def measure(image_count: int, own_bytes: int, cache_bytes: int = 0) -> int:
 
 
 def read_server_cpu_seconds(data: Path) -> float:
-    """Return the CPU time of the gateway and the judicator, without the executors that the latter started."""
-    judicator = DataLayout(data).pid_file("judicator").read_if_alive()
-    assert judicator
-    times = psutil.Process(judicator.pid).cpu_times()
-    return read_service_cpu_seconds(data, "gateway") + times.user + times.system
+    return sum(read_service_cpu_seconds(data, name) for name in ("gateway", "judicator"))
 
 
 def main() -> None:

@@ -557,11 +557,6 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
             or self.has_executor_pools
         )
 
-    @property
-    def has_executor_pools(self) -> bool:
-        """True if an app starts and stops executors."""
-        return any(app.starts_executors for app in list_app_settings(self))
-
 
 class AppSettings(msgspec.Struct, frozen=True, kw_only=True):
     """The base class of a table of settings that belongs to an app. Each field is one setting."""
@@ -590,11 +585,6 @@ class AppSettings(msgspec.Struct, frozen=True, kw_only=True):
 
     def check_single_machine(self, settings: Settings) -> None:
         """Raise Invalid if the values cannot work under ``accord up``."""
-
-    @property
-    def starts_executors(self) -> bool:
-        """True if the app starts executors, which the judicator must stop before it exits."""
-        return False
 
     @property
     def signs_users_in(self) -> bool:
@@ -912,10 +902,6 @@ def outbound_ip_address(*, ipv6: bool = False) -> str:
         except OSError:
             return ""
         return str(probe.getsockname()[0])
-
-
-LOCAL_POOL_FILE = "pool"
-"""The file in the data directory of a local pool's executor that holds the pool's name."""
 
 
 def local_judicator_address(settings: Settings) -> str:

@@ -24,7 +24,7 @@ def remove_apps(package: Path) -> None:
                 case ast.ImportFrom(module=str(name)) if name.startswith("accord.apps"):
                     module.body.remove(statement)
                 case ast.AnnAssign(
-                    target=ast.Name(id="APPS" | "APP_ROOT_HELPERS" | "APP_ASSIMILATORS"),
+                    target=ast.Name(id="APPS" | "APP_ASSIMILATORS"),
                     value=ast.List() | ast.Tuple() as apps,
                 ):
                     apps.elts.clear()

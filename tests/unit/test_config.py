@@ -195,17 +195,20 @@ def test_etcd_members_accept_ipv6_addresses_and_host_names():
     ("pool", "role", "reason"),
     [
         ({"name": "Lab"}, "", "lowercase letters"),
-        ({"scaler": "cloud"}, "", "one of local, kubernetes, swarm, slurm, none"),
+        ({"scaler": "cloud"}, "", "one of kubernetes, swarm, slurm, none"),
         ({"minimum": 2, "maximum": 1}, "", "between 0 and maximum"),
         ({"cooldown": -1}, "", "must not be negative"),
         ({"tasks_per_slot": 0}, "", "at least 1"),
         ({"target": "x"}, "", "for kubernetes or swarm"),
         ({"scaler": "kubernetes", "target": "a/b/c"}, "judicator", "NAMESPACE/NAME"),
-        ({"scaler": "local"}, "judicator", "for a single-machine server"),
+        ({"scaler": "local"}, "", "remove the pool and raise executor.slots"),
     ],
 )
 def test_invalid_pool_error_says_what_to_change(pool, role, reason):
-    overrides = {"scaling": {"pools": [{"name": "lab", **pool}]}, "node": {"role": role}}
+    overrides = {
+        "scaling": {"pools": [{"name": "lab", "scaler": "none", **pool}]},
+        "node": {"role": role},
+    }
     with pytest.raises(Invalid, match=reason):
         load(None, {}, overrides)
 
@@ -238,7 +241,9 @@ def test_a_server_that_others_can_join_takes_a_cluster_scaler(monkeypatch, scale
 )
 def test_invalid_slurm_pool_error_says_what_to_change(pool, reason):
     with pytest.raises(Invalid, match=reason):
-        check_single_machine(load(None, {}, {"scaling": {"pools": [{"name": "lab", **pool}]}}))
+        check_single_machine(
+            load(None, {}, {"scaling": {"pools": [{"name": "lab", "scaler": "none", **pool}]}})
+        )
 
 
 def test_a_server_that_can_get_no_executor_is_rejected():
@@ -254,7 +259,9 @@ def test_a_scaler_without_its_client_says_what_to_install(monkeypatch):
 
 
 def test_sizes_and_times_take_units_in_every_source(file):
-    path = file('[policy]\ndelete_delay = "7d"\n[[scaling.pools]]\nname = "a"\ncooldown = "2m"')
+    path = file(
+        '[policy]\ndelete_delay = "7d"\n[[scaling.pools]]\nname = "a"\nscaler = "none"\ncooldown = "2m"'
+    )
     env = {"ACCORD_MONGODB_CACHE": "512M", "ACCORD_EXECUTOR_DRAIN": "12h"}
     settings = load(path, env, {"caps": {"memory": "256M", "disk": "8192", "wall": "1.5h"}})
     assert (settings.policy.delete_delay, ScalingSettings.of(settings).pools[0].cooldown) == (

@@ -17,7 +17,7 @@ from accord.boot.pidfile import PidFile
 from accord.config import Settings, format_address
 from accord.system.linux_constants import O_PATH
 
-_SERVICE_SUBDIRS = ("assimilated", "etcd", "executor", "mongodb", "node", "pools", "store")
+_SERVICE_SUBDIRS = ("assimilated", "etcd", "executor", "mongodb", "node", "store")
 """Subdirectories that the services create."""
 
 

@@ -36,8 +36,6 @@ if TYPE_CHECKING:
 
 SERVICE_NAMES = ("etcd", "mongodb", "judicator", "executor", "gateway")
 """The services that a node can run, as named on the command line."""
-POOL_SHUTDOWN_GRACE_SECONDS = 20.0
-"""Time for an autoscaled pool's executors to exit, in addition to the drain time."""
 HEARTBEAT_TIMEOUT_SECONDS = 15.0
 """An executor without a heartbeat for this long is considered hung."""
 
@@ -197,15 +195,9 @@ def embedded_services(
 ) -> list[ServiceSpec]:
     """Return the judicator, executor and gateway services in start order. Raises Invalid for bad settings."""
     check_single_machine(settings)
-    judicator_spec = judicator_service(layout, judicator)
-    if settings.has_executor_pools:  # the judicator first stops the pools' executors
-        stop_timeout = (
-            judicator_spec.stop_timeout + settings.executor.drain + 2 * POOL_SHUTDOWN_GRACE_SECONDS
-        )
-        judicator_spec = _replace(judicator_spec, stop_timeout=stop_timeout)
     # No service waits for the judicator. It is the first to be ready, and calls to it are retried.
     executors = [executor_service(settings, layout)] if settings.executor.embedded else []
-    return [judicator_spec, *executors, *_gateway_services(settings, layout)]
+    return [judicator_service(layout, judicator), *executors, *_gateway_services(settings, layout)]
 
 
 def _gateway_services(settings: Settings, layout: DataLayout) -> list[ServiceSpec]:

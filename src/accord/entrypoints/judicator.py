@@ -67,10 +67,6 @@ APPS: list[Callable[[Settings, Kernel], JudicatorExtension]] = [
     oidc.extend,
     lti.extend,
 ]
-APP_ROOT_HELPERS: list[Callable[[Settings], None]] = [
-    autoscale.start_root_helpers,
-]
-"""Functions that are called before the judicator gives up root, by apps that still need it afterwards."""
 APP_ASSIMILATORS: list[Callable[[WebhookAssimilator], Mapping[str, Assimilator]]] = [
     judge0.create_assimilators,
 ]

@@ -14,7 +14,7 @@ from collections.abc import Mapping
 from pathlib import Path
 
 from accord import __version__
-from accord.config import LOCAL_POOL_FILE, ExecutorSettings
+from accord.config import ExecutorSettings
 from accord.core.model import ids
 from accord.core.model.errors import Corrupt, Invalid, NameTaken
 from accord.core.model.ids import ExecutorName, RegistrationId
@@ -92,15 +92,6 @@ def executor_name(settings: ExecutorSettings) -> ExecutorName:
         return ExecutorName("executor")
 
 
-def read_local_pool(data: Path) -> str:
-    """Return the pool for which the server on this machine has started the executor, or an empty string.
-
-    Such an executor has no certificate. A judicator ignores this value for all that have one.
-    """
-    path = data / LOCAL_POOL_FILE
-    return path.read_text(encoding="ascii") if path.exists() else ""
-
-
 def executor_info(
     settings: ExecutorSettings,
     capacity: ExecutorResources,
@@ -110,7 +101,6 @@ def executor_info(
     languages: Mapping[str, str],
     isolation: Isolation,
     directory_id: str = "",
-    pool: str = "",
     disk: int | None = None,
     network: bool = False,
     no_route_reason: str = "",
@@ -123,7 +113,6 @@ def executor_info(
         instance_key=key,
         directory_id=directory_id,
         registration=registration,
-        pool=pool,
         owner=settings.owner,
         address=socket.gethostname(),
         tags=settings.tags,

@@ -249,7 +249,6 @@ class ExecutorService:
             self._jobs.machine,
             key=host_info.load_instance_key(self._data, self._ids),
             directory_id=host_info.identify_directory(self._data),
-            pool=host_info.read_local_pool(Path(self._settings.data)),
             disk=self._sandbox_provider.measure_disk_space(),
             registration=RegistrationId(self._ids.random_string()),
             languages=self._toolchains.versions,

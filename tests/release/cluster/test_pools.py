@@ -33,7 +33,6 @@ def port() -> int:
 @pytest.fixture
 def server(tmp_path: Path, port: int) -> Iterator[RunningServer]:
     options = ["--join", "--judicator-port", str(port), "--address", "127.0.0.1", "--slots", "1"]
-    options += ["--scaling-pools", '[{"name": "more", "slots": 1}]']
     running = RunningServer(tmp_path / "accord", options)
     running.start()
     yield running
@@ -87,13 +86,11 @@ def test_exam_runs_only_in_its_pool(
         assert (judged.status, judged.replicas[-1].executor) == ("wrong_answer", "exam-1")
         assert client.run("true", language="bash").replicas[-1].executor != "exam-1"
 
-        for pool in ("exam", "more"):
-            assert "assigned" in run("assign", pool, "--user", "local")
-            task = client.run(
-                f"print('x' * {len(LARGE_OUTPUT)}, end='')", language="python", timeout=240
-            )
-            assert (task.replicas[-1].executor or "").startswith(f"{pool}-")
-            assert client.file(task.id, "stdout").decode() == LARGE_OUTPUT
+        assert "assigned" in run("assign", "exam", "--user", "local")
+        source = f"print('x' * {len(LARGE_OUTPUT)}, end='')"
+        task = client.run(source, language="python", timeout=240)
+        assert task.replicas[-1].executor == "exam-1"
+        assert client.file(task.id, "stdout").decode() == LARGE_OUTPUT
         assert "cs101" in run("assignments")
-        assert "unassigned" in run("unassign", "more", "--user", "local")
-        assert "is not assigned" in run("unassign", "more", "--user", "local")
+        assert "unassigned" in run("unassign", "exam", "--user", "local")
+        assert "is not assigned" in run("unassign", "exam", "--user", "local")

@@ -68,7 +68,7 @@ class PoolOut(ApiDocument):
 
     name: str
     scaler: str = Field(
-        description="What starts and stops the executors, such as local or kubernetes."
+        description="What starts and stops the executors, such as kubernetes or slurm."
     )
     desired_size: int = Field(
         description="The desired size. External autoscalers such as KEDA read it."

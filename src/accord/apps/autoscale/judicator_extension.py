@@ -14,18 +14,6 @@ from accord.judicator.extension import JudicatorExtension, Kernel
 from accord.judicator.handlers.executors import ExecutorAdminHandler
 from accord.system.clock import SystemClock, SystemIds
 
-_root_helpers: dict[str, Scaler] = {}
-"""The scalers that ``start_root_helpers`` has started, by pool name."""
-
-
-def start_root_helpers(settings: Settings) -> None:
-    """Start a root process for each local pool. Call it before the judicator gives up root."""
-    for pool in ScalingSettings.of(settings).pools:
-        if pool.scaler == "local":
-            from accord.apps.autoscale.scalers.root_helper import RootHelperScaler
-
-            _root_helpers[pool.name] = RootHelperScaler(pool, settings)
-
 
 def extend(settings: Settings, kernel: Kernel) -> JudicatorExtension:
     """Build the extension for the configured pools. Raises Invalid if a scaler is misconfigured."""
@@ -68,12 +56,6 @@ def _create_scaler(pool: PoolSettings, settings: Settings) -> Scaler | None:
     Only the one in use is imported, because the clients of Kubernetes and Docker are optional
     dependencies.
     """
-    if pool.name in _root_helpers:
-        return _root_helpers[pool.name]
-    if pool.scaler == "local":
-        from accord.apps.autoscale.scalers.local import LocalScaler
-
-        return LocalScaler(pool, settings, SystemClock(), SystemIds())
     if pool.scaler == "kubernetes":
         from accord.apps.autoscale.scalers.kubernetes import KubernetesScaler
 

@@ -13,7 +13,6 @@ from accord.core.cluster.node_identity import POOL_NAME_RULE, is_pool_name
 
 _SCALER_TARGET_PATTERN = re.compile(r"([a-z0-9-]+/)?[A-Za-z0-9][A-Za-z0-9._-]*")
 SCALER_MODULES = {
-    "local": "",
     "kubernetes": "kubernetes",
     "swarm": "docker",
     "slurm": "",
@@ -36,19 +35,16 @@ class PoolSettings(msgspec.Struct, frozen=True, kw_only=True):
 
     name: str
     """The unique name of the pool. The join token of its executors must name it too."""
-    scaler: str = "local"
-    """``local`` starts processes on this machine. ``kubernetes``, ``swarm`` and ``slurm`` use a cluster.
-    With ``none``, an external autoscaler such as KEDA reads the desired size, and starts and stops the
-    executors.
+    scaler: str = ""
+    """What starts and stops the executors: ``kubernetes``, ``swarm`` or ``slurm``. With ``none``, an
+    external autoscaler such as KEDA reads the desired size. Required.
     """
     target: str = ""
     """The Deployment of ``kubernetes`` as ``NAMESPACE/NAME``, or the service that ``swarm`` copies.
     Empty means the name of the pool, in the namespace of the judicator.
     """
     slots: int = 0
-    """Slots of each ``local`` executor, or CPUs of each ``slurm`` job. 0 means the value of
-    ``executor.slots``, or as many as Slurm allocates.
-    """
+    """The CPUs of each ``slurm`` job. 0 means as many as Slurm allocates."""
     partition: str = ""
     """The partition of ``slurm`` jobs. Empty means Slurm's default."""
     account: str = ""
@@ -92,15 +88,10 @@ class ScalingSettings(AppSettings, frozen=True, kw_only=True):
     pools: tuple[PoolSettings, ...] = ()
     """The pools of executors that Accord starts and stops; see docs/howto/administration/autoscaling.md."""
 
-    @property
-    def starts_executors(self) -> bool:
-        return bool(self.pools)
-
     def check(self, settings: Settings) -> None:
         names = [pool.name for pool in self.pools]
         for pool in self.pools:
-            problem = _pool_problem(pool, in_cluster=bool(settings.node.role))
-            problem = problem or _slurm_problem(pool, settings.executor.drain)
+            problem = _pool_problem(pool) or _slurm_problem(pool, settings.executor.drain)
             if names.count(pool.name) > 1:
                 problem = "there are two of that name"
             if problem:
@@ -115,12 +106,15 @@ class ScalingSettings(AppSettings, frozen=True, kw_only=True):
                 )
 
 
-def _pool_problem(pool: PoolSettings, *, in_cluster: bool) -> str:
+def _pool_problem(pool: PoolSettings) -> str:
     """Describe what is wrong with a pool's settings, or return an empty string."""
     if not is_pool_name(pool.name):
         return f"name must be {POOL_NAME_RULE}"
     if pool.scaler not in SCALER_MODULES:
-        return f"scaler must be one of {', '.join(SCALER_MODULES)}"
+        return (
+            f"scaler must be one of {', '.join(SCALER_MODULES)}. To run more tasks on this machine, "
+            "remove the pool and raise executor.slots"
+        )
     if not 0 <= pool.minimum <= pool.maximum:
         return "minimum must lie between 0 and maximum"
     if pool.cooldown < 0 or pool.startup_timeout < 0 or pool.slots < 0:
@@ -132,11 +126,6 @@ def _pool_problem(pool: PoolSettings, *, in_cluster: bool) -> str:
     ):
         return (
             "target is a Deployment or service, as NAME or NAMESPACE/NAME, for kubernetes or swarm"
-        )
-    if in_cluster and pool.scaler == "local":
-        return (
-            "the scaler local is for a single-machine server (accord up). In a cluster, start more "
-            "nodes or choose another scaler"
         )
     if (
         SCALER_MODULES[pool.scaler]
