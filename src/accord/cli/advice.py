@@ -16,7 +16,8 @@ _OTHER_NAMES = {
     "batch get": "get",
     "batch retry": "retry",
     "config list": "config show",
-    "course add": "course create, accord course member add, or accord course assignment create",
+    "course add": "course create, accord course member add, or accord course assignment set",
+    "course assignment create": "course assignment set",
     "dead-letters": "list --dead-letters",
     "down": "cluster down. To stop accord up, press Ctrl-C in its terminal",
     "health": "node status",
@@ -32,6 +33,7 @@ _OTHER_NAMES = {
     "user create": "token create --user NAME",
     "version": "--version",
     "workspace cp": "workspace exec ID 'cat > FILE' < FILE, or accord workspace exec ID cat FILE > FILE",
+    "workspace fork": "workspace snapshot, and then accord workspace create",
     "workspace get": "workspace exec ID cat FILE > FILE",
     "workspace upload": "workspace exec ID 'cat > FILE' < FILE",
 }

@@ -158,9 +158,8 @@ _SHORT_HELP = {
     "token create": "--user --role --expires --node --pool --public --data",
     "cluster up": "--judicators --executors --gateways --dir --port --config",
     "node logs": "--service --level --lines --follow --data",
-    "course assignment adjust": "--extension --extra-attempts --points --comment --clear",
-    "course assignment create": "--problem --opens --closes --late-days --max-attempts",
-    "course assignment set": "--opens --closes --late-days --late-penalty --max-attempts",
+    "course assignment adjust": "--extension --extra-attempts --points --excused --void",
+    "course assignment set": "--problem --opens --closes --late-days --max-attempts",
 }
 """The options that ``--help`` describes, for the commands whose full help would not fit on a screen."""
 

@@ -102,7 +102,7 @@ def test_overview_has_each_command_once_with_its_own_summary():
         ("claim-bucket", "accord admin claim-bucket"),
         (
             "course add algo",
-            "accord course create, accord course member add, or accord course assignment create",
+            "accord course create, accord course member add, or accord course assignment set",
         ),
         ("course members algo", "accord course member list"),
         ("dead-letters", "accord list --dead-letters"),
@@ -149,7 +149,7 @@ def test_a_removed_or_guessed_command_gets_one_line_of_advice(accord, guess, adv
         ("run a.py --mem 1G", "--memory"),
         ("run a.py --langauge c", "--language"),
         ("problem submit sum a.py --user ada", "--for"),
-        ("course assignment create a/b --due tomorrow", "--closes"),
+        ("course assignment set a/b --due tomorrow", "--closes"),
         ("list --input x", None),
     ],
 )
@@ -204,7 +204,7 @@ def test_commands_that_start_tasks_share_one_option_set():
     "command",
     [
         *("", "run", "submit", "map", "list", "retry", "batch submit", "up", "node join", "eval"),
-        *("env create", "problem push", "course member add", "course assignment create"),
+        *("env create", "problem push", "course member add"),
         *("course assignment set", "course assignment adjust"),
         *("batch list", "problem submit", "course scores", "token create", "cluster up"),
         *("node run judicator", "node run executor", "node run gateway", "node logs"),

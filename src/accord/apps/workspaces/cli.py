@@ -218,13 +218,6 @@ def restore(workspace: WorkspaceId, url: Url = None, token: Token = None) -> Non
 
 
 @app.command()
-def fork(workspace: WorkspaceId, url: Url = None, token: Token = None) -> None:
-    """Create a workspace with the same files, and print its ID."""
-    with _connect(url, token) as client:
-        print(client.call("POST", "workspaces", workspace, "fork")["id"])
-
-
-@app.command()
 def snapshot(
     workspace: WorkspaceId,
     name: Annotated[str, Argument(help="New workspaces can start from this name.")],

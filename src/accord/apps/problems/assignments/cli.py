@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Annotated, Any
 
-from typer import Argument, Context, Option, Typer
+from typer import Argument, Option, Typer
 
 from accord.apps.problems.cli_options import TIME_HELP, format_time
 from accord.cli.connection import connect
@@ -35,16 +35,8 @@ def _given_fields(**options: Any) -> dict[str, Any]:
     return {k: None if v == "none" else v for k, v in options.items() if v is not None}
 
 
-_CREATE_HELP = """Assign a problem in a course.
-
-Example: accord course assignment create algo/hw1 --problem two-sum
-"""
-
-
 @app.command(name="set")
-@app.command(name="create", help=_CREATE_HELP)
 def put_assignment(
-    context: Context,
     name: AssignmentName,
     problem: Annotated[str | None, Option(help="The problem. Default: NAME.")] = None,
     title: Annotated[
@@ -106,9 +98,9 @@ def put_assignment(
     url: Url = None,
     token: Token = None,
 ) -> None:
-    """Change an assignment's rules. Existing scores change immediately.
+    """Assign a problem, or change an assignment's rules. Existing scores change immediately.
 
-    Example: accord course assignment set algo/hw1 --closes '2026-12-24 18:00'
+    Example: accord course assignment set algo/hw1 --problem two-sum --closes '2026-12-24 18:00'
     """
     fields = without_none(problem=problem, title=title) | _given_fields(
         opens=opens,
@@ -124,14 +116,6 @@ def put_assignment(
         version=problem_version,
     )
     with connect(url, token) as client:
-        course, _, short_name = name.partition("/")
-        exists = any(existing.name == short_name for existing in client.assignments(course))
-        if exists and context.info_name == "create":
-            raise CliError(f"{name} already exists. To change it: accord course assignment set")
-        if not exists and context.info_name == "set":
-            raise CliError(
-                f"There is no assignment {name}. To create it: accord course assignment create"
-            )
         assignment = client.put_assignment(name, **fields)
     _print_assignment(assignment, json=json)
 
@@ -225,7 +209,8 @@ def adjust(
         int | None, Option(min=0, help="The total number of extra attempts for this student.")
     ] = None,
     points: Annotated[
-        float | None, Option(help="Points to add to the score. May be negative.")
+        str | None,
+        Option(metavar="NUMBER", help="Points to add to the score, or 'none'. May be negative."),
     ] = None,
     comment: Annotated[str | None, Option(help="A comment that the student sees.")] = None,
     excused: Annotated[
@@ -239,7 +224,6 @@ def adjust(
             help="Void a submission: it gives no score and uses no attempt. 'none' restores all.",
         ),
     ] = None,
-    clear: Annotated[bool, Option("--clear", help="Remove the points and the comment.")] = False,
     url: Url = None,
     token: Token = None,
 ) -> None:
@@ -250,13 +234,11 @@ def adjust(
 
     Example: accord course assignment adjust algorithms/two-sum ada --points 5 --comment 'Clear names.'
     """
-    changes = without_none(
-        points=points, comment=comment, extra_attempts=extra_attempts, excused=excused
-    )
-    changes |= _given_fields(extension=extension)
-    if bool(changes or void) == clear:
+    changes = without_none(comment=comment, extra_attempts=extra_attempts, excused=excused)
+    changes |= _given_fields(extension=extension, points=points)
+    if not changes and not void:
         raise CliError(
-            "Give --extension, --extra-attempts, --points, --comment, --excused or --void; or only --clear.",
+            "Give --extension, --extra-attempts, --points, --comment, --excused or --void.",
             EXIT_USAGE,
         )
     with connect(url, token) as client:
@@ -266,7 +248,7 @@ def adjust(
             ]
             added = [client.get(task).id for task in void if task != "none"]
             changes["voided"] = added if "none" in void else earlier + added
-        stored = client.adjust(name, user, **(changes or {"points": None, "comment": ""}))
+        stored = client.adjust(name, user, **changes)
         entry = next((entry for entry in client.scores(name) if entry.user == user), None)
         assignment = client.assignment(name)
     score = entry.score if entry else None
