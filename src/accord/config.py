@@ -554,7 +554,6 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
             or not all(map(is_loopback, hosts))
             or self.judicator.join
             or self.has_single_sign_on
-            or self.has_executor_pools
         )
 
 
@@ -772,9 +771,9 @@ def _derive(settings: Settings, given: Mapping[str, Any]) -> Settings:
 
 def check_single_machine(settings: Settings) -> None:
     """Raise Invalid if a single-machine server's executors could not reach it, or it could have none."""
-    if not (settings.executor.embedded or settings.judicator.join or settings.has_executor_pools):
+    if not (settings.executor.embedded or settings.judicator.join):
         raise config_error(
-            "Without an executor of its own, this server could run nothing. Add --join or a pool."
+            "Without an executor of its own, this server could run nothing. Add --join."
         )
     for app in list_app_settings(settings):
         app.check_single_machine(settings)

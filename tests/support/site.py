@@ -20,7 +20,7 @@ from werkzeug.wsgi import ClosingIterator
 from accord.apps.autoscale.settings import PoolSettings
 from accord.apps.problems.client import ProblemStub
 from accord.apps.problems.model.course import CourseChange
-from accord.config import GatewaySettings, SandboxSettings, Settings
+from accord.config import GatewaySettings, JudicatorSettings, SandboxSettings, Settings
 from accord.core.model.ids import ExecutorName, RegistrationId, TaskId, TokenId, UserName
 from accord.core.model.replica import Phase
 from accord.core.model.result import Failure, Result
@@ -238,6 +238,7 @@ def open_site(
     *,
     apps: bool = True,
     extensions: Sequence[ExtensionFactory] = (),
+    lease: float = JudicatorSettings().lease,
     **gateway: Any,
 ) -> Iterator[Site]:
     """Yield a running site. ``gateway`` overrides settings; ``apps=False`` leaves only the kernel."""
@@ -254,6 +255,7 @@ def open_site(
         clock=clock,
         ids=SystemIds(),
         spool=directory,
+        settings=JudicatorSettings(lease=lease),
         assimilators={"append": AppendAssimilator(directory / "endings")},
         apps=[*judicator_apps(pools), *extensions] if apps else (),
     )

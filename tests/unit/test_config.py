@@ -247,7 +247,7 @@ def test_invalid_slurm_pool_error_says_what_to_change(pool, reason):
 
 
 def test_a_server_that_can_get_no_executor_is_rejected():
-    with pytest.raises(Invalid, match="Add --join or a pool"):
+    with pytest.raises(Invalid, match="Add --join"):
         check_single_machine(load(None, {}, {"executor": {"embedded": False}}))
 
 

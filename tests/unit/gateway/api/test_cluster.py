@@ -20,7 +20,7 @@ from accord.core.model.ids import ExecutorName, RegistrationId
 from accord.core.model.installations import Installations
 from accord.core.model.languages import PRESETS
 from accord.core.model.result import ErrorClass, Failure, Result, StepResult, Verdict
-from accord.core.model.user import LOCAL_USER, User
+from accord.core.model.user import LOCAL_USER, Role, User
 from accord.core.scheduling.activity import Activity
 from accord.core.scheduling.executor import Credit, Executor, ExecutorInfo, Isolation
 from accord.core.scheduling.pools import PoolAssignments
@@ -436,3 +436,18 @@ def test_clients_can_list_only_the_executors_that_run_their_work(site: Site) -> 
     assert list_names() == ["shared"]
     pools.assign(site.judicator, "exam", "local")
     assert list_names() == ["dedicated"]
+
+
+@pytest.mark.parametrize(
+    ("role", "course"), [(Role.TEACHER, ""), (Role.SUBMITTER, ""), (Role.SUBMITTER, "algo")]
+)
+def test_every_submitter_sees_the_capacity_of_their_pool_but_no_machine(
+    site: Site, role: Role, course: str
+) -> None:
+    pools.assign(site.judicator, "exam", "alice")
+    pools.join(site.judicator, "shared")
+    pools.join(site.judicator, "dedicated", "exam")
+    response = site.get("/api/v1/capacity", token=site.token("bo", role, course))
+    (item,) = (response.json or {})["items"]
+    assert set(item) == {"slots", "memory", "disk", "public"}
+    assert site.get("/api/v1/capacity", token=site.token("cy", Role.READER)).status_code == 403

@@ -153,7 +153,8 @@ class CourseMachine(RuleBasedStateMachine):
         super().__init__()
         self.stack = ExitStack()
         spool = Path(self.stack.enter_context(tempfile.TemporaryDirectory()))
-        site = open_site(spool, tokens=True, extensions=[self.connect_lms])
+        # The clock is real, and a history may go on for long without a report from the executor.
+        site = open_site(spool, tokens=True, lease=DAY_SECONDS, extensions=[self.connect_lms])
         self.site = self.stack.enter_context(site)
         self.course = Course(self.site)
         self.course.push(name="other")
