@@ -587,20 +587,20 @@ def test_migrations_are_numbered_without_gaps():
 
 
 def test_a_migration_that_fails_changes_nothing(tmp_path):
-    one, two = tmp_path / "0005.sql", tmp_path / "0006.sql"
+    one, two = tmp_path / "0100.sql", tmp_path / "0101.sql"
     one.write_text("CREATE TABLE a (x);\n")
     two.write_text("CREATE TABLE b (x); -- and then\nCREATE TABLE a (x);\n")
     db = connect(tmp_path / "x.db", writable=True)
     with pytest.raises(sqlite3.OperationalError, match="already exists"):
-        migrate(db, FakeClock(), {5: one, 6: two})
+        migrate(db, FakeClock(), {100: one, 101: two})
     assert db.execute("SELECT name FROM sqlite_schema").fetchall() == []
     two.write_text("CREATE TABLE b (x);\n")
-    migrate(db, FakeClock(), {5: one})
-    migrate(db, FakeClock(), {5: one, 6: two})
-    migrate(db, FakeClock(), {5: one, 6: two})
+    migrate(db, FakeClock(), {100: one})
+    migrate(db, FakeClock(), {100: one, 101: two})
+    migrate(db, FakeClock(), {100: one, 101: two})
     assert db.execute("SELECT version, applied FROM schema").fetchall() == [
-        (5, START_TIME),
-        (6, START_TIME),
+        (100, START_TIME),
+        (101, START_TIME),
     ]
     db.close()
 

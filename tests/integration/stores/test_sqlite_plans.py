@@ -273,8 +273,7 @@ def test_output_is_appended_by_an_index(db):
 
 def test_a_list_reads_no_page_of_a_document(db):
     names = [row[1] for row in db.execute("PRAGMA table_info(tasks)")]
-    # The purge key is read from its index, and the offset only when the row is written.
-    assert names[-4:] == ["summary", "document", "purge_key", "charge_offset"]
+    assert names[-2:] == ["summary", "document"]
 
 
 @pytest.mark.parametrize("user", [None, UserName("alice")])

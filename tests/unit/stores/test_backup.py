@@ -145,7 +145,7 @@ def test_backup_older_than_the_previous_version_is_refused(tmp_path):
     member.size = len(header)
     with tarfile.open(tmp_path / "old", "w:gz") as tar:
         tar.addfile(member, io.BytesIO(header))
-    with pytest.raises(Corrupt, match=r"one minor version at a time to 0\.4"):
+    with pytest.raises(Corrupt, match=r"one minor version at a time to 0\.5"):
         backup.verify_backup(tmp_path / "old")
 
 

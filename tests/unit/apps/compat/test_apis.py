@@ -558,7 +558,7 @@ def test_every_api_names_the_sandbox_and_says_if_it_may_be_the_cause(opened, pat
     has_cases = path == "/common_evaluate_batch"
     result = make_result(
         verdict=Verdict.RUNTIME_ERROR,
-        execute=make_step_result(exit_code=1),
+        execute=make_step_result(exit_code=1, stderr=b"/tmp/x: Permission denied"),
         cases=[CaseResult(verdict=Verdict.RUNTIME_ERROR)] if has_cases else [],
         points=0 if has_cases else None,
         isolation=level,

@@ -44,15 +44,6 @@ def test_a_workspace_frees_its_storage_when_it_ends(tmp_path, end):
     assert count_lasting_blobs(world) == 0
 
 
-def test_a_workspace_with_files_from_the_previous_version_is_read_as_roots(tmp_path):
-    world = JudicatorHarness(tmp_path)
-    setup = Setup(layers=(put_layer(world, b"old"),))
-    old = Workspace(id="w", user=ANN, template="", setup=setup, generation=1)
-    world.judicator.channel.call(WorkspaceCalls.create_workspace, old)
-    migrated = world.judicator.channel.call(WorkspaceCalls.get_workspace, "w").setup
-    assert (migrated.user, migrated.cwd) == ("root", "/home/user")
-
-
 def test_a_snapshot_keeps_its_layers_until_it_is_deleted(tmp_path):
     setup = create_workspace(world := JudicatorHarness(tmp_path))
     call = world.judicator.channel.call
