@@ -111,9 +111,7 @@ def void(course: str, name: str) -> Response:
     voided = voided | {task} if "void" in request.form else voided - {task}
     save_adjustment(target.reference, user, {"voided": tuple(voided)})
     section = request.args.get("section")
-    return redirect(
-        url_for(".show", course=course, name=name, user=user, section=section, task=task), 303
-    )
+    return redirect(url_for(".show", course=course, name=name, user=user, section=section), 303)
 
 
 def _render(target: Target, error: str = "") -> str:
