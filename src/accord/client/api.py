@@ -157,11 +157,11 @@ class Client(CourseMethods):
         OSError if a ``Path`` cannot be read.
         """
         if (archive := options.get("archive")) is not None:
-            options["archive"] = self.upload_if_large(archive)
+            options["archive"] = self.upload_if_large(archive, temporary=True)
         if (data := options.get("data")) is not None:
-            options["data"] = self.upload_if_large(data)
+            options["data"] = self.upload_if_large(data, temporary=True)
         if (stdin := options.get("stdin")) is not None:
-            options["stdin"] = self.upload_if_large(stdin)
+            options["stdin"] = self.upload_if_large(stdin, temporary=True)
         document = spec(source, **options)
         headers = {"Idempotency-Key": key or new_idempotency_key()}
         request = {
@@ -172,7 +172,7 @@ class Client(CourseMethods):
         path = "/api/v1/tasks" + (f"?wait={wait:g}" if wait > 0 else "")
         return Task.from_json(self._http.json("POST", path, idempotent=True, **request))
 
-    def upload_if_large(self, value: Content) -> bytes | UploadRef:
+    def upload_if_large(self, value: Content, *, temporary: bool = False) -> bytes | UploadRef:
         """Return a value for a task's content field, uploading it first if it exceeds 1 MiB.
 
         Raises TooLarge, StorageFull, and OSError if a file cannot be read.
@@ -181,12 +181,12 @@ class Client(CourseMethods):
         if isinstance(value, os.PathLike):
             file = Path(value)
             if file.stat().st_size > _MAX_INLINE_BYTES:
-                return self.upload(file)
+                return self.upload(file, temporary=temporary)
             value = file.read_bytes()
         if isinstance(value, str):
             value = encode_text(value)
         if isinstance(value, bytes) and len(value) > _MAX_INLINE_BYTES:
-            return self.upload(io.BytesIO(value))
+            return self.upload(io.BytesIO(value), temporary=temporary)
         return value
 
     def upload_shared_content(self, document: JsonObject) -> dict[str, object]:
@@ -194,24 +194,42 @@ class Client(CourseMethods):
 
         Raises TooLarge, StorageFull, and OSError if a file cannot be read.
         """
-        return dict(self._http.offload_strings(to_json_value(document)))
+        return dict(self._http.offload_strings(to_json_value(document), temporary=False))
 
     def upload(
-        self, file: str | os.PathLike[str] | IO[bytes], *, sha256: str = ""
+        self, file: str | os.PathLike[str] | IO[bytes], *, sha256: str = "", temporary: bool = False
     ) -> dict[str, str]:
         """Upload a file of any size and return a reference to it: ``{"sha256": …}``.
 
         The reference is accepted wherever content is: as a source or source file, ``stdin``, an expected
         output, or a zip for ``data``. Content that the server already has is not sent again, and an
-        interrupted upload resumes. An upload that no task references is deleted after a day. Pass ``sha256``
-        if you know it, so that the file is read only once.
+        interrupted upload resumes. Pass ``sha256`` if you know it, so that the file is read only once.
+
+        The file is kept while a task references it, and for a day unless you delete such a task. A
+        ``temporary`` one also goes when its tasks expire.
 
         Raises TooLarge, StorageFull, and OSError if a file cannot be read.
         """
         if not isinstance(file, str | os.PathLike):
-            return {"sha256": self._http.upload(file, sha256)}
+            return {"sha256": self._http.upload(file, sha256, temporary=temporary)}
         with Path(file).open("rb") as stream:
-            return {"sha256": self._http.upload(stream, sha256)}
+            return {"sha256": self._http.upload(stream, sha256, temporary=temporary)}
+
+    def renew_upload(self, sha256: str) -> bool:
+        """Keep an upload for another day. Return False if the server no longer has it.
+
+        Raises Unreachable or Unavailable during an outage.
+        """
+        return self._http.renew_upload(sha256)
+
+    def release_uploads(self, digests: Sequence[str]) -> None:
+        """Stop keeping uploads for further tasks. Each stays for as long as something references it.
+
+        Raises Invalid for more than 1,000 digests.
+        """
+        self._http.request(
+            "POST", "/api/v1/blobs/release", idempotent=True, json={"sha256": digests}
+        )
 
     def run(
         self,

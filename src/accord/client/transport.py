@@ -23,6 +23,7 @@ from urllib.parse import urlencode
 
 from accord.client.errors import (
     AccordClientError,
+    StorageFull,
     Unavailable,
     Unreachable,
     Unschedulable,
@@ -42,6 +43,8 @@ RETRY_DELAYS_SECONDS = (0.1, 0.2, 0.4, 0.8, 1.6, 2.0, 2.0, 2.0)
 gateway.
 """
 _OUTAGE_RETRY_SECONDS = 2.0
+_MAX_STORAGE_WAIT_SECONDS = 360.0
+"""How long an upload waits for the user's deleted files to leave the disk, which takes five minutes."""
 LONG_POLL_SECONDS = 30.0
 """How long the gateway may hold one request that waits for a result."""
 
@@ -236,7 +239,7 @@ class Transport:
             is_retried=is_retried,
         )
 
-    def upload(self, content: IO[bytes], digest: str = "") -> str:
+    def upload(self, content: IO[bytes], digest: str = "", *, temporary: bool = False) -> str:
         """Upload the rest of a file, unless the gateway has it already. Return its SHA-256."""
         origin = content.tell()
         if not digest:
@@ -245,7 +248,8 @@ class Transport:
                 hasher.update(chunk)
             digest = hasher.hexdigest()
         size = content.seek(0, os.SEEK_END) - origin
-        path = f"/api/v1/blobs/{digest}"
+        path = f"/api/v1/blobs/{digest}" + ("?temporary=true" if temporary else "")
+        waited_seconds = 0.0
         previous_offset = -1
         delays = self.retry_delays()
         while (offset := self._upload_offset(path)) is not None:
@@ -257,6 +261,14 @@ class Transport:
             content.seek(origin + start)
             try:
                 self._upload_from(path, content, start, size)
+            except StorageFull as error:
+                pause = error.document.get("retry_after")
+                if not pause or waited_seconds >= _MAX_STORAGE_WAIT_SECONDS:
+                    raise
+                if not waited_seconds:
+                    warnings.warn(f"An upload is waiting. {error.message}", stacklevel=3)
+                self.sleep(pause)
+                waited_seconds += pause
             except (Unreachable, Unavailable):
                 if (delay := next(delays, None)) is None:
                     raise
@@ -264,6 +276,9 @@ class Transport:
             else:
                 break
         return digest
+
+    def renew_upload(self, digest: str) -> bool:
+        return self._upload_offset(f"/api/v1/blobs/{digest}") is None
 
     def shrink_to_fit(self, document: dict[str, Any]) -> dict[str, Any]:
         """Return a request body that fits the size limit, uploading its large strings if necessary."""
@@ -284,20 +299,23 @@ class Transport:
             for name, value in case.items()
         }
 
-    def offload_strings(self, value: Any, max_chars: int = _MAX_INLINE_CHARS) -> Any:
+    def offload_strings(
+        self, value: Any, max_chars: int = _MAX_INLINE_CHARS, *, temporary: bool = True
+    ) -> Any:
         """Upload the strings longer than ``max_chars``, and return ``value`` with blob references."""
+        offload = functools.partial(self.offload_strings, max_chars=max_chars, temporary=temporary)
         if isinstance(value, Mapping):
             if value.keys() == {"base64"} and len(value["base64"]) > max_chars:
-                return self._upload_bytes(base64.b64decode(value["base64"]))
-            return {key: self.offload_strings(inner, max_chars) for key, inner in value.items()}
+                return self._upload_bytes(base64.b64decode(value["base64"]), temporary=temporary)
+            return {key: offload(inner) for key, inner in value.items()}
         if isinstance(value, list | tuple):
-            return [self.offload_strings(inner, max_chars) for inner in value]
+            return [*map(offload, value)]
         if isinstance(value, str) and len(value) > max_chars:
-            return self._upload_bytes(value.encode())
+            return self._upload_bytes(value.encode(), temporary=temporary)
         return value
 
-    def _upload_bytes(self, content: bytes) -> dict[str, str]:
-        return {"sha256": self.upload(io.BytesIO(content))}
+    def _upload_bytes(self, content: bytes, *, temporary: bool) -> dict[str, str]:
+        return {"sha256": self.upload(io.BytesIO(content), temporary=temporary)}
 
     def _upload_offset(self, path: str) -> int | None:
         """Return the number of bytes of a blob that the gateway has, or None if it is complete."""

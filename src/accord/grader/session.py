@@ -2,6 +2,10 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable, Mapping
+from functools import partial
+from typing import IO
+
 from accord.grader.contents import ContentStore
 from accord.grader.libraries import LibraryChecker
 from accord.grader.options import TaskOptions
@@ -11,7 +15,10 @@ from accord.grader.trials import ProblemValidator
 
 
 class Session:
-    """The parts that remember what a server has: uploads, libraries and decisions. Thread-safe."""
+    """The parts that remember what a server has: uploads, libraries and decisions. Thread-safe.
+
+    Unless ``upload`` is given, the uploads expire with their tasks, which suits a training job.
+    """
 
     def __init__(
         self,
@@ -19,9 +26,10 @@ class Session:
         options: TaskOptions,
         *,
         partial_credit: bool = False,
+        upload: Callable[[IO[bytes]], Mapping[str, str]] | None = None,
     ) -> None:
         self.runner = runner
-        self.store = ContentStore(runner.client.upload)
+        self.store = ContentStore(upload or partial(runner.client.upload, temporary=True))
         self.builder = TaskBuilder(self.store, options)
         self.libraries = LibraryChecker(runner, options)
         self.validator = ProblemValidator(

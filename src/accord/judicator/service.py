@@ -268,7 +268,7 @@ class JudicatorService(JudicatorStub):
                 self._uploads,
                 context.storage,
                 context.holds,
-                EvictionHandler(store),
+                EvictionHandler(store, context.blobs),
                 ReportHandler(context, max_limits.output),
                 executor_admin,
                 PoolAssignmentHandler(context, extensions.pools, self.leader.pool_jobs.kick),

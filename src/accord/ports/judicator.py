@@ -410,6 +410,10 @@ class UploadCalls(Protocol):
         """
 
     @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
+    def keep_blob(self, digest: Digest, user: str) -> int | None:
+        """Like ``blob_size_for``, but the expiry of the user's tasks does not end this grace period."""
+
+    @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
     def allow_blob(self, digest: Digest, user: str) -> int | None:
         """Grant a user access to a blob. Return its size in bytes, or None if it does not exist."""
 
@@ -429,7 +433,14 @@ class StorageCalls(Protocol):
 
 @remote(KERNEL_SERVICE)
 class EvictionCalls(Protocol):
-    """The call that lets a user's answered requests make room for new ones."""
+    """The calls that let a user's answered requests make room for new ones."""
+
+    @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
+    def release_uploads(self, user: str, digests: Sequence[str]) -> None:
+        """End the user's grace periods for these blobs. References and other users still keep them.
+
+        Blobs to which the user has no access are ignored. Raises Invalid for more than 1,000 digests.
+        """
 
     @rpc(callers=GATEWAYS, retry=always, visibility=VISIBLE)
     def mark_evictable(self, user: str, ids: Sequence[str]) -> list[str]:

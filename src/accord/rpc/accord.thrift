@@ -632,6 +632,9 @@ service Judicator {
   /** Let tasks and batches be deleted early if their user nears the quota. Returns the IDs that were marked. */
   list<string> mark_evictable(1: string user, 2: list<string> ids) throws (1: Fault fault)
 
+  /** End a user's grace periods for these blobs. */
+  void release_uploads(1: string user, 2: list<string> digests) throws (1: Fault fault)
+
   /** Note that a request which is retried without end has failed again. */
   void report_held_request(1: string user, 2: string cause) throws (1: Fault fault)
 
@@ -724,6 +727,9 @@ service Judicator {
 
   /** Turn an upload into a blob that `user` ("": nobody) may use. `expected` is its digest, or "". */
   Blob commit_blob(1: string upload, 2: string user, 3: string expected) throws (1: Fault fault)
+
+  /** Keep a blob of `user` for a whole grace period, even if the tasks that use it expire. */
+  MaybeSize keep_blob(1: string digest, 2: string user) throws (1: Fault fault)
 
   /** Allow a user to reference a blob in tasks. */
   MaybeSize allow_blob(1: string digest, 2: string user) throws (1: Fault fault)

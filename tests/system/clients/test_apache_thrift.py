@@ -425,6 +425,12 @@ class Examples:
     def all_storage(self) -> None:
         assert "users" in msgpack.decode(self.client.all_storage())
 
+    def release_uploads(self) -> None:
+        self.client.release_uploads("alice", ["0" * 64])
+
+    def keep_blob(self) -> None:
+        assert self.client.keep_blob("0" * 64, "alice").size is None
+
     def mark_evictable(self) -> None:
         assert self.client.mark_evictable("alice", [self.make_task()]) == []
 

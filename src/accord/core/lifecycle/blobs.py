@@ -4,6 +4,9 @@ A user pays for a blob while one of their tasks, batches or other objects refere
 period after they have uploaded it or looked it up. Deleting a task ends the grace periods that began before
 the task was added. So that frees the quota at once, but a lookup for a later task still holds.
 
+A client that has uploaded a blob by its digest may use it again, so it is *promised* the whole grace period.
+Only the user's own deletion ends that early. The expiry of a task does not.
+
 A ``BlobRecord`` never says that a blob is unreferenced. Only the store's index does, and ``review`` is
 given its answer. A record may be incomplete or missing, which at worst keeps a blob for too long.
 """
@@ -16,7 +19,7 @@ import msgspec
 from msgspec.structs import replace
 
 from accord.core.model.ids import Digest, UserName
-from accord.core.model.user import MIN_CHARGED_FILE_BYTES, NO_USER
+from accord.core.model.user import MIN_CHARGED_FILE_BYTES, NO_USER, name_deleted_account
 
 _CLOCK_SKEW_SECONDS = 0.1
 """A lookup and the task that it is for may get their times from different judicators."""
@@ -34,6 +37,22 @@ class BlobHolder(msgspec.Struct, frozen=True, kw_only=True):
     """When the user last uploaded the blob or looked it up."""
     used_at: float = 0.0
     """Uploads and lookups up to this time were for objects that have been deleted."""
+    promised_at: float = 0.0
+    """When the user was last promised a whole grace period."""
+    expired_at: float = 0.0
+    """When the newest of the tasks and batches that have expired was added."""
+    withdrawn_at: float = 0.0
+    """Like ``used_at``, but without the objects that have expired. Promises up to this time have ended."""
+    awaits_deletion: bool = False
+    """True if the user was the last to pay for the blob, which nobody needs any more."""
+
+    @property
+    def has_grace(self) -> bool:
+        """True unless a deletion has ended the grace period that began at ``touched_at``."""
+        return (
+            self.touched_at > self.used_at + _CLOCK_SKEW_SECONDS
+            or self.promised_at > self.withdrawn_at + _CLOCK_SKEW_SECONDS
+        )
 
 
 class BlobRecord(msgspec.Struct, frozen=True, kw_only=True):
@@ -50,9 +69,15 @@ class BlobRecord(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def charges(self) -> dict[UserName, int]:
-        """The bytes that count toward each user's quota."""
-        size = max(self.size or 0, MIN_CHARGED_FILE_BYTES)
-        return {user: size for user, holder in self.holders.items() if holder.is_charged}
+        """The bytes that count toward each user's quota, or toward their account of deleted blobs."""
+        size = self.size or 0
+        charges = {}
+        for user, holder in self.holders.items():
+            if holder.is_charged:
+                charges[user] = max(size, MIN_CHARGED_FILE_BYTES)
+            elif holder.awaits_deletion:
+                charges[name_deleted_account(user)] = size
+        return charges
 
 
 class BlobRelease(msgspec.Struct, frozen=True, kw_only=True):
@@ -91,12 +116,28 @@ def record_access(
     return _check_by(record, now + (_RECHECK_SECONDS if record.released_at else grace))
 
 
+def record_promise(record: BlobRecord, user: UserName, promised_at: float) -> BlobRecord:
+    """Let the grace period of an access outlast the expiry of the user's tasks."""
+    holder = record.holders[user]
+    holder = replace(holder, promised_at=max(holder.promised_at, promised_at))
+    return replace(record, holders={**record.holders, user: holder})
+
+
+def record_expiry(record: BlobRecord, user: UserName, added_at: float) -> BlobRecord:
+    """Note that the coming release of a task or batch from the time ``added_at`` ends no promise."""
+    holder = record.holders.get(user, BlobHolder())
+    holder = replace(holder, expired_at=max(holder.expired_at, added_at))
+    return replace(record, holders={**record.holders, user: holder})
+
+
 def record_release(record: BlobRecord, user: UserName, used_at: float, now: float) -> BlobRecord:
     """Make a blob a candidate, because an object of ``user`` from the time ``used_at`` has released it."""
     holders = dict(record.holders)
     # An output is uploaded after its task was added.
     for name, time in ((user, used_at), (NO_USER, now)):
         holder = holders.get(name, BlobHolder())
+        if time > holder.expired_at:
+            holder = replace(holder, withdrawn_at=max(holder.withdrawn_at, time))
         holders[name] = replace(holder, used_at=max(holder.used_at, time))
     return _check_by(replace(record, holders=holders, released_at=now), now)
 
@@ -141,7 +182,7 @@ def review(
     grace_ends = {
         user: end
         for user, holder in record.holders.items()
-        if holder.touched_at > holder.used_at + _CLOCK_SKEW_SECONDS
+        if holder.has_grace
         and user not in referrers
         and (end := holder.touched_at + _choose_grace(user, retention)) > now
     }
@@ -150,11 +191,25 @@ def review(
     if referrers and with_access.isdisjoint(referrers):
         # Nobody else would pay, as for the test cases of a deleted problem that submissions still name.
         payers |= record.charges.keys()
-    holders = {user: replace(h, is_charged=user in payers) for user, h in record.holders.items()}
+    is_needed = bool(referrers or grace_ends)
+    holders = {
+        user: replace(
+            holder,
+            is_charged=user in payers,
+            awaits_deletion=not is_needed and (holder.is_charged or holder.awaits_deletion),
+        )
+        for user, holder in record.holders.items()
+    }
     if referrers:
         grace_ends.pop(NO_USER, None)
     last_check = None if referrers else record.released_at + retention.delay
     return replace(record, holders=holders, check_at=min(grace_ends.values(), default=last_check))
+
+
+def waive_deleted_bytes(record: BlobRecord) -> BlobRecord:
+    """Stop counting a blob against those who have deleted it, because the server cannot remove it now."""
+    holders = {user: replace(h, awaits_deletion=False) for user, h in record.holders.items()}
+    return replace(record, holders=holders)
 
 
 def _choose_grace(user: UserName, retention: Retention) -> float:

@@ -258,6 +258,7 @@ def check_space(space: DiskSpace, reserve: int, extra_bytes: int) -> None:
         )
 
 
+_DELETED_SUFFIX = "+deleted"
 _HIDDEN_SUFFIX = "+hidden"
 _UPLOADS_SUFFIX = "+uploads"
 """No user's name has a plus sign."""
@@ -272,14 +273,23 @@ def name_hidden_account(user: UserName) -> UserName:
     return UserName(user + _HIDDEN_SUFFIX)
 
 
+def name_deleted_account(user: UserName) -> UserName:
+    """Return the name that is charged for a user's deleted blobs until they have left the disk."""
+    return UserName(user + _DELETED_SUFFIX)
+
+
 def name_upload_account(pool: str) -> UserName:
     """Return the name that holds the blobs which the executors of a pool, or of none, have uploaded."""
     return UserName(f"pool-{pool}{_UPLOADS_SUFFIX}")
 
 
 def strip_account_suffix(name: UserName) -> str:
-    """Return the plain name from which the name of a hidden or upload account was made."""
-    return name.removesuffix(_HIDDEN_SUFFIX).removesuffix(_UPLOADS_SUFFIX)
+    """Return the plain name from which the name of one of these accounts was made."""
+    return (
+        name.removesuffix(_HIDDEN_SUFFIX)
+        .removesuffix(_UPLOADS_SUFFIX)
+        .removesuffix(_DELETED_SUFFIX)
+    )
 
 
 def find_payer(name: UserName) -> UserName:

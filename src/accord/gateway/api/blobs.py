@@ -10,17 +10,17 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from functools import partial
-from typing import Any
+from typing import Annotated, Any
 
 from flask import Response, request
-from pydantic import BaseModel, Field
+from pydantic import BaseModel, ConfigDict, Field
 from werkzeug.exceptions import BadRequest
 from werkzeug.http import parse_content_range_header
 
 from accord.core.model.errors import Corrupt, Invalid, NotFound, Unavailable
 from accord.core.model.ids import Digest, UserName
 from accord.core.model.result import Content
-from accord.core.model.user import Role
+from accord.core.model.user import MAX_EVICTABLE_IDS, Role
 from accord.gateway.api.files import BINARY_RESPONSES, Download, download_response
 from accord.gateway.api.responses import API_PREFIX, json_response
 from accord.gateway.http.auth import current_caller, current_services, make_token_check
@@ -56,6 +56,25 @@ class BlobOut(BaseModel):
     size: int = Field(description="The size in bytes.")
 
 
+class UploadQuery(NoQuery):
+    """How long an upload is needed."""
+
+    temporary: bool = Field(
+        default=False,
+        description="For PUT and HEAD: the blob may be deleted as soon as its tasks have expired.",
+    )
+
+
+class ReleasedBlobs(BaseModel):
+    """Uploads that you will not use in further tasks."""
+
+    model_config = ConfigDict(extra="forbid")
+
+    sha256: list[Annotated[str, Field(pattern="^[0-9a-f]{64}$")]] = Field(
+        max_length=MAX_EVICTABLE_IDS, description="Their digests."
+    )
+
+
 _PUT_OPENAPI: dict[str, Any] = {
     "requestBody": {
         "required": True,
@@ -74,7 +93,7 @@ _PUT_OPENAPI: dict[str, Any] = {
 
 
 @api.get("/<sha256>", responses=BINARY_RESPONSES, operation_id="get_blob")
-def get(path: BlobPath, query: NoQuery) -> Response:  # noqa: ARG001  # refuses parameters
+def get(path: BlobPath, query: UploadQuery) -> Response:
     """Download a blob that you have access to.
 
     HEAD returns its size, or the offset of an unfinished upload.
@@ -82,11 +101,14 @@ def get(path: BlobPath, query: NoQuery) -> Response:  # noqa: ARG001  # refuses 
     digest = Digest(path.sha256)
     caller = current_caller()
     judicator = current_services().judicator
-    size = (
-        judicator.blob_size(digest)
-        if caller.admin
-        else judicator.blob_size_for(digest, caller.user)
-    )
+    if request.method == "HEAD" and not query.temporary:  # it takes the place of an upload
+        if caller.admin:
+            judicator.allow_blob(digest, caller.user)
+        size = judicator.keep_blob(digest, caller.user)
+    elif caller.admin:
+        size = judicator.blob_size(digest)
+    else:
+        size = judicator.blob_size_for(digest, caller.user)
     if size is not None:
         read = partial(judicator.read_blob, digest)
         try:
@@ -109,10 +131,10 @@ def get(path: BlobPath, query: NoQuery) -> Response:  # noqa: ARG001  # refuses 
     openapi_extensions=_PUT_OPENAPI,
     operation_id="put_blob",
 )
-def put(path: BlobPath, query: NoQuery) -> Response:  # noqa: ARG001  # refuses parameters
+def put(path: BlobPath, query: UploadQuery) -> Response:
     """Upload a blob, or a part of it with Content-Range. Returns 202 until the blob is complete.
 
-    Tasks can then refer to it as {"sha256": …}. A blob that no task uses is kept for a day.
+    Tasks can then refer to it as {"sha256": …}. It is kept for a day, and while a task uses it.
     """
     caller = current_caller()
     services = current_services()
@@ -134,7 +156,19 @@ def put(path: BlobPath, query: NoQuery) -> Response:  # noqa: ARG001  # refuses 
             response = json_response(BlobOut(sha256=digest, size=end), 202)
             response.headers[UPLOAD_OFFSET_HEADER] = str(end)
             return response
-        return json_response(BlobOut(sha256=digest, size=upload.commit().size), 201)
+        blob = upload.commit()
+        if not query.temporary:
+            services.judicator.keep_blob(digest, caller.user)
+        return json_response(BlobOut(sha256=digest, size=blob.size), 201)
+
+
+@api.post("/release", responses={204: None}, operation_id="release_uploads")
+def release(body: ReleasedBlobs, query: NoQuery) -> Response:  # noqa: ARG001  # refuses parameters
+    """Give up the rest of your uploads' day. They stay for as long as something references them."""
+    caller = current_caller()
+    caller.require_role(Role.SUBMITTER)
+    current_services().judicator.release_uploads(caller.user, body.sha256)
+    return Response(status=204)
 
 
 def _parse_content_range() -> tuple[int, int | None, int | None]:

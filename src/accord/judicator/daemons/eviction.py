@@ -21,13 +21,21 @@ from accord.core.lifecycle.batch import batch_expires_at
 from accord.core.lifecycle.blobs import record_release
 from accord.core.lifecycle.transitioner import is_purgeable
 from accord.core.model.errors import Invalid
-from accord.core.model.ids import BatchId, Digest, TaskId, UserName, id_prefix_at, is_digest
+from accord.core.model.ids import (
+    BatchId,
+    Digest,
+    TaskId,
+    UserName,
+    id_prefix_at,
+    is_digest,
+    parse_digest,
+)
 from accord.core.model.serialization import Decoder, encode
 from accord.core.model.task import Task, input_contents
 from accord.core.model.user import MAX_EVICTABLE_IDS, MIN_CHARGED_FILE_BYTES
 from accord.core.scheduling.reputation import DAY_SECONDS
 from accord.judicator.context import JudicatorContext
-from accord.judicator.records.blob_ledger import update_blob_records
+from accord.judicator.records.blob_ledger import BlobLedger, announce_expiry, update_blob_records
 from accord.judicator.records.versioned import scan_all
 from accord.ports.judicator import EvictionCalls
 from accord.ports.store import KeyValue, Store
@@ -98,8 +106,25 @@ def _sum_unreferenced(store: Store, user: UserName, sizes: dict[Digest, int]) ->
 class EvictionHandler(EvictionCalls):
     """Stores which tasks and batches may be evicted."""
 
-    def __init__(self, store: Store) -> None:
+    def __init__(self, store: Store, blobs: BlobLedger) -> None:
         self._store = store
+        self._blobs = blobs
+
+    def release_uploads(self, user: str, digests: Sequence[str]) -> None:
+        if len(digests) > MAX_EVICTABLE_IDS:
+            raise Invalid(f"Send at most {MAX_EVICTABLE_IDS} digests at once.", field="sha256")
+        now = self._store.now()
+        self._blobs.flush()
+        parsed = {*map(parse_digest, digests)}
+        records = self._store.blob_records(parsed)
+        # A release postpones the deletion, so only a user who pays may cause one. Another judicator's
+        # newest uploads have no record yet.
+        own = [
+            d
+            for d in parsed
+            if user in (records[d].charges if d in records else self._blobs.users(d))
+        ]
+        update_blob_records(self._store, own, lambda r: record_release(r, UserName(user), now, now))
 
     def mark_evictable(self, user: str, ids: Sequence[str]) -> list[str]:
         if len(ids) > MAX_EVICTABLE_IDS:
@@ -211,7 +236,9 @@ class EvictAnswered:
             batch_bytes = self._purge_members(batch.id, now)
             # The grader cancels a batch that did not fit, and submits it again. Deleting that is no progress.
             freed_bytes += batch_bytes if batch.cancel_requested_at is None else 0
-            is_finished &= self._task_updater.update_batch(replace(batch, purging=True))
+            # Like an expiry, an eviction keeps promised uploads.
+            expired = replace(batch, purging=True, ttl=0.0)
+            is_finished &= self._task_updater.update_batch(expired)
         if is_finished:
             self._store.compare_and_swap(pair.name, None, pair.value)
         return freed_bytes
@@ -229,6 +256,7 @@ class EvictAnswered:
         """Delete tasks of one user, and estimate the bytes freed. Files that others share free nothing."""
         if not tasks:
             return 0
+        announce_expiry(self._store, tasks)
         self._task_updater.purge([task.id for task in tasks])
         contents = [content for task in tasks for content in input_contents(task)]
         results = (r.result for task in tasks for r in task.replicas if r.result)

@@ -18,7 +18,14 @@ from collections.abc import Callable, Collection, Mapping
 import msgspec
 from msgspec.structs import replace
 
-from accord.core.lifecycle.blobs import BlobRecord, Retention, reconcile, record_release, review
+from accord.core.lifecycle.blobs import (
+    BlobRecord,
+    Retention,
+    reconcile,
+    record_release,
+    review,
+    waive_deleted_bytes,
+)
 from accord.core.model.ids import Digest, UserName
 from accord.core.model.serialization import Decoder, encode
 from accord.core.model.user import find_payer
@@ -203,7 +210,8 @@ class CollectBlobs:
         current = self._store.blob_records(deletable)
         unchanged = [record for d, record in deletable.items() if current.get(d) == stored[d]]
         removed: set[Digest] = set()
-        if not self._is_backup_running(now):
+        is_backup_running = self._is_backup_running(now)
+        if not is_backup_running:
             # A record can lack a lookup, so one since the last release gets a whole grace period.
             by_cutoff: dict[float, list[Digest]] = {}
             for record in unchanged:
@@ -212,6 +220,8 @@ class CollectBlobs:
             for cutoff, digests in by_cutoff.items():
                 removed |= self._blobs.remove(digests, cutoff)
         changes: dict[Digest, BlobRecord | None] = dict.fromkeys(removed)
+        if is_backup_running or self._blobs.warning():
+            unchanged = [*map(waive_deleted_bytes, unchanged)]
         for record in unchanged:
             # A candidate that was checked early keeps its place, or the same scan would meet it again.
             if record.digest not in removed and _is_deletable(stored[record.digest], now):

@@ -14,6 +14,7 @@ from accord.core.model.task import Task
 from accord.core.scheduling.reputation import DAY_SECONDS
 from accord.judicator.context import JudicatorContext
 from accord.judicator.handlers.executors import ExecutorAdminHandler
+from accord.judicator.records.blob_ledger import announce_expiry
 from accord.judicator.scheduler.messages import CorrectCounters
 from accord.system import logs
 
@@ -80,8 +81,9 @@ class PurgeOldTasks:
         keys = self._store.purge_keys(after, cutoff, PURGE_PAGE_SIZE)
         if has_more := len(keys) == PURGE_PAGE_SIZE:
             self._cursors[problem] = keys[-1]
-        expired_ids = [task.id for task in self._load_tasks(keys) if self._should_purge(task, now)]
-        removed_count = self._task_updater.purge(expired_ids)
+        expired = [task for task in self._load_tasks(keys) if self._should_purge(task, now)]
+        announce_expiry(self._store, expired)
+        removed_count = self._task_updater.purge([task.id for task in expired])
         if removed_count:
             _log.info("Old tasks were removed", extra={"action": "purged", "tasks": removed_count})
         return removed_count or int(has_more)

@@ -14,6 +14,7 @@ from accord.core.scheduling.matching import Forecast, Queue, pending_since, sati
 from accord.judicator.context import JudicatorContext
 from accord.judicator.daemons.periodic import UptimeTracker
 from accord.judicator.handlers.dependencies import DependencyTracker
+from accord.judicator.records.blob_ledger import announce_expiry
 
 MAX_DUE_TASKS_PER_PASS = 500
 """The number of due tasks that one pass handles. It is limited so that the other jobs of the loop
@@ -49,6 +50,7 @@ class TransitionDueTasks:
         self._task_updater = context.task_updater
         self._uptime = UptimeTracker(outage_gap)
         self._lease = context.settings.lease
+        self._delete_delay = context.policy.delete_delay
         self._grace_until: float | None = None
 
     def run(self, now: float) -> int:
@@ -57,6 +59,9 @@ class TransitionDueTasks:
         if not due:
             return 0
         expired = [task for task in due if task_expires_at(task) <= now]
+        cutoff = now - self._delete_delay
+        losing_files = [task for task in due if task.done_time and task.done_time <= cutoff]
+        announce_expiry(self._store, [*expired, *losing_files])
         if expired:
             self._task_updater.purge([task.id for task in expired])
         retained = {task.id: task for task in due if task_expires_at(task) > now}

@@ -47,6 +47,7 @@ from accord.judicator.daemons.webhook import WebhookAssimilator, encode_event
 from accord.judicator.handlers.dependencies import DependencyTracker
 from accord.judicator.handlers.result_export import ResultsArchive
 from accord.judicator.handlers.tasks import TaskFactory, copy_for_retry
+from accord.judicator.records.blob_ledger import announce_expiry
 from accord.judicator.scheduler.messages import PurgeBatch
 from accord.judicator.scheduler.tasks import MAX_BYTES_PER_TURN
 from accord.ports.assimilator import Assimilator, awaits_delivery
@@ -248,10 +249,12 @@ class AdvanceBatches:
             self._task_updater.update_batch(_replace(batch, has_dependents=False))
         return 1
 
-    def _purge(self, batch: Batch, _counters: BatchCounters, _now: float) -> int:
+    def _purge(self, batch: Batch, _counters: BatchCounters, now: float) -> int:
         tasks = self._store.batch_tasks(
             batch.id, (), None, MAX_TASKS_PER_STEP
         ) or self._uncounted_tasks(batch)
+        if batch.ttl is not None and batch.done is not None and batch.done + batch.ttl <= now:
+            announce_expiry(self._store, [batch, *tasks])
         if tasks:
             # A task stays until its dependents and its result handler have been notified.
             purgeable = [

@@ -7,8 +7,10 @@ from collections.abc import Callable, Collection, Iterable, Iterator
 from itertools import islice
 from typing import NamedTuple
 
-from accord.core.lifecycle.blobs import BlobRecord, record_access
+from accord.core.lifecycle.batch import Batch, batch_blobs
+from accord.core.lifecycle.blobs import BlobRecord, record_access, record_expiry, record_promise
 from accord.core.model.ids import Digest, UserName
+from accord.core.model.task import Task, referenced_blobs
 from accord.core.model.user import NO_USER, find_payer
 from accord.judicator.records.versioned import cas_attempts
 from accord.ports.blobs import BlobStore
@@ -20,6 +22,7 @@ RECORDS_PER_WRITE = 200
 class _Access(NamedTuple):
     size: int
     touched_at: float
+    promised_at: float
 
 
 class BlobLedger(BlobStore):
@@ -43,15 +46,27 @@ class BlobLedger(BlobStore):
         """
         return self._note(digest, user, size, self._store.now())
 
+    def promise_grace_period(self, digest: Digest, user: UserName) -> int | None:
+        """Like ``size_for``, but begin a grace period that the expiry of tasks does not end."""
+        now = self._store.now()
+        return self._note(digest, user, self._blobs.size_for(digest, user), now, now)
+
     def _note(
-        self, digest: Digest, user: UserName, size: int | None, touched_at: float = 0.0
+        self,
+        digest: Digest,
+        user: UserName,
+        size: int | None,
+        touched_at: float = 0.0,
+        promised_at: float = 0.0,
     ) -> int | None:
         if size is not None:
             payer = find_payer(user)
             with self._lock:
                 accesses = self._accesses.setdefault(digest, {})
-                earlier = accesses.get(payer, _Access(size, 0.0))
-                accesses[payer] = _Access(size, max(earlier.touched_at, touched_at))
+                earlier = accesses.get(payer, _Access(size, 0.0, 0.0))
+                accesses[payer] = _Access(
+                    size, max(earlier.touched_at, touched_at), max(earlier.promised_at, promised_at)
+                )
         return size
 
     def flush(self) -> None:
@@ -61,8 +76,9 @@ class BlobLedger(BlobStore):
         now = self._store.now()
 
         def apply(record: BlobRecord) -> BlobRecord:
-            for user, (size, touched_at) in accesses[record.digest].items():
+            for user, (size, touched_at, promised_at) in accesses[record.digest].items():
                 record = record_access(record, user, size, touched_at, now=now, grace=self._grace)
+                record = record_promise(record, user, promised_at)
             return record
 
         try:
@@ -121,6 +137,26 @@ class BlobLedger(BlobStore):
 
     def check_service(self) -> None:
         self._blobs.check_service()
+
+
+def announce_expiry(index: BlobIndex, expiring: Iterable[Task | Batch]) -> None:
+    """Keep the promised uploads of tasks and batches that the server is about to delete by itself.
+
+    A release does not say who has caused it, so call this first. Raises the store's errors.
+    """
+    uses: dict[Digest, dict[UserName, float]] = {}
+    for item in expiring:
+        added_at = item.add_time if isinstance(item, Task) else item.created
+        for digest in referenced_blobs(item) if isinstance(item, Task) else batch_blobs(item):
+            times = uses.setdefault(digest, {})
+            times[item.user] = max(added_at, times.get(item.user, 0.0))
+
+    def apply(record: BlobRecord) -> BlobRecord:
+        for user, time in uses[record.digest].items():
+            record = record_expiry(record, user, time)
+        return record
+
+    update_blob_records(index, uses, apply)
 
 
 def update_blob_records(

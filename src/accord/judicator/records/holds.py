@@ -73,7 +73,7 @@ class HoldTracker(HoldCalls):
         self._note(_REQUESTS_HELD, UserName(user), cause[:_MAX_CAUSE_CHARS])
 
     def _observe_refusal(self, user: UserName, needed_bytes: int) -> None:
-        cause = (
+        cause = self._storage.explain_deletion_backlog(user) or (
             f"The quota is {format_size(self._storage.get_limit(user))}. Raise it, or delete tasks "
             "and files. See: accord user storage"
         )

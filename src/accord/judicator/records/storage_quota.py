@@ -37,6 +37,8 @@ from accord.core.model.user import (
     check_space,
     disk_hold_reason,
     find_payer,
+    name_deleted_account,
+    strip_account_suffix,
 )
 from accord.judicator.records.blob_ledger import BlobLedger
 from accord.ports.clock import Clock
@@ -54,6 +56,9 @@ RESULT_RESERVE_DIVISOR = 4
 """The reserve is the disk space that new tasks and uploads must leave free. Results may use it, except
 for the reserve divided by this number.
 """
+MAX_DELETED_QUOTAS = 4
+"""A user waits while more than this many quotas of their deleted blobs are still on the disk."""
+DELETION_RETRY_SECONDS = 3
 SHORTAGE_SECONDS = 120.0
 """After a result did not fit, the disk counts as short of space for this long."""
 
@@ -156,10 +161,32 @@ class StorageQuota(StorageCalls):
         self._update_hold_reasons()
         self._measured_at = started_at
 
+    def _list_users(self) -> set[UserName]:
+        names = self._task_bytes.users() | self._file_bytes.users()
+        return {UserName(strip_account_suffix(name)) for name in names}
+
+    def explain_deletion_backlog(self, user: UserName) -> str:
+        """Return why a user must wait for deleted blobs to leave the disk, or an empty string."""
+        deleted_bytes = self._file_bytes.get(name_deleted_account(user))
+        if deleted_bytes <= MAX_DELETED_QUOTAS * self.get_limit(user):
+            return ""
+        return (
+            f"{format_size(deleted_bytes)} of {user}'s deleted files are still on the disk, more than "
+            f"{MAX_DELETED_QUOTAS} times the quota. Wait up to five minutes, or have the quota raised."
+        )
+
+    def check_deletion_backlog(self, user: UserName) -> None:
+        """Raise StorageFull with ``retry_after`` if the user must wait before uploading more."""
+        if reason := self.explain_deletion_backlog(user):
+            self.observe_refusal(user, 0)
+            raise StorageFull(reason, retry_after=DELETION_RETRY_SECONDS)
+
     def _update_hold_reasons(self) -> None:
         uploads = self.get_upload_usage()
-        users = self._task_bytes.users() | self._file_bytes.users()
-        reasons = {user: self._usage_of(user, uploads).hold_reason for user in users}
+        reasons = {
+            user: self._usage_of(user, uploads).hold_reason or self.explain_deletion_backlog(user)
+            for user in self._list_users()
+        }
         if self._space is not None:
             reasons[NO_USER] = disk_hold_reason(self._space, self._reserve_bytes(self._space))
         self._hold_reasons = {user: reason for user, reason in reasons.items() if reason}
@@ -183,7 +210,7 @@ class StorageQuota(StorageCalls):
     def all_storage(self) -> Storage:
         self._measure_if_stale()
         uploaders = {*self.get_upload_usage()}
-        return self._storage_of(self._task_bytes.users() | self._file_bytes.users() | uploaders)
+        return self._storage_of(self._list_users() | uploaders)
 
     def _storage_of(self, names: set[UserName]) -> Storage:
         space = self._space or DiskSpace(free=0, size=0)
@@ -427,6 +454,7 @@ class UploadSpool(UploadCalls, BlobCalls):
                     self._discard(upload, entry)
                 raise
             with self._discard_if_full(upload, entry):
+                self._storage.check_deletion_backlog(_owner_to_user(entry.owner))
                 self._storage.check_capacity(
                     _owner_to_user(entry.owner), new_bytes, spooled_bytes=entry.size
                 )
@@ -499,6 +527,9 @@ class UploadSpool(UploadCalls, BlobCalls):
     def blob_size_for(self, digest: Digest, user: str) -> int | None:
         size = self._blobs.size_for(digest, UserName(user)) if user else None
         return self._blobs.begin_grace_period(digest, UserName(user), size)
+
+    def keep_blob(self, digest: Digest, user: str) -> int | None:
+        return self._blobs.promise_grace_period(digest, UserName(user)) if user else None
 
     def allow_blob(self, digest: Digest, user: str) -> int | None:
         size = self._blobs.allow(digest, UserName(user))

@@ -172,3 +172,22 @@ def test_task_can_reference_the_output_of_its_users_other_task(site: Site) -> No
     site.executor.finish(job, Result(verdict=Verdict.OK, execute=step))
     assert [head(site, token, DATA[: 1 << 20])[0] for token in (ann, bob)] == [200, 404]
     assert site.submit(ann, execute={"command": "cat"}, stdin={"sha256": digest})["id"]
+
+
+@pytest.mark.parametrize("role", [Role.SUBMITTER, Role.ADMIN])
+@pytest.mark.parametrize("method", ["PUT", "HEAD"])
+def test_an_upload_is_promised_its_day_unless_it_is_temporary(site, role, method):
+    ann = site.token("ann", role)
+    digest = hashlib.sha256(b"x").hexdigest()
+
+    def read_holder() -> Any:
+        site.judicator.context.blobs.flush()
+        return site.store.blob_records([digest])[digest].holders["ann"]
+
+    for verb in ("PUT", "HEAD"):
+        site.call(verb, f"{blob_url(b'x')}?temporary=true", token=ann, data=b"x")
+    assert not read_holder().promised_at
+    site.call(method, blob_url(b"x"), token=ann, data=b"x")
+    assert read_holder().promised_at
+    site.call("POST", "/api/v1/blobs/release", token=ann, json={"sha256": [digest]})
+    assert not read_holder().has_grace

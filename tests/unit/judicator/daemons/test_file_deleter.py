@@ -8,7 +8,10 @@ from pathlib import Path
 
 import pytest
 
+from accord.core.lifecycle.batch import BatchSource, NewBatch
+from accord.core.model.errors import StorageFull
 from accord.core.model.ids import Digest, UserName
+from accord.core.model.policy import Policy
 from accord.core.model.result import Content
 from accord.core.model.serialization import encode
 from accord.core.model.spec import Environment
@@ -18,7 +21,7 @@ from accord.judicator.daemons import file_deleter
 from accord.judicator.daemons.file_deleter import DELETION_DELAY_SECONDS
 from accord.stores import backup
 from tests.support.judicator_harness import JudicatorHarness
-from tests.support.judicator_helpers import make_result
+from tests.support.judicator_helpers import make_result, make_task_request
 from tests.support.memory.store import MemoryStore
 
 ADA, BOB = UserName("ada"), UserName("bob")
@@ -34,9 +37,9 @@ class World(JudicatorHarness):
         digest, size = self.judicator.commit_blob(name, user)
         return Content(digest=digest, size=size)
 
-    def use(self, blob: Content, user: UserName = ADA) -> Task:
+    def use(self, blob: Content, user: UserName = ADA, ttl: float | None = None) -> Task:
         """Return a finished task that references the blob."""
-        task = self.add(user=user, data=blob)
+        task = self.add(user=user, data=blob, ttl=ttl)
         self.judicator.cancel(task.id)
         return task
 
@@ -286,3 +289,71 @@ def test_an_idle_collector_looks_at_no_stored_blob(world: World) -> None:
     world.wait(DAY_SECONDS)
     after_next_check(world, lambda: pytest.fail("A blob was checked."))
     world.wait(3600)
+
+
+@pytest.mark.parametrize("is_promised", [False, True])
+@pytest.mark.parametrize("end", ["ttl", "batch", "purge_after", "delete_delay", "eviction"])
+def test_only_a_promised_upload_outlasts_the_expiry_of_its_task(tmp_path, end, is_promised):
+    world = World(tmp_path, user_storage=25_000 if end == "eviction" else 0)
+    policies = {"purge_after": Policy(purge_after=5), "delete_delay": Policy(delete_delay=5)}
+    world.policy = policies.get(end, world.policy)
+    world.judicator.leadership.stop()
+    judicator = world.new_judicator()
+    world.pass_time(2)
+    blob = world.upload()
+    if is_promised:
+        assert judicator.keep_blob(blob.digest, ADA) == SIZE
+    if end == "batch":
+        batch = judicator.create_batch(NewBatch(user=ADA, source=BatchSource.LIST, ttl=5))
+        judicator.extend_batch(batch.id, 0, [make_task_request(user=ADA, data=blob)], True)
+        judicator.cancel_batch(batch.id)
+    else:
+        task = world.use(blob, ttl={"ttl": 5, "eviction": DAY_SECONDS}.get(end))
+        judicator.mark_evictable(ADA, [task.id])
+    world.wait(3600)
+    world.wait(DAY_SECONDS - 3700)
+    assert not world.store.find_referrers([blob.digest])
+    assert (world.charged(), world.has(blob)) == (SIZE * is_promised, is_promised)
+    world.wait(100)
+    assert (world.charged(), world.has(blob)) == (0, False)
+
+
+def test_the_users_own_deletion_ends_a_promise(world: World) -> None:
+    blob = world.upload()
+    world.judicator.keep_blob(blob.digest, ADA)
+    world.use(blob, ttl=5)
+    world.wait(60)
+    world.judicator.purge(world.use(blob, ttl=3600).id)
+    world.wait(DELETION_DELAY_SECONDS)
+    assert (world.charged(), world.has(blob)) == (0, False)
+
+
+def test_releasing_uploads_ends_only_the_users_own_grace_periods(world: World) -> None:
+    blobs = [world.upload(user, b"%d" % n) for n, user in enumerate((ADA, ADA, ADA, BOB, ""))]
+    world.judicator.keep_blob(blobs[0].digest, ADA)
+    world.use(blobs[1])
+    world.upload(BOB, b"2")
+    world.clock.advance(1)
+    for _ in range(3):  # a repeat does not postpone the deletion
+        world.judicator.release_uploads(ADA, [blob.digest for blob in blobs])
+        world.wait(DELETION_DELAY_SECONDS / 2)
+    assert [*map(world.has, blobs)] == [False, True, True, True, True]
+
+
+@pytest.mark.parametrize("has_backup", [False, True])
+def test_a_user_waits_while_many_deleted_bytes_are_on_the_disk(tmp_path, has_backup):
+    world = World(tmp_path, user_storage=SIZE + 2000)
+    if has_backup:
+        world.store.put_if_absent("collector/backup/1", b"%f" % (world.store.now() + 3600))
+    for number in range(5):
+        world.judicator.purge(world.use(world.upload(ADA, bytes([number]) * SIZE)).id)
+        world.wait(0)
+    with pytest.raises(StorageFull, match="deleted files are still on the disk"):
+        world.upload()
+    world.upload(BOB, b"other")
+    world.add(user=ADA)  # its results could fill the disk too
+    world.machine().take(0)
+    assert [usage.user for usage in world.judicator.all_storage().users] == [BOB, ADA]
+    world.wait(DELETION_DELAY_SECONDS)
+    world.upload()
+    assert world.machine("e2").take()

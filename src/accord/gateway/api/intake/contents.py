@@ -139,6 +139,7 @@ class PendingBlobs:
             raise NotFound(
                 f"You have no blob {digest}. Upload it first: PUT /api/v1/blobs/{digest}",
                 field=path,
+                digest=digest,
             )
         return Content(digest=digest, size=size)
 
