@@ -20,6 +20,9 @@ import psutil
 from accord.boot.data_dir import DataLayout
 from accord.client import Client, Conflict
 from accord.client.model import UNFINISHED_STATUSES
+from accord.config import Settings
+from accord.core.model.ids import Digest
+from accord.stores.factory import open_storage
 from tests.support.uids import OWN_SERVER_UID
 from tests.support.waiting import poll_until
 
@@ -149,6 +152,11 @@ class RunningServer(GatewayClient):
             for task in client.list(status=[*UNFINISHED_STATUSES]):
                 with suppress(Conflict):  # it has just ended
                     client.cancel(task.id)
+
+    def remove_blobs(self, digests: Sequence[str]) -> None:
+        """Remove blobs now, as the collector would after some minutes."""
+        with open_storage(Settings(data=str(self.data))) as (store, blobs):
+            assert blobs.remove([*map(Digest, digests)], store.now() + 60) == {*digests}
 
     def _is_online(self) -> bool:
         status, page = self.get("/api/v1/executors")

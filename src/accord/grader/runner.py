@@ -228,6 +228,15 @@ class TaskRunner:
         except AccordClientError as error:
             log.info("Some tasks will stay until their TTL expires. %s", error.message)
 
+    def release_uploads(self, digests: Sequence[str]) -> None:
+        """Keep these uploads only for the tasks that exist. Does not wait for a server that is down."""
+        try:
+            with self._connect(timeout=_POLL_SECONDS) as client:
+                for start in range(0, len(digests), MAX_EVICTABLE_IDS):
+                    client.release_uploads(digests[start : start + MAX_EVICTABLE_IDS])
+        except AccordClientError as error:
+            log.warning("Some uploads will count toward your quota for a day. %s", error.message)
+
     def run(
         self, name: str, tasks: Sequence[Fields], batch_labels: Mapping[str, str] | None = None
     ) -> list[SampleResult]:
@@ -260,6 +269,10 @@ class TaskRunner:
         outage = Outage(self._outage_timeout)
         while True:
             task = self.client.submit(**arguments, ttl=self._ttl, wait=_POLL_SECONDS, key=key)
+            if key and task.status in ("cancelling", "cancelled"):
+                # An interrupted run has left this task. Later runs find its successor in the same way.
+                key = f"after-{task.id}"
+                continue
             key = ""
             task = self._wait(task, self.client.get, Client.cancel)
             if (outcome := read_task_outcome(task)).has_verdict:

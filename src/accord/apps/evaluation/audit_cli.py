@@ -116,11 +116,12 @@ def audit(
         common.check_output(output, [problems])
         check_formats(problems, output)
     accepted = _choose_accepted(keep or (), drop or ())
-    rows = (
-        (place, Row(document, paths, paths.get("reply") or ""))
-        for place, document in read_documents(problems, paths.get(ROWS_ROLE))
-    )
-    with common.open_session(url, token, options) as session:
+
+    def audit_rows(session: Session) -> list[_Finding]:
+        rows = (
+            (place, Row(document, paths, paths.get("reply") or ""))
+            for place, document in read_documents(problems, paths.get(ROWS_ROLE))
+        )
         read = partial(
             read_problem,
             store=session.store,
@@ -128,7 +129,12 @@ def audit(
             max_solutions=max_solutions,
         )
         progress = create_progress_display(SystemClock(), quiet=quiet)
-        findings = _audit_all(session, _read_problems(rows, read), progress)
+        return _audit_all(session, _read_problems(rows, read), progress)
+
+    with common.open_session(url, token, options) as session:
+        findings = common.repeat_if_uploads_are_lost(
+            session, [problems], partial(audit_rows, session)
+        )
         is_kept = [finding.flaws.keys() <= accepted for finding in findings]
         if output:
             write_rows(problems, paths.get(ROWS_ROLE), is_kept, output)

@@ -5,16 +5,17 @@ from __future__ import annotations
 import logging
 import os
 import sys
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Annotated
+from typing import IO, Annotated, TypeVar
 
 from typer import Option
 
 from accord.cli.connection import connect
 from accord.cli.errors import EXIT_UNAVAILABLE, EXIT_USAGE, CliError, print_error
 from accord.cli.options import parse_duration, parse_memory, parse_typed_object
+from accord.client import NotFound
 from accord.grader.errors import DataError, GraderError
 from accord.grader.formats.comparisons import COMPARISON_TYPES
 from accord.grader.formats.documents import ROWS_ROLE
@@ -27,6 +28,9 @@ from accord.grader.session import Session
 
 PROBLEMS_PER_ROUND = 500
 """So many problems are tried together. Their decisions are then saved, and survive an interruption."""
+_MAX_REUPLOADS = 3
+
+T = TypeVar("T")
 
 FieldOptions = Annotated[
     list[str] | None,
@@ -149,16 +153,52 @@ def check_output(output: Path, inputs: Sequence[Path]) -> None:
 
 @contextmanager
 def open_session(url: str | None, token: str | None, options: TaskOptions) -> Iterator[Session]:
-    """Connect to a server, and turn the grader's errors into CliError."""
+    """Connect to a server, and turn the grader's errors into CliError.
+
+    Afterwards, only the session's tasks keep its uploads, so deleting those tasks frees the space.
+    """
     # Rows are written again, and the tests of APPS have longer numbers than Python allows.
     sys.set_int_max_str_digits(MAX_INTEGER_DIGITS)
     log.addHandler(logging.StreamHandler())  # it announces an outage
     with connect(url, token) as client:
         runner = TaskRunner(client.url, token, report_wait=print_error)
+        digests: set[str] = set()
+
+        def upload(file: IO[bytes]) -> dict[str, str]:
+            reference = runner.client.upload(file)
+            digests.add(reference["sha256"])
+            return reference
+
         try:
             with runner.client:
-                yield Session(runner, options)
+                yield Session(runner, options, upload=upload)
         except DataError as error:
             raise CliError(str(error), EXIT_USAGE) from error
         except GraderError as error:
             raise CliError(str(error), EXIT_UNAVAILABLE) from error
+        finally:
+            runner.release_uploads(sorted(digests))
+
+
+def is_lost_upload(error: Exception) -> bool:
+    return isinstance(error, NotFound) and "digest" in error.document
+
+
+def repeat_if_uploads_are_lost(
+    session: Session, inputs: Sequence[Path], work: Callable[[], T]
+) -> T:
+    """Run ``work``, which reads the inputs and can resume, again if the server has deleted a test.
+
+    That happens after a day, or if the user deletes tasks or ends another command with the same tests.
+    """
+    has_pipe = not all(path.is_file() or path.is_dir() for path in inputs)
+    for _ in range(1 if has_pipe else 1 + _MAX_REUPLOADS):
+        try:
+            return work()
+        except NotFound as error:
+            if not is_lost_upload(error):
+                raise
+        session.forget_uploads()
+    raise CliError(
+        "The server has deleted some uploaded tests. Run the same command again to resume."
+    )

@@ -62,7 +62,10 @@ class Judge:
             self._complete(batch, [jobs[n] for n in pending])
             for line in self._client.batch_results(batch.id):
                 outcomes[pending[line["index"]]] = read_outcome(line)
-            pending = [n for n in pending if batch.done and not outcomes[n].has_verdict]
+            # The server closes a batch whose submission was interrupted long ago.
+            is_cut_short = not batch.open and batch.total < len(pending)
+            was_over = batch.done or batch.status == "cancelling" or is_cut_short
+            pending = [n for n in pending if was_over and not outcomes[n].has_verdict]
             labels = {FOLLOWS_LABEL: batch.id, **labels}
         return outcomes
 

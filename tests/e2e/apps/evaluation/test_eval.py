@@ -9,6 +9,8 @@ from typing import Any
 
 import pytest
 
+from accord.client import Client
+from accord.grader.runner import TaskRunner
 from tests.support.command_line import accord, start_accord
 from tests.support.waiting import poll_until
 
@@ -308,3 +310,36 @@ def test_interrupted_evaluation_resumes_and_retries_what_has_no_verdict(server, 
     assert (summary["passed"], summary["page"].endswith(batch.id)) == (2, True)
     assert [later.total for later in client.batches(search=tmp_path.name)] == [1, 2]
     assert not list(tmp_path.glob("*.resume"))
+
+
+def test_tests_are_uploaded_again_if_they_are_lost_and_released_at_the_end(
+    server, tmp_path, monkeypatch
+):
+    upload = Client.upload
+    uploaded: list[str] = []
+    released: list[str] = []
+
+    def lose_first_upload(client, file):
+        reference = upload(client, file)
+        uploaded.append(reference["sha256"])
+        if len(uploaded) == 1:
+            server.remove_blobs(uploaded)
+        return reference
+
+    monkeypatch.setattr(Client, "upload", lose_first_upload)
+    monkeypatch.setattr(Client, "release_uploads", lambda _, digests: released.extend(digests))
+    problem = {"task_id": "a", "input_output": {"inputs": [str(tmp_path) * 50], "outputs": ["1"]}}
+    summary, _ = evaluate(server, write_files(tmp_path, [problem], [("a", "print(1)")]))
+    assert (summary["passed"], uploaded.count(uploaded[0])) == (1, 2)
+    assert {*released} == {*uploaded}
+
+
+def test_a_check_that_an_interruption_has_cancelled_runs_again_once(server, client):
+    gate = client.submit(execute="true", requires={"tags": ["absent"]})
+    fields = {"execute": "true", "after": [{"id": gate.id, "on": "end"}]}
+    client.cancel(client.submit(**fields, ttl=60, key=gate.id).id)
+    client.cancel(gate.id)
+    runner = TaskRunner(server.url, None, ttl=60)
+    with runner.client:
+        first, second = (runner.run_task(fields, gate.id) for _ in range(2))
+    assert (first.ok, first.id) == (True, second.id)
