@@ -24,6 +24,7 @@ from accord.client import (
     Client,
     Conflict,
     Invalid,
+    NotFound,
     Unavailable,
     Unreachable,
     new_idempotency_key,
@@ -106,6 +107,8 @@ class Dispatcher:
         self._in_flight = 0
         """The number of groups whose tasks are not known to have ended."""
         self._unsent: deque[_Group] = deque()
+        self._sending: list[_Group] = []
+        """The groups in ``_sent`` that the server has neither accepted nor rejected yet."""
         self._sent: dict[str, dict[int, _Group]] = {}
         """The groups that were sent, by batch id and by their task's index in the batch."""
         self._watchers: dict[str, BatchWatcher] = {}
@@ -215,7 +218,7 @@ class Dispatcher:
 
     def _cancel_batch(self, batch_id: str) -> None:
         try:
-            with suppress(Conflict):  # already done
+            with suppress(Conflict, NotFound):  # already done, or even deleted
                 self._client.cancel_batch(batch_id)
                 self._client.wait_batch(batch_id, _CANCEL_TIMEOUT_SECONDS)
         except (AccordClientError, TimeoutError) as error:
@@ -273,7 +276,8 @@ class Dispatcher:
             if groups or self._open_batch:
                 self._send(groups)
         if self._open_batch and self.error is None:
-            self._retry(lambda: self._client.close_batch(self._open_batch))
+            with suppress(NotFound):
+                self._retry(lambda: self._client.close_batch(self._open_batch))
 
     def _send(self, groups: list[_Group]) -> None:
         """Add tasks to the open batch. With no tasks, this tells the server that the caller is alive."""
@@ -285,12 +289,14 @@ class Dispatcher:
         # Register the groups first, because a task may end before the response arrives.
         with self._changed:
             self._sent[batch_id].update(enumerate(groups, first))
+            self._sending = groups
         try:
             self._retry(lambda: self._client.extend_batch(batch_id, tasks, index=first))
             self._next_index += len(groups)
-        except (Conflict, Invalid) as error:
+        except (Conflict, Invalid, NotFound) as error:
             self._handle_rejection(groups, first, error)
         with self._changed:
+            self._sending = []
             self._changed.notify_all()
 
     def _create_batch(self) -> None:
@@ -314,16 +320,21 @@ class Dispatcher:
             self.batch_ids.append(batch_id)
 
     def _handle_rejection(self, groups: list[_Group], first: int, error: AccordClientError) -> None:
-        batch = self._retry(lambda: self._client.batch(self._open_batch))
-        if batch.status in ("cancelling", "cancelled"):
+        if isinstance(error, NotFound):
+            self._blobs.expire()
+        try:
+            batch = self._retry(lambda: self._client.batch(self._open_batch))
+        except NotFound:
+            batch = None
+        if batch and batch.status in ("cancelling", "cancelled"):
             raise TaskFailed(f"Batch {batch.id} was cancelled.") from error
-        rejected = groups[batch.total - first :]
-        self._next_index = batch.total
+        self._next_index = batch.total if batch else first
         with self._changed:
-            for index in range(batch.total, first + len(groups)):
-                del self._sent[batch.id][index]
-            # The batch was closed while this machine was asleep or cut off.
-            if isinstance(error, Conflict):
+            sent = self._sent[self._open_batch]
+            indexes = range(self._next_index, first + len(groups))
+            rejected = [sent.pop(index) for index in indexes if index in sent]
+            # The batch was closed while this machine was asleep or cut off, and may have been deleted.
+            if batch is None or isinstance(error, Conflict):
                 self._open_batch = ""
                 self._unsent.extendleft(reversed(rejected))
                 return
@@ -355,13 +366,16 @@ class Dispatcher:
         with ThreadPoolExecutor(_RESULT_THREADS, "accord-results") as pool:
             while watchers := self._wait_for_tasks():
                 ended = [
-                    self._retry(functools.partial(self._poll, batch_id, watcher, pool))
+                    self._retry(
+                        functools.partial(self._poll_unless_deleted, batch_id, watcher, pool)
+                    )
                     for batch_id, watcher in watchers
                 ]
                 wait = watchers[0][1].wait
-                self._retry(
-                    functools.partial(wait, _MAX_POLL_INTERVAL_SECONDS, had_results=any(ended))
-                )
+                with suppress(NotFound):  # the next poll notices a deleted batch
+                    self._retry(
+                        functools.partial(wait, _MAX_POLL_INTERVAL_SECONDS, had_results=any(ended))
+                    )
 
     def _wait_for_tasks(self) -> list[tuple[str, BatchWatcher]]:
         """Block until tasks are in flight, and return their batches. Empty if no more will be."""
@@ -371,6 +385,32 @@ class Dispatcher:
             if self._is_finished():
                 return []
             return [(id_, watcher) for id_, watcher in self._watchers.items() if self._sent[id_]]
+
+    def _poll_unless_deleted(
+        self, batch_id: str, watcher: BatchWatcher, pool: ThreadPoolExecutor
+    ) -> bool:
+        try:
+            return self._poll(batch_id, watcher, pool)
+        except NotFound:
+            with self._changed:
+                # Groups that never reached the batch go into the next one.
+                self._changed.wait_for(lambda: not self._sending or self.error)
+                lost = [*self._sent[batch_id].values()]
+                self._sent[batch_id].clear()
+                self._in_flight -= len(lost)
+            for group in lost:
+                self._fail_deleted(group)
+            return True
+
+    def _fail_deleted(self, group: _Group) -> None:
+        """Fail the calls of a deleted task. They have probably run, so they are not sent again."""
+        for call in group.calls.values():
+            call.future.fail(
+                TaskFailed(
+                    "The call's task was deleted before its result was read. Submit it again."
+                )
+            )
+        self._release(group, [])
 
     def _poll(self, batch_id: str, watcher: BatchWatcher, pool: ThreadPoolExecutor) -> bool:
         """Handle the changes of a batch's tasks. Return whether any has ended."""
@@ -420,10 +460,16 @@ class Dispatcher:
         is_wanted = has_started and not all(call.future.cancelled() for call in calls)
         if has_cancelled and not is_wanted and not group.is_withdrawn:
             group.is_withdrawn = True
-            with suppress(Conflict):  # already done
+            with suppress(Conflict, NotFound):  # already done, or even deleted
                 self._retry(functools.partial(self._client.cancel, result["id"]))
 
     def _finish(self, group: _Group, result: Mapping[str, Any]) -> None:
+        try:
+            self._complete_calls(group, result)
+        except NotFound:
+            self._fail_deleted(group)
+
+    def _complete_calls(self, group: _Group, result: Mapping[str, Any]) -> None:
         """Complete the futures of a task that has ended, and send the calls that it did not run again."""
         task_id = result["id"]
         records, footer = (

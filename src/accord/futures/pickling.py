@@ -17,10 +17,12 @@ import os
 import pickle
 import sys
 import threading
+import time
 import weakref
 import zlib
 from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import Future
+from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 from types import CodeType, FunctionType, ModuleType
@@ -28,7 +30,7 @@ from typing import IO, Any, cast
 
 import cloudpickle
 
-from accord.client import Client
+from accord.client import Client, Unavailable, Unreachable
 from accord.futures.project import find_main_script, to_portable
 from accord.futures.worker import wire
 
@@ -36,6 +38,8 @@ MAX_INLINE_BYTES = 256 << 10
 """Buffers and pickles larger than this become blobs, because many calls often share them."""
 MAX_BLOBS_PER_CALL = 64
 """The most blobs that one call may use. A task has at most 256 files."""
+_RENEW_INTERVAL_SECONDS = 120.0
+"""The server keeps the files of deleted tasks for five minutes, so a more recent upload is still there."""
 _FULL_CHECKSUM_BYTES = 8 << 20
 _CHECKSUM_SAMPLES = 256
 _CHECKSUM_SAMPLE_BYTES = 4096
@@ -60,12 +64,12 @@ class Blob:
 
 
 class BlobUploader:
-    """Uploads content once. Thread-safe. The server keeps a blob for as long as a task refers to it."""
+    """Uploads content once, and again if the server has deleted it with its tasks. Thread-safe."""
 
     def __init__(self, client: Client) -> None:
         self._client = client
         self._lock = threading.Lock()
-        self._uploaded: set[str] = set()
+        self._renewed_at: dict[str, float] = {}
         self._in_use: weakref.WeakValueDictionary[object, Blob] = weakref.WeakValueDictionary()
         """The blobs of buffers, by address, size and checksum.
 
@@ -74,10 +78,24 @@ class BlobUploader:
 
     def put(self, data: bytes | memoryview, digest: str = "") -> Blob:
         digest = digest or hashlib.sha256(data).hexdigest()
-        if digest not in self._uploaded:
+        if digest not in self._renewed_at or self.is_lost(digest):
             self._client.upload(cast("IO[bytes]", _BufferReader(memoryview(data))), sha256=digest)
-            self._uploaded.add(digest)
+            self._renewed_at[digest] = _read_wall_clock()
         return Blob(digest, len(data))
+
+    def is_lost(self, digest: str) -> bool:
+        """Return whether the server has deleted something that ``put`` has uploaded. If not, renew it."""
+        now = _read_wall_clock()
+        if now - self._renewed_at.get(digest, now) > _RENEW_INTERVAL_SECONDS:
+            with suppress(Unreachable, Unavailable):  # calls can be submitted during an outage
+                if not self._client.renew_upload(digest):
+                    return True
+            self._renewed_at[digest] = now
+        return False
+
+    def expire(self) -> None:
+        """Ask the server about each upload before its next use."""
+        self._renewed_at.update(dict.fromkeys(self._renewed_at.copy(), 0.0))
 
     def put_buffer(self, buffer: pickle.PickleBuffer, user: Future[Any] | None = None) -> Blob:
         """Upload an array. It is not hashed again while an unfinished call has it and it looks unchanged.
@@ -95,6 +113,10 @@ class BlobUploader:
                 blob.owner = owner
             blob.last_user = user or blob.last_user
             return blob
+
+
+def _read_wall_clock() -> float:
+    return time.time()  # noqa: TID251 - the monotonic clock stops while a laptop sleeps
 
 
 def _checksum(view: memoryview) -> int:

@@ -82,6 +82,10 @@ class TaskTemplate:
     automatic environment.
     """
 
+    def list_uploads(self) -> list[str]:
+        contents = (self.fields["data"], *self.files.values())
+        return [c["sha256"] for c in contents if isinstance(c, Mapping) and "sha256" in c]
+
     def build_task(self, name: str, files: Mapping[str, Content]) -> dict[str, Any]:
         fields = {**self.fields, "warm_worker": self.fields["warm_worker"] or new_idempotency_key()}
         return spec({**self.files, **files}, name=name, **fields)
@@ -176,6 +180,9 @@ class TemplateBuilder:
 
     def build(self, modules: set[str]) -> TaskTemplate:
         """Return a template whose tasks can import these modules."""
+        if self._template and any(map(self._blobs.is_lost, self._template.list_uploads())):
+            project = self._get_project()
+            self._use(project.rescan(project.packages))
         self._provide(modules)
         if self._template is None:
             pickler = self.create_pickler()

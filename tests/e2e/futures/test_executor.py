@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import functools
+import hashlib
 import operator
 import os
 import pickle
@@ -19,6 +20,7 @@ import cloudpickle
 import pytest
 
 from accord.client import Client, Invalid, Unschedulable
+from accord.client.batch_watcher import BatchWatcher
 from accord.futures import Executor, RemoteError, RemoteFuture, TaskFailed
 from tests.support.running_server import RunningServer, clean_env
 from tests.support.waiting import poll_until
@@ -254,6 +256,40 @@ def test_calls_go_on_in_a_new_batch_if_the_server_has_closed_theirs(
     with open_executor(server, name="slept") as executor:
         executor.submit(halve, 2).result(TIMEOUT_SECONDS)
         client.close_batch(next(client.batches(search="slept")).id)
+        assert executor.submit(halve, 4).result(TIMEOUT_SECONDS) == 2
+
+
+@pytest.mark.parametrize("has_later_call", [False, True])
+def test_an_executor_outlives_the_deletion_of_its_batch_and_files(
+    server, client, monkeypatch, has_later_call
+):
+    data = os.urandom(300_000)
+    given = os.urandom(300_000)
+    with open_executor(server, name="tidied", files={"given": given}) as executor:
+        executor.submit(len, data).result(TIMEOUT_SECONDS)
+        batch = client.close_batch(next(client.batches(search="tidied")).id)
+        client.purge_batch(client.wait_batch(batch.id, TIMEOUT_SECONDS).id)
+        server.remove_blobs([hashlib.sha256(content).hexdigest() for content in (data, given)])
+        monkeypatch.setattr("accord.futures.pickling._RENEW_INTERVAL_SECONDS", 0)
+        if has_later_call:
+            assert executor.submit(len, data).result(TIMEOUT_SECONDS) == len(data)
+    assert executor._dispatcher.error is None
+
+
+def test_only_the_calls_whose_results_were_deleted_fail(server, client, monkeypatch):
+    poll = BatchWatcher.poll
+
+    def delete_then_poll(watcher):
+        monkeypatch.undo()
+        batch = next(client.batches(search="unread"))
+        poll_until(lambda: client.batch(batch.id).total)
+        client.purge_batch(client.wait_batch(client.close_batch(batch.id).id, TIMEOUT_SECONDS).id)
+        return poll(watcher)
+
+    monkeypatch.setattr(BatchWatcher, "poll", delete_then_poll)
+    with open_executor(server, name="unread") as executor:
+        with pytest.raises(TaskFailed, match="was deleted"):
+            executor.submit(halve, 2).result(TIMEOUT_SECONDS)
         assert executor.submit(halve, 4).result(TIMEOUT_SECONDS) == 2
 
 
