@@ -291,12 +291,12 @@ def write_workspace(client: Client, template: str = "base") -> tuple[str, bytes]
     """Return a paused workspace, and the content of its file."""
     call = WorkspaceClient(client).call
     id_ = call("POST", "workspaces", template=template, on_timeout="pause", memory=128 << 20)["id"]
-    request(client, "PUT", f"workspaces/{id_}/files?path=/home/user/file", text := make_text())
+    request(client, "PUT", f"workspaces/{id_}/files?path=file", text := make_text())
     call("POST", "workspaces", id_, "pause")
     return id_, text
 
 
-def read_workspace(client: Client, id_: str, path: str = "/home/user/file") -> bytes:
+def read_workspace(client: Client, id_: str, path: str = "file") -> bytes:
     WorkspaceClient(client).call("POST", "workspaces", id_, "resume", timeout=600)
     return request(client, "GET", f"workspaces/{id_}/files?path={path}")
 

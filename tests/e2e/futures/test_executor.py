@@ -280,8 +280,10 @@ def test_only_the_calls_whose_results_were_deleted_fail(server, client, monkeypa
     poll = BatchWatcher.poll
 
     def delete_then_poll(watcher):
+        batch = client.batch(watcher._batch_id)
+        if batch.name != "unread":  # the shared executor may still watch an earlier test's calls
+            return poll(watcher)
         monkeypatch.undo()
-        batch = next(client.batches(search="unread"))
         poll_until(lambda: client.batch(batch.id).total)
         client.purge_batch(client.wait_batch(client.close_batch(batch.id).id, TIMEOUT_SECONDS).id)
         return poll(watcher)

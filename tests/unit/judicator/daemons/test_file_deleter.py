@@ -352,7 +352,7 @@ def test_a_user_waits_while_many_deleted_bytes_are_on_the_disk(tmp_path, has_bac
         world.upload()
     world.upload(BOB, b"other")
     world.add(user=ADA)  # its results could fill the disk too
-    world.machine().take(0)
+    assert not world.machine().poll(vacant=1).assign
     assert [usage.user for usage in world.judicator.all_storage().users] == [BOB, ADA]
     world.wait(DELETION_DELAY_SECONDS)
     world.upload()
