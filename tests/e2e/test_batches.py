@@ -117,17 +117,19 @@ def test_wait_exits_1_if_a_task_failed_also_after_retry(server, tmp_path):
     stderr_lines = result.stderr.decode().splitlines()
     assert "2 failed" in stderr_lines[-3]
     assert stderr_lines[-2].startswith(f"accord: batch {batch_id}: ")
-    cause = r"2 run failed, exit code 1 \(such as \S+\): no input 2"
+    cause = r"2 runtime error, exit code 1 \(such as \S+\): no input 2"
     assert re.fullmatch(f"  {cause}", stderr_lines[-1])
     assert re.search(cause, accord(server, "batch", "show", batch_id).stdout.decode())
     again = accord(server, "retry", batch_id, "--wait", "-q")
     assert (again.returncode, again.stdout.decode()) == (1, f"{batch_id} done\n")
     assert accord(server, "batch", "show", "--wait", batch_id, "-q").returncode == 1
-    assert b"1 success, 2 run_failed" in normalize_counts(accord(server, "batch", "show", batch_id))
+    assert b"1 success, 2 runtime_error" in normalize_counts(
+        accord(server, "batch", "show", batch_id)
+    )
 
 
 def normalize_counts(result):
-    return result.stdout.replace(b"2 run_failed, 1 success", b"1 success, 2 run_failed")
+    return result.stdout.replace(b"2 runtime_error, 1 success", b"1 success, 2 runtime_error")
 
 
 def test_reduce_task_sees_all_results_of_a_stream(server, tmp_path, client):

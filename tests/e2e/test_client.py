@@ -191,7 +191,7 @@ def test_a_task_waits_for_another_and_finds_its_files(server, client):
     httpx.post(f"{server.url}/api/v1/tasks/{first.id}/stdin?close=true", content=b"6")
     assert client.wait(second.id).stdout == "42\n"
     assert client.wait(last.id).reason == "dependency_failed"
-    assert f"{third.id} ended as run failed" in client.explain(last.id)
+    assert f"{third.id} ended as runtime error" in client.explain(last.id)
 
 
 def test_a_list_of_tasks_may_be_larger_than_a_request(client):

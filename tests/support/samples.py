@@ -94,6 +94,13 @@ def succeeded(number: int = 1, **changes: Any) -> Task:
     return task(number, **{"replicas": (ended(),), "canonical": 0, **changes})
 
 
+def judged(number: int, verdict: Verdict, *, has_compiled: bool = True) -> Task:
+    """A task of batch 1 with this verdict."""
+    step = StepResult(exit_code=1)
+    result = Result(verdict=verdict, compile=step, execute=step if has_compiled else None)
+    return succeeded(number, batch=batch_id(1), replicas=(ended(0, result),))
+
+
 def failed(number: int = 1, message: str = "No room.", **changes: Any) -> Task:
     """A task that failed because of executor errors: a dead letter."""
     replica = Replica(

@@ -6,10 +6,9 @@ import json
 import re
 import sys
 from collections.abc import Iterable, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, Literal
+from typing import Any, Literal, get_args
 
-if TYPE_CHECKING:
-    from accord.client import Batch, Task
+from accord.client.model import Batch, FailingVerdict, Task
 
 _STATUS_STYLES = {
     "success": "green",
@@ -17,12 +16,15 @@ _STATUS_STYLES = {
     "online": "green",
     "blocked": "green",
     "cancelled": "dim",
-    "pending": "yellow",
-    "compiling": "yellow",
-    "running": "yellow",
-    "retrying": "yellow",
-    "cancelling": "yellow",
+    "pending": "blue",
+    "compiling": "blue",
+    "running": "blue",
+    "retrying": "blue",
+    "cancelling": "blue",
     "draining": "yellow",
+    **dict.fromkeys(get_args(FailingVerdict), "yellow"),
+    # Red is for Accord's own failures.
+    **dict.fromkeys(("failed", "lost", "client_error", "validate_error", "no_reply"), "red"),
 }
 
 
@@ -77,6 +79,8 @@ def print_fields(fields: Iterable[tuple[str, object]]) -> None:
 def print_status(task_or_batch: Batch | Task, *, json: bool) -> None:
     if json:
         print_json_lines([task_or_batch.raw])
+    elif isinstance(task_or_batch, Task):
+        print(f"{task_or_batch.id} {task_or_batch.display_status}")
     else:
         print(f"{task_or_batch.id} {task_or_batch.status}")
 
@@ -109,15 +113,9 @@ def print_table(
     for column, width in zip(columns, widths, strict=True):
         table.add_column(column, width=width, no_wrap=overflow == "ellipsis", overflow=overflow)
     for row in cells:
-        table.add_row(*(Text(cell, style=_cell_style(cell)) for cell in row))
+        table.add_row(*(Text(cell, style=_STATUS_STYLES.get(cell, "")) for cell in row))
     total_width = sum(widths) + _COLUMN_GAP_CHARS * len(widths)
     Console(file=sys.stdout, width=total_width, soft_wrap=True).print(table)
-
-
-def _cell_style(cell: str) -> str:
-    if cell in _STATUS_STYLES:
-        return _STATUS_STYLES[cell]
-    return "red" if cell.endswith(("_failed", "_error", "_limit", "failed", "lost")) else ""
 
 
 def escape_unprintable(text: str) -> str:

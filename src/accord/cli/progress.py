@@ -204,7 +204,7 @@ def _create_bar() -> Progress:
 
     return Progress(
         TextColumn("{task.description}"),
-        BarColumn(bar_width=None),
+        BarColumn(bar_width=None, complete_style="blue", pulse_style="blue"),  # by default, red
         TextColumn("{task.fields[summary]}"),
         console=Console(file=sys.stderr),
         auto_refresh=False,

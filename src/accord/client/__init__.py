@@ -32,6 +32,7 @@ from accord.client.local_server import DEFAULT_URL
 from accord.client.model import (
     Assignment,
     Batch,
+    BatchStatus,
     Case,
     Event,
     ExceptionInfo,
@@ -43,6 +44,8 @@ from accord.client.model import (
     Score,
     StoreMember,
     Task,
+    TaskStatus,
+    Verdict,
 )
 from accord.client.options import Limits, Redundancy, Requirements, TaskOptions
 from accord.client.responses import BatchResult
@@ -59,6 +62,7 @@ __all__ = [
     "AsyncClient",
     "Batch",
     "BatchResult",
+    "BatchStatus",
     "Case",
     "Client",
     "Conflict",
@@ -81,11 +85,13 @@ __all__ = [
     "StoreMember",
     "Task",
     "TaskOptions",
+    "TaskStatus",
     "TooLarge",
     "Unauthenticated",
     "Unavailable",
     "Unreachable",
     "Unschedulable",
+    "Verdict",
     "load_cases",
     "new_idempotency_key",
     "spec",

@@ -400,6 +400,7 @@ class Client(CourseMethods):
 
         Filters: ``status``, ``user``, ``batch``, ``label``, ``since``, ``until``, ``search``,
         ``dead_letter_group``, ``order``. Times are ISO 8601, or seconds since the epoch.
+        ``status`` also takes verdicts, such as ``time_limit``.
 
         Raises Invalid for a filter that is not valid.
         """

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import dataclasses
 from collections.abc import Mapping, Sequence
-from typing import Annotated, Any, Self, TypedDict, TypeVar
+from typing import Annotated, Any, Literal, Self, TypedDict, TypeVar
 
 from accord.client.display import format_repr, render_html
 
@@ -18,7 +18,38 @@ Nullable = Annotated[_T, "nullable"]
 Timestamp = Annotated[str, "timestamp"]
 """A time as ISO 8601 in UTC."""
 
-UNFINISHED_STATUSES = frozenset(
+TaskStatus = Literal[
+    "pending",
+    "compiling",
+    "running",
+    "validating",
+    "retrying",
+    "cancelling",
+    "success",
+    "compile_failed",
+    "run_failed",
+    "wrong_answer",
+    "format_error",
+    "failed",
+    "cancelled",
+]
+SubmissionStatus = Literal["graded", "ungraded", "abandoned"]
+"""The further statuses in lists of submissions."""
+BatchStatus = Literal["receiving", "running", "finishing", "cancelling", "done", "cancelled"]
+FailingVerdict = Literal[
+    "compile_error",
+    "runtime_error",
+    "wrong_answer",
+    "format_error",
+    "time_limit",
+    "memory_limit",
+    "output_limit",
+    "disk_limit",
+]
+Verdict = Literal["ok", FailingVerdict]
+StatusOrVerdict = Literal[TaskStatus, Verdict]
+
+UNFINISHED_STATUSES: frozenset[TaskStatus] = frozenset(
     {"pending", "compiling", "running", "validating", "retrying", "cancelling"}
 )
 _MAX_SHOWN_CASES = 10
@@ -84,7 +115,7 @@ class Replica(StepUsage):
     """How it ended: success, client_error, no_reply, couldnt_send, didnt_need, validate_error, aborted,
     detached or retried. With success the program got a verdict, good or bad.
     """
-    verdict: str | None = None
+    verdict: Verdict | None = None
     """The verdict about the program, if the outcome is ``success``."""
     validity: str = ""
     """The state of comparing this replica's result with the others: init, valid, invalid, inconclusive,
@@ -218,7 +249,7 @@ class Case(Usage):
     number: int
     """The test case's number, starting at 1."""
     name: str = ""
-    verdict: str | None = None
+    verdict: Verdict | None = None
     """The test case's verdict, or None if it was not run."""
     points: Nullable[float] = 0.0
     """The points earned. A problem has them only for samples with points."""
@@ -258,7 +289,7 @@ class Task(StepUsage):
     """A task with its result."""
 
     id: str
-    status: str = ""
+    status: TaskStatus | SubmissionStatus = "pending"
     user: str = ""
     name: str = ""
     language: Nullable[str] = ""
@@ -271,7 +302,7 @@ class Task(StepUsage):
     labels: Mapping[str, str] = dataclasses.field(default_factory=dict)
     priority: int = 0
     """Higher priorities run first."""
-    verdict: str | None = None
+    verdict: Verdict | None = None
     """How the program ended. None if there is no result."""
     reason: str | None = None
     """If the status is failed, why there is no result."""
@@ -390,6 +421,13 @@ class Task(StepUsage):
         return self.status not in UNFINISHED_STATUSES
 
     @property
+    def display_status(self) -> StatusOrVerdict | SubmissionStatus:
+        """The status, with the verdict in place of ``compile_failed`` and ``run_failed``."""
+        if self.verdict and self.status in ("compile_failed", "run_failed"):
+            return self.verdict
+        return self.status
+
+    @property
     def result_count(self) -> int:
         """The number of replicas that produced a verdict."""
         return sum(replica.outcome == "success" for replica in self.replicas)
@@ -411,8 +449,7 @@ class Task(StepUsage):
         """Return the view that a notebook shows."""
         fields = {
             "name": self.name,
-            "status": self.status,
-            "verdict": self.verdict,
+            "status": self.display_status,
             "reason": self.reason or self.unschedulable,
             "feedback": self.feedback and self.feedback.message,
             "score": None if self.score is None else f"{self.score:g} of {self.max_score or 0:g}",
@@ -451,7 +488,7 @@ class Batch(_ApiModel):
     labels: Mapping[str, str] = dataclasses.field(default_factory=dict)
     source: str = ""
     """Where the batch's tasks come from: list, stream or template."""
-    status: str = ""
+    status: BatchStatus = "receiving"
     """The batch's status: receiving, running, finishing, cancelling, done or cancelled."""
     done: bool = False
     """Whether it has ended, successfully or not."""
@@ -463,6 +500,8 @@ class Batch(_ApiModel):
     """The number of tasks that the template expands to, or that have been added so far."""
     counts: Mapping[str, int] = dataclasses.field(default_factory=dict)
     """The number of tasks created so far, by status."""
+    display_counts: Mapping[StatusOrVerdict, int] = dataclasses.field(default_factory=dict)
+    """The same, with verdicts such as ``time_limit`` in place of ``compile_failed`` and ``run_failed``."""
     to_generate: int = 0
     """The number of tasks that have yet to be generated from the template."""
     open: bool = False
@@ -473,7 +512,7 @@ class Batch(_ApiModel):
     """For each parameter: its list, its range, or the number of CSV rows."""
     reduce_task: Nullable[str] = ""
     """The ID of the reduce task, once it is submitted."""
-    reduce_status: Nullable[str] = ""
+    reduce_status: Nullable[Literal[TaskStatus, ""]] = ""
     """The status of the reduce task, if there is one."""
     rate: float = 0.0
     """Tasks finished per second, over the last minute."""
@@ -533,7 +572,7 @@ class Batch(_ApiModel):
             "explanation": self.explanation,
             "reduce task": f"{self.reduce_task} {self.reduce_status}".strip(),
         }
-        counts = [(status, count) for status, count in self.counts.items() if count]
+        counts = [(status, count) for status, count in self.display_counts.items() if count]
         return render_html(f"Batch {self.id}", fields, columns=("status", "tasks"), rows=counts)
 
 

@@ -7,6 +7,8 @@ import os
 from collections.abc import Iterable, Mapping
 from typing import Required, TypedDict
 
+from accord.client.model import StatusOrVerdict
+
 UploadRef = Mapping[str, str]
 """The return value of ``Client.upload``, accepted in place of content."""
 Content = str | bytes | os.PathLike[str] | UploadRef
@@ -187,7 +189,8 @@ class _Filters(TypedDict, total=False):
 class TaskFilters(_Filters, total=False):
     """Selects tasks. Times are ISO 8601, or seconds since the epoch."""
 
-    status: str | Iterable[str] | None
+    status: StatusOrVerdict | Iterable[StatusOrVerdict] | None
+    """One or more statuses or verdicts, such as ``pending`` or ``time_limit``."""
     batch: str | None
     dead_letter_group: str | None
     order: str | None

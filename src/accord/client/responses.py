@@ -5,7 +5,7 @@ of the HTTP API. A newer server may add keys. Times are ISO 8601 in UTC.
 from collections.abc import Mapping, Sequence
 from typing import NotRequired, TypedDict
 
-from accord.client.model import TestIsolation, Toolchain
+from accord.client.model import TaskStatus, TestIsolation, Toolchain, Verdict
 
 ParameterValue = str | int | float | bool
 
@@ -23,9 +23,9 @@ class _TaskOutcome(TypedDict):
     name: str
     labels: Mapping[str, str]
     parameters: Mapping[str, ParameterValue]
-    status: str
+    status: TaskStatus
     reason: str | None
-    verdict: str | None
+    verdict: Verdict | None
     score: float | None
     executor: str | None
     wall_time: float | None

@@ -150,7 +150,7 @@ class LibraryChecker:
             {"name": name, "language": language, "stdin": preset.sample_input} | canary
         )
         if not task.ok:
-            message = " ".join((task.compile_stderr or task.stderr or task.status).split())
+            message = " ".join((task.compile_stderr or task.stderr or task.display_status).split())
             fault = f"fails on a correct program ({message[:_MAX_QUOTED_CHARS]})"
             raise _language_error(language, fault)
         return _describe_runtime(task)

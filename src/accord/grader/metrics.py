@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 from accord.grader.rewards import Reward
 
-_METRIC_BY_STATUS = {"time_limit": "timeout", "no_code": "no_code", "skipped": "skipped"}
+_STATUS_METRICS = ("time_limit", "no_code", "skipped")
 _ERROR_METRIC = "error"
 _ANSWERED_STATUSES = ("passed", "wrong_answer", "format_error")
 
@@ -16,8 +16,8 @@ def compute_shares(rewards: Sequence[Reward]) -> dict[str, float]:
 
     A share of 0 is included, because a trainer averages each metric only over the calls that report it.
     """
-    counts = dict.fromkeys([*_METRIC_BY_STATUS.values(), _ERROR_METRIC], 0)
+    counts = dict.fromkeys([*_STATUS_METRICS, _ERROR_METRIC], 0)
     for reward in rewards:
         if reward.status not in _ANSWERED_STATUSES:
-            counts[_METRIC_BY_STATUS.get(reward.status, _ERROR_METRIC)] += 1
+            counts[reward.status if reward.status in _STATUS_METRICS else _ERROR_METRIC] += 1
     return {metric: count / max(len(rewards), 1) for metric, count in counts.items()}

@@ -11,7 +11,7 @@ import msgspec
 from accord.client import Task
 from accord.core.grading.cases import MAX_TIMEOUTS_CHECK
 from accord.core.grading.function_tests import NO_ANSWER_CHECK
-from accord.core.lifecycle.status import Reason
+from accord.core.lifecycle.status import Reason, display_status_of
 from accord.core.model.failures import FAILURE_KINDS, KILLS_EXECUTORS_MESSAGE
 from accord.core.model.result import TestIsolation
 
@@ -30,7 +30,7 @@ REFUSAL_LABEL = "refusal"
 """The label of a task that stands for a reply without code. Its value is the reason."""
 _DESCRIPTION_BY_CODE = {kind.code: kind.description for kind in FAILURE_KINDS}
 _LINE_PATTERN = re.compile(r"line ([0-9]{1,9})")
-_CHUNK_CALL_PATTERN = re.compile(r"accord_call_all\(.*\)(?= did not return)")
+_CHUNK_CALL_PATTERN = re.compile(r"accord_call_all\(.*\)(?= did not return| hit the )")
 """Feedback names the request for a chunk if the program ends in it, which means nothing to users."""
 
 
@@ -128,9 +128,9 @@ def read_task_outcome(task: Task) -> SampleResult:
 
 def read_outcome(line: Mapping[str, Any]) -> SampleResult:
     """Convert a line of a batch's results."""
-    reason = line["feedback"] or line["error"] or line["status"]
+    reason = line["feedback"] or line["error"] or display_status_of(line["status"], line["verdict"])
     if line["verdict"] == "compile_error":
-        reason = "It does not compile."
+        reason = "Compile error."
     if line["verdict"] and line["verdict"].endswith("_limit"):
         reason = (
             f"{line['verdict'].replace('_', ' ').capitalize()}. {line['feedback'] or ''}".strip()

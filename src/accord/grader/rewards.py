@@ -5,13 +5,14 @@ from __future__ import annotations
 import hashlib
 import marshal
 from collections.abc import Callable, Collection, Mapping, Sequence
-from typing import Any
+from typing import Any, Literal, cast
 
 import msgspec
 
 from accord.client import NotFound, StorageFull, Unavailable, Unreachable
 from accord.client.display import format_repr
 from accord.client.errors import hide_password
+from accord.client.model import FailingVerdict
 from accord.core.lifecycle.sandbox_advice import LANDLOCK_ADVICE, names_denial
 from accord.core.model.result import TestIsolation
 from accord.grader.credit import Credit, add_partial_credit, count_passed
@@ -46,13 +47,17 @@ _BROKEN_ADVICE = (
 )
 _UNISOLATED_ADVICE = "To train on it although a reply could cheat, pass allow_unisolated=True."
 
+RewardStatus = Literal[
+    "passed", "no_code", "unsupported", "bad_input", "kills_executors", "skipped", FailingVerdict
+]
+
 
 class Reward(msgspec.Struct, frozen=True, kw_only=True):
     """The grade of one reply."""
 
     value: float | None
     """From 0 to 1. It is None only if the problem was skipped."""
-    status: str
+    status: RewardStatus
     """``passed``, ``no_code``, ``unsupported``, ``bad_input``, ``kills_executors``, ``skipped``, or a
     verdict such as ``wrong_answer``, ``format_error``, ``runtime_error`` or ``time_limit``.
     """
@@ -300,10 +305,11 @@ class RewardPipeline:
             reason += f" The limit is {seconds:g} s, from the time of the problem's solution."
         if outcome.sandbox == "landlock" and names_denial(reason):
             reason += f" {LANDLOCK_ADVICE}"
+        failure = cast(RewardStatus, outcome.failure_kind.replace(" ", "_"))
         share = credit.passed / credit.total
         reward = Reward(
             value=share if self._options.partial_credit else float(outcome.passed),
-            status="passed" if outcome.passed else outcome.failure_kind.replace(" ", "_"),
+            status="passed" if outcome.passed else failure,
             reason=reason,
             code=program.code.text,
             passed_tests=credit.passed,

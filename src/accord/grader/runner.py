@@ -113,7 +113,9 @@ def _describe_wait(client: Client, resource: Task | Batch) -> str:
         limits = resource.labels.get(LIMITS_LABEL)
         sentence = f" Its limits are {limits}." if limits else ""
         return f'Task {resource.id} ("{resource.name}"): {client.explain(resource.id)}{sentence}'
-    counts = ", ".join(f"{count} {status}" for status, count in resource.counts.items() if count)
+    counts = ", ".join(
+        f"{count} {status}" for status, count in resource.display_counts.items() if count
+    )
     statuses = sorted(UNFINISHED_STATUSES)
     oldest = next(client.list(batch=resource.id, status=statuses, order="oldest", limit=1), None)
     cause = _describe_wait(client, oldest) if oldest else resource.explanation

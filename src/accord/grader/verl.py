@@ -20,7 +20,7 @@ def compute_score(*args: Any, **keywords: Any) -> float | dict[str, Any] | list[
     """Grade replies for any of verl's reward managers. Raises what ``Grader.grade_batch`` raises.
 
     Most managers pass ``data_source``, ``solution_str``, ``ground_truth`` and ``extra_info``, and get a
-    dictionary with ``score``, ``acc``, ``isolated``, ``timeout``, ``error``, ``no_code``, ``skipped`` and
+    dictionary with ``score``, ``acc``, ``isolated``, ``time_limit``, ``error``, ``no_code``, ``skipped`` and
     ``reason``. The manager ``batch`` passes lists under the plural names, and gets a list. The manager
     ``prime`` passes the four by position, and gets only the score, because it would turn a dictionary into 0.
 

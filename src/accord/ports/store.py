@@ -87,7 +87,7 @@ class Writes(msgspec.Struct, frozen=True, kw_only=True):
     """Changed batches, each with the stored version plus one."""
     purged_batches: Sequence[BatchId] = ()
     """Batches to delete. One that still has tasks is kept."""
-    corrections: Mapping[BatchId, Mapping[Status, int]] = {}
+    corrections: Mapping[BatchId, Mapping[str, int]] = {}
     """Amounts to add to the counters of batches; see ``BatchStore.find_drift``."""
     forgotten_executors: Sequence[ExecutorName] = ()
     """Executors to delete with their reliability records, before the next two fields apply."""
@@ -279,7 +279,7 @@ class BatchStore(Protocol):
     """Batches and their counters.
 
     The counters change in the same commits as the batch's tasks, by ``TaskIndex.batch`` and
-    ``TaskIndex.status``. Reading them costs the same however many tasks there are.
+    ``status_key_of``. Reading them costs the same however many tasks there are.
     """
 
     def batch_by_key(self, user: UserName, key: str) -> Batch | None:
@@ -326,7 +326,7 @@ class BatchStore(Protocol):
     ) -> list[Task]:
         """Return the batch's current tasks in these statuses (empty for all), by id, after ``after``."""
 
-    def find_drift(self, batch: BatchId) -> dict[Status, int]:
+    def find_drift(self, batch: BatchId) -> dict[str, int]:
         """Count the batch's tasks in one snapshot, and return what its counters lack, omitting zeros."""
 
 

@@ -5,17 +5,22 @@ from __future__ import annotations
 import threading
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from typing import TypeVar
+from typing import Any, TypeVar
 
 from accord.core.lifecycle.batch import SUBMISSION_IDLE_TIMEOUT_SECONDS, Batch
 from accord.core.lifecycle.status import (
     OPEN_STATUSES,
-    Status,
+    TaskSummary,
 )
+from accord.core.lifecycle.status_keys import status_key_of, status_of_key
+from accord.core.model.errors import Corrupt
 from accord.core.model.ids import BatchId, TaskId
+from accord.core.model.serialization import Decoder
 from accord.ports.clock import Clock
+from accord.ports.store import TaskScore
 
 T = TypeVar("T")
+_read_summary = Decoder(TaskSummary)
 
 ReplicaSelector = tuple[TaskId, int | None]
 """A task ID and a replica number; None selects all of the task's replicas."""
@@ -81,7 +86,7 @@ _OPEN_STATUSES = frozenset(status.value for status in OPEN_STATUSES)
 class CounterDeltas:
     """Accumulates one commit's changes to user and batch counters, so that each counter is written once.
 
-    Statuses are given as their string values.
+    Statuses are given as status keys.
     """
 
     def __init__(self) -> None:
@@ -99,16 +104,16 @@ class CounterDeltas:
         if batch is not None:
             self.batches[batch, status] += 1
 
-    def add_corrections(self, corrections: Mapping[BatchId, Mapping[Status, int]]) -> None:
+    def add_corrections(self, corrections: Mapping[BatchId, Mapping[str, int]]) -> None:
         for batch, drift in corrections.items():
             for status, number in drift.items():
-                self.batches[batch, status.value] += number
+                self.batches[batch, status] += number
 
-    def group_by_batch(self) -> dict[BatchId, dict[Status, int]]:
+    def group_by_batch(self) -> dict[BatchId, dict[str, int]]:
         """Return the deltas of each batch whose tasks were written."""
-        deltas: dict[BatchId, dict[Status, int]] = {}
+        deltas: dict[BatchId, dict[str, int]] = {}
         for (batch, status), delta in self.batches.items():
-            deltas.setdefault(BatchId(batch), {})[Status(status)] = delta
+            deltas.setdefault(BatchId(batch), {})[status] = delta
         return deltas
 
     def count_completion(self, status: str, batch: str | None, previous_status: str | None) -> None:
@@ -121,9 +126,24 @@ class CounterDeltas:
             self.ended[batch] += 1
 
 
-def subtract_counts(
-    counted: Mapping[Status, int], stored: Mapping[Status, int]
-) -> dict[Status, int]:
+def subtract_counts(counted: Mapping[str, int], stored: Mapping[str, int]) -> dict[str, int]:
     """Return what must be added to ``stored`` to get ``counted``, omitting zeros."""
-    drift = {status: counted.get(status, 0) - stored.get(status, 0) for status in Status}
+    drift = {
+        status: counted.get(status, 0) - stored.get(status, 0) for status in {*counted, *stored}
+    }
     return {status: number for status, number in drift.items() if number}
+
+
+def read_task_score(columns: Iterable[Any]) -> TaskScore:
+    """Convert an entry of the index of submissions, which has a status key in place of the status."""
+    score = TaskScore._make(columns)
+    status = status_of_key(score.status)
+    return score if status == score.status else score._replace(status=status.value)
+
+
+def migrate_status(status: str, summary: bytes) -> str:
+    """Return the status key for a task that version 0.5 indexed by its status."""
+    try:
+        return status_key_of(_read_summary(summary))
+    except Corrupt:  # one damaged task must not prevent the upgrade
+        return status

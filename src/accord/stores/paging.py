@@ -15,13 +15,13 @@ import msgspec
 
 from accord.core.lifecycle.status import (
     MAX_EXACT_TOTAL,
-    Status,
     TaskPage,
     TaskQuery,
     TaskSummary,
     index_of,
     summary_of,
 )
+from accord.core.lifecycle.status_keys import select_status_keys
 from accord.core.model.errors import Invalid, Unavailable
 from accord.core.model.ids import TaskId
 from accord.core.model.replica import Phase
@@ -82,7 +82,7 @@ class TaskScanner(Protocol):
     def count_rows(self, deadline: float) -> int:
         """Count all matches. Counting may stop above ``MAX_EXACT_TOTAL``."""
 
-    def read_counters(self) -> Mapping[Status, int] | None:
+    def read_counters(self) -> Mapping[str, int] | None:
         """Return the counters of the search's batch or user, or None if there are none."""
 
 
@@ -153,7 +153,8 @@ def _count_matches(query: TaskQuery, overrides: StatusOverrides, scanner: TaskSc
     counts = scanner.read_counters() if not overrides and _can_use_counters(query) else None
     if counts is None:
         return scanner.count_rows(monotonic() + COUNT_SECONDS)
-    return sum(n for status, n in counts.items() if not query.status or status in query.status)
+    keys = select_status_keys(query.status) if query.status else counts
+    return sum(counts.get(key, 0) for key in keys)
 
 
 def _can_use_counters(query: TaskQuery) -> bool:

@@ -292,7 +292,7 @@ def test_trl_and_verl_get_every_metric_in_every_call(server):
     replies = [RIGHT, HALF_RIGHT, loop, *[crash] * 2, *[""] * 3, *[RIGHT] * 4]
     logged: dict[str, float] = {}
     grader(completions=replies, tests=[ASSERTIONS] * 8 + [None] * 4, log_metric=logged.__setitem__)
-    counts = {"timeout": 1, "error": 2, "no_code": 3, "skipped": 4}
+    counts = {"time_limit": 1, "error": 2, "no_code": 3, "skipped": 4}
     assert logged == {f"rewards/sums/{name}": count / 12 for name, count in counts.items()}
     score: Any = compute_score(solution_str="", ground_truth=ASSERTIONS, url=server.url)
     assert [score[name] for name in counts] == [0, 0, 1, 0]

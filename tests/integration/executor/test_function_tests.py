@@ -614,7 +614,7 @@ def test_endless_call_is_a_time_limit_that_names_it(cluster):
     result = judge(cluster, program, "f(0)\nf(7)", limits=Limits(wall=20, cpu=0.3))
     assert result.verdict is Verdict.TIME_LIMIT
     assert result.feedback is not None
-    assert result.feedback.message.startswith("f(7) did not return")
+    assert result.feedback.message == "f(7) hit the time limit."
 
 
 def test_program_may_have_a_module_that_is_named_like_a_preloaded_one(cluster):

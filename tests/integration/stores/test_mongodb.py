@@ -20,6 +20,7 @@ from accord.core.model.ids import (
     UserName,
 )
 from accord.core.model.replica import Phase, Replica
+from accord.core.model.result import Verdict
 from accord.core.model.serialization import encode
 from accord.core.scheduling.executor import Credit
 from accord.core.scheduling.reputation import Reliability
@@ -39,6 +40,7 @@ from tests.support.samples import (
     batch,
     batch_id,
     executor,
+    judged,
     running,
     task,
     task_id,
@@ -248,14 +250,27 @@ def test_judicators_that_start_together_make_one_schema(replica_set):
     replica_set.client.drop_database("new")
 
 
-def test_a_database_of_version_0_5_is_migrated(replica_set):
+def test_a_database_of_version_0_5_is_migrated(replica_set, monkeypatch):
     client, clock = replica_set.client, FakeClock()
     database = Database(client, "previous")
-    with closing(MongoStore(client, clock, "previous", clock.now)) as store:
-        add_tasks(store, [task(1)])
+    tasks = [judged(1, Verdict.RUNTIME_ERROR), *(judged(n, Verdict.TIME_LIMIT) for n in (2, 3))]
+    with (
+        monkeypatch.context() as patch,
+        closing(MongoStore(client, clock, "previous", clock.now)) as store,
+    ):
+        patch.setattr(
+            "accord.stores.mongodb.tasks.status_key_of", lambda summary: summary.status.value
+        )
+        commit(store, added_batches=[batch()], added=tasks)
     database["schema"].replace_one({"_id": "schema"}, {"version": 9, "min_version": 9})
+    monkeypatch.setattr(schema, "_MIGRATION_CHUNK_TASKS", 2)
+    run_concurrently([partial(schema.migrate_schema, database)] * 3)
     with closing(MongoStore(client, clock, "previous", clock.now)) as store:
-        assert store.get([task_id(1)]) == {task_id(1): task(1)}
+        assert store.search(TaskQuery(status=("time_limit",))).total == 2
+        _, counters = store.batches([batch_id(1)])[batch_id(1)]
+        assert counters.by_display_status == {"runtime_error": 1, "time_limit": 2}
+        commit(store, purged=[stored.id for stored in tasks])
+        assert store.counts() == {}
     assert "expires_at" in database["batches"].index_information()
     client.drop_database("previous")
 

@@ -15,6 +15,7 @@ from accord.core.lifecycle.batch import BatchCounters
 from accord.core.lifecycle.status import Status, TaskQuery, index_of
 from accord.core.model.errors import AccordError, Corrupt, NotDone, Unavailable
 from accord.core.model.ids import ExecutorName, TaskId, index_and_attempt
+from accord.core.model.result import Verdict
 from accord.core.model.serialization import encode
 from accord.ports.store import Chunk
 from accord.stores.directory import Ballast
@@ -27,7 +28,16 @@ from accord.stores.versions import OLDEST_SQLITE_SCHEMA
 from tests.support.clock import FakeClock
 from tests.support.concurrency import in_background, run_concurrently
 from tests.support.leaks import open_descriptors
-from tests.support.samples import START_TIME, batch, batch_id, running, succeeded, task, task_id
+from tests.support.samples import (
+    START_TIME,
+    batch,
+    batch_id,
+    judged,
+    running,
+    succeeded,
+    task,
+    task_id,
+)
 from tests.support.store_writes import add_tasks, commit, update_tasks
 
 
@@ -692,3 +702,19 @@ def test_an_empty_database_file_is_refused(tmp_path):
     with pytest.raises(Corrupt, match="is empty"):
         SqliteStore(tmp_path / "accord.db", FakeClock())
     assert not (tmp_path / "accord.db").stat().st_size
+
+
+def test_tasks_of_version_0_5_are_indexed_by_verdict(path, monkeypatch):
+    tasks = [judged(1, Verdict.RUNTIME_ERROR), *(judged(n, Verdict.TIME_LIMIT) for n in (2, 3))]
+    with monkeypatch.context() as patch, closing(SqliteStore(path, FakeClock())) as store:
+        patch.setattr(
+            "accord.stores.sqlite.rows.status_key_of", lambda summary: summary.status.value
+        )
+        commit(store, added_batches=[batch()], added=tasks)
+    tamper(path, "DELETE FROM schema WHERE version > 10")
+    with closing(SqliteStore(path, FakeClock())) as store:
+        assert store.search(TaskQuery(status=("time_limit",))).total == 2
+        _, counters = store.batches([batch_id(1)])[batch_id(1)]
+        assert counters.by_display_status == {"runtime_error": 1, "time_limit": 2}
+        commit(store, purged=[stored.id for stored in tasks])
+        assert store.counts() == {}

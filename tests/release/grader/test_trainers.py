@@ -20,7 +20,7 @@ pytestmark = pytest.mark.timeout(1800)
 
 TRAINER_PACKAGES = ("trl==1.21.0", "verl==0.9.1", "torch==2.14.1", "transformers==5.10.4")
 MODEL = "HuggingFaceTB/SmolLM2-135M-Instruct"
-METRICS = ("timeout", "error", "no_code", "skipped")
+METRICS = ("time_limit", "error", "no_code", "skipped")
 
 
 @pytest.fixture(scope="module")

@@ -58,8 +58,8 @@ def test_test_cases_are_typed_into_a_table_and_a_reload_keeps_everything(page: P
 @pytest.mark.parametrize(
     ("language", "source", "headline", "link"),
     [
-        ("c", "int main(void) {\nreturn missing;\n}", "Did not compile", "main.c:2:8"),
-        ("python", "print(1)\nmissing\nprint(2)", "Ended with an error", 'main.py", line 2'),
+        ("c", "int main(void) {\nreturn missing;\n}", "Compile error", "main.c:2:8"),
+        ("python", "print(1)\nmissing\nprint(2)", "Runtime error", 'main.py", line 2'),
     ],
     ids=["compiler", "traceback"],
 )
@@ -92,7 +92,7 @@ def test_compiler_flags_reach_the_compiler(
     write_program(page, language, source)
     page.get_by_text("Environment and compiler flags").click()
     page.get_by_label("Compiler flags").fill(flags)
-    run(page, "Did not compile")
+    run(page, "Compile error")
     expect(page.locator("#explanation")).to_contain_text("Line ")
 
 

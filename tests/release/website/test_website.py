@@ -204,7 +204,7 @@ def test_task_list_updates_live_and_filters_by_status_and_local_time(
         page.goto("/tasks?search=comes+later")
         page.get_by_label("Added after").fill("2020-01-01T09:00")
         page.get_by_text("any status").click()
-        for status in ("success", "run failed"):
+        for status in ("success", "runtime error"):
             page.get_by_role("checkbox", name=status).check()
         page.get_by_role("button", name="Filter").click()
         page.wait_for_url(lambda url: "since=2020-01-01T00%3A00" in url)

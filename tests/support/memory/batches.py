@@ -12,13 +12,14 @@ from accord.core.lifecycle.batch import (
     batch_expires_at,
     due_thresholds,
 )
-from accord.core.lifecycle.status import Status, TaskIndex
+from accord.core.lifecycle.status import TaskIndex
+from accord.core.lifecycle.status_keys import status_key_of, status_of_key
 from accord.core.model.errors import Conflict
 from accord.core.model.ids import BatchId, UserName
 from accord.ports.store import Writes
 from accord.stores.common import idle_since
 
-Delta = tuple[BatchId, Status]
+Delta = tuple[BatchId, str]
 
 
 class CounterChanges:
@@ -37,13 +38,21 @@ class CounterChanges:
             self.deltas[old] -= 1
         if new is not None:
             self.deltas[new] += 1
-        if new is not None and new[1].done and not (before is not None and before.status.done):
+        if (
+            new is not None
+            and status_of_key(new[1]).done
+            and not (before is not None and before.status.done)
+        ):
             self.ended[new[0]] += 1
 
 
 def _counter_key(index: TaskIndex | None) -> Delta | None:
     """Return the batch and status under which a task is counted, if any."""
-    return None if index is None or index.batch is None else (index.batch, index.status)
+    return (
+        None
+        if index is None or index.batch is None
+        else (index.batch, status_key_of(index.summary))
+    )
 
 
 class Batches:
@@ -69,7 +78,7 @@ class Batches:
             if stored is None or stored.version + 1 != batch.version:
                 raise Conflict
 
-    def add(self, batch: Batch, counts: dict[Status, int]) -> None:
+    def add(self, batch: Batch, counts: dict[str, int]) -> None:
         """Store a new batch with its task counts."""
         self._counters[batch.id] = BatchCounters(counts=counts)
         if batch.key is not None:
@@ -85,7 +94,7 @@ class Batches:
 
     def apply_changes(self, changes: CounterChanges, now: float) -> list[BatchId]:
         """Apply a commit's counter changes. Return the affected batches that are now due."""
-        touched: dict[BatchId, dict[Status, int]] = {}
+        touched: dict[BatchId, dict[str, int]] = {}
         for (batch, status), number in changes.deltas.items():
             if batch in self._by_id:
                 touched.setdefault(batch, {})[status] = number

@@ -29,6 +29,7 @@ from accord.core.lifecycle.status import (
     index_of,
     summary_of,
 )
+from accord.core.lifecycle.status_keys import status_key_of
 from accord.core.model.errors import Conflict, Fenced
 from accord.core.model.ids import (
     BatchId,
@@ -431,7 +432,7 @@ class MemoryStore(MemoryExecutors, MemoryAccounts, MemoryValues, MemoryOutput, S
             )
             return self._tasks.documents(list(itertools.islice(matching, limit)))
 
-    def find_drift(self, batch: BatchId) -> dict[Status, int]:
+    def find_drift(self, batch: BatchId) -> dict[str, int]:
         with self._lock:
             if not (stored := self._batches.get([batch])):
                 return {}
@@ -439,10 +440,10 @@ class MemoryStore(MemoryExecutors, MemoryAccounts, MemoryValues, MemoryOutput, S
             drift.subtract(stored[batch][1].counts)
             return {status: amount for status, amount in drift.items() if amount}
 
-    def _count_tasks(self, batch: BatchId) -> dict[Status, int]:
+    def _count_tasks(self, batch: BatchId) -> dict[str, int]:
         """The tasks of a batch, counted one by one."""
         ids = self._tasks.members.get(batch, _Sorted())
-        return dict(Counter(self._tasks.by_id[i][1].status for i in ids))
+        return dict(Counter(status_key_of(self._tasks.by_id[i][1].summary) for i in ids))
 
     def dump(self) -> Iterator[Record]:
         with self._lock:
@@ -472,7 +473,7 @@ def _matches(summary: TaskSummary, query: TaskQuery) -> bool:
             query.dead_letter_group is None or summary.dead_letter_group == query.dead_letter_group
         )
         and (query.problem is None or summary.submitted_to == query.problem)
-        and (not query.status or summary.status in query.status)
+        and (not query.status or summary.status in query.status or summary.verdict in query.status)
         and all(summary.labels.get(k) == v for k, v in query.labels.items())
         and (query.since is None or summary.add_time >= query.since)
         and (query.until is None or summary.add_time < query.until)

@@ -257,4 +257,6 @@ class User:
             statuses = Counter(status_of(task) for task in tasks if task.batch == batch_id)
             check(statuses.total() == size, f"a batch of {size} tasks ended with {statuses}")
             for _, counters in self._store.batches([batch_id]).values():
-                check(Counter(counters.counts) == statuses, f"{statuses} was counted as {counters}")
+                check(
+                    Counter(counters.by_status) == statuses, f"{statuses} was counted as {counters}"
+                )

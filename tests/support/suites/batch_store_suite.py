@@ -38,6 +38,7 @@ from tests.support.samples import (
     batch,
     batch_id,
     ended,
+    judged,
     running,
     succeeded,
     task,
@@ -85,7 +86,7 @@ class BatchStoreSuite:
         commit(self.store, added_batches=[new], added=tasks)
         return new
 
-    def counts(self, id_: BatchId = BATCH_ID) -> dict[Status, int]:
+    def counts(self, id_: BatchId = BATCH_ID) -> dict[str, int]:
         """Return a batch's task counts by status."""
         return dict(self.store.batches([id_])[id_][1].counts)
 
@@ -472,6 +473,35 @@ class BatchStoreSuite:
         ) == [2, 3]
 
     # -- drift and purge -----------------------------------------------------------------
+
+    def test_tasks_are_counted_and_found_by_status_and_by_verdict(self) -> None:
+        crashed = judged(1, Verdict.RUNTIME_ERROR)
+        slow = judged(2, Verdict.TIME_LIMIT)
+        slow_to_compile = judged(3, Verdict.TIME_LIMIT, has_compiled=False)
+        self.store_batch(crashed, slow, slow_to_compile)
+        _, counters = self.store.batches([BATCH_ID])[BATCH_ID]
+        assert counters.by_display_status == {"runtime_error": 1, "time_limit": 2}
+        assert counters.by_status == {Status.RUN_FAILED: 2, Status.COMPILE_FAILED: 1}
+        assert self.store.counts() == counters.by_status
+        assert self.store.find_drift(BATCH_ID) == {}
+        assert self.store.batch_tasks(BATCH_ID, [Status.RUN_FAILED]) == [crashed, slow]
+        matches = {
+            ("runtime_error",): [crashed],
+            ("time_limit",): [slow_to_compile, slow],
+            ("run_failed",): [slow, crashed],
+            ("run_failed", "time_limit"): [slow_to_compile, slow, crashed],
+            ("memory_limit",): [],
+        }
+        for names, expected in matches.items():
+            for query in (
+                TaskQuery(status=names),
+                TaskQuery(status=names, user=slow.user),
+                TaskQuery(status=names, batch=BATCH_ID),
+                TaskQuery(status=names, batch=BATCH_ID, slowest_first=True),
+            ):
+                page = self.store.search(query)
+                assert [item.id for item in page.items] == [match.id for match in expected]
+                assert page.total == len(expected)
 
     def test_right_counters_have_no_drift(self) -> None:
         self.store_batch(task(1, batch=BATCH_ID), succeeded(2, batch=BATCH_ID))

@@ -5,15 +5,16 @@ from __future__ import annotations
 import dataclasses
 import re
 from collections.abc import Mapping
-from typing import Any
+from typing import Any, get_args
 
 import pytest
 
 from accord.client import model
 from accord.config import field_docs
 from accord.core.lifecycle.batch import BatchSource, BatchStatus
-from accord.core.lifecycle.status import OPEN_STATUSES
+from accord.core.lifecycle.status import OPEN_STATUSES, Status
 from accord.core.model.replica import Outcome, Phase, ReplicaState, Validity
+from accord.core.model.result import Verdict
 from tests.support.site import Site
 
 
@@ -70,3 +71,9 @@ def test_documented_values_are_those_that_exist(model_class, field, values):
 
 def test_the_client_knows_which_statuses_are_final():
     assert model.UNFINISHED_STATUSES == OPEN_STATUSES
+
+
+def test_the_typed_statuses_and_verdicts_are_those_of_the_server() -> None:
+    assert set(get_args(model.TaskStatus)) == set(Status)
+    assert set(get_args(model.BatchStatus)) == set(BatchStatus)
+    assert set(get_args(model.Verdict)) == set(Verdict)

@@ -16,7 +16,7 @@ from werkzeug.exceptions import HTTPException
 
 from accord import __version__
 from accord.apps.compat.common import TASK_TTL_SECONDS, read_output, submit_compat_task
-from accord.core.lifecycle.status import Status, TaskQuery, result_of, status_of
+from accord.core.lifecycle.status import Status, TaskQuery, display_status_of, result_of, status_of
 from accord.core.model.errors import AccordError, Invalid, NotFound
 from accord.core.model.task import Task
 from accord.core.model.units import format_size
@@ -298,7 +298,8 @@ def _tool_result(view: TaskView) -> dict[str, Any]:
         return _text_result(f"Task {task.id} is still {view.status}. Call wait with this id.")
     report_isolation(result_of(task))
     body = task_out(current_caller().redact(view), current_services().judicator)
-    parts = [f"Task {task.id}: {view.status.replace('_', ' ')}"]
+    status = display_status_of(body.status, body.verdict)
+    parts = [f"Task {task.id}: {status.replace('_', ' ')}"]
     if body.isolation == "none":
         parts.append("ran without a sandbox")
     if body.exit_code:

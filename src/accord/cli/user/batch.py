@@ -350,7 +350,7 @@ def show(
 
 
 def _batch_fields(batch: Batch) -> list[tuple[str, object]]:
-    counts = [f"{number} {status}" for status, number in batch.counts.items()]
+    counts = [f"{number} {status}" for status, number in batch.display_counts.items()]
     counts += [f"{batch.to_generate} not created yet"] if batch.to_generate else []
     return [
         ("id", batch.id),
@@ -362,7 +362,7 @@ def _batch_fields(batch: Batch) -> list[tuple[str, object]]:
         ("tasks", f"{batch.total}{' so far' if batch.open else ''}: {', '.join(counts)}"),
         ("speed", format_rate(batch.rate) if batch.rate else ""),
         ("eta", format_duration(batch.eta) if batch.eta is not None else ""),
-        ("reduce task", f"{batch.reduce_task} {batch.reduce_status}".strip()),
+        ("reduce task", batch.reduce_task),
         ("created", batch.created),
         ("done", batch.done_time),
     ]

@@ -20,7 +20,7 @@ _MAX_TAIL_BYTES = 4096
 
 def describe_failures(client: Client, batch: Batch) -> Iterator[str]:
     """Yield a line for each common cause, with an example task. The lines quote untrusted output."""
-    for status, total in sorted(batch.counts.items(), key=lambda item: -item[1]):
+    for status, total in sorted(batch.display_counts.items(), key=lambda item: -item[1]):
         if not total or status in {*UNFINISHED_STATUSES, "success", "cancelled"}:
             continue
         groups: dict[tuple[str, str], list[tuple[Task, str]]] = defaultdict(list)
@@ -42,7 +42,7 @@ def describe_failures(client: Client, batch: Batch) -> Iterator[str]:
 
 def _describe_ending(task: Task) -> str:
     if task.limit:
-        return f"{task.limit} limit"
+        return f"limits.{task.limit}"
     if task.signal:
         return f"signal {task.signal}"
     return f"exit code {task.exit_code}" if task.exit_code else ""

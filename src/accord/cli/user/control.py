@@ -110,7 +110,7 @@ def retry(
     if json:
         print_json(task.raw)
     else:
-        print(f"{task.id} {task.status}" if wait else task.id)
+        print(f"{task.id} {task.display_status}" if wait else task.id)
     if wait:
         raise Exit(exit_code_of(task))
 

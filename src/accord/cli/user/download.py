@@ -68,7 +68,7 @@ def get(
             return
         if not target.outputs:
             raise CliError(
-                f"Task {target.id} ({target.status}) has no output files. {_OUTPUT_FILES_HINT}"
+                f"Task {target.id} ({target.display_status}) has no output files. {_OUTPUT_FILES_HINT}"
             )
         for path in _save_output_files(client, target, directory, force=force):
             print(path)

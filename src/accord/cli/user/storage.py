@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from datetime import UTC, datetime
-from typing import Annotated, Any
+from typing import Annotated, Any, get_args
 
 from typer import Argument, Option
 
@@ -13,11 +13,11 @@ from accord.cli.errors import EXIT_USAGE, CliError, print_error
 from accord.cli.options import Json, Token, Url, parse_duration
 from accord.cli.output import escape_unprintable, print_json, print_table
 from accord.client import Batch, Client, Forbidden
-from accord.core.lifecycle.status import Status
+from accord.client.model import UNFINISHED_STATUSES, TaskStatus
 from accord.core.model.units import format_size
 from accord.system.clock import SystemClock
 
-DONE_STATUSES = [status.value for status in Status if status.done]
+DONE_STATUSES = [status for status in get_args(TaskStatus) if status not in UNFINISHED_STATUSES]
 
 
 def storage(json: Json = False, url: Url = None, token: Token = None) -> None:

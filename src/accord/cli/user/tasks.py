@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import Annotated
+from typing import Annotated, cast
 
 import msgspec
 from typer import Exit, Option
@@ -40,6 +40,7 @@ from accord.cli.user.run import (
     submission_fields,
 )
 from accord.client import Case, Client, Replica, Task
+from accord.client.model import StatusOrVerdict
 from accord.client.options import TaskFilters
 from accord.core.model.replica import VALIDITY_LABELS
 from accord.core.model.result import ToolchainInfo
@@ -81,7 +82,7 @@ def submit(
     if json:
         print_json(task.raw)
     elif wait:
-        print(" ".join(filter(None, (task.id, task.status, format_score(task)))))
+        print(" ".join(filter(None, (task.id, task.display_status, format_score(task)))))
         print_cases(task)
     else:
         print(task.id)
@@ -100,7 +101,7 @@ def wait_for_task(client: Client, task_id: str) -> Task:
 
 def list_tasks(
     status: Annotated[
-        list[str] | None, Option(help="Only tasks with this status. Can be repeated.")
+        list[str] | None, Option(help="Only tasks with this status or verdict. Can be repeated.")
     ] = None,
     label: Labels = None,
     batch: Annotated[str | None, Option(help="Only tasks of this batch.")] = None,
@@ -124,10 +125,10 @@ def list_tasks(
 
     To submit a group of dead letters again, use: accord retry GROUP
 
-    Example: accord list --status pending --status running
+    Example: accord list --status time_limit --status memory_limit
     """
     filters: TaskFilters = {
-        "status": status,
+        "status": cast("list[StatusOrVerdict] | None", status),  # the server checks them
         "label": label,
         "batch": batch,
         "user": user,
@@ -149,7 +150,7 @@ def _print_tasks(tasks: Iterable[Task], *, json: bool) -> None:
     if json:
         print_json_lines(task.raw for task in tasks)
         return
-    columns = ("id", "name", "language", "status", "verdict", "time", "memory")
+    columns = ("id", "name", "language", "status", "reason", "time", "memory")
     print_table(columns, [_task_row(task) for task in tasks], shrink_column="name")
 
 
@@ -158,8 +159,8 @@ def _task_row(task: Task) -> tuple[object, ...]:
         task.id,
         task.name,
         task.language,
-        task.status,
-        task.verdict or task.reason or "",
+        task.display_status,
+        task.reason or "",
         format_seconds(task.wall_time),
         format_size(task.peak_memory),
     )
@@ -214,9 +215,8 @@ def _task_fields(task: Task, explanation: str) -> list[tuple[str, object]]:
         ("name", task.name),
         ("user", task.user),
         ("language", task.language),
-        ("status", task.status),
+        ("status", task.display_status),
         ("explanation", explanation),
-        ("verdict", task.verdict),
         ("score", format_score(task)),
         ("exit code", task.exit_code),
         ("signal", task.signal),

@@ -13,6 +13,7 @@ from collections.abc import Mapping
 import msgspec
 
 from accord.core.lifecycle.status import OPEN_STATUSES, Status, dependency_outcome_of
+from accord.core.lifecycle.status_keys import count_by_display_status, count_by_status
 from accord.core.model.ids import BatchId, Digest, TaskId, UserName
 from accord.core.model.parameters import Axis, TableAxis
 from accord.core.model.result import ToolchainInfo
@@ -144,12 +145,20 @@ class Batch(msgspec.Struct, frozen=True, kw_only=True):
 class BatchCounters(msgspec.Struct, frozen=True, kw_only=True):
     """A batch's task counts, by status and by completion time."""
 
-    counts: Mapping[Status, int] = {}
-    """The number of tasks by status. Compiling tasks count as running. Statuses with a count of
+    counts: Mapping[str, int] = {}
+    """The number of tasks by status key. Compiling tasks count as running. Keys with a count of
     zero are omitted.
     """
     ended: Mapping[int, int] = {}
     """Completed tasks by time bucket (time // THROUGHPUT_BUCKET_SECONDS). Only recent buckets are kept."""
+
+    @property
+    def by_status(self) -> dict[Status, int]:
+        return count_by_status(self.counts)
+
+    @property
+    def by_display_status(self) -> dict[str, int]:
+        return count_by_display_status(self.counts)
 
     @property
     def open(self) -> int:
@@ -165,7 +174,7 @@ class BatchCounters(msgspec.Struct, frozen=True, kw_only=True):
     def done(self) -> int:
         return sum(self.counts.values()) - self.open
 
-    def with_deltas(self, deltas: Mapping[Status, int], ended: int, now: float) -> BatchCounters:
+    def with_deltas(self, deltas: Mapping[str, int], ended: int, now: float) -> BatchCounters:
         """Return a copy with ``deltas`` added and ``ended`` tasks recorded as completed at ``now``."""
         counts = dict(self.counts)
         for status, delta in deltas.items():
@@ -411,14 +420,14 @@ def _explain_done(view: BatchView) -> str:
     failed = view.counters.done - succeeded
     text = f"All of its {view.counters.done:,} tasks are done: {succeeded:,} succeeded"
     text += (
-        f", {failed:,} failed ({_describe_failures(view.counters)}). Retry runs these again."
+        f", {failed:,} did not ({_describe_failures(view.counters)}). Retry runs these again."
         if failed
         else "."
     )
     if view.batch.interrupted:
         text += " The submission was interrupted, so the tasks after these never arrived."
     if view.reduce_status is not None and view.reduce_status is not Status.SUCCESS:
-        text += f" The reduce task ended as {view.reduce_status.replace('_', ' ')}."
+        text += " The reduce task did not succeed."
     if view.batch.omitted:
         text += f" {view.batch.omitted:,} results or files were too large for the data of the reduce task."
     return text
@@ -438,7 +447,9 @@ def _describe_progress(view: BatchView) -> str:
 def _describe_failures(counters: BatchCounters) -> str:
     """List the counts of unsuccessful tasks by status, most frequent first."""
     failure_counts = [
-        (n, s) for s, n in counters.counts.items() if n and s.done and s is not Status.SUCCESS
+        (n, s)
+        for s, n in counters.by_display_status.items()
+        if n and s not in {*OPEN_STATUSES, Status.SUCCESS}
     ]
     return ", ".join(
         f"{n:,} {s.replace('_', ' ')}" for n, s in sorted(failure_counts, reverse=True)

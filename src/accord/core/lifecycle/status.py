@@ -74,6 +74,27 @@ OPEN_STATUSES = frozenset(
 )
 
 
+STEP_FAILURE_STATUSES = (Status.COMPILE_FAILED, Status.RUN_FAILED)
+"""These say only which step failed, so people are shown the verdict instead."""
+FAILING_VERDICTS = tuple(verdict for verdict in Verdict if verdict is not Verdict.OK)
+DISPLAY_STATUSES: tuple[str, ...] = (
+    *(status for status in Status if not status.done),
+    Status.SUCCESS,
+    *FAILING_VERDICTS,
+    Status.FAILED,
+    Status.CANCELLED,
+)
+
+
+def display_status_of(status: str, verdict: str | None) -> str:
+    """Return the name by which pages and messages call a task's state.
+
+    >>> display_status_of("run_failed", "time_limit"), display_status_of("pending", None)
+    ('time_limit', 'pending')
+    """
+    return verdict if verdict and status in STEP_FAILURE_STATUSES else status
+
+
 class Reason(enum.StrEnum):
     """Why a task with the status ``failed`` has no result."""
 
@@ -103,7 +124,8 @@ class TaskQuery(msgspec.Struct, frozen=True, kw_only=True):
     """Selects the tasks of this batch. Tasks replaced by a retry are excluded."""
     problem: ProblemName | None = None
     """Selects the submissions to this problem or assignment."""
-    status: tuple[Status, ...] = ()
+    status: tuple[str, ...] = ()
+    """Selects the tasks that have one of these statuses or verdicts."""
     labels: Mapping[str, str] = {}
     since: float | None = None
     """Selects tasks added at or after this time, in seconds since the epoch."""
@@ -155,6 +177,10 @@ class TaskSummary(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True)
     score: float | None = None
     """The points earned on the test cases. None until there is a verdict."""
     assignment: str | None = None
+
+    @property
+    def display_status(self) -> str:
+        return display_status_of(self.status, self.verdict)
 
     @property
     def submitted_to(self) -> ProblemName | None:
@@ -269,7 +295,8 @@ def dependency_outcome_of(task: Task) -> DependencyOutcome:
     task = redact_without_cases(task)
     status = status_of(task)
     result = result_of(task)
-    failed = "" if status is Status.SUCCESS else status.replace("_", " ")
+    name = display_status_of(status, result.verdict if result else None)
+    failed = "" if status is Status.SUCCESS else name.replace("_", " ")
     return DependencyOutcome(id=task.id, failed=failed, files=result.output_files if result else {})
 
 

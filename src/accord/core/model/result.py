@@ -56,6 +56,14 @@ class Verdict(enum.StrEnum):
     DISK_LIMIT = "disk_limit"
 
 
+LIMIT_VERDICTS = (
+    Verdict.TIME_LIMIT,
+    Verdict.MEMORY_LIMIT,
+    Verdict.OUTPUT_LIMIT,
+    Verdict.DISK_LIMIT,
+)
+
+
 class ErrorClass(enum.StrEnum):
     """The reason why the infrastructure failed a replica."""
 

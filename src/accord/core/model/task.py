@@ -66,7 +66,7 @@ class DependencyOutcome(msgspec.Struct, frozen=True, kw_only=True):
 
     id: str
     failed: str = ""
-    """The dependency's status, such as run_failed; empty if it succeeded."""
+    """The dependency's status or verdict, such as "time limit"; empty if it succeeded."""
     files: Mapping[str, Content] = {}
     """The dependency's output files, unless they are in ``shared_files``."""
     shared_files: SharedFiles | None = None

@@ -145,6 +145,8 @@ def _to_json_type(hint: Any) -> Any:
         return Time
     if hint in (Nullable[Timestamp], Timestamp | None):
         return OptionalTime
+    if origin is typing.Literal:  # a later version may add values
+        return str
     if origin is Annotated:
         return _to_json_type(args[0]) | None
     if origin in (typing.Union, types.UnionType):

@@ -316,6 +316,7 @@ class BatchOut(SharedDocument):
         {
             "done",
             "counts",
+            "display_counts",
             "to_generate",
             "open",
             "parameters",
@@ -635,7 +636,8 @@ def batch_out(view: BatchView, path_prefix: str | None = None) -> BatchOut:
         batch,
         view,
         done=view.status.done,
-        counts=dict(sorted(view.counters.counts.items())),
+        counts=dict(sorted(view.counters.by_status.items())),
+        display_counts=dict(sorted(view.counters.by_display_status.items())),
         to_generate=batch.total - batch.generated,
         open=batch.closed is None,
         parameters=_parameters_out(batch.axes),

@@ -16,9 +16,10 @@ from werkzeug.exceptions import TooManyRequests
 from accord.core.grading.redaction import has_hidden_cases
 from accord.core.lifecycle.batch import BatchQuery
 from accord.core.lifecycle.explain import explain_for_student
-from accord.core.lifecycle.status import Status, TaskPage, TaskQuery, status_of
+from accord.core.lifecycle.status import DISPLAY_STATUSES, Status, TaskPage, TaskQuery, status_of
 from accord.core.model.errors import Forbidden, Invalid, NotFound, Unavailable, Unschedulable
 from accord.core.model.ids import BatchId, TaskId, UserName, first_id_after, parse_task_id
+from accord.core.model.result import Verdict
 from accord.core.model.spec import secrets_of
 from accord.core.model.task import NewTask, Task
 from accord.core.model.user import Role
@@ -128,7 +129,10 @@ class FullOrShortTaskOut(RootModel[TaskOut | ShortTaskOut]):
 class TasksQuery(ListFilters):
     """Filters for listing tasks. All must match."""
 
-    status: list[str] = Field(default=[], description="May be repeated or comma-separated.")
+    status: list[str] = Field(
+        default=[],
+        description="Statuses or verdicts, such as `time_limit`. May be repeated or comma-separated.",
+    )
     dead_letter_group: str | None = Field(
         default=None, description="Only dead letters of that group."
     )
@@ -397,13 +401,15 @@ def resolve_user_filter(requested: str | None, caller: Caller) -> UserName | Non
     return caller.user
 
 
-def _parse_statuses(values: list[str]) -> tuple[Status, ...]:
+def _parse_statuses(values: list[str]) -> tuple[str, ...]:
     names = [name for part in values for name in part.split(",") if name]
-    try:
-        return tuple(Status(name) for name in names)
-    except ValueError as error:
-        choices = ", ".join(Status)
-        raise Invalid(f"{error}. There are: {choices}.", field="status") from error
+    for name in names:
+        if name not in {*Status, *Verdict}:
+            choices = ", ".join(DISPLAY_STATUSES)
+            raise Invalid(
+                f"{name!r} is not a status or verdict. There are: {choices}.", field="status"
+            )
+    return tuple(names)
 
 
 def resolve_id(reference: str, search_ids: Callable[[str, int], Iterable[TaskId]]) -> TaskId:

@@ -9,6 +9,7 @@ from typing import Any
 from markupsafe import Markup
 
 from accord.core.grading.cases import format_points as points
+from accord.core.lifecycle.status import FAILING_VERDICTS
 from accord.core.model.ids import index_and_attempt
 from accord.core.model.parameters import format_value
 from accord.core.model.replica import VALIDITY_LABELS
@@ -21,12 +22,9 @@ from accord.core.model.units import (
 )
 from accord.system.clock import format_timestamp
 
-_COLOR_BY_STATUS = {
+_COLOR_BY_STATUS: dict[str, str] = {
     "success": "success",
-    "compile_failed": "danger",
-    "run_failed": "danger",
-    "wrong_answer": "danger",
-    "format_error": "danger",
+    **dict.fromkeys(FAILING_VERDICTS, "warning"),
     "failed": "danger",
     "cancelled": "secondary",
     "graded": "secondary",
@@ -39,6 +37,7 @@ _COLOR_BY_STATUS = {
     "lost": "danger",
     "done": "success",
 }
+"""Red (``danger``) is for Accord's own failures, and never for what a program did."""
 
 _SANDBOX_BY_ISOLATION_LEVEL = {
     "none": "none",
@@ -59,8 +58,8 @@ def _with_placeholder(formatter: Callable[[float | None], str]) -> Callable[[flo
 def humanize(name: str) -> str:
     """Replace underscores with spaces.
 
-    >>> humanize("compile_failed")
-    'compile failed'
+    >>> humanize("time_limit")
+    'time limit'
     """
     return name.replace("_", " ")
 

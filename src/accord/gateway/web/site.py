@@ -63,13 +63,13 @@ from accord.gateway.web.pages import batches, forms, home, run, sweep, task_list
 from accord.gateway.web.pages.task import template_context as task_values
 from accord.gateway.web.widgets import images, slot_chart
 from accord.gateway.web.widgets.progress_bar import PROGRESS_FILTERS
-from accord.gateway.web.widgets.verdict import displayed_status, label_status
+from accord.gateway.web.widgets.verdict import label_status, task_color
 
 blueprint = Blueprint("web", __name__)
 for _name, _filter in {
     **FILTERS,
     **PROGRESS_FILTERS,
-    "displayed_status": displayed_status,
+    "task_color": task_color,
     "label_status": label_status,
 }.items():
     blueprint.add_app_template_filter(_filter, _name)

@@ -435,7 +435,7 @@ class FinalizeBatches:
         handler = self._assimilators.get(assimilation.handler)
         if isinstance(handler, WebhookAssimilator):
             payload = {name: getattr(batch, name) for name in ("id", "name", "labels", "total")}
-            payload |= {"status": status_of_batch(batch, counters), "counts": counters.counts}
+            payload |= {"status": status_of_batch(batch, counters), "counts": counters.by_status}
             ended_at = batch.done or 0.0
             token = f"{batch.id}-{ended_at:.0f}"
             body = encode_event("batch.done", ended_at, payload)

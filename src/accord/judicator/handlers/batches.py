@@ -453,7 +453,7 @@ class BatchHandler(BatchCalls):
 
     def _has_retryable_tasks(self, batch: Batch, counters: BatchCounters) -> bool:
         if batch.cancel_requested_at is not None or not RETRYABLE_STATUSES.isdisjoint(
-            counters.counts
+            counters.by_status
         ):
             return True
         reduce_status = self._reduce_task_status(batch)

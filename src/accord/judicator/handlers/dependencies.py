@@ -186,7 +186,7 @@ class DependencyTracker:
         for dependency in unfinished_dependencies(task) if is_blocked(task) else ():
             target = self._find_task_or_batch(dependency.id, task.user)
             if isinstance(target, Task):
-                status = summary_of(target).status
+                status = summary_of(target).display_status
                 descriptions[dependency.id] = f"task {dependency.id} ({status})"
             elif target is not None:
                 progress = f"{target[1].done:,} of {target[0].total:,} tasks are done"

@@ -290,11 +290,11 @@ class TaskHandler(TaskCalls):
         )
         view = self._task_reader.build_view(task)
         if view.status not in (Status.CANCELLING, Status.CANCELLED):
-            status = summary_of(task).status  # the submitter may not learn the real one
+            summary = summary_of(task)  # the submitter may not learn the real verdict
             raise AlreadyDone(
-                f"The task already ended as {status}. Retry starts it again as a new task.",
+                f"The task already ended as {summary.display_status}. Retry starts it again as a new task.",
                 id=task_id,
-                status=status,
+                status=summary.status,
             )
         return view
 

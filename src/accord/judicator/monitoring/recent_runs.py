@@ -253,6 +253,8 @@ def _run_kind(task: Task, replica: Replica) -> RunCategory:
         return RunCategory.JUDGED
     if replica.result is not None:
         return RunCategory.SUCCESS if replica.result.verdict is Verdict.OK else RunCategory.FAILED
+    if replica.error_class is ErrorClass.BAD_INPUT:
+        return RunCategory.JUDGED if has_hidden_cases(task) else RunCategory.FAILED
     return _KIND_BY_OUTCOME.get(replica.outcome, RunCategory.FAULT)
 
 

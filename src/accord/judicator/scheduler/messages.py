@@ -9,7 +9,6 @@ import msgspec
 
 from accord.core.lifecycle.batch import Batch
 from accord.core.lifecycle.events import Event
-from accord.core.lifecycle.status import Status
 from accord.core.model.ids import BatchId, ExecutorName, RegistrationId, TaskId, UserName
 from accord.core.model.task import Task
 from accord.core.scheduling.executor import Executor
@@ -99,7 +98,7 @@ class CorrectCounters(Message[None], frozen=True):
     """Add amounts to a batch's counters."""
 
     id: BatchId
-    drift: Mapping[Status, int]
+    drift: Mapping[str, int]
 
 
 class HandleReport(Message[ReportResponse], frozen=True):

@@ -17,7 +17,7 @@ import msgspec
 from msgspec.structs import replace
 
 from accord.core.lifecycle.batch import Batch
-from accord.core.lifecycle.status import Status, is_done
+from accord.core.lifecycle.status import is_done
 from accord.core.model.errors import AccordError, Corrupt, InvalidTransition, NotFound
 from accord.core.model.ids import BatchId, ExecutorName, TaskId, UserName
 from accord.core.model.policy import Policy
@@ -143,7 +143,7 @@ class Scheduler:
         self._batches: dict[BatchId, Batch] = {}
         self._added_batches: set[BatchId] = set()
         self._purged_batches: list[BatchId] = []
-        self._corrections: dict[BatchId, Mapping[Status, int]] = {}
+        self._corrections: dict[BatchId, Mapping[str, int]] = {}
 
     @property
     def open_count(self) -> int:

@@ -67,8 +67,8 @@ class MongoBatchStore(BatchStore):
         document = self._database.read(lambda: self._database["batches"].find_one(query))
         return _decode_batch(document) if document else None
 
-    def find_drift(self, batch: BatchId) -> dict[Status, int]:
-        def query(session: ClientSession) -> dict[Status, int]:
+    def find_drift(self, batch: BatchId) -> dict[str, int]:
+        def query(session: ClientSession) -> dict[str, int]:
             document = read_batch_documents(self._database, [batch], session)[batch]
             if "open_threshold" not in document:
                 return {}
@@ -77,9 +77,7 @@ class MongoBatchStore(BatchStore):
 
         return self._database.read_snapshot(query)
 
-    def _count_tasks_by_status(
-        self, batch_id: BatchId, session: ClientSession
-    ) -> dict[Status, int]:
+    def _count_tasks_by_status(self, batch_id: BatchId, session: ClientSession) -> dict[str, int]:
         groups = self._database["tasks"].aggregate(
             [
                 {"$match": {"in_batch": True, "batch": batch_id}},
@@ -88,7 +86,7 @@ class MongoBatchStore(BatchStore):
             hint="batch_status",
             session=session,
         )
-        return {Status(document["_id"]): document["number"] for document in groups}
+        return {document["_id"]: document["number"] for document in groups}
 
     def _find_batches(
         self, condition: Document, limit: int = 0, hint: str | None = None

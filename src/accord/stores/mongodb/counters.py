@@ -13,7 +13,6 @@ from pymongo import ReplaceOne, UpdateOne
 from pymongo.client_session import ClientSession
 
 from accord.core.lifecycle.batch import Batch, BatchCounters, due_thresholds
-from accord.core.lifecycle.status import Status
 from accord.core.model.ids import BatchId, UserName
 from accord.stores.common import CounterDeltas
 from accord.stores.mongodb.database import (
@@ -83,14 +82,14 @@ class CounterChanges:
 
 def decode_counters(document: Document) -> BatchCounters:
     return BatchCounters(
-        counts={Status(status): n for status, n in document.get("counts", {}).items() if n},
+        counts={key: n for key, n in document.get("counts", {}).items() if n},
         ended={int(bucket): n for bucket, n in document.get("ended", {}).items()},
     )
 
 
 def store_counters(document: Document, counters: BatchCounters) -> None:
     """Put a batch's counters into its counter document, and set or clear the due flag."""
-    document["counts"] = {status.value: n for status, n in counters.counts.items()}
+    document["counts"] = dict(counters.counts)
     document["ended"] = {str(bucket): n for bucket, n in counters.ended.items()}
     document.pop("is_due", None)
     # A restore writes a batch's tasks before the batch, so the thresholds may be missing.
@@ -115,14 +114,14 @@ def read_batch_documents(
 
 def read_status_counts(
     database: Database, user: UserName | None = None, batch: BatchId | None = None
-) -> dict[Status, int]:
-    """Return the number of tasks by status: of one batch, of one user, or of all."""
+) -> dict[str, int]:
+    """Return the number of tasks by status key: of one batch, of one user, or of all."""
     query: Document = _ALL_USERS
     if batch is not None:
         query = {"_id": BATCH_COUNTER_PREFIX + batch}
     elif user is not None:
         query = {"_id": USER_COUNTER_PREFIX + user}
-    total: Counter[Status] = Counter()
+    total: Counter[str] = Counter()
     for document in database["counters"].find(query, batch_size=UNLIMITED_BATCH_SIZE):
         total.update(decode_counters(document).counts)
     return {status: number for status, number in total.items() if number}

@@ -11,6 +11,7 @@ from collections.abc import Collection, Sequence
 import msgspec
 
 from accord.core.lifecycle.status import Status
+from accord.core.lifecycle.status_keys import select_status_keys
 from accord.core.model.ids import BatchId, ExecutorName, TaskId, UserName
 from accord.core.model.task import Task
 from accord.core.scheduling.matching import Queue
@@ -158,9 +159,9 @@ def batch_tasks_query(
     return IndexQuery(where=where, index="batch_status", order=(("_id", 1),), limit=limit)
 
 
-def status_values(statuses: Sequence[Status]) -> list[str]:
-    """Return the distinct status values, or all if none is given, so that one index serves both cases."""
-    return [status.value for status in dict.fromkeys(statuses or Status)]
+def status_values(statuses: Sequence[str]) -> list[str]:
+    """Return the matching status keys, or all if none is given, so that one index serves both cases."""
+    return select_status_keys(statuses or tuple(Status))
 
 
 def queued_query(queue: str, after: TaskId | None, limit: int) -> IndexQuery:

@@ -18,8 +18,10 @@ from accord.core.lifecycle.status import (
     TaskPage,
     TaskQuery,
 )
+from accord.core.lifecycle.status_keys import count_by_status
 from accord.core.model.ids import ProblemName, UserName
 from accord.ports.store import SearchStore, TaskScore
+from accord.stores.common import read_task_score
 from accord.stores.mongodb import counters
 from accord.stores.mongodb.database import QUERY_TIMEOUT_MILLISECONDS, Database, Document
 from accord.stores.mongodb.output import ProgressBuffer
@@ -79,10 +81,10 @@ class MongoSearchStore(SearchStore):
         )
         find = IndexQuery(where=condition, index="problem", fields=fields)
         documents = self._database.read(lambda: find.run(self._database))
-        return [TaskScore._make(map(document.get, fields)) for document in documents]
+        return [read_task_score(map(document.get, fields)) for document in documents]
 
     def task_score_fingerprints(self, problems: Sequence[ProblemName]) -> dict[ProblemName, object]:
-        failures = ["failed", "cancelled", "run_failed"]  # these may have no points
+        failures = status_values(["failed", "cancelled", "run_failed"])  # these may have no points
         fingerprint = {
             "_id": "$problem",
             "number": {"$sum": 1},
@@ -130,7 +132,8 @@ class MongoSearchStore(SearchStore):
         )
 
     def counts(self, user: UserName | None = None) -> dict[Status, int]:
-        return self._database.read(lambda: counters.read_status_counts(self._database, user))
+        counts = self._database.read(lambda: counters.read_status_counts(self._database, user))
+        return count_by_status(counts)
 
 
 class _Scanner(TaskScanner):
@@ -171,7 +174,7 @@ class _Scanner(TaskScanner):
             )
         )
 
-    def read_counters(self) -> Mapping[Status, int] | None:
+    def read_counters(self) -> Mapping[str, int] | None:
         query = self._query
         return self._database.read(
             lambda: counters.read_status_counts(self._database, query.user, query.batch)
@@ -216,7 +219,7 @@ def plan_scans(query: TaskQuery, overrides: StatusOverrides) -> list[IndexScan]:
                 *_scope_conditions(query),
             ),
         )
-        status_filter = {"$in": [status.value for status in query.status]}
+        status_filter = {"$in": status_values(query.status)}
         scans = [scan.filter({"status": status_filter}) if query.status else scan]
     else:
         scan = _base_scan(query)
@@ -246,7 +249,7 @@ def _wall_time_scans(query: TaskQuery) -> list[IndexScan]:
     if query.problem is not None:
         scan = scan.filter({"problem": query.problem})
     if query.status:
-        scan = scan.filter({"status": {"$in": [status.value for status in query.status]}})
+        scan = scan.filter({"status": {"$in": status_values(query.status)}})
     return list(_apply_filters(scan, query))
 
 

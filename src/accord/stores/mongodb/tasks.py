@@ -13,6 +13,7 @@ from pymongo import ReplaceOne
 from pymongo.client_session import ClientSession
 
 from accord.core.lifecycle.status import index_of
+from accord.core.lifecycle.status_keys import status_key_of
 from accord.core.model.errors import Conflict, TooLarge
 from accord.core.model.ids import TaskId
 from accord.core.model.serialization import (
@@ -74,7 +75,7 @@ def prepare_task(task: Task) -> Document:
         "key": None if task.key is None else scoped_key(task.user, task.key),
         "version": task.version,
         "shape": TASK_SHAPE,
-        "status": index.status.value,
+        "status": status_key_of(index.summary),
         "batch": index.batch,
         "in_batch": index.batch is not None or None,
         "ready": index.ready,

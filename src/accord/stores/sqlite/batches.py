@@ -14,6 +14,7 @@ from accord.core.lifecycle.batch import (
     due_thresholds,
 )
 from accord.core.lifecycle.status import Status
+from accord.core.lifecycle.status_keys import select_status_keys
 from accord.core.model.errors import Conflict
 from accord.core.model.ids import BatchId, TaskId
 from accord.core.model.serialization import Decoder, encode
@@ -84,7 +85,7 @@ def write_counters(
 
 
 def _apply_deltas(
-    db: sqlite3.Connection, batch: str, deltas: dict[Status, int], ended: int, now: float
+    db: sqlite3.Connection, batch: str, deltas: dict[str, int], ended: int, now: float
 ) -> bool:
     """Update one batch's counters and return whether it is now due."""
     counters = read_counters(db, batch)
@@ -109,8 +110,8 @@ def _store_counters(db: sqlite3.Connection, batch: str, counters: BatchCounters)
     return bool(rows and rows[0][0])
 
 
-def _count_tasks_by_status(db: sqlite3.Connection, batch: str) -> dict[Status, int]:
-    return {Status(status): count for status, count in db.execute(RECOUNT_SQL, (batch,))}
+def _count_tasks_by_status(db: sqlite3.Connection, batch: str) -> dict[str, int]:
+    return dict(db.execute(RECOUNT_SQL, (batch,)))
 
 
 def insert_batch(db: sqlite3.Connection, batch: Batch) -> None:
@@ -233,12 +234,12 @@ def read_task_documents(
             document for (document,) in db.execute(BATCH_TASKS_SQL, (batch, after or "", limit))
         ]
     rows: list[tuple[str, bytes]] = []
-    for status in dict.fromkeys(statuses):
-        rows += db.execute(BATCH_TASKS_BY_STATUS_SQL, (batch, status.value, after or "", limit))
+    for key in select_status_keys(statuses):
+        rows += db.execute(BATCH_TASKS_BY_STATUS_SQL, (batch, key, after or "", limit))
     return [document for _, document in sorted(rows)[:limit]]
 
 
-def find_drift(db: sqlite3.Connection, batch: BatchId) -> dict[Status, int]:
+def find_drift(db: sqlite3.Connection, batch: BatchId) -> dict[str, int]:
     """Return what the batch's counters lack. Call inside a snapshot."""
     counters = read_counters(db, batch)
     return subtract_counts(_count_tasks_by_status(db, batch), counters.counts) if counters else {}

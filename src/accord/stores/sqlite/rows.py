@@ -11,6 +11,7 @@ from typing import Any
 import msgspec
 
 from accord.core.lifecycle.status import TaskIndex, index_of
+from accord.core.lifecycle.status_keys import status_key_of
 from accord.core.model.errors import Conflict
 from accord.core.model.ids import TaskId, UserName
 from accord.core.model.serialization import Decoder, encode
@@ -94,7 +95,7 @@ def encode_row(task: Task, index: TaskIndex, queue_id: int | None) -> TaskRow:
     return (
         task.id,
         task.version,
-        index.status.value,
+        status_key_of(index.summary),
         queue_id,
         index.priority,
         index.transition_time if index.transition_time < NEVER else None,

@@ -19,8 +19,10 @@ from accord.core.lifecycle.status import (
     TaskPage,
     TaskQuery,
 )
+from accord.core.lifecycle.status_keys import count_by_status, select_status_keys
 from accord.core.model.ids import BatchId, ProblemName, UserName
 from accord.ports.store import SearchStore, TaskScore
+from accord.stores.common import read_task_score
 from accord.stores.paging import (
     MAX_QUERY_SECONDS,
     Row,
@@ -78,7 +80,7 @@ class SqliteSearchStore(SearchStore):
         self, problems: Sequence[ProblemName], user: UserName | None = None
     ) -> list[TaskScore]:
         values = [json_array(problems)] + ([] if user is None else [user])
-        return [*map(TaskScore._make, self._readers.fetch_all(task_scores_sql(user), *values))]
+        return [*map(read_task_score, self._readers.fetch_all(task_scores_sql(user), *values))]
 
     def task_score_fingerprints(self, problems: Sequence[ProblemName]) -> dict[ProblemName, object]:
         rows = self._readers.fetch_all(TASK_SCORE_FINGERPRINTS_SQL, json_array(problems))
@@ -92,9 +94,7 @@ class SqliteSearchStore(SearchStore):
 
     def counts(self, user: UserName | None = None) -> dict[Status, int]:
         query = (COUNTS_SQL,) if user is None else (USER_COUNTS_SQL, user)
-        return {
-            Status(status): number for status, number in self._readers.fetch_all(*query) if number
-        }
+        return count_by_status({key: n for key, n in self._readers.fetch_all(*query) if n})
 
 
 def read_page(db: sqlite3.Connection, query: TaskQuery, overrides: StatusOverrides) -> TaskPage:
@@ -133,7 +133,7 @@ class _Scanner(TaskScanner):
         with stop_at(self._db, deadline):
             return sum(self._db.execute(*count_sql(scan)).fetchone()[0] for scan in self._scans)
 
-    def read_counters(self) -> Mapping[Status, int] | None:
+    def read_counters(self) -> Mapping[str, int] | None:
         counters = None if self._batch is None else batches.read_counters(self._db, self._batch)
         return None if counters is None else counters.counts
 
@@ -168,7 +168,7 @@ def count_sql(scan: SqlScan) -> tuple[str, tuple[object, ...]]:
 
 def plan_scans(query: TaskQuery, overrides: StatusOverrides) -> list[SqlScan]:
     """Return scans that together find each matching task exactly once."""
-    statuses = tuple(dict.fromkeys(query.status))
+    statuses = select_status_keys(query.status)
     if query.dead_letter_group is not None:
         scans = [
             _filter_batch(
@@ -198,9 +198,9 @@ def _wall_time_scan(query: TaskQuery) -> SqlScan:
         _index_scan(condition, "tasks_slow", query.batch), order="t.wall_time"
     )
     scan = _filter_user(scan, query.user)
-    if query.status:
-        placeholders = ", ".join("?" * len(query.status))
-        scan = scan.filter(f"t.status IN ({placeholders})", *(s.value for s in query.status))
+    if keys := select_status_keys(query.status):
+        placeholders = ", ".join("?" * len(keys))
+        scan = scan.filter(f"t.status IN ({placeholders})", *keys)
     return _apply_filters(scan, query)
 
 
@@ -264,19 +264,19 @@ def _label_scan(query: TaskQuery) -> SqlScan:
     )
 
 
-def _status_scan(query: TaskQuery, status: Status, excluded_ids: str) -> SqlScan:
+def _status_scan(query: TaskQuery, status_key: str, excluded_ids: str) -> SqlScan:
     if query.problem is not None:
-        scan = _problem_scan(query).filter("t.status = ?", status.value)
+        scan = _problem_scan(query).filter("t.status = ?", status_key)
     elif query.batch is not None:
         scan = _index_scan("t.batch = ? AND t.batch IS NOT NULL", "tasks_batch_status", query.batch)
-        scan = _filter_user(scan.filter("t.status = ?", status.value), query.user)
+        scan = _filter_user(scan.filter("t.status = ?", status_key), query.user)
     elif query.labels:
-        scan = _filter_user(_label_scan(query).filter("t.status = ?", status.value), query.user)
+        scan = _filter_user(_label_scan(query).filter("t.status = ?", status_key), query.user)
     elif query.user is not None:
         scan = _index_scan("t.user = ?", "tasks_user_status", query.user)
-        scan = scan.filter("t.status = ?", status.value)
+        scan = scan.filter("t.status = ?", status_key)
     else:
-        scan = _index_scan("t.status = ?", "tasks_status", status.value)
+        scan = _index_scan("t.status = ?", "tasks_status", status_key)
     if excluded_ids == "[]":
         return scan
     return scan.filter("t.id NOT IN (SELECT value FROM json_each(?))", excluded_ids)
@@ -320,7 +320,7 @@ def _filter_text(scan: SqlScan, text: str) -> SqlScan:
 
 TASK_SCORE_FINGERPRINTS_SQL = (
     "SELECT t.problem, count(*), max(t.id), count(t.points), total(t.points), "
-    "sum(t.status IN ('failed', 'cancelled', 'run_failed')) "  # these may have no points
+    "sum(t.status IN ('failed', 'cancelled') OR t.status GLOB 'run_failed*') "  # may have no points
     "FROM json_each(?) AS wanted CROSS JOIN tasks AS t INDEXED BY tasks_problem "
     "ON t.problem = wanted.value WHERE t.problem IS NOT NULL GROUP BY wanted.key"
 )

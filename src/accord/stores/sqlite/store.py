@@ -215,7 +215,7 @@ class SqliteStore(SqliteSearchStore, SqliteQueueStore, SqliteOutputStore, Sqlite
             documents = batches.read_task_documents(db, batch, statuses, after, limit)
         return [rows.decode_task(document) for document in documents]
 
-    def find_drift(self, batch: BatchId) -> dict[Status, int]:
+    def find_drift(self, batch: BatchId) -> dict[str, int]:
         with self._readers.snapshot() as db:
             return batches.find_drift(db, batch)
 

@@ -280,12 +280,12 @@ def test_counters_add_up():
 
 
 def test_a_batch_says_how_its_tasks_failed_most_frequent_first() -> None:
-    counts = {Status.SUCCESS: 1, Status.FAILED: 2, Status.RUN_FAILED: 1700}
+    counts: dict[str, int] = {Status.SUCCESS: 1, Status.FAILED: 2, Status.RUN_FAILED: 1700}
     batch = Batch(id=BATCH, user=UserName("ada"), source=BatchSource.LIST, created=0.0, total=1703)
     view = BatchView(
         batch=batch, counters=BatchCounters(counts=counts), status=BatchStatus.DONE, now=9.0
     )
-    assert "1,702 failed (1,700 run failed, 2 failed)" in explain_batch(view)
+    assert "1,702 did not (1,700 runtime error, 2 failed)" in explain_batch(view)
 
 
 def test_filled_template_must_respect_the_task_size_limit() -> None:

@@ -715,7 +715,7 @@ def test_eta_is_remaining_tasks_divided_by_rate() -> None:
         id=BatchId("01ARZ3NDEKTSV4RRFFQ69G5FAV"), user=UserName("u"), source=BatchSource.TEMPLATE,
         created=1.0, closed=1.0, total=1000, generated=600,
     )  # fmt: skip
-    counts = {Status.SUCCESS: 400, Status.PENDING: 150, Status.RUNNING: 50}
+    counts: dict[str, int] = {Status.SUCCESS: 400, Status.PENDING: 150, Status.RUNNING: 50}
     view = BatchView(
         batch=batch,
         counters=BatchCounters(counts=counts, ended={100: 100}),

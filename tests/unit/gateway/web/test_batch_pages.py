@@ -141,8 +141,8 @@ def test_a_failed_reduce_task_marks_the_batch_and_is_named_once(site: Site) -> N
     batch = submit_sweep(site, 1, reduce=REDUCE)
     finish_all(site, batch, verdict=Verdict.RUNTIME_ERROR, execute=make_step_result(exit_code=1))
     page = page_of(site, batch)
-    assert ("with failed tasks" in page, "ended as run failed" in page) == (True, True)
-    assert "ended with an error" in section(page, "result")
+    assert ("with unsuccessful tasks" in page, "task did not succeed" in page) == (True, True)
+    assert "runtime error" in section(page, "result")
     assert "exit code" not in section(page, "result")
 
 
@@ -349,18 +349,18 @@ def test_task_page_links_to_its_batch(site: Site) -> None:
 @pytest.mark.parametrize(
     ("counts", "total", "widths"),
     [
-        ({}, 0, [0, 0, 0, 0]),
-        ({Status.SUCCESS: 5, Status.RUNNING: 1, Status.PENDING: 4}, 10, [500, 0, 0, 100]),
-        ({Status.SUCCESS: 999_999, Status.FAILED: 1}, 1_000_000, [997, 3, 0, 0]),
+        ({}, 0, [0, 0, 0, 0, 0]),
+        ({Status.SUCCESS: 5, Status.RUNNING: 1, Status.PENDING: 4}, 10, [500, 0, 0, 0, 100]),
+        ({Status.SUCCESS: 999_999, Status.FAILED: 1}, 1_000_000, [997, 0, 3, 0, 0]),
         (
             {Status.SUCCESS: 500_000, Status.WRONG_ANSWER: 1, Status.CANCELLED: 2},
             1_000_000,
-            [500, 3, 3, 0],
+            [500, 3, 0, 3, 0],
         ),
     ],
 )
 def test_progress_bar_shows_every_status_and_never_overflows(
-    counts: dict[Status, int], total: int, widths: list[int]
+    counts: dict[str, int], total: int, widths: list[int]
 ) -> None:
     batch = Batch(
         id=BatchId("0" * 26), user=LOCAL_USER, source=BatchSource.LIST, created=0.0, total=total

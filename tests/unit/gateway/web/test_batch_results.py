@@ -77,11 +77,11 @@ def test_failures_are_grouped_by_ending_and_last_line(site: Site) -> None:
     ]
     text = text_of(section(page_of(site, run_sweep(site, 9, results.__getitem__)), "failing"))
     for expected in (
-        "run failed 6 tasks 2 tasks exit code 1 ValueError: 0.5 is not in 'a' n=0 n=1",
-        "2 tasks time limit step one n=3 n=4",
+        "runtime error 4 tasks 2 tasks exit code 1 ValueError: 0.5 is not in 'a' n=0 n=1",
+        "time limit 2 tasks 2 tasks step one n=3 n=4",
         f"1 task exit code 1 {HOSTILE} n=2",
         "1 task SIGSEGV (11) no message n=5",
-        "compile failed 1 task 1 task a.c:1: error: no x n=6",
+        "compile error 1 task 1 task a.c:1: error: no x n=6",
         "wrong answer 1 task 1 task Not 2. n=7",
     ):
         assert expected in text
@@ -94,8 +94,27 @@ def test_lists_say_each_verdict_once_and_as_the_task_page_does(site: Site) -> No
     for path, name in ((batch["links"]["page"], "tasks"), ("/tasks", "list"), ("/", "latest")):
         page = site.get(path).text
         text = text_of(page.partition(f'id="{name}"')[2])
-        assert ("ended with an error" in text, "took too long" in text) == (True, True), path
-        assert not re.search("run failed|runtime error|time limit", text), path
+        assert ("runtime error" in text, "time limit" in text) == (True, True), path
+        assert not re.search('run.failed|(status|dot|outcome)-danger"(?!>failed)', page), path
+
+
+def test_the_api_counts_and_filters_by_verdict_and_keeps_its_statuses(site: Site) -> None:
+    results = [ended(""), ended("", Verdict.TIME_LIMIT, signal=9, limit="wall")]
+    batch = site.get(run_sweep(site, 2, results.__getitem__)["links"]["self"]).get_json()
+    assert batch["counts"] == {"run_failed": 2}
+    assert batch["display_counts"] == {"runtime_error": 1, "time_limit": 1}
+    (task,) = site.get("/api/v1/tasks?status=time_limit").get_json()["items"]
+    assert (task["status"], task["verdict"]) == ("run_failed", "time_limit")
+    assert site.get("/api/v1/tasks?status=run_failed").get_json()["total"] == 2
+    assert 'value="run_failed" checked' in site.get("/tasks?status=run_failed").text
+
+
+def test_lists_show_only_the_labels_that_users_chose(site: Site) -> None:
+    for labels in ({"app": "grader", "tests": "digest"}, {"accord.cache": "digest", "my": "own"}):
+        submit(site, tasks=[{"execute": {"command": "true"}, "labels": labels}], labels=labels)
+    for path in ("/tasks", "/batches"):
+        assert "my:own" in site.get(path).text
+        assert ":digest" not in site.get(path).text
 
 
 def test_every_reason_for_a_missing_result_has_its_own_label() -> None:

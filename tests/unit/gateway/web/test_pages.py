@@ -178,7 +178,7 @@ def test_task_page_shows_the_result(site: Site) -> None:
     assert HOSTILE not in page
     assert "&lt;script&gt;alert(1)&lt;/script&gt;" in page
     for message in (
-        "Took too long",
+        "Time limit",
         "Retry",
         "box1",
         "\N{REPLACEMENT CHARACTER}",
@@ -203,23 +203,23 @@ RAISED = make_step_result(
         (
             Verdict.COMPILE_ERROR,
             make_step_result(b"", COMPILER_ERROR, exit_code=1),
-            "Did not compile Line 2: no 'x'",
+            "Compile error Line 2: no 'x'",
         ),
-        (Verdict.RUNTIME_ERROR, RAISED, "Ended with an error Line 4: KeyError: 1"),
+        (Verdict.RUNTIME_ERROR, RAISED, "Runtime error Line 4: KeyError: 1"),
         (
             Verdict.RUNTIME_ERROR,
             make_step_result(exit_code=3),
-            "Ended with an error The program returned exit code 3.",
+            "Runtime error The program returned exit code 3.",
         ),
         (
             Verdict.RUNTIME_ERROR,
             make_step_result(exit_code=None, signal=13),
-            "Ended with an error The program wrote to a closed pipe: SIGPIPE (13).",
+            "Runtime error The program wrote to a closed pipe: SIGPIPE (13).",
         ),
         (
             Verdict.MEMORY_LIMIT,
             make_step_result(exit_code=None, signal=9, limit="memory"),
-            "Ran out of memory The program was stopped at its limit of 512 MiB.",
+            "Memory limit The program was stopped at its limit of 512 MiB.",
         ),
     ],
     ids=lambda value: value if isinstance(value, str) else "",
@@ -432,7 +432,7 @@ def test_chart_dot_links_to_tasks_with_that_status_despite_pending_tasks(
         site.executor.finish(site.executor.take(), make_result(verdict=verdict))
     site.submit(execute={"command": "true"}, name="mine")
     page = site.get("/tasks?limit=5&search=mine").text
-    assert 'search=mine&amp;status=run_failed" tabindex="-1"><circle class="dot-danger"' in page
+    assert 'search=mine&amp;status=runtime_error" tabindex="-1"><circle class="dot-warning"' in page
 
 
 def test_the_list_has_the_points_of_a_task(site: Site) -> None:

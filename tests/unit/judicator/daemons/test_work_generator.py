@@ -64,7 +64,7 @@ def advance_one_second(world: JudicatorHarness, machine: FakeExecutor) -> None:
     machine.report()
 
 
-def counts(world: JudicatorHarness, batch: Batch) -> dict[Status, int]:
+def counts(world: JudicatorHarness, batch: Batch) -> dict[str, int]:
     return dict(world.judicator.batch(batch.id).counters.counts)
 
 

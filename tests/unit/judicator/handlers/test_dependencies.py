@@ -99,7 +99,7 @@ def test_failed_dependency_fails_the_task_and_is_named(
     assert run(world, machine) == ["4"]
     assert [world.status(task) for task in (second, third)] == [Status.FAILED] * 2
     assert reason(world, second) is reason(world, third) is Reason.DEPENDENCY_FAILED
-    assert f"{first.id} ended as run failed" in world.judicator.explain(second.id)
+    assert f"{first.id} ended as runtime error" in world.judicator.explain(second.id)
     assert world.status(anyway) is Status.SUCCESS
 
 

@@ -83,7 +83,9 @@ def _convert(
             "executors. Install it there (apt install poppler-utils), and push again"
         )
     elif task.status != "success" or not converted:
-        report(f"{pdf.name} could not be converted in full ({task.status}). Convert it to PNG")
+        report(
+            f"{pdf.name} could not be converted in full ({task.display_status}). Convert it to PNG"
+        )
     # If a redundant run of the task is still going, the task is left to expire as usual.
     with suppress(Conflict):
         client.purge(task.id)

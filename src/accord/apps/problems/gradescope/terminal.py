@@ -30,7 +30,7 @@ def upload_files(client: Client, paths: Sequence[Path]) -> dict[str, Any]:
 def print_report(client: Client, task: Task) -> None:
     """Print the score and the tests of a finished submission, as far as the user may see them."""
     if task.verdict is None:
-        print(f"{task.id} {task.status}")
+        print(f"{task.id} {task.display_status}")
         return
     report = client.autograder_report(task.id)
     if report["error"]:

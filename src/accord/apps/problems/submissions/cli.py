@@ -65,10 +65,10 @@ def submit(
     if json:
         print_json([task.raw for task in done])
     elif len(done) == 1:
-        print(" ".join(filter(None, (done[0].id, done[0].status, format_score(done[0])))))
+        print(" ".join(filter(None, (done[0].id, done[0].display_status, format_score(done[0])))))
         print_cases(done[0])
     else:
-        rows = [(t.name, t.id, t.status, format_score(t)) for t in done]
+        rows = [(t.name, t.id, t.display_status, format_score(t)) for t in done]
         print_table(("program", "task", "status", "score"), rows, shrink_column="program")
     codes = [exit_code_of(task) for task in done]
     if len(codes) == 1:

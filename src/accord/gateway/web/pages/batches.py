@@ -11,7 +11,7 @@ from flask import Blueprint, redirect, render_template, request, url_for
 from werkzeug.wrappers import Response as BaseResponse
 
 from accord.core.lifecycle.batch import RETRYABLE_STATUSES, Batch, BatchStatus, BatchView
-from accord.core.lifecycle.status import Status, TaskQuery
+from accord.core.lifecycle.status import DISPLAY_STATUSES, Status, TaskQuery
 from accord.core.model.errors import AlreadyDone, Invalid, NotFound
 from accord.core.model.ids import TaskId
 from accord.core.model.parameters import Axis, ListAxis, RangeAxis, TableAxis, format_value
@@ -102,7 +102,7 @@ def show(batch_id: str) -> str:
         dependencies=build_batch_graph(view),
         followers=view.dependents,
         actions=_available_actions(view),
-        statuses=list(Status),
+        statuses=DISPLAY_STATUSES,
     )
 
 
@@ -179,7 +179,7 @@ def _available_actions(view: BatchView) -> set[str]:
 
 
 def _has_retryable_tasks(view: BatchView) -> bool:
-    return bool(RETRYABLE_STATUSES & view.counters.counts.keys()) or (
+    return bool(RETRYABLE_STATUSES & view.counters.by_status.keys()) or (
         view.reduce_status is not None and view.reduce_status in RETRYABLE_STATUSES
     )
 

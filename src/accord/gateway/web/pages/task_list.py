@@ -10,8 +10,17 @@ from urllib.parse import urlencode
 from flask import Blueprint, Response, render_template, request, url_for
 from msgspec.structs import replace
 
-from accord.core.lifecycle.status import MAX_EXACT_TOTAL, Status, TaskPage, TaskQuery, TaskSummary
+from accord.core.lifecycle.status import (
+    DISPLAY_STATUSES,
+    MAX_EXACT_TOTAL,
+    OPEN_STATUSES,
+    Status,
+    TaskPage,
+    TaskQuery,
+    TaskSummary,
+)
 from accord.core.model.errors import AlreadyDone, Invalid, NotFound
+from accord.core.model.result import Verdict
 from accord.gateway.api.responses import SummaryOut
 from accord.gateway.api.tasks import ListQuery, get_task_for_update, retry_task, to_task_query
 from accord.gateway.http.auth import current_caller, current_services
@@ -52,16 +61,19 @@ def index() -> tuple[str, int]:
     backlog = (
         current_services().backlog("").for_user(query.user if principal.admin else principal.user)
     )
+    chosen = ",".join(query.status).split(",")
+    # A link may have a value that the form does not offer, such as run_failed. The form must keep it.
+    linked = [name for name in (*Status, *Verdict) if name in chosen]
     html = render_cooperatively(
         "tasks.html",
         page=page,
         rows=rows,
         query=query,
-        chosen=",".join(query.status).split(","),
+        chosen=chosen,
         times={"since": _to_datetime_input(query.since), "until": _to_datetime_input(query.until)},
         plot=scatter,
         any_failing=FAILED_STATUS_FILTER,
-        statuses=list(Status),
+        statuses=list(dict.fromkeys((*DISPLAY_STATUSES, *linked))),
         stuck=[group for group in backlog if group.stuck and principal.sees_machines],
         list_url=cache(_list_url),
         next=_list_url(cursor=cursor) if cursor and query.order != "slowest" else None,
@@ -135,7 +147,9 @@ def apply_bulk_action() -> str:
         raise Invalid("action_name must be cancel or retry.", field="action_name")
     query = _bulk_query()
     eligible_statuses = tuple(
-        status for status in query.status or Status if status.done == (action == "retry")
+        status
+        for status in query.status or Status
+        if (status in OPEN_STATUSES) == (action == "cancel")
     )
     page = TaskPage(items=(), total=0)
     if eligible_statuses:

@@ -35,7 +35,7 @@ import { fetchPage, refresh, reloadWhenServed } from "./site.js";
 
   function drawBar(batch) {
     const parts = [...bar.children];
-    const counts = parts.map((part) => sum(part.dataset.statuses.split(" ").map((status) => batch.counts[status] || 0)));
+    const counts = parts.map((part) => sum(part.dataset.statuses.split(" ").map((status) => batch.display_counts[status] || 0)));
     const widths = counts.map((count) => (count ? Math.max(MIN_SEGMENT_WIDTH, Math.round((BAR_WIDTH * count) / batch.total)) : 0));
     widths[widths.indexOf(Math.max(...widths))] -= Math.max(0, sum(widths) - BAR_WIDTH);
     let start = 0;
@@ -59,7 +59,7 @@ import { fetchPage, refresh, reloadWhenServed } from "./site.js";
   }
 
   function drawCounts(batch) {
-    for (const item of live.querySelectorAll("[data-status]")) setCount(item, batch.counts[item.dataset.status] || 0);
+    for (const item of live.querySelectorAll("[data-status]")) setCount(item, batch.display_counts[item.dataset.status] || 0);
     setCount(byId("to-generate"), batch.to_generate);
     byId("explanation").textContent = batch.explanation;
     byId("status").firstElementChild.textContent = batch.status;

@@ -1,6 +1,6 @@
 """A batch's failures, grouped by cause.
 
-The store counts failures by status only. Their causes come from a bounded sample, so the cost does not
+The store counts failures by verdict only. Their causes come from a bounded sample, so the cost does not
 grow with the batch.
 """
 
@@ -13,7 +13,6 @@ import msgspec
 
 from accord.core.lifecycle.batch import BatchView
 from accord.core.lifecycle.status import (
-    Status,
     TaskQuery,
     TaskSummary,
     displayed_replica,
@@ -24,7 +23,7 @@ from accord.core.lifecycle.status import (
 from accord.core.model.error_lines import find_compile_error, find_last_message, mask_variable_parts
 from accord.core.model.failures import classify_replica
 from accord.core.model.ids import batch_task_id
-from accord.core.model.result import Verdict
+from accord.core.model.result import LIMIT_VERDICTS, Verdict
 from accord.core.model.task import Task
 from accord.gateway.http.auth import current_services
 from accord.gateway.web.filters import humanize, signal_name
@@ -50,7 +49,7 @@ class FailedItem(msgspec.Struct, frozen=True):
 
     task: TaskSummary
     ending: str
-    """How the task ended, such as "exit code 1" or "time limit". Empty if the status says it all."""
+    """How the task ended, such as "exit code 1". Empty if the status says it all."""
     message: str
     """The error message, which is usually the last line of stderr. It is untrusted."""
     call: str = ""
@@ -59,7 +58,7 @@ class FailedItem(msgspec.Struct, frozen=True):
 class StatusFailures(msgspec.Struct, frozen=True, kw_only=True):
     """The failures of the tasks that have one status."""
 
-    status: Status
+    status: str
     total: int
     sampled: int
     """How many of these tasks were examined."""
@@ -69,7 +68,9 @@ class StatusFailures(msgspec.Struct, frozen=True, kw_only=True):
 
 def group_failures(view: BatchView) -> list[StatusFailures]:
     """Return the causes of a batch's failures, the most common status first."""
-    counts = sorted((n, s) for s, n in view.counters.counts.items() if s in FAILED_STATUSES)
+    counts = sorted(
+        (n, s) for s, n in view.counters.by_display_status.items() if s in FAILED_STATUSES
+    )
     remaining = MAX_SAMPLED_TASKS
     by_status = []
     # Rare statuses come first, and leave their unused share of the sample to the rest.
@@ -80,7 +81,7 @@ def group_failures(view: BatchView) -> list[StatusFailures]:
     return by_status[::-1]
 
 
-def _sample_tasks(view: BatchView, status: Status, size: int) -> list[TaskSummary]:
+def _sample_tasks(view: BatchView, status: str, size: int) -> list[TaskSummary]:
     def search(cursor: str | None, limit: int) -> Sequence[TaskSummary]:
         query = TaskQuery(
             batch=view.batch.id, status=(status,), oldest_first=True, cursor=cursor, limit=limit
@@ -88,7 +89,7 @@ def _sample_tasks(view: BatchView, status: Status, size: int) -> list[TaskSummar
         return current_services().judicator.search(query).items
 
     found: list[TaskSummary] = []
-    if size < view.counters.counts[status]:
+    if size < view.counters.by_display_status[status]:
         for part in range(1, _SAMPLE_PARTS):
             cursor = batch_task_id(view.batch.id, view.counters.done * part // _SAMPLE_PARTS)
             found += search(cursor, max(1, size // _SAMPLE_PARTS))
@@ -96,7 +97,7 @@ def _sample_tasks(view: BatchView, status: Status, size: int) -> list[TaskSummar
     return sorted(list(distinct.values())[:size], key=lambda summary: summary.id)
 
 
-def _group_sample(status: Status, total: int, sample: Sequence[TaskSummary]) -> StatusFailures:
+def _group_sample(status: str, total: int, sample: Sequence[TaskSummary]) -> StatusFailures:
     groups: dict[tuple[str, str], list[FailedItem]] = defaultdict(list)
     sampled = 0
     for summary in sample:
@@ -112,7 +113,7 @@ def _group_sample(status: Status, total: int, sample: Sequence[TaskSummary]) -> 
 
 def _signature_of(failure: FailedItem) -> str:
     """Return what failures with the same cause have in common: the message without numbers and strings."""
-    if failure.ending.endswith(" limit"):  # the program's last line only says how far it got
+    if failure.task.verdict in LIMIT_VERDICTS:  # the last line only says how far it got
         return ""
     return mask_variable_parts(failure.message)
 
@@ -145,7 +146,7 @@ def _describe_ending(summary: TaskSummary, task: Task) -> tuple[str, str]:
         return "", find_compile_error(lines)
     message = find_last_message(lines) or (result.feedback.message if result.feedback else "")
     if result.verdict is not Verdict.RUNTIME_ERROR:
-        return humanize(result.verdict), message
+        return "", message
     if step.signal:
         return signal_name(step.signal), message
     return f"exit code {step.exit_code}" if step.exit_code else "", message

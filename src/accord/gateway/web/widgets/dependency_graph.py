@@ -9,6 +9,7 @@ import msgspec
 from flask import url_for
 
 from accord.core.lifecycle.batch import BatchView
+from accord.core.lifecycle.status import summary_of
 from accord.core.model.errors import NotFound
 from accord.core.model.ids import TaskId, batch_task_id
 from accord.core.model.spec import Dependency
@@ -68,7 +69,7 @@ def _build_node(node_id: TaskId, budget: Iterator[int], depth: int) -> Dependenc
         return DependencyNode(
             kind="task",
             name=task.task.name or node_id,
-            status=task.status,
+            status=summary_of(task.task, task.phases).display_status,
             href=url_for("web.task", task_id=node_id),
             dependencies=list(_build_nodes(task.task.spec.after, budget, depth)),
         )

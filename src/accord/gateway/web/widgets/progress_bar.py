@@ -12,7 +12,7 @@ from typing import Any
 
 import msgspec
 
-from accord.core.lifecycle.status import OPEN_STATUSES, Status
+from accord.core.lifecycle.status import FAILING_VERDICTS, OPEN_STATUSES, Status
 from accord.gateway.api.responses import BatchOut
 from accord.gateway.extension import current_extensions
 from accord.gateway.web.filters import status_color
@@ -24,13 +24,14 @@ _MIN_SEGMENT_WIDTH = 3
 
 _PENDING_STATUSES = frozenset({Status.PENDING, Status.RETRYING})
 DONE_STATUSES = tuple(s for s in Status if s.done)
-FAILED_STATUSES = frozenset(DONE_STATUSES) - {Status.CANCELLED, Status.SUCCESS}
-"""Final statuses that need attention."""
+FAILED_STATUSES = frozenset({*FAILING_VERDICTS, Status.FAILED})
+"""Final display statuses that need attention."""
 FAILED_STATUS_FILTER = ",".join(sorted(FAILED_STATUSES))
 """The failed statuses as a query parameter of the task list."""
-_STATUSES_BY_SEGMENT = {
+_STATUSES_BY_SEGMENT: Mapping[str, frozenset[str]] = {
     "success": frozenset({Status.SUCCESS}),
-    "failed": FAILED_STATUSES,
+    "unsuccessful": frozenset(FAILING_VERDICTS),
+    "failed": frozenset({Status.FAILED}),
     "cancelled": frozenset({Status.CANCELLED}),
     "running": OPEN_STATUSES - _PENDING_STATUSES,
 }
@@ -72,8 +73,8 @@ def progress_segments(batch: BatchOut) -> list[Segment]:
     ]
 
 
-def _count_tasks(batch: BatchOut, statuses: frozenset[Status]) -> int:
-    return sum(batch.counts.get(status, 0) for status in statuses)
+def _count_tasks(batch: BatchOut, statuses: frozenset[str]) -> int:
+    return sum(batch.display_counts.get(status, 0) for status in statuses)
 
 
 def _segment_widths(counts: Sequence[int], total: int) -> list[int]:
@@ -91,7 +92,7 @@ def segment_kind(status: str) -> str:
     """Return the segment that counts a status, or an empty string if it is pending.
 
     >>> segment_kind("wrong_answer"), segment_kind("pending")
-    ('failed', '')
+    ('unsuccessful', '')
     """
     return next((kind for kind, statuses in _STATUSES_BY_SEGMENT.items() if status in statuses), "")
 
@@ -102,13 +103,22 @@ def is_scoring(labels: Mapping[str, str]) -> bool:
     return any(required.items() <= labels.items() for required in label_sets)
 
 
+def drop_internal_labels(labels: Mapping[str, str]) -> dict[str, str]:
+    """Return the labels that a user has chosen. Those of a task that scores a program are all Accord's."""
+    if is_scoring(labels):
+        return {}
+    return {key: value for key, value in labels.items() if not key.startswith("accord.")}
+
+
 def batch_color(batch: BatchOut) -> str:
-    """Return the color for a batch's status. A finished batch with failed tasks gets the failure color."""
-    failed = {Status.FAILED} if is_scoring(batch.labels) else FAILED_STATUSES
-    has_failures = batch.reduce_status in failed or any(
-        batch.counts.get(status) for status in failed
-    )
-    return "danger" if batch.done and has_failures else status_color(batch.status)
+    """Return the color for a batch's status. A finished one is red only if tasks have no result."""
+    statuses = {*batch.counts, batch.reduce_status or Status.SUCCESS}
+    if batch.done and Status.FAILED in statuses:
+        return "danger"
+    has_unsuccessful = bool(statuses - {Status.SUCCESS, Status.CANCELLED})
+    if batch.done and has_unsuccessful and not is_scoring(batch.labels):
+        return "warning"
+    return status_color(batch.status)
 
 
 def count_done(batch: BatchOut) -> int:
@@ -129,6 +139,7 @@ def describe_progress(batch: BatchOut) -> str:
 
 PROGRESS_FILTERS: Mapping[str, Callable[..., Any]] = {
     "is_scoring": is_scoring,
+    "drop_internal_labels": drop_internal_labels,
     "batch_color": batch_color,
     "segments": progress_segments,
     "count_done": count_done,

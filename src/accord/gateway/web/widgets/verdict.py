@@ -13,6 +13,7 @@ from accord.core.lifecycle.status import (
     Reason,
     Status,
     TaskSummary,
+    display_status_of,
     displayed_step,
     result_of,
     status_of_submission,
@@ -21,20 +22,11 @@ from accord.core.model.result import Result, StepResult, Verdict
 from accord.core.model.task import Task
 from accord.core.model.units import format_seconds, format_size, pluralize
 from accord.gateway.api.responses import SummaryOut, TaskOut
-from accord.gateway.web.filters import humanize, signal_name
+from accord.gateway.web.filters import humanize, signal_name, status_color
 from accord.gateway.web.widgets.error_locations import Location, find_exception
 
-_HEADLINE_BY_VERDICT = {
-    Verdict.OK: "Success",
-    Verdict.COMPILE_ERROR: "Did not compile",
-    Verdict.RUNTIME_ERROR: "Ended with an error",
-    Verdict.WRONG_ANSWER: "Wrong answer",
-    Verdict.FORMAT_ERROR: "Output in the wrong format",
-    Verdict.TIME_LIMIT: "Took too long",
-    Verdict.MEMORY_LIMIT: "Ran out of memory",
-    Verdict.OUTPUT_LIMIT: "Printed too much",
-    Verdict.DISK_LIMIT: "Wrote too much to disk",
-}
+_SUBMITTER_REASONS = (Reason.BAD_INPUT, Reason.DEPENDENCY_FAILED, Reason.DEADLINE)
+"""The reasons for a missing result that are not failures of Accord."""
 _LABEL_BY_REASON = {
     Reason.TOO_MANY_ERRORS: "could not be run",
     Reason.TOO_MANY_LOST: "lost too often",
@@ -75,27 +67,27 @@ class VerdictText(msgspec.Struct, frozen=True):
 
 
 def displayed_status(task: TaskSummary | SummaryOut | TaskOut) -> str:
-    """Return a task's status, or that of the submission which it judges."""
-    return status_of_submission(task.status, task.score) if task.problem else task.status
+    """Return a task's display status, or that of the submission which it judges."""
+    status = status_of_submission(task.status, task.score) if task.problem else task.status
+    return display_status_of(status, task.verdict)
+
+
+def task_color(task: TaskSummary | SummaryOut | TaskOut) -> str:
+    return "warning" if task.reason in _SUBMITTER_REASONS else status_color(displayed_status(task))
 
 
 def label_status(task: TaskSummary | SummaryOut | TaskOut) -> str:
     """Return the few words that stand for a task's status, verdict and reason in a list."""
-    status = Status(task.status)
-    if status is Status.FAILED:
-        return _LABEL_BY_REASON[Reason(task.reason)] if task.reason else "no result"
-    if (shown := displayed_status(task)) != status:
-        return shown
-    if task.verdict and status.done and status is not Status.CANCELLED:
-        return _HEADLINE_BY_VERDICT[Verdict(task.verdict)].lower()
-    return humanize(status)
+    if task.reason:
+        return f"failed: {_LABEL_BY_REASON[Reason(task.reason)]}"
+    return humanize(displayed_status(task))
 
 
 def describe_status(status: Status, explanation: str) -> VerdictText:
     """Describe a task without a result, given the explanation that the API has for it."""
     if status is Status.CANCELLED:
         return VerdictText("Cancelled", "It was stopped before it had a result.")
-    headline = "No result" if status is Status.FAILED else humanize(status).capitalize()
+    headline = humanize(status).capitalize()
     detail = explanation.removeprefix(f"{status.capitalize()}: ")
     return VerdictText(headline, detail[:1].upper() + detail[1:])
 
@@ -111,8 +103,9 @@ def describe_result(task: Task, shown: TaskOut, errors: Sequence[Location]) -> V
     if result.score_visibility != "visible":
         headline = label_status(shown).capitalize()
         return VerdictText(headline, "It has tests that students do not see at once.")
+    headline = "Success" if result.verdict is Verdict.OK else humanize(result.verdict).capitalize()
     if shown.autograder and result.points is None:
-        return VerdictText("Ungraded", f"{_HEADLINE_BY_VERDICT[result.verdict]}. It has no score.")
+        return VerdictText("Ungraded", f"{headline}. It has no score.")
     step = displayed_step(result) or StepResult()
     if result.execute and (shown.case_count or shown.problem):
         sentences = _describe_cases(shown, result)
@@ -121,7 +114,7 @@ def describe_result(task: Task, shown: TaskOut, errors: Sequence[Location]) -> V
     if result.verdict is not Verdict.OK:
         sentences.append(sandbox_note(task, result, step))
     detail = " ".join(filter(None, (text.strip() for text in (*sentences, result_notes(task)))))
-    return VerdictText(_HEADLINE_BY_VERDICT[result.verdict], detail)
+    return VerdictText(headline, detail)
 
 
 def _describe_cases(shown: TaskOut, result: Result) -> list[str]:

@@ -9,11 +9,17 @@ import pytest
 
 from accord.apps.problems.authoring.packages.package import read_package
 from accord.apps.problems.authoring.trials import Trial, TrialRun, assess
+from accord.client import Verdict
 from accord.client.model import Case
 from tests.support.packages import case_files, write_files
 
 LEGACY, CURRENT = "type: scoring\n", "problem_format_version: 2025-09\ntype: scoring\n"
-VERDICTS = {"A": "ok", "W": "wrong_answer", "T": "time_limit", "M": "memory_limit"}
+VERDICTS: dict[str, Verdict] = {
+    "A": "ok",
+    "W": "wrong_answer",
+    "T": "time_limit",
+    "M": "memory_limit",
+}
 
 
 def make_run(results: str, overall: str = "", seconds: float = 0.1, **fields: Any) -> TrialRun:

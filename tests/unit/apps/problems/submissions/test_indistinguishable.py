@@ -122,7 +122,7 @@ def collect_views(site: Site, show: str, hidden: tuple[Result, ...]) -> dict[str
         *(
             f"{root}/tasks?status={status}"
             for root in ("", "/api/v1")
-            for status in ("run_failed", "wrong_answer")
+            for status in ("run_failed", "wrong_answer", "time_limit")
         ),
         f"/api/v1/tasks/{task}/cases?failed=true",
         "/api/v1/courses/algo/scores?format=csv",

@@ -186,7 +186,9 @@ class Script:
             if error.args:
                 report["message"] += f" {_shorten(str(error))}"
             return report
+        ending = f", in: {self._quote(assertion)}" if assertion else "."
         if isinstance(error, ProgramEnded):
+            report.update(unfinished_call=self._describe_call(), message_ending=ending)
             message = f"{self._describe_call()} did not return, because {error}"
             if self._connection and not self._connection.has_answered:
                 report["status"] = "no_answer"
@@ -196,7 +198,6 @@ class Script:
             message = f"{returned}, and then the test raised {describe_error(error)}"
         else:
             message = f"The test raised {describe_error(error)}"
-        ending = f", in: {self._quote(assertion)}" if assertion else "."
         return {**report, "message": message + ending}
 
     def _explain_assertion(self, assertion: Any, place: TracebackType) -> dict[str, str]:
