@@ -434,6 +434,16 @@ class StoreSuite(FencedStoreSuite, BatchStoreSuite, BlobIndexSuite):
         commit(self.store, purged=[task_id(1)])
         assert self.store.task_scores([a]) == []
 
+    def test_a_submission_that_hits_a_limit_without_points_is_a_failed_run(self) -> None:
+        names = [ProblemName("a")]
+        new = _make_submission(1)
+        add_tasks(self.store, [new])
+        before = self.store.task_score_fingerprints(names)
+        replica = ended(0, Result(verdict=Verdict.TIME_LIMIT, execute=StepResult()))
+        update_tasks(self.store, [msgspec.structs.replace(new, replicas=(replica,), canonical=0)])
+        assert [score.status for score in self.store.task_scores(names)] == ["run_failed"]
+        assert self.store.task_score_fingerprints(names) != before
+
     def test_attempt_marker_changes_with_the_attempts(self) -> None:
         names = [ProblemName(name) for name in "abc"]
         new = _make_submission(1)
