@@ -20,6 +20,7 @@ from accord.client.local_server import find_local_server, list_registered_server
 from accord.client.model import Case, Event, Executor, Judicator, StoreMember, Task
 from accord.client.options import (
     Content,
+    ExecutorAction,
     JsonObject,
     Source,
     TaskChanges,
@@ -595,7 +596,7 @@ class Client(CourseMethods):
         page = self._http.json("GET", "/api/v1/judicators", idempotent=True)
         return [StoreMember.from_json(item) for item in page["servers"]]
 
-    def control_executor(self, executor: str, action: str) -> Executor:
+    def control_executor(self, executor: str, action: ExecutorAction) -> Executor:
         """Apply an action to an executor: ``drain``, ``quarantine``, ``release`` or ``forget``.
 
         ``drain`` and ``quarantine`` stop it from getting new tasks, ``release`` undoes that, and

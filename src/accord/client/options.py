@@ -5,7 +5,7 @@ Type checkers check the names and types. At run time the server does, and the cl
 
 import os
 from collections.abc import Iterable, Mapping
-from typing import Required, TypedDict
+from typing import Literal, Required, TypedDict
 
 from accord.client.model import StatusOrVerdict
 
@@ -17,6 +17,7 @@ Source = Content | Mapping[str, Content]
 """One file's content, or several files by path."""
 JsonObject = Mapping[str, object]
 """An object of the HTTP API, such as a test case. Any mapping will do, such as a data set's row."""
+ExecutorAction = Literal["drain", "quarantine", "release", "forget"]
 Argument = str | os.PathLike[str]
 EnvValue = str | Mapping[str, str]
 """An environment variable's value. ``{"secret": value}`` is masked in responses."""

@@ -11,6 +11,7 @@ from accord.cli.connection import ask_status, connect, raise_problems
 from accord.cli.options import Json, Token, Url
 from accord.cli.output import escape_unprintable, print_json, print_table
 from accord.client import Client, Executor
+from accord.client.options import ExecutorAction
 from accord.core.model.units import format_size
 from accord.system.clock import call_in_thread
 
@@ -87,7 +88,7 @@ def delete(name: ExecutorName, url: Url = None, token: Token = None) -> None:
     print(f"{name} deleted")
 
 
-def _control(name: str, action: str, url: str | None, token: str | None) -> None:
+def _control(name: str, action: ExecutorAction, url: str | None, token: str | None) -> None:
     with connect(url, token) as client:
         executor = client.control_executor(name, action)
     print(escape_unprintable(f"{executor.name} {executor.state}"))
