@@ -9,7 +9,7 @@ from accord.core.model.ids import Digest, UserName
 from accord.core.model.parameters import TableAxis
 from accord.core.model.result import Content, Result, StepResult, Verdict
 from accord.core.model.task import NewTask, Task
-from accord.core.model.user import MIN_CHARGED_FILE_BYTES
+from accord.core.model.user import MIN_CHARGED_FILE_BYTES, name_deleted_account
 from accord.ports.store import KeyValue, Store, ValueReferences
 from tests.support.clock import FakeClock
 from tests.support.samples import batch, ended, succeeded, task
@@ -125,6 +125,15 @@ class BlobIndexSuite:
         assert self.store.replace_blob_records({A: record(A, BOB), B: None}, first) == set()
         assert self.store.blob_records(DIGESTS) == {A: record(A, BOB)}
         assert self.store.file_bytes_by_user() == {BOB: MIN_CHARGED_FILE_BYTES}
+
+    def test_deleted_bytes_are_summed_apart_from_the_quota(self) -> None:
+        charged = {A: record(A, ANN, size=5)}
+        deleted = {A: replace(charged[A], holders={ANN: BlobHolder(awaits_deletion=True)})}
+        self.store.replace_blob_records(charged, {})
+        self.store.replace_blob_records(deleted, charged)
+        assert self.store.file_bytes_by_user() == {name_deleted_account(ANN): 5}
+        self.store.replace_blob_records({A: None}, deleted)
+        assert self.store.file_bytes_by_user() == {}
 
     def test_due_records_are_listed_by_time_and_digest(self) -> None:
         ordered = [record(C, check_at=1.0), record(A, check_at=2.0), record(B, check_at=2.0)]
