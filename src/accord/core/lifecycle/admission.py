@@ -118,7 +118,7 @@ def check_task(new_task: NewTask, caps: Limits, *, network: bool = False) -> Non
 def owner_of_content(new_task: NewTask, path: str) -> UserName:
     """Return the user who must have uploaded the content at this path of the spec."""
     problem = new_task.spec.problem
-    if problem and path.startswith(("case_pack.", "environment.")):
+    if problem and path.startswith(("case_pack.", "environment.", "redundancy.")):
         return problem.access.owner or new_task.user
     if path == "problem.autograder_metadata":
         return name_hidden_account(new_task.user)

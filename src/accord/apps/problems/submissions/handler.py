@@ -34,7 +34,7 @@ from accord.core.model.ids import BatchId, ProblemName, TaskId, UserName
 from accord.core.model.languages import PRESETS, Preset
 from accord.core.model.limits import DEFAULT_COMPILE_LIMITS
 from accord.core.model.result import CaseResult, Verdict
-from accord.core.model.spec import MAX_CASES, Spec, Step
+from accord.core.model.spec import MAX_CASES, Redundancy, Spec, Step
 from accord.core.model.task import NewTask, Task
 from accord.core.model.user import name_hidden_account
 from accord.core.scheduling.toolchains import unbind
@@ -148,7 +148,11 @@ class SubmissionHandler(SubmissionCalls):
         if metadata and metadata.inline is None and not self._blobs.allow(metadata.digest, holder):
             return False
         contents = replace(
-            unbind(task.spec), case_pack=None, problem=None, environment=None
+            unbind(task.spec),
+            case_pack=None,
+            problem=None,
+            environment=None,
+            redundancy=Redundancy(),
         ).contents
         blobs = (content.digest for content in contents if content.inline is None)
         return all(self._blobs.size_for(digest, task.user) is not None for digest in blobs)

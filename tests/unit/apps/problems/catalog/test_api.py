@@ -244,6 +244,18 @@ def test_rejudge_names_the_submissions_whose_files_have_expired(
     assert auth_site.executor.take().task.user == "tom"
 
 
+def test_a_student_is_judged_and_rejudged_with_the_owners_large_comparator(
+    auth_site: Site, people: dict[str, str]
+) -> None:
+    comparator = {"type": "program", "language": "python", "source": "#" * 20_000}
+    put_problem(auth_site, people["tina"], redundancy={"comparator": comparator})
+    submit(auth_site, people["sam"])
+    finish_with_points(auth_site, 100)
+    put_problem(auth_site, people["tina"], redundancy={"comparator": comparator}, title="New")
+    auth_site.post(f"{PROBLEMS}/sum/rejudge", json={}, token=people["tina"])
+    assert auth_site.executor.take().task.user == "sam"
+
+
 def test_corrected_problem_is_rejudged_and_both_scores_remain(
     auth_site: Site, people: dict[str, str]
 ) -> None:
