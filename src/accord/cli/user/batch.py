@@ -43,7 +43,14 @@ from accord.cli.progress import batch_progress, create_progress_display, format_
 from accord.cli.task_options import TaskOptions, with_task_options
 from accord.cli.user import batch_params
 from accord.cli.user.batch_failures import describe_failures
-from accord.client import AccordClientError, Batch, Client, Unreachable, new_idempotency_key
+from accord.client import (
+    AccordClientError,
+    Batch,
+    Client,
+    Unavailable,
+    Unreachable,
+    new_idempotency_key,
+)
 from accord.client.batches import flatten_result
 from accord.client.function_calls import FUNCTIONS_LABEL, fetch_call_summaries
 from accord.client.options import BatchFilters
@@ -270,7 +277,7 @@ def _resume_hint_on_error(key: str) -> Iterator[None]:
     except KeyboardInterrupt:
         print_error(f"The stream was interrupted. {hint}")
         raise
-    except Unreachable as error:
+    except (Unreachable, Unavailable) as error:
         raise CliError(f"{error.message} {hint}", EXIT_UNAVAILABLE) from error
     except AccordClientError as error:
         if "batch" not in error.document:
