@@ -5,8 +5,9 @@ import pytest
 from accord.apps.workspaces.interface import WorkspaceCalls
 from accord.apps.workspaces.model import Setup, Snapshot, Workspace
 from accord.apps.workspaces.protocol import Update, Updates
+from accord.core.lifecycle.blobs import BlobHolder, BlobRecord
 from accord.core.model.errors import StorageFull
-from accord.core.model.ids import UserName
+from accord.core.model.ids import Digest, UserName
 from accord.core.model.result import Content
 from accord.judicator.daemons.file_deleter import DELETION_DELAY_SECONDS
 from tests.support.judicator_harness import JudicatorHarness
@@ -73,3 +74,27 @@ def test_a_checkpoint_counts_toward_the_quota(tmp_path):
     update = Update(workspace="w", generation=0, sequence=1, layers=layers)
     with pytest.raises(StorageFull):
         world.judicator.channel.call(WorkspaceCalls.update_workspaces, "e", Updates((update,)))
+
+
+def test_a_new_layer_is_refused_before_its_upload(tmp_path):
+    setup = create_workspace(world := JudicatorHarness(tmp_path, user_storage=20_000))
+    world.machine("e", "s")
+    world.work()
+
+    def plan(layer):
+        update = Update(workspace="w", generation=0, planned_layer=layer)
+        world.judicator.channel.call(WorkspaceCalls.update_workspaces, "e", Updates((update,)))
+
+    small = Content(digest=Digest("a" * 64), size=1)
+    plan(small)
+    with pytest.raises(StorageFull, match="You have stored"):
+        plan(Content(digest=small.digest, size=20_000))
+
+    holders = {ANN: BlobHolder(awaits_deletion=True)}
+    deleted = BlobRecord(digest=Digest("b" * 64), size=100_000, holders=holders)
+    world.store.replace_blob_records({deleted.digest: deleted}, {})
+    world.pass_time(3)
+    world.judicator.storage(ANN)
+    with pytest.raises(StorageFull, match="deleted files"):
+        plan(small)
+    plan(setup.layers[0])
