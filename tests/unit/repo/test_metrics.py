@@ -18,7 +18,7 @@ GROUPS = yaml.safe_load(ALERTS.read_text(encoding="utf-8"))["groups"]
 DASHBOARD = ROOT / "deploy" / "grafana" / "accord.json"
 HOWTO = (ROOT / "docs" / "howto" / "administration" / "monitoring.md").read_text(encoding="utf-8")
 HISTOGRAM_SUFFIXES = ("_bucket", "_sum", "_count")
-PROMETHEUS_LABELS = {"job", "instance", "le"}
+PROMETHEUS_LABELS = {"job", "instance", "namespace", "le"}
 """Labels that Prometheus adds."""
 
 
@@ -67,7 +67,7 @@ def test_metric_names_are_unique():
 )
 def test_alerts_and_dashboard_query_only_existing_series_and_labels(location, query, text):
     metric_names = re.findall(r"\baccord_\w+", query)
-    assert metric_names or re.match(r"(rate\(|max\()?(up|process_\w+){", query), location
+    assert metric_names or re.search(r"\b(up|process_\w+){", query), location
     for name in metric_names:
         assert name in SERIES, f"{location}: there is no {name}"
     labels = PROMETHEUS_LABELS.union(*(SERIES[name] for name in metric_names))
@@ -80,6 +80,11 @@ def test_alerts_and_dashboard_query_only_existing_series_and_labels(location, qu
 @pytest.mark.parametrize("rule", alert_rules(), ids=lambda r: r["alert"])
 def test_every_alert_is_documented(rule):
     assert f"`{rule['alert']}`" in HOWTO
+
+
+@pytest.mark.parametrize("rule", alert_rules(), ids=lambda r: r["alert"])
+def test_no_alert_aggregates_over_several_installations(rule):
+    assert not re.search(r"\b(sum|min|max|avg|count|group)\b(?! by \(namespace\b)", rule["expr"])
 
 
 def test_the_slowest_problem_fires_its_alert_within_15_seconds():
