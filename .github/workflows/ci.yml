@@ -80,7 +80,7 @@ jobs:
         with:
           persist-credentials: false
       - run: make dist
-      - run: helm package deploy/helm/accord --destination dist
+      - run: deploy/helm/package.sh "ghcr.io/${GITHUB_REPOSITORY,,}" dist
       - uses: actions/upload-artifact@v7
         with:
           name: dist

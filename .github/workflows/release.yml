@@ -36,6 +36,7 @@ jobs:
       - name: Build and push the image
         run: |
           image="ghcr.io/${GITHUB_REPOSITORY,,}:${GITHUB_REF_NAME#v}"
+          helm template "dist/accord-${GITHUB_REF_NAME#v}.tgz" --kube-version 1.34.0 | grep -F "image: \"$image\""
           docker build --file deploy/Dockerfile --tag "$image" .
           test "$(docker run --rm "$image" --version)" = "accord ${GITHUB_REF_NAME#v}"
           docker login ghcr.io --username "$GITHUB_ACTOR" --password-stdin <<< "$GH_TOKEN"
