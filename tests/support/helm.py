@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import functools
 import json
+import re
 import subprocess
 from collections.abc import Mapping
 from pathlib import Path
@@ -16,6 +17,13 @@ from tests.support.paths import ROOT
 
 CHART = ROOT / "deploy" / "helm" / "accord"
 GUIDE = ROOT / "docs" / "howto" / "administration" / "kubernetes.md"
+
+
+def find_example(text: str) -> Any:
+    """Return the values in the guide's only block of YAML that contains this text."""
+    blocks = re.findall(r"```yaml\n(.*?)```", GUIDE.read_text("utf-8"), re.DOTALL)
+    (block,) = (block for block in blocks if text in block)
+    return yaml.safe_load(block)
 
 
 @functools.cache

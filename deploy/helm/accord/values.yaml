@@ -37,10 +37,17 @@ judicators:
   tolerations: []
   affinity: {}
   podAnnotations: {}
+  podLabels: {}
+  # Choose the ids before you install. Set them to null if the cluster assigns them.
+  podSecurityContext: {runAsUser: 10001, runAsGroup: 10001, fsGroup: 10001}
+  # As a container's env, a pod's volumes and a container's volumeMounts. Accord's own settings go under settings.
+  extraEnv: []
+  extraVolumes: []
+  extraVolumeMounts: []
 
 gateways:
-  # 0 means one for a single judicator, and otherwise two.
-  replicas: 0
+  # With only one, requests fail while its node is drained. Two can share a node.
+  replicas: 2
   # How long a stopping gateway may take to finish its requests.
   drainSeconds: 600
   service:
@@ -55,6 +62,11 @@ gateways:
   tolerations: []
   affinity: {}
   podAnnotations: {}
+  podLabels: {}
+  podSecurityContext: {runAsUser: 10001, runAsGroup: 10001, fsGroup: 10001}
+  extraEnv: []
+  extraVolumes: []
+  extraVolumeMounts: []
 
 # The defaults of every pool.
 executors:
@@ -105,6 +117,11 @@ executors:
     # An eviction ends the workspaces that stay busy, so a node autoscaler must not evict executors.
     cluster-autoscaler.kubernetes.io/safe-to-evict: "false"
     karpenter.sh/do-not-disrupt: "true"
+  podLabels: {}
+  podSecurityContext: {runAsUser: 10001, runAsGroup: 10001, fsGroup: 10001}
+  extraEnv: []
+  extraVolumes: []
+  extraVolumeMounts: []
 
 # The pools by name. Each can override any value of executors. To remove this one, set it to null.
 pools:
@@ -118,6 +135,7 @@ ingress:
   # A Secret with the certificate. If it is set, the URL begins with https.
   tlsSecretName: ""
   # A request waits as long as its task is queued, responses are streamed, and uploads are large.
+  # Traefik has no annotations for that. The guide has its settings.
   annotations:
     nginx.ingress.kubernetes.io/proxy-read-timeout: "86400"
     nginx.ingress.kubernetes.io/proxy-send-timeout: "86400"
@@ -125,7 +143,19 @@ ingress:
     nginx.ingress.kubernetes.io/proxy-body-size: 4g
     haproxy.org/timeout-server: 24h
 
-# For the Prometheus Operator.
+# For the Gateway API, in place of an Ingress.
+httpRoute:
+  enabled: false
+  # Such as [{name: public, namespace: traefik}].
+  parentRefs: []
+  # The URL is https://HOST/PATH. For another, set gateway.external_url under settings.
+  host: ""
+  path: /
+  # A request waits as long as its task is queued. Make this empty if your controller refuses timeouts.
+  timeout: 24h
+  annotations: {}
+
+# For the Prometheus Operator: a ServiceMonitor for each role, and a PrometheusRule with the alerts. All get the labels.
 serviceMonitor:
   enabled: false
   labels: {}

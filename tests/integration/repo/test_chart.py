@@ -4,16 +4,19 @@ from __future__ import annotations
 
 import functools
 import json
+import os
 import re
+import subprocess
 from typing import Any
 
 import kubernetes_validate
 import pytest
 import yaml
 
+from accord import __version__
 from accord.apps.workspaces.settings import WorkspaceSettings
 from accord.config import Settings, load
-from tests.support.helm import GUIDE, render_chart, run_helm
+from tests.support.helm import CHART, GUIDE, find_example, install_helm, render_chart, run_helm
 
 PLACEMENT = {
     "nodeSelector": {"disk": "ssd"},
@@ -22,11 +25,16 @@ PLACEMENT = {
     "runtimeClassName": "other",
     "priorityClassName": "important",
 }
+ADDITIONS = find_example("extraVolumes")["judicators"]
+CUSTOM_KINDS = ("HTTPRoute", "PrometheusRule", "ServiceMonitor")
+"""Their schemas are not built in."""
+ROUTE = find_example("httpRoute")["httpRoute"]
 EXAMPLES = [
     yaml.safe_load(block)
     for block in re.findall(r"```yaml\n(.*?)```", GUIDE.read_text("utf-8"), re.DOTALL)
 ]
-(REGISTRY_EXAMPLE,) = (item for item in EXAMPLES if "registries" in item.get("executors", {}))
+EXAMPLES.remove(find_example("additionalArguments"))  # for Traefik's chart
+REGISTRY_EXAMPLE = find_example("registries")
 EXAMPLES.remove(REGISTRY_EXAMPLE)
 VALUES: dict[str, Any] = {
     "default": {},
@@ -58,6 +66,14 @@ VALUES: dict[str, Any] = {
             },
         },
         "ingress": {"enabled": True, "host": "example.org", "path": "/accord"},
+    },
+    "platform": {
+        "image": {"tag": f"1.0@sha256:{'0' * 64}"},
+        "settings": {"workspaces": {"domain": "boxes.example"}},
+        "judicators": {**ADDITIONS, "podSecurityContext": {"runAsUser": 1000680000}},
+        "gateways": {**ADDITIONS, "podSecurityContext": {"runAsUser": None}},
+        "executors": {**ADDITIONS, "podSecurityContext": {"runAsUser": 2000}, "uidRange": False},
+        "httpRoute": {**ROUTE, "path": "/accord"},
     },
 }
 
@@ -92,7 +108,7 @@ def test_the_chart_passes_helms_lint():
 def test_objects_fit_the_schema_of_kubernetes(values):
     for name, item in render(values).items():
         is_checked = values != "default" and render("default").get(name) == item
-        if item["kind"] != "ServiceMonitor" and not is_checked:  # its schema is not built in
+        if item["kind"] not in CUSTOM_KINDS and not is_checked:
             kubernetes_validate.validate(item, "1.33.0", strict=True)
 
 
@@ -186,6 +202,82 @@ def test_every_role_is_placed_as_asked():
         assert PLACEMENT.items() <= find_pod("unusual", workload).items()
 
 
+def test_a_drain_leaves_a_gateway_and_the_defaults_fit_a_small_node():
+    objects = render("default")
+    evicted = objects["PodDisruptionBudget/gateway"]["spec"]["maxUnavailable"]
+    assert objects["Deployment/gateway"]["spec"]["replicas"] > evicted
+    requests = [
+        find_pod("default", name)["containers"][0]["resources"]["requests"]
+        for name, item in objects.items()
+        for _ in range(item.get("spec", {}).get("replicas", 0))
+    ]
+    sizes = [request["memory"] for request in requests]
+    assert sum(int(request["cpu"].removesuffix("m")) for request in requests) <= 1000
+    assert sum(int(size[:-2]) * {"Mi": 1, "Gi": 1024}[size[-2:]] for size in sizes) <= 2048
+
+
+def test_every_role_takes_variables_volumes_and_another_uid():
+    for workload, uid in (
+        ("StatefulSet/judicator", 1000680000),
+        ("Deployment/gateway", None),
+        ("Deployment/executor-default", 2000),
+    ):
+        pod = find_pod("platform", workload)
+        (container,) = pod["containers"]
+        assert ADDITIONS["extraEnv"][0] in container["env"]
+        assert ADDITIONS["extraVolumeMounts"][0] in container["volumeMounts"]
+        assert ADDITIONS["extraVolumes"][0] in pod["volumes"]
+        assert pod["securityContext"].get("runAsUser") == uid
+        assert pod["securityContext"]["runAsNonRoot"]
+
+
+def test_objects_and_pods_have_the_standard_labels_and_selectors_do_not():
+    standard = {
+        "app.kubernetes.io/instance": "accord",
+        "app.kubernetes.io/version": "1.0",
+        "app.kubernetes.io/managed-by": "Helm",
+        "helm.sh/chart": f"accord-{__version__}",
+    }
+    of_pods = standard | ADDITIONS["podLabels"]
+    for name, item in render("platform").items():
+        spec = item.get("spec", {})
+        assert standard.items() <= item["metadata"]["labels"].items(), name
+        assert not any(label in json.dumps(spec.get("selector")) for label in of_pods), name
+        if "template" in spec or item["kind"] == "Pod":
+            assert of_pods.items() <= spec.get("template", item)["metadata"]["labels"].items(), name
+
+
+def test_a_route_sets_the_url_and_workspaces_get_their_whole_hosts(load_settings):
+    url = load_settings("platform", "gateway").gateway.external_url
+    assert url == "https://accord.example.org/accord"
+    for name, host, path in (
+        ("gateway", "accord.example.org", "/accord"),
+        ("workspaces", "*.boxes.example", "/"),
+    ):
+        route = render("platform")[f"HTTPRoute/{name}"]["spec"]
+        assert route["hostnames"] == [host]
+        assert route["rules"][0]["matches"] == [{"path": {"type": "PathPrefix", "value": path}}]
+
+
+def test_the_alerts_read_only_the_series_of_their_own_namespace():
+    alerts = render("guide")["PrometheusRule/alerts"]
+    assert alerts["metadata"]["labels"]["release"] == "prometheus"
+    queries = [rule["expr"] for group in alerts["spec"]["groups"] for rule in group["rules"]]
+    assert len(queries) == (CHART / "alerts.yml").read_text("utf-8").count("- alert:")
+    for query in queries:
+        assert not re.search(r'\b(up|accord_\w+)\b(?!{namespace="accord")', query)
+
+
+def test_the_packaged_chart_names_the_given_image(tmp_path):
+    helm = install_helm()
+    env = os.environ | {"PATH": f"{helm.parent}:{os.environ['PATH']}"}
+    script = CHART.with_name("package.sh")
+    subprocess.run([script, "registry.example/team/accord", tmp_path], env=env, check=True)
+    argv = [helm, "template", tmp_path / f"accord-{__version__}.tgz", "--kube-version=1.33.0"]
+    images = re.findall(r'image: "(.*)"', subprocess.check_output(argv, text=True))
+    assert set(images) == {f"registry.example/team/accord:{__version__}"}
+
+
 def test_an_upgrade_does_not_reset_the_size_of_an_autoscaled_pool():
     assert "replicas" not in render("guide")["Deployment/executor-default"]["spec"]
 
@@ -209,6 +301,14 @@ def test_more_judicators_do_not_restart_the_first_and_two_releases_share_no_obje
         ({"pools": {"a": {"replicas": 2, "autoscaling": {"enabled": True}}}}, "is autoscaled"),
         ({"executors": {"resources": {"limits": None}}}, "needs resources.limits.memory"),
         ({"ingress": {"enabled": True}}, "needs ingress.host"),
+        ({"httpRoute": {**ROUTE, "host": ""}}, "needs httpRoute.host"),
+        ({"httpRoute": {**ROUTE, "parentRefs": []}}, "needs httpRoute.parentRefs"),
+        ({"httpRoute": ROUTE, "ingress": {"enabled": True, "host": "a"}}, "has one URL"),
+        ({"gateways": {"replicas": 0}}, "/gateways/replicas"),
+        ({"gateways": {"podLabels": {"app.kubernetes.io/name": "a"}}}, "selects by the label"),
+        ({"gateways": {"extraEnv": [{"name": "ACCORD_DATA"}]}}, "to settings or secrets"),
+        ({"executors": {"podSecurityContext": {"runAsUser": 2000}}}, "set uidRange to false"),
+        ({"executors": {"podSecurityContext": {"fsGroup": 1000680000}}}, "end at 65535"),
         ({"settings": {"workspaces": {"registries": ["a"]}}}, "to executors.registries.allowed"),
         ({"executors": {"registries": {"allowed": ["a"]}}}, "Allow them in egress"),
         ({"executors": {"storageClassName": "fast"}}, "Set its size in storage"),

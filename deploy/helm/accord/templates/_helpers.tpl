@@ -11,18 +11,35 @@ Objects have short, fixed names, such as judicator-0. A namespace therefore hold
 accord-{{ .Release.Namespace }}
 {{- end }}
 
-{{/* Takes a component's name. */}}
-{{- define "accord.labels" -}}
+{{/* Takes a component's name. Kubernetes does not let an upgrade change a workload's selector. */}}
+{{- define "accord.selector" -}}
 app.kubernetes.io/name: accord
 app.kubernetes.io/component: {{ . }}
 {{- end }}
 
-{{/* Takes the root, an object's name and its component. */}}
+{{/* Takes the root, a component's name and the user's labels. */}}
+{{- define "accord.labels" -}}
+{{- $root := first . }}
+{{- $selector := include "accord.selector" (index . 1) | fromYaml }}
+{{- $given := last . | default dict }}
+{{- range $name, $_ := $given }}
+  {{- if or (hasKey $selector $name) (eq $name "accord/pool") }}
+    {{- fail (printf "The chart selects by the label %s. Remove it from your values." $name) }}
+  {{- end }}
+{{- end }}
+{{- $standard := dict
+  "app.kubernetes.io/instance" $root.Release.Name
+  "app.kubernetes.io/version" (include "accord.version" $root | splitList "@" | first | trunc 63 | trimAll "-_.")
+  "app.kubernetes.io/managed-by" $root.Release.Service
+  "helm.sh/chart" (printf "%s-%s" $root.Chart.Name $root.Chart.Version | replace "+" "_" | trunc 63 | trimAll "-_.") }}
+{{- mergeOverwrite $standard $given $selector | toYaml }}
+{{- end }}
+
+{{/* Takes the root, an object's name, its component, and optionally the user's labels. */}}
 {{- define "accord.metadata" -}}
 name: {{ index . 1 }}
 namespace: {{ (first .).Release.Namespace | quote }}
-labels:
-  {{- include "accord.labels" (last .) | nindent 2 }}
+labels: {{- include "accord.labels" (list (first .) (index . 2) (slice . 3 | first)) | nindent 2 }}
 {{- end }}
 
 {{/* The pools by name, with their defaults filled in, as JSON. */}}
@@ -47,18 +64,29 @@ labels:
     {{- if and $pool.storageClassName (not $pool.storage) }}
       {{- fail (printf "pools.%s has a storageClassName, but no volume. Set its size in storage." $name) }}
     {{- end }}
+    {{- if eq $pool.sandbox "bubblewrap" }}
+      {{- $ids := $pool.podSecurityContext | default dict }}
+      {{- if gt (max $ids.runAsUser $ids.runAsGroup $ids.fsGroup) 65535 }}
+        {{- fail (printf "The pods of pools.%s have a user namespace, whose ids end at 65535. Choose lower ones, or set sandbox to landlock." $name) }}
+      {{- end }}
+      {{- if and $pool.uidRange (or (ne (int $ids.runAsUser) 10001) (ne (int $ids.runAsGroup) 10001)) }}
+        {{- fail (printf "The image has a range of uids only for the user and group 10001. Run pools.%s with those, or set uidRange to false." $name) }}
+      {{- end }}
+    {{- end }}
     {{- $_ := set $pools $name $pool }}
   {{- end }}
 {{- end }}
 {{- toJson $pools }}
 {{- end }}
 
-{{/* The URL of the Ingress. Empty without one. */}}
-{{- define "accord.ingressUrl" -}}
-{{- with .Values.ingress }}
-{{- if .enabled -}}
-http{{ if .tlsSecretName }}s{{ end }}://{{ required "An Ingress needs ingress.host." .host }}{{ trimSuffix "/" .path }}
-{{- end }}
+{{/* The URL of the Ingress or the HTTPRoute. Empty without either. */}}
+{{- define "accord.externalUrl" -}}
+{{- $ingress := .Values.ingress }}
+{{- $route := .Values.httpRoute }}
+{{- if $ingress.enabled -}}
+http{{ if $ingress.tlsSecretName }}s{{ end }}://{{ required "An Ingress needs ingress.host." $ingress.host }}{{ trimSuffix "/" $ingress.path }}
+{{- else if $route.enabled -}}
+https://{{ required "An HTTPRoute needs httpRoute.host." $route.host }}{{ trimSuffix "/" $route.path }}
 {{- end }}
 {{- end }}
 
@@ -66,13 +94,8 @@ http{{ if .tlsSecretName }}s{{ end }}://{{ required "An Ingress needs ingress.ho
 {{- define "accord.pod" -}}
 # Service links would set variables such as ACCORD_GATEWAY_PORT, which Accord takes for settings.
 enableServiceLinks: false
-securityContext:
-  runAsNonRoot: true
-  runAsUser: 10001
-  runAsGroup: 10001
-  fsGroup: 10001
-  fsGroupChangePolicy: OnRootMismatch
-  seccompProfile: {type: RuntimeDefault}
+{{- $defaults := dict "runAsNonRoot" true "fsGroupChangePolicy" "OnRootMismatch" "seccompProfile" (dict "type" "RuntimeDefault") }}
+securityContext: {{ mergeOverwrite $defaults (.values.podSecurityContext | default dict) | toJson }}
 {{- with .root.Values.image.pullSecrets }}
 imagePullSecrets:
   {{- range . }}
@@ -103,13 +126,13 @@ topologySpreadConstraints:
     nodeTaintsPolicy: Honor
     matchLabelKeys: [pod-template-hash]
     labelSelector:
-      matchLabels: {{- include "accord.labels" . | nindent 8 }}
+      matchLabels: {{- include "accord.selector" . | nindent 8 }}
   - topologyKey: topology.kubernetes.io/zone
     maxSkew: 1
     whenUnsatisfiable: ScheduleAnyway
     matchLabelKeys: [pod-template-hash]
     labelSelector:
-      matchLabels: {{- include "accord.labels" . | nindent 8 }}
+      matchLabels: {{- include "accord.selector" . | nindent 8 }}
 {{- end }}
 
 {{/* The image and the privileges of every container except an executor's. */}}
@@ -126,6 +149,20 @@ securityContext:
 resources:
   requests: {cpu: 50m, memory: 128Mi}
   limits: {memory: 512Mi}
+{{- end }}
+
+{{/* The environment variables that every role has. Takes the role's values. */}}
+{{- define "accord.variables" -}}
+- name: ACCORD_NODE_NAME
+  valueFrom: {fieldRef: {fieldPath: metadata.name}}
+# A uid that the image does not know would get / as its home.
+- {name: HOME, value: /var/lib/accord}
+{{- range .extraEnv }}
+{{- if hasPrefix "ACCORD_" .name }}
+  {{- fail (printf "Move %s from extraEnv to settings or secrets, where it is validated." .name) }}
+{{- end }}
+- {{ toJson . }}
+{{- end }}
 {{- end }}
 
 {{- define "accord.secretVariables" -}}

@@ -54,7 +54,7 @@ scaling:
 {{/* What judicators and gateways get unless the user's settings say otherwise. */}}
 {{- define "accord.defaultSettings" -}}
 {{- $defaults := dict }}
-{{- with include "accord.ingressUrl" . }}
+{{- with include "accord.externalUrl" . }}
   {{- $_ := set $defaults "gateway" (dict "external_url" .) }}
 {{- end }}
 {{- range include "accord.pools" . | fromJson }}

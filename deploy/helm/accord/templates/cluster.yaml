@@ -1,8 +1,11 @@
 {{- if .Values.clusterResources }}
 {{- $name := include "accord.clusterName" . }}
+{{- $labels := include "accord.labels" (list . "judicator" dict) }}
 apiVersion: scheduling.k8s.io/v1
 kind: PriorityClass
-metadata: {name: {{ $name }}}
+metadata:
+  name: {{ $name }}
+  labels: {{- $labels | nindent 4 }}
 value: 1000
 description: Judicators and gateways get room before executors do.
 ---
@@ -10,7 +13,9 @@ description: Judicators and gateways get room before executors do.
 # kubectl scale stays possible, for the manual steps in the guide.
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
-metadata: {name: {{ $name }}}
+metadata:
+  name: {{ $name }}
+  labels: {{- $labels | nindent 4 }}
 spec:
   matchConstraints:
     namespaceSelector:
@@ -23,7 +28,9 @@ spec:
 ---
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicyBinding
-metadata: {name: {{ $name }}}
+metadata:
+  name: {{ $name }}
+  labels: {{- $labels | nindent 4 }}
 spec:
   policyName: {{ $name }}
   validationActions: [Deny]
@@ -31,7 +38,9 @@ spec:
 # Judicators annotate the idle pods that a pool should lose. RBAC would also let them change any pod's image.
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
-metadata: {name: {{ $name }}-pods}
+metadata:
+  name: {{ $name }}-pods
+  labels: {{- $labels | nindent 4 }}
 spec:
   matchConstraints:
     namespaceSelector:
@@ -47,7 +56,9 @@ spec:
 ---
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicyBinding
-metadata: {name: {{ $name }}-pods}
+metadata:
+  name: {{ $name }}-pods
+  labels: {{- $labels | nindent 4 }}
 spec:
   policyName: {{ $name }}-pods
   validationActions: [Deny]

@@ -1,6 +1,6 @@
 {{- range $poolName, $pool := include "accord.pools" . | fromJson }}
 {{- $name := printf "executor-%s" $poolName }}
-{{- $labels := printf "%s\naccord/pool: %q" (include "accord.labels" "executor") $poolName }}
+{{- $selector := printf "%s\naccord/pool: %q" (include "accord.selector" "executor") $poolName }}
 {{- $settings := include "accord.executorSettings" (dict "root" $ "pool" $pool) }}
 {{- $usesBubblewrap := eq $pool.sandbox "bubblewrap" }}
 {{- $hasUidRange := and $usesBubblewrap (default false $pool.uidRange) }}
@@ -23,10 +23,12 @@ spec:
   strategy:
     rollingUpdate: {maxSurge: 0, maxUnavailable: 25%}
   selector:
-    matchLabels: {{- $labels | nindent 6 }}
+    matchLabels: {{- $selector | nindent 6 }}
   template:
     metadata:
-      labels: {{- $labels | nindent 8 }}
+      labels:
+        {{- include "accord.labels" (list $ "executor" $pool.podLabels) | nindent 8 }}
+        accord/pool: {{ quote $poolName }}
       annotations:
         accord/settings: {{ sha256sum $settings | quote }}
         {{- with $pool.podAnnotations }}{{ toYaml . | nindent 8 }}{{ end }}
@@ -43,8 +45,7 @@ spec:
           imagePullPolicy: {{ $.Values.image.pullPolicy }}
           args: [node, run, executor, --config=/etc/accord/settings.json]
           env:
-            - name: ACCORD_NODE_NAME
-              valueFrom: {fieldRef: {fieldPath: metadata.name}}
+            {{- include "accord.variables" $pool | nindent 12 }}
             {{- if $pool.registries.caConfigMap }}
             - {name: SSL_CERT_FILE, value: /srv/registry-ca/ca.crt}
             {{- end }}
@@ -77,6 +78,7 @@ spec:
             {{- if $pool.registries.caConfigMap }}
             - {name: registry-ca, mountPath: /srv/registry-ca, readOnly: true}
             {{- end }}
+            {{- with $pool.extraVolumeMounts }}{{ toYaml . | nindent 12 }}{{ end }}
       volumes:
         {{- if $pool.storage }}
         - name: data
@@ -102,6 +104,7 @@ spec:
         - {name: settings, configMap: {name: {{ $name }}}}
         # Only this pool's token, so that an escape cannot join another pool.
         - {name: join, secret: {secretName: join-{{ $name }}, defaultMode: 0440}}
+        {{- with $pool.extraVolumes }}{{ toYaml . | nindent 8 }}{{ end }}
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
@@ -110,7 +113,7 @@ spec:
   maxUnavailable: 25%
   unhealthyPodEvictionPolicy: AlwaysAllow
   selector:
-    matchLabels: {{- $labels | nindent 6 }}
+    matchLabels: {{- $selector | nindent 6 }}
 {{- if $.Values.networkPolicy.enabled }}
 ---
 apiVersion: networking.k8s.io/v1
@@ -118,7 +121,7 @@ kind: NetworkPolicy
 metadata: {{- include "accord.metadata" (list $ $name "executor") | nindent 2 }}
 spec:
   podSelector:
-    matchLabels: {{- $labels | nindent 6 }}
+    matchLabels: {{- $selector | nindent 6 }}
   policyTypes: [Ingress, Egress]
   {{- if $.Values.serviceMonitor.enabled }}
   ingress:
@@ -127,7 +130,7 @@ spec:
   egress:
     - to:
         - podSelector:
-            matchLabels: {{- include "accord.labels" "judicator" | nindent 14 }}
+            matchLabels: {{- include "accord.selector" "judicator" | nindent 14 }}
       ports: [{port: 7001}]
     - to:
         - namespaceSelector:

@@ -15,7 +15,7 @@ metadata:
   {{- end }}
 spec:
   type: {{ $values.service.type }}
-  selector: {{- include "accord.labels" "gateway" | nindent 4 }}
+  selector: {{- include "accord.selector" "gateway" | nindent 4 }}
   ports:
     - {name: http, port: 80, targetPort: http}
 ---
@@ -23,14 +23,14 @@ apiVersion: apps/v1
 kind: Deployment
 metadata: {{- include "accord.metadata" (list . "gateway" "gateway") | nindent 2 }}
 spec:
-  replicas: {{ int $values.replicas | default (min 2 .Values.judicators.replicas) }}
+  replicas: {{ int $values.replicas }}
   strategy:
     rollingUpdate: {maxSurge: 1, maxUnavailable: 0}
   selector:
-    matchLabels: {{- include "accord.labels" "gateway" | nindent 6 }}
+    matchLabels: {{- include "accord.selector" "gateway" | nindent 6 }}
   template:
     metadata:
-      labels: {{- include "accord.labels" "gateway" | nindent 8 }}
+      labels: {{- include "accord.labels" (list . "gateway" $values.podLabels) | nindent 8 }}
       annotations:
         accord/settings: {{ sha256sum $settings | quote }}
         {{- with $values.podAnnotations }}{{ toYaml . | nindent 8 }}{{ end }}
@@ -45,8 +45,7 @@ spec:
           {{- include "accord.container" . | nindent 10 }}
           args: [node, run, gateway, --config=/etc/accord/settings.json]
           env:
-            - name: ACCORD_NODE_NAME
-              valueFrom: {fieldRef: {fieldPath: metadata.name}}
+            {{- include "accord.variables" $values | nindent 12 }}
           ports:
             - {name: http, containerPort: 7000}
           # A new gateway gets requests once it reaches a judicator, however long that takes.
@@ -72,10 +71,12 @@ spec:
             - {name: data, mountPath: /var/lib/accord}
             - {name: settings, mountPath: /etc/accord, readOnly: true}
             - {name: join, mountPath: /srv/join, readOnly: true}
+            {{- with $values.extraVolumeMounts }}{{ toYaml . | nindent 12 }}{{ end }}
       volumes:
         - {name: data, emptyDir: {}}
         - {name: settings, configMap: {name: gateway}}
         - {name: join, secret: {secretName: join-gateway, defaultMode: 0440}}
+        {{- with $values.extraVolumes }}{{ toYaml . | nindent 8 }}{{ end }}
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
@@ -84,4 +85,4 @@ spec:
   maxUnavailable: 1
   unhealthyPodEvictionPolicy: AlwaysAllow
   selector:
-    matchLabels: {{- include "accord.labels" "gateway" | nindent 6 }}
+    matchLabels: {{- include "accord.selector" "gateway" | nindent 6 }}

@@ -27,7 +27,7 @@ spec:
   clusterIP: None
   # Judicators discover each other before they are ready.
   publishNotReadyAddresses: true
-  selector: {{- include "accord.labels" "judicator" | nindent 4 }}
+  selector: {{- include "accord.selector" "judicator" | nindent 4 }}
   ports:
     - {name: judicator, port: 7001}
     - {name: etcd, port: 2379}
@@ -50,10 +50,10 @@ spec:
     # With a partition, every deleted pod returns with the new template. stop-other-versions relies on that.
     rollingUpdate: {partition: 0}
   selector:
-    matchLabels: {{- include "accord.labels" "judicator" | nindent 6 }}
+    matchLabels: {{- include "accord.selector" "judicator" | nindent 6 }}
   template:
     metadata:
-      labels: {{- include "accord.labels" "judicator" | nindent 8 }}
+      labels: {{- include "accord.labels" (list . "judicator" $values.podLabels) | nindent 8 }}
       annotations:
         accord/version: {{ quote $version }}
         {{- /* Without the number of judicators: adding some must not restart the first. */}}
@@ -74,8 +74,7 @@ spec:
           {{- include "accord.container" . | nindent 10 }}
           args: [node, run, judicator, --config=/etc/accord/settings.json]
           env:
-            - name: ACCORD_NODE_NAME
-              valueFrom: {fieldRef: {fieldPath: metadata.name}}
+            {{- include "accord.variables" $values | nindent 12 }}
             - {name: ACCORD_NODE_HOST, value: $(ACCORD_NODE_NAME).judicator}
             # With this variable, commands under kubectl exec wait until the judicator has started.
             - {name: ACCORD_NODE_AUTHORITY, value: /srv/authority}
@@ -94,10 +93,12 @@ spec:
             - {name: settings, mountPath: /etc/accord, readOnly: true}
             - {name: authority, mountPath: /srv/authority, readOnly: true}
             - {name: api-tokens, mountPath: /srv/api-tokens, readOnly: true}
+            {{- with $values.extraVolumeMounts }}{{ toYaml . | nindent 12 }}{{ end }}
       volumes:
         - {name: settings, configMap: {name: judicator}}
         - {name: authority, secret: {secretName: authority, defaultMode: 0440}}
         - {name: api-tokens, secret: {secretName: api-tokens, defaultMode: 0440}}
+        {{- with $values.extraVolumes }}{{ toYaml . | nindent 8 }}{{ end }}
   volumeClaimTemplates:
     - apiVersion: v1
       kind: PersistentVolumeClaim
@@ -116,7 +117,7 @@ spec:
   # A majority stays available. A single judicator does not block the drain of its node.
   maxUnavailable: 1
   selector:
-    matchLabels: {{- include "accord.labels" "judicator" | nindent 6 }}
+    matchLabels: {{- include "accord.selector" "judicator" | nindent 6 }}
 ---
 apiVersion: v1
 kind: ServiceAccount

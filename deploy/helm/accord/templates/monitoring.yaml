@@ -6,7 +6,7 @@ metadata: {{- include "accord.metadata" (list . "executor" "executor") | nindent
 spec:
   clusterIP: None
   publishNotReadyAddresses: true
-  selector: {{- include "accord.labels" "executor" | nindent 4 }}
+  selector: {{- include "accord.selector" "executor" | nindent 4 }}
   ports:
     - {name: metrics, port: 7011}
 {{- /* The jobs are named as in deploy/prometheus, because the alerts and the dashboard depend on that. */}}
@@ -14,12 +14,10 @@ spec:
 ---
 apiVersion: monitoring.coreos.com/v1
 kind: ServiceMonitor
-metadata:
-  {{- include "accord.metadata" (list $ $role $role) | nindent 2 }}
-  {{- with $.Values.serviceMonitor.labels }}{{ toYaml . | nindent 4 }}{{ end }}
+metadata: {{- include "accord.metadata" (list $ $role $role $.Values.serviceMonitor.labels) | nindent 2 }}
 spec:
   selector:
-    matchLabels: {{- include "accord.labels" $role | nindent 6 }}
+    matchLabels: {{- include "accord.selector" $role | nindent 6 }}
   endpoints:
     - port: {{ ternary "http" "metrics" (eq $role "gateway") }}
       interval: {{ $.Values.serviceMonitor.interval }}
@@ -33,4 +31,19 @@ spec:
       relabelings: [{action: replace, targetLabel: job, replacement: accord-problems}]
     {{- end }}
 {{- end }}
+{{- /* Each selector gets this namespace. Otherwise every release would also fire the alerts of all others. */}}
+{{- $alerts := .Files.Get "alerts.yml" | fromYaml }}
+{{- $matcher := printf "namespace=%q" .Release.Namespace }}
+{{- range $alerts.groups }}
+  {{- range .rules }}
+    {{- $query := replace "{" (printf "{%s, " $matcher) .expr }}
+    {{- $bareMetric := `(accord_\w+)([^\w{]|$)` }}
+    {{- $_ := set . "expr" (regexReplaceAll $bareMetric $query (printf "${1}{%s}${2}" $matcher)) }}
+  {{- end }}
+{{- end }}
+---
+apiVersion: monitoring.coreos.com/v1
+kind: PrometheusRule
+metadata: {{- include "accord.metadata" (list . "alerts" "monitoring" .Values.serviceMonitor.labels) | nindent 2 }}
+spec: {{- toYaml $alerts | nindent 2 }}
 {{- end }}

@@ -5,13 +5,13 @@ kind: NetworkPolicy
 metadata: {{- include "accord.metadata" (list . "judicator" "judicator") | nindent 2 }}
 spec:
   podSelector:
-    matchLabels: {{- include "accord.labels" "judicator" | nindent 6 }}
+    matchLabels: {{- include "accord.selector" "judicator" | nindent 6 }}
   policyTypes: [Ingress]
   ingress:
     # Only judicators may reach etcd and MongoDB.
     - from:
         - podSelector:
-            matchLabels: {{- include "accord.labels" "judicator" | nindent 14 }}
+            matchLabels: {{- include "accord.selector" "judicator" | nindent 14 }}
       ports: [{port: 2379}, {port: 2380}, {port: 7001}, {port: 27017}]
     - from:
         - podSelector:
@@ -27,7 +27,7 @@ kind: NetworkPolicy
 metadata: {{- include "accord.metadata" (list . "gateway" "gateway") | nindent 2 }}
 spec:
   podSelector:
-    matchLabels: {{- include "accord.labels" "gateway" | nindent 6 }}
+    matchLabels: {{- include "accord.selector" "gateway" | nindent 6 }}
   policyTypes: [Ingress]
   ingress:
     # The website is open to everyone. The debug service is reachable only by port forwarding.

@@ -73,7 +73,7 @@ spec:
   ttlSecondsAfterFinished: 3600
   template:
     metadata:
-      labels: {{- include "accord.labels" "setup" | nindent 8 }}
+      labels: {{- include "accord.labels" (list . "setup" .Values.judicators.podLabels) | nindent 8 }}
       annotations: {{ .Values.judicators.podAnnotations | default dict | toJson }}
     spec:
       {{- /* It runs where judicators do, because it handles the authority. Their affinity may exclude every such node. */}}

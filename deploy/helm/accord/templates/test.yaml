@@ -2,7 +2,7 @@
 apiVersion: v1
 kind: Pod
 metadata:
-  {{- include "accord.metadata" (list . "run-a-program" "test") | nindent 2 }}
+  {{- include "accord.metadata" (list . "run-a-program" "test" .Values.gateways.podLabels) | nindent 2 }}
   annotations:
     {{- with .Values.gateways.podAnnotations }}{{ toYaml . | nindent 4 }}{{ end }}
     helm.sh/hook: test
