@@ -32,6 +32,7 @@ class Installation:
         self.directory = directory
         self.values: dict[str, Any] = {}
         self.token = ""
+        self.ingress_url = ""
         for name in ("deploy", "examples"):
             (directory / name).symlink_to(ROOT / name)
 
@@ -45,6 +46,12 @@ class Installation:
         result = self.try_script(script)
         assert result.returncode == 0, f"{script}{result.stdout[-4000:]}{result.stderr[-4000:]}"
         return result.stdout
+
+    def set_uid(self, uid: int) -> None:
+        """Add the values that run every role as this user and group."""
+        ids = {"runAsUser": uid, "runAsGroup": uid, "fsGroup": uid}
+        for role in ("judicators", "gateways", "executors"):
+            self.values.setdefault(role, {})["podSecurityContext"] = ids
 
     def install(self) -> str:
         """Install the chart and run its test. Return what Helm prints."""
@@ -61,7 +68,9 @@ class Installation:
         return self.cluster.run("kubectl", "--namespace=accord", *arguments)
 
     def find_url(self) -> str:
-        """Return the Service's URL, which outlives the pods."""
+        """Return the URL of the Ingress, or else of the Service. Both outlive the pods."""
+        if self.ingress_url:
+            return self.ingress_url
         return f"http://{self.kubectl('get', 'service/gateway', '-o=jsonpath={.spec.clusterIP}')}"
 
     def connect(self) -> Client:

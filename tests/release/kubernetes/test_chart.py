@@ -20,7 +20,6 @@ from pathlib import Path
 
 import pytest
 import requests
-import yaml
 
 from accord import __version__
 from accord.cli.admin.launcher import find_free_ports
@@ -29,8 +28,9 @@ from tests.release.kubernetes.installation import (
     Installation,
     find_commands,
 )
+from tests.release.kubernetes.prometheus import define_operator_kinds
 from tests.release.kubernetes.training import Training
-from tests.support.helm import GUIDE
+from tests.support.helm import find_example
 from tests.support.paths import ROOT
 from tests.support.readme import JOBS, run_block
 from tests.support.waiting import poll_until
@@ -39,21 +39,6 @@ pytestmark = pytest.mark.timeout(5400)
 
 ROLES = ("judicator", "gateway", "executor")
 NEXT_VERSION = "99.0.0"
-SERVICE_MONITOR = """
-apiVersion: apiextensions.k8s.io/v1
-kind: CustomResourceDefinition
-metadata: {name: servicemonitors.monitoring.coreos.com}
-spec:
-  group: monitoring.coreos.com
-  scope: Namespaced
-  names: {kind: ServiceMonitor, plural: servicemonitors}
-  versions:
-    - name: v1
-      served: true
-      storage: true
-      schema: {openAPIV3Schema: {type: object, x-kubernetes-preserve-unknown-fields: true}}
-"""
-"""Lets the cluster accept ServiceMonitors. The test then scrapes the pods in place of Prometheus."""
 
 
 def test_an_installation_from_its_first_day_to_a_reinstallation(installation: Installation):
@@ -242,9 +227,9 @@ def test_rendered_manifests_work_in_a_restricted_namespace(installation: Install
     installation.kubectl(
         "label", "namespace", "accord", "pod-security.kubernetes.io/enforce=restricted"
     )
-    *_, example = re.findall(r"```yaml\n(.*?)```", GUIDE.read_text("utf-8"), re.DOTALL)
-    installation.values = yaml.safe_load(example) | {"serviceMonitor": {"enabled": True}}
-    installation.cluster.run("kubectl", "apply", "--filename=-", given=SERVICE_MONITOR)
+    installation.values = find_example("landlock") | find_example("serviceMonitor")
+    installation.set_uid(1000680000)  # as OpenShift assigns them
+    define_operator_kinds(installation.cluster)
     installation.run_script(find_commands("helm template"))
     installation.wait_for_rollout("deployment/gateway", "deployment/executor-default")
     installation.sign_in()
