@@ -47,7 +47,7 @@ from accord.ports.calls import GATEWAYS, VISIBLE, ThriftService, always, never, 
 SERVICE = ThriftService(
     path=Path(__file__).with_name("problems.thrift"),
     name="Problems",
-    revision=2,
+    revision=3,
     request_documents={
         ProblemQuery: 0,
         ScoresQuery: 0,

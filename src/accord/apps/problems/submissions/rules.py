@@ -277,5 +277,6 @@ def _read_reservations(stored: bytes | None) -> _Reservations:
 
 
 def _check_version(entry: ProblemEntry, tasks: Sequence[Task]) -> None:
-    if any(task.spec.problem and not entry.is_current(task.spec.problem.version) for task in tasks):
+    # An equivalent version is not enough: it may show more of the tests, or allow other languages.
+    if any(task.spec.problem and task.spec.problem.version != entry.version for task in tasks):
         raise Forbidden(f"The problem {entry.name} has changed. Submit your program again.")

@@ -123,7 +123,7 @@ def test_the_same_program_is_stored_again_if_that_can_change_the_score(course: C
     cancelled = post(course, "a", 201)
     course.site.call("DELETE", cancelled["links"]["self"], token=course.sam)
     post(course, "a", 201)
-    course.push()
+    course.push(groups=[{"cases": [{"stdin": "new", "expected": "1"}]}])
     post(course, "a", 201)
     course.patch("", scoring_submission="last")
     post(course, "b", 201)
