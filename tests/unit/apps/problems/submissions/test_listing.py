@@ -106,7 +106,7 @@ def test_a_hidden_score_decides_the_status_only_for_those_who_see_it(course: Cou
         (row,) = read(course, f"{LAB}/submissions", token)["items"]
         return row["status"], row["score"], read(course, f"/api/v1/tasks/{task}", token)["score"]
 
-    wrong = {("danger", "wrong answer")}
+    wrong = {("warning", "wrong answer")}
     assert list_statuses(course.sam) == ("graded", None, None)
     assert list_badges(course, course.sam, *pages) == {("secondary", "graded")}
     assert list_statuses(course.tina) == ("wrong_answer", 5, 5)
