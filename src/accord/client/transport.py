@@ -168,14 +168,30 @@ class Transport:
         options["is_retried"] = idempotent
         # A proxy's 404 means that nothing has reached Accord, so any change can be sent again.
         is_repeatable_change = method != "GET" and isinstance(options.get("content"), bytes | None)
-        for delay in self.retry_delays():
+        delays = self.retry_delays()
+        waited_seconds = 0.0
+        while True:
             try:
                 return self._request_once(method, path, extra_time, expected, options)
+            except StorageFull as error:
+                if not idempotent:
+                    raise
+                waited_seconds += self._wait_for_storage(error, waited_seconds)
             except (Unreachable, Unavailable) as error:
-                if not (idempotent or (is_repeatable_change and error.status == 404)):
+                may_repeat = idempotent or (is_repeatable_change and error.status == 404)
+                if not may_repeat or (delay := next(delays, None)) is None:
                     raise
                 self.sleep(delay)
-        return self._request_once(method, path, extra_time, expected, options)
+
+    def _wait_for_storage(self, error: StorageFull, waited_seconds: float) -> float:
+        """Sleep as the server has asked, and return the seconds. Raises ``error`` if waiting is no use."""
+        pause = error.document.get("retry_after")
+        if not pause or waited_seconds >= _MAX_STORAGE_WAIT_SECONDS:
+            raise error
+        if not waited_seconds:
+            warnings.warn(f"An upload is waiting. {error.message}", stacklevel=4)
+        self.sleep(pause)
+        return float(pause)
 
     def _request_once(
         self, method: str, path: str, extra_time: float, expected: int, options: Mapping[str, Any]
@@ -262,13 +278,7 @@ class Transport:
             try:
                 self._upload_from(path, content, start, size)
             except StorageFull as error:
-                pause = error.document.get("retry_after")
-                if not pause or waited_seconds >= _MAX_STORAGE_WAIT_SECONDS:
-                    raise
-                if not waited_seconds:
-                    warnings.warn(f"An upload is waiting. {error.message}", stacklevel=3)
-                self.sleep(pause)
-                waited_seconds += pause
+                waited_seconds += self._wait_for_storage(error, waited_seconds)
             except (Unreachable, Unavailable):
                 if (delay := next(delays, None)) is None:
                     raise

@@ -25,7 +25,6 @@ from accord.client import (
     Conflict,
     Invalid,
     NotFound,
-    StorageFull,
     Unavailable,
     Unreachable,
     new_idempotency_key,
@@ -239,11 +238,6 @@ class Dispatcher:
             except (Unreachable, Unavailable):  # the client has already backed off
                 if self.error is not None:
                     raise
-            except StorageFull as error:
-                pause = error.document.get("retry_after")  # deleted files are leaving the disk
-                with self._changed:
-                    if not pause or self._changed.wait_for(lambda: self.error, pause):
-                        raise
 
     # -- sending -------------------------------------------------------------------------
 

@@ -19,7 +19,7 @@ from typing import Any
 import cloudpickle
 import pytest
 
-from accord.client import Client, Invalid, StorageFull, Unschedulable
+from accord.client import Client, Invalid, Unschedulable
 from accord.client.batch_watcher import BatchWatcher
 from accord.futures import Executor, RemoteError, RemoteFuture, TaskFailed
 from tests.support.running_server import RunningServer, clean_env
@@ -292,16 +292,6 @@ def test_only_the_calls_whose_results_were_deleted_fail(server, client, monkeypa
     with open_executor(server, name="unread") as executor:
         with pytest.raises(TaskFailed, match="was deleted"):
             executor.submit(halve, 2).result(TIMEOUT_SECONDS)
-        assert executor.submit(halve, 4).result(TIMEOUT_SECONDS) == 2
-
-
-def test_an_executor_waits_for_deleted_files_to_leave_the_disk(server, monkeypatch):
-    def refuse_once(*_arguments, **_options):
-        monkeypatch.undo()
-        raise StorageFull("Wait.", document={"retry_after": 0.01})
-
-    monkeypatch.setattr(Client, "extend_batch", refuse_once)
-    with open_executor(server) as executor:
         assert executor.submit(halve, 4).result(TIMEOUT_SECONDS) == 2
 
 
