@@ -23,6 +23,7 @@ CHECKS = [
     content_type_conformance,
     response_schema_conformance,
 ]
+PATHS_THAT_NEED_AN_EXECUTOR = ("/api/v1/ready", "/api/v1/images")
 MIN_OPERATION_COUNT = 110
 """Asserted, because the test below would still pass if the document lost operations."""
 
@@ -76,8 +77,8 @@ def _fuzz(operation: Any, cases: Any) -> None:
         if case.path == "/execute" or "wait" in (case.query or {}):
             case.query = {**(case.query or {}), "wait": 0}
         response = case.call(base_url=BASE_URL)
-        is_readiness = case.path == "/api/v1/ready"  # its 503 is an answer, not an error
-        excluded = [not_a_server_error] if is_readiness else []
+        is_expected = response.status_code == 503 and case.path in PATHS_THAT_NEED_AN_EXECUTOR
+        excluded = [not_a_server_error] if is_expected else []
         case.validate_response(response, checks=[c for c in CHECKS if c not in excluded])
 
     attempt()
