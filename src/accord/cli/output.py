@@ -6,9 +6,10 @@ import json
 import re
 import sys
 from collections.abc import Iterable, Mapping, Sequence
-from typing import Any, Literal, get_args
+from typing import TYPE_CHECKING, Any, Literal
 
-from accord.client.model import Batch, FailingVerdict, Task
+if TYPE_CHECKING:  # accord --help imports this module, and must stay fast
+    from accord.client import Batch, Task
 
 _STATUS_STYLES = {
     "success": "green",
@@ -22,7 +23,8 @@ _STATUS_STYLES = {
     "retrying": "blue",
     "cancelling": "blue",
     "draining": "yellow",
-    **dict.fromkeys(get_args(FailingVerdict), "yellow"),
+    **dict.fromkeys(("compile_error", "runtime_error", "wrong_answer", "format_error"), "yellow"),
+    **dict.fromkeys(("time_limit", "memory_limit", "output_limit", "disk_limit"), "yellow"),
     # Red is for Accord's own failures.
     **dict.fromkeys(("failed", "lost", "client_error", "validate_error", "no_reply"), "red"),
 }
@@ -79,7 +81,7 @@ def print_fields(fields: Iterable[tuple[str, object]]) -> None:
 def print_status(task_or_batch: Batch | Task, *, json: bool) -> None:
     if json:
         print_json_lines([task_or_batch.raw])
-    elif isinstance(task_or_batch, Task):
+    elif hasattr(task_or_batch, "display_status"):
         print(f"{task_or_batch.id} {task_or_batch.display_status}")
     else:
         print(f"{task_or_batch.id} {task_or_batch.status}")
