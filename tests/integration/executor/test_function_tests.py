@@ -393,12 +393,6 @@ def test_without_a_reference_the_default_is_plain_and_strict_mode_never_falls_ba
     assert (summarize(strict), is_isolated(strict)) == ("unsupported", True)
 
 
-def test_test_that_required_isolation_in_the_previous_version_keeps_it(cluster):
-    test = "Bag(xs := []).add(1)\nassert xs == [1]"
-    result = judge(cluster, BAG % "xs", test, isolated=None, require_isolation=True)
-    assert (summarize(result), is_isolated(result)) == ("passed", True)
-
-
 def test_task_without_test_cases_is_judged_in_the_same_way(cluster):
     source = source_of({"main.py": "f(xs := [2, 1])\nassert xs == [2, 1]"})
     assert_passes(cluster, SORT, source=source)

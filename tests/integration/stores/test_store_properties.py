@@ -385,7 +385,7 @@ class SideBySide(RuleBasedStateMachine):
         )
         for id_, (_, counters) in stored_batches.items():
             tasks = self.on_both_stores(lambda store, id_=id_: store.batch_tasks(id_))
-            assert counters.counts == Counter(index_of(task).status for task in tasks)
+            assert counters.by_status == Counter(index_of(task).status for task in tasks)
             assert not self.on_both_stores(lambda store, id_=id_: store.find_drift(id_))
 
 

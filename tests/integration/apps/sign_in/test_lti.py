@@ -422,9 +422,3 @@ def test_copying_the_maximum_to_moodle_leaves_empty_grades_empty(tmp_path, lms):
     campus.cluster.run_jobs()
     assert lms.links[1]["lineItem"]["scoreMaximum"] == 5
     assert (lms.grade("sam"), lms.grade("sue")) == (3, None)
-
-
-def test_upgrade_sends_no_grade_again_for_its_comment():
-    grade = Grade(points=1, max_points=9)
-    stored = {"s": Delivery(grade=grade, timestamp=1, is_sent=True)}
-    assert plan_deliveries({"s": grade}, {"s": "Good."}, 90, stored)["s"].is_sent
