@@ -24,6 +24,8 @@ _GROUPS = {
     "cluster/test_newest_mongodb.py": "clusters",
     "kubernetes/test_chart.py": "clusters",
     "kubernetes/test_course.py": "clusters",
+    "kubernetes/test_maintenance.py": "clusters",
+    "kubernetes/test_repository_tasks.py": "clusters",
     "kubernetes/test_training.py": "clusters",
     "faults/test_cluster.py": "clusters",
     "chaos/test_chaos.py": "clusters",
