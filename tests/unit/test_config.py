@@ -233,6 +233,7 @@ def test_a_server_that_others_can_join_takes_a_cluster_scaler(monkeypatch, scale
 @pytest.mark.parametrize(
     ("pool", "reason"),
     [
+        ({"slots": 4}, 'slots is for scaler = "slurm". Remove it'),
         ({"partition": "gpu"}, 'partition is for scaler = "slurm"'),
         ({"scaler": "slurm", "time_limit": 60}, "time_limit is in seconds, and must exceed 120"),
         ({"scaler": "slurm", "sbatch_options": ["--mem", "1G"]}, "one option with its value"),

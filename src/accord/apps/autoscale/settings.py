@@ -142,9 +142,9 @@ def _slurm_problem(pool: PoolSettings, drain: float) -> str:
     """Describe what is wrong with a pool's Slurm settings, or return an empty string."""
     if pool.scaler != "slurm":
         defaults = PoolSettings(name=pool.name)
-        fields = ("partition", "account", "time_limit", "sbatch_options")
+        fields = ("slots", "partition", "account", "time_limit", "sbatch_options")
         changed = [name for name in fields if getattr(pool, name) != getattr(defaults, name)]
-        return f'{changed[0]} is for scaler = "slurm"' if changed else ""
+        return f'{changed[0]} is for scaler = "slurm". Remove it' if changed else ""
     if not all(option.startswith("-") for option in pool.sbatch_options):
         return 'each of sbatch_options must be one option with its value, such as "--mem=16G"'
     if drain + SLURM_STOP_SECONDS > _MAX_SLURM_WARNING_SECONDS:
