@@ -12,3 +12,10 @@ O_TMPFILE_BIT = 0o2000_0000
 """O_TMPFILE is this bit together with O_DIRECTORY, whose value depends on the architecture."""
 SEEK_DATA = 3
 SEEK_HOLE = 4
+
+_SIGNALS_IN_ORDER = (
+    "HUP INT QUIT ILL TRAP ABRT BUS FPE KILL USR1 SEGV USR2 PIPE ALRM TERM STKFLT CHLD CONT STOP TSTP "
+    "TTIN TTOU URG XCPU XFSZ VTALRM PROF WINCH IO PWR SYS"
+)
+SIGNAL_NAMES = dict(enumerate(_SIGNALS_IN_ORDER.split(), 1))
+"""By number, as in signal(7). A client's own system may number them differently."""

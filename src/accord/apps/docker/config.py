@@ -14,6 +14,7 @@ from msgspec.structs import replace
 
 from accord.apps.docker.errors import BadRequest, Unsupported
 from accord.apps.docker.images import Image
+from accord.system.linux_constants import SIGNAL_NAMES
 
 HOSTNAME = "box"
 """The host name of every workspace."""
@@ -21,11 +22,6 @@ LOOPBACK_ADDRESS = "127.0.0.1"
 _MAX_PROCESSES = 4096
 _MAX_PORT = 65535
 _NETWORK_MODES = ("", "default", "bridge", "none")
-_LINUX_SIGNALS = (  # noqa: SIM905 - a list would take 31 lines
-    "HUP INT QUIT ILL TRAP ABRT BUS FPE KILL USR1 SEGV USR2 PIPE ALRM TERM STKFLT CHLD CONT STOP TSTP "
-    "TTIN TTOU URG XCPU XFSZ VTALRM PROF WINCH IO PWR SYS"
-).split()
-"""In the order of their numbers. The client's own system may number them differently."""
 _SIGRTMIN = 34
 _SIGRTMAX = 64
 _NEUTRAL_VALUES: Mapping[str, tuple[object, ...]] = {
@@ -272,7 +268,7 @@ def parse_signal(text: str) -> int:
     >>> parse_signal("SIGUSR1"), parse_signal("term"), parse_signal("9"), parse_signal("RTMIN+3")
     (10, 15, 9, 37)
     """
-    numbers = {name: number for number, name in enumerate(_LINUX_SIGNALS, 1)}
+    numbers = {name: number for number, name in SIGNAL_NAMES.items()}
     numbers |= {str(number): number for number in range(1, _SIGRTMAX + 1)}
     numbers |= {f"RTMIN+{number - _SIGRTMIN}": number for number in range(_SIGRTMIN, _SIGRTMAX)}
     if (number := numbers.get(text.upper().removeprefix("SIG"))) is None:

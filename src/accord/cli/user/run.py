@@ -63,6 +63,7 @@ from accord.core.model.languages import (
     strip_top_directory,
 )
 from accord.core.model.spec import WEAK_ISOLATION_NOTICES
+from accord.system.linux_constants import SIGNAL_NAMES
 
 if TYPE_CHECKING:
     from accord.cli.user.in_process import FinishedTask
@@ -79,11 +80,6 @@ _LIMIT_EXIT_CODES: Mapping[str, int] = {
     "time_limit": EXIT_TIME_LIMIT,
     "memory_limit": EXIT_MEMORY_LIMIT,
 }
-_LINUX_SIGNALS = (
-    "HUP INT QUIT ILL TRAP ABRT BUS FPE KILL USR1 SEGV USR2 PIPE ALRM TERM STKFLT CHLD CONT STOP TSTP "
-    "TTIN TTOU URG XCPU XFSZ VTALRM PROF WINCH IO PWR SYS"
-)
-"""The names of signals 1 to 31, as in signal(7)."""
 _CHECKING_FIELDS = frozenset({"expected", "check", "cases", "interactor"})
 """The submission fields that make a task check its output. Output that is checked is not streamed."""
 _STDERR_BY_VERDICT = {"compile_error": "compile_stderr", "runtime_error": "stderr"}
@@ -630,5 +626,4 @@ def _signal_name(number: int) -> str:
     >>> _signal_name(7), _signal_name(31), _signal_name(40)
     ('SIGBUS', 'SIGSYS', 'signal 40')
     """
-    names = dict(enumerate(_LINUX_SIGNALS.split(), 1))
-    return f"SIG{names[number]}" if number in names else f"signal {number}"
+    return f"SIG{SIGNAL_NAMES[number]}" if number in SIGNAL_NAMES else f"signal {number}"
