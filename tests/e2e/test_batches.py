@@ -115,7 +115,7 @@ def test_wait_exits_1_if_a_task_failed_also_after_retry(server, tmp_path):
     assert result.returncode == 1
     batch_id = result.stdout.decode().strip()
     stderr_lines = result.stderr.decode().splitlines()
-    assert "2 failed" in stderr_lines[-3]
+    assert "2 runtime error" in stderr_lines[-3]
     assert stderr_lines[-2].startswith(f"accord: batch {batch_id}: ")
     cause = r"2 runtime error, exit code 1 \(such as \S+\): no input 2"
     assert re.fullmatch(f"  {cause}", stderr_lines[-1])

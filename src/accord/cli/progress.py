@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, TextIO
 import msgspec
 
 from accord.client import Batch
+from accord.client.model import UNFINISHED_STATUSES
 from accord.core.model.units import format_duration
 from accord.ports.clock import Clock
 
@@ -28,9 +29,8 @@ class ProgressState(msgspec.Struct, frozen=True, kw_only=True):
 
     total: int
     finished: int = 0
-    failed: int = 0
-    wrong: int = 0
-    """Tasks that were judged and did not pass, if ``failed`` leaves them out."""
+    unsuccessful: dict[str, int] = {}
+    """The numbers of finished tasks that did not succeed, by display status."""
     rate: float = 0.0
     """Finished tasks per second."""
     eta: float | None = None
@@ -49,7 +49,11 @@ def batch_progress(batch: Batch) -> ProgressState:
     return ProgressState(
         total=batch.total,
         finished=batch.finished_count,
-        failed=batch.failed,
+        unsuccessful={
+            status: count
+            for status, count in batch.display_counts.items()
+            if count and status != "success" and status not in UNFINISHED_STATUSES
+        },
         rate=batch.rate,
         eta=batch.eta,
         total_is_final=not batch.open,
@@ -115,8 +119,8 @@ def format_progress(state: ProgressState) -> str:
     """Format a state as one line.
 
     >>> format_progress(ProgressState(
-    ...     total=1500, finished=750, failed=2, rate=31.25, eta=24.0, status="running"))
-    'running: 750 of 1500 done (50 %), 2 failed, 31 a second, 24 s left'
+    ...     total=1500, finished=750, unsuccessful={"time_limit": 2}, rate=31.25, eta=24.0, status="running"))
+    'running: 750 of 1500 done (50 %), 31 a second, 24 s left, 2 time limit'
     """
     percent = (
         f" ({state.fraction_done:.0%})".replace("%", " %")
@@ -126,14 +130,13 @@ def format_progress(state: ProgressState) -> str:
     parts = [
         f"{state.finished} of {state.total}{'' if state.total_is_final else ' so far'} done{percent}"
     ]
-    if state.wrong:
-        parts.append(f"{state.wrong} wrong")
-    if state.failed:
-        parts.append(f"{state.failed} failed")
     if state.rate:
         parts.append(format_rate(state.rate))
     if state.eta is not None and state.finished < state.total:
         parts.append(f"{format_duration(state.eta)} left")
+    # These come last, because a narrow terminal cuts the line off.
+    for status, count in sorted(state.unsuccessful.items()):
+        parts.append(f"{count} {status.replace('_', ' ')}")
     return f"{state.status}: {', '.join(parts)}" if state.status else ", ".join(parts)
 
 

@@ -49,6 +49,7 @@ FailingVerdict = Literal[
 Verdict = Literal["ok", FailingVerdict]
 StatusOrVerdict = Literal[TaskStatus, Verdict]
 
+STEP_FAILURE_STATUSES = ("compile_failed", "run_failed")
 UNFINISHED_STATUSES: frozenset[TaskStatus] = frozenset(
     {"pending", "compiling", "running", "validating", "retrying", "cancelling"}
 )
@@ -423,7 +424,7 @@ class Task(StepUsage):
     @property
     def display_status(self) -> StatusOrVerdict | SubmissionStatus:
         """The status, with the verdict in place of ``compile_failed`` and ``run_failed``."""
-        if self.verdict and self.status in ("compile_failed", "run_failed"):
+        if self.verdict and self.status in STEP_FAILURE_STATUSES:
             return self.verdict
         return self.status
 

@@ -293,7 +293,7 @@ def test_plain_lines_of_slow_work_wait_for_ten_percent():
     for ended in range(100):
         lines.update(ProgressState(total=100, finished=ended))
         clock.advance(60)
-    lines.finish(ProgressState(total=100, finished=99, failed=3))
+    lines.finish(ProgressState(total=100, finished=99, unsuccessful={"failed": 3}))
     printed = stream.getvalue().splitlines()
     assert [int(line.split()[0]) for line in printed] == [*range(0, 100, 10), 99]
     assert printed[-1] == "99 of 100 done (99 %), 3 failed"
@@ -319,11 +319,20 @@ def test_a_bar_shows_how_far_it_is_and_leaves_one_line(monkeypatch):
     terminal = Terminal()
     monkeypatch.setattr(sys, "stderr", terminal)
     bar = progress.create_progress_display(FakeClock())
-    bar.update(ProgressState(total=20, finished=5, failed=1, rate=2.0, eta=7.5, status="running"))
+    bar.update(
+        ProgressState(
+            total=20,
+            finished=5,
+            unsuccessful={"time_limit": 1},
+            rate=2.0,
+            eta=7.5,
+            status="running",
+        )
+    )
     bar.update(ProgressState(total=20, finished=6, status="running"))  # too soon after the other
     drawn = re.sub(r"\x1b\[[0-9;?]*[a-zA-Z]", "", terminal.getvalue()).strip("\r\n")
     assert drawn.startswith("running")
-    assert "5 of 20 done (25 %), 1 failed, 2.0 a second, 8 s left" in drawn
+    assert "5 of 20 done (25 %), 2.0 a second, 8 s left, 1 time limit" in drawn
     assert "6 of 20" not in drawn
     assert len(drawn.splitlines()[-1]) <= 87
     bar.finish(ProgressState(total=20, finished=20, status="done"))

@@ -74,14 +74,8 @@ class Judge:
         progress = self._create_progress()
 
         def state_of(batch: Batch) -> ProgressState:
-            unjudged = sum(batch.counts.get(status, 0) for status in ("failed", "cancelled"))
             return msgspec.structs.replace(
-                batch_progress(batch),
-                total=len(jobs),
-                total_is_final=True,
-                status="samples",
-                failed=unjudged,
-                wrong=batch.failed - unjudged,
+                batch_progress(batch), total=len(jobs), total_is_final=True, status="samples"
             )
 
         try:

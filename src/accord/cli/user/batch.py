@@ -406,7 +406,7 @@ def list_batches(
         if json:
             print_json_lines(batch.raw for batch in batches)
             return
-        columns = ("id", "name", "status", "done", "failed", "created")
+        columns = ("id", "name", "status", "done", "unsuccessful", "created")
         print_table(columns, [_batch_row(batch) for batch in batches], shrink_column="name")
 
 

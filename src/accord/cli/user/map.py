@@ -38,7 +38,7 @@ from accord.cli.user.run import describe_outcome, main_file_of, wait_for_input
 from accord.client import AccordClientError, Batch, Client, Task, new_idempotency_key
 from accord.client.batch_watcher import BatchWatcher
 from accord.client.json_values import to_json_value
-from accord.client.model import UNFINISHED_STATUSES
+from accord.client.model import STEP_FAILURE_STATUSES, UNFINISHED_STATUSES
 from accord.ports.clock import Clock
 from accord.system.clock import SystemClock
 
@@ -389,7 +389,8 @@ class InFlightJobs:
         """The unfinished jobs, keyed by index in the batch."""
         self.submitted = 0
         self.finished = 0
-        self.failed = 0
+        self.unsuccessful = collections.Counter[str]()
+        """The finished jobs that did not succeed, by display status."""
 
     def __len__(self) -> int:
         return len(self._jobs)
@@ -416,8 +417,10 @@ class InFlightJobs:
         for result in self._watcher.poll():
             if result["status"] not in UNFINISHED_STATUSES and result["index"] in self._jobs:
                 self.finished += 1
-                if result["status"] != "success":
-                    self.failed += 1
+                if result["verdict"] and result["status"] in STEP_FAILURE_STATUSES:
+                    self.unsuccessful[result["verdict"]] += 1
+                elif result["status"] != "success":
+                    self.unsuccessful[result["status"]] += 1
                 yield FinishedJob(job=self._jobs.pop(result["index"]), task_id=result["id"])
         if self._jobs:
             self._watcher.wait(timeout, had_results=self.finished > finished_before)
@@ -559,7 +562,7 @@ class MapRunner:
 
     @property
     def _is_halted(self) -> bool:
-        return self._halt is not None and self._in_flight.failed > 0
+        return self._halt is not None and self._in_flight.unsuccessful.total() > 0
 
     def run(self, source: ArgumentReader, progress: ProgressDisplay) -> int:
         """Run all jobs and return the number that failed."""
@@ -574,7 +577,7 @@ class MapRunner:
                 return self._abort()
             progress.update(self.progress_state(source))
         self._in_flight.close()
-        return self._in_flight.failed
+        return self._in_flight.unsuccessful.total()
 
     def _submit_next_chunk(self, source: ArgumentReader) -> None:
         """Submit a chunk of jobs if there is capacity. Wait for input only if nothing is in flight."""
@@ -613,7 +616,7 @@ class MapRunner:
         print_error(f"a job failed; {self._in_flight.cancel()}")
         for number in sorted(self._reorder_buffer):
             self._writer.write(self._reorder_buffer.pop(number))
-        return self._in_flight.failed
+        return self._in_flight.unsuccessful.total()
 
     def progress_state(self, source: ArgumentReader) -> ProgressState:
         in_flight = self._in_flight
@@ -624,7 +627,7 @@ class MapRunner:
         return ProgressState(
             total=total,
             finished=in_flight.finished,
-            failed=in_flight.failed,
+            unsuccessful=dict(in_flight.unsuccessful),
             rate=rate,
             eta=(total - in_flight.finished) / rate if rate and total_is_final else None,
             total_is_final=total_is_final,

@@ -19,7 +19,7 @@ from accord.apps.problems.model.scoreboard import Scoreboard, Verdicts
 from accord.apps.problems.model.scores import Score
 from accord.apps.problems.model.submissions import Submission, reveal_status
 from accord.core.grading.cases import format_points
-from accord.core.lifecycle.status import result_of
+from accord.core.lifecycle.status import display_status_of, result_of
 from accord.core.model.errors import Corrupt, NotFound
 from accord.core.model.ids import TaskId, UserName
 from accord.core.model.result import Content, Verdict
@@ -218,13 +218,15 @@ def zip_submissions(
             submitted = submission.submitted
             number = numbers[problem, user] = numbers.get((problem, user), 0) + 1
             directory = f"{problem}/{user}/{number}"
+            status = judging.status
             note = ""
             toolchain = ""
             try:
                 stored = get_task(task)
-                judging = reveal_status(submission, stored).judging
-                if (judged := result_of(stored)) and judged.toolchain:
-                    toolchain = str(judged.toolchain)
+                status = reveal_status(submission, stored).judging.status
+                if judged := result_of(stored):
+                    status = display_status_of(status, judged.verdict)
+                    toolchain = str(judged.toolchain or "")
                 for name, content in _source_files(restore_source_name(stored.spec)).items():
                     # Read the file before creating its zip entry, because a streamed entry cannot
                     # be taken back if the file is missing or damaged.
@@ -244,7 +246,7 @@ def zip_submissions(
                 note = "files were deleted"
             except Corrupt:
                 note = "files are damaged on the server"
-            result = (judging.status, _format_number(judging.points), submission.days_late)
+            result = (status, _format_number(judging.points), submission.days_late)
             table.append(
                 (
                     directory,

@@ -182,7 +182,7 @@ def test_staff_see_how_a_submission_failed_although_its_student_does_not(auth_si
             assert (body["status"], body["verdict"], body["peak_memory"]) == fields
     export = auth_site.get("/api/v1/courses/algo/submissions.zip", token=tina)
     with zipfile.ZipFile(io.BytesIO(export.data)) as archive:
-        assert b"run_failed" in archive.read("submissions.csv")
+        assert b",time_limit," in archive.read("submissions.csv")
 
 
 def test_page_of_a_rejudge_tells_the_teacher_the_real_cause(auth_site: Site) -> None:
