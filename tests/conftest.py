@@ -33,6 +33,9 @@ if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
     # A shell's background job ignores Ctrl-C, and so would every program that a test starts and interrupts.
     signal.signal(signal.SIGINT, signal.default_int_handler)
 
+# As in the services. It is set this early because collecting the tests creates millions of objects.
+gc.set_threshold(50_000, 10, 10)
+
 app_settings.register()  # for the tests that load settings without an entry point
 
 
@@ -95,9 +98,8 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
 
 
 def pytest_collection_finish() -> None:
-    """Configure the garbage collector as the services do. Scanning the collected tests takes a second."""
+    """Hide the collected tests from the garbage collector. Scanning them takes a second."""
     gc.freeze()
-    gc.set_threshold(50_000, 10, 10)
 
 
 @pytest.fixture(autouse=True)
