@@ -3,9 +3,6 @@
 from __future__ import annotations
 
 import os
-import threading
-from collections.abc import Iterator
-from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
 import pytest
@@ -59,31 +56,6 @@ def test_judicator_stays_healthy_while_its_store_is_down(tmp_path):
     assert service.healthy()
     judicator.gone = True
     assert not service.healthy()
-
-
-@pytest.fixture
-def port() -> Iterator[int]:
-    """The port of a fake gateway whose API requests block, as if waiting for a judicator."""
-    release = threading.Event()
-
-    class Handler(BaseHTTPRequestHandler):
-        def do_GET(self) -> None:
-            if self.path.startswith("/api"):
-                release.wait(30)
-            self.send_response(200)
-            self.end_headers()
-
-        def log_message(self, *_: object) -> None:
-            """Nobody reads it."""
-
-    server = ThreadingHTTPServer(("127.0.0.1", 0), Handler)
-    thread = threading.Thread(target=server.serve_forever, args=(0.05,))
-    thread.start()
-    yield server.server_address[1]
-    release.set()
-    server.shutdown()
-    thread.join()
-    server.server_close()
 
 
 def test_executor_heartbeat_is_immune_to_wall_clock_jumps(tmp_path):

@@ -1,8 +1,4 @@
-"""Everything that can happen in a simulated cluster, as named actions with plain arguments.
-
-In this form hypothesis can generate and shrink action sequences, and a random walk can run far more of
-them.
-"""
+"""Everything that can happen in a simulated cluster, as named actions with plain arguments."""
 
 from __future__ import annotations
 
