@@ -105,10 +105,11 @@ class JudicatorHarness:
     def pass_time(self, seconds: float, *alive: FakeExecutor) -> None:
         """Advance the clock in half-second steps, running all background work after each.
 
-        The executors in ``alive`` report at every step.
+        The executors in ``alive`` report at every step. From five minutes on, the steps are whole seconds.
         """
-        for _ in range(round(seconds * 2)):
-            self.clock.advance(0.5)
+        step_seconds = 0.5 if seconds < 300 else 1.0
+        for _ in range(round(seconds / step_seconds)):
+            self.clock.advance(step_seconds)
             for machine in alive:
                 machine.report()
             self.work()
