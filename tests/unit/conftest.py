@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import contextlib
-import importlib
 import os
 import socket
 import subprocess
@@ -15,7 +13,6 @@ from hypothesis import HealthCheck, settings
 
 from accord.gateway.web.widgets import highlight
 from tests.support.compile_cache import share_compiled_code
-from tests.support.paths import ROOT
 from tests.support.site import Site, open_site
 
 # A busy machine is no failure. This also replaces the profile with a fixed seed that hypothesis picks in CI.
@@ -27,22 +24,6 @@ settings.register_profile(
     print_blob=True,
 )
 settings.load_profile("accord")
-
-
-@pytest.hookimpl(tryfirst=True)
-def pytest_collection(session: pytest.Session) -> None:
-    """Let each worker compile a share of the test files, which the others then find in pytest's cache.
-
-    In a fresh clone, all workers would otherwise rewrite the assertions of the same files at the same time.
-    """
-    worker = getattr(session.config, "workerinput", None)
-    if worker is None or "tests/unit" not in session.config.args:
-        return
-    paths = sorted((ROOT / "tests" / "unit").rglob("test_*.py"))
-    worker_index = int(worker["workerid"].removeprefix("gw"))
-    for path in paths[worker_index :: worker["workercount"]]:
-        with contextlib.suppress(Exception, pytest.skip.Exception):  # the collection reports it
-            importlib.import_module(".".join(path.relative_to(ROOT).with_suffix("").parts))
 
 
 def _refuse_to_spawn(*_: object, **__: object) -> None:

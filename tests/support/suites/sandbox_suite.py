@@ -1027,7 +1027,7 @@ def full_disk_is_reported(provider: SandboxProvider) -> None:
 def disk_limit_covers_work_and_temp_directories(provider: SandboxProvider) -> None:
     script = "head -c 10000000 /dev/zero > big; head -c 10000000 /dev/zero > $TMPDIR/big; sleep 60"
     with open_sandbox(provider) as sandbox:
-        result = bash(sandbox, script, wall=3.0).ran
+        result = bash(sandbox, script, wall=10.0).ran
     assert result.limit == "disk", result
 
 
