@@ -20,6 +20,11 @@ from accord.gateway.api.intake.task import expand_runnable
         ("n.c", {"compile": "gcc -o p ./main.c", "execute": "./p"}, ["main.c"]),
         ("prog.c", {"execute": "./main < in"}, ["main.c"]),
         ("src/prog.c", {"compile": "gcc src/prog.c"}, ["src/prog.c"]),
+        ("prog.c", {"compile": "make main", "execute": "./main"}, ["prog.c"]),
+        ("my prog.c", {"compile": r"gcc -o main my\ prog.c"}, ["my prog.c"]),
+        ("src/q.c", {"compile": "gcc -o p src/*.c", "execute": "./p"}, ["src/q.c"]),
+        ("src/q.c", {"compile": "cd src && gcc q.c"}, ["src/q.c"]),
+        ("src/job.py", {"execute": "python3 -m src.job"}, ["src/job.py"]),
         ("src/job.py", {"execute": "python3 -m job"}, ["job.py"]),
         ("test_job.py", {"execute": "pytest"}, ["test_job.py"]),
         ("job.py", {"compile": "mypy job.py"}, ["job.py", "main.py"]),
@@ -50,8 +55,19 @@ def test_an_upload():
     }
 
 
-def test_a_path_in_the_python_client(tmp_path):
-    (tmp_path / "job.py").write_text("1")
-    assert spec(tmp_path / "job.py", execute="python3 job.py")["source"] == {
-        "files": {"job.py": "1"}
-    }
+@pytest.mark.parametrize(
+    ("file", "commands", "is_kept"),
+    [
+        ("job.py", {"execute": "python3 -m job"}, True),
+        ("src/q.c", {"compile": {"command": ["gcc", "src/q.c"]}}, True),
+        ("prog.c", {"compile": "make", "execute": "./p"}, True),
+        ("Job.java", {"compile": "javac *.java", "execute": "java Job"}, True),
+        ("prog.c", {"compile": "gcc -o prog main.c", "execute": "./prog"}, False),
+        ("job.py", {"execute": {"args": ["job"]}}, False),
+    ],
+)
+def test_a_path_in_the_python_client(file, commands, is_kept, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    Path("src").mkdir()
+    Path(file).write_text("1")
+    assert spec(Path(file), **commands)["source"] == ({"files": {file: "1"}} if is_kept else "1")

@@ -53,6 +53,7 @@ from accord.client import (
     Unschedulable,
 )
 from accord.client.links import check_link
+from accord.client.specs import place_source
 from accord.core.lifecycle.admission import normalize_path
 from accord.core.model.errors import Invalid
 from accord.core.model.languages import (
@@ -314,13 +315,12 @@ def program_fields(
 
 def _name_source(file: Path, language: str | None, commands: Mapping[str, str]) -> list[str]:
     """Return the paths at which the user's own commands expect a single source file."""
-    path = _path_in_sandbox(file).as_posix()
-    name = path if any(path in command for command in commands.values()) else file.name
+    compile_command = commands.get("compile", "")
+    run_command = commands.get("execute", "")
+    name = place_source(file, compile_command, run_command)
     if language is None:
         return [name]
-    return _find_preset(language).name_source(
-        name, commands.get("compile", ""), commands.get("execute", "")
-    )
+    return _find_preset(language).name_source(name, compile_command, run_command)
 
 
 def detect_language(file: str) -> str | None:

@@ -205,10 +205,10 @@ class Preset(_Table, frozen=True, kw_only=True):
         The file keeps its name, unless the commands need the language's usual one instead, or both.
 
         >>> c = PRESETS["c"]
-        >>> c.name_source("a.c", "make", "./main"), c.name_source("a.c", "", "")
+        >>> c.name_source("a.c", "make main", "./main"), c.name_source("a.c", "", "")
         (['a.c'], ['main.c'])
         """
-        commands = f"{compile_command} {run_command}"
+        commands = f"{compile_command} {run_command}".replace("\\ ", " ")
         words = set(re.findall(r"[\w./-]+", commands))
         words |= {word.rpartition("/")[2] for word in words if word.endswith(self.suffixes)}
         name_pattern = rf"(?<![\w.-]){re.escape(name)}(?!\w)"
@@ -216,7 +216,6 @@ class Preset(_Table, frozen=True, kw_only=True):
         compiles_any_name = is_named and self.compile_all and name.endswith(self.suffixes)
         needs_usual_name = (
             self.file in words
-            or (not is_named and self.file.rpartition(".")[0] in words)
             or (not run_command and self.file in " ".join(self.run))
             or (not compile_command and self.compile and not compiles_any_name)
         )
