@@ -21,8 +21,8 @@ LANDLOCK_ADVICE = (
     f"The sandbox may have caused this result. {LANDLOCK_RESTRICTIONS} {FULL_SANDBOX_ADVICE}"
 )
 _DENIAL_PATTERN = re.compile(
-    rb"permission ?(denied|error)|access ?denied|unauthorizedaccess|operation not (permitted|supported)"
-    rb"|family (not supported|unavailable)|function not implemented|out of pty devices"
+    rb"permission ?(denied|error)|accessdenied|unauthorizedaccess|operation not (permitted|supported)"
+    rb"|family (not supported|unavailable)|function not implemented(?!\.)|out of pty devices"
     rb"|uid not found|cannot find name for|\be(acces|perm|afnosupport|nosys|notsup)\b",
     re.IGNORECASE,
 )
@@ -30,7 +30,7 @@ _DENIAL_PATTERN = re.compile(
 _FORBIDDEN_USE_PATTERN = re.compile(
     rb"""(?<![\w.})\]])/(tmp|var/tmp|box|proc|dev/shm)[/"'\n]"""
     rb"""|\b(cd|ls) +/(tmp|proc)\b|(sep|["']/[^"'\n]{0,40}["']), ?["']tmp["']|(glob|listdir)\(["']/\*?["']"""
-    rb"|[sS]ocket ?\(|localhost|127\.0\.0\.1"
+    rb"""|[sS]ocket ?\(|(\(\(["']|://)(localhost|127\.0\.0\.1)"""
     rb"|\b(openpty|shmget|semget|msgget|mq_open) ?\("
 )
 """What a source may use without reporting that it failed, as with C++'s ``ofstream``."""
