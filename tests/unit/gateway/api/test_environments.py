@@ -30,6 +30,7 @@ def put_image(
     config: dict[str, Any] | None = None,
     layer: dict[str, Any] | None = None,
     layer_count: int = 1,
+    name: str = "lab",
 ) -> Response:
     config = {"os": "linux", "architecture": "amd64", **(config or {})}
     layer = {"mediaType": LAYER_TYPE, **upload(site, token, b"layer"), **(layer or {})}
@@ -39,7 +40,7 @@ def put_image(
     }
     digest = upload(site, token, json.dumps(manifest).encode())["digest"]
     body = {"sha256": digest.removeprefix("sha256:"), "image": {"commands": ["python3", "ls"]}}
-    return site.call("PUT", "/api/v1/environments/lab", json=body, token=token)
+    return site.call("PUT", f"/api/v1/environments/{name}", json=body, token=token)
 
 
 @pytest.mark.parametrize(

@@ -6,7 +6,7 @@ import base64
 import copy
 import json
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import suppress
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -47,19 +47,21 @@ def push_package(
     client = bind_to_courses(client, name, audience or package.problem.get("audience"))
     resolve_files = partial(_resolve_files, client, report, {})
     problem = resolve_files(convert_pdf_pictures(client, package.problem, report))
+    active = _read_active_version(client, name)
     if audience is not None:
         problem["audience"] = audience
-    elif "audience" not in problem:
-        # Invalid means that the user has no such problem, but several assignments match the name.
-        with suppress(NotFound, Invalid):
-            problem["audience"] = client.problem(name).raw.get("audience") or {}
+    elif active and "audience" not in problem:
+        problem["audience"] = active.get("audience") or {}
     if package.autograder:
         return push_autograder(
             client, name, problem, package.autograder, force=force, report=report
         )
     if package.uses_pytest and "environment" not in problem:
         problem["environment"] = provide_pytest(client)
-    choices = [] if "environment" in problem else _read_pinned_choices(client, name)
+    active_limit = active.get("limits", {}).get("cpu") or 0.0
+    package = replace(package, timing=replace(package.timing, active_limit=active_limit))
+    all_choices = () if "environment" in problem else active.get("language_choices", ())
+    choices = [choice for choice in all_choices if choice["pinned"]]
     pinned = {choice["language"]: choice["selector"] for choice in choices if choice["available"]}
 
     def verifier_for(document: dict[str, Any]) -> Verifier:
@@ -129,10 +131,8 @@ def bind_to_courses(client: Client, name: str, audience: object) -> Client:
     """
     named = audience.get("courses") if isinstance(audience, Mapping) else None
     courses = [str(course) for course in named] if isinstance(named, list | tuple) else []
-    # Invalid means that the user has no such problem, but several assignments match the name.
-    with suppress(NotFound, Invalid):
-        assignments = client.problem(name).raw.get("assignments") or ()
-        courses += sorted(reference.partition("/")[0] for reference in assignments)
+    assignments = _read_active_version(client, name).get("assignments") or ()
+    courses += sorted(reference.partition("/")[0] for reference in assignments)
     if not courses:
         return client
     bound = copy.copy(client)
@@ -140,14 +140,13 @@ def bind_to_courses(client: Client, name: str, audience: object) -> Client:
     return bound
 
 
-def _read_pinned_choices(client: Client, name: str) -> list[dict[str, Any]]:
-    """Return the ``language_choices`` of an existing problem whose toolchain is already fixed."""
+def _read_active_version(client: Client, name: str) -> Mapping[str, Any]:
+    """Return the API's document of a problem, which is empty if there is no such problem."""
     try:
-        choices = client.problem(name).raw.get("language_choices", ())
+        return client.problem(name).raw
     # Invalid means that the user has no such problem, but several assignments match the name.
     except (NotFound, Invalid):
-        return []
-    return [choice for choice in choices if choice["pinned"]]
+        return {}
 
 
 def _check_for_pypy(client: Client, report: Callable[[str], None]) -> bool:

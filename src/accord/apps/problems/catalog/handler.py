@@ -61,6 +61,7 @@ MAX_EXCESS_BYTES_PER_OWNER = 2 << 20
 """Limits the bytes by which one owner's problem entries may exceed ``SMALL_ENTRY_BYTES`` in total,
 because every user's listing reads all entries.
 """
+_MAX_COMPARED_VERSIONS = 10
 
 _read_version = Decoder(ProblemVersion)
 _entry_reader = Decoder(ProblemEntry)
@@ -114,7 +115,7 @@ class ProblemHandler(ProblemCalls):
         self._courses.check_assignable(assignment, new.owner, courses)
         self._check_entry_size(build_entry(new, entry))
         self._storage.charge(new.owner, size)
-        is_equivalent = active and not replaced_pins and self._judges_alike(active, new)
+        equivalent = self._find_equivalent(entry, new) if entry and not replaced_pins else None
 
         def add_version(stored: bytes | None) -> tuple[bytes, ProblemVersion]:
             previous = _read_entry(stored) if stored else None
@@ -132,9 +133,11 @@ class ProblemHandler(ProblemCalls):
                 )
             version = self._store_version(new, previous.latest_version + 1 if previous else 1)
             updated = build_entry(version, previous, size)
-            if active and is_equivalent:
-                equivalent = {version.number: updated.find_first_equivalent(active.number)}
-                updated = replace(updated, equivalents={**updated.equivalents, **equivalent})
+            if equivalent:
+                equivalents = {**updated.equivalents, version.number: equivalent}
+                updated = replace(updated, equivalents=equivalents)
+            if replaced_pins:
+                updated = replace(updated, repinned_version=version.number)
             return encode(updated), version
 
         version = update_value(self._store, ENTRY_PREFIX + new.name, add_version, subject="problem")
@@ -145,14 +148,23 @@ class ProblemHandler(ProblemCalls):
             self._toolchains.bind(make_pinning_task(version, name))
         return version
 
-    def _judges_alike(self, active: ProblemVersion, new: ProblemVersion) -> bool:
+    def _find_equivalent(self, entry: ProblemEntry, new: ProblemVersion) -> int | None:
+        """Return the first version that judged as ``new`` does, if the active or a recent one does."""
+        numbers = range(max(1, entry.repinned_version), entry.latest_version + 1)
+        for number in dict.fromkeys([entry.version, *reversed(numbers[-_MAX_COMPARED_VERSIONS:])]):
+            earlier = find_version(self._store, entry.name, number)
+            if earlier and self._judges_alike(earlier, new):
+                return entry.find_first_equivalent(number)
+        return None
+
+    def _judges_alike(self, earlier: ProblemVersion, new: ProblemVersion) -> bool:
         def read_tests(pack: Content) -> TestSet:
             return PackReader(
                 lambda start, size: b"".join(self._blobs.read(pack.digest, start, size))
             ).tests
 
         try:
-            return judges_alike(active, new, read_tests)
+            return judges_alike(earlier, new, read_tests)
         except (NotFound, Corrupt):  # a push must be able to replace damaged tests
             return False
 

@@ -56,6 +56,7 @@ from accord.apps.problems.model.scores import (
     ScoresQuery,
     add_previous_scores,
     compute_scores,
+    drop_voided,
     group_submissions,
     map_to_submissions,
 )
@@ -175,8 +176,9 @@ class ScoreHandler(ScoreCalls):
         if not target.entry.is_autograder:
             return frozenset()
 
-        def list_visibilities(_: Adjustments) -> dict[UserName, set[str]]:
-            by_user = group_submissions(self.read_attempts(target, user), target.entry)
+        def list_visibilities(adjustments: Adjustments) -> dict[UserName, set[str]]:
+            attempts = drop_voided(self.read_attempts(target, user), adjustments)
+            by_user = group_submissions(attempts, target.entry)
             return {
                 name: {
                     self._read_score_visibility(s.task) for s in submissions if s.points is not None

@@ -68,6 +68,15 @@ def test_push_creates_problem_and_verifies_its_submissions(server, directory):
         assert client.problem("sum").limits["cpu"] == 1
 
 
+def test_a_derived_time_limit_survives_a_slightly_slower_measurement(server, directory):
+    solution = directory / "submissions/accepted/sum.py"
+    source = solution.read_text()
+    for seconds in (0.0, 0.21):  # five times the second is over 1 s
+        solution.write_text(f"import time\nwhile time.process_time() < {seconds}: pass\n{source}")
+        result = run_problem_command(server, "push", str(directory), "--name", "steady")
+        assert "The time limit is 1 s" in result.stderr
+
+
 def test_version_with_failing_accepted_submission_is_rejected_unless_forced(server, directory):
     (directory / "secret/2.ans").write_text("2\n")
     result = run_problem_command(server, "push", str(directory), "--name", "broken")

@@ -163,6 +163,7 @@ class CourseMachine(RuleBasedStateMachine):
         self.model = Model()
         self.by_task: dict[str, Submission] = {}
         self.ranking: str | None = None
+        self.oldest_version = 2
 
     def connect_lms(self, kernel: Kernel) -> JudicatorExtension:
         self.lms = CourseDirectory(Settings(), kernel)
@@ -202,6 +203,11 @@ class CourseMachine(RuleBasedStateMachine):
         active = self.model.active
         self.store_version(self.model.max_points[active], self.model.tests[active])
 
+    @rule()
+    def restore_tests(self) -> None:
+        recent = [version for version in self.model.tests if version >= self.oldest_version][-3:]
+        self.store_version(self.model.max_points[recent[0]], self.model.tests[recent[0]])
+
     def store_version(self, case_count: int, tests: int) -> None:
         cases = [{"stdin": str(number), "expected": str(tests)} for number in range(case_count)]
         statement = f"Edition {len(self.model.tests)}"
@@ -215,6 +221,7 @@ class CourseMachine(RuleBasedStateMachine):
     def delete_and_push(self, case_count: int) -> None:
         self.site.call("DELETE", f"{PROBLEMS}/sum", token=self.course.tina)
         self.push(case_count)
+        self.oldest_version = self.model.active
 
     @rule(age=st.integers(0, 2))
     def activate(self, age: int) -> None:

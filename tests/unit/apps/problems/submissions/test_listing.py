@@ -154,3 +154,19 @@ def test_a_student_sees_the_paths_that_arrived(course: Course) -> None:
     )
     for page in (f"/tasks/{task}", f"{LAB_PAGE}?submitted={task}"):
         assert "<code>homework/main.py</code>" in read(course, page, course.sam)
+
+
+def test_a_void_submission_does_not_hide_the_score(course: Course) -> None:
+    body = {"points": 2, "voided": [grade(course, course.sam, 0)]}
+    course.site.call("PATCH", f"{LAB}/adjustments/sam", json=body, token=course.tina)
+    (score,) = read(course, f"{LAB}/scores", course.sam)["items"]
+    assert score["score"] == 2
+
+
+def test_the_same_image_under_another_name_outdates_nothing(course: Course) -> None:
+    grade(course, course.sam, 0)
+    put_image(course.site, course.tina, name="rebuilt")
+    body = {"environment": "rebuilt", "points": 8}
+    response = course.site.call("PUT", f"{PROBLEMS}/lab/autograder", json=body, token=course.tina)
+    assert response.status_code < 300, response.text
+    assert [row["outdated"] for row in read_export(course)] == ["0"]

@@ -86,6 +86,9 @@ class InputValidator:
     """
 
 
+_MAX_TIMING_NOISE_RATIO = 1.5
+
+
 @dataclasses.dataclass(frozen=True, kw_only=True)
 class Timing:
     """How the time limit relates to the times of the example submissions."""
@@ -100,9 +103,23 @@ class Timing:
     """True if it is an error when the stated time limit is less than ``multiplier`` requires."""
     strict_margin: bool = False
     """True if it is an error, not a warning, when a slow submission ends within the margin."""
+    active_limit: float = 0.0
+    """The time limit in seconds of the version that a push replaces, or 0."""
 
     def time_limit(self, slowest: float) -> float:
-        """Derive the time limit from the time of the slowest submission, both in seconds."""
+        """Derive the time limit from the time of the slowest submission, both in seconds.
+
+        The active limit stays if another measurement of the same programs could have given it. A new
+        limit would outdate every submission.
+
+        >>> [Timing(active_limit=5.0).time_limit(slowest) for slowest in (0.5, 0.7, 1.1, 1.6)]
+        [3.0, 5.0, 5.0, 8.0]
+        """
+        lowest = max(slowest, self._scale(slowest / _MAX_TIMING_NOISE_RATIO))
+        highest = self._scale(slowest * _MAX_TIMING_NOISE_RATIO)
+        return self.active_limit if lowest <= self.active_limit <= highest else self._scale(slowest)
+
+    def _scale(self, slowest: float) -> float:
         steps = math.ceil(round(slowest * self.multiplier / self.resolution, 9))
         return round(max(1, steps) * self.resolution, 9)
 
