@@ -23,6 +23,7 @@ LANDLOCK_ADVICE = (
 _DENIAL_PATTERN = re.compile(
     rb"permission ?(denied|error)|accessdenied|unauthorizedaccess|operation not (permitted|supported)"
     rb"|family (not supported|unavailable)|function not implemented(?!\.)|out of pty devices"
+    rb"|unknown system error 97\b"  # Node.js does not always have a name for EAFNOSUPPORT
     rb"|uid not found|cannot find name for|\be(acces|perm|afnosupport|nosys|notsup)\b",
     re.IGNORECASE,
 )
