@@ -290,3 +290,15 @@ def test_the_response_of_a_port_ends_with_the_token_that_opened_it(site):
         revoke(site, token)
         with pytest.raises(Unauthenticated):
             next(events)
+
+
+@pytest.mark.parametrize(
+    ("tag", "error", "status"), [("r5", "", 200), ("r5", "failed", 404), ("default", "", 404)]
+)
+def test_only_its_owner_finds_a_template_during_a_tagged_build(site, tag, error, status):
+    build = Snapshot(user=ANN, name="t", id="1", tags=(tag,), log=((0.0, "started"),), error=error)
+    build = replace(build, expires_at=site.store.now() + 600)
+    site.judicator.channel.call(WorkspaceCalls.put_snapshot, build)
+    for user, expected in ((ANN, status), ("bob", 404)):
+        token = site.token(user, Role.SUBMITTER)
+        assert site.get("/templates/aliases/t", token=token).status_code == expected

@@ -516,22 +516,32 @@ def _put(snapshot: Snapshot) -> None:
     current_services().judicator.channel.call(WorkspaceCalls.put_snapshot, snapshot)
 
 
+def _list_usable_builds(name: str) -> list[Snapshot]:
+    """Return a template's builds that are ready or running, newest first."""
+    now = current_services().clock.now()
+    return [
+        snapshot
+        for snapshot in _find_snapshots(name)
+        if snapshot.is_ready or (snapshot.log and not builds.describe_failure(snapshot, now))
+    ]
+
+
 @blueprint.get("/templates/aliases/<name>")
 def show_alias(name: str) -> Response:
-    """Tell whether a template exists."""
-    services.find_setup(current_services(), current_caller().user, name)
+    """Tell whether a template exists.
+
+    With a tag of its own, it exists from the start of its build: Harbor's other trials ask for its ID in
+    order to wait for that build. Clients without tags would start a sandbox at once.
+    """
+    if all("default" in snapshot.tags for snapshot in _list_usable_builds(name)):
+        services.find_setup(current_services(), current_caller().user, name)
     return plain_json_response({"templateID": name, "public": False})
 
 
 @blueprint.get("/templates/<name>/tags")
 def list_tags(name: str) -> Response:
     """List a template's tags, each with its latest build that has not failed."""
-    now = current_services().clock.now()
-    usable = [
-        s
-        for s in _find_snapshots(name)
-        if s.is_ready or (s.log and not builds.describe_failure(s, now))
-    ]
+    usable = _list_usable_builds(name)
     if not usable:
         raise NotFound(f"The template {name[:200]} was not found.")
     tags = {
