@@ -31,7 +31,8 @@ _DENIAL_PATTERN = re.compile(
 _FORBIDDEN_USE_PATTERN = re.compile(
     rb"""(?<![\w.})\]])/(tmp|var/tmp|box|proc|dev/shm)[/"'\n]"""
     rb"""|\b(cd|ls) +/(tmp|proc)\b|(sep|["']/[^"'\n]{0,40}["']), ?["']tmp["']|(glob|listdir)\(["']/\*?["']"""
-    rb"""|[sS]ocket ?\(|(\(\(["']|://)(localhost|127\.0\.0\.1)"""
+    rb"""|([sS]ocket|(start|create)_server) ?\("""
+    rb"""|://(localhost|127\.0\.0\.1)|(localhost|127\.0\.0\.1)(["'], ?|:)(\d|port|PORT)"""
     rb"|\b(openpty|shmget|semget|msgget|mq_open) ?\("
 )
 """What a source may use without reporting that it failed, as with C++'s ``ofstream``."""

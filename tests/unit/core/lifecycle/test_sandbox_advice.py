@@ -18,6 +18,7 @@ from tests.support.builders import (
 DENIED = b"main.sh: line 1: y: Permission denied\n"
 USES_TMP = {"source": Source(files={"main.cpp": inline_content(b'ofstream out("/tmp/x");')})}
 NAMES_HOST = {"source": Source(files={"main.py": inline_content(b'is_valid("127.0.0.1")')})}
+LISTENS = {"source": Source(files={"main.py": inline_content(b'serve(echo, "127.0.0.1", 0)')})}
 DIVIDES = {"source": Source(files={"main.cpp": inline_content(b"x = a/tmp + b[0]/box /tmp;")})}
 
 
@@ -35,6 +36,7 @@ DIVIDES = {"source": Source(files={"main.cpp": inline_content(b"x = a/tmp + b[0]
         (Verdict.WRONG_ANSWER, {"stdout": b"Access denied"}, {}, False),
         (Verdict.RUNTIME_ERROR, {"stderr": b"Error: Function not implemented."}, {}, False),
         (Verdict.TIME_LIMIT, {}, NAMES_HOST, False),
+        (Verdict.WRONG_ANSWER, {}, LISTENS, True),
         (Verdict.RUNTIME_ERROR, {"signal": 11}, {}, False),
         (Verdict.RUNTIME_ERROR, {"signal": 11}, USES_TMP, True),
         (Verdict.RUNTIME_ERROR, {"exception": ExceptionInfo(type="ZeroDivisionError")}, {}, False),
