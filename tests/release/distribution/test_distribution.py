@@ -129,6 +129,7 @@ def test_every_command_of_the_readme_is_run_by_a_test():
         LANGUAGE_INSTALLATION,
         COMPOSE_COMMAND,
         DOCTOR_COMMAND,
+        "accord docker -- COMMAND",  # run by tests/release/apps/docker
         "accord up",  # run by the server fixture
     }
 
