@@ -61,8 +61,9 @@ def place_source(file: Path, compile_command: str, run_command: str) -> str:
     names_directory = file.as_posix() in commands or re.search(
         rf"(?<![\w-]){directory}/|(cd|-m|-C|find) (\./)?{directory}\b", commands
     )
+    names_file = _has_word(commands, file.name) or f"*{file.suffix}" in commands
     # Such a command, like make, finds the file in its own way, as it does outside the sandbox.
-    is_build_tool = compile_command and run_command and not _refers_to(commands, file)
+    is_build_tool = compile_command and run_command and not names_file
     return file.as_posix() if names_directory or is_build_tool else file.name
 
 

@@ -24,6 +24,7 @@ from accord.gateway.api.intake.task import expand_runnable
         ("my prog.c", {"compile": r"gcc -o main my\ prog.c"}, ["my prog.c"]),
         ("src/q.c", {"compile": "gcc -o p src/*.c", "execute": "./p"}, ["src/q.c"]),
         ("src/q.c", {"compile": "cd src && gcc q.c"}, ["src/q.c"]),
+        ("src/q.c", {"compile": "make q", "execute": "./q"}, ["src/q.c"]),
         ("src/job.py", {"execute": "python3 -m src.job"}, ["src/job.py"]),
         ("src/job.py", {"execute": "python3 -m job"}, ["job.py"]),
         ("test_job.py", {"execute": "pytest"}, ["test_job.py"]),
