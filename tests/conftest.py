@@ -18,6 +18,13 @@ pytest.register_assert_rewrite("tests.support")
 
 _SLOW_TIERS = ("release", "system", "e2e", "integration")
 """Slowest first, so that the short unit tests fill the end of a run and no worker finishes alone."""
+_SLOW_UNIT_FILES = (
+    "tests/unit/apps/problems/scoring/test_course_properties.py",
+    "tests/unit/core/lifecycle/test_lifecycle_properties.py",
+    "tests/unit/judicator/stories/test_stories.py",
+    "tests/unit/repo/test_messages.py",
+)
+"""Each takes over ten seconds, so they start before the other unit tests."""
 
 # Some images set this variable. Tests start hundreds of processes, and each would compile Accord again.
 os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
@@ -94,7 +101,8 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     for item in items:
         if item not in grouped:
             item.add_marker(pytest.mark.xdist_group(item.nodeid.partition("::")[0]))
-    items.sort(key=lambda item: (_rank_tier(item), item not in grouped))
+    slow = grouped | {item for item in items if item.nodeid.startswith(_SLOW_UNIT_FILES)}
+    items.sort(key=lambda item: (_rank_tier(item), item not in slow))
 
 
 def pytest_collection_finish() -> None:
