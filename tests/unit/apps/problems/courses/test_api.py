@@ -12,10 +12,17 @@ from accord.core.model.errors import Invalid
 from accord.core.model.ids import UserName
 from accord.core.model.result import Verdict
 from accord.core.model.user import Role, hash_token
+from tests.support import pools
 from tests.support.clock import FakeClock, FakeIds
 from tests.support.memory import MemoryStore
 from tests.support.site import Site
-from tests.unit.apps.problems.catalog.test_api import SUM, finish_with_points, put_problem, submit
+from tests.unit.apps.problems.catalog.test_api import (
+    SUM,
+    assign,
+    finish_with_points,
+    put_problem,
+    submit,
+)
 
 COURSES = "/api/v1/courses"
 
@@ -304,3 +311,18 @@ def test_teacher_has_a_quota_of_users() -> None:
         courses.enroll("next", "tom", [eve], False, Roster())
     assert len(courses.enroll("next", "tom", [ann, bob], False, Roster()).tokens) == 2
     assert courses.enroll("other", "tina", [eve], False, Roster()).tokens
+
+
+@pytest.mark.parametrize(("toolchains", "outdated"), [({}, 0), ({"python": "default"}, 1)])
+def test_restoring_the_tests_does_not_restore_a_replaced_toolchain(
+    auth_site: Site, toolchains: dict[str, str], outdated: int
+) -> None:
+    tina = auth_site.token("tina", Role.TEACHER)
+    assign(auth_site, tina)
+    pools.join(auth_site.judicator, "e", languages={"python": "Python 3.11"})
+    submit(auth_site, auth_site.token("sam", Role.SUBMITTER))
+    finish_with_points(auth_site, 100)
+    put_problem(auth_site, tina, limits={"cpu": 7}, toolchains=toolchains)
+    put_problem(auth_site, tina)
+    (row,) = (auth_site.get(f"{COURSES}/algo/scores", token=tina).json or {})["items"]
+    assert row["problems"]["sum"]["outdated_submissions"] == outdated
