@@ -139,6 +139,8 @@ def drain_a_node(installation: Installation) -> None:
     finally:
         installation.kubectl("uncordon", node)
     installation.wait_for_rollout(*WORKLOADS)
+    judicators = installation.list_pods("judicator").values()
+    assert len({pod["spec"]["nodeName"] for pod in judicators}) == 3
 
 
 def delete_the_leader(installation: Installation) -> None:

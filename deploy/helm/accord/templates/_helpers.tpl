@@ -115,14 +115,20 @@ priorityClassName: {{ include "accord.clusterName" .root }}
 {{- end }}
 
 {{/*
-Spreads a component's pods evenly over the nodes that may run them. One node is enough. The old pods of a Deployment
-do not count, or a rollout would put all new ones on the node that had none.
+Spreads a component's pods evenly over the nodes that may run them. The old pods of a Deployment do not count, or a
+rollout would put all new ones on the node that had none.
+
+With fewer than three such nodes, as during a drain, a judicator waits rather than share one. Kubernetes would never
+move it back, so that node would keep the majority.
 */}}
 {{- define "accord.spread" -}}
 topologySpreadConstraints:
   - topologyKey: kubernetes.io/hostname
     maxSkew: 1
     whenUnsatisfiable: DoNotSchedule
+    {{- if eq . "judicator" }}
+    minDomains: 3
+    {{- end }}
     nodeTaintsPolicy: Honor
     matchLabelKeys: [pod-template-hash]
     labelSelector:

@@ -10,6 +10,14 @@
 {{- if or (gt (int $running) (int $values.replicas)) (lookup "v1" "PersistentVolumeClaim" .Release.Namespace $surplus) }}
 {{- fail (printf "judicators.replicas cannot shrink to %d: the cluster has more members, and would lose its majority. Set it to their number, or see \"Remove judicators\" in the guide." (int $values.replicas)) }}
 {{- end }}
+{{- $nodes := list }}
+{{- range $number := until (int $running) }}
+{{- $pod := lookup "v1" "Pod" $.Release.Namespace (printf "judicator-%d" $number) }}
+{{- $nodes = append $nodes (dig "spec" "nodeName" "" $pod) }}
+{{- end }}
+{{- if and (ge (len $nodes) 3) (not (has "" $nodes)) (lt (len (uniq $nodes)) 3) }}
+{{- fail "The judicators run on fewer than three nodes, and might not start again there. Provide three nodes, and delete pods that share one, one at a time, so that they move. Or restore a backup into a new installation with one judicator." }}
+{{- end }}
 {{- if and (lookup "v1" "PersistentVolumeClaim" .Release.Namespace "data-judicator-0") (not (lookup "v1" "Secret" .Release.Namespace "authority")) }}
 {{- fail "The volume data-judicator-0 exists, but its Secret authority does not. Restore that Secret, or delete the volumes to start without data." }}
 {{- end }}
