@@ -23,6 +23,7 @@ import requests
 
 from accord import __version__
 from accord.cli.admin.launcher import find_free_ports
+from tests.release.kubernetes.cluster import Cluster
 from tests.release.kubernetes.installation import (
     SETTLE_TIMEOUT_SECONDS,
     Installation,
@@ -30,7 +31,7 @@ from tests.release.kubernetes.installation import (
 )
 from tests.release.kubernetes.prometheus import define_operator_kinds
 from tests.release.kubernetes.training import Training
-from tests.support.helm import find_example
+from tests.support.helm import CHART, find_example, render_chart
 from tests.support.paths import ROOT
 from tests.support.readme import JOBS, run_block
 from tests.support.waiting import poll_until
@@ -258,3 +259,26 @@ def test_rendered_manifests_work_in_a_restricted_namespace(installation: Install
 def read_secrets(installation: Installation) -> dict[str, dict[str, str]]:
     secrets = json.loads(installation.kubectl("get", "secrets", "--output=json"))["items"]
     return {secret["metadata"]["name"]: secret["data"] for secret in secrets}
+
+
+def test_judicators_that_share_a_node_are_not_upgraded(cluster: Cluster):
+    """The chart of 0.5 allowed that. These pods need not start, because only their nodes matter."""
+    workload = render_chart({"judicators": {"replicas": 3}})["StatefulSet/judicator"]
+    workload["metadata"] = {"name": "judicator"}
+    del workload["spec"]["volumeClaimTemplates"]
+    workload["spec"]["template"]["spec"] = {
+        "nodeName": "n1",
+        "containers": [{"name": "judicator", "image": "absent", "imagePullPolicy": "Never"}],
+    }
+    namespace = "--namespace=crowded"
+    cluster.run("kubectl", "create", "namespace", "crowded")
+    try:
+        cluster.run("kubectl", namespace, "create", "--filename=-", given=json.dumps(workload))
+        has_pods = "--for=jsonpath={.status.replicas}=3"
+        cluster.run("kubectl", namespace, "wait", has_pods, "statefulset/judicator")
+        result = cluster.try_run(
+            "helm", "template", CHART, namespace, "--dry-run=server", "--set=judicators.replicas=3"
+        )
+        assert "The judicators run on fewer than three nodes" in result.stderr
+    finally:
+        cluster.run("kubectl", "delete", "namespace", "crowded")
