@@ -24,7 +24,7 @@ _SLOW_UNIT_FILES = (
     "tests/unit/judicator/stories/test_stories.py",
     "tests/unit/repo/test_messages.py",
 )
-"""Each takes over ten seconds, so they start before the other unit tests."""
+"""These start before the other unit tests, for the same reason."""
 
 # Some images set this variable. Tests start hundreds of processes, and each would compile Accord again.
 os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
