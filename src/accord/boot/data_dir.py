@@ -81,8 +81,11 @@ class DataLayout(msgspec.Struct, frozen=True):
         owner = os.geteuid() or self.root.stat().st_uid
         for directory in (self.run_dir, self.log_dir, *existing):
             directory.mkdir(exist_ok=True, mode=0o700)
-            for path in (directory, *directory.iterdir()):
-                _restrict_to_owner(path, owner)
+            _restrict_to_owner(directory, owner)
+            # An executor may be running, and its sandboxes use its subdirectories with other uids.
+            if directory.name != "executor":
+                for path in directory.iterdir():
+                    _restrict_to_owner(path, owner)
         for service in ("judicator", "gateway", "proxy"):
             self.service_dir(service).mkdir(exist_ok=True, mode=0o700)
 

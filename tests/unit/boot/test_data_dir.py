@@ -1,4 +1,4 @@
-"""Making the data directory private does not affect files outside it."""
+"""Making the data directory private affects neither files outside it nor running sandboxes."""
 
 from __future__ import annotations
 
@@ -8,6 +8,9 @@ from pathlib import Path
 import pytest
 
 from accord.boot.data_dir import DataLayout
+from accord.executor.cache.precompiled import LibraryCache
+from tests.support.clock import FakeClock
+from tests.support.scripted_sandbox import ScriptedSandboxProvider
 
 OTHER_UID = 12_345
 
@@ -35,3 +38,12 @@ def test_root_does_not_follow_symlinks_when_setting_permissions(tmp_path: Path) 
     DataLayout(data).create_dirs()
     assert [mode(path) for path in (system, system / "passwd")] == [0o755, 0o755]
     assert [mode(path) for path in (data, data / "run", own)] == [0o700, 0o700, 0o700]
+
+
+def test_a_command_beside_a_running_executor_does_not_lock_out_its_sandboxes(tmp_path):
+    executor = tmp_path / "executor"
+    (mount,) = LibraryCache(executor / "libraries", ScriptedSandboxProvider({}), FakeClock()).mounts
+    executor.chmod(0o755)
+    DataLayout(tmp_path).create_dirs()
+    assert mode(executor) == 0o700
+    assert mode(Path(mount.source)) == 0o755
