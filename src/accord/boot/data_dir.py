@@ -79,12 +79,12 @@ class DataLayout(msgspec.Struct, frozen=True):
             message = f"{self.root} cannot be created: {error.strerror}."
             raise BootError(f"{message} Choose another with --data or ACCORD_DATA.") from error
         owner = os.geteuid() or self.root.stat().st_uid
+        # An executor may be running, and its sandboxes read this directory with their own uids.
+        libraries = self.root / "executor" / "libraries"
         for directory in (self.run_dir, self.log_dir, *existing):
             directory.mkdir(exist_ok=True, mode=0o700)
-            _restrict_to_owner(directory, owner)
-            # An executor may be running, and its sandboxes use its subdirectories with other uids.
-            if directory.name != "executor":
-                for path in directory.iterdir():
+            for path in (directory, *directory.iterdir()):
+                if path != libraries:
                     _restrict_to_owner(path, owner)
         for service in ("judicator", "gateway", "proxy"):
             self.service_dir(service).mkdir(exist_ok=True, mode=0o700)

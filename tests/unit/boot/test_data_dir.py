@@ -47,3 +47,13 @@ def test_a_command_beside_a_running_executor_does_not_lock_out_its_sandboxes(tmp
     DataLayout(tmp_path).create_dirs()
     assert mode(executor) == 0o700
     assert mode(Path(mount.source)) == 0o755
+
+
+def test_the_files_of_an_executor_on_another_disk_become_private(tmp_path):
+    data, cache = tmp_path / "data", tmp_path / "disk" / "cache"
+    cache.mkdir(parents=True)
+    cache.chmod(0o755)
+    data.mkdir()
+    (data / "executor").symlink_to(cache.parent)
+    DataLayout(data).create_dirs()
+    assert mode(cache) == 0o700
