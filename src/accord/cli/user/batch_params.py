@@ -67,7 +67,7 @@ def _load_program(file_or_command: str, options: TaskOptions) -> dict[str, Any]:
         or language is not None
         or (detect_language(file_or_command) and not _is_command(file_or_command))
     ):
-        fields = with_files(program_fields(file_or_command, language, stdin, args, commands), files)
+        fields = program_fields(file_or_command, language, stdin, args, commands, files=files)
         return spec(**{**fields, "name": ""})
     if names_file(file_or_command):
         raise CliError(f"The language of {file_or_command} is unknown. Specify it with --language.")

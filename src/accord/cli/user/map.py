@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import collections
 import enum
+import hashlib
 import os
 import re
 import shlex
@@ -34,7 +35,7 @@ from accord.cli.user.download import (
     check_download_options,
     save_requested_files,
 )
-from accord.cli.user.run import describe_outcome, main_file_of, wait_for_input
+from accord.cli.user.run import describe_outcome, main_file_of, path_conflict_error, wait_for_input
 from accord.client import AccordClientError, Batch, Client, Task, new_idempotency_key
 from accord.client.batch_watcher import BatchWatcher
 from accord.client.json_values import to_json_value
@@ -279,18 +280,24 @@ def argument_in_sandbox(argument: str) -> str:
 
 
 def attach_argument_file(client: Client, task: dict[str, Any], argument: str) -> dict[str, Any]:
-    """If the argument names a local file, return the task with that file attached."""
+    """If the argument names a local file, return the task with that file attached.
+
+    Raises CliError if it would replace a different file, such as the program.
+    """
     if not names_file(argument):
         return task
-    attachment = {
-        argument_in_sandbox(argument): to_json_value(
-            client.upload_if_large(Path(argument).read_bytes())
-        )
-    }
+    name, content = argument_in_sandbox(argument), Path(argument).read_bytes()
     source = task.get("source") or {}
     if not isinstance(source, dict) or not source.keys() & {"files", "zip"}:
         source = {"files": {main_file_of(task["language"]): source}} if source else {}
-    return {**task, "source": {**source, "files": {**source.get("files", {}), **attachment}}}
+    files = source.get("files", {})
+    if name in files:
+        uploaded = {"sha256": hashlib.sha256(content).hexdigest()}
+        if files[name] not in (uploaded, to_json_value(content)):
+            raise path_conflict_error(Path(argument), name)
+        return task
+    attachment = to_json_value(client.upload_if_large(content))
+    return {**task, "source": {**source, "files": {**files, name: attachment}}}
 
 
 # -- arguments -------------------------------------------------------------------------------

@@ -197,9 +197,11 @@ def submission_fields(
     if arguments and options.args:
         raise CliError("Give the arguments either with --arg or after --, not both.", EXIT_USAGE)
     args = arguments or options.args
-    program = program_fields(file, options.language, stdin, args, options.commands)
+    program = program_fields(
+        file, options.language, stdin, args, options.commands, files=options.files or ()
+    )
     return {
-        **merge_fields(with_files(program, options.files), options.fields),
+        **merge_fields(program, options.fields),
         "name": options.name or program["name"],
         "labels": options.labels,
         "key": options.idempotency_key,
@@ -280,11 +282,13 @@ def program_fields(
     stdin: str | None,
     args: list[str] | None,
     commands: Mapping[str, str] | None = None,
+    *,
+    files: Sequence[Path] = (),
 ) -> dict[str, Any]:
-    """Return the submission fields for a source file, directory or zip archive.
+    """Return the submission fields for a source file, directory or zip archive, and extra ``files``.
 
     A program with explicit ``commands`` needs no language. Raises CliError if the language is
-    unknown, and OSError if a file cannot be read.
+    unknown or two files need the same path, and OSError if a file cannot be read.
     """
     if file == "-" and stdin == "-":
         raise CliError(
@@ -304,23 +308,32 @@ def program_fields(
     fields: dict[str, Any] = {"args": args or (), **(language_fields(language) if language else {})}
     fields |= {"source": read_file_or_stdin(file)} if archive is None else {"archive": archive}
     if commands and archive is None and file != "-":
-        fields["source"] = dict.fromkeys(
-            _name_source(Path(file), language, commands), fields["source"]
-        )
+        fields |= _name_source(Path(file), fields["source"], language, commands, files)
     fields["name"] = "" if file == "-" else Path(file).resolve().name
     if stdin is not None:
         fields["stdin"] = read_file_or_stdin(stdin)
-    return {**fields, **(commands or {})}
+    return with_files({**fields, **(commands or {})}, files)
 
 
-def _name_source(file: Path, language: str | None, commands: Mapping[str, str]) -> list[str]:
-    """Return the paths at which the user's own commands expect a single source file."""
+def _name_source(
+    file: Path,
+    content: bytes,
+    language: str | None,
+    commands: Mapping[str, str],
+    extra_files: Sequence[Path],
+) -> dict[str, Any]:
+    """Return the fields that put a single source file where the user's own commands expect it."""
     compile_command = commands.get("compile", "")
     run_command = commands.get("execute", "")
     name = place_source(file, compile_command, run_command)
     if language is None:
-        return [name]
-    return _find_preset(language).name_source(name, compile_command, run_command)
+        return {"source": {name: content}}
+    preset = _find_preset(language)
+    names = preset.name_source(name, compile_command, run_command, _place_files(extra_files))
+    fields: dict[str, Any] = {"source": dict.fromkeys(names, content)}
+    if not run_command and preset.run_command(names) != preset.run:
+        fields["execute"] = preset.run_command(names)
+    return fields
 
 
 def detect_language(file: str) -> str | None:
@@ -343,27 +356,52 @@ def _find_preset(language: str) -> Preset:
         raise Invalid(f"{error.message}. {hint}", field="language") from error
 
 
-def with_files(fields: dict[str, Any], paths: Sequence[Path] | None) -> dict[str, Any]:
-    """Return the submission fields with extra files for the working directory. Raises OSError."""
-    directories = {path: _path_in_sandbox(path) for path in paths or () if path.is_dir()}
-    files: dict[str, Any] = {
-        _path_in_sandbox(p).as_posix(): p.read_bytes() for p in paths or () if p not in directories
-    }
+def with_files(fields: dict[str, Any], paths: Sequence[Path]) -> dict[str, Any]:
+    """Return the submission fields with extra files for the working directory.
+
+    Raises CliError if two different files need the same path, and OSError.
+    """
+    if not paths:
+        return fields
+    source = fields.get("source", {})
+    if not isinstance(source, dict):
+        source = {main_file_of(fields["language"]): source}
+    placed = _place_files(paths)
+    for name in source.keys() & placed.keys():
+        if placed[name].read_bytes() != source[name]:
+            raise path_conflict_error(placed[name], name)
     updated = dict(fields)
+    directories = {path: _path_in_sandbox(path) for path in paths if path.is_dir()}
     # Do not add to the program's archive: its files may be inside a top directory, which is
     # stripped.
-    if directories and "archive" in updated:
-        files |= {
-            destination.as_posix(): file.read_bytes()
-            for file, destination in _walk_files(directories)
-        }
-    elif directories:
+    if directories and "archive" not in fields:
         updated["archive"] = _zip_files(_walk_files(directories))
-    if isinstance(updated.get("source"), dict):
-        files |= updated["source"]
-    elif "source" in updated and (files or directories):
-        files[main_file_of(updated["language"])] = updated["source"]
+        placed = _place_files([path for path in paths if path not in directories])
+    files = {name: file.read_bytes() for name, file in placed.items()} | source
     return {**updated, "source": files} if files else updated
+
+
+def _place_files(paths: Sequence[Path]) -> dict[str, Path]:
+    """Return the local files by their paths in the sandbox. Raises CliError if two need the same one."""
+    placed: dict[str, Path] = {}
+    for path in paths:
+        root = {path: _path_in_sandbox(path)}
+        for file, destination in _walk_files(root) if path.is_dir() else root.items():
+            name = destination.as_posix()
+            if name in placed and placed[name].read_bytes() != file.read_bytes():
+                raise path_conflict_error(file, name)
+            placed[name] = file
+    return placed
+
+
+def path_conflict_error(file: Path, name: str) -> CliError:
+    """Return the error for a local file whose path in the sandbox, ``name``, belongs to another file."""
+    return CliError(
+        f"{file} cannot be sent, because another file is called {name} in the sandbox. Rename it. "
+        "If the other file is your program, you can instead use that program's own name in "
+        "--execute, and in --compile if it is compiled.",
+        EXIT_USAGE,
+    )
 
 
 def _path_in_sandbox(path: Path) -> Path:

@@ -10,7 +10,7 @@ from __future__ import annotations
 import importlib.resources
 import re
 import tomllib
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import Annotated
 
 import msgspec
@@ -199,10 +199,13 @@ class Preset(_Table, frozen=True, kw_only=True):
             return self.compile_all
         return self.compile
 
-    def name_source(self, name: str, compile_command: str, run_command: str) -> list[str]:
+    def name_source(
+        self, name: str, compile_command: str, run_command: str, other_paths: Iterable[str] = ()
+    ) -> list[str]:
         """Return the names in the sandbox of a single source file. An empty command is the default one.
 
         The file keeps its name, unless the commands need the language's usual one instead, or both.
+        ``other_paths`` are the task's other files, which the commands may mean by the usual name.
 
         >>> c = PRESETS["c"]
         >>> c.name_source("a.c", "make main", "./main"), c.name_source("a.c", "", "")
@@ -212,16 +215,30 @@ class Preset(_Table, frozen=True, kw_only=True):
         words = set(re.findall(r"[\w./-]+", commands))
         words |= {word.rpartition("/")[2] for word in words if word.endswith(self.suffixes)}
         name_pattern = rf"(?<![\w.-]){re.escape(name)}(?!\w)"
-        is_named = re.search(name_pattern, commands) or name.rpartition(".")[0] in words
+        has_full_name = re.search(name_pattern, commands)
+        is_named = has_full_name or name.rpartition(".")[0] in words
         compiles_any_name = is_named and self.compile_all and name.endswith(self.suffixes)
+        means_other_file = (has_full_name and run_command) or any(
+            path.rpartition("/")[2] == self.file and path in commands for path in other_paths
+        )
         needs_usual_name = (
-            self.file in words
-            or (not run_command and self.file in " ".join(self.run))
+            (self.file in words and not means_other_file)
+            or (not run_command and self.file in " ".join(self.run) and not is_named)
             or (not compile_command and self.compile and not compiles_any_name)
         )
         if not needs_usual_name:
             return [name]
         return [name, self.file] if is_named and name != self.file else [self.file]
+
+    def run_command(self, names: Sequence[str]) -> tuple[str, ...]:
+        """Return the default run command for a source file with the names from ``name_source``.
+
+        >>> PRESETS["python"].run_command(["job.py"])
+        ('python3', './job.py')
+        """
+        if self.file in names:
+            return self.run
+        return tuple(word.replace(self.file, f"./{names[0]}") for word in self.run)
 
     def missing_file(self, files: Iterable[str]) -> str:
         """Return the name or glob of a required file that is not among ``files``, or an empty string."""

@@ -508,7 +508,9 @@ def expand_runnable(
     source = expanded.get("source")
     commands = _read_command_text(expanded.get("compile")), _read_command_text(step)
     if language and isinstance(source, FilePart) and source.name and any(commands):
-        source = {"files": _copy_upload(source, language.name_source(source.name, *commands))}
+        names = language.name_source(source.name, *commands)
+        source = {"files": _copy_upload(source, names)}
+        run_command = language.run_command(names)
     if isinstance(source, dict) and isinstance(files := source.get("files"), dict):
         source = expanded["source"] = {
             **source,
