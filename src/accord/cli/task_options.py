@@ -126,7 +126,9 @@ _CUSTOM_OPTIONS: Mapping[str, Any] = {
     "execute": Annotated[
         str | None,
         Option(
-            metavar="COMMAND", help="The command that runs the program. Default: from the language."
+            metavar="COMMAND",
+            help='A bash script that runs the program. The arguments are in "$@". '
+            "Default: from the language.",
         ),
     ],
     "name": Annotated[str | None, Option(metavar="TEXT", help="A name for the task or batch.")],

@@ -7,11 +7,13 @@ from pathlib import Path
 import pytest
 
 from accord.cli.errors import CliError
-from accord.cli.user.map import attach_argument_file
+from accord.cli.user.map import attach_argument_file, read_archive_checksums
 from accord.cli.user.run import program_fields
 from accord.client import Client, spec
+from accord.core.model.errors import Invalid
 from accord.core.model.limits import DEFAULT_MAX_LIMITS
 from accord.gateway.api.intake.contents import FilePart
+from accord.gateway.api.intake.retries import apply_changes
 from accord.gateway.api.intake.task import expand_runnable
 
 
@@ -32,7 +34,7 @@ from accord.gateway.api.intake.task import expand_runnable
         ("src/job.py", {"execute": "python3 -m job"}, ["job.py"]),
         ("test_job.py", {"execute": "pytest"}, ["test_job.py"]),
         ("job.py", {"compile": "mypy job.py"}, ["job.py"]),
-        ("job.py", {"execute": "python3 main.py job.py"}, ["job.py"]),
+        ("job.py", {"execute": "python3 main.py job.py"}, ["job.py", "main.py"]),
         ("job.py", {"compile": "cpp job.py > main.py"}, ["job.py", "main.py"]),
         ("Job.java", {"execute": "java Job"}, ["Job.java"]),
         ("Job.java", {"execute": "java -Xss64m Main"}, ["Main.java"]),
@@ -84,9 +86,40 @@ def test_different_files_with_one_path_are_refused(extras):
 def test_an_argument_of_map_does_not_replace_the_program(same):
     with Client("http://localhost:1") as client:
         task = spec(same, language="python")
-        assert attach_argument_file(client, task, "main.py") == task
+        assert attach_argument_file(client, task, "./main.py", {}) == task
         with pytest.raises(CliError, match="another file is called main"):
-            attach_argument_file(client, spec("other", language="python"), "main.py")
+            attach_argument_file(client, spec("other", language="python"), "main.py", {})
+
+
+@pytest.mark.usefixtures("project")
+@pytest.mark.parametrize("directory", ["app", "app/src"])
+def test_an_argument_of_map_does_not_replace_a_file_of_a_directory(directory):
+    Path(directory).mkdir(parents=True)
+    Path(directory, "main.py").write_text("other")
+    Path(directory, "job.py").write_text("job.py")
+    task = spec(**program_fields("app", None, None, None))
+    checksums = read_archive_checksums(task)
+    with Client("http://localhost:1") as client:
+        attach_argument_file(client, task, "job.py", checksums)
+        with pytest.raises(CliError, match="another file is called main"):
+            attach_argument_file(client, task, "main.py", checksums)
+
+
+@pytest.mark.parametrize("step", ["compile", "execute"])
+def test_a_retry_does_not_guess_which_source_file_is_the_program(step):
+    def retry(other_file, steps):
+        request = {
+            "language": "python",
+            "source": {"files": {"main.py": "old", other_file: ""}},
+            "compile": None,
+            "execute": {"command": ["python3", "main.py"]},
+        }
+        return apply_changes(request | steps, {"source": "new"})["source"]["files"]["main.py"]
+
+    own_command = {step: {"command": "pytest main.py"}}
+    assert retry("job.py", {}) == retry("data.csv", own_command) == "new"
+    with pytest.raises(Invalid, match="--file"):
+        retry("job.py", own_command)
 
 
 @pytest.mark.usefixtures("project")

@@ -6,13 +6,17 @@ sliding window, so memory never has to hold all arguments or all results.
 
 from __future__ import annotations
 
+import base64
 import collections
 import enum
 import hashlib
+import io
 import os
 import re
 import shlex
 import sys
+import zipfile
+import zlib
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from functools import partial
@@ -40,6 +44,8 @@ from accord.client import AccordClientError, Batch, Client, Task, new_idempotenc
 from accord.client.batch_watcher import BatchWatcher
 from accord.client.json_values import to_json_value
 from accord.client.model import STEP_FAILURE_STATUSES, UNFINISHED_STATUSES
+from accord.core.lifecycle.admission import normalize_path
+from accord.core.model.languages import PRESETS, strip_top_directory
 from accord.ports.clock import Clock
 from accord.system.clock import SystemClock
 
@@ -188,7 +194,10 @@ def map_(
             task["after"] = batch_fields.pop("after")
         progress = create_progress_display(clock, quiet=quiet)
         in_flight = InFlightJobs(
-            client, task_builder(command, client.upload_shared_content(task)), batch_fields
+            client,
+            task_builder(command, client.upload_shared_content(task)),
+            batch_fields,
+            read_archive_checksums(task),
         )
         save_outputs = (
             partial(
@@ -279,14 +288,35 @@ def argument_in_sandbox(argument: str) -> str:
     return path.name if is_outside_cwd and names_file(argument) else argument
 
 
-def attach_argument_file(client: Client, task: dict[str, Any], argument: str) -> dict[str, Any]:
+def read_archive_checksums(task: Mapping[str, Any]) -> dict[str, int]:
+    """Return the CRC-32 of each file in a task's inline archive, by the paths that it may get."""
+    match task.get("source"):
+        case {"zip": {"base64": str(encoded)}}:
+            try:
+                entries = zipfile.ZipFile(io.BytesIO(base64.b64decode(encoded))).infolist()
+            except (zipfile.BadZipFile, ValueError) as error:
+                raise CliError("This is not a zip file.") from error
+        case _:
+            return {}
+    checksums = {normalize_path(e.filename): e.CRC for e in entries if not e.is_dir()}
+    preset = PRESETS.get(task.get("language", ""))
+    is_program = preset and preset.missing_file(task["source"].get("files", ()))
+    if is_program and strip_top_directory(checksums):
+        return {path.partition("/")[2]: crc for path, crc in checksums.items()} | checksums
+    return checksums
+
+
+def attach_argument_file(
+    client: Client, task: dict[str, Any], argument: str, archive_checksums: Mapping[str, int]
+) -> dict[str, Any]:
     """If the argument names a local file, return the task with that file attached.
 
     Raises CliError if it would replace a different file, such as the program.
     """
     if not names_file(argument):
         return task
-    name, content = argument_in_sandbox(argument), Path(argument).read_bytes()
+    name = Path(argument_in_sandbox(argument)).as_posix()
+    content = Path(argument).read_bytes()
     source = task.get("source") or {}
     if not isinstance(source, dict) or not source.keys() & {"files", "zip"}:
         source = {"files": {main_file_of(task["language"]): source}} if source else {}
@@ -296,6 +326,8 @@ def attach_argument_file(client: Client, task: dict[str, Any], argument: str) ->
         if files[name] not in (uploaded, to_json_value(content)):
             raise path_conflict_error(Path(argument), name)
         return task
+    if name in archive_checksums and archive_checksums[name] != zlib.crc32(content):
+        raise path_conflict_error(Path(argument), name)
     attachment = to_json_value(client.upload_if_large(content))
     return {**task, "source": {**source, "files": {**files, name: attachment}}}
 
@@ -382,9 +414,11 @@ class InFlightJobs:
         client: Client,
         build_task: Callable[[MapJob], dict[str, Any]],
         batch_fields: Mapping[str, Any] | None = None,
+        archive_checksums: Mapping[str, int] | None = None,
     ) -> None:
         self._client = client
         self._build_task = build_task
+        self._archive_checksums = archive_checksums or {}
         self._create_request: dict[str, Any] = {
             "open": True,
             "key": new_idempotency_key(),
@@ -405,7 +439,10 @@ class InFlightJobs:
     def submit(self, jobs: Sequence[MapJob]) -> None:
         """Submit jobs. The first call creates the batch."""
         specs = [
-            attach_argument_file(self._client, self._build_task(job), job.argument) for job in jobs
+            attach_argument_file(
+                self._client, self._build_task(job), job.argument, self._archive_checksums
+            )
+            for job in jobs
         ]
         if self._batch is None:
             self._create_request["tasks"] = specs

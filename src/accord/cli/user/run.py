@@ -397,9 +397,8 @@ def _place_files(paths: Sequence[Path]) -> dict[str, Path]:
 def path_conflict_error(file: Path, name: str) -> CliError:
     """Return the error for a local file whose path in the sandbox, ``name``, belongs to another file."""
     return CliError(
-        f"{file} cannot be sent, because another file is called {name} in the sandbox. Rename it. "
-        "If the other file is your program, you can instead use that program's own name in "
-        "--execute, and in --compile if it is compiled.",
+        f"{file} cannot be sent, because your program or another file is called {name} in the "
+        "sandbox. Rename it, or put it into a subdirectory of the current directory.",
         EXIT_USAGE,
     )
 

@@ -215,10 +215,9 @@ class Preset(_Table, frozen=True, kw_only=True):
         words = set(re.findall(r"[\w./-]+", commands))
         words |= {word.rpartition("/")[2] for word in words if word.endswith(self.suffixes)}
         name_pattern = rf"(?<![\w.-]){re.escape(name)}(?!\w)"
-        has_full_name = re.search(name_pattern, commands)
-        is_named = has_full_name or name.rpartition(".")[0] in words
+        is_named = re.search(name_pattern, commands) or name.rpartition(".")[0] in words
         compiles_any_name = is_named and self.compile_all and name.endswith(self.suffixes)
-        means_other_file = (has_full_name and run_command) or any(
+        means_other_file = any(
             path.rpartition("/")[2] == self.file and path in commands for path in other_paths
         )
         needs_usual_name = (
