@@ -54,7 +54,10 @@ def test_every_holder_keeps_its_blobs_until_it_is_deleted(tmp_path):
                 next(steps)
             assert unused not in collect(server)
 
-            shutil.rmtree(server.data / "executor")  # its caches would hide a loss
+            # The caches would hide a loss. The file instance_key stays, or the executor would count
+            # as another one with the same name until its old lease has ended.
+            for directory in server.data.glob("executor/*/"):
+                shutil.rmtree(directory)
             server.start()
             for steps in holders:
                 next(steps)
