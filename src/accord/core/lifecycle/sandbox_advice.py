@@ -7,7 +7,7 @@ They never affect a verdict.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 
 from accord.core.grading.cases import number_of_cases
 from accord.core.grading.redaction import redact_hidden_cases
@@ -28,10 +28,17 @@ _DENIAL_PATTERN = re.compile(
     re.IGNORECASE,
 )
 """How C libraries and runtimes word the errors of forbidden calls."""
+_OWN_FILE_DENIAL_PATTERN = re.compile(
+    rb"(?<![\w./])\./[^\s:]{1,200}: Permission denied"
+    rb"|PermissionError: \[Errno 13\] Permission denied: '\./"
+)
+"""Landlock allows the working directory, so a denial there comes from a file's mode."""
+_COMMENT_PATTERN = re.compile(rb"(?<!\S)((#(?!define)|//).*|/\*[\s*](?s:.*?)(\*/|\Z))")
 _FORBIDDEN_USE_PATTERN = re.compile(
     rb"""(?<![\w.})\]])/(tmp|var/tmp|box|proc|dev/shm)[/"'\n]"""
-    rb"""|\b(cd|ls) +/(tmp|proc)\b|(sep|["']/[^"'\n]{0,40}["']), ?["']tmp["']|(glob|listdir)\(["']/\*?["']"""
-    rb"""|([sS]ocket|(start|create)_server) ?\("""
+    rb"""|\b(cd|ls) +/(tmp|var/tmp|proc|dev/shm)\b"""
+    rb"""|(sep|["']/[^"'\n]{0,40}["']), ?["']tmp["']|(glob|listdir)\(["']/\*?["']"""
+    rb"""|(\bsocket|Socket|(start|create)_server) ?\("""
     rb"""|://(localhost|127\.0\.0\.1)|(localhost|127\.0\.0\.1)(["'], ?|:)(\d|port|PORT)"""
     rb"|\b(openpty|shmget|semget|msgget|mq_open) ?\("
 )
@@ -58,7 +65,7 @@ def advise_on_result(spec: Spec, result: Result) -> str:
 
 def names_denial(message: str) -> bool:
     """Return whether a program's error message reads like that of a forbidden call."""
-    return bool(_DENIAL_PATTERN.search(message.encode(errors="replace")))
+    return bool(_find_denials([message.encode(errors="replace")]))
 
 
 def _is_suspect(spec: Spec, result: Result) -> bool:
@@ -67,10 +74,21 @@ def _is_suspect(spec: Spec, result: Result) -> bool:
     is_checked = spec.expected or spec.interactor or number_of_cases(spec)
     if result.verdict is Verdict.OK and is_checked:
         return False
-    if any(map(_DENIAL_PATTERN.search, _iter_messages(result, step))):
+    sources = [_COMMENT_PATTERN.sub(b"", source) for source in _iter_sources(spec)]
+    # A program may print these words itself, and compilers and tracebacks quote its lines.
+    if _find_denials(_iter_messages(result, step)) - _find_denials(sources):
         return True
     has_run = result.execute is not None
-    return has_run and any(map(_FORBIDDEN_USE_PATTERN.search, _iter_sources(spec)))
+    return has_run and any(map(_FORBIDDEN_USE_PATTERN.search, sources))
+
+
+def _find_denials(texts: Iterable[bytes]) -> set[bytes]:
+    """Return the phrases in ``texts`` that read like the error of a forbidden call."""
+    return {
+        match[0]
+        for text in texts
+        for match in _DENIAL_PATTERN.finditer(_OWN_FILE_DENIAL_PATTERN.sub(b"", text))
+    }
 
 
 def _iter_messages(result: Result, step: StepResult) -> Iterator[bytes]:

@@ -49,6 +49,34 @@ def test_advice_needs_landlock_and_a_sign_of_a_denial(verdict, step, spec, is_ad
         assert advise_on_result(make_spec(**spec), result) == advice
 
 
+@pytest.mark.parametrize(
+    ("source", "stderr", "is_advised"),
+    [
+        (b"print(2)  # unlike /tmp/old.py", b"", False),
+        (b"// socket()\n/* See\n/tmp/notes */ int x;", b"", False),
+        (b'/* a */ fopen("/tmp/x", "w"); /* b */', b"", True),
+        (b"glob('data/**/*.txt')\nopen('/tmp/x')", b"", True),
+        (b"# ignore Permission denied\nls /", b"ls: Permission denied", True),
+        (b"cd /var/tmp && echo 1 > ./x", b"./x: Permission denied", True),
+        (b'#define PATH "/tmp/x"', b"", True),
+        (b'get("http://localhost/")', b"", True),
+        (b"parse_websocket(frame)", b"", False),
+        (b"new ServerSocket(0)", b"", True),
+        (b"return EPERM;", b"error: 'EPERM' undeclared", False),
+        (b'sys.exit("Permission denied")', b"Permission denied", False),
+        (b'if (e.code != "EACCES") {}', b"Error: EACCES: permission denied, open", True),
+        (b"./build.sh", b"main.sh: line 1: ./build.sh: Permission denied", False),
+        (b"run('./a')", b"PermissionError: [Errno 13] Permission denied: './a'", False),
+        (b"./build.sh", b"./build.sh: line 1: ../x: Permission denied", True),
+    ],
+)
+def test_comments_own_words_and_file_modes_are_not_signs(source, stderr, is_advised):
+    spec = make_spec(source=Source(files={"main": inline_content(source)}))
+    step = make_step_result(stderr=stderr)
+    result = make_result(verdict=Verdict.RUNTIME_ERROR, execute=step, isolation="landlock")
+    assert bool(advise_on_result(spec, result)) == is_advised
+
+
 @pytest.mark.parametrize("show", [SHOW_SCORE, SHOW_TESTS])
 @pytest.mark.parametrize("samples", [0, 1])
 def test_only_the_output_of_a_visible_test_case_leads_to_advice(show, samples):
