@@ -19,7 +19,7 @@ from tests.support.site import Site, open_site
 SECRET_VALUE = "hush-4711"
 ENV = {"TOKEN": {"secret": SECRET_VALUE}, "SEED": "7"}
 TASK: dict[str, Any] = {
-    "execute": {"command": "make use", "env": ENV},
+    "execute": {"command": "make use $1", "env": ENV},
     "compile": {"command": "make", "env": ENV},
 }
 
@@ -108,7 +108,7 @@ def test_admin_cannot_retry_with_changes_that_could_leak_a_secret(tmp_path, chan
     with open_site(tmp_path, tokens=True) as site:
         alice, admin = site.token("alice", Role.SUBMITTER), site.token("root", Role.ADMIN)
         secret = site.submit(alice, **TASK, source=source)
-        plain = site.submit(alice, execute={"command": "make use"}, source=source)
+        plain = site.submit(alice, execute={"command": "make use $1"}, source=source)
         for _ in (secret, plain):
             site.executor.finish(site.executor.take(), make_result())
         retry_url = f"/api/v1/tasks/{secret['id']}/retry"

@@ -37,7 +37,7 @@ def alice_resources(site) -> dict[str, str]:
         "name": MARKER,
         "labels": {"app": MARKER},
         "execute": {
-            "command": f"echo {MARKER}",
+            "command": f"echo {MARKER} $1",
             "args": [MARKER],
             "env": {"A": MARKER},
             "stdin": MARKER,

@@ -70,7 +70,7 @@ class Step(msgspec.Struct, frozen=True, kw_only=True):
     command: str | tuple[str, ...]
     """A string is a bash script. A list is a program and its arguments, run without a shell."""
     args: tuple[str, ...] = ()
-    """Arguments that follow the command."""
+    """Arguments that follow the command. A script must use them, as in ``./main "$@"``."""
     env: Mapping[str, str | Secret] = {}
     """Environment variables."""
     stdin: Content | None = None

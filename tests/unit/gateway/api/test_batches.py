@@ -666,7 +666,7 @@ def test_the_largest_lists_are_taken_and_larger_ones_are_sent_as_csv(shared_site
             "template.source.files",
         ),
         ({"execute": {"command": ["{n}"]}}, ["a", " "], "template.execute.command"),
-        ({"execute": {"command": "f", "args": ["{n}"]}}, ["a", "x" * 40_000], "template.execute"),
+        ({"execute": {"command": ["f"], "args": ["{n}"]}}, ["a", "x" * 40_000], "template.execute"),
         ({**echo(1), "name": "{n}"}, ["a", "b\nc"], "template.name"),
         ({**echo(1), "labels": {"k": "{n}"}}, ["a", "b" * 129], "template.labels.k"),
     ],

@@ -38,7 +38,7 @@ def test_long_form_is_accepted(site: Site) -> None:
     submitted = site.submit(
         source={"files": {"main.cpp": "…", "lib/a.h": {"base64": "/w=="}}},
         compile={"command": "g++ -O2 -o main main.cpp"},
-        execute={"command": "./main", "args": ["a b"], "stdin": "x", "env": {"K": "v"}},
+        execute={"command": ["./main"], "args": ["a b"], "stdin": "x", "env": {"K": "v"}},
         name="n",
         labels={"course": "algo"},
         priority=-7,
@@ -252,6 +252,35 @@ def test_repeated_idempotency_key_returns_the_same_task(site: Site) -> None:
     assert (first.status_code, again.status_code) == (201, 201)
     assert (first.json or {})["id"] == (again.json or {})["id"]
     assert (other.status_code, (other.json or {})["code"]) == (409, "key_reused")
+
+
+@pytest.mark.parametrize("step", ["compile", "execute"])
+@pytest.mark.parametrize("script", ["./p source.txt", "./p $N < in", "for f in *; do ./p $f; done"])
+def test_arguments_that_a_script_would_drop_are_refused(
+    shared_site: Site, step: str, script: str
+) -> None:
+    document = {"execute": {"command": "true"}, step: {"command": script, "args": ["5"]}}
+    response = shared_site.post("/api/v1/tasks", json=document)
+    assert (response.status_code, (response.json or {})["field"]) == (422, f"{step}.command")
+
+
+def test_arguments_of_a_test_case_that_a_script_would_drop_are_refused(shared_site: Site) -> None:
+    document = {"execute": {"command": "./p"}, "cases": [{}, {"args": ["5"]}]}
+    response = shared_site.post("/api/v1/tasks", json=document)
+    assert (response.status_code, (response.json or {})["field"]) == (422, "execute.command")
+
+
+@pytest.mark.parametrize(
+    "command",
+    [["./p"], './p "$@"', "./p ${1:-3}", "for n; do ./p $n; done", ". run.sh", "getopts v flag"],
+)
+def test_a_command_that_can_read_its_arguments_is_accepted(
+    shared_site: Site, command: str | list[str]
+) -> None:
+    response = shared_site.post(
+        "/api/v1/tasks", json={"execute": {"command": command}, "args": ["5"]}
+    )
+    assert response.status_code == 201
 
 
 @pytest.mark.parametrize("key", ["", "x" * 201, "é"])
