@@ -19,6 +19,8 @@ from tests.system.bare_machine import (
 
 DEBIAN_SUITES = {"3.11": "bookworm", "3.13": "trixie"}
 """By the version of their Python. Other versions come from conda-forge."""
+ENGINE_ROWS = ("default-container", "gvisor")
+"""These rows imitate the engines in which ``test_engines.py`` runs ``make test``."""
 
 
 @pytest.mark.timeout(3600)
@@ -44,7 +46,7 @@ def test_the_quick_start_works_on_the_other_machines(trixie, row):
 
 
 @pytest.mark.timeout(3600)
-@pytest.mark.parametrize("row", MACHINES)
+@pytest.mark.parametrize("row", [row for row in MACHINES if row not in ENGINE_ROWS])
 def test_make_test_passes_on_each_machine(trixie, row):
     isolation = MACHINES[row].isolation
     output = trixie.run("make test", row, **describe_expected_skips(isolation))
