@@ -6,6 +6,7 @@ import compileall
 import os
 import subprocess
 from pathlib import Path
+from xml.etree import ElementTree as ET
 
 from tests.support.paths import ROOT
 from tests.support.requirements import require, skip_missing_dependency
@@ -24,3 +25,9 @@ def run_in_machine(out: Path, *command: str, timeout_seconds: int = 1200) -> Non
     if process.returncode == _DOWNLOAD_FAILED:
         skip_missing_dependency(f"Cannot download QEMU. Run apt-get update. {process.stderr}")
     assert process.returncode == 0, process.stdout + process.stderr
+
+
+def list_passed_tests(report: Path) -> list[str]:
+    """Return the names of the tests that were not skipped, from the JUnit report of a successful run."""
+    cases = ET.parse(report).iter("testcase")  # noqa: S314 - pytest wrote it
+    return [case.attrib["name"] for case in cases if case.find("skipped") is None]

@@ -1,4 +1,4 @@
-"""cgroup v2 under systemd, which most machines have, in one boot of an emulated machine."""
+"""cgroup v2 under systemd, which most machines have, in an emulated machine."""
 
 from __future__ import annotations
 
@@ -7,9 +7,18 @@ import json
 import pytest
 
 from tests.release.vm import guest
-from tests.release.vm.machine import run_in_machine
+from tests.release.vm.machine import list_passed_tests, run_in_machine
+from tests.support.suites.sandbox_suite import PROMISES
 
 pytestmark = pytest.mark.timeout(3300)
+
+_CONTRACT_SCRIPT = """
+# Only the plugins that the configuration needs, because imports are slow under emulation.
+export PYTEST_DISABLE_PLUGIN_AUTOLOAD=1
+systemd-run --scope --quiet --property=Delegate=yes \
+    python -m pytest -v -p pytest_timeout -p xdist.plugin -p no:cacheprovider --junitxml=/out/report.xml \
+    tests/release/sandbox/test_promises.py -k v2
+"""
 
 
 @pytest.fixture(scope="module")
@@ -23,3 +32,9 @@ def failures(tmp_path_factory):
 @pytest.mark.parametrize("case", guest.CASES)
 def test_cgroup_v2(case, failures):
     assert not failures[case], failures[case]
+
+
+def test_the_contract_holds_in_new_and_in_reused_sandboxes(tmp_path):
+    """A host with cgroup v1, which the tests of Kubernetes need, skips these checks."""
+    run_in_machine(tmp_path, "bash", "-c", _CONTRACT_SCRIPT, timeout_seconds=3000)
+    assert len(list_passed_tests(tmp_path / "report.xml")) == 2 * len(PROMISES)

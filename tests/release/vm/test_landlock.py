@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 import subprocess
-from xml.etree import ElementTree as ET
 
 import pytest
 
-from tests.release.vm.machine import run_in_machine
+from tests.release.vm.machine import list_passed_tests, run_in_machine
 from tests.support.requirements import require
 from tests.support.suites.sandbox_suite import PROMISES
 
@@ -37,7 +36,6 @@ def test_attacks_fail_and_the_contract_holds_on_linux_6_1(uid, tmp_path):
         pytest.skip("This test needs the packages of Debian 12.")
     command = ("bash", "-c", _SCRIPT, "bash", str(uid))
     run_in_machine(tmp_path, *command, timeout_seconds=_TIMEOUT_SECONDS)
-    cases = ET.parse(tmp_path / "report.xml").iter("testcase")  # noqa: S314 - pytest wrote it
-    passed = [case.attrib["name"] for case in cases if case.find("skipped") is None]
+    passed = list_passed_tests(tmp_path / "report.xml")
     assert "test_every_self_test_attack_is_blocked[2]" in passed
     assert len(passed) > len(PROMISES)
