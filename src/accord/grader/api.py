@@ -79,6 +79,7 @@ class Grader:
 
     Raises:
         ValueError: an argument is not valid.
+        TypeError: a flag is a string.
         accord.client.Unreachable: no server is named, and none runs on this machine.
     """
 
@@ -111,6 +112,12 @@ class Grader:
             raise ValueError(f"name must have 1 to {_MAX_NAME_CHARS} printable characters.")
         if ttl < _MIN_TTL_SECONDS:
             raise ValueError("ttl must be at least a second, so that the results can be read.")
+        _refuse_strings(
+            partial_credit=partial_credit,
+            skip_broken=skip_broken,
+            allow_unisolated=allow_unisolated,
+            starts_in_reasoning=starts_in_reasoning,
+        )
         task_options = _read_task_options(dict({} if limits is None else limits), environment)
         self._options = GraderOptions(
             task=_add_time_options(task_options, time_factor, min_time_limit, max_timeouts),
@@ -223,6 +230,13 @@ def _read_column(column: Any) -> Sequence[object]:
     """Return the items of a list or an array. Anything else, such as the trainer's state, has none."""
     values = column.tolist() if hasattr(column, "tolist") else column
     return values if isinstance(values, Sequence) and not isinstance(values, str | bytes) else ()
+
+
+def _refuse_strings(**flags: object) -> None:
+    """Raise TypeError for a flag that a trainer's settings have quoted, because "false" is true."""
+    for name, value in flags.items():
+        if isinstance(value, str):
+            raise TypeError(f"{name} must be True or False, without quotes.")
 
 
 def _read_task_options(limits: dict[str, float], environment: str | None) -> TaskOptions:

@@ -46,6 +46,15 @@ def test_a_name_that_does_not_fit_into_a_label_is_refused(name):
         Grader("http://localhost", name=name)
 
 
+@pytest.mark.parametrize(
+    "option", ["partial_credit", "skip_broken", "allow_unisolated", "starts_in_reasoning"]
+)
+def test_a_string_does_not_switch_an_option_on(option):
+    options: dict[str, Any] = {option: "false"}
+    with pytest.raises(TypeError, match=f"{option} must be True or False, without quotes"):
+        Grader("http://localhost", **options)
+
+
 def read_page(server, path: str) -> str:
     page = httpx.get(server.url + path).raise_for_status().text
     return " ".join(html.unescape(re.sub("<.*?>", " ", page)).split())
