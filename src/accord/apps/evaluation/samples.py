@@ -27,6 +27,8 @@ _WHOLE_PROGRAM_FIELDS = ("solution", "code_list", "output", GENERATIONS_FIELD)
 """In these fields, a sample for MultiPL-E includes its prompt."""
 _EXTRACTED_CODE_FIELDS = ("solution", "code_list")
 """Bare code in these fields is no longer a model's whole reply."""
+_VERDICT_FIELDS = ({"result", "passed"}, {"graded_list"})
+"""The fields that an evaluation adds to a sample: Accord and human-eval, and LiveCodeBench."""
 
 
 class Sample(msgspec.Struct, frozen=True, kw_only=True):
@@ -84,10 +86,21 @@ class SampleReader:
             raise DataError(f"{samples or problems}: it has no samples.")
         return found, problem_count
 
+    def _read_sample_documents(self, path: Path) -> Iterator[tuple[str, Document]]:
+        """Raise DataError for results in a directory, because they repeat the samples beside them."""
+        is_directory = path.is_dir()
+        for place, document in read_documents(path, self._paths.get(ROWS_ROLE)):
+            if is_directory and any(fields <= document.keys() for fields in _VERDICT_FIELDS):
+                raise DataError(
+                    f"{place}: it is a result of an earlier evaluation, so its sample could count twice. "
+                    f"Move the file out of {path}, or name one file instead of the directory."
+                )
+            yield place, document
+
     def _read_rows_with_replies(self, path: Path) -> tuple[list[Sample], int]:
         samples = []
         problems: dict[str, Problem] = {}
-        for place, document in read_documents(path, self._paths.get(ROWS_ROLE)):
+        for place, document in self._read_sample_documents(path):
             with locate_errors(place):
                 reply_name, value = Row(document, self._paths).find_reply(has_problem=True)
                 row = Row(document, self._paths, reply_name)
@@ -102,7 +115,7 @@ class SampleReader:
         return samples, len(problems)
 
     def _read_records(self, path: Path) -> Iterator[_Record]:
-        for place, document in _unpack_all_codes(read_documents(path, self._paths.get(ROWS_ROLE))):
+        for place, document in _unpack_all_codes(self._read_sample_documents(path)):
             with locate_errors(place):
                 row = Row(document, self._paths)
                 problem_id = read_id(row, "sample_id")

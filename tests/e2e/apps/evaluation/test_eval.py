@@ -63,6 +63,16 @@ def test_results_keep_the_order_and_format_of_human_eval(server, client, tmp_pat
     }
 
 
+def test_results_that_are_judged_again_keep_no_field_of_their_old_verdict(server, tmp_path):
+    files = write_files(tmp_path, [DOUBLE], [])
+    sample = {"task_id": "Own/0", "completion": "    return 2 * x", "seed": 7}
+    old = {"unsupported": True, "unisolated_reason": "?", "base_passed": False, "isolation": "none"}
+    Path(files[1]).write_text(json.dumps({**sample, **old, "result": "failed: ", "passed": False}))
+    _, (line,) = evaluate(server, files)
+    del line["toolchain"]
+    assert line == {**sample, "result": "passed", "passed": True, "isolated": True}
+
+
 def test_the_name_of_a_data_set_is_refused_with_advice(server):
     process = accord(server, "eval", "humaneval", "samples.jsonl")
     assert (process.returncode, b"does not download data sets" in process.stderr) == (2, True)

@@ -216,3 +216,25 @@ def test_test_is_ambiguous_if_it_uses_two_of_a_samples_names(tmp_path, code, tes
     (sample,) = read(write(tmp_path, [problem], [{"task_id": 1, "solution": ""}]))
     isolation = find_fixed_isolation(sample.problem)
     assert bool(isolation and "could replace a helper" in isolation.reason) == is_ambiguous
+
+
+@pytest.mark.parametrize("has_problem", [False, True])
+@pytest.mark.parametrize("verdict", [{"result": "passed", "passed": True}, {"graded_list": [True]}])
+def test_earlier_results_are_samples_only_if_their_file_is_named(tmp_path, verdict, has_problem):
+    sample = {**(PROBLEM if has_problem else {"task_id": "A/0"}), "completion": "    return 1"}
+    (tmp_path / "p").write_text(json.dumps(PROBLEM))
+    directory = tmp_path / "samples"
+    directory.mkdir()
+    reader = SampleReader(ContentStore(lambda _: {"sha256": "1"}), {}, ReadOptions())
+
+    def count_samples(path: Path) -> int:
+        samples, _ = reader.read(path, None) if has_problem else reader.read(tmp_path / "p", path)
+        return len(samples)
+
+    (directory / "seed1.jsonl").write_text(json.dumps(sample))
+    (directory / "seed2_results.jsonl").write_text(json.dumps({**sample, "result": "text"}))
+    assert count_samples(directory) == 2
+    (directory / "out.jsonl").write_text(json.dumps(sample | verdict))
+    with pytest.raises(DataError, match=r"out.jsonl, line 1: .* earlier evaluation.* Move"):
+        count_samples(directory)
+    assert count_samples(directory / "out.jsonl") == 1
