@@ -20,11 +20,24 @@ set -euo pipefail
 self=$(realpath "$0")
 T=$(realpath "$K8S/tools")
 S=$K8S/state
+START_TIMEOUT_SECONDS=180
 export PATH=$T/bin:$T/usr/bin:$T/usr/sbin:$PATH:/usr/sbin KUBECONFIG=$S/config
 unset http_proxy https_proxy HTTP_PROXY HTTPS_PROXY
 
 hub() { nsenter --net=/run/netns/k8s0 "$@"; }
 daemon() { local name=$1; shift; setsid nsenter --net=/run/netns/k8s0 "$@" &> "$S/$name.log" < /dev/null & }
+are_nodes_ready() { [ "$(kubectl get nodes | grep -cw Ready)" = "$1" ]; }
+
+wait_until() {  # prints the logs on a timeout, because the caller deletes them next
+    local deadline=$((SECONDS + START_TIMEOUT_SECONDS))
+    until "$@" &> /dev/null; do
+        if [ $SECONDS -ge $deadline ]; then
+            tail -n 2 "$S"/*.log "$S"/n?/*log 2> /dev/null | cut -c-200 >&2 || true
+            echo "Timed out waiting for: $*" >&2; exit 1
+        fi
+        sleep 0.5
+    done
+}
 
 tools() {
     [ ! -e "$T/usr/sbin/dnsmasq" ] || return 0
@@ -42,7 +55,7 @@ up() {
     create_network
     start_api_server
     unpack_images "$2"
-    until kubectl get --raw /readyz &> /dev/null; do sleep 1; done
+    wait_until kubectl get --raw /readyz
     daemon manager kube-controller-manager --kubeconfig config --leader-elect=false --secure-port 0 --root-ca-file cert.pem
     daemon scheduler kube-scheduler --kubeconfig config --leader-elect=false --secure-port 0
     daemon dnsmasq dnsmasq -d -C /dev/null --no-resolv --no-hosts --hostsdir="$S/hosts" --address=/#/ -u root
@@ -52,7 +65,7 @@ up() {
         for db in "n$n"/containerd/*/*.db; do cp "$db" copy; mv copy "$db"; done
         hub ip route add "10.22.$n.0/24" via "10.21.0.1$n"; start "$n"
     done
-    until [ "$(kubectl get nodes 2> /dev/null | grep -cw Ready)" = "$count" ]; do sleep 1; done
+    wait_until are_nodes_ready "$count"
     daemon proxy kube-proxy --kubeconfig config --hostname-override n1 --masquerade-all --conntrack-max-per-core 0 --oom-score-adj 0
 }
 
@@ -95,7 +108,7 @@ unpack_images() {  # once; the nodes get hard links
       tar cf ../pause.tar manifest.json config.json layer.tar )
     printf 'version = 3\ndisabled_plugins = ["io.containerd.grpc.v1.cri", "io.containerd.nri.v1.nri", "io.containerd.internal.v1.opt"]\n' > seed.toml
     unshare -mn containerd -c seed.toml --root "$S/images" --state "$S/seed" -a "$S/seed.sock" &> seed.log & seed=$!
-    until [ -S seed.sock ]; do sleep 0.2; done
+    wait_until test -S seed.sock
     for image in pause.tar "$1"; do command ctr -a "$S/seed.sock" -n k8s.io images import --local "$image" > /dev/null; done
     kill $seed; wait $seed || true
 }
@@ -185,9 +198,10 @@ evictionHard: {memory.available: 50Mi}
 runtimeRequestTimeout: 10m
 END
     containerd -c containerd.toml &> containerd.log &
-    until [ -S /run/containerd/containerd.sock ]; do sleep 0.2; done
-    kubelet --config kubelet.yaml --kubeconfig "$KUBECONFIG" --node-ip "10.21.0.1$1" --housekeeping-interval 60s &> kubelet.log &
-    wait
+    # A kubelet exits if containerd is not ready, and containerd has its socket before that. So restart it, as its systemd unit does.
+    while sleep 1; do
+        kubelet --config kubelet.yaml --kubeconfig "$KUBECONFIG" --node-ip "10.21.0.1$1" --housekeeping-interval 60s || echo "The kubelet exited with $?."
+    done &> kubelet.log
 }
 
 down() {
