@@ -11,7 +11,9 @@ import json
 import os
 import threading
 from collections.abc import Iterable
+from pathlib import Path
 
+from accord.core.model.errors import SandboxError
 from accord.core.model.limits import MIB
 from accord.ports.clock import Clock
 from accord.ports.sandbox import Command, CommandResult, OutputSink
@@ -25,10 +27,18 @@ _HARMLESS_ATTACKS = ("become root", "watch which programs others start")
 Its root user has no privileges on the host, and watching its overlay file system reveals nothing of other
 sandboxes.
 """
+_SUID_DUMPABLE_PATH = Path("/proc/sys/fs/suid_dumpable")
 
 
 def run_self_test(runtime: Runtime, clock: Clock) -> dict[str, str]:
     """Return each attack's outcome. Raises SandboxError if one succeeds, or if no container can start."""
+    # In this debug mode, a helper becomes dumpable when it switches to its user. See proc_sys_fs(5).
+    if _SUID_DUMPABLE_PATH.exists() and _SUID_DUMPABLE_PATH.read_text().strip() == "1":
+        raise SandboxError(
+            "With fs.suid_dumpable=1, a container could tamper with the files that are copied out "
+            "of it. Run 'sudo sysctl fs.suid_dumpable=0'."
+        )
+
     spec = ContainerSpec(user="", memory_bytes=128 * MIB, disk_bytes=MIB, processes=8)
     with contextlib.closing(Container(runtime, spec, clock)) as container:
         first_uid = container.group.zygote.ids.first_uid

@@ -1,6 +1,7 @@
 """Real containers with a real judicator: users, output, checkpoints, and what counts as a loss."""
 
 import contextlib
+import errno
 import itertools
 import math
 import os
@@ -224,6 +225,47 @@ def test_file_operations_do_not_raise_the_privileges_of_a_templates_user(box):
     box.instance.workspace = replace(workspace, setup=replace(workspace.setup, user="1000"))
     box.instance.perform("read", Start(argv=("read", '["/tmp/out"]'), cwd="/", is_helper=True))
     assert "denied" in box.wait("read")[0]
+
+
+STEAL_DESCRIPTORS = """
+import ctypes, os
+libc = ctypes.CDLL(None)
+open('ready', 'w')
+while not os.path.exists('done'):
+    pid = int(open('/proc/loadavg').read().split()[-1])
+    if pid > os.getpid() and libc.ptrace(0x4206, pid, 0, 0) == 0:  # PTRACE_SEIZE
+        raise SystemExit(f'traced {pid}')
+    if pid > os.getpid() and os.access(f'/proc/{pid}/fd/1', os.F_OK):
+        raise SystemExit(f'found the output of {pid}')
+"""
+
+
+@pytest.mark.requires("two CPUs")
+def test_no_process_can_reach_a_helper_even_for_a_moment(box):
+    files = Path(f"/proc/{box.container.pid}/root", "tmp")
+    attacker = box.start(f"exec {python(STEAL_DESCRIPTORS)}")
+    poll_until((files / "ready").exists)
+
+    for number in range(100):
+        start = Start(argv=("stat", '["/tmp"]'), cwd="/", user="root", is_helper=True)
+        box.wait(box.instance.perform(f"stat-{number}", start).id)
+    box.instance.perform("end", replace(start, argv=("write", '["/tmp/done"]')))
+
+    assert box.wait(attacker)[0] == ""
+
+
+def test_a_link_cannot_make_a_helper_write_to_its_own_output(box):
+    box.run("ln -s /proc/self/fd/1 link")
+    start = Start(argv=("write", '["/tmp/link"]'), cwd="/", is_helper=True)
+    box.instance.perform("write", start)
+    assert box.wait("write")[1].exit_code == errno.ENXIO
+
+
+def test_no_container_runs_where_helpers_would_become_dumpable(runtime, tmp_path, monkeypatch):
+    (setting := tmp_path / "suid_dumpable").write_text("1\n")
+    monkeypatch.setattr("accord.sandbox.container.self_test._SUID_DUMPABLE_PATH", setting)
+    with pytest.raises(SandboxError, match=r"fs\.suid_dumpable=0"):
+        run_self_test(runtime, CLOCK)
 
 
 def test_what_works_in_docker_works(box):
