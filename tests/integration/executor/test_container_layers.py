@@ -107,6 +107,18 @@ def test_a_stop_ends_the_unpacking_of_a_layer(staging: Staging) -> None:
     assert not (staging.files / "last").exists()
 
 
+def test_a_layer_is_unpacked_in_a_cpu_share_that_its_users_containers_cannot_use(
+    staging: Staging,
+) -> None:
+    with staging.runtime.join_group("ann") as group:
+        assert group.cgroup
+        assert group.images_cgroup
+        staging.unpack(make_tar([entry("file")]))
+
+        assert group.images_cgroup.read_cpu_seconds() > 0
+        assert group.cgroup.read_cpu_seconds() == 0
+
+
 def test_extended_attributes_count_toward_a_layers_size(staging: Staging) -> None:
     layer = [
         entry(f"file{number}", b"1", pax_headers={"SCHILY.xattr.user.a": f"{number:3000}"})

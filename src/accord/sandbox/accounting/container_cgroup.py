@@ -1,7 +1,7 @@
 """The cgroups of long-lived containers. The kernel enforces their limits without being sampled.
 
 Each user has one cgroup, which contains those of the user's containers. Together they therefore get the CPU
-share of one task, however many they are.
+share of one task, however many they are. A second cgroup beside it unpacks the user's images.
 """
 
 from __future__ import annotations
@@ -45,9 +45,14 @@ class ContainerCgroup:
         """With cgroup v1, the number of out-of-memory events read so far from each eventfd."""
 
     @classmethod
+    def create(cls, manager: CgroupManager, name: str) -> ContainerCgroup:
+        """Create a cgroup with the CPU share of one task. Raises SandboxError too."""
+        return cls(manager, [group.path for group in manager.create_groups(name)])
+
+    @classmethod
     def create_parent(cls, manager: CgroupManager, name: str) -> ContainerCgroup:
         """Create a cgroup that holds only other cgroups. Raises SandboxError too."""
-        parent = cls(manager, [group.path for group in manager.create_groups(name)])
+        parent = cls.create(manager, name)
         parent.enable_children()
         return parent
 

@@ -43,6 +43,12 @@ class UserGroup(msgspec.Struct, kw_only=True):
     cgroup: ContainerCgroup | None
     jobs_cgroup: ContainerCgroup | None
     """A child of ``cgroup`` for the work on the user's files, which then uses their share of the CPU."""
+    images_cgroup: ContainerCgroup | None
+    """The user's CPU share for unpacking and checking images.
+
+    It is outside ``cgroup``, because other users may wait for the same layer, and the user's busy
+    containers must not delay them.
+    """
     cleanup: contextlib.ExitStack
     save_permits: threading.Semaphore
     """The limit on the user's concurrent file jobs, such as measuring or saving a container.
@@ -137,12 +143,20 @@ class Runtime:
     def _create_group(self) -> UserGroup:
         with contextlib.ExitStack() as stack:
             ids = reserve_user_range(self.ids, stack)
+
             cgroup = self._create_user_cgroup()
             if cgroup is not None:
                 stack.callback(cgroup.remove)
             jobs_cgroup = cgroup.create_child("jobs") if cgroup else None
             if jobs_cgroup is not None:
                 stack.callback(jobs_cgroup.remove)
+
+            images_cgroup = None
+            if self._cgroups is not None:
+                name = f"images{next(_GROUP_NUMBERS)}"
+                images_cgroup = ContainerCgroup.create(self._cgroups, name)
+                stack.callback(images_cgroup.remove)
+
             zygote = Zygote(
                 self.host, ids, ids.first_uid if self.host.switches_uid else os.geteuid()
             )
@@ -151,6 +165,7 @@ class Runtime:
                 zygote=zygote,
                 cgroup=cgroup,
                 jobs_cgroup=jobs_cgroup,
+                images_cgroup=images_cgroup,
                 cleanup=stack.pop_all(),
                 save_permits=threading.Semaphore(2),
                 network_throttle=CpuThrottle(self._clock),
@@ -197,7 +212,7 @@ class Runtime:
     ) -> Any:
         """Run a job of ``guest.container.zygote`` as the owner of the images, in a user's cgroup."""
         with self.join_group(user) as group, self.open_filter() as filter_fd:
-            return self._own_zygote.run(job, [filter_fd], group.jobs_cgroup, stop, **arguments)
+            return self._own_zygote.run(job, [filter_fd], group.images_cgroup, stop, **arguments)
 
     def delete(self, path: Path) -> None:
         with contextlib.suppress(OSError):  # it is missing, or not empty
