@@ -36,7 +36,10 @@ def _verify_layer(layer: Path) -> bool:
     metadata = hash_metadata(layer)
     if _has_content(metadata_file, metadata):
         return True
-    is_intact = _has_content(checksum_file, hash_tree(bytes(layer)))
+    try:
+        is_intact = _has_content(checksum_file, hash_tree(bytes(layer)))
+    except OSError:  # the disk cannot read it
+        is_intact = False
     with suppress(OSError):  # without these files, the checks only take longer
         if is_intact:
             metadata_file.write_bytes(metadata)

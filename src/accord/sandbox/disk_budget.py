@@ -183,8 +183,9 @@ class DiskBudget:
             try:
                 self._measure(directory)
             except (SandboxError, OSError) as error:
+                reason = f"Its files could not be measured. {error}"
                 with self._lock:
-                    _evict(directory, f"Its files could not be measured. {error}")
+                    _evict(directory, reason, is_at_fault=isinstance(error, OwnLimitExceeded))
             finally:
                 directory.is_measuring = False
 

@@ -42,6 +42,8 @@ _MOUNT_OPTIONS = ("discard", "nobarrier", "noauto_da_alloc", "noinit_itable")
 _ROOM_DIVISOR = 32
 _MAX_EXCESS_DIVISOR = 4
 """``make_room`` provides 1/32 of the limit at a time, and 1/4 in all."""
+_MIN_FREE_BLOCKS = 256
+"""ext4 may refuse a write before its last blocks are used."""
 _ROOM_INODES = 64
 _SPARE_INODES = 2 * _ROOM_INODES
 
@@ -111,6 +113,11 @@ class Volume:
         for _ in range(min(_ROOM_INODES - status.f_ffree, len(self._spare_files))):
             os.unlink(self._spare_files.pop(), dir_fd=self.mount_fd)
 
+    def is_full(self) -> bool:
+        """Return whether the volume lacks the blocks or the inodes for a new file."""
+        status = os.statvfs(self.mount_fd)
+        return status.f_bavail < _MIN_FREE_BLOCKS or not status.f_favail
+
     def _set_capacity(self, size_bytes: int) -> None:
         # Not even root may use these blocks, but ext4 does, to complete writes that it has accepted.
         blocks = os.statvfs(self.mount_fd).f_blocks - size_bytes // _BLOCK_BYTES
@@ -149,7 +156,7 @@ def can_create_volumes(directory: Path) -> bool:
     try:
         Volume(directory, 0).close()
     except OSError as error:
-        if error.errno in (errno.ENOSPC, errno.ENOMEM, errno.EMFILE):
+        if error.errno in (errno.EIO, errno.ENOSPC, errno.ENOMEM, errno.EMFILE, errno.ENFILE):
             raise
         _log.warning(
             "Containers and large tasks can hide files from their disk limit. To prevent that, run the "
@@ -178,7 +185,9 @@ def _format_file_system(size: int) -> list[tuple[int, bytes]]:
         while True:
             try:
                 start = os.lseek(fd, end, SEEK_DATA)
-            except OSError:  # only a hole is left
+            except OSError as error:
+                if error.errno != errno.ENXIO:  # which means that only a hole is left
+                    raise
                 return parts
             end = os.lseek(fd, start, SEEK_HOLE)
             parts.append((start, os.pread(fd, end - start, start)))

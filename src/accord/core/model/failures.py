@@ -242,6 +242,12 @@ FAILURE_KINDS: tuple[FailureKind, ...] = (
                 "The machine had no free memory, processes or file descriptors.",
             ),
             (
+                "environment",
+                ErrorClass.ENVIRONMENT_FAIL,
+                "environment",
+                "The executor failed to unpack, mount or run the task's environment.",
+            ),
+            (
                 "disk",
                 ErrorClass.NO_SPACE,
                 "no_space",

@@ -85,6 +85,10 @@ class ErrorClass(enum.StrEnum):
     """
     TOOLCHAIN_FAIL = "toolchain_fail"
     """The run failed while the machine's compiler or interpreter was broken, or being changed."""
+    ENVIRONMENT_FAIL = "environment_fail"
+    """A run with an image or packages failed for an unknown reason, on an executor whose other sandboxes
+    work. It is retried, but does not count against the executor, because a user's files may cause it.
+    """
     NO_SPACE = "no_space"
     """The task's environment or output did not fit on a disk. This does not count against the executor."""
     DAMAGED_INPUT = "damaged_input"

@@ -612,6 +612,7 @@ def _is_executor_error(replica: Replica) -> bool:
         ErrorClass.BAD_INPUT,
         ErrorClass.CHECKER_FAIL,
         ErrorClass.DAMAGED_INPUT,
+        ErrorClass.ENVIRONMENT_FAIL,
         ErrorClass.NO_SPACE,
         *TRANSIENT_ERROR_CLASSES,
     )

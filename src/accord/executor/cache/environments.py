@@ -36,7 +36,7 @@ from typing import Protocol
 import msgspec
 from cachetools import LRUCache
 
-from accord.core.model.errors import Corrupt, Invalid, NoSpace
+from accord.core.model.errors import Corrupt, NoSpace, SandboxError
 from accord.core.model.images import LAYER_ID_CHARS
 from accord.core.model.limits import MIB
 from accord.core.model.spec import Environment
@@ -49,6 +49,7 @@ from accord.executor.cache.shared_layers import find_shared_layers, link_tree
 from accord.executor.cache.unpacking import (
     ARCHIVE_NAME,
     FILES_NAME,
+    BadEnvironment,
     DiskNeed,
     Permits,
     Unpacker,
@@ -447,8 +448,8 @@ class EnvironmentCache:
                 key = name.partition("-")[0]
                 self._layers[key].users -= 1
                 self._layers.move_to_end(key)
-                with suppress(FileNotFoundError):  # someone may have cleaned up the disk
-                    os.utime(self._layers[key].path)  # keeps the order across restarts
+                with suppress(OSError):  # the time only keeps the order across restarts
+                    os.utime(self._layers[key].path)
         self._evict_to_limit()
 
     # -- fetching ------------------------------------------------------------------------
@@ -457,24 +458,26 @@ class EnvironmentCache:
         """Mark a layer as in use, fetching it unless another run does so first."""
         key = job.keys[index]
         requested = job.source.environment
-        with self._singleflight.join(
-            key, job.unpacker.stop
-        ):  # no result is shared, so runs take turns
+        # No result is shared, so runs take turns.
+        with self._singleflight.join(key, job.unpacker.stop):
             layer = self._hold(key)
             if layer is None and key in self._layers:
                 with self._hold_permit(self._check_permits, job, key):
                     layer = self._check_and_hold(key, job.unpacker.user)
             if layer is not None:
                 return layer
+
             error_key = (requested.name, key, *(archive.digest for archive in requested.layers))
             with self._lock:
                 message = self._errors.get(error_key)
             if message is not None:
-                raise Invalid(message, field="environment")
+                raise BadEnvironment(message)
+
             try:
                 return self._link(job, index) or self._fetch(job, index)
-            except Invalid as error:
-                self._remember_error(error_key, error.message)
+            except BadEnvironment as error:
+                with self._lock:
+                    self._errors[error_key] = error.message
                 raise
             except OSError as error:
                 if not is_full_error(error):
@@ -500,11 +503,14 @@ class EnvironmentCache:
         """Use a layer if it is intact, and otherwise delete it. Raises Corrupt if other runs still use it."""
         if (layer := self._hold(key, unchecked=True)) is None:
             return None
-        digest, trusted_until = self._hash_layer(layer.path, user)
-        with suppress(OSError):  # a layer without its checksum counts as damaged
+
+        # A layer counts as damaged if it cannot be read, or lacks its checksum.
+        with suppress(OSError, SandboxError):
+            digest, trusted_until = self._hash_layer(layer.path, user)
             if (self._checksums_dir / key).read_bytes() == digest:
                 layer.trusted_until = trusted_until
                 return layer
+
         _log.warning("A layer is damaged", extra={"action": "cache_corrupt", "item": key})
         with self._lock:
             layer.users -= 1
@@ -520,10 +526,6 @@ class EnvironmentCache:
         digest = self._files.hash(path, user)
         now = self._clock.monotonic()
         return digest, now + _RECHECK_BACKOFF_FACTOR * (now - started_at)
-
-    def _remember_error(self, key: _ErrorKey, message: str) -> None:
-        with self._lock:
-            self._errors[key] = message
 
     def _link(self, job: _Acquisition, index: int) -> _Layer | None:
         """Use a layer of a toolchain on this machine. Return None if none is intact and can be linked."""
@@ -553,10 +555,9 @@ class EnvironmentCache:
         return None
 
     def _write_checksums(self, key: str, digest: bytes, metadata: bytes) -> None:
-        # Without its checksum, the layer fails its next check and is fetched again.
-        with suppress(OSError):
-            (self._checksums_dir / key).write_bytes(digest)
-            (self._checksums_dir / f"{key}{METADATA_SUFFIX}").write_bytes(metadata)
+        """Raises OSError. Without its checksum, a layer would later count as damaged while it is in use."""
+        (self._checksums_dir / key).write_bytes(digest)
+        (self._checksums_dir / f"{key}{METADATA_SUFFIX}").write_bytes(metadata)
 
     def _fetch(self, job: _Acquisition, index: int) -> _Layer:
         key = job.keys[index]
@@ -587,8 +588,8 @@ class EnvironmentCache:
                 digest, trusted_until = self._hash_layer(staging / FILES_NAME, job.unpacker.user)
             syscalls.sync_file_system(str(staging))
             path = self._layers_dir / f"{key}-{size}-{staging.name}"
+            self._write_checksums(key, digest, hash_metadata(staging / FILES_NAME))
             (staging / FILES_NAME).rename(path)
-            self._write_checksums(key, digest, hash_metadata(path))
             layer = _Layer(path, size, users=1, trusted_until=trusted_until)
             with self._lock:
                 self._layers[key] = layer
@@ -743,11 +744,14 @@ class EnvironmentCache:
                 return False
             path = self._layers.pop(key).path
             for suffix in ("", METADATA_SUFFIX, SUSPECT_SUFFIX):
-                (self._checksums_dir / f"{key}{suffix}").unlink(missing_ok=True)
+                with suppress(OSError):  # it is missing, or is replaced at the next fetch
+                    (self._checksums_dir / f"{key}{suffix}").unlink()
         self._delete_layer(path)
         return True
 
     def _delete_layer(self, path: Path) -> None:
-        with suppress(FileNotFoundError):  # someone may have cleaned up the disk
-            # The layer is renamed first, so that a crash cannot leave half a layer.
-            self._files.delete(path.rename(self._staging_dir / path.name))
+        # The layer is renamed first, so that a crash cannot leave half a layer. If that fails, it is
+        # deleted in place: it has lost its checksum, or does not match it, so it is never used again.
+        with suppress(OSError):
+            path = path.rename(self._staging_dir / path.name)
+        self._files.delete(path)

@@ -22,7 +22,7 @@ from accord.executor.stopping import Stopped
 from accord.executor.toolchains import sandbox_env
 from accord.ports.clock import Clock
 from accord.ports.sandbox import Command, CommandResult, Mount, OutputSink, SandboxProvider
-from accord.sandbox.guest.unpack_layer import EXIT_BAD_ARCHIVE, EXIT_NO_SPACE
+from accord.sandbox.guest.unpack_layer import EXIT_BAD_ARCHIVE, EXIT_NO_SPACE, MAX_MEMORY_BYTES
 from accord.sandbox.launch.code_bundle import read_source
 from accord.sandbox.launch.mounts import PACKAGES_MOUNT_POINT
 
@@ -30,9 +30,8 @@ ARCHIVE_NAME = "archive"
 FILES_NAME = "files"
 """The names of the archive and of its unpacked files within a staging directory."""
 _SANDBOX_DISK_BYTES = MIB
-_UNPACK_MEMORY_BYTES = 256 * MIB
 _COMPILE_MEMORY_BYTES = 512 * MIB
-"""These limits are within the memory that the smallest task reserves."""
+"""This limit, like that of unpacking, is within the memory that the smallest task reserves."""
 _MAX_UNPACKS = 6
 _MAX_UNPACKS_PER_USER = 2
 _STOP_CHECK_SECONDS = 0.2
@@ -58,6 +57,16 @@ class DiskNeed(msgspec.Struct, frozen=True):
     size: int
     """The total size of the files in bytes."""
     inodes: int = 1
+
+
+class BadEnvironment(Invalid):
+    """The bytes of an environment's archive prove that it cannot be unpacked.
+
+    This is the only failure that may be remembered.
+    """
+
+    def __init__(self, message: str) -> None:
+        super().__init__(message, field="environment")
 
 
 class Permits:
@@ -102,9 +111,8 @@ class Permits:
 class Unpacker:
     """Unpacks the archives of one environment, within ``cpu_seconds`` in all.
 
-    Each method works on a staging directory. They raise Invalid for a bad archive, which includes one that
-    needs more CPU time; Starved if the machine is too busy or its disk hangs; NoSpace, Stopped and
-    SandboxError.
+    Each method works on a staging directory. They raise BadEnvironment, also for an archive that needs more
+    CPU time; Starved if the machine is too busy or its disk hangs; NoSpace, Stopped and SandboxError.
     """
 
     def __init__(
@@ -186,7 +194,7 @@ class Unpacker:
             limits=Limits(
                 wall=seconds + _MAX_DISK_WAIT_SECONDS,
                 cpu=seconds,
-                memory=_UNPACK_MEMORY_BYTES,
+                memory=MAX_MEMORY_BYTES,
                 file=1 << 50,
                 open_files=1024,
             ),
@@ -210,9 +218,7 @@ class Unpacker:
         }
         if result.limit in reason_by_limit or result.exit_code == EXIT_BAD_ARCHIVE:
             reason = reason_by_limit.get(result.limit, output)
-            raise Invalid(
-                f"{subject}: {reason}. Change that, and create it again.", field="environment"
-            )
+            raise BadEnvironment(f"{subject}: {reason}. Change that, and create it again.")
         if result.exit_code == EXIT_NO_SPACE:
             raise NoSpace(f"{subject}, because the executor's disk is full.")
         if result.exit_code != 0:

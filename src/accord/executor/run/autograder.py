@@ -15,7 +15,7 @@ from msgspec.structs import replace
 
 from accord.core.grading import autograder
 from accord.core.grading.exposure import starts_confidential
-from accord.core.model.errors import Invalid, NoSpace, SandboxError
+from accord.core.model.errors import Invalid, SandboxError
 from accord.core.model.network import HostRules, NetworkRules
 from accord.core.model.replica import Phase
 from accord.core.model.result import Content, Feedback, Result, StepResult, TestIsolation, Verdict
@@ -32,7 +32,6 @@ from accord.sandbox.guest.unzip import looks_executable
 from accord.sandbox.handle import MAX_ARCHIVE_DEPTH
 from accord.sandbox.refusals import RefusalLog
 from accord.sandbox.router import Router
-from accord.sandbox.scratch import count_task_bytes
 
 _ROOT_DIR = "/autograder"
 _SUBMISSION_DIR = f"{_ROOT_DIR}/submission"
@@ -41,6 +40,8 @@ _RESULTS_PATH = f"{_RESULTS_DIR}/{autograder.RESULTS_FILE}"
 _LOG_PATH = f"{_RESULTS_DIR}/{autograder.LOG_FILE}"
 _SCRIPT = f'{autograder.COMMAND} || echo "run_autograder ended with exit code $?"'
 """As on Gradescope, the exit code does not affect the score."""
+_NOT_RUN_EXIT_CODE = 127
+"""The script never exits with this, so it means that its shell could not be loaded."""
 _DEFAULT_ENV = {
     "PATH": "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin",
     "LANG": "C.UTF-8",
@@ -155,8 +156,6 @@ def _write_inputs(run: Run, container: Container, metadata: Content) -> None:
         for path, content in source.files.items():
             _write_file(run, container, _SUBMISSION_DIR, path, content)
     except Invalid as error:
-        if not count_task_bytes(container.disk_path):
-            raise NoSpace("The executor's disk is almost full.") from error
         raise Invalid(f"The files cannot be written: {error.message}", field="source") from error
 
 
@@ -201,6 +200,9 @@ def _execute(run: Run, container: Container) -> tuple[CommandResult, dict[str, b
     with contextlib.closing(command):
         result = command.wait(run.control.stop)
         run.raise_if_stopped()
+        if result.exit_code == _NOT_RUN_EXIT_CODE:
+            raise SandboxError(f"The autograder's {shell} could not be started.")
+
         files = {}
         for fd in container.request("collect", path=_RESULTS_PATH)[1] if container.is_alive else ():
             with os.fdopen(fd, "rb", buffering=0) as file:

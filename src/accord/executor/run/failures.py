@@ -18,7 +18,9 @@ from accord.core.model.errors import (
     Starved,
     ToolchainBroken,
 )
+from accord.core.model.limits import MIB
 from accord.core.model.result import ErrorClass, Failure
+from accord.executor.run.checker_runner import FIRST_CHECKER_SLOT
 from accord.executor.run.context import Run
 from accord.executor.run.machine_faults import find_machine_fault
 from accord.executor.stopping import Stopped
@@ -32,6 +34,8 @@ _CLASS_BY_ERROR: dict[type[Exception], ErrorClass] = {
     ToolchainBroken: ErrorClass.TOOLCHAIN_FAIL,
     CheckerFailed: ErrorClass.CHECKER_FAIL,
 }
+_EXECUTOR_FAULTS = (ErrorClass.INTERNAL_FAIL, ErrorClass.RESOURCE_FAIL)
+_LOGGED_CLASSES = (ErrorClass.INTERNAL_FAIL, ErrorClass.ENVIRONMENT_FAIL, ErrorClass.TOOLCHAIN_FAIL)
 
 _log = logs.get_logger("executor.run")
 
@@ -50,17 +54,32 @@ def failure_from(run: Run, error: Exception) -> Failure:
         return error.failure
     if type(error) in (Invalid, CheckerFailed, SandboxError):  # a checker or a sandbox has failed
         error = find_machine_fault(run) or error
+
     error_class, message = _classify_error(error)
-    if (
-        error_class in (ErrorClass.INTERNAL_FAIL, ErrorClass.TOOLCHAIN_FAIL)
-        and not run.control.stop.is_set()
-    ):
+    if error_class in _EXECUTOR_FAULTS and _may_be_caused_by_environment(run):
+        error_class = ErrorClass.ENVIRONMENT_FAIL
+
+    if error_class in _LOGGED_CLASSES and not run.control.stop.is_set():
         _log.error(
             "A replica could not be run",
             extra={"action": "run_failed", "task": run.assignment.task.id, "slot": run.slot},
             exc_info=error,
         )
     return Failure(error_class=error_class, message=message, started=run.started)
+
+
+def _may_be_caused_by_environment(run: Run) -> bool:
+    """Return whether the run has an environment, and the executor can open a sandbox without it.
+
+    Otherwise a crafted image could get a healthy executor quarantined.
+    """
+    if run.assignment.task.spec.environment is None:
+        return False
+    try:
+        run.context.sandbox_provider.open(run.slot + FIRST_CHECKER_SLOT, MIB).close()
+    except (SandboxError, OSError):
+        return False
+    return True
 
 
 def internal_failure(message: str, *, started: bool = True) -> Failure:

@@ -7,6 +7,7 @@ Once the container runs, only ``Container.request`` needs the cooperation of its
 from __future__ import annotations
 
 import contextlib
+import errno
 import functools
 import json
 import os
@@ -29,7 +30,7 @@ from accord.sandbox.accounting import procfs
 from accord.sandbox.accounting.container_cgroup import ContainerCgroup, open_entry_files
 from accord.sandbox.container.kill_detector import KillDetector
 from accord.sandbox.container.runtime import Runtime
-from accord.sandbox.container.zygote import receive_response, send_request
+from accord.sandbox.container.zygote import JobFailed, receive_response, send_request
 from accord.sandbox.disk_budget import Measurement, count_spare_bytes
 from accord.sandbox.guest.container.agent import OBSERVED_PATHS
 from accord.sandbox.guest.process_tree import descendants
@@ -44,6 +45,8 @@ _AGENT_MEMORY_BYTES = 8 * MIB
 _KILL_INTERVAL_SECONDS = 0.05
 _KILL_BURST_SECONDS = 2.0
 """For this long after a container reaches its memory limit, out-of-memory kills are attributed to it."""
+_FULL_MEMORY_SHARE = 0.9
+"""Above this part of its limit, a failed allocation is the container's own. The kernel takes the rest."""
 _FREEZE_TIMEOUT_SECONDS = 30.0
 _FREEZE_POLL_SECONDS = 0.002
 
@@ -158,7 +161,7 @@ class Container:
                 started = send_request(self._connection, "start", fds, self._describe_options())
                 cleanup.callback(started.close)
                 response = receive_response(self._connection)
-            except Invalid as error:
+            except (Invalid, JobFailed) as error:
                 raise SandboxError(f"The container did not start: {error.message}") from error
         cleanup.callback(response.close)
         self.router_fds = tuple(started.fds)
@@ -216,11 +219,36 @@ class Container:
     ) -> tuple[Any, list[int]]:
         """Send a request to the agent, and return the result and the file descriptors of its response.
 
-        This waits while the agent is frozen. Raises Invalid if it refuses, and SandboxError if it has ended.
+        This waits while the agent is frozen. Raises Invalid if the request or one of the container's own
+        limits is at fault, JobFailed for any other failure, and SandboxError if the container is lost.
         """
-        with self._request_lock:
-            response = send_request(self._connection, name, fds, arguments)
+        try:
+            with self._request_lock:
+                response = send_request(self._connection, name, fds, arguments)
+        except Invalid:
+            self.check_files()  # a damaged volume may lack files, or have become read-only
+            raise
+        except JobFailed as error:
+            if limit := self._name_reached_limit(error.errno):
+                raise Invalid(f"{error.message} The container is at its {limit} limit.") from None
+            raise
         return json.loads(response.fields[0]), response.fds
+
+    def _name_reached_limit(self, error_number: int) -> str | None:
+        """Return the container's own limit that explains an error, or None if the machine must."""
+        with self._while_open():
+            if error_number == errno.ENOSPC and self._volume and self._volume.is_full():
+                return "disk"
+            if self._cgroup is None:
+                return None
+            if error_number == errno.EAGAIN and self._cgroup.has_reached_process_limit():
+                return "process"
+            if error_number == errno.ENOMEM and (
+                self._cgroup.read_memory_bytes() > _FULL_MEMORY_SHARE * self.spec.memory_bytes
+                or self._cgroup.count_limit_events()
+            ):
+                return "memory"
+        return None
 
     @contextlib.contextmanager
     def _while_open(self) -> Iterator[None]:
@@ -467,7 +495,10 @@ class Container:
         return Measurement(disk_bytes, is_incomplete)
 
     def measure_disk(self) -> Measurement:
-        """Return the disk usage of the container's files. Raises SandboxError or OSError."""
+        """Return the disk usage of the container's files.
+
+        Raises OwnLimitExceeded if they are nested too deep, or else SandboxError or OSError.
+        """
         if self._volume is not None:
             with self._while_open():
                 return self._volume.measure()
@@ -479,7 +510,7 @@ class Container:
                 return Measurement(used_bytes)
             deleted = self.measure_deleted_files()
         except Invalid as error:
-            raise SandboxError(error.message) from error
+            raise OwnLimitExceeded(error.message) from error
         return Measurement(used_bytes + deleted.used_bytes, has_changed or deleted.is_incomplete)
 
     @property
@@ -504,25 +535,33 @@ class Container:
         ``old_index`` may be an empty file. The tar archive is written to ``layer``, unless that is
         None.
 
-        Return whether there are changes. Raises AccordError or OSError, with ``verifies`` also if a
-        file changes meanwhile.
+        Return whether there are changes. Raises Invalid if the files exceed a limit, and with ``verifies``
+        if one changes meanwhile. Otherwise raises like ``request``, or OSError.
         """
         space = disk.measure(self._runtime.directory)
-        max_bytes = int(min(2 * self.spec.disk_bytes, max(MIB, count_spare_bytes(space))))
+        own_max_bytes = 2 * self.spec.disk_bytes
+        max_bytes = int(min(own_max_bytes, max(MIB, count_spare_bytes(space))))
+
         os.lseek(old_index.fileno(), 0, os.SEEK_SET)
         fds = [file.fileno() for file in (old_index, new_index, layer) if file is not None]
         with self._runtime.open_filter() as filter_fd, contextlib.ExitStack() as stack:
             with self._while_open():
                 state_fd = os.open(self._files_dir, O_PATH)
             stack.callback(os.close, state_fd)
-            has_changes = self.group.zygote.run(
-                "save",
-                [filter_fd, state_fd, *fds],
-                self.group.jobs_cgroup,
-                memory_bytes=self.spec.memory_bytes,
-                verifies=verifies,
-                max_bytes=max_bytes,
-            )
+            try:
+                has_changes = self.group.zygote.run(
+                    "save",
+                    [filter_fd, state_fd, *fds],
+                    self.group.jobs_cgroup,
+                    memory_bytes=self.spec.memory_bytes,
+                    verifies=verifies,
+                    max_bytes=max_bytes,
+                )
+            except JobFailed as error:
+                if error.errno == errno.EFBIG and max_bytes == own_max_bytes:
+                    raise Invalid("Their archive exceeds twice the disk limit.") from None
+                raise
+
         self.check_files()
         return bool(has_changes)
 

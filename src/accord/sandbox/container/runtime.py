@@ -217,9 +217,9 @@ class Runtime:
     def delete(self, path: Path) -> None:
         with contextlib.suppress(OSError):  # it is missing, or not empty
             path.rmdir()
-        if not path.exists():
-            return
         with contextlib.suppress(AccordError, OSError):  # the executor's next start tries again
+            if not path.exists():
+                return
             if self.host.switches_uid:
                 subprocess.run(["rm", "-rf", "--", path], check=False)
             else:

@@ -30,6 +30,19 @@ _EXIT_TIMEOUT_SECONDS = 5.0
 _STOP_CHECK_MS = 100
 
 
+class JobFailed(SandboxError):
+    """A job or a request has failed, and nothing proves that its input is at fault. It may be retried.
+
+    Its container, if it has one, is intact. ``errno`` is 0 if it is unknown.
+    """
+
+    def __init__(self, message: str | None = None, errno: int = 0) -> None:
+        super().__init__(message)
+        self.errno = errno
+        if errno:  # a task's failure is classified by it
+            self.__cause__ = OSError(errno, os.strerror(errno))
+
+
 class Zygote:
     """Runs jobs with a range of ids. The process starts on demand. Thread-safe.
 
@@ -52,8 +65,8 @@ class Zygote:
             own_end.setsockopt(socket.SOL_SOCKET, socket.SO_PASSCRED, 1)
             try:
                 self._connect().send(b"fork", fds=[other_end.fileno()])
-            except (ConnectionBroken, Invalid) as error:
-                raise SandboxError(
+            except (ConnectionBroken, JobFailed) as error:
+                raise JobFailed(
                     f"No user namespace can be created for containers: {error}"
                 ) from error
             return FrameSocket(_socket.socket(fileno=own_end.detach()))
@@ -66,15 +79,20 @@ class Zygote:
         stop: threading.Event | None = None,
         **arguments: object,
     ) -> Any:
-        """Return a job's result. Raises Invalid if it fails, and SandboxError if it is killed.
+        """Return a job's result. Raises Invalid if it refuses its input, and otherwise JobFailed.
 
         Setting ``stop`` kills it. It has ended when this raises, so its files can be deleted.
         """
-        connection = self.fork()
-        with contextlib.closing(connection.socket), open_entry_files(cgroup) as cgroup_fds:
-            arguments["cgroup_count"] = len(cgroup_fds)
-            arguments["is_stoppable"] = stop is not None
-            response = send_request(connection, job, [*fds, *cgroup_fds], arguments, stop)
+        try:
+            connection = self.fork()
+            with contextlib.closing(connection.socket), open_entry_files(cgroup) as cgroup_fds:
+                arguments["cgroup_count"] = len(cgroup_fds)
+                arguments["is_stoppable"] = stop is not None
+                response = send_request(connection, job, [*fds, *cgroup_fds], arguments, stop)
+        except JobFailed:
+            raise
+        except (SandboxError, OSError) as error:  # only the job's own process has ended
+            raise JobFailed(f"The executor's job {job!r} has failed: {error}") from error
         return json.loads(response.fields[0])
 
     def _connect(self) -> FrameSocket:
@@ -125,7 +143,8 @@ def send_request(
 ) -> SandboxFrame:
     """Send a request to a fork of the zygote or to a container's pid 1, and return the response.
 
-    Raises Invalid if that process refuses the request, and SandboxError if it has ended.
+    Raises Invalid if that process refuses the request, JobFailed if it fails, and SandboxError
+    if it has ended.
     """
     try:
         connection.send(name.encode(), json.dumps(arguments, ensure_ascii=False).encode(), fds=fds)
@@ -155,7 +174,12 @@ def receive_response(connection: FrameSocket) -> SandboxFrame:
 
 
 def _check_response(response: SandboxFrame) -> SandboxFrame:
-    if response.verb != b"ok":
-        response.close()
-        raise Invalid(f"{b''.join(response.fields)[:1000].decode('utf-8', 'replace')}.")
-    return response
+    """Return a successful response, or raise what ``guest.container.faults`` has encoded."""
+    if response.verb == b"ok":
+        return response
+
+    response.close()
+    reason = f"{response.fields[0].decode('utf-8', 'replace')}."
+    if response.verb == b"refuse":
+        raise Invalid(reason)
+    raise JobFailed(reason, int(response.fields[1]))

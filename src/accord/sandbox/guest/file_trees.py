@@ -26,13 +26,18 @@ _DELETED_MAPPING_PATTERN = re.compile(rb"^(?:\S+ ){3}(?!00:01 )\S+ \d+ +/(?!dev/
 """Matches a mapping of a deleted file. The device 00:01 holds memfds and anonymous shared memory."""
 _LIVE_STATE_PATTERN = re.compile(rb"^State:\t[^ZX]")
 _QUEUED_DESCRIPTORS_PATTERN = re.compile(rb"^scm_fds: [1-9]")
+_UNREADABLE_ERRNOS = (errno.EACCES, errno.ENAMETOOLONG, errno.ENOENT, errno.ENOTDIR)
+
+
+class TreeTooDeep(OSError):
+    """Directories are nested too deep to be measured."""
 
 
 def measure_tree(path: str, max_bytes: int) -> tuple[int, bool]:
     """Return the bytes that a directory takes on the disk, and whether a rename may have hidden some.
 
     Counting stops soon after ``max_bytes``.
-    Raises OSError, also if the tree is deeper than ``MAX_DIRECTORY_DEPTH``.
+    Raises OSError, or TreeTooDeep beyond ``MAX_DIRECTORY_DEPTH``.
     """
     total = 0
     has_changed = False
@@ -47,9 +52,7 @@ def measure_tree(path: str, max_bytes: int) -> tuple[int, bool]:
                 os.close(stack.pop()[0])
                 continue
             if len(stack) > MAX_DIRECTORY_DEPTH:
-                raise OSError(
-                    errno.ELOOP, f"Directories are nested over {MAX_DIRECTORY_DEPTH} deep"
-                )
+                raise TreeTooDeep(f"Directories are nested over {MAX_DIRECTORY_DEPTH} deep")
             with contextlib.suppress(FileNotFoundError, NotADirectoryError):  # just replaced
                 stack.append((os.open(names.pop(), _DIRECTORY_FLAGS, dir_fd=parent_fd), []))
                 total += _measure_entries(*stack[-1])
@@ -138,7 +141,7 @@ class DeletedFiles:
 
 
 def hash_tree(root: bytes) -> bytes:
-    """Return a digest of all names, modes, link targets and contents."""
+    """Return a digest of all names, modes, link targets and contents. Raises OSError."""
     tree = hashlib.sha256()
     pending = [root]
     while pending:
@@ -152,7 +155,11 @@ def hash_tree(root: bytes) -> bytes:
                 content = os.readlink(path)
             elif stat.S_ISREG(mode):
                 content = _hash_file(path)
-        except OSError as error:  # an image may have unreadable files, and paths that are too long
+        except OSError as error:
+            # An image may have unreadable files, and paths that are too long. A passing fault of the
+            # machine must not become part of the digest.
+            if error.errno not in _UNREADABLE_ERRNOS:
+                raise
             mode = 0
             content = str(error.errno).encode()
         tree.update(b"%b\0%d\0%b\0" % (path[len(root) :], mode, content))

@@ -110,7 +110,7 @@ class FrameSocket:
         return SandboxFrame(fields, fds, pid, uid)
 
     def _recv_header(self) -> tuple[bytes, list[int], int, int]:
-        header, ancillary, _, _ = self.socket.recvmsg(
+        header, ancillary, flags, _ = self.socket.recvmsg(
             _LENGTH_PREFIX.size, _ANCILLARY_BUFFER_BYTES, _socket.MSG_CMSG_CLOEXEC
         )
         fds: list[int] = []
@@ -121,10 +121,11 @@ class FrameSocket:
                 fds.extend(struct.unpack(f"{len(data) // 4}i", data[: len(data) // 4 * 4]))
             elif level == _socket.SOL_SOCKET and kind == _socket.SCM_CREDENTIALS:
                 pid, uid, _ = _CREDENTIALS.unpack(data[: _CREDENTIALS.size])
-        if len(header) != _LENGTH_PREFIX.size:
+        has_lost_fds = flags & _socket.MSG_CTRUNC  # as when this process has too many open files
+        if has_lost_fds or len(header) != _LENGTH_PREFIX.size:
             for fd in fds:
                 os.close(fd)
-            raise ConnectionBroken("closed")
+            raise ConnectionBroken("descriptors were lost" if has_lost_fds else "closed")
         return header, fds, pid, uid
 
     def _recv_exactly(self, size: int) -> bytes:

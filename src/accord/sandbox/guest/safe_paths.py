@@ -146,7 +146,9 @@ def _open_child_dir(fd: int, part: bytes, *, create: bool) -> int:
         name = part.decode("utf-8", "replace")
         if error.errno in (errno.ELOOP, errno.ENOTDIR):
             raise BadPath(f"goes through {name!r}, which is not a directory") from error
-        raise BadPath(f"goes through {name!r}: {error.strerror}") from error
+        if error.errno in (errno.ENOENT, errno.EACCES, errno.EPERM):
+            raise BadPath(f"goes through {name!r}: {error.strerror}") from error
+        raise
 
 
 def _unlink_if_exists(name: bytes, parent_fd: int) -> None:

@@ -19,6 +19,7 @@ import errno
 import gzip
 import os
 import re
+import resource
 import shutil
 import stat
 import struct
@@ -49,8 +50,10 @@ SPARE_ID = ID_COUNT - 1
 """Replaces the owners and groups that no container has. No distribution assigns it: it is -1 in 16 bits."""
 _XATTR_PREFIX = "SCHILY.xattr."
 _XATTR_HEADER_BYTES = 16
-_ACL_XATTRS = ("system.posix_acl_access", "system.posix_acl_default")
-_ACL_HEADER_BYTES = 4
+_DEFAULT_ACL_XATTR = "system.posix_acl_default"
+_ACL_XATTRS = ("system.posix_acl_access", _DEFAULT_ACL_XATTR)
+_ACL_HEADER = struct.pack("<I", 2)
+"""POSIX_ACL_XATTR_VERSION, the only one that Linux knows."""
 _ACL_ENTRY = struct.Struct("<HHI")
 _ACL_NAMED_TAGS = (2, 8)
 """ACL_USER and ACL_GROUP of linux/posix_acl.h. Only their entries have an id."""
@@ -58,20 +61,11 @@ MTIME_HEADER = "ACCORD.mtime_ns"
 """The exact modification time of an entry. tarfile rounds times, but build tools compare them exactly."""
 _WHITEOUT_PREFIX = ".wh."
 _OPAQUE_MARKER = ".wh..wh..opq"
-_MACHINE_ERRNOS = (
-    errno.EIO,
-    errno.EROFS,
-    errno.ESTALE,
-    errno.ENOMEM,
-    errno.EMFILE,
-    errno.ENFILE,
-    errno.EPERM,
-    errno.EACCES,
-    errno.EOPNOTSUPP,
-)
-"""Errors that no archive causes. Any other is blamed on the archive, so that it cannot count
-against the executor.
-"""
+_DEAD_END_ERRNOS = (errno.ENOENT, errno.ENOTDIR, errno.ELOOP, errno.ENAMETOOLONG)
+_LAYER_ERRNOS = (errno.EINVAL, errno.ENAMETOOLONG, errno.EMLINK, errno.E2BIG, errno.ERANGE)
+"""The errors that only an archive's names, links and attributes cause. Any other is the machine's."""
+MAX_MEMORY_BYTES = 256 << 20
+"""The memory limit under which this script runs."""
 
 
 class BadLayer(Exception):
@@ -235,6 +229,16 @@ def _lstat(path: str) -> os.stat_result | None:
         return None
 
 
+def _is_real_directory(path: str) -> bool:
+    """Return whether an absolute path leads to a directory, and through no link."""
+    try:
+        return os.path.realpath(path, strict=True) == path and stat.S_ISDIR(os.lstat(path).st_mode)
+    except OSError as error:
+        if error.errno not in (*_DEAD_END_ERRNOS, errno.EACCES):
+            raise
+        return False
+
+
 def _is_whiteout(status: os.stat_result) -> bool:
     return stat.S_ISCHR(status.st_mode)
 
@@ -300,7 +304,7 @@ class _Layer:
 
     def finish(self) -> None:
         for path, mtime in self._directory_mtimes.items():
-            if os.path.realpath(path) == path and os.path.isdir(path):  # unless it was replaced
+            if _is_real_directory(path):  # unless it was replaced
                 self._set_mtime(path, mtime)
 
     def _open_directory(self, parts: Sequence[str], *, create: bool = True) -> Sequence[str]:
@@ -503,10 +507,10 @@ def _drop_large_acl_ids(acl: bytes) -> str:
     """Return an ACL's tar header without the entries that no process of a container can match."""
     kept = (
         _ACL_ENTRY.pack(tag, permissions, number)
-        for tag, permissions, number in _ACL_ENTRY.iter_unpack(acl[_ACL_HEADER_BYTES:])
+        for tag, permissions, number in _ACL_ENTRY.iter_unpack(acl[len(_ACL_HEADER) :])
         if tag not in _ACL_NAMED_TAGS or number < ID_COUNT
     )
-    return os.fsdecode(acl[:_ACL_HEADER_BYTES] + b"".join(kept))
+    return os.fsdecode(acl[: len(_ACL_HEADER)] + b"".join(kept))
 
 
 def is_portable_xattr(name: str) -> bool:
@@ -542,6 +546,28 @@ def _measure_xattrs(xattrs: dict[str, bytes]) -> int:
     return sum(_XATTR_HEADER_BYTES + len(name) + len(value) for name, value in xattrs.items())
 
 
+def _set_xattr(path: str, entry: tarfile.TarInfo, name: str, value: bytes) -> None:
+    """Set an extended attribute. Raises OSError, with one of ``_LAYER_ERRNOS`` if no file system would."""
+    subject = f"the attribute {_quote(name)} of {_quote(entry.name)}"
+    # Linux refuses these with errors that a machine can cause too. See xattr(7) and acl(5).
+    if (
+        (name.startswith("user.") and entry.isfifo())
+        or (name == _DEFAULT_ACL_XATTR and value and not entry.isdir())
+        or (name in _ACL_XATTRS and value and not value.startswith(_ACL_HEADER))
+    ):
+        raise OSError(errno.EINVAL, f"{subject} is not valid")
+
+    try:
+        os.setxattr(path, name, value)
+    except OSError as error:
+        # ext4 has one block for all attributes of a file. More free space would not help.
+        is_too_large = _measure_xattrs(_read_xattrs(entry)) > _BLOCK_BYTES // 2
+        if error.errno == errno.ENOSPC and is_too_large:
+            reason = f"{subject} is too large for the executor's file system"
+            raise OSError(errno.EOPNOTSUPP, reason) from error
+        raise OSError(error.errno, f"{subject} cannot be set: {error.strerror}") from error
+
+
 def restore_attributes(path: str, entry: tarfile.TarInfo) -> None:
     """Give a file the owner, mode, extended attributes and time of an archive's entry. Raises OSError."""
     # The owner comes first, because changing it clears setuid bits and capabilities.
@@ -560,7 +586,7 @@ def restore_attributes(path: str, entry: tarfile.TarInfo) -> None:
         for name in filter(is_portable_xattr, os.listxattr(path)):
             os.removexattr(path, name)
         for name, value in _read_xattrs(entry).items():
-            os.setxattr(path, name, value)
+            _set_xattr(path, entry, name, value)
         os.chmod(path, entry.mode & 0o7777)
     mtime_ns = int(entry.pax_headers.get(MTIME_HEADER, 1e9 * max(0, min(entry.mtime, _MAX_MTIME))))
     os.utime(path, ns=(mtime_ns, mtime_ns), follow_symlinks=False)
@@ -577,10 +603,15 @@ def unpack(archive: str, usage: _Usage, root_stack: Sequence[str], action: str) 
     layer.finish()
 
 
+def has_used_up_memory(max_bytes: int) -> bool:
+    """Return whether this process's own limit, and not the machine, explains a MemoryError."""
+    return 1024 * resource.getrusage(resource.RUSAGE_SELF).ru_maxrss > max_bytes // 2
+
+
 def main(
     action: str, archive: str, max_bytes: str, free_bytes: str, *root_stack: str
 ) -> tuple[int, str]:
-    """Return the exit code and the output."""
+    """Return the exit code and the output. Raises OSError or MemoryError for a fault of the machine."""
     usage = _Usage(int(max_bytes), int(free_bytes))
     try:
         if action == "measure":
@@ -589,13 +620,17 @@ def main(
             unpack(archive, usage, root_stack, action)
     except BadLayer as error:
         return EXIT_BAD_ARCHIVE, str(error)
+    except gzip.BadGzipFile as error:
+        return EXIT_BAD_ARCHIVE, f"it is damaged ({error})"
     except OSError as error:
-        if error.errno in _MACHINE_ERRNOS:
-            raise
         if error.errno in (errno.ENOSPC, errno.EDQUOT):
             return EXIT_NO_SPACE, str(error.strerror)
-        return EXIT_BAD_ARCHIVE, f"its files cannot be created ({error.strerror or error})"
+        if error.errno not in _LAYER_ERRNOS:
+            raise
+        return EXIT_BAD_ARCHIVE, f"its files cannot be created ({error.strerror})"
     except MemoryError:
+        if not has_used_up_memory(MAX_MEMORY_BYTES):
+            raise
         return EXIT_BAD_ARCHIVE, "it has too many directories"
     except Exception as error:  # noqa: BLE001 - absurd headers make tarfile raise nearly anything
         return EXIT_BAD_ARCHIVE, f"it is not a tar archive, or is damaged ({error})"

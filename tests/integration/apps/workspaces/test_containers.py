@@ -438,7 +438,7 @@ def test_a_sandbox_that_has_been_replaced_starts_nothing(box, world):
 
 def test_a_checkpoint_that_fails_leaves_the_container_intact(box, world):
     box.run(python("import os\nfor _ in range(65): os.mkdir('d' * 255); os.chdir('d' * 255)"))
-    with pytest.raises(Unavailable, match="16,384 characters"):
+    with pytest.raises(Invalid, match="16,384 characters"):
         box.instance.save()
     box.run("rm -r d*")
     box.instance.save()
@@ -642,7 +642,7 @@ for _ in range(50): os.mkdir('d' * 255); os.chdir('d' * 255)
 for number in range(500): os.mknod(str(number))
 """
     box.run(python(code))
-    with pytest.raises(Unavailable, match="on average"):
+    with pytest.raises(Invalid, match="on average"):
         box.instance.save()
 
 

@@ -6,11 +6,19 @@ would load the image's untrusted NSS modules into that process.
 
 from __future__ import annotations
 
+import contextlib
 import os
 import stat
 
+from accord.sandbox.guest.container.faults import (
+    Refusal,
+    is_directory,
+    make_directories,
+    refuse_bad_input,
+)
 from accord.sandbox.guest.container.id_map import describe_ids, list_id_blocks
 from accord.sandbox.guest.unpack_layer import ID_COUNT
+from accord.system.linux_constants import O_PATH
 
 DEFAULT_USER = "user"
 """The account that E2B's clients expect. If an image lacks it, it is created when it is first needed."""
@@ -26,7 +34,7 @@ _MAX_FILE_BYTES = 4 << 20
 class UnixAccount:
     """The identity of a process. ``name`` is ``USER`` or ``USER:GROUP``, each a name or a number.
 
-    Creating it raises OSError if the container has no such user or group among its ``id_count`` ids.
+    Creating it raises Refusal if the container has no such user or group among its ``id_count`` ids.
     """
 
     def __init__(self, name: str, id_count: int = ID_COUNT) -> None:
@@ -53,22 +61,22 @@ class UnixAccount:
         """Replace a leading ``~`` with the home directory, or with / if that does not exist."""
         if not path.startswith("~"):
             return path
-        home = self.home if os.path.isdir(self.home) else "/"
+        home = self.home if is_directory(self.home) else "/"
         return os.path.normpath(os.path.join(home, path[1:].lstrip("/")))
 
 
 def find_single_account(name: str, *, is_default: bool) -> UnixAccount:
-    """Return root, the only account of a container with a single uid. Raises OSError for any other.
+    """Return root, the only account of a container with a single uid. Raises Refusal for any other.
 
     Root stands in for the default user, unless a request has named that user.
     """
     if name == DEFAULT_USER and is_default:
-        os.makedirs(DEFAULT_HOME, exist_ok=True)
+        make_directories(DEFAULT_HOME)
         account = UnixAccount("root")
         account.home = DEFAULT_HOME
         return account
     if not set(name.split(":")) <= {"root", "0"}:
-        raise PermissionError(
+        raise Refusal(
             f"Nothing can run as {name}, because this workspace has only the user root. Ask an "
             "administrator to switch off workspaces.single_user"
         )
@@ -77,32 +85,38 @@ def find_single_account(name: str, *, is_default: bool) -> UnixAccount:
 
 def _parse_id(text: str, kind: str, id_count: int) -> int:
     if not (text.isascii() and text.isdigit()):
-        raise OSError(
+        raise Refusal(
             f"The workspace has no {kind} {text!r}. Create it first, for example with {kind}add"
         )
     if len(text) > 5 or not any(int(text) in block for block in list_id_blocks(id_count)):
-        raise OSError(
+        raise Refusal(
             f"The {kind} {text} cannot be used, because this workspace has only the ids "
             f"{describe_ids(id_count)}"
         )
     return int(text)
 
 
-def open_regular_file(path: str, flags: int, mode: int = 0o644) -> int:
-    """Open a file without ever blocking the agent. Raises OSError for a pipe or a device."""
-    fd = os.open(path, flags | os.O_NONBLOCK | os.O_NOCTTY, mode)
-    status = os.fstat(fd)
-    if not stat.S_ISREG(status.st_mode) or status.st_dev == os.stat("/proc").st_dev:
-        os.close(fd)
-        raise OSError(f"{path} is not a regular file")
-    return fd
+@refuse_bad_input()
+def open_regular_file(path: str, flags: int) -> int:
+    """Open a file that the container has stored, without ever blocking. Raises Refusal or OSError.
+
+    A link may lead to a device or into /sys, where a failed call would look like a fault of the machine.
+    So the file is examined before it is opened.
+    """
+    path_fd = os.open(path, O_PATH)
+    try:
+        if not stat.S_ISREG(os.fstat(path_fd).st_mode) or not os.fstatvfs(path_fd).f_blocks:
+            raise Refusal(f"{path} is not a regular file")
+        return os.open(f"/proc/self/fd/{path_fd}", flags | os.O_NONBLOCK)
+    finally:
+        os.close(path_fd)
 
 
 def _read_entries(path: str) -> list[list[str]]:
     try:
         with open(open_regular_file(path, os.O_RDONLY), "rb") as file:
             text = os.fsdecode(file.read(min(os.fstat(file.fileno()).st_size, _MAX_FILE_BYTES)))
-    except OSError:  # treat it as empty, so that root can still run commands and repair the file
+    except Refusal:  # treat it as empty, so that root can still run commands and repair the file
         return []
     return [line.split(":") for line in text.splitlines() if line.count(":") >= 3]
 
@@ -112,10 +126,14 @@ def _find_entry(path: str, name_or_id: str) -> list[str]:
     return next((entry for entry in _read_entries(path) if name_or_id in (entry[0], entry[2])), [])
 
 
+@refuse_bad_input()
 def append_line(path: str, line: str, mode: int = 0o644) -> None:
-    """Add a line to a file, which is created if necessary. Raises OSError."""
-    os.makedirs(os.path.dirname(path), exist_ok=True)
-    with open(open_regular_file(path, os.O_RDWR | os.O_CREAT, mode), "ab") as file:
+    """Add a line to a file, which is created if necessary. Raises Refusal or OSError."""
+    make_directories(os.path.dirname(path))
+    with contextlib.suppress(FileExistsError):
+        os.mknod(path, stat.S_IFREG | mode)
+
+    with open(open_regular_file(path, os.O_RDWR), "ab") as file:
         if file.tell() and os.pread(file.fileno(), 1, file.tell() - 1) != b"\n":
             file.write(b"\n")
         file.write(f"{line}\n".encode())
@@ -124,7 +142,7 @@ def append_line(path: str, line: str, mode: int = 0o644) -> None:
 def _create_default_user() -> None:
     """Add the default user, who may use sudo without a password, as at E2B."""
     name = DEFAULT_USER
-    os.makedirs(DEFAULT_HOME, exist_ok=True)
+    make_directories(DEFAULT_HOME)
     os.lchown(DEFAULT_HOME, DEFAULT_USER_ID, DEFAULT_USER_ID)
     append_line(f"/etc/sudoers.d/{name}", f"{name} ALL=(ALL:ALL) NOPASSWD: ALL", 0o440)
     if not _find_entry("/etc/group", name):

@@ -20,6 +20,7 @@ import struct
 
 from accord.sandbox.guest.container.accounts import UnixAccount, read_names
 from accord.sandbox.guest.container.archives import pack_archive, unpack_archive
+from accord.sandbox.guest.container.faults import Refusal
 from accord.sandbox.guest.container.layers import remove
 from accord.sandbox.guest.image_init import call_libc
 
@@ -243,8 +244,11 @@ def run_helper(name: str, arguments: str, account: UnixAccount) -> int:
     values = [account.expand_home(v) if isinstance(v, str) else v for v in json.loads(arguments)]
     try:
         _HELPERS[name](*values)
+    except Refusal as error:
+        _write_all(2, str(error).encode("utf-8", "replace"))
+        return errno.EINVAL
     except OSError as error:
         subject = f": {_to_text(error.filename)}" if isinstance(error.filename, str) else ""
         _write_all(2, f"{error.strerror or error}{subject}".encode("utf-8", "replace"))
-        return error.errno or errno.EIO
+        return error.errno or errno.EINVAL
     return 0

@@ -15,6 +15,7 @@ import stat
 import tarfile
 import time
 
+from accord.sandbox.guest.container.faults import Refusal, is_directory
 from accord.sandbox.guest.unpack_layer import (
     MTIME_HEADER,
     encode_xattr_name,
@@ -77,7 +78,7 @@ def _shorten(path: str) -> Iterator[str]:
 
 
 def index_files() -> Index:
-    """Return the index of all entries below the root. Raises OSError."""
+    """Return the index of all entries below the root. Raises Refusal or OSError."""
     index = {".": _describe_entry(".", os.lstat("."))}
     pending = [""]
     total_chars = 0
@@ -85,10 +86,10 @@ def index_files() -> Index:
         prefix = pending.pop()
         for name, status in list(_list_directory(f"{prefix}.")):
             if len(path := prefix + name) > MAX_PATH_CHARS:
-                raise OSError(f"A path exceeded the limit of {MAX_PATH_CHARS:,} characters")
+                raise Refusal(f"A path exceeded the limit of {MAX_PATH_CHARS:,} characters")
             total_chars += len(path)
             if total_chars > _MAX_MEAN_PATH_CHARS * max(len(index), _MIN_COUNTED_PATHS):
-                raise OSError(f"Paths have more than {_MAX_MEAN_PATH_CHARS} characters on average")
+                raise Refusal(f"Paths have more than {_MAX_MEAN_PATH_CHARS} characters on average")
             index[path] = _describe_entry(path, status)
             if stat.S_ISDIR(status.st_mode):
                 pending.append(f"{path}/")
@@ -144,7 +145,10 @@ def _compare(old_index: Index, new_index: Index) -> tuple[set[str], set[str]]:
 
 
 def write_layer(file: IO[bytes], old_index: Index, new_index: Index) -> None:
-    """Write the layer that turns the files of the old index into the current ones. Raises OSError."""
+    """Write the layer that turns the files of the old index into the current ones.
+
+    Raises Refusal or OSError.
+    """
     deleted, changed = _compare(old_index, new_index)
     for path in sorted(deleted):
         if deleted.isdisjoint(_list_parents(path)):
@@ -172,7 +176,9 @@ def _hides_lower(path: str, status: os.stat_result) -> bool:
     try:
         with _shorten(path) as short:
             return os.getxattr(short, _OPAQUE_XATTR, follow_symlinks=False) == b"y"
-    except OSError:  # the attribute is not set
+    except OSError as error:
+        if error.errno not in (errno.ENODATA, errno.EOPNOTSUPP, *_GONE_ERRNOS):
+            raise
         return False
 
 
@@ -230,7 +236,7 @@ def _write_file(file: IO[bytes], info: tarfile.TarInfo, path: str, status: os.st
             status.st_gid,
             status.st_mode,
         ):
-            raise OSError(f"/{info.name} was replaced while it was being saved. Try again")
+            raise Refusal(f"/{info.name} was replaced while it was being saved. Try again")
         status = opened
         extents = _find_data(fd, status)
         info.size = sum(size for _, size in extents)
@@ -316,7 +322,7 @@ def remove(path: str) -> None:
 def create_entry(path: str, info: tarfile.TarInfo, file: IO[bytes]) -> None:
     """Create or replace an entry. A directory keeps its contents, and does not get its attributes yet."""
     with _shorten(path) as short:
-        if info.isdir() and os.path.isdir(short) and not os.path.islink(short):
+        if info.isdir() and is_directory(short, follows_links=False):
             return
         os.makedirs(os.path.dirname(short), exist_ok=True)
     remove(path)

@@ -17,7 +17,8 @@ import shutil
 import struct
 
 from accord.sandbox.guest.container.accounts import DEFAULT_USER_ID
-from accord.sandbox.guest.container.agent import set_dumpable
+from accord.sandbox.guest.container.agent import MAX_TERMINALS, set_dumpable
+from accord.sandbox.guest.container.faults import find_mode, is_directory
 from accord.sandbox.guest.container.id_map import list_id_blocks
 from accord.sandbox.guest.container.network import MISSING_NETWORK_MESSAGE, RouterNamespace
 from accord.sandbox.guest.image_init import MS_RECURSIVE_BIND, call_libc, pivot_root
@@ -62,7 +63,6 @@ _DEVICE_LINKS = {
     "stderr": "/proc/self/fd/2",
     "ptmx": "pts/ptmx",
 }
-_MAX_TERMINALS = 128
 _MASKED_PATHS = (
     "/proc/acpi",
     "/proc/asound",
@@ -245,7 +245,7 @@ def _create_scaffold(mounts: Sequence[tuple[str, str, bool]], links: Mapping[str
         os.makedirs(_SCAFFOLD + path)
     os.chmod(f"{_SCAFFOLD}/tmp", _DEFAULT_DIRECTORIES["/tmp"])
     for source, target, _ in mounts:
-        if os.path.isdir(source):
+        if is_directory(source):
             os.makedirs(_SCAFFOLD + target, exist_ok=True)
         else:
             write_file(_SCAFFOLD + target, "")
@@ -301,8 +301,8 @@ def _mount_host_path(source: str, target: str, is_writable: bool) -> bool:
 
     Return False if inotify on it would show which files other sandboxes use.
     """
-    is_directory = os.path.isdir(source)
-    if is_directory and not is_writable:
+    is_tree = is_directory(source)
+    if is_tree and not is_writable:
         # An overlay hides the inotify events of other sandboxes. It fails for a directory with
         # mounts below it, which then gets a bind mount.
         with contextlib.suppress(OSError):
@@ -314,7 +314,7 @@ def _mount_host_path(source: str, target: str, is_writable: bool) -> bool:
             )
             return True
     bind(source, _ROOT + target, is_read_only=not is_writable)
-    return not is_directory
+    return not is_tree
 
 
 def _configure_namespaces(memory_bytes: int, id_count: int) -> None:
@@ -338,7 +338,7 @@ def _mount_devices(shared_memory_bytes: int) -> None:
         _bind_with_devices(f"/dev/{name}", f"{_ROOT}/dev/{name}")
     for name, target in _DEVICE_LINKS.items():
         os.symlink(target, f"{_ROOT}/dev/{name}")
-    terminal_options = f"newinstance,ptmxmode=0666,mode=0620,max={_MAX_TERMINALS}"
+    terminal_options = f"newinstance,ptmxmode=0666,mode=0620,max={MAX_TERMINALS}"
     mount("devpts", f"{_ROOT}/dev/pts", terminal_options, _MS_NOSUID | _MS_NOEXEC)
     mount(
         "tmpfs",
@@ -357,7 +357,7 @@ def _mount_sys(*, has_cgroup: bool) -> None:
     except PermissionError:  # the executor's own container hides parts of /sys
         sources = {_CPU_SYS_PATH: _CPU_SYS_PATH}
     for path, source in sources.items():
-        if os.path.isdir(source):
+        if is_directory(source):
             os.makedirs(_ROOT + path)
             bind(source, _ROOT + path)
     if has_cgroup:
@@ -378,7 +378,7 @@ def _protect_kernel_files() -> None:
     write_file(f"{BUILD_DIR}/boot_id", read_file("/proc/sys/kernel/random/uuid"))
     bind(f"{BUILD_DIR}/boot_id", _ROOT + _BOOT_ID_PATH)
     for path in _MASKED_PATHS:
-        if os.path.isdir(_ROOT + path):
+        if is_directory(_ROOT + path):
             bind(_EMPTY, _ROOT + path)
-        elif os.path.exists(_ROOT + path):
+        elif find_mode(_ROOT + path):
             _bind_with_devices("/dev/null", _ROOT + path)

@@ -8,8 +8,8 @@ namespaces. Those that work for a user join that user's cgroup. Those that enfor
 container can delay them.
 
 The executor sends a socket for each job. The fork reads one frame from it: the job's name, its arguments as
-JSON, and descriptors. It responds with ``ok json`` or ``fail reason``. The job ``start`` responds with
-the router's sockets, if any. The socket then belongs to the container's agent.
+JSON, and descriptors. It responds with ``ok json``, or with one of the failures in ``faults``. The job
+``start`` responds with the router's sockets, if any. The socket then belongs to the container's agent.
 """
 
 from __future__ import annotations
@@ -32,6 +32,7 @@ from accord.sandbox.guest.container.agent import (
     replace_name_files,
     set_dumpable,
 )
+from accord.sandbox.guest.container.faults import Refusal, encode_failure
 from accord.sandbox.guest.container.id_map import list_id_blocks
 from accord.sandbox.guest.container.layers import index_files, write_layer
 from accord.sandbox.guest.container.root import (
@@ -46,11 +47,11 @@ from accord.sandbox.guest.container.root import (
     unshare_mounts,
     write_file,
 )
-from accord.sandbox.guest.file_trees import DeletedFiles, hash_tree, measure_tree
+from accord.sandbox.guest.file_trees import DeletedFiles, TreeTooDeep, hash_tree, measure_tree
 from accord.sandbox.guest.frames import ConnectionBroken, FrameSocket
 from accord.sandbox.guest.image_init import call_libc, drop_capabilities, load_filter, pivot_root
 from accord.sandbox.guest.init import protect_init
-from accord.sandbox.guest.unpack_layer import BadLayer
+from accord.sandbox.guest.unpack_layer import MAX_MEMORY_BYTES, BadLayer, has_used_up_memory
 from accord.sandbox.guest.unpack_layer import main as unpack_layer
 
 TYPE_CHECKING = False
@@ -79,8 +80,6 @@ does not apply to the agent, which is undumpable and was executed outside the us
 """
 _PR_SET_NAME = 15
 _PR_SET_CHILD_SUBREAPER = 36
-_JOB_MEMORY_BYTES = 256 << 20
-"""The memory limit of a job on files. Saving a container may use as much again as the container has."""
 _CPU_GRACE_SECONDS = 10
 _SHUTDOWN_CHECK_SECONDS = 0.1
 _SHARED_COUNTERS = ("max_inotify_instances", "max_inotify_watches")
@@ -175,17 +174,31 @@ def _save(fds: list[int], max_bytes: int, verifies: bool) -> bool:
     os.close(state_fd)  # it leads out of the directory to which this process is confined
     _confine("upper", filter_fd)
     lower_limit(resource.RLIMIT_FSIZE, max_bytes)
+
+    try:
+        return _write_changes(old_index_fd, new_index_fd, layer_fds, verifies)
+    except MemoryError as error:
+        if not has_used_up_memory(resource.getrlimit(resource.RLIMIT_AS)[0]):
+            raise
+        raise Refusal("There are too many files for the workspace's memory limit") from error
+
+
+def _write_changes(
+    old_index_fd: int, new_index_fd: int, layer_fds: list[int], verifies: bool
+) -> bool:
     with open(old_index_fd, "rb") as file:
         data = file.read()
     old_index = marshal.loads(data) if data else {}  # noqa: S302 - this function has written it
+
     new_index = index_files()
     with open(new_index_fd, "wb") as index_file:
         marshal.dump(new_index, index_file)
     for fd in layer_fds:
         with open(fd, "wb") as layer_file:
             write_layer(layer_file, old_index, new_index)
+
     if verifies and new_index != index_files():
-        raise OSError("A process changed files meanwhile. Stop it, or try again")
+        raise Refusal("A process changed files meanwhile. Stop it, or try again")
     return new_index != old_index
 
 
@@ -220,6 +233,13 @@ def _refuse_slow_layer(*_: object) -> NoReturn:
     raise BadLayer("it takes too much CPU time")
 
 
+def _measure(_fds: list[int], path: str, max_bytes: int) -> tuple[int, bool]:
+    try:
+        return measure_tree(path, max_bytes)
+    except TreeTooDeep as error:
+        raise Refusal(str(error)) from error
+
+
 def _measure_deleted(fds: list[int]) -> tuple[int, int, bool]:
     os.fchdir(fds[0])
     files = DeletedFiles(".")
@@ -240,7 +260,7 @@ def _delete(_fds: list[int], path: str) -> None:
 _JOBS: dict[bytes, Callable[..., Any]] = {
     b"save": _save,
     b"unpack": _unpack,
-    b"measure": lambda _fds, path, max_bytes: measure_tree(path, max_bytes),
+    b"measure": _measure,
     b"measure_deleted": _measure_deleted,
     b"hash": lambda _fds, path: hash_tree(os.fsencode(path)).hex(),
     b"delete": _delete,
@@ -248,11 +268,14 @@ _JOBS: dict[bytes, Callable[..., Any]] = {
 
 
 def _charge_job(fds: list[int], cgroup_count: int, extra_memory_bytes: int) -> None:
-    """Join the cgroup whose descriptors come last, and limit this process's memory."""
+    """Join the cgroup whose descriptors come last, and limit this process's memory.
+
+    Each job gets as much as unpacking does. Saving a container also gets as much as the container has.
+    """
     for _ in range(cgroup_count):
         with open(fds.pop(), "wb") as cgroup:
             cgroup.write(b"0")
-    lower_limit(resource.RLIMIT_AS, _JOB_MEMORY_BYTES + extra_memory_bytes)
+    lower_limit(resource.RLIMIT_AS, MAX_MEMORY_BYTES + extra_memory_bytes)
 
 
 def _exit_on_shutdown(connection: FrameSocket) -> None:
@@ -284,7 +307,7 @@ def _run_job(socket_fd: int) -> NoReturn:
             result = _JOBS[request.verb](request.fds, **arguments)
             connection.send(b"ok", json.dumps(result).encode())
     except Exception as error:  # noqa: BLE001 - the executor reports it
-        connection.send(b"fail", (str(error) or repr(error)).encode("utf-8", "replace")[:1000])
+        connection.send(*encode_failure(error))
     finally:
         os._exit(0)
 
@@ -316,7 +339,7 @@ def main(socket_fd: int, owner: bytes) -> None:
     try:
         _enter_user_namespace(connection, int(owner))
     except OSError as error:
-        connection.send(b"fail", str(error).encode())
+        connection.send(*encode_failure(error))
         return
     _rename_process(b"accord-zygote")
     call_libc("prctl", _PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
