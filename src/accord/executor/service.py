@@ -355,7 +355,7 @@ class ExecutorService:
         self._caches = ledger, environments
         containers = None
         if (runtime := self._container_support.runtime) is not None:
-            containers = Containers(self._settings, runtime, provider, inputs, clock)
+            containers = Containers(self._settings, runtime, provider, inputs, clock, environments)
             self._caches = *self._caches, containers.images
         self.kernel = ExecutorKernel(
             info=info,

@@ -6,6 +6,8 @@ nothing can be hidden in it, and it is never blamed for bytes that it does not h
 Without root there are no such file systems, and a measurement has to visit every file (``guest.file_trees``).
 It is therefore rare, unless the disk's free space, which is cheap to read, falls by enough that a limit may
 have been crossed. A program can hide files from it, so the blame for a full disk is then an estimate.
+
+A shortage of inodes is relieved like one of bytes. An exact directory takes none of the disk's inodes.
 """
 
 from __future__ import annotations
@@ -24,8 +26,10 @@ from accord.core.model.errors import OwnLimitExceeded, SandboxError
 from accord.core.model.units import format_size
 from accord.core.model.user import RESERVE_INODES, DiskSpace
 from accord.ports.clock import Clock
+from accord.sandbox.guest.file_trees import MIN_ENTRY_BYTES
 from accord.system import disk
 from accord.system.clock import call_in_thread
+from accord.system.disk import DiskAmount
 
 _MIN_ROUTINE_INTERVAL_SECONDS = 5.0
 _ROUTINE_BACKOFF_FACTOR = 100.0
@@ -39,6 +43,7 @@ _RESERVE_FACTOR = 3
 The reserve is the free space below which new tasks are rejected. With this margin, directories are
 evicted before that happens.
 """
+_MIN_FREE_INODES = 10 * RESERVE_INODES
 _MIN_PENALIZED_BYTES = 1 << 20
 """Ending a sandbox with fewer bytes would not relieve the disk."""
 
@@ -51,6 +56,8 @@ class Measurement(msgspec.Struct, frozen=True):
     """True if the sandbox may hold deleted files whose size cannot be read."""
     unwritten_bytes: int = 0
     """The part of ``used_bytes`` that is still in memory, and has not reduced the free space yet."""
+    inodes: int = 0
+    """The inodes that the files take on the executor's own disk."""
 
 
 class BoundedDirectory(msgspec.Struct, kw_only=True, eq=False):
@@ -72,47 +79,69 @@ class BoundedDirectory(msgspec.Struct, kw_only=True, eq=False):
     """The limit for all directories of the user together."""
     may_have_changed: bool = False
     used_bytes: int = 0
+    used_inodes: int = 0
     possible_growth_bytes: int = 0
     """How far the disk's free space has fallen since the last measurement, while programs ran."""
     is_incomplete: bool = False
     """True if the latest measurement may have missed files."""
-    unexplained_baseline_bytes: int = 0
+    unexplained_baseline: DiskAmount = DiskAmount()
     """The disk's usage outside all directories when this one was last measured completely."""
-    initial_unexplained_bytes: int = 0
+    initial_unexplained: DiskAmount = DiskAmount()
     """The disk's usage outside all directories when this one was added."""
     is_measuring: bool = False
     measure_started_at: float = 0.0
     next_routine_at: float = 0.0
     is_evicted: bool = False
 
+    @property
+    def used(self) -> DiskAmount:
+        return DiskAmount(self.used_bytes, self.used_inodes)
+
 
 def count_spare_bytes(space: DiskSpace) -> float:
     """Return how many more bytes sandboxes may write to a disk, or a negative number if it is too full."""
+    if space.size and space.lacks_inodes(_MIN_FREE_INODES):
+        return -1
+    return _count_bytes_above_reserve(space)
+
+
+def _count_bytes_above_reserve(space: DiskSpace) -> float:
     if not space.size:  # some FUSE file systems report no size
         return math.inf
-    if space.lacks_inodes(10 * RESERVE_INODES):
-        return -1
     return space.free - _RESERVE_FACTOR * space.reserve()
+
+
+def _weigh_bytes(amount: DiskAmount) -> int:
+    return amount.size
+
+
+def _weigh_inodes(amount: DiskAmount) -> int:
+    """Return an amount's inodes as the bytes for which they count, so that the same thresholds apply."""
+    return amount.inodes * MIN_ENTRY_BYTES
 
 
 class DiskBudget:
     """Watches the directories on the disk of ``path``.
 
-    Call ``enforce`` several times a second. Thread-safe.
+    Call ``enforce`` several times a second. Thread-safe. ``count_cached`` returns what the executor's
+    caches take on the disk, so that no sandbox is suspected of hiding that.
     """
 
-    def __init__(self, path: Path, clock: Clock) -> None:
+    def __init__(
+        self, path: Path, clock: Clock, count_cached: Callable[[], DiskAmount] = DiskAmount
+    ) -> None:
+        self._count_cached = count_cached
         self._path = path
         self._clock = clock
         self._lock = threading.Lock()
         self._directories: list[BoundedDirectory] = []
-        self._free_bytes = 0
+        self._free = DiskAmount()
         self._short_since = math.inf
 
     def add(self, directory: BoundedDirectory) -> None:
         with self._lock:
-            directory.unexplained_baseline_bytes = self._count_unexplained_bytes()
-            directory.initial_unexplained_bytes = directory.unexplained_baseline_bytes
+            directory.unexplained_baseline = self._count_unexplained()
+            directory.initial_unexplained = directory.unexplained_baseline
             self._directories.append(directory)
 
     def remove(self, directory: BoundedDirectory) -> None:
@@ -131,18 +160,27 @@ class DiskBudget:
             is_short = count_spare_bytes(space) < unwritten_bytes
             now = self._clock.monotonic()
             self._short_since = min(self._short_since, now) if is_short else math.inf
+
+            free = DiskAmount(space.free, space.free_inodes or 0)
+            growth = self._free - free
+            growth_bytes = max(0, _weigh_bytes(growth), _weigh_inodes(growth))
+            self._free = free
+
             by_user: dict[str, list[BoundedDirectory]] = {}
             for directory in self._directories:
                 if directory.may_have_changed and not directory.is_exact:
-                    directory.possible_growth_bytes += max(0, self._free_bytes - space.free)
+                    directory.possible_growth_bytes += growth_bytes
                 if not directory.is_evicted:
                     by_user.setdefault(directory.user, []).append(directory)
-            self._free_bytes = space.free
+
             for directories in by_user.values():
                 _enforce_limits(directories)
                 self._start_measurements(directories, now, is_short=is_short)
-            if is_short:
-                self._relieve_disk(now)
+
+            if space.size and space.lacks_inodes(_MIN_FREE_INODES):
+                self._relieve_disk(now, _weigh_inodes)
+            if _count_bytes_above_reserve(space) < unwritten_bytes:
+                self._relieve_disk(now, _weigh_bytes)
 
     def _measure_exact_directories(self) -> int:
         """Update their sizes, and return how many of their bytes have yet to reach the disk."""
@@ -199,20 +237,24 @@ class DiskBudget:
         with self._lock:
             directory.next_routine_at = now + min(pause, _MAX_ROUTINE_INTERVAL_SECONDS)
             # Killing the program frees its deleted files, which must not erase why it was evicted.
-            min_bytes = directory.used_bytes if directory.is_evicted else 0
-            directory.used_bytes = max(min_bytes, measurement.used_bytes)
+            used = DiskAmount(measurement.used_bytes, measurement.inodes)
+            if directory.is_evicted:
+                used = used.at_least(directory.used)
+            directory.used_bytes = used.size
+            directory.used_inodes = used.inodes
             directory.possible_growth_bytes -= growth
             directory.is_incomplete = measurement.is_incomplete
             if not measurement.is_incomplete:
-                directory.unexplained_baseline_bytes = self._count_unexplained_bytes()
+                directory.unexplained_baseline = self._count_unexplained()
 
-    def _count_unexplained_bytes(self) -> int:
-        """Return how much of the disk's usage no measurement accounts for."""
+    def _count_unexplained(self) -> DiskAmount:
+        """Return the disk's usage that no measurement accounts for. Only its changes mean anything."""
         space = disk.measure(self._path)
-        return space.size - space.free - sum(item.used_bytes for item in self._directories)
+        explained = sum((item.used for item in self._directories), self._count_cached())
+        return DiskAmount() - DiskAmount(space.free, space.free_inodes or 0) - explained
 
-    def _relieve_disk(self, now: float) -> None:
-        """Evict the largest directory of the user who has the most.
+    def _relieve_disk(self, now: float, weigh: Callable[[DiskAmount], int]) -> None:
+        """Evict the largest directory of the user who has the most of the resource that ``weigh`` selects.
 
         A directory that cannot be measured completely and in time is blamed for the unexplained growth.
         """
@@ -220,7 +262,8 @@ class DiskBudget:
         is_measuring = any(item.is_measuring for item in directories)
         if is_measuring and now < self._short_since + _MAX_MEASURE_WAIT_SECONDS:
             return
-        unexplained_bytes = self._count_unexplained_bytes()
+
+        unexplained = self._count_unexplained()
         measured: Counter[str] = Counter()
         suspected: Counter[str] = Counter()
         sizes: dict[BoundedDirectory, int] = {}
@@ -230,20 +273,22 @@ class DiskBudget:
             )
             hidden_bytes = 0
             if item.is_incomplete or is_late:
-                hidden_bytes = max(0, unexplained_bytes - item.unexplained_baseline_bytes)
-            measured[item.user] += item.used_bytes
+                hidden_bytes = max(0, weigh(unexplained - item.unexplained_baseline))
+            measured[item.user] += weigh(item.used)
             suspected[item.user] = max(suspected[item.user], hidden_bytes)
-            sizes[item] = item.used_bytes + hidden_bytes
+            sizes[item] = weigh(item.used) + hidden_bytes
         totals = measured + suspected
+
         # If far more has appeared than any user seems to have, a running program may have hidden it.
         threshold = max(2 * max(totals.values(), default=0), disk.measure(self._path).reserve())
         for item in reversed(directories):
             if item.is_exact:
                 continue
             is_active = item.may_have_changed or item.is_measuring or item.is_evicted
-            if is_active and unexplained_bytes - item.initial_unexplained_bytes > threshold:
+            if is_active and weigh(unexplained - item.initial_unexplained) > threshold:
                 _evict(item, "Its executor's disk filled up while it was running.")
                 return
+
         for user, total in totals.most_common(1):
             own = [item for item in directories if item.user == user]
             # While a directory is being deleted, only those that may still grow have to go as well.

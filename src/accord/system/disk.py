@@ -15,7 +15,34 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import IO
 
+import msgspec
+
 from accord.core.model.user import DiskSpace
+
+
+class DiskAmount(msgspec.Struct, frozen=True):
+    """An amount of both resources of a disk. Each operation treats the two separately."""
+
+    size: int = 0
+    """The bytes."""
+    inodes: int = 0
+
+    def __add__(self, other: DiskAmount) -> DiskAmount:
+        return DiskAmount(self.size + other.size, self.inodes + other.inodes)
+
+    def __sub__(self, other: DiskAmount) -> DiskAmount:
+        return DiskAmount(self.size - other.size, self.inodes - other.inodes)
+
+    def at_least(self, other: DiskAmount) -> DiskAmount:
+        return DiskAmount(max(self.size, other.size), max(self.inodes, other.inodes))
+
+    def at_most(self, other: DiskAmount) -> DiskAmount:
+        return DiskAmount(min(self.size, other.size), min(self.inodes, other.inodes))
+
+    @property
+    def is_positive(self) -> bool:
+        """True if either part is above 0."""
+        return self.size > 0 or self.inodes > 0
 
 
 @contextmanager

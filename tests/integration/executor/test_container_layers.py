@@ -16,11 +16,11 @@ from pathlib import Path
 import pytest
 
 from accord.config import SandboxSettings
-from accord.executor.cache.unpacking import ARCHIVE_NAME, FILES_NAME, Unpacker
+from accord.executor.cache.unpacking import ARCHIVE_NAME, FILES_NAME, BadEnvironment, Unpacker
 from accord.executor.containers import ContainerLayers, create_runtime
 from accord.executor.stopping import Stopped
 from accord.sandbox.container.id_ranges import find_id_range
-from accord.sandbox.guest.unpack_layer import SPARE_ID
+from accord.sandbox.guest.unpack_layer import SPARE_ID, LayerLimits
 from accord.sandbox.linux import LinuxSandboxProvider
 from accord.system.clock import SystemClock
 from tests.support.images import entry, hard_link, make_tar
@@ -44,7 +44,8 @@ class Staging:
 
     def unpack(self, archive: bytes) -> int:
         (self.path / ARCHIVE_NAME).write_bytes(archive)
-        return ContainerLayers(self.runtime).unpack(self.unpacker, self.path, 1 << 30, (), 1 << 30)
+        layers = ContainerLayers(self.runtime)
+        return layers.unpack(self.unpacker, self.path, LayerLimits(1 << 30), ()).size
 
     def describe(self, name: str) -> tuple[int, int, int]:
         """Return a file's uid, gid and mode, as a container sees them."""
@@ -117,6 +118,27 @@ def test_a_layer_is_unpacked_in_a_cpu_share_that_its_users_containers_cannot_use
 
         assert group.images_cgroup.read_cpu_seconds() > 0
         assert group.cgroup.read_cpu_seconds() == 0
+
+
+@pytest.mark.parametrize(
+    ("name", "value", "file_type"),
+    [
+        ("user.a", "1", tarfile.FIFOTYPE),
+        ("user.", "1", tarfile.REGTYPE),
+        ("user." + "n" * 300, "1", tarfile.REGTYPE),
+        ("user.a", "1" * 70_000, tarfile.REGTYPE),
+        ("security.capability", "wrong", tarfile.REGTYPE),
+        ("system.posix_acl_access", "\7\0\0\0", tarfile.REGTYPE),
+        ("system.posix_acl_default", "\2\0\0\0\1\0\4\0\0\0\0\0", tarfile.REGTYPE),
+    ],
+    ids=["on a pipe", "no name", "long name", "large", "capability", "ACL", "default ACL"],
+)
+def test_an_attribute_that_no_file_system_accepts_is_the_layers_fault(
+    staging: Staging, name: str, value: str, file_type: bytes
+) -> None:
+    layer = [entry("file", type=file_type, pax_headers={f"SCHILY.xattr.{name}": value})]
+    with pytest.raises(BadEnvironment, match=r"the attribute .* of 'file'"):
+        staging.unpack(make_tar(layer))
 
 
 def test_extended_attributes_count_toward_a_layers_size(staging: Staging) -> None:

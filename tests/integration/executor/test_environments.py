@@ -564,7 +564,7 @@ def test_a_full_disk_evicts_idle_layers_and_otherwise_keeps_its_reserve(tmp_path
             machine.acquire_image(megabyte("b"))
         # This copy would fit, but only by taking the reserve.
         lower = [entry("c", bytes(480 << 10))]
-        with pytest.raises(NoSpace, match="disk is full"):
+        with pytest.raises(NoSpace, match="no room for the environment test"):
             machine.acquire_image(lower, [hard_link("copy", "c")])
         assert os.statvfs(tmp_path).f_bavail > 100
         machine.cache.release(held)

@@ -42,6 +42,7 @@ from accord.sandbox.container.runtime import Runtime
 from accord.sandbox.container.self_test import run_self_test
 from accord.sandbox.egress import RelayLimits
 from accord.sandbox.guest.container.root import HOST_BIN_DIR
+from accord.sandbox.guest.unpack_layer import LayerLimits
 from accord.sandbox.launch.code_bundle import open_native_library
 from accord.sandbox.linux import LinuxSandboxProvider
 from accord.sandbox.router import Router
@@ -237,10 +238,10 @@ def a_layer_is_unpacked_in_the_cgroup_of_its_user() -> None:
         staging.mkdir()
         (staging / ARCHIVE_NAME).write_bytes(tarfile.TarInfo("file").tobuf() + bytes(1024))
         unpacker = Unpacker("image", provider, 60, threading.Event(), "ann")
-        ContainerLayers(runtime).unpack(unpacker, staging, MIB, (), 100 * MIB)
+        ContainerLayers(runtime).unpack(unpacker, staging, LayerLimits(MIB), ())
         assert (staging / FILES_NAME / "file").exists()
-        assert group.cgroup is not None
-        assert group.cgroup.read_cpu_seconds() > 0
+        assert group.images_cgroup is not None
+        assert group.images_cgroup.read_cpu_seconds() > 0
 
 
 @case

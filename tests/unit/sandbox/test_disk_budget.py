@@ -20,21 +20,27 @@ class Disk:
 
     def __init__(self, path):
         self.free_mib = 1000
+        self.free_inodes = 100_000
+        self.cached = disk.DiskAmount()
         self.evictions: queue.SimpleQueue[SandboxError] = queue.SimpleQueue()
         self.clock = FakeClock()
-        self.budget = DiskBudget(path, self.clock)
+        self.budget = DiskBudget(path, self.clock, lambda: self.cached)
 
-    def write(self, user, mib, measure=None, **limits):
+    def measure(self):
+        return DiskSpace(free=self.free_mib * MIB, size=1000 * MIB, free_inodes=self.free_inodes)
+
+    def write(self, user, mib, measure=None, inodes=0, **limits):
         self.budget.enforce()
         directory = BoundedDirectory(
             user=user,
-            measure=measure or (lambda: Measurement(mib * MIB)),
+            measure=measure or (lambda: Measurement(mib * MIB, inodes=inodes)),
             evict=self.evictions.put,
             may_have_changed=True,
             **{"max_bytes": 500 * MIB, **limits},
         )
         self.budget.add(directory)
         self.free_mib -= mib
+        self.free_inodes -= inodes
         self.budget.enforce()
         if measure is None:
             poll_until(lambda: not directory.is_measuring)
@@ -45,9 +51,7 @@ class Disk:
 @pytest.fixture
 def shared(tmp_path, monkeypatch):
     created = Disk(tmp_path)
-    monkeypatch.setattr(
-        disk, "measure", lambda _: DiskSpace(free=created.free_mib * MIB, size=1000 * MIB)
-    )
+    monkeypatch.setattr(disk, "measure", lambda _: created.measure())
     return created
 
 
@@ -101,6 +105,30 @@ def test_a_full_disk_costs_only_the_user_who_has_the_most(shared):
     assert [directory.is_evicted for directory in directories] == [False, True, False]
 
 
+def test_a_shortage_of_inodes_costs_the_user_who_has_the_most_inodes(shared):
+    many_bytes = shared.write("bob", 450, inodes=1000)
+    many_inodes = shared.write("ann", 400, inodes=98_000)
+    assert (many_bytes.is_evicted, many_inodes.is_evicted) == (False, True)
+
+
+def test_a_shortage_of_inodes_costs_no_directory_that_has_its_own(shared):
+    volume = shared.write("bob", 400, is_exact=True)
+    shared.free_inodes = 10
+    shared.budget.enforce()
+    assert not volume.is_evicted
+
+
+def test_no_sandbox_is_suspected_of_hiding_the_caches_inodes(shared):
+    honest = shared.write("bob", 1)
+    shared.cached = disk.DiskAmount(inodes=99_000)
+    shared.free_inodes -= 99_000
+    shared.budget.enforce()
+
+    honest.may_have_changed = True
+    shared.budget.enforce()
+    assert not honest.is_evicted
+
+
 @pytest.mark.parametrize("evasion", ["hides files", "delays the measurement"])
 def test_evading_the_measurement_does_not_shift_the_penalty(shared, evasion):
     may_finish = threading.Event()
@@ -131,7 +159,7 @@ def test_files_that_escape_all_notice_cost_running_sandboxes_before_idle_ones(sh
     idle = shared.write("bob", 200)
     evader = shared.write("ann", 0)
     shared.free_mib -= 700
-    shared.budget._free_bytes = 0  # as if the evader had just been measured again
+    shared.budget._free = disk.DiskAmount()  # as if the evader had just been measured again
     evader.may_have_changed = True
     shared.budget.enforce()
     assert (idle.is_evicted, evader.is_evicted) == (False, True)
@@ -171,6 +199,6 @@ def test_a_measurement_notices_a_rename_that_hides_files_from_it(tmp_path, monke
         return size
 
     monkeypatch.setattr(file_trees, "_measure_entries", rename_after_listing)
-    used_bytes, may_have_missed_files = file_trees.measure_tree(str(tmp_path), 10 * MIB)
+    used_bytes, _, may_have_missed_files = file_trees.measure_tree(str(tmp_path), 10 * MIB)
     assert used_bytes < MIB
     assert may_have_missed_files

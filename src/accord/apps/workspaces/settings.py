@@ -6,6 +6,7 @@ from pathlib import Path
 
 from accord.config import AppSettings, Settings
 from accord.core.model.errors import Invalid
+from accord.core.scheduling.user_share import DEFAULT_USER_SHARE
 
 
 class WorkspaceSettings(AppSettings, frozen=True, kw_only=True):
@@ -22,10 +23,10 @@ class WorkspaceSettings(AppSettings, frozen=True, kw_only=True):
     """Above 1, the memory limits of an executor's workspaces may add up to this multiple of its
     ``memory_share``. If they really use more than that share, some are lost. It needs cgroups.
     """
-    user_share: float = 0.75
-    """The fraction of an executor's workspace memory, images and file descriptors that one user may
-    reserve. It applies to the amount that other users have not reserved. Set it to 1 on a server
-    with only one user.
+    user_share: float = DEFAULT_USER_SHARE
+    """The fraction of an executor's workspace memory, file descriptors, and bytes and inodes for images
+    that one user may reserve. It applies to the amount that other users have not reserved. Set it to 1 on
+    a server with only one user.
     """
     single_user: bool = False
     """Give workspaces only the user root, for an executor that has no range of uids. Changing a file's

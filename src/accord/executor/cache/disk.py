@@ -9,6 +9,7 @@ files itself (``DiskCache``); only the bookkeeping (``CacheIndex``) is shared.
 from __future__ import annotations
 
 import hashlib
+import math
 import os
 import re
 import tempfile
@@ -33,7 +34,7 @@ _ITEM_NAME_PATTERN = re.compile(r"[a-z]+-[0-9a-f]{64}")
 _MAX_ITEM_DIVISOR = 4
 """An item may fill at most 1/N of the cache, so that it cannot evict all others."""
 _DISK_SIZE_DIVISOR = 8
-"""The cache may fill at most 1/N of its disk."""
+"""The cache may fill at most 1/N of its disk's bytes, and of its inodes."""
 
 _log = logs.get_logger("executor.cache")
 
@@ -82,6 +83,7 @@ class CacheIndex:
         self._total_bytes = 0
         root.mkdir(mode=0o700, parents=True, exist_ok=True)
         self._max_bytes = _cap_to_disk(root, max_bytes)
+        self._max_items = os.statvfs(root).f_files // _DISK_SIZE_DIVISOR or math.inf
         self._restore()
 
     @property
@@ -117,7 +119,10 @@ class CacheIndex:
             is_short = space.free - size < 2 * space.reserve() or space.lacks_inodes(
                 2 * RESERVE_INODES
             )
-            if self._total_bytes + size <= self._max_bytes and not (space.size and is_short):
+            fits = (
+                self._total_bytes + size <= self._max_bytes and len(self._sizes) < self._max_items
+            )
+            if fits and not (space.size and is_short):
                 return True
             if not self._sizes:
                 return False

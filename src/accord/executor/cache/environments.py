@@ -6,8 +6,8 @@ Python packages are one layer. A layer of an image may link to or delete files o
 it is keyed by its own digest and theirs, like containerd's chain IDs. Images with the same base
 share its layers.
 
-A layer is unpacked in ``staging`` and then renamed to ``layers/KEY-BYTES-IDRANDOM``, so that a crash
-leaves it whole or absent. ID is the start of its archive's digest. A name is never reused, because idle
+A layer is unpacked in ``staging`` and then renamed to ``layers/KEY-BYTES-IDRANDOM-INODES``, so that a
+crash leaves it whole or absent. ID is the start of its archive's digest. A name is never reused, because idle
 sandboxes may still mount an evicted layer.
 
 ``checksums/KEY`` holds the digest of a layer's files. A layer that no longer matches it is fetched
@@ -16,13 +16,13 @@ again.
 
 from __future__ import annotations
 
-import errno
 import hashlib
 import heapq
 import math
 import os
 import re
 import shutil
+import sys
 import tempfile
 import threading
 from collections import OrderedDict
@@ -42,15 +42,23 @@ from accord.core.model.limits import MIB
 from accord.core.model.spec import Environment
 from accord.core.model.units import format_size
 from accord.core.scheduling.executor import SETUP_SLOT
+from accord.executor.cache.cache_disk import (
+    RESERVED_INODES,
+    CacheDisk,
+    CachedLayer,
+    Reservation,
+    sum_layers,
+)
 from accord.executor.cache.disk import SingleFlight
 from accord.executor.cache.inputs import InputFetcher
 from accord.executor.cache.precompiled import mount_for
 from accord.executor.cache.shared_layers import find_shared_layers, link_tree
+from accord.executor.cache.shares import Claim
 from accord.executor.cache.unpacking import (
     ARCHIVE_NAME,
     FILES_NAME,
     BadEnvironment,
-    DiskNeed,
+    OverBudget,
     Permits,
     Unpacker,
 )
@@ -64,9 +72,10 @@ from accord.executor.stopping import Stopped
 from accord.ports.clock import Clock
 from accord.ports.sandbox import ImageRoot, Mount, SandboxProvider
 from accord.sandbox.guest.file_trees import hash_tree
+from accord.sandbox.guest.unpack_layer import LayerLimits
 from accord.sandbox.launch.mounts import PACKAGES_MOUNT_POINT
 from accord.system import logs, syscalls
-from accord.system.disk import is_full_error
+from accord.system.disk import DiskAmount, is_full_error
 
 DEFAULT_CACHE_BYTES = 20 << 30
 _DISK_SHARE = 2 / 3
@@ -78,13 +87,19 @@ _MAX_GUESSED_SHARE = 0.25
 """A guess may take this part of the user's spare room. It can evict layers, and delay other pulls."""
 _MAX_REMEMBERED_SIZES = 100_000
 _BLOCK_BYTES = 4096
-_LAYER_NAME_PATTERN = re.compile(r"(?P<key>[0-9a-f]{64})-(?P<size>\d+)-\w+")
+_LAYER_NAME_PATTERN = re.compile(r"(?P<key>[0-9a-f]{64})-(?P<size>\d+)-\w+(?:-(?P<inodes>\d+))?")
+_USUAL_BYTES_PER_INODE = 16 << 10
+"""The default of mkfs.ext4. It estimates the inodes of a layer whose name, from 0.6, does not have them."""
+_LAYER_OVERHEAD = DiskAmount(inodes=3)
+"""A layer's top directory, and its two checksums."""
+_MIN_BUDGET_GROWTH = DiskAmount(MIB, 1000)
 _MAX_DISK_RESERVE_BYTES = 1024 * MIB
 _DISK_RESERVE_DIVISOR = 20
 """Unpacking leaves 1/N of the disk, up to ``_MAX_DISK_RESERVE_BYTES``, free for the results of other
 tasks.
 """
-_RESERVED_INODES = 1000
+_MIN_FREE_SHARE = 7 / 8
+"""An unpacker stops at this part of the reserves. The rest allows for the file system's own blocks."""
 _MAX_REMEMBERED_ERRORS = 1000
 _RECHECK_BACKOFF_FACTOR = 100.0
 """A layer is checked at its first use, and again after this multiple of the time that the check took."""
@@ -111,18 +126,12 @@ class EnvironmentSource(Protocol):
         """Release what ``acquire`` returned."""
 
 
-class _Layer(msgspec.Struct):
-    path: Path
-    size: int
-    """The size of the layer's files in bytes."""
-    users: int = 0
-    trusted_until: float = -math.inf
-    """When (monotonic) the layer's files must be checked again."""
-
-
-def read_layer_size(name: str) -> int:
-    """Return the size in bytes of one of an ``ImageRoot``'s layers, which is part of its name."""
-    return int(name.split("-")[1])
+def _parse_layer_name(name: str) -> tuple[str, DiskAmount] | None:
+    """Return a layer's key and what it takes, or None if this is not the name of a layer."""
+    if (match := _LAYER_NAME_PATTERN.fullmatch(name)) is None:
+        return None
+    size = int(match["size"])
+    return match["key"], DiskAmount(size, int(match["inodes"] or size // _USUAL_BYTES_PER_INODE))
 
 
 class LayerFiles:
@@ -131,28 +140,21 @@ class LayerFiles:
     A subclass can give them several owners.
     """
 
-    reserve_factor = 1
-    """The factor by which the disk space that unpacking leaves free is multiplied."""
     key_prefix = ""
     """A prefix for each layer's cache key.
 
     A subclass changes it, so that it never reuses layers whose files have other owners.
     """
 
-    def measure(self, unpacker: Unpacker, staging: Path, max_bytes: int) -> DiskNeed:
+    def measure(self, unpacker: Unpacker, staging: Path, max_bytes: int) -> DiskAmount:
         """Check a layer's archive, and return roughly what its files need."""
         return unpacker.measure(staging, max_bytes)
 
     def unpack(
-        self,
-        unpacker: Unpacker,
-        staging: Path,
-        max_bytes: int,
-        lower: Sequence[Path],
-        free_bytes: int,
-    ) -> int:
-        """Unpack an image's layer above the ``lower`` ones, and return its size in bytes."""
-        return unpacker.unpack_layer(staging, max_bytes, lower, free_bytes).size
+        self, unpacker: Unpacker, staging: Path, limits: LayerLimits, lower: Sequence[Path]
+    ) -> DiskAmount:
+        """Unpack an image's layer above the ``lower`` ones, and return what its files take."""
+        return unpacker.unpack_layer(staging, limits, lower)
 
     def hash(self, path: Path, user: str) -> bytes:  # noqa: ARG002 - a subclass charges the user
         return hash_tree(bytes(path))
@@ -163,17 +165,26 @@ class LayerFiles:
 
 
 class LayerSource:
-    """Provides an environment's archives from the store. A subclass can read elsewhere, and bound the room.
+    """Provides an environment's archives from the store. A subclass can read elsewhere.
 
-    Layers are given by their index in the environment.
+    Layers are given by their index in the environment. They are charged to the claims that are given,
+    which the caller releases together with the environment.
     """
 
     max_parallel_downloads = 1
     """Above 1, a layer that fails sets the caller's ``stop``, to end the other downloads."""
 
-    def __init__(self, inputs: InputFetcher, environment: Environment) -> None:
+    def __init__(
+        self,
+        inputs: InputFetcher,
+        environment: Environment,
+        inode_claim: Claim | None = None,
+        byte_claim: Claim | None = None,
+    ) -> None:
         self._inputs = inputs
         self.environment = environment
+        self.inode_claim = inode_claim
+        self.byte_claim = byte_claim
 
     def identify(self, index: int) -> str:
         """Return a layer's part of its cache key."""
@@ -192,12 +203,19 @@ class LayerSource:
     def note_ready(self, index: int) -> None:
         """Hear that a layer is in the cache."""
 
-    def charge(self, sizes: Mapping[str, int]) -> None:
-        """Hear how many bytes some layers are about to take, by cache key, and raise if they may not."""
+    def charge(self, amounts: Mapping[str, DiskAmount]) -> None:
+        """Charge what some layers are about to take, by cache key. Raises NoSpace or TooLarge."""
+        if self.byte_claim:
+            self.byte_claim.charge({key: amount.size for key, amount in amounts.items()})
+        if self.inode_claim:
+            self.inode_claim.charge({key: amount.inodes for key, amount in amounts.items()})
 
-    def count_spare_bytes(self) -> int | None:
-        """Return how many more bytes can be charged, or None if nothing is counted."""
-        return None
+    def count_available(self) -> DiskAmount:
+        """Return how much more can be charged."""
+        return DiskAmount(
+            self.byte_claim.count_available() if self.byte_claim else sys.maxsize,
+            self.inode_claim.count_available() if self.inode_claim else sys.maxsize,
+        )
 
 
 class _Acquisition(msgspec.Struct, kw_only=True, eq=False):
@@ -207,24 +225,15 @@ class _Acquisition(msgspec.Struct, kw_only=True, eq=False):
     unpacker: Unpacker
     slot: int
     keys: list[str]
-    held: dict[int, _Layer] = {}
+    held: dict[int, CachedLayer] = {}
     fetches: dict[int, Future[None]] = {}
 
-    def wait_for_lower(self, index: int) -> list[_Layer]:
+    def wait_for_lower(self, index: int) -> list[CachedLayer]:
         """Return the layers below this one. Raises what has kept one of them from being fetched."""
         for lower in range(index):
             if lower in self.fetches:
                 self.fetches[lower].result()
         return [self.held[lower] for lower in range(index)]
-
-
-class _Reservation(msgspec.Struct, eq=False):
-    """The disk space of a layer that is being fetched, including its archive."""
-
-    size: int = 0
-    inodes: int = 1
-    written: int = 0
-    """The part of ``size`` that is known to be on the disk already."""
 
 
 class EnvironmentCache:
@@ -233,6 +242,7 @@ class EnvironmentCache:
     With a ``max_bytes`` of 0, the size follows the disk's free space.
     ``first_uid`` is the lowest uid that sandboxes run as. Under root it decides who owns the layers.
     Layers that are already unpacked in ``toolchains_dir`` are linked instead of fetched.
+    ``disk`` is that of the executor's other caches, and is shared if this one is on it too.
     """
 
     def __init__(
@@ -245,7 +255,11 @@ class EnvironmentCache:
         first_uid: int = 0,
         files: LayerFiles | None = None,
         toolchains_dir: Path | None = None,
+        disk: CacheDisk | None = None,
     ) -> None:
+        self.reserve_factor = 1
+        """The factor by which the disk space that unpacking leaves free is multiplied."""
+        self.used = DiskAmount()
         self._toolchains_dir = toolchains_dir
         self._files = files or LayerFiles()
         self._layers_dir = directory / "layers"
@@ -261,17 +275,19 @@ class EnvironmentCache:
         self._check_permits = Permits(clock)
         """Cached layers have their own permits, so that slow archives of others cannot hold them up."""
         self._lock = threading.Lock()
-        self._layers: OrderedDict[str, _Layer] = OrderedDict()
+        self._layers: OrderedDict[str, CachedLayer] = OrderedDict()
         """The unpacked layers by key, the most recently used last."""
-        self._reservations: list[_Reservation] = []
         self._acquisitions: set[_Acquisition] = set()
-        self._needs: LRUCache[str, DiskNeed] = LRUCache(_MAX_REMEMBERED_SIZES)
+        self._needs: LRUCache[str, DiskAmount] = LRUCache(_MAX_REMEMBERED_SIZES)
         """What fetching a layer has needed, so that one without room is not downloaded again and again."""
         self._errors: LRUCache[_ErrorKey, str] = LRUCache(_MAX_REMEMBERED_ERRORS)
         """Recent unpacking errors, which are remembered so that a batch does not fetch a bad
         archive once per task.
         """
+
         directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+        self.disk = disk if disk and disk.holds(directory) else CacheDisk(directory)
+        self.disk.caches.append(self)
         self._restore()
 
     def _restore(self) -> None:
@@ -280,9 +296,10 @@ class EnvironmentCache:
         self._checksums_dir.mkdir(mode=0o700, exist_ok=True)
         self._layers_dir.mkdir(exist_ok=True)
         self._layers_dir.chmod(0o755)  # sandboxes mount it
+
         for path in sorted(self._layers_dir.iterdir(), key=lambda path: path.stat().st_mtime_ns):
-            if (match := _LAYER_NAME_PATTERN.fullmatch(path.name)) is not None:
-                self._layers[match["key"]] = _Layer(path, int(match["size"]))
+            if parsed := _parse_layer_name(path.name):
+                self._add_layer(parsed[0], CachedLayer(path, parsed[1]))
         self._evict_to_limit()
 
     @property
@@ -290,21 +307,21 @@ class EnvironmentCache:
         """The bytes that the cache may take now."""
         if self._max_bytes:
             return self._max_bytes
-        with self._lock:
-            written = sum(reservation.written for reservation in self._reservations)
-        disk = shutil.disk_usage(self._layers_dir)
-        spare = disk.free - self._count_reserved_bytes(disk.total)
-        return max(0, int(_DISK_SHARE * (spare + self._count_bytes() + written)))
+        other_caches_bytes = self.disk.count_used().size - self.used.size
+        room = self.disk.measure_room().size - other_caches_bytes - self._reserve_bytes
+        return max(0, int(_DISK_SHARE * room))
 
     @property
     def max_capacity(self) -> int:
         """The bytes that the cache could take if its disk had nothing else."""
-        return self._max_bytes or int(_DISK_SHARE * shutil.disk_usage(self._layers_dir).total)
+        return self._max_bytes or int(_DISK_SHARE * self.disk.total.size)
 
     def list_layer_ids(self, max_count: int) -> list[str]:
         """Return the starts of the archives' digests, for the largest layers."""
         with self._lock:
-            largest = heapq.nlargest(max_count, self._layers.values(), key=lambda layer: layer.size)
+            largest = heapq.nlargest(
+                max_count, self._layers.values(), key=lambda layer: layer.amount.size
+            )
         return [layer.path.name.split("-")[2][:LAYER_ID_CHARS] for layer in largest]
 
     def acquire(
@@ -353,25 +370,24 @@ class EnvironmentCache:
             keys.append(hashlib.sha256(f"{keys[-1]} {source.identify(index)}".encode()).hexdigest())
         return keys[1:]
 
-    def _estimate_need(self, job: _Acquisition, index: int) -> DiskNeed:
+    def _estimate_need(self, job: _Acquisition, index: int) -> DiskAmount:
         """Return what a layer takes. A new one needs its archive, and files of at least that size."""
         key = job.keys[index]
+        archive_bytes = job.source.environment.layers[index].size
         with self._lock:
             if layer := self._layers.get(key):
-                return DiskNeed(layer.size)
-            return self._needs.get(key) or DiskNeed(2 * job.source.environment.layers[index].size)
+                return layer.amount
+            return self._needs.get(key) or DiskAmount(2 * archive_bytes) + _LAYER_OVERHEAD
 
     def _charge_all(self, job: _Acquisition) -> None:
-        sizes = {key: self._estimate_need(job, index).size for index, key in enumerate(job.keys)}
-        job.source.charge(sizes)
+        needs = {key: self._estimate_need(job, index) for index, key in enumerate(job.keys)}
+        job.source.charge(needs)
 
     def _check_disk(self, job: _Acquisition, indexes: Sequence[int]) -> None:
         """Raise NoSpace if these layers are known not to fit, before any of them is downloaded."""
-        needs = [self._estimate_need(job, index) for index in indexes]
-        size = sum(need.size for need in needs)
-        inodes = sum(need.inodes for need in needs)
-        if (lacking := self._measure_lacking_bytes(size, inodes) - self._count_idle_bytes()) > 0:
-            raise NoSpace(f"The executor's disk lacks {format_size(lacking)} for the image.")
+        need = sum((self._estimate_need(job, index) for index in indexes), DiskAmount())
+        if (lacking := need - self._count_obtainable()).is_positive:
+            raise _describe_shortage(job, lacking)
 
     def _hold_all(self, job: _Acquisition) -> None:
         """Download the missing layers in parallel. Each is unpacked once those below it are."""
@@ -421,7 +437,7 @@ class EnvironmentCache:
             unpacked.layers if isinstance(unpacked, ImageRoot) else [Path(unpacked.source).name]
         )
 
-    def _hold(self, key: str, *, unchecked: bool = False) -> _Layer | None:
+    def _hold(self, key: str, *, unchecked: bool = False) -> CachedLayer | None:
         """Mark a layer as in use and return it, or return None if it is not cached.
 
         A layer that is due for a checksum check is returned only with ``unchecked``.
@@ -435,7 +451,7 @@ class EnvironmentCache:
             if not unchecked and self._clock.monotonic() >= layer.trusted_until:
                 return None
             if not layer.users and not layer.path.exists():  # someone has cleaned up the disk
-                del self._layers[key]
+                self._remove_layer(key)
                 return None
             layer.users += 1
             return layer
@@ -454,7 +470,7 @@ class EnvironmentCache:
 
     # -- fetching ------------------------------------------------------------------------
 
-    def _fetch_once(self, job: _Acquisition, index: int) -> _Layer:
+    def _fetch_once(self, job: _Acquisition, index: int) -> CachedLayer:
         """Mark a layer as in use, fetching it unless another run does so first."""
         key = job.keys[index]
         requested = job.source.environment
@@ -499,25 +515,29 @@ class EnvironmentCache:
 
         return permits.hold(user, job.unpacker.stop, is_shared)
 
-    def _check_and_hold(self, key: str, user: str) -> _Layer | None:
+    def _check_and_hold(self, key: str, user: str) -> CachedLayer | None:
         """Use a layer if it is intact, and otherwise delete it. Raises Corrupt if other runs still use it."""
         if (layer := self._hold(key, unchecked=True)) is None:
             return None
 
-        # A layer counts as damaged if it cannot be read, or lacks its checksum.
-        with suppress(OSError, SandboxError):
+        try:
             digest, trusted_until = self._hash_layer(layer.path, user)
-            if (self._checksums_dir / key).read_bytes() == digest:
-                layer.trusted_until = trusted_until
-                return layer
+            is_intact = (self._checksums_dir / key).read_bytes() == digest
+        except (OSError, SandboxError):  # the layer or its checksum cannot be read
+            is_intact = False
+        except BaseException:
+            self._release_layers([layer.path.name])
+            raise
+        if is_intact:
+            layer.trusted_until = trusted_until
+            return layer
 
         _log.warning("A layer is damaged", extra={"action": "cache_corrupt", "item": key})
         with self._lock:
             layer.users -= 1
             if layer.users:
                 raise Corrupt("The executor's copy of the environment is damaged.")
-            del self._layers[key]
-        self._delete_layer(layer.path)
+        self.evict(layer)
         return None
 
     def _hash_layer(self, path: Path, user: str) -> tuple[bytes, float]:
@@ -527,20 +547,23 @@ class EnvironmentCache:
         now = self._clock.monotonic()
         return digest, now + _RECHECK_BACKOFF_FACTOR * (now - started_at)
 
-    def _link(self, job: _Acquisition, index: int) -> _Layer | None:
+    def _link(self, job: _Acquisition, index: int) -> CachedLayer | None:
         """Use a layer of a toolchain on this machine. Return None if none is intact and can be linked."""
         key = job.keys[index]
         shared = find_shared_layers(self._toolchains_dir, key) if self._toolchains_dir else ()
         for source, checksum in shared:
-            size = read_layer_size(source.name)
-            if size + sum(layer.size for layer in job.wait_for_lower(index)) > self.capacity:
+            if (parsed := _parse_layer_name(source.name)) is None:
+                continue
+            amount = parsed[1]
+            if amount.size + sum_layers(job.wait_for_lower(index)).size > self.capacity:
                 return None
-            self._evict_to_limit(size)
+
+            self._evict_to_limit(amount.size)
             try:
                 with self._create_staging() as staging:
                     link_tree(source, staging / FILES_NAME)
                     self._write_checksums(key, checksum, hash_metadata(staging / FILES_NAME))
-                    path = self._layers_dir / f"{key}-{size}-{staging.name}"
+                    path = self._name_layer(key, amount, staging)
                     (staging / FILES_NAME).rename(path)
             except OSError as error:
                 _log.info(
@@ -548,18 +571,21 @@ class EnvironmentCache:
                     extra={"action": "layer_not_shared", "reason": str(error)},
                 )
                 continue
-            with self._lock:
-                self._layers[key] = _Layer(path, size)
+
+            self._add_layer(key, CachedLayer(path, amount))
             if (linked := self._check_and_hold(key, job.unpacker.user)) is not None:
                 return linked
         return None
+
+    def _name_layer(self, key: str, amount: DiskAmount, staging: Path) -> Path:
+        return self._layers_dir / f"{key}-{amount.size}-{staging.name}-{amount.inodes}"
 
     def _write_checksums(self, key: str, digest: bytes, metadata: bytes) -> None:
         """Raises OSError. Without its checksum, a layer would later count as damaged while it is in use."""
         (self._checksums_dir / key).write_bytes(digest)
         (self._checksums_dir / f"{key}{METADATA_SUFFIX}").write_bytes(metadata)
 
-    def _fetch(self, job: _Acquisition, index: int) -> _Layer:
+    def _fetch(self, job: _Acquisition, index: int) -> CachedLayer:
         key = job.keys[index]
         requested = job.source.environment
         archive = requested.layers[index]
@@ -573,88 +599,131 @@ class EnvironmentCache:
                 "layer": archive.digest,
             },
         )
+
         with (
-            self._reserve(DiskNeed(archive.size)) as room,
+            self.disk.open_reservation(self) as room,
             self._create_staging(archive.digest[:LAYER_ID_CHARS]) as staging,
         ):
+            self._resize(job, room, DiskAmount(archive.size))
             save = partial(self._save_archive, job, key, room, staging / ARCHIVE_NAME)
             job.source.download(index, save, job.unpacker.stop)
+
             lower = job.wait_for_lower(index)
             with self._hold_permit(self._unpack_permits, job, key):
-                size = self._unpack(job, lower, room, staging)
+                room.is_unpacking = True
+                amount = self._unpack(job, lower, room, staging) + _LAYER_OVERHEAD
+                self._charge(job, key, room.written + amount)
                 (staging / ARCHIVE_NAME).unlink()
-                job.source.charge({key: room.written + size})
-                room.size = room.written = size
+                room.amount = room.written = amount
                 digest, trusted_until = self._hash_layer(staging / FILES_NAME, job.unpacker.user)
+
             syscalls.sync_file_system(str(staging))
-            path = self._layers_dir / f"{key}-{size}-{staging.name}"
+            path = self._name_layer(key, amount, staging)
             self._write_checksums(key, digest, hash_metadata(staging / FILES_NAME))
             (staging / FILES_NAME).rename(path)
-            layer = _Layer(path, size, users=1, trusted_until=trusted_until)
-            with self._lock:
-                self._layers[key] = layer
-                room.size = room.written = 0
+
+            layer = CachedLayer(path, amount, users=1, trusted_until=trusted_until)
+            room.amount = room.written = DiskAmount()
+            self._add_layer(key, layer)
             return layer
 
     def _save_archive(
-        self, job: _Acquisition, key: str, room: _Reservation, path: Path, chunks: Iterator[bytes]
+        self, job: _Acquisition, key: str, room: Reservation, path: Path, chunks: Iterator[bytes]
     ) -> None:
-        room.written = 0
+        room.written = DiskAmount()
         with path.open("wb") as file:
             path.chmod(0o644)
             for chunk in chunks:
-                if (size := room.written + len(chunk)) > room.size:  # the source decompresses it
-                    self._charge_need(job, key, room, DiskNeed(2 * size - room.written))
-                room.written += file.write(chunk)
+                size = room.written.size + len(chunk)
+                if size > room.amount.size:  # the source decompresses it
+                    self._reserve_budget(job, key, room, DiskAmount(size + len(chunk)))
+                room.written += DiskAmount(file.write(chunk))
 
-    def _charge_need(self, job: _Acquisition, key: str, room: _Reservation, need: DiskNeed) -> None:
-        """Get room for ``need`` beside a layer's archive, and remember that the layer takes both."""
+    def _charge(self, job: _Acquisition, key: str, need: DiskAmount) -> None:
+        """Charge what a layer and its archive are known to need, and remember that."""
         with self._lock:
-            self._needs[key] = DiskNeed(room.written + need.size, need.inodes)
-        job.source.charge({key: room.written + need.size})
-        self._resize(room, need)
+            self._needs[key] = need
+        job.source.charge({key: need})
+
+    def _reserve_budget(
+        self,
+        job: _Acquisition,
+        key: str,
+        room: Reservation,
+        need: DiskAmount,
+        margin: DiskAmount = DiskAmount(),
+    ) -> DiskAmount:
+        """Get room beside a layer's archive for ``need``, and for as much of ``margin`` as there is.
+
+        Return the budget for its files. Raises NoSpace or TooLarge.
+        """
+        self._charge(job, key, room.written + need + _LAYER_OVERHEAD)
+        self._resize(job, room, need)
+        if not margin.is_positive:
+            return need
+
+        available = job.source.count_available().at_most(self._count_obtainable())
+        budget = need + margin.at_most(available).at_least(DiskAmount())
+        job.source.charge({key: room.written + budget + _LAYER_OVERHEAD})
+        self._resize(job, room, budget)
+        return budget
 
     def _unpack(
-        self, job: _Acquisition, lower: list[_Layer], room: _Reservation, staging: Path
-    ) -> int:
-        """Unpack a downloaded archive within reserved room, and return the size of its files."""
+        self, job: _Acquisition, lower: list[CachedLayer], room: Reservation, staging: Path
+    ) -> DiskAmount:
+        """Unpack a downloaded archive within reserved room, and return what its files take."""
         key = job.keys[len(lower)]
-        unpacker = job.unpacker
-        is_image = job.source.environment.image is not None
-        max_bytes = self.max_capacity - sum(layer.size for layer in lower)
-        unpack = partial(
-            self._files.unpack, unpacker, staging, max_bytes, [layer.path for layer in lower]
-        )
-        # Measuring an archive costs half as much as unpacking it. With ample room, a guess will do.
-        guess = _GUESSED_EXPANSION * room.written + _MIN_GUESSED_BYTES
-        if is_image and guess <= _MAX_GUESSED_SHARE * (job.source.count_spare_bytes() or 0):
+        max_bytes = self.max_capacity - sum_layers(lower).size
+        if job.source.environment.image is None:
+            return self._unpack_packages(job, key, room, staging, max_bytes)
+
+        def unpack(budget: DiskAmount) -> DiskAmount:
+            limits = self._make_limits(max_bytes, budget)
             try:
-                job.source.charge({key: room.written + guess})
-                self._resize(room, DiskNeed(guess, guess // _BLOCK_BYTES))
-                return unpack(guess)
-            except (NoSpace, OSError):
-                self._files.delete(staging / FILES_NAME)
-        # The archive is measured first, so that a decompression bomb neither evicts nor writes anything.
-        need = self._files.measure(unpacker, staging, max_bytes)
-        self._charge_need(job, key, room, need)
-        if not is_image:
-            return self._unpack_packages(staging, max_bytes, unpacker, job.slot)
-        if job.source.count_spare_bytes() is None:
-            return unpack(need.size + max(0, -self._measure_lacking_bytes()))
-        while True:  # links can make it take more than was measured, and that must be charged too
-            try:
-                return unpack(need.size)
+                return self._files.unpack(job.unpacker, staging, limits, [x.path for x in lower])
             except NoSpace:
                 self._files.delete(staging / FILES_NAME)
-            need = DiskNeed(need.size + max(need.size // 2, MIB), need.inodes)
-            self._charge_need(job, key, room, need)
+                raise
 
-    def _unpack_packages(self, staging: Path, max_bytes: int, unpacker: Unpacker, slot: int) -> int:
-        size = unpacker.unpack_packages(staging, max_bytes).size
-        if unpacker.compile_bytecode(staging, slot):
-            with self._reserve(unpacker.measure(staging, max_bytes - size)):
-                size += unpacker.unpack_packages(staging, max_bytes - size).size
-        return size
+        # Measuring an archive costs half as much as unpacking it. With ample room, a guess will do.
+        if guess := _guess_budget(job.source, room.written.size):
+            with suppress(NoSpace):
+                job.source.charge({key: room.written + guess + _LAYER_OVERHEAD})
+                self._resize(job, room, guess)
+                return unpack(guess)
+
+        # The archive is measured first, so that a decompression bomb neither evicts nor writes anything.
+        need = self._files.measure(job.unpacker, staging, max_bytes)
+        budget = self._reserve_budget(job, key, room, need)
+        while True:
+            try:
+                return unpack(budget)
+            except OverBudget as error:  # links and whiteouts take more than can be measured
+                need = need.at_least(error.needed)
+            budget = self._reserve_budget(job, key, room, need, need + _MIN_BUDGET_GROWTH)
+
+    def _unpack_packages(
+        self, job: _Acquisition, key: str, room: Reservation, staging: Path, max_bytes: int
+    ) -> DiskAmount:
+        def unpack_beside(used: DiskAmount) -> DiskAmount:
+            need = job.unpacker.measure(staging, max_bytes - used.size)
+            self._reserve_budget(job, key, room, used + need)
+            limits = self._make_limits(max_bytes - used.size, need)
+            return used + job.unpacker.unpack_packages(staging, limits)
+
+        amount = unpack_beside(DiskAmount())
+        if job.unpacker.compile_bytecode(staging, job.slot):
+            return unpack_beside(amount)
+        return amount
+
+    def _make_limits(self, max_bytes: int, budget: DiskAmount) -> LayerLimits:
+        return LayerLimits(
+            max_bytes,
+            budget.size,
+            budget.inodes,
+            min_free_bytes=int(_MIN_FREE_SHARE * self._reserve_bytes),
+            min_free_inodes=int(_MIN_FREE_SHARE * RESERVED_INODES),
+        )
 
     @contextmanager
     def _create_staging(self, prefix: str = "tmp") -> Iterator[Path]:
@@ -667,87 +736,82 @@ class EnvironmentCache:
 
     # -- making room ---------------------------------------------------------------------
 
-    @contextmanager
-    def _reserve(self, need: DiskNeed) -> Iterator[_Reservation]:
-        """Reserve disk space for the duration of a ``with`` block. Raises OSError if there is none."""
-        reservation = _Reservation()
-        with self._lock:
-            self._reservations.append(reservation)
-        try:
-            self._resize(reservation, need)
-            yield reservation
-        finally:
-            with self._lock:
-                self._reservations.remove(reservation)
+    @property
+    def _reserve_bytes(self) -> int:
+        """How much of the disk unpacking leaves free."""
+        reserve = min(_MAX_DISK_RESERVE_BYTES, self.disk.total.size // _DISK_RESERVE_DIVISOR)
+        return self.reserve_factor * reserve
 
-    def _resize(self, reservation: _Reservation, need: DiskNeed) -> None:
-        """Make room for ``need`` beyond what has been written. Raises OSError if there is none."""
-        reservation.size = reservation.written + need.size
-        reservation.inodes = need.inodes
-        if lacking := self.shrink():
-            reservation.size = reservation.written
-            reservation.inodes = 1
-            raise OSError(errno.ENOSPC, f"it lacks {format_size(lacking)}")
+    def _measure_lacking(self) -> DiskAmount:
+        return self.disk.measure_lacking(self._reserve_bytes)
+
+    def _count_obtainable(self) -> DiskAmount:
+        """Return how much more could be reserved after evicting all idle layers of the disk."""
+        idle = [layer for cache in self.disk.caches for layer in cache.list_idle_layers()]
+        return sum_layers(idle) - self._measure_lacking()
+
+    def _resize(self, job: _Acquisition, room: Reservation, need: DiskAmount) -> None:
+        """Make room for ``need`` beyond what has been written. Raises NoSpace."""
+        self.disk.measure_room()  # afterwards, the reservation could explain what others have written
+        previous = room.amount
+        room.amount = room.written + need
+
+        if self._measure_lacking().is_positive:
+            # Nothing is evicted unless that is enough.
+            if not (DiskAmount() - self._count_obtainable()).is_positive:
+                others = [cache for cache in self.disk.caches if cache is not self]
+                self.disk.evict(self._measure_lacking, [self, *others])
+            if (lacking := self._measure_lacking()).is_positive:
+                room.amount = previous
+                raise _describe_shortage(job, lacking)
+
         self._evict_to_limit()
 
-    def _count_reserved_bytes(self, disk_bytes: int) -> int:
-        """Return how much of a disk unpacking leaves free."""
-        return self._files.reserve_factor * min(
-            _MAX_DISK_RESERVE_BYTES, disk_bytes // _DISK_RESERVE_DIVISOR
-        )
+    def shrink(self, *, is_urgent: bool = False) -> None:
+        """Delete idle layers until the disk has its minimum of free bytes and inodes.
 
-    def _count_idle_bytes(self) -> int:
-        with self._lock:
-            return sum(layer.size for layer in self._layers.values() if not layer.users)
-
-    def _measure_lacking_bytes(self, extra_bytes: int = 0, extra_inodes: int = 0) -> int:
-        """Return by how many bytes the reservations exceed the free space; negative if they fit.
-
-        A missing inode counts as one block.
+        If all idle layers would not be enough, they are deleted only with ``is_urgent``.
         """
-        disk = os.statvfs(self._layers_dir)
-        reserve = self._count_reserved_bytes(disk.f_blocks * disk.f_frsize)
-        with self._lock:
-            size = extra_bytes + sum(need.size - need.written for need in self._reservations)
-            inodes = extra_inodes + sum(need.inodes for need in self._reservations)
-        free_inodes = disk.f_favail if disk.f_files else disk.f_blocks  # Btrfs has no limit
-        lacking_inodes = inodes + self._files.reserve_factor * _RESERVED_INODES - free_inodes
-        return max(size + reserve - disk.f_bavail * disk.f_frsize, lacking_inodes * disk.f_frsize)
-
-    def shrink(self, extra_bytes: int = 0, *, is_urgent: bool = False) -> int:
-        """Delete idle layers until the disk has its minimum free space, plus ``extra_bytes``.
-
-        Return the bytes that are still lacking. If all idle layers would not be enough, they are deleted
-        only with ``is_urgent``.
-        """
-        while (lacking := self._measure_lacking_bytes(extra_bytes)) > 0:
-            if (self._count_idle_bytes() < lacking and not is_urgent) or not self._evict_oldest():
-                return lacking
-        return 0
+        if not (lacking := self._measure_lacking()).is_positive:
+            return
+        if is_urgent or not (lacking - sum_layers(self.list_idle_layers())).is_positive:
+            self.disk.evict(self._measure_lacking, [self])
 
     def _evict_to_limit(self, incoming_bytes: int = 0) -> None:
-        with self._lock:
-            incoming_bytes += sum(reservation.size for reservation in self._reservations)
-        capacity = self.capacity
-        while self._count_bytes() + incoming_bytes > capacity and self._evict_oldest():
-            pass
+        disk = self.disk
+        max_bytes = self.capacity - disk.count_reserved(self).size - incoming_bytes
+        disk.evict(lambda: DiskAmount(size=self.used.size - max_bytes), [self])
 
-    def _count_bytes(self) -> int:
-        with self._lock:
-            return sum(layer.size for layer in self._layers.values())
+        max_inodes = disk.count_inode_capacity() - disk.count_reserved().inodes
+        disk.evict(lambda: DiskAmount(inodes=disk.count_used().inodes - max_inodes), disk.caches)
 
-    def _evict_oldest(self) -> bool:
-        """Delete the least recently used layer that is not in use. Return False if there is none."""
+    def _add_layer(self, key: str, layer: CachedLayer) -> None:
         with self._lock:
-            key = next((key for key, layer in self._layers.items() if not layer.users), None)
-            if key is None:
-                return False
-            path = self._layers.pop(key).path
+            if key in self._layers:  # an earlier process could not delete it
+                self._remove_layer(key)
+            self._layers[key] = layer
+            self.used += layer.amount
+
+    def _remove_layer(self, key: str) -> None:
+        """Forget a layer. The caller holds the lock."""
+        self.used -= self._layers.pop(key).amount
+
+    def list_idle_layers(self) -> list[CachedLayer]:
+        """Return the layers that are not in use, the least recently used first."""
+        with self._lock:
+            return [layer for layer in self._layers.values() if not layer.users]
+
+    def evict(self, layer: CachedLayer) -> None:
+        """Delete a layer, unless it has come into use."""
+        key = layer.path.name.partition("-")[0]
+        with self._lock:
+            if layer.users or self._layers.get(key) is not layer:
+                return
+            self._remove_layer(key)
             for suffix in ("", METADATA_SUFFIX, SUSPECT_SUFFIX):
                 with suppress(OSError):  # it is missing, or is replaced at the next fetch
                     (self._checksums_dir / f"{key}{suffix}").unlink()
-        self._delete_layer(path)
-        return True
+        self._delete_layer(layer.path)
 
     def _delete_layer(self, path: Path) -> None:
         # The layer is renamed first, so that a crash cannot leave half a layer. If that fails, it is
@@ -755,3 +819,23 @@ class EnvironmentCache:
         with suppress(OSError):
             path = path.rename(self._staging_dir / path.name)
         self._files.delete(path)
+
+
+def _guess_budget(source: LayerSource, archive_bytes: int) -> DiskAmount | None:
+    """Return a budget that most layers of this size fit, or None if the user has no room to spare for it."""
+    if source.byte_claim is None:
+        return None
+    available = source.count_available()
+    size = _GUESSED_EXPANSION * archive_bytes + _MIN_GUESSED_BYTES
+    if size > _MAX_GUESSED_SHARE * available.size:
+        return None
+    inodes = min(size // _BLOCK_BYTES, int(_MAX_GUESSED_SHARE * available.inodes))
+    return DiskAmount(size, max(0, inodes))
+
+
+def _describe_shortage(job: _Acquisition, lacking: DiskAmount) -> NoSpace:
+    missing = format_size(lacking.size) if lacking.size > 0 else f"{lacking.inodes:,} inodes"
+    return NoSpace(
+        f"The executor's disk has no room for the environment {job.source.environment.name}: "
+        f"it lacks {missing}. Free some, or use a smaller environment."
+    )

@@ -5,14 +5,11 @@ The archives are untrusted, so they are parsed only inside sandboxes.
 
 from __future__ import annotations
 
-import sys
 import threading
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
-
-import msgspec
 
 from accord.core.model.errors import Invalid, NoSpace, SandboxError, Starved
 from accord.core.model.limits import MIB, MIN_LIMITS, Limits
@@ -22,9 +19,16 @@ from accord.executor.stopping import Stopped
 from accord.executor.toolchains import sandbox_env
 from accord.ports.clock import Clock
 from accord.ports.sandbox import Command, CommandResult, Mount, OutputSink, SandboxProvider
-from accord.sandbox.guest.unpack_layer import EXIT_BAD_ARCHIVE, EXIT_NO_SPACE, MAX_MEMORY_BYTES
+from accord.sandbox.guest.unpack_layer import (
+    EXIT_BAD_ARCHIVE,
+    EXIT_NO_SPACE,
+    EXIT_OVER_BUDGET,
+    MAX_MEMORY_BYTES,
+    LayerLimits,
+)
 from accord.sandbox.launch.code_bundle import read_source
 from accord.sandbox.launch.mounts import PACKAGES_MOUNT_POINT
+from accord.system.disk import DiskAmount
 
 ARCHIVE_NAME = "archive"
 FILES_NAME = "files"
@@ -51,14 +55,6 @@ if not any(glob.iglob("**/*.pyc", recursive=True)):
 """A script that writes a tar archive of the packages' bytecode, unless they already include bytecode."""
 
 
-class DiskNeed(msgspec.Struct, frozen=True):
-    """The disk space and inodes that a set of files needs."""
-
-    size: int
-    """The total size of the files in bytes."""
-    inodes: int = 1
-
-
 class BadEnvironment(Invalid):
     """The bytes of an environment's archive prove that it cannot be unpacked.
 
@@ -67,6 +63,32 @@ class BadEnvironment(Invalid):
 
     def __init__(self, message: str) -> None:
         super().__init__(message, field="environment")
+
+
+class OverBudget(NoSpace):
+    """An archive's files take more than was reserved for them: at least ``needed``."""
+
+    def __init__(self, message: str, needed: DiskAmount = DiskAmount()) -> None:
+        super().__init__(message)
+        self.needed = needed
+
+
+def parse_outcome(subject: str, exit_code: int | None, output: str) -> DiskAmount:
+    """Return what ``guest.unpack_layer`` has counted, or raise the error for which its exit code stands.
+
+    ``subject`` starts the message.
+    """
+    if exit_code == EXIT_BAD_ARCHIVE:
+        raise BadEnvironment(f"{subject}: {output}. Change that, and create it again.")
+    if exit_code == EXIT_NO_SPACE:
+        raise NoSpace(f"{subject}, because the executor's disk is full.")
+    if exit_code not in (0, EXIT_OVER_BUDGET):
+        raise SandboxError(f"{subject}: {output}")
+
+    amount = DiskAmount(*map(int, output.split()))
+    if exit_code == EXIT_OVER_BUDGET:
+        raise OverBudget(f"{subject} within the room that was reserved for it.", amount)
+    return amount
 
 
 class Permits:
@@ -112,7 +134,8 @@ class Unpacker:
     """Unpacks the archives of one environment, within ``cpu_seconds`` in all.
 
     Each method works on a staging directory. They raise BadEnvironment, also for an archive that needs more
-    CPU time; Starved if the machine is too busy or its disk hangs; NoSpace, Stopped and SandboxError.
+    CPU time; Starved if the machine is too busy or its disk hangs; OverBudget, NoSpace, Stopped and
+    SandboxError.
     """
 
     def __init__(
@@ -129,23 +152,21 @@ class Unpacker:
         self._max_cpu_seconds = self.cpu_seconds_left = cpu_seconds
         self.stop = stop
 
-    def measure(self, staging: Path, max_bytes: int) -> DiskNeed:
-        """Check the archive without writing anything, and return roughly the disk space that its
-        files need.
-        """
-        return self._run_script("measure", staging, max_bytes)
+    def measure(self, staging: Path, max_bytes: int) -> DiskAmount:
+        """Check the archive without writing anything, and return roughly what its files need.
 
-    def unpack_packages(self, staging: Path, max_bytes: int) -> DiskNeed:
-        return self._run_script("packages", staging, max_bytes)
+        Links and whiteouts can make them take more.
+        """
+        return self._run_script("measure", staging, LayerLimits(max_bytes))
+
+    def unpack_packages(self, staging: Path, limits: LayerLimits) -> DiskAmount:
+        return self._run_script("packages", staging, limits)
 
     def unpack_layer(
-        self, staging: Path, max_bytes: int, lower_layers: Sequence[Path], free_bytes: int
-    ) -> DiskNeed:
-        """Unpack an image's layer. ``lower_layers`` share one parent directory; the lowest comes first.
-
-        Links can make it take more than was measured, so it stops before it exceeds ``free_bytes``.
-        """
-        return self._run_script("image", staging, max_bytes, lower_layers, free_bytes)
+        self, staging: Path, limits: LayerLimits, lower_layers: Sequence[Path]
+    ) -> DiskAmount:
+        """Unpack an image's layer. ``lower_layers`` share one parent directory; the lowest comes first."""
+        return self._run_script("image", staging, limits, lower_layers)
 
     def compile_bytecode(self, staging: Path, slot: int) -> bool:
         """Replace the archive with one of the unpacked packages' bytecode. Return whether there is any.
@@ -173,20 +194,16 @@ class Unpacker:
             return result.exit_code == 0 and result.limit is None and archive.tell() > 0
 
     def _run_script(
-        self,
-        action: str,
-        staging: Path,
-        max_bytes: int,
-        lower_layers: Sequence[Path] = (),
-        free_bytes: int = sys.maxsize,
-    ) -> DiskNeed:
+        self, action: str, staging: Path, limits: LayerLimits, lower_layers: Sequence[Path] = ()
+    ) -> DiskAmount:
         mounts = [self._mount(staging, "/staging", writable=True)]
         root = mounts[0].target or mounts[0].source
         paths = [f"{root}/{FILES_NAME}", *(f"/layers/{path.name}" for path in lower_layers[::-1])]
         if lower_layers:
             mounts.append(self._mount(lower_layers[0].parent, "/layers"))
+
         script = read_source("accord.sandbox.guest.unpack_layer")
-        arguments = (action, f"{root}/{ARCHIVE_NAME}", str(max_bytes), str(free_bytes), *paths)
+        arguments = (action, f"{root}/{ARCHIVE_NAME}", limits.encode(), *paths)
         seconds = self.cpu_seconds_left
         command = Command(
             argv=(self._provider.python, "-I", "-S", "-c", script, *arguments),
@@ -199,30 +216,29 @@ class Unpacker:
                 open_files=1024,
             ),
         )
+
         stdout = bytearray()
         stderr = bytearray()
         result = self._run(
             command, SETUP_SLOT, _SANDBOX_DISK_BYTES, mounts, stdout.extend, stderr.extend
         )
-        self._raise_for_result(result, (stdout or stderr[-500:]).decode(errors="replace").strip())
-        return DiskNeed(*map(int, stdout.split()))
+        return self._parse_result(
+            result, (stdout or stderr[-500:]).decode(errors="replace").strip()
+        )
 
-    def _raise_for_result(self, result: CommandResult, output: str) -> None:
+    def _parse_result(self, result: CommandResult, output: str) -> DiskAmount:
         subject = f"The environment {self._name} cannot be unpacked"
         # Unpacking never sleeps, so only a slow disk can make it reach the wall time limit.
         if result.limit == "wall":
             raise Starved(f"{subject} in time, because the executor's disk does not respond.")
+
         reason_by_limit: dict[str | None, str] = {
             "cpu": f"it takes more than {self._max_cpu_seconds:.0f} s of CPU time",
             "memory": "its headers are too large",
         }
-        if result.limit in reason_by_limit or result.exit_code == EXIT_BAD_ARCHIVE:
-            reason = reason_by_limit.get(result.limit, output)
-            raise BadEnvironment(f"{subject}: {reason}. Change that, and create it again.")
-        if result.exit_code == EXIT_NO_SPACE:
-            raise NoSpace(f"{subject}, because the executor's disk is full.")
-        if result.exit_code != 0:
-            raise SandboxError(f"{subject}: {output}")
+        if result.limit in reason_by_limit:
+            return parse_outcome(subject, EXIT_BAD_ARCHIVE, reason_by_limit[result.limit])
+        return parse_outcome(subject, result.exit_code, output)
 
     def _run(
         self,

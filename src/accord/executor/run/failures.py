@@ -16,6 +16,7 @@ from accord.core.model.errors import (
     NotFound,
     SandboxError,
     Starved,
+    TooLarge,
     ToolchainBroken,
 )
 from accord.core.model.limits import MIB
@@ -89,7 +90,7 @@ def internal_failure(message: str, *, started: bool = True) -> Failure:
 def _classify_error(error: Exception) -> tuple[ErrorClass, str]:
     if isinstance(error, Invalid):
         return ErrorClass.BAD_INPUT, error.message
-    if isinstance(error, NoSpace):
+    if isinstance(error, (NoSpace, TooLarge)):  # another executor may have a larger disk
         return ErrorClass.NO_SPACE, error.message
     if any(map(disk.is_full_error, _exception_chain(error))):
         return ErrorClass.NO_SPACE, "The executor's disk is full."

@@ -243,8 +243,10 @@ class Slot:
             message = f"The executor could not start a slot worker: {reason}"
             return Failure(error_class=ErrorClass.RESOURCE_FAIL, message=message, started=False)
         wait_for_privacy = partial(self._enter_gate, activity, confidential=True)
-        spec = activity.job.required_assignment.task.spec
-        calls = SharedCalls(self._parts.shared, spec, worker.work, activity.stop, wait_for_privacy)
+        task = activity.job.required_assignment.task
+        calls = SharedCalls(
+            self._parts.shared, task.spec, task.user, worker.work, activity.stop, wait_for_privacy
+        )
         try:
             return self._serve_worker(activity, worker, calls)
         except Exception as error:  # noqa: BLE001 - otherwise the slot would stay busy forever

@@ -24,9 +24,10 @@ from accord.core.model.spec import Environment, Spec
 from accord.core.scheduling.executor import SETUP_SLOT
 from accord.core.scheduling.matching import blob_contents
 from accord.executor.cache.disk import CacheLedger, CallGroup, SharedCall
-from accord.executor.cache.environments import EnvironmentSource, UnpackedEnvironment
+from accord.executor.cache.environments import EnvironmentCache, LayerSource, UnpackedEnvironment
 from accord.executor.cache.inputs import BlobSource, InputFetcher, LiveInputFeeder
 from accord.executor.cache.precompiled import LibraryCache, LibraryRequest
+from accord.executor.cache.shares import Claim
 from accord.executor.workers.messages import SharedCallReply, SharedCallRequest
 from accord.ports.clock import Clock
 from accord.ports.sandbox import ImageRoot
@@ -50,7 +51,7 @@ class SharedParts(msgspec.Struct, frozen=True):
     ledger: CacheLedger
     calls: CallGroup
     libraries: LibraryCache
-    environments: EnvironmentSource
+    environments: EnvironmentCache
     containers: Containers | None = None
 
 
@@ -64,6 +65,7 @@ class SharedCalls:
         self,
         parts: SharedParts,
         spec: Spec,
+        user: str,
         connection: Connection,
         stop: threading.Event,
         wait_for_privacy: Callable[[], bool],
@@ -71,6 +73,7 @@ class SharedCalls:
         self.wait_for_privacy = wait_for_privacy
         self._parts = parts
         self._spec = spec
+        self._user = user
         self._connection = connection
         self._stop = stop
         self._held = ExitStack()
@@ -146,9 +149,7 @@ class SharedCalls:
         self._parts.libraries.request_build(request, self._stop)
 
     def acquire_environment(self, requested: Environment, slot: int) -> UnpackedEnvironment:
-        unpacked = self._parts.environments.acquire(requested, slot, self._stop)
-        self._environments.callback(self._parts.environments.release, unpacked)
-        return unpacked
+        return self._hold(self._parts.environments, requested, slot)
 
     def acquire_container_image(
         self, requested: Environment, user: str
@@ -156,9 +157,20 @@ class SharedCalls:
         """Return an image, the ids that own it, and a directory for the files of containers."""
         if (containers := self._parts.containers) is None:
             raise SandboxError("The executor can run no containers. See its log for the reason.")
-        image = containers.images.acquire(requested, SETUP_SLOT, self._stop, user)
-        self._environments.callback(containers.images.release, image)
+        image = self._hold(containers.images, requested, SETUP_SLOT, user)
         return image, containers.runtime.ids, containers.runtime.directory
+
+    def _hold(
+        self, cache: EnvironmentCache, requested: Environment, slot: int, cpu_payer: str = ""
+    ) -> UnpackedEnvironment:
+        """Acquire an environment within the user's share of the inodes, until ``close``."""
+        claim = Claim(cache.disk.inode_shares, self._user)
+        self._environments.callback(claim.release)
+
+        source = LayerSource(self._parts.inputs, requested, claim)
+        unpacked = cache.acquire(requested, slot, self._stop, cpu_payer, source)
+        self._environments.callback(cache.release, unpacked)
+        return unpacked
 
 
 def _list_later_inputs(spec: Spec, current: Content) -> list[Content]:

@@ -487,12 +487,12 @@ class Container:
         with self._while_open():
             proc_fd = os.dup(self._observed_fds["/proc"])
         try:
-            disk_bytes, self._memfd_bytes, is_incomplete = self.group.zygote.run(
+            disk_bytes, inodes, self._memfd_bytes, is_incomplete = self.group.zygote.run(
                 "measure_deleted", [proc_fd]
             )
         finally:
             os.close(proc_fd)
-        return Measurement(disk_bytes, is_incomplete)
+        return Measurement(disk_bytes, is_incomplete, inodes=inodes)
 
     def measure_disk(self) -> Measurement:
         """Return the disk usage of the container's files.
@@ -503,15 +503,19 @@ class Container:
             with self._while_open():
                 return self._volume.measure()
         try:
-            used_bytes, has_changed = self.group.zygote.run(
+            used_bytes, inodes, has_changed = self.group.zygote.run(
                 "measure", path=f"{self._state_dir}/upper", max_bytes=self.spec.disk_bytes
             )
             if not self.count_process_trees():
-                return Measurement(used_bytes)
+                return Measurement(used_bytes, inodes=inodes)
             deleted = self.measure_deleted_files()
         except Invalid as error:
             raise OwnLimitExceeded(error.message) from error
-        return Measurement(used_bytes + deleted.used_bytes, has_changed or deleted.is_incomplete)
+        return Measurement(
+            used_bytes + deleted.used_bytes,
+            has_changed or deleted.is_incomplete,
+            inodes=inodes + deleted.inodes,
+        )
 
     @property
     def disk_path(self) -> Path:

@@ -33,13 +33,14 @@ class TreeTooDeep(OSError):
     """Directories are nested too deep to be measured."""
 
 
-def measure_tree(path: str, max_bytes: int) -> tuple[int, bool]:
-    """Return the bytes that a directory takes on the disk, and whether a rename may have hidden some.
+def measure_tree(path: str, max_bytes: int) -> tuple[int, int, bool]:
+    """Return the bytes and inodes that a directory takes, and whether a rename may have hidden some.
 
     Counting stops soon after ``max_bytes``.
     Raises OSError, or TreeTooDeep beyond ``MAX_DIRECTORY_DEPTH``.
     """
     total = 0
+    inodes = 0.0
     has_changed = False
     started_at_ns = time.clock_gettime_ns(_CLOCK_REALTIME_COARSE)  # the clock of ctimes
     # Each item is an open directory, and the names of its subdirectories that are still to be visited.
@@ -55,29 +56,34 @@ def measure_tree(path: str, max_bytes: int) -> tuple[int, bool]:
                 raise TreeTooDeep(f"Directories are nested over {MAX_DIRECTORY_DEPTH} deep")
             with contextlib.suppress(FileNotFoundError, NotADirectoryError):  # just replaced
                 stack.append((os.open(names.pop(), _DIRECTORY_FLAGS, dir_fd=parent_fd), []))
-                total += _measure_entries(*stack[-1])
+                own_bytes, own_inodes = _measure_entries(*stack[-1])
+                total += own_bytes
+                inodes += own_inodes
     finally:
         for fd, _ in stack:
             os.close(fd)
-    return total, has_changed
+    return total, round(inodes), has_changed
 
 
-def _measure_entries(directory_fd: int, subdirectories: list[str]) -> int:
-    """Return the bytes of a directory's own entries, and append the directories among them to the list."""
+def _measure_entries(directory_fd: int, subdirectories: list[str]) -> tuple[int, float]:
+    """Return the bytes and inodes of a directory's own entries, and append its directories to the list."""
     total = 0
+    inodes = 0.0
     with os.scandir(directory_fd) as entries:
         for entry in entries:
             try:
                 status = entry.stat(follow_symlinks=False)
             except FileNotFoundError:
                 continue
-            size = status.st_blocks * _STAT_BLOCK_BYTES
+
+            name_count = 1
             if stat.S_ISDIR(status.st_mode):
                 subdirectories.append(entry.name)
             else:
-                size //= max(1, status.st_nlink)  # each hard link counts for its share
-            total += max(MIN_ENTRY_BYTES, size)
-    return total
+                name_count = max(1, status.st_nlink)  # each hard link counts for its share
+            total += max(MIN_ENTRY_BYTES, status.st_blocks * _STAT_BLOCK_BYTES // name_count)
+            inodes += 1 / name_count
+    return total, inodes
 
 
 class DeletedFiles:
@@ -88,6 +94,7 @@ class DeletedFiles:
 
     def __init__(self, proc_dir: str) -> None:
         self.disk_bytes = 0
+        self.disk_inodes = 0
         self.memfd_bytes = 0
         self.is_incomplete = False
         """True if a process may hold a file whose size cannot be read: in a mapping, or in a socket."""
@@ -133,6 +140,7 @@ class DeletedFiles:
                 self.memfd_bytes += size
             else:
                 self.disk_bytes += size
+                self.disk_inodes += 1
 
     def _check_for(self, pattern: re.Pattern[bytes], path: str) -> None:
         with open(path, "rb") as file:

@@ -2,13 +2,16 @@
 
 This file runs in a sandbox as a script under ``python3 -I -S``:
 
-    unpack_layer.py measure|image|container|packages ARCHIVE MAX_BYTES FREE_BYTES [DIR [LOWER_DIR...]]
+    unpack_layer.py measure|image|container|packages ARCHIVE LIMITS [DIR [LOWER_DIR...]]
 
-It prints the bytes and inodes that the files take, or the reason for its exit code. ``measure`` only reads
-the archive. ``image`` applies it as the OCI image specification says (layer.md), over the lower layers, top
-one first. Deletions become overlayfs whiteouts. An opaque directory becomes one whiteout per hidden entry,
-so that the file system needs no extended attributes. ``container`` is like ``image``, but keeps owners, exact
-modes and extended attributes, which needs capabilities in a user namespace.
+LIMITS are the fields of ``LayerLimits``, joined by commas. The script prints the bytes and inodes that the
+files take, also with ``EXIT_OVER_BUDGET``, or else the reason for its exit code.
+
+``measure`` only reads the archive. ``image`` applies it as the OCI image specification says (layer.md), over
+the lower layers, top one first. Deletions become overlayfs whiteouts. An opaque directory becomes one
+whiteout per hidden entry, so that the file system needs no extended attributes. ``container`` is like
+``image``, but keeps owners, exact modes and extended attributes, which needs capabilities in a user
+namespace.
 
 ``TarFile.extract`` knows neither whiteouts nor links that are relative to the image's root.
 """
@@ -25,16 +28,17 @@ import stat
 import struct
 import sys
 import tarfile
-from typing import IO, TYPE_CHECKING, Any
+from typing import IO, TYPE_CHECKING, Any, NamedTuple
 
 if TYPE_CHECKING:
     from collections.abc import Iterator, Sequence
 
 EXIT_BAD_ARCHIVE = 65
 EXIT_NO_SPACE = 74
-"""These exit codes are EX_DATAERR and EX_IOERR of sysexits.h."""
+EXIT_OVER_BUDGET = 75
+"""These exit codes are EX_DATAERR, EX_IOERR and EX_TEMPFAIL of sysexits.h."""
 MAX_DEPTH = 256
-MAX_INODES = 1_000_000
+MAX_ENTRIES = 1_000_000
 _BLOCK_BYTES = 4096
 _CHUNK_BYTES = 1 << 20
 _MAX_HEADER_BYTES = 1 << 20
@@ -72,29 +76,67 @@ class BadLayer(Exception):
     """The archive cannot be unpacked. The message is written for the user who uploaded it."""
 
 
-class _Usage:
-    """Counts disk usage, and raises BadLayer above the limits, or OSError above ``free_bytes``."""
+class LayerLimits(NamedTuple):
+    """The room for a layer."""
 
-    def __init__(self, max_bytes: int, free_bytes: int) -> None:
-        self._max_bytes = max_bytes
-        self._free_bytes = free_bytes
+    max_bytes: int
+    """A larger layer could never fit, so it is a bad one."""
+    budget_bytes: int = sys.maxsize
+    budget_inodes: int = sys.maxsize
+    """The room that has been reserved for the files. With a larger budget, they may fit."""
+    min_free_bytes: int = 0
+    min_free_inodes: int = 0
+    """What must stay free on the disk, whatever else is written to it meanwhile."""
+
+    def encode(self) -> str:
+        return ",".join(map(str, self))
+
+
+class _OverBudget(Exception):
+    """The next file would exceed the budget."""
+
+
+class _Usage:
+    """Counts what files take, before they are created on the disk of ``path``.
+
+    Methods raise BadLayer, _OverBudget, or the OSError of a full disk.
+    """
+
+    def __init__(self, limits: LayerLimits, path: str) -> None:
+        self._limits = limits
+        self._path = path
+        self._entry_count = 0
         self.bytes = 0
         self.inodes = 0
 
-    def add_file(self, size: int = 0) -> None:
-        self.inodes += 1
+    def add_entry(self, entry: tarfile.TarInfo) -> None:
+        self.add_file(entry.size if entry.isreg() else 0, has_inode=not entry.islnk())
+
+    def add_file(self, size: int = 0, *, has_inode: bool = True) -> None:
+        self._entry_count += 1
+        if self._entry_count > MAX_ENTRIES:
+            raise BadLayer(f"it has more than {MAX_ENTRIES:,} files")
+        self.inodes += has_inode
         self.add_blocks(max(1, size))
 
     def add_blocks(self, size: int) -> None:
+        if not size:
+            return
+        limits = self._limits
         self.bytes += -(-size // _BLOCK_BYTES) * _BLOCK_BYTES
-        if self.bytes > self._max_bytes:
+        if self.bytes > limits.max_bytes:
             raise BadLayer(
                 "it is larger than the executor's space for environments (executor.environment_bytes)"
             )
-        if self.inodes > MAX_INODES:
-            raise BadLayer(f"it has more than {MAX_INODES:,} files")
-        if self.bytes > self._free_bytes:
-            raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+        if self.bytes > limits.budget_bytes or self.inodes > limits.budget_inodes:
+            raise _OverBudget
+
+        if limits.min_free_bytes:
+            disk = os.statvfs(self._path)
+            lacks_bytes = disk.f_bavail * disk.f_frsize - size < limits.min_free_bytes
+            lacks_inodes = disk.f_files and disk.f_favail < limits.min_free_inodes
+            if lacks_bytes or lacks_inodes:
+                raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 
 
 # -- reading ---------------------------------------------------------------------------------
@@ -215,7 +257,7 @@ def measure(archive: str, usage: _Usage) -> None:
             usage.add_file()
         current_dir = parts if entry.isdir() else directory
         # Even a repeated entry counts, or a small archive could take hours to read.
-        usage.add_file(entry.size if entry.isreg() else 0)
+        usage.add_entry(entry)
         usage.add_blocks(_measure_xattrs(_read_xattrs(entry)))
 
 
@@ -391,7 +433,7 @@ class _Layer:
         return 0o755 if mode & 0o111 or start.startswith((b"#!", b"\x7fELF")) else 0o644
 
     def _add_file(self, path: str, entry: tarfile.TarInfo, tar: tarfile.TarFile) -> None:
-        self._usage.add_file(entry.size if entry.isreg() else 0)
+        self._usage.add_entry(entry)
         if entry.islnk():
             self._add_hard_link(path, entry)
             return
@@ -608,16 +650,16 @@ def has_used_up_memory(max_bytes: int) -> bool:
     return 1024 * resource.getrusage(resource.RUSAGE_SELF).ru_maxrss > max_bytes // 2
 
 
-def main(
-    action: str, archive: str, max_bytes: str, free_bytes: str, *root_stack: str
-) -> tuple[int, str]:
+def main(action: str, archive: str, limits: str, *root_stack: str) -> tuple[int, str]:
     """Return the exit code and the output. Raises OSError or MemoryError for a fault of the machine."""
-    usage = _Usage(int(max_bytes), int(free_bytes))
+    usage = _Usage(LayerLimits(*map(int, limits.split(","))), archive)
     try:
         if action == "measure":
             measure(archive, usage)
         else:
             unpack(archive, usage, root_stack, action)
+    except _OverBudget:
+        return EXIT_OVER_BUDGET, f"{usage.bytes} {usage.inodes}"
     except BadLayer as error:
         return EXIT_BAD_ARCHIVE, str(error)
     except gzip.BadGzipFile as error:

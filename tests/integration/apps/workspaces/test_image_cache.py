@@ -49,9 +49,11 @@ class Node:
         self.credentials = machine.directory / "config.json"
         self.credentials.write_text("{}")
         settings = WorkspaceSettings(
-            registries=(registry.address,), registry_credentials=str(self.credentials)
+            registries=(registry.address,),
+            registry_credentials=str(self.credentials),
+            user_share=0.5,
         )
-        shares = ImageShares(lambda: machine.cache.capacity, 8 * MIB, 0.5)
+        shares = ImageShares(lambda: machine.cache.capacity, 8 * MIB)
         self.puller = Puller(settings, shares, machine.cache._inputs, SystemClock())
 
     def publish(self, *layers):
@@ -158,7 +160,7 @@ def test_an_image_that_does_not_fit_the_disk_is_downloaded_once(node, monkeypatc
     image = node.publish(layer := make_layer("a", bytes(3 * MIB)))
     disk = SimpleNamespace(f_blocks=MIB, f_bavail=2 * MIB, f_frsize=1, f_files=MIB, f_favail=MIB)
     statvfs = os.statvfs
-    monkeypatch.setattr(os, "statvfs", lambda p: disk if str(p).endswith("layers") else statvfs(p))
+    monkeypatch.setattr(os, "statvfs", lambda p: disk if str(p).endswith("environments") else statvfs(p))
     for _ in range(2):
         with pytest.raises(NoRoom, match="disk"):
             node.use(image)

@@ -9,9 +9,9 @@ import pytest
 from accord.apps.workspaces.executor.call_ledger import CallLedger
 from accord.apps.workspaces.executor.fair_semaphore import FairSemaphore
 from accord.apps.workspaces.executor.host import _start_thread
-from accord.apps.workspaces.executor.shares import CorePool, ImageShares, SharedPool
-from accord.apps.workspaces.protocol import CallState, NoRoom, Reply
-from accord.core.model.errors import TooLarge, Unavailable
+from accord.apps.workspaces.executor.shares import CorePool, SharedPool
+from accord.apps.workspaces.protocol import CallState, Reply
+from accord.core.model.errors import Unavailable
 from accord.system.clock import call_in_thread
 from tests.support.clock import FakeClock
 
@@ -51,18 +51,6 @@ def test_one_user_always_leaves_room_for_another():
         with pool.reserve("bob", 18):
             assert pool.list_reserved() == {"ann": 75, "bob": 18}
     assert pool.list_reserved() == {}
-
-
-def test_an_image_counts_once_for_all_workspaces_of_a_user():
-    shares = ImageShares(lambda: 100, 200, 0.75)
-    for workspace in (1, 2):
-        shares.charge("ann", workspace, {"layer": 70})
-    assert shares.list_reserved() == {"ann": 70}
-    for size, error in ((80, NoRoom), (160, TooLarge)):  # only the first fits once the disk is free
-        with pytest.raises(error):
-            shares.charge("bob", 3, {"other": size})
-    shares.release("ann", 1)
-    assert shares.list_reserved() == {"ann": 70}
 
 
 def test_a_call_is_remembered_for_as_long_as_it_is_repeated():

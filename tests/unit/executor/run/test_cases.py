@@ -60,7 +60,7 @@ class Slots:
             ledger=bench.cache_index,
             calls=bench.calls,
             libraries=bench.tools.libraries,
-            environments=bench.tools.environments,
+            environments=bench.environments,
         )
         self.gate = gate = ExposureGate(bench.clock)
         parts = SlotParts(self.jobs, self.launcher, shared, bench.spool, gate, lambda: None)

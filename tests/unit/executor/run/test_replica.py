@@ -104,12 +104,13 @@ class Bench:
         self.live_input = LiveInputFeeder(self.blobs, self.clock, FakeIds())  # type: ignore[arg-type]  # never used
         toolchains = Toolchains((), root)
         inputs = InputFetcher(self.blobs, self.cache, self.calls, self.clock, FakeIds())
+        self.environments = EnvironmentCache(
+            root / "environments", 1 << 20, self.provider, inputs, self.clock
+        )
         self.tools = RunContext(
             sandbox_provider=self.provider,
             inputs=inputs,
-            environments=EnvironmentCache(
-                root / "environments", 1 << 20, self.provider, inputs, self.clock
-            ),
+            environments=self.environments,
             compile_cache=CompileCache(self.cache, self.calls, toolchains),
             toolchains=toolchains,
             libraries=LibraryCache(root / "libraries", self.provider, self.clock),

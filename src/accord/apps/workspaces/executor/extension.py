@@ -64,7 +64,7 @@ def serve(
         runtime = open_runtime(
             settings, directory / "single-user", provider, clock, is_single_user=True
         )
-        return Containers(settings, runtime, provider, kernel.inputs, clock)
+        return Containers(settings, runtime, provider, kernel.inputs, clock, kernel.environments)
 
     relay = connect(settings, response_timeout=_RELAY_TIMEOUT_SECONDS, max_idle=16)
     store = connect(settings, max_idle=16)

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import threading
-from collections.abc import Callable, Hashable, Iterator, Mapping
+from collections.abc import Callable, Hashable, Iterator
 from concurrent import futures
 from functools import partial
 
@@ -29,6 +29,7 @@ from accord.core.model.units import format_size
 from accord.core.scheduling.executor import SETUP_SLOT
 from accord.executor.cache.environments import EnvironmentCache, LayerSource, UnpackedEnvironment
 from accord.executor.cache.inputs import InputFetcher
+from accord.executor.cache.shares import Claim
 from accord.executor.cache.unpacking import Permits
 from accord.executor.stopping import Stopped
 from accord.ports.clock import Clock
@@ -69,8 +70,19 @@ class _Pull(LayerSource):
 
     max_parallel_downloads = 3  # as in Docker and containerd
 
-    def __init__(self, puller: Puller, environment: Environment, workspace: Workspace) -> None:
-        super().__init__(puller.inputs, environment)
+    def __init__(
+        self,
+        puller: Puller,
+        cache: EnvironmentCache,
+        environment: Environment,
+        workspace: Workspace,
+    ) -> None:
+        self._claims = [
+            Claim(shares, workspace.user, puller.settings.user_share)
+            for shares in (cache.disk.inode_shares, puller.shares)
+        ]
+        super().__init__(puller.inputs, environment, *self._claims)
+        self._cache = cache
         self._puller = puller
         self._user = workspace.user
         self._pool = workspace.pool
@@ -121,16 +133,11 @@ class _Pull(LayerSource):
         layer = self.environment.layers[index]
         self.progress.received[layer] = layer.size
 
-    def charge(self, sizes: Mapping[str, int]) -> None:
-        self._puller.shares.charge(self._user, self, sizes)
-
-    def count_spare_bytes(self) -> int:
-        return self._puller.shares.count_available(self._user)
-
-    def acquire(self, cache: EnvironmentCache) -> UnpackedEnvironment:
-        self.resources.callback(self._puller.shares.release, self._user, self)
+    def acquire(self) -> UnpackedEnvironment:
+        for claim in self._claims:
+            self.resources.callback(claim.release)
         try:
-            unpacked = cache.acquire(
+            unpacked = self._cache.acquire(
                 self.environment, SETUP_SLOT + 1, self.progress.stop, self._user, self
             )
         except NoSpace as error:
@@ -139,7 +146,7 @@ class _Pull(LayerSource):
             raise NoRoom(
                 "The pull was cancelled: the executor is stopping, or short of disk space."
             ) from error
-        self.resources.callback(cache.release, unpacked)
+        self.resources.callback(self._cache.release, unpacked)
         return unpacked
 
     def describe(self, others: list[_Pull]) -> str:
@@ -166,7 +173,7 @@ class Puller:
     def __init__(
         self, settings: WorkspaceSettings, shares: ImageShares, inputs: InputFetcher, clock: Clock
     ) -> None:
-        self._settings = settings
+        self.settings = settings
         self.shares = shares
         self.inputs = inputs
         self.clock = clock
@@ -187,8 +194,8 @@ class Puller:
 
     def open_repository(self, name: str) -> Repository:
         """Return a client. The credentials are read each time, because many registries rotate them."""
-        logins = read_logins(self._settings.registry_credentials)
-        return Repository(name, self._settings.registries, logins, self.clock)
+        logins = read_logins(self.settings.registry_credentials)
+        return Repository(name, self.settings.registries, logins, self.clock)
 
     def resolve(self, operation: Resolve, architecture: str) -> Image:
         """Return what a reference has recently stood for. Raises as ``Repository.resolve`` does."""
@@ -231,14 +238,14 @@ class Puller:
         ``on_wait`` is called often with a function that describes the progress, and raises to stop waiting.
         Raises NoRoom, PullFailed, and the errors of ``EnvironmentCache.acquire``.
         """
-        new = _Pull(self, environment, workspace)
+        new = _Pull(self, cache, environment, workspace)
         key = workspace.user, environment.name, *map(new.identify, range(len(environment.layers)))
         with self._lock:
             pull = self._pulls.get(key, new)
             pull.holder_count += 1
             if pull is new:
                 pull.holder_count += 1  # for its thread
-                pull.future = call_in_thread(partial(self._run, key, pull, cache), "pull")
+                pull.future = call_in_thread(partial(self._run, key, pull), "pull")
                 self._pulls[key] = pull
         try:
             while not futures.wait([pull.future], _POLL_SECONDS).done:
@@ -248,9 +255,9 @@ class Puller:
         finally:
             self._drop(pull)
 
-    def _run(self, key: Hashable, pull: _Pull, cache: EnvironmentCache) -> UnpackedEnvironment:
+    def _run(self, key: Hashable, pull: _Pull) -> UnpackedEnvironment:
         try:
-            return pull.acquire(cache)
+            return pull.acquire()
         finally:
             with self._lock:
                 del self._pulls[key]

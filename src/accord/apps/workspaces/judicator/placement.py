@@ -12,7 +12,7 @@ from collections.abc import Container, Iterable, Mapping
 from typing import NamedTuple
 
 from accord.apps.workspaces.images.references import refuse_registry
-from accord.apps.workspaces.model import Workspace, count_available
+from accord.apps.workspaces.model import Workspace
 from accord.apps.workspaces.protocol import Host
 from accord.core.model.errors import Unavailable
 from accord.core.model.ids import Digest
@@ -27,6 +27,7 @@ from accord.core.scheduling.matching import (
     unmet_requirement,
 )
 from accord.core.scheduling.pools import explain_empty_pool
+from accord.core.scheduling.user_share import count_available
 
 _RESTART_SECONDS = 60.0
 """An executor that has reported this recently may only be restarting, so it still counts as a candidate."""

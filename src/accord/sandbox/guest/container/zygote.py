@@ -233,17 +233,17 @@ def _refuse_slow_layer(*_: object) -> NoReturn:
     raise BadLayer("it takes too much CPU time")
 
 
-def _measure(_fds: list[int], path: str, max_bytes: int) -> tuple[int, bool]:
+def _measure(_fds: list[int], path: str, max_bytes: int) -> tuple[int, int, bool]:
     try:
         return measure_tree(path, max_bytes)
     except TreeTooDeep as error:
         raise Refusal(str(error)) from error
 
 
-def _measure_deleted(fds: list[int]) -> tuple[int, int, bool]:
+def _measure_deleted(fds: list[int]) -> tuple[int, int, int, bool]:
     os.fchdir(fds[0])
     files = DeletedFiles(".")
-    return files.disk_bytes, files.memfd_bytes, files.is_incomplete
+    return files.disk_bytes, files.disk_inodes, files.memfd_bytes, files.is_incomplete
 
 
 def _delete(_fds: list[int], path: str) -> None:
