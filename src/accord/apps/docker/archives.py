@@ -7,14 +7,18 @@ import contextlib
 import errno
 import gzip
 import itertools
+import json
 import lzma
+import posixpath
+import stat
 import zlib
 from collections.abc import Callable, Iterator, Mapping
-from typing import IO, Any
+from typing import IO, Annotated, Any
 
 import msgspec
 
-from accord.apps.docker.errors import BadRequest, DaemonError, Missing
+from accord.apps.docker.errors import BadRequest, DaemonError, Missing, UnsafeArchive, Unsupported
+from accord.apps.docker.untrusted_tar import is_normal_path, rewrite_archive
 from accord.apps.docker.workspace import FIRST_OUTPUT_SECONDS, MAX_INPUT_BYTES, Process, Workspace
 
 _MAX_LINE_BYTES = 64 << 10
@@ -30,30 +34,88 @@ class PathStatus(msgspec.Struct, frozen=True):
     """What ``lstat`` tells of a path in a workspace."""
 
     name: str
-    size: int
-    mode: int
-    modified_at: float
+    size: Annotated[int, msgspec.Meta(ge=0, le=(1 << 63) - 1)]
+    mode: Annotated[int, msgspec.Meta(ge=0, le=0o177777)]
+    modified_at: Annotated[float, msgspec.Meta(ge=-3e10, le=2.5e11)]  # years with four digits
     link_target: str
+
+
+def clean_path(path: str) -> str:
+    """Return the absolute path that Docker uses for a client's path. A final ``/`` or ``/.`` stays.
+
+    The docker command expects an archive's names to start with this path's last component. Raises
+    Unsupported if it would expect another.
+
+    >>> [clean_path(path) for path in ("a/b/..", "//a//", "a/./", ".", "/..")]
+    ['/a', '/a/', '/a/./', '/.', '/']
+    """
+    cleaned = posixpath.normpath("/" + path.lstrip("/"))
+    if posixpath.basename(path.rstrip("/")) == ".":
+        cleaned = posixpath.join(cleaned, ".")
+
+    if cleaned == "/" and not path.startswith("/"):
+        raise Unsupported("a relative path that leads up to the root", "Write / instead.")
+    if "\N{REPLACEMENT CHARACTER}" in path:  # decoding the query has put it in place of other bytes
+        raise Unsupported("a path that is not UTF-8", "Copy its parent directory.")
+    return posixpath.join(cleaned, "") if path.endswith("/") else cleaned
 
 
 @contextlib.contextmanager
 def read_archive(
-    workspace: Workspace, path: str, *, has_content: bool
+    workspace: Workspace, path: str, *, has_content: bool, is_for_docker_command: bool
 ) -> Iterator[tuple[PathStatus, Iterator[bytes]]]:
-    """Yield a path's status, and the chunks of its tar archive. Raises DaemonError."""
+    """Yield the status of a clean path, and the chunks of its tar archive, both checked.
+
+    Raises DaemonError, and so do the chunks.
+    """
     action = "pack" if has_content else "stat"
     process = Process(workspace, "archives", action=action, path=path, wait=FIRST_OUTPUT_SECONDS)
     chunks = _read_output(process)
     try:
-        head = b""
+        head = bytearray()
         for chunk in chunks:
             head += chunk
-            if (has_content and b"\n" in head) or len(head) > _MAX_LINE_BYTES:
+            if (has_content and b"\n" in chunk) or len(head) > _MAX_LINE_BYTES:
                 break
-        line, _, rest = head.partition(b"\n")
-        yield msgspec.json.decode(line, type=PathStatus), itertools.chain([rest], chunks)
+        line, _, rest = bytes(head).partition(b"\n")
+        status = parse_status(line, path)
+
+        # To copy "/" to a new directory, the docker command puts that directory's name directly before
+        # each name. So it needs Docker's leading slash. Libraries would write to such a name itself.
+        needs_slash = status.name == "/" and is_for_docker_command
+        archive = rewrite_archive(
+            itertools.chain([rest], chunks),
+            "." if status.name == "/" else status.name,
+            is_directory=stat.S_ISDIR(status.mode),
+            new_root="" if needs_slash else None,
+        )
+        with contextlib.closing(archive):
+            yield status, archive
     finally:
         process.abandon()
+
+
+def parse_status(line: bytes, path: str) -> PathStatus:
+    """Return the status that a container claims for a clean path. Raises UnsafeArchive."""
+    try:
+        # msgspec's own parser rejects the surrogates that stand for bytes which are not UTF-8.
+        status = msgspec.convert(json.loads(line), PathStatus)
+    except (ValueError, RecursionError, msgspec.ValidationError) as error:
+        raise UnsafeArchive("its status is malformed") from error
+
+    name = posixpath.basename(path.rstrip("/")) or "/"
+    if name in (".", "/") and not stat.S_ISDIR(status.mode):
+        raise UnsafeArchive("its status is not a directory's")
+
+    # ``docker cp -L`` requests the target, and renames the entries by its last component.
+    target = status.link_target
+    if not stat.S_ISLNK(status.mode):
+        target = ""
+    elif target == "/":
+        target = "/."  # a link must not get the client an archive with absolute names
+    elif not (target.startswith("/") and is_normal_path(target[1:])):
+        raise UnsafeArchive("its link's target is not resolved")
+    return msgspec.structs.replace(status, name=name, link_target=target)
 
 
 def write_archive(workspace: Workspace, path: str, archive: IO[bytes], **fields: Any) -> None:

@@ -15,6 +15,16 @@ class Lost(DaemonError):
     """The container has lost its workspace, or never got one, so it has no result."""
 
 
+class UnsafeArchive(DaemonError):
+    """What a container has sent for a copy must not reach the client."""
+
+    def __init__(self, reason: str) -> None:
+        super().__init__(
+            f"The container's archive is refused, because {reason}. Discard what has arrived, and copy a "
+            "path that has only files, directories, links and FIFOs."
+        )
+
+
 class BadRequest(DaemonError):
     """Docker would reject the request too."""
 

@@ -154,6 +154,10 @@ class Request(BaseHTTPRequestHandler):
     def is_from_docker_py(self) -> bool:
         return self.headers.get("User-Agent", "").startswith("docker-sdk-python")
 
+    @property
+    def is_from_docker_command(self) -> bool:
+        return self.headers.get("User-Agent", "").startswith("Docker-Client/")
+
     def extend_timeout(self) -> None:
         """Keep docker-py waiting, which by default gives up after 60 silent seconds.
 

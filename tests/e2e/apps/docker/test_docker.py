@@ -196,3 +196,21 @@ def test_its_workspaces_and_its_command_end_when_it_is_killed(daemon, api, numbe
     daemon.process.send_signal(number)
     assert daemon.process.stdout.read() == ""
     poll_until(lambda: not list_workspaces(api) and not directory.exists())
+
+
+def test_a_copy_of_all_files_lands_in_its_directory(daemon, tmp_path):
+    daemon.run(f"{START}; docker exec box ln -s / /everything")
+    sources = {"slash": "box:/", "dot": "box:/.", "link": "-L box:/everything", "up": "box:/usr/.."}
+
+    for name, source in sources.items():
+        assert daemon.run(f"docker cp {source} {tmp_path / name}") == ""
+        assert (tmp_path / name / "usr/bin/busybox").is_file()
+        assert not any((tmp_path / name / "proc").iterdir())
+    assert {path.name for path in tmp_path.iterdir()} == set(sources)
+
+
+def test_a_refused_archive_fails_the_copy_and_is_explained(daemon, tmp_path):
+    daemon.run(START)
+
+    assert daemon.run(f"docker cp box:/dev {tmp_path}; echo $?").endswith("EOF\n1")
+    assert "is a device" in daemon.read_warning()

@@ -17,6 +17,7 @@ from accord.sandbox.guest.unpack_layer import SPARE_ID, restore_attributes
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
+    from collections.abc import Callable
     from typing import Any
 
 
@@ -24,6 +25,7 @@ def pack_archive(path: str, has_content: bool) -> None:
     """Print a line of JSON about a path, and then an archive of it under its last component."""
     status = os.lstat(path)
     name = os.path.basename(path.rstrip("/")) or "/"
+    root = "." if name in ("/", "..") else name
     description = {
         "name": name,
         "size": status.st_size,
@@ -37,7 +39,14 @@ def pack_archive(path: str, has_content: bool) -> None:
         output.write(json.dumps(description).encode() + b"\n")
         if has_content:
             with tarfile.open(fileobj=output, mode="w|", format=tarfile.GNU_FORMAT) as tar:
-                tar.add(path, "." if name in ("/", "..") else name)
+                tar.add(path, root, filter=_skip_kernel_files(path, root))
+
+
+def _skip_kernel_files(path: str, root: str) -> Callable[[tarfile.TarInfo], tarfile.TarInfo | None]:
+    """Return a filter that, as in Docker, leaves /dev, /proc and /sys empty in a copy of all files."""
+    is_everything = os.path.realpath(path) == "/"
+    prefixes = tuple(f"{root}/{name}/" for name in ("dev", "proc", "sys"))
+    return lambda entry: None if is_everything and entry.name.startswith(prefixes) else entry
 
 
 def unpack_archive(directory: str, owner: str, keeps_types: bool) -> None:
