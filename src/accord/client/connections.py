@@ -2,22 +2,19 @@
 
 from __future__ import annotations
 
-import base64
 import functools
-import ipaddress
 import os
 import ssl
 import time
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from typing import Any
-from urllib.parse import unquote
-from urllib.request import getproxies, proxy_bypass
 
 import urllib3
 from urllib3.util import Url, parse_url
 
 from accord.client.errors import AccordClientError, Unreachable, hide_password
+from accord.client.proxies import find_proxy, make_basic_auth
 
 MAX_CONNECTIONS = 90
 """The most connections that a client opens. This is below the gateway's limit of 100 concurrent
@@ -45,7 +42,7 @@ class GatewayPool:
 
     @functools.cached_property
     def _gateway(self) -> Url:
-        return _parse_http_url(self._url, hide_password(self._url))
+        return _parse_http_url(self._url)
 
     def close(self) -> None:
         """Close the idle connections. A later request opens new ones."""
@@ -73,7 +70,11 @@ class GatewayPool:
         # another.
         if self._gateway.auth and "Authorization" in headers:
             headers = {**headers, "X-Auth-Token": headers["Authorization"].removeprefix("Bearer ")}
-        headers = {"User-Agent": "accord", **headers, **_basic_auth("Authorization", self._gateway)}
+        headers = {
+            "User-Agent": "accord",
+            **headers,
+            **make_basic_auth("Authorization", self._gateway),
+        }
         if not all(value.isascii() and value.isprintable() for value in headers.values()):
             raise AccordClientError("A token or key can have only printable ASCII characters.")
         if isinstance(body, bytes):
@@ -123,14 +124,14 @@ class GatewayPool:
 
     def _create_pool(self) -> urllib3.HTTPConnectionPool:
         gateway = self._gateway
-        proxy = _find_proxy(self._gateway)
+        proxy = find_proxy(gateway)
         tls = self._create_tls_context() if gateway.scheme == "https" else None
         if proxy is None:
             manager = urllib3.PoolManager(maxsize=MAX_CONNECTIONS, ssl_context=tls)
         else:
             manager = urllib3.ProxyManager(
                 proxy._replace(auth=None).url,
-                proxy_headers=_basic_auth("Proxy-Authorization", proxy),
+                proxy_headers=make_basic_auth("Proxy-Authorization", proxy),
                 proxy_ssl_context=self._create_tls_context() if proxy.scheme == "https" else None,
                 maxsize=MAX_CONNECTIONS,
                 ssl_context=tls,
@@ -177,8 +178,8 @@ def iter_lines(response: urllib3.BaseHTTPResponse) -> Iterator[str]:
         raise urllib3.exceptions.ProtocolError("the stream ended in the middle of a line")
 
 
-def _parse_http_url(url: str, label: str) -> Url:
-    """Parse a URL. Error messages call it ``label``."""
+def _parse_http_url(url: str) -> Url:
+    label = hide_password(url)
     try:
         parts = parse_url(url)
     except ValueError:
@@ -186,35 +187,6 @@ def _parse_http_url(url: str, label: str) -> Url:
     if parts.scheme not in {"http", "https"} or not parts.host:
         raise AccordClientError(f"{label} is not a URL that starts with http:// or https://.")
     return parts
-
-
-def _find_proxy(gateway: Url) -> Url | None:
-    """Return the proxy for the gateway, according to ``HTTP_PROXY``, ``HTTPS_PROXY`` and ``NO_PROXY``.
-
-    A gateway on this machine is always contacted directly, because a proxy could not reach it.
-    """
-    scheme = gateway.scheme or ""
-    proxy = getproxies().get(scheme)
-    if not proxy or _is_local(gateway.host or "") or proxy_bypass(gateway.netloc or ""):
-        return None
-    return _parse_http_url(
-        proxy if "://" in proxy else f"http://{proxy}", f"{scheme.upper()}_PROXY"
-    )
-
-
-def _is_local(host: str) -> bool:
-    try:
-        address = ipaddress.ip_address(host.strip("[]"))
-    except ValueError:
-        return host.rpartition(".")[2] == "localhost"
-    return address.is_loopback or address.is_unspecified
-
-
-def _basic_auth(header: str, url: Url) -> dict[str, str]:
-    if not url.auth:
-        return {}
-    user, _, password = url.auth.partition(":")
-    return {header: f"Basic {base64.b64encode(unquote(f'{user}:{password}').encode()).decode()}"}
 
 
 class _BodyError(Exception):

@@ -22,6 +22,7 @@ from typing import TypeVar
 
 from accord.client.api import Client
 from accord.client.errors import AccordClientError, Forbidden
+from accord.client.proxies import check_proxy_variables
 
 LOCAL_PYTHON_VERSION = f"{sys.version_info.major}.{sys.version_info.minor}"
 _LOCAL_MACHINE = {"arm64": "aarch64", "AMD64": "x86_64"}.get(platform.machine(), platform.machine())
@@ -205,6 +206,8 @@ def install_packages(
     pip_args: Sequence[str], directory: Path, cross_target: PythonTarget | None
 ) -> None:
     """Install packages for this Python, or for ``cross_target``, which allows only prebuilt wheels."""
+    check_proxy_variables()
+
     uv = shutil.which("uv")
     if uv:
         argv = [uv, "pip", "install", "--python", sys.executable]

@@ -16,6 +16,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from accord.core.model.errors import Unavailable
+from accord.programs.proxies import require_valid_proxies
 
 CHANNEL = "conda-forge"
 _MIN_LINUX_VERSION = "4.18"
@@ -45,6 +46,8 @@ def install_portable_packages(
 def _run_child(
     specs: Sequence[str], prefix: Path, target: str, glibc_version: str, stderr: int | None
 ) -> None:
+    require_valid_proxies()
+
     completed = subprocess.run(
         [sys.executable, "-P", "-m", __name__, prefix.absolute(), target, glibc_version, *specs],
         stdin=subprocess.DEVNULL,

@@ -14,6 +14,7 @@ from pathlib import Path
 from urllib.parse import unquote
 
 from accord.core.model.errors import Unavailable
+from accord.programs.proxies import require_valid_proxies
 
 _BASE_PACKAGES = ("bash", "coreutils", "dash", "grep", "libc-bin", "sed")
 """The packages that are always included, because others use them without declaring a dependency."""
@@ -76,6 +77,8 @@ def download_packages(
 
 
 def _run(*argv: str | Path, directory: Path | None = None) -> None:
+    require_valid_proxies()
+
     completed = subprocess.run(
         argv,
         cwd=directory,

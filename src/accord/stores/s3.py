@@ -87,6 +87,18 @@ class BucketLocation(msgspec.Struct, frozen=True, kw_only=True):
         return f"s3://{self.bucket}/{self.prefix}"
 
 
+def _find_proxy_error() -> Exception | None:
+    from accord.client.proxies import InvalidProxy, read_http_proxy  # slow to import
+
+    try:
+        for scheme in ("http", "https"):
+            read_http_proxy(scheme)
+    except InvalidProxy as error:
+        error.__suppress_context__ = True  # the context is botocore's error
+        return error
+    return None
+
+
 class Bucket:
     """The objects at a location, with credentials from the usual AWS sources. Methods raise Unavailable."""
 
@@ -125,12 +137,15 @@ class Bucket:
             if isinstance(error, NoCredentialsError):
                 vars(self).pop("_client", None)
             self.failed_at = SystemClock().monotonic()
-            extra = {"action": "bucket_failed", "reason": f"{self.location}: {error}"}
+
+            # botocore's error quotes a malformed proxy's password.
+            cause = _find_proxy_error() or error
+            extra = {"action": "bucket_failed", "reason": f"{self.location}: {cause}"}
             _log.warning("The bucket cannot be used", extra=extra)
             raise Unavailable(
-                f"The object storage cannot be used ({type(error).__name__}). Try again later. The "
+                f"The object storage cannot be used ({type(cause).__name__}). Try again later. The "
                 "log has the details."
-            ) from error
+            ) from cause
 
     def load_client(self) -> None:
         """Do the slow part of the first request in advance. If that fails, the request repeats it."""

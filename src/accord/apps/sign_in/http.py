@@ -7,9 +7,11 @@ from urllib.parse import urlsplit
 
 import requests
 from requests.adapters import HTTPAdapter
+from requests.utils import select_proxy
 
 from accord import __version__
 from accord.apps.sign_in.settings import is_secure_url
+from accord.client.proxies import InvalidProxy, parse_proxy
 from accord.core.model.errors import Unavailable
 
 SIGN_IN_TIMEOUT_SECONDS = 4.0
@@ -29,9 +31,16 @@ class _Adapter(HTTPAdapter):
             raise Unavailable(
                 f"Accord was told to call {host} without HTTPS. Correct its URL there."
             )
+
         try:
+            if proxy := select_proxy(request.url, options.get("proxies")):
+                parse_proxy(proxy, "https_proxy")
             response = super().send(request, **options | {"timeout": self._timeout})
             _ = response.content  # reads the body, so that its errors are caught too
+        except InvalidProxy as error:
+            raise Unavailable(
+                f"An administrator must correct the server's environment. {error}"
+            ) from error
         except requests.exceptions.SSLError as error:
             raise Unavailable(
                 f"The TLS connection to {host} failed. For a private CA, set REQUESTS_CA_BUNDLE."

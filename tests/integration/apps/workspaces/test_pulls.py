@@ -1,6 +1,7 @@
 """The client for registries, and the gateway's copies, against crafted images and faults."""
 
 import json
+import traceback
 
 import pytest
 from msgspec.structs import replace
@@ -195,6 +196,17 @@ def test_an_image_for_tasks_needs_its_registry_only_once(services, registry):
     remote = replace(environment.image, repository="docker.io/a/b", pulled_count=1)
     with pytest.raises(Invalid, match="layers are in a registry"):
         services.judicator.put_environment(ANN, replace(environment, image=remote))
+
+
+def test_a_malformed_proxy_fails_a_pull_without_its_password(monkeypatch):
+    monkeypatch.setenv("https_proxy", "http://ann:hunter2#1@localhost:3128")
+    observer = Observer()
+    repository = client.Repository("r.invalid/a", ["r.invalid"], {}, observer.clock)
+
+    with pytest.raises(PullFailed, match="Percent-encode") as raised:
+        repository.resolve("1", ARCHITECTURE, observer)
+    assert "hunter2" not in "".join(traceback.format_exception(raised.value))
+    assert not observer.waits
 
 
 def test_a_reference_never_stands_for_an_image_that_was_built_on_it(services):

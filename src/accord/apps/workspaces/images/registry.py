@@ -15,10 +15,9 @@ import itertools
 import socket
 import ssl
 import sys
-import urllib.request
 from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
 from typing import Annotated, Protocol, TypeVar
-from urllib.parse import unquote, urlencode, urljoin, urlsplit
+from urllib.parse import urlencode, urljoin, urlsplit
 
 import msgspec
 import urllib3
@@ -33,6 +32,7 @@ from accord.apps.workspaces.images.references import (
     parse_registries,
     refuse_registry,
 )
+from accord.client.proxies import InvalidProxy, find_proxy, make_basic_auth
 from accord.config import is_loopback
 from accord.core.model.errors import NotFound, PullFailed
 from accord.core.model.failures import exponential_delay
@@ -390,20 +390,23 @@ class Repository:
             )
 
 
-def _find_proxy(url: str) -> str:
-    proxy_url = urllib.request.getproxies().get("https", "") if url.startswith("https:") else ""
-    return "" if not proxy_url or urllib.request.proxy_bypass(urlsplit(url).netloc) else proxy_url
+def _find_proxy(url: str) -> urllib3.util.Url | None:
+    try:
+        return find_proxy(urllib3.util.parse_url(url)) if url.startswith("https:") else None
+    except InvalidProxy as error:
+        raise PullFailed(
+            f"No image can be pulled until an administrator corrects the server's environment. {error}"
+        ) from error
 
 
 @functools.cache
-def _open_pool(proxy_url: str) -> urllib3.PoolManager:
+def _open_pool(proxy: urllib3.util.Url | None) -> urllib3.PoolManager:
     tls = ssl.create_default_context()
-    if not proxy_url:
+    if proxy is None:
         return urllib3.PoolManager(maxsize=_MAX_IDLE_CONNECTIONS, ssl_context=tls)
-    credentials = unquote(urllib3.util.parse_url(proxy_url).auth or "") or None
     return urllib3.ProxyManager(
-        proxy_url,
-        proxy_headers=urllib3.make_headers(proxy_basic_auth=credentials),
+        proxy._replace(auth=None).url,
+        proxy_headers=make_basic_auth("Proxy-Authorization", proxy),
         maxsize=_MAX_IDLE_CONNECTIONS,
         ssl_context=tls,
     )
