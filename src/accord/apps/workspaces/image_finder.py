@@ -88,13 +88,14 @@ class ImageFinder:
         executors = select_pool_executors(self._judicator.executors(), self._pool)
         offered = filter(None, (executor.info.image_architecture for executor in executors))
         image, manifest = repository.resolve(reference.version, next(offered, "amd64"), self)
+
+        # Even a layer that the user has stored is downloaded. Anyone can write its digest into a manifest,
+        # and the image's programs could then read it.
         layers = tuple(
-            layer
-            if self._judicator.blob_size_for(layer.digest, self._user) == layer.size
-            else repository.download(image, layer, self._store, self)
-            for layer in image.layers
+            repository.download(image, layer, self._store, self) for layer in image.layers
         )
         self._store(iter([manifest]))
+
         image = replace(
             image, reference=str(reference), layers=layers, repository="", pulled_count=0
         )

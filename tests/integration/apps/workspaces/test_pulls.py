@@ -1,5 +1,6 @@
 """The client for registries, and the gateway's copies, against crafted images and faults."""
 
+import functools
 import json
 import traceback
 
@@ -18,6 +19,7 @@ from accord.apps.workspaces.settings import WorkspaceSettings
 from accord.core.model.errors import Invalid, NotFound, PullFailed, StorageFull
 from accord.core.model.ids import UserName
 from accord.core.model.user import User
+from accord.gateway.api.blobs import BlobUpload
 from tests.support.clock import FakeClock
 from tests.support.fake_registry import (
     ARCHITECTURE,
@@ -196,6 +198,16 @@ def test_an_image_for_tasks_needs_its_registry_only_once(services, registry):
     remote = replace(environment.image, repository="docker.io/a/b", pulled_count=1)
     with pytest.raises(Invalid, match="layers are in a registry"):
         services.judicator.put_environment(ANN, replace(environment, image=remote))
+
+
+def test_an_image_for_tasks_gets_no_uploaded_layer_by_naming_its_digest(services, registry):
+    upload = BlobUpload(services.judicator, ANN, None, "upload")
+    upload.write(functools.partial(next, iter([LAYER]), b""), 0, lambda: None)
+    upload.commit()
+    del registry.files[digest_of(LAYER)]
+
+    with pytest.raises(PullFailed, match="no longer has"):
+        copy(services)
 
 
 def test_a_malformed_proxy_fails_a_pull_without_its_password(monkeypatch):
