@@ -71,6 +71,7 @@ ChunkListener = Callable[[ExecutorName, str, int, int], None]
 
 
 _REPORT = remote_call_of(ExecutorCalls.report)
+_PING = remote_call_of(ClusterCalls.ping)
 _REGISTERED_JUDICATORS = remote_call_of(ClusterCalls.registered_judicators)
 _CALLERS_BY_ROLE = {
     JUDICATOR: Callers.JUDICATOR,
@@ -196,6 +197,8 @@ class _AuthorizedChannel(Channel):
         if call is _REGISTERED_JUDICATORS and self._peer is not None and self._peer.owner:
             # A volunteer must report to the judicator that has checked its uploads.
             return [_replace(member, is_leader=False) for member in result]
+        if call is _PING and self._peer is not None and self._peer.role == EXECUTOR:
+            return _replace(result, private_warnings={})  # they concern other pools' users too
         return result
 
     def _check_not_revoked(self) -> None:

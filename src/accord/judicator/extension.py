@@ -67,8 +67,8 @@ class JudicatorExtension(msgspec.Struct, frozen=True, kw_only=True):
     """Returns the app's work on executors, other than tasks. The autoscaler must not stop these
     executors.
     """
-    describe_warning: Callable[[], str] = str
-    """Returns sentences for the server's status, or an empty string. They fail no health check."""
+    describe_warnings: Callable[[], Mapping[str, str]] = dict
+    """Returns sentences for ``JudicatorStatus.private_warnings``. They fail no health check."""
     forecast: Forecast | None = None
     """Reports the sets of task requirements for which the app will start an executor."""
     pools: Sequence[str] = ()
@@ -112,9 +112,13 @@ class CompositeExtension:
         for extension in self._extensions:
             yield from extension.list_running()
 
-    def list_warnings(self) -> list[str]:
-        """Return each app's warning for the server's status, which may be empty."""
-        return [extension.describe_warning() for extension in self._extensions]
+    def describe_warnings(self) -> dict[str, str]:
+        """Return the warnings of all apps for the server's status, by who may read them."""
+        joined: dict[str, str] = {}
+        for extension in self._extensions:
+            for reader, warning in extension.describe_warnings().items():
+                joined[reader] = f"{joined.get(reader, '')} {warning}".lstrip()
+        return joined
 
     def may_read_blob(self, executor: ExecutorName, digest: Digest) -> bool:
         """Return whether any app lets an executor read a blob."""

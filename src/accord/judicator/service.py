@@ -282,7 +282,7 @@ class JudicatorService(JudicatorStub):
                     servers,
                     node_names,
                     self._failing_jobs,
-                    lambda: [context.blobs.warning(), *extensions.list_warnings()],
+                    lambda: (context.blobs.warning(), extensions.describe_warnings()),
                 ),
                 nodes or NullCertificateAuthority(),
                 *extensions.handlers,

@@ -48,6 +48,9 @@ from accord.ports.registry import RegisteredJudicator
 from accord.ports.reports import ConnectionListener, ExecutorCalls
 from accord.ports.store import Chunk
 
+ADMINISTRATORS = ""
+"""Stands for all administrators among the names of users."""
+
 
 class JudicatorStatus(msgspec.Struct, frozen=True, kw_only=True):
     """The status of one judicator."""
@@ -75,6 +78,8 @@ class JudicatorStatus(msgspec.Struct, frozen=True, kw_only=True):
     """The size of the judicator's data disk in bytes."""
     warning: str = ""
     """A fault that needs an administrator although users are still served, or an empty string."""
+    private_warnings: Mapping[str, str] = {}
+    """Further warnings, by the user who may read them. Administrators read the one for ``ADMINISTRATORS``."""
 
 
 class ServerStatus(msgspec.Struct, frozen=True, kw_only=True):

@@ -92,6 +92,8 @@ struct JudicatorStatus {
   11: optional i64 disk_size
   /** A fault that needs an administrator although users are still served. */
   12: optional string warning
+  /** Further warnings, by the user who may read them. The empty name stands for administrators. */
+  13: optional map<string, string> private_warnings
 }
 
 /** Cluster-wide counts. */

@@ -69,11 +69,17 @@ from accord.gateway.api.documents import (
     SharedDocument,
     shares_fields,
 )
-from accord.gateway.http.auth import current_services
+from accord.gateway.http.auth import current_caller, current_services
 from accord.gateway.http.fairness import yield_to_others
 from accord.gateway.http.urls import site_path
 from accord.metrics.catalog import is_disk_low
-from accord.ports.judicator import Judicator, JudicatorStatus, ServerStatus, TaskView
+from accord.ports.judicator import (
+    ADMINISTRATORS,
+    Judicator,
+    JudicatorStatus,
+    ServerStatus,
+    TaskView,
+)
 
 MAX_INLINE_OUTPUT_BYTES = 64 * 1024
 """The most bytes of each output stream that a task's response includes."""
@@ -716,6 +722,11 @@ def executor_out(executor: Executor, languages: Mapping[str, str]) -> ExecutorOu
 
 
 def judicator_out(status: JudicatorStatus) -> JudicatorOut:
+    """Return a judicator's status, with the warnings that the caller may read."""
+    caller = current_caller()
+    private = status.private_warnings.get(ADMINISTRATORS if caller.admin else caller.user, "")
+    status = msgspec.structs.replace(status, warning=f"{status.warning} {private}".strip())
+
     disk_low = is_disk_low(status.disk_free, status.disk_size)
     return JudicatorOut.from_sources(
         status, clock_offset=round(status.clock_offset, 3), disk_low=disk_low

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import math
 import shutil
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Any, cast
 
@@ -45,7 +45,8 @@ class ClusterHandler(ClusterCalls):
     """Reports the status of the cluster. Disk usage is measured on the file system of ``data_dir``.
 
     ``list_nodes`` returns the names of all judicator nodes, including those that are down.
-    ``list_warnings`` concerns the whole cluster, so only the leader calls it. Empty strings are skipped.
+    ``read_warnings`` returns a status's ``warning`` and ``private_warnings``. They concern the whole cluster,
+    so only the leader calls it.
     """
 
     def __init__(
@@ -57,10 +58,10 @@ class ClusterHandler(ClusterCalls):
         list_servers: Callable[[], Sequence[ServerStatus]],
         list_nodes: Callable[[], Sequence[str]],
         failing_jobs: FailingJobs,
-        list_warnings: Callable[[], Sequence[str]],
+        read_warnings: Callable[[], tuple[str, Mapping[str, str]]],
     ) -> None:
         self._store = context.store
-        self._warnings = Probe(list_warnings, context.clock)
+        self._warnings = Probe(read_warnings, context.clock)
         self._recent_runs = context.recent_runs
         self._run_counter = context.run_counter
         self._clock = context.clock
@@ -84,6 +85,9 @@ class ClusterHandler(ClusterCalls):
         term = self._leadership.term
         now = self._store.now()
         size, _, free = shutil.disk_usage(self._data_dir)
+
+        found = None if term is None else self._warnings.ask(_WARNINGS_TIMEOUT_SECONDS, math.inf)
+        warning, private_warnings = found or ("", {})
         return JudicatorStatus(
             name=self._local_member.name,
             version=__version__,
@@ -94,11 +98,9 @@ class ClusterHandler(ClusterCalls):
             clock_offset=self._clock.now() - now,
             disk_free=free,
             disk_size=size,
-            warning="" if term is None else self._describe_warnings(),
+            warning=warning,
+            private_warnings=private_warnings,
         )
-
-    def _describe_warnings(self) -> str:
-        return " ".join(filter(None, self._warnings.ask(_WARNINGS_TIMEOUT_SECONDS, math.inf) or ()))
 
     def judicators(self) -> list[JudicatorStatus]:
         """Return the status of every judicator. Unresponsive ones delay the call by up to two seconds."""

@@ -16,6 +16,7 @@ from accord import config
 from accord.apps.workspaces import access, protocol, services
 from accord.apps.workspaces.e2b import ports, sandbox_app
 from accord.apps.workspaces.interface import WorkspaceCalls
+from accord.apps.workspaces.judicator.refusals import record_refusals
 from accord.apps.workspaces.model import (
     DeadlineChange,
     Expiry,
@@ -302,3 +303,19 @@ def test_only_its_owner_finds_a_template_during_a_tagged_build(site, tag, error,
     for user, expected in ((ANN, status), ("bob", 404)):
         token = site.token(user, Role.SUBMITTER)
         assert site.get("/templates/aliases/t", token=token).status_code == expected
+
+
+@pytest.mark.parametrize("path", ["/api/v1/judicators", "/api/v1/health", "/judicators"])
+def test_the_status_names_refused_hosts_only_to_their_owner_and_administrators(site, path):
+    for user in ("ann", "bob"):
+        workspace = Workspace(id=user, user=UserName(user), template="base", setup=Setup())
+        record_refusals(site.store, workspace, [f"{user}.test"], allows_no_hosts=False)
+
+    def list_hosts(user, role):
+        response = site.get(path, token=site.token(user, role))
+        assert response.status_code == 200
+        return [host for host in ("ann.test", "bob.test") if host in response.text]
+
+    assert list_hosts("ada", Role.ADMIN) == ["ann.test", "bob.test"]
+    assert list_hosts("ann", Role.SUBMITTER) == ["ann.test"]
+    assert list_hosts("eve", Role.SUBMITTER) == []

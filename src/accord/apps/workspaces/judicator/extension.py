@@ -69,6 +69,6 @@ def extend(settings: Settings, kernel: Kernel) -> JudicatorExtension:
         storage_usage=functools.partial(count_document_bytes, store),
         may_read_blob=handler.may_read_blob,
         list_running=handler.list_running,
-        describe_warning=functools.partial(describe_refusals, store),
+        describe_warnings=functools.partial(describe_refusals, store),
         close=relay.close,
     )
