@@ -403,3 +403,12 @@ def test_secret_env_is_visible_only_to_the_program(server):
     poll_until(
         lambda: server.get(f"/api/v1/tasks/{again}")[1]["stdout"] == "9\n", description="a retry"
     )
+
+
+def test_pool_commands_warn_when_a_pool_opens_to_everyone(server):
+    def change(*words):
+        return accord(server, "executor", "pool", *words, "--user", "nobody").stderr.decode()
+
+    assert "everyone" not in change("assign", "first", "--force")
+    assert "Pool first now runs everyone's work" in change("assign", "second", "--force")
+    assert "Pool second now runs everyone's work" in change("unassign", "second")

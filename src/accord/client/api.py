@@ -642,22 +642,27 @@ class Client(CourseMethods):
 
     def assign_to_pool(
         self, pool: str, kind: Literal["user", "course"], name: str, *, force: bool = False
-    ) -> None:
+    ) -> str:
         """Let the work of a user or course run only in a pool, which then runs only assigned work.
+
+        Returns a warning if their previous pool is now open to everyone, or else an empty string.
 
         Raises Forbidden unless you are an administrator. Raises NotFound if the pool, user or course does
         not exist yet, unless ``force`` is set.
         """
         path = f"/api/v1/pool-assignments/{quote(pool, safe='')}/{kind}s/{quote(name, safe='')}"
-        self._http.json("PUT", path, params={"force": "true"} if force else None, idempotent=True)
+        params = {"force": "true"} if force else None
+        return str(self._http.json("PUT", path, params=params, idempotent=True).get("warning", ""))
 
-    def unassign_from_pool(self, pool: str, kind: Literal["user", "course"], name: str) -> None:
+    def unassign_from_pool(self, pool: str, kind: Literal["user", "course"], name: str) -> str:
         """End the assignment of a user or course to a pool, if it exists.
+
+        Returns a warning if the pool is now open to everyone, or else an empty string.
 
         Raises Forbidden unless you are an administrator, and Invalid if the assignment is to another pool.
         """
         path = f"/api/v1/pool-assignments/{quote(pool, safe='')}/{kind}s/{quote(name, safe='')}"
-        self._http.json("DELETE", path, idempotent=True)
+        return str(self._http.json("DELETE", path, idempotent=True).get("warning", ""))
 
     def mcp(self, message: str, *, idempotent: bool = False) -> str:
         """Send a Model Context Protocol message and return the response, empty for a notification.

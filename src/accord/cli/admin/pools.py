@@ -8,7 +8,7 @@ from typing import Annotated, Literal
 from typer import Argument, Option
 
 from accord.cli.connection import connect, print_progress
-from accord.cli.errors import EXIT_USAGE, CliError
+from accord.cli.errors import EXIT_USAGE, CliError, print_error
 from accord.cli.options import Json, Token, Url
 from accord.cli.output import print_json_or_table
 
@@ -45,8 +45,11 @@ def assign(
     assignees = _list_assignees(user, course)
     with connect(url, token) as client:
         for kind, name in assignees:
-            client.assign_to_pool(pool, kind, name, force=force)
+            warning = client.assign_to_pool(pool, kind, name, force=force)
             print(f"{kind} {name} assigned to pool {pool}")
+            if warning:
+                print_error(warning)
+
         if not any(
             entry["executors"] for entry in client.pool_assignments() if entry["name"] == pool
         ):
@@ -73,8 +76,10 @@ def unassign(
                 raise CliError(
                     f"The {kind} {name} is not assigned to a pool. See: accord executor pool assignments"
                 )
-            client.unassign_from_pool(pool, kind, name)
+            warning = client.unassign_from_pool(pool, kind, name)
             print(f"{kind} {name} unassigned from pool {pool}")
+            if warning:
+                print_error(warning)
 
 
 def list_assignments(json: Json = False, url: Url = None, token: Token = None) -> None:

@@ -120,6 +120,16 @@ def describe_executors(pool: str) -> str:
     return f"in pool {pool}" if pool else "for work that is not assigned to a pool"
 
 
+def explain_opened_pools(before: PoolAssignments, after: PoolAssignments) -> str:
+    """Return a warning about the pools that have lost their last assignment, or an empty string."""
+    return " ".join(
+        f"Pool {pool} now runs everyone's work, because it has no assignment left. Every user of "
+        "workspaces can pull with its executors' workspaces.registry_credentials. To prevent that, assign "
+        "a user or course to it, stop its executors, or remove their credentials."
+        for pool in sorted(before.dedicated_pools - after.dedicated_pools)
+    )
+
+
 def explain_empty_pool(pool: str) -> str:
     """Say that no executor takes the work of a pool, and how to get one."""
     option = f" --pool {pool}" if pool else ""

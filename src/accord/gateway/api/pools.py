@@ -9,7 +9,12 @@ from pydantic import BaseModel, ConfigDict, Field
 
 from accord.core.model.user import Role
 from accord.core.scheduling.executor import ExecutorState
-from accord.core.scheduling.pools import AssigneeKind, PoolAssignments, PoolChange
+from accord.core.scheduling.pools import (
+    AssigneeKind,
+    PoolAssignments,
+    PoolChange,
+    explain_opened_pools,
+)
 from accord.gateway.api.responses import API_PREFIX, json_response
 from accord.gateway.http.auth import current_caller, current_services
 from accord.gateway.http.errors import api_blueprint
@@ -53,6 +58,14 @@ class PoolAssignmentsOut(BaseModel):
     items: list[AssignedPoolOut]
 
 
+class PoolChangeOut(PoolAssignmentsOut):
+    """The pools after a change."""
+
+    warning: str = Field(
+        description="Empty unless a pool has lost its last assignment, and so is open to everyone."
+    )
+
+
 def list_assigned_pools() -> list[AssignedPoolOut]:
     """Return the pools that have assignments or executors. Raises Forbidden."""
     current_caller().require_role(Role.ADMIN)
@@ -85,8 +98,12 @@ def _change(path: AssigneePath, *, is_assigned: bool, is_forced: bool = False) -
         is_assigned=is_assigned,
         is_forced=is_forced,
     )
-    assignments = current_services().judicator.change_pool_assignment(change)
-    return json_response(PoolAssignmentsOut(items=_describe_pools(assignments)))
+
+    judicator = current_services().judicator
+    before = judicator.pool_assignments()
+    after = judicator.change_pool_assignment(change)
+    warning = explain_opened_pools(before, after)
+    return json_response(PoolChangeOut(items=_describe_pools(after), warning=warning))
 
 
 @api.get(
@@ -99,7 +116,7 @@ def index(query: NoQuery) -> Response:  # noqa: ARG001  # rejects query paramete
 
 @api.put(
     "/pool-assignments/<name>/<kind>/<assignee>",
-    responses={200: PoolAssignmentsOut},
+    responses={200: PoolChangeOut},
     operation_id="assign_to_pool",
 )
 def assign(path: AssigneePath, query: AssignQuery) -> Response:
@@ -112,7 +129,7 @@ def assign(path: AssigneePath, query: AssignQuery) -> Response:
 
 @api.delete(
     "/pool-assignments/<name>/<kind>/<assignee>",
-    responses={200: PoolAssignmentsOut},
+    responses={200: PoolChangeOut},
     operation_id="unassign_from_pool",
 )
 def unassign(path: AssigneePath, query: NoQuery) -> Response:  # noqa: ARG001  # rejects query parameters

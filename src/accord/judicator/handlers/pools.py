@@ -8,7 +8,12 @@ from accord.core.cluster.node_identity import validate_pool_name
 from accord.core.model.errors import Invalid, NotFound
 from accord.core.model.ids import UserName, validate_name
 from accord.core.model.user import AUDIT_USER, LOCAL_USER
-from accord.core.scheduling.pools import AssigneeKind, PoolAssignments, PoolChange
+from accord.core.scheduling.pools import (
+    AssigneeKind,
+    PoolAssignments,
+    PoolChange,
+    explain_opened_pools,
+)
 from accord.judicator.context import JudicatorContext
 from accord.judicator.scheduler.messages import ReloadPools
 from accord.ports.judicator import PoolAssignmentCalls
@@ -59,12 +64,17 @@ class PoolAssignmentHandler(PoolAssignmentCalls):
                 )
             return current.apply(change)
 
+        before = self._pools.read()
         assignments = self._pools.update(apply)
         self._loop.call(ReloadPools())
         self._wake_mover()
+
         action = "pool_assigned" if change.is_assigned else "pool_unassigned"
         extra = {"action": action, "pool": change.pool, change.kind.value: change.name}
         _log.info("An administrator changed the assignments of a pool", extra=extra)
+        if warning := explain_opened_pools(before, assignments):
+            extra = {"action": "pool_opened", "reason": warning}
+            _log.warning("A pool has lost its last assignment", extra=extra)
         return assignments
 
     def _check_pool_exists(self, pool: str) -> None:
