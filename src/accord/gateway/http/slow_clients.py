@@ -17,6 +17,7 @@ from contextlib import suppress
 from pathlib import Path
 
 import msgspec
+from gevent import monkey
 
 from accord.ports.clock import Clock
 from accord.system import logs
@@ -50,14 +51,10 @@ _log = logs.get_logger("gateway")
 
 def is_disconnected(fd: int) -> bool:
     """Return whether the client has disconnected, or this process has shut the connection down."""
-    try:
-        with socket.socket(fileno=os.dup(fd)) as sock:
-            sock.setblocking(False)
-            return sock.recv(1, socket.MSG_PEEK) == b""
-    except BlockingIOError:
-        return False
-    except OSError:
-        return True
+    # Unlike a read, POLLRDHUP sees past a body that is still unread. gevent's poll does not have it.
+    poll = monkey.get_original("select", "poll")()
+    poll.register(fd, select.POLLRDHUP)
+    return bool(poll.poll(0))
 
 
 def wait_writable(fd: int, timeout: float) -> None:

@@ -101,6 +101,14 @@ def test_client_disconnect_is_detected() -> None:
             assert is_disconnected(accepted.fileno())
 
 
+def test_client_disconnect_is_detected_behind_an_unread_body() -> None:
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        with socket.create_connection(server.getsockname()) as client:
+            client.sendall(b"body")
+        with server.accept()[0] as accepted:
+            assert is_disconnected(accepted.fileno())
+
+
 def test_connections_that_wait_to_be_accepted_are_counted() -> None:
     with socket.create_server(("127.0.0.1", 0)) as server:
         assert accept_queue_length([server]) == 0
