@@ -679,3 +679,13 @@ def test_each_user_has_one_cpu_share_and_uids_of_their_own(create):
     assert first == second
     assert first[0] != other[0]
     assert first[1] != other[1]
+
+
+def test_a_start_can_be_withdrawn_until_the_checkpoint_is_marked_stale(box, world):
+    def withdraw():
+        assert not world.read().is_checkpoint_current
+        raise NotStarted
+
+    with pytest.raises(NotStarted):
+        box.instance.perform("late", Start(argv=("touch", "/tmp/ran"), cwd="/"), withdraw)
+    box.run("test ! -e /tmp/ran")

@@ -27,6 +27,15 @@ def test_a_call_stops_waiting_once_its_executor_is_absent():
     assert reply.result().outcome is CallState.NOT_STARTED
 
 
+def test_a_call_expires_by_the_clock_of_its_executor():
+    with closing(Relay(clock := FakeClock(), dict, lambda _: None)) as relay:
+        relay.poll_calls("e", replace(HOST, sent_at=1000.0), 0.0)
+        clock.advance(1.0)
+        call_in_thread(partial(relay.relay_call, CALL, 2.0))
+        clock.wait_for_waiters()
+        assert relay.poll_calls("e", HOST, 0.0).items[0].expires_at == 1003.0
+
+
 class FailingRelay(Relay):
     is_failing = False
 

@@ -6,6 +6,8 @@ import threading
 from collections.abc import Callable, Sequence
 from typing import IO, TypeVar
 
+from msgspec.structs import replace
+
 from accord.apps.workspaces.executor.fair_semaphore import FairSemaphore
 from accord.apps.workspaces.interface import RelayCalls, WorkspaceCalls
 from accord.apps.workspaces.protocol import Call, Host, Leases, Placement, Reply, Update, Updates
@@ -71,6 +73,7 @@ class Judicators:
                     raise
 
     def poll(self, host: Host) -> Sequence[Call]:
+        host = replace(host, sent_at=self._clock.monotonic())
         return self._relay.call(RelayCalls.poll_calls, self._name, host, _POLL_SECONDS).items
 
     def reply(self, reply: Reply) -> None:

@@ -52,10 +52,23 @@ _REGISTRY_TIMEOUT_SECONDS = 0.2
 class _Mailbox:
     def __init__(self, host: Host, lock: threading.Lock) -> None:
         self.host = host
-        self.absent_at = 0.0
+        self.polled_at = -math.inf
         self.poll_count = 0
         self.calls: deque[Call] = deque()
         self.has_calls = threading.Condition(lock)
+
+    @property
+    def absent_at(self) -> float:
+        return self.polled_at + _PRESENCE_SECONDS
+
+    def convert_time(self, time: float) -> float | None:
+        """Return a reading that the executor's clock will have reached by this time of the judicator's.
+
+        The clocks need not agree. A slow poll only makes the result earlier, which is the safe side.
+        """
+        if self.host.sent_at is None:
+            return None
+        return self.host.sent_at + time - self.polled_at
 
     def take_calls(self) -> Calls:
         """Remove and return the oldest calls, as many as one poll can carry."""
@@ -129,7 +142,7 @@ class Relay(RelayCalls):
             if host.layer_ids is None:
                 host = replace(host, layer_ids=mailbox.host.layer_ids)
             mailbox.host = host
-            mailbox.absent_at = self._clock.monotonic() + _PRESENCE_SECONDS
+            mailbox.polled_at = self._clock.monotonic()
             mailbox.poll_count = number = mailbox.poll_count + 1
             # End any earlier poll of this executor, whose connection may be dead.
             mailbox.has_calls.notify_all()
@@ -165,6 +178,7 @@ class Relay(RelayCalls):
                 self._waiting_bytes_by_owner -= Counter({owner: size})
 
     def _route_call(self, call: Call, wait: float) -> Reply:
+        deadline = self._clock.monotonic() + wait
         if self._find_local(call.executor, call.session):
             reply = self.deliver_call(call, wait)
             if reply.outcome is not CallState.NOT_STARTED or self._find_local(
@@ -177,7 +191,8 @@ class Relay(RelayCalls):
             self._refresh_remote_hosts()
             return Reply(id=call.id, outcome=CallState.NOT_STARTED)
         try:
-            reply = peer.call(RelayCalls.deliver_call, call, wait)
+            seconds_left = max(0.0, deadline - self._clock.monotonic())
+            reply = peer.call(RelayCalls.deliver_call, call, seconds_left)
         except Unavailable as error:
             is_unknown = error.fields.get("done") == "unknown"
             reply = Reply(
@@ -190,14 +205,17 @@ class Relay(RelayCalls):
     def deliver_call(self, call: Call, wait: float) -> Reply:
         key = (call.executor, call.id)
         waiter = _Waiter()
+        deadline = self._clock.monotonic() + min(wait, _MAX_WAIT_SECONDS)
         with self._lock:
             mailbox = self._find_local(call.executor, call.session)
             if mailbox is None or self._is_closed:
                 return Reply(id=call.id, outcome=CallState.NOT_STARTED)
+            # An executor that hangs may read the call much later, when its client has given up.
+            call = replace(call, expires_at=mailbox.convert_time(deadline))
             self._waiters[key] = waiter
             mailbox.calls.append(call)
             mailbox.has_calls.notify_all()
-        deadline = self._clock.monotonic() + min(wait, _MAX_WAIT_SECONDS)
+
         # Return once the executor is absent: the caller's next request finds out whether it is lost.
         while (seconds := min(deadline, mailbox.absent_at) - self._clock.monotonic()) > 0:
             if self._clock.wait_event(waiter.done, seconds):
