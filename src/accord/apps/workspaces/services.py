@@ -35,6 +35,7 @@ from accord.apps.workspaces.model import (
 )
 from accord.apps.workspaces.protocol import Measure, Refresh, Usage
 from accord.apps.workspaces.session import Session, WorkspaceGone, check_variables, shell_argv
+from accord.apps.workspaces.waiting_client import WaitingClient
 from accord.config import MAX_STREAMS_PER_PROCESS
 from accord.core.model.errors import Invalid, NotDone, NotFound, NotSupported
 from accord.core.model.ids import UserName
@@ -77,7 +78,10 @@ def open_session(workspace_id: str, *, is_reading: bool = False, generation: int
     workspace = fetch_workspace(services, workspace_id)
     if workspace.user != caller.user and not caller.admin:
         raise _describe_missing(workspace_id)
-    return Session(services, workspace, generation)
+
+    session = Session(services, workspace, generation)
+    session.client = WaitingClient(services.clock)
+    return session
 
 
 def delete_workspace(workspace_id: str) -> None:

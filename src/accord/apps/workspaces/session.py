@@ -6,10 +6,13 @@ import contextlib
 import errno
 import hashlib
 import json
+import math
+import operator
 import posixpath
 import signal
 import threading
 from collections.abc import Callable, Generator, Iterable, Mapping
+from functools import partial
 from typing import Any, TypeVar
 
 import msgspec
@@ -30,6 +33,7 @@ from accord.apps.workspaces.protocol import (
     Reply,
     Start,
 )
+from accord.apps.workspaces.waiting_client import WaitingClient, describe_failed_start
 from accord.core.model.errors import (
     AccordError,
     Invalid,
@@ -112,52 +116,100 @@ class Session:
         self._was_read_empty = False
         self.on_pull: Callable[[str], None] = lambda _progress: None
         """Called every few seconds while a call waits for the workspace's image. It may raise."""
+        self.client: WaitingClient | None = None
+        """If there is one, nothing starts after it has stopped waiting."""
 
     def call(self, operation: protocol.Operation, result_type: type[T]) -> T:
         """Perform an operation exactly once, or raise."""
         encoded = msgspec.msgpack.encode(operation)
         call_id = self._make_call_id(encoded)
-        backoff = Backoff(self._ids.jitter, 0.02, 0.5)
+        client = self._find_waiting_client(operation)
         is_checkpoint = isinstance(operation, protocol.Checkpoint)
-        is_placed = self._is_ready()
-        unsent = None
         is_query = isinstance(operation, (protocol.ListProcesses, protocol.Measure))
-        may_move = (
+        can_move = (
             is_query
             or isinstance(operation, Start)
             or operation == protocol.Checkpoint(merges_all=True)
         )
+
+        backoff = Backoff(self._ids.jitter, 0.02, 0.5)
         deadline = self._clock.monotonic() + OUTAGE_TIMEOUT_SECONDS
         failure = Unavailable()
+        is_placed = self._is_ready()
+        unsent = None
+        may_have_started = False
         while self._clock.monotonic() < deadline:
+            # Only this loop can start the operation, so it is the place to notice a client's absence.
+            if client and not client.is_waiting():
+                break
+
+            call_in_time = client.call_in_time if client else operator.call
+            is_sent = False
             try:
                 if not is_placed:
-                    self._place(unsent, may_be_paused=is_checkpoint, may_move=may_move)
+                    may_move = can_move and (is_query or not may_have_started)
+                    call_in_time(
+                        partial(self._place, unsent, may_be_paused=is_checkpoint, may_move=may_move)
+                    )
                 if not self.generation:
                     unsent = self.workspace
-                reply = self._relay(call_id, encoded)
+                is_sent = True
+                sent_at = self._clock.monotonic()
+                wait = min(_RELAY_WAIT_SECONDS, client.count_seconds_left() if client else math.inf)
+                reply = call_in_time(partial(self._relay, call_id, encoded, wait))
             except (ContainerEnded, StorageFull, _Unplaceable):
                 raise
             except Unavailable as error:
                 failure = error
-                may_have_started = error.fields.get("done") == "unknown"
+                may_have_started |= is_sent and error.fields.get("done") == "unknown"
             else:
-                may_have_started = reply.outcome is not CallState.NOT_STARTED
+                may_have_started |= reply.outcome is not CallState.NOT_STARTED
+                if client and (reply.has_begun or reply.outcome is CallState.DONE):
+                    if _is_clients_own(operation):
+                        client.note_start(sent_at)
+                    client = None  # it is too late to give up
                 if reply.outcome is CallState.DONE:
                     return msgspec.msgpack.decode(reply.result, type=result_type)
                 if reply.outcome is CallState.FAILED:
                     raise rebuild_error(reply)
+
                 if reply.outcome is CallState.PENDING or reply.is_moving:
                     deadline = self._clock.monotonic() + OUTAGE_TIMEOUT_SECONDS
-                if reply.outcome is CallState.PENDING and self.workspace.pull_progress:
-                    self.on_pull(self.workspace.pull_progress)
-                error_type = NoRoom if reply.lacks_room else Unavailable
-                failure = error_type(reply.message or "The workspace's executor does not respond.")
-            if may_have_started and not is_query:
-                may_move = False
+                    if self.workspace.pull_progress:
+                        self.on_pull(self.workspace.pull_progress)
+                # If the executor has done the waiting, a pause would only delay the start.
+                if self._clock.monotonic() > sent_at + wait / 4:
+                    backoff.reset()
+                failure = self._describe_delay(reply)
+
             is_placed = False
             self._clock.wait_event(threading.Event(), backoff.next())
-        raise failure
+
+        if client is None:
+            raise failure
+        # An earlier request with the same key may have started it.
+        may_have_started |= self.idempotency_key is not None
+        raise describe_failed_start(failure, may_have_started=may_have_started and not is_query)
+
+    def _find_waiting_client(self, operation: protocol.Operation) -> WaitingClient | None:
+        """Return the client, if the operation must be given up once that stops waiting.
+
+        Signals also clean up after a client that has left, and half of an input would corrupt the next.
+        """
+        if self.client is None or isinstance(operation, Start):
+            return self.client
+        is_input = isinstance(operation, Control) and bool(operation.data)
+        is_lookup = isinstance(operation, protocol.ListProcesses)
+        return self.client if (is_input or is_lookup) and not self.client.has_started else None
+
+    def _describe_delay(self, reply: Reply) -> Unavailable:
+        if reply.lacks_room:
+            return NoRoom(reply.message)
+        # While the executor answers, the progress is current, and has the registry's latest error.
+        is_starting = reply.is_moving or reply.outcome is CallState.PENDING
+        if is_starting and self.workspace.pull_progress:
+            return Unavailable(self.workspace.pull_progress)
+        return Unavailable(reply.message or "The workspace's executor does not respond.")
 
     def _make_call_id(self, operation: bytes) -> str:
         if self.idempotency_key is None:
@@ -235,10 +287,10 @@ class Session:
                 lost=True,
             )
 
-    def _relay(self, call_id: str, operation: bytes) -> Reply:
+    def _relay(self, call_id: str, operation: bytes, wait: float) -> Reply:
         call = _address(self.workspace, call_id, operation)
         try:
-            reply = self._channel.call(RelayCalls.relay_call, call, _RELAY_WAIT_SECONDS)
+            reply = self._channel.call(RelayCalls.relay_call, call, wait)
         except Unavailable as error:
             if error.fields.get("done") == "unknown":
                 self.generation = call.generation
@@ -345,9 +397,13 @@ class Session:
         """
         if self._was_read_empty:
             self._place()
-        output = self.call(protocol.Read(process=process, offset=offset), Output)
+        wait = max(0.0, min(protocol.READ_WAIT_SECONDS, self._count_seconds_to_cutoff()))
+        output = self.call(protocol.Read(process=process, offset=offset, wait=wait), Output)
         self._was_read_empty = not output.chunks and output.end is None
         return output
+
+    def _count_seconds_to_cutoff(self) -> float:
+        return self.client.cutoff_at - self._clock.monotonic() if self.client else math.inf
 
     def follow(self, process: ProcessInfo) -> Generator[Output]:
         """Yield a process's output until it exits.
@@ -364,6 +420,11 @@ class Session:
                     turn = self._wait_for_turn("output", protocol.READ_WAIT_SECONDS)
                 with turn or contextlib.nullcontext():
                     yield output
+
+                # The client would report the time that the start has taken as the program's timeout.
+                if self.client and output.end is None and self._count_seconds_to_cutoff() <= 0:
+                    self.abandon(process)
+                    raise self.client.describe_late_start()
         except GeneratorExit:
             if output.end is None:
                 self.abandon(process)
@@ -524,6 +585,13 @@ def shell_argv(command: str) -> tuple[str, ...]:
         '[ -x /bin/bash ] && exec /bin/bash -c "$0"; exec /bin/sh -c "$0"',
         command,
     )
+
+
+def _is_clients_own(operation: protocol.Operation) -> bool:
+    """Return whether an operation is what a client has asked for, and does not merely prepare that."""
+    if isinstance(operation, Start):
+        return not operation.is_internal
+    return isinstance(operation, Control)
 
 
 def _address(workspace: Workspace, call_id: str, operation: bytes) -> Call:

@@ -35,6 +35,7 @@ from accord.apps.workspaces.session import (
     decode_line,
     split_lines,
 )
+from accord.apps.workspaces.waiting_client import INFRASTRUCTURE_NOTE, NeverStarted
 from accord.core.model.errors import AccordError, Invalid, NameTaken, NotDone, NotFound
 from accord.gateway.api.responses import plain_json_response
 from accord.gateway.buffers import REQUEST_MEMORY, Buffer
@@ -57,7 +58,6 @@ _CONNECT_CODES = {
     413: "out_of_range",
     429: "resource_exhausted",
     502: "unavailable",
-    503: "unavailable",
     504: "deadline_exceeded",
 }
 
@@ -69,7 +69,20 @@ def describe_sandbox_error(error: AccordError | HTTPException) -> tuple[int, str
             502,
             "The sandbox was not found. It is paused, was killed or reached its end of life.",
         )
-    return describe_error(error)
+
+    status, message = describe_error(error)
+    if status != 503 or request.blueprint is None:  # a program's port has other clients
+        return status, message
+
+    # Clients raise their TimeoutException for a 503. After a 429, Harbor sends a command again.
+    if isinstance(error, NeverStarted):
+        return 429, message
+    return 500, message if INFRASTRUCTURE_NOTE in message else f"{message} {INFRASTRUCTURE_NOTE}"
+
+
+def read_timeout() -> float:
+    """Return the seconds for which the client waits for the whole response, or 0 if it does not say."""
+    return max(0, min(request.headers.get("Connect-Timeout-Ms", 0, type=int), 1 << 40)) / 1000
 
 
 def describe_connect_error(status: int, message: str) -> dict[str, str]:
@@ -241,8 +254,7 @@ def start_process() -> Response:
             has_stdin=data.stdin,
             is_streamed=True,
             terminal=pty and (pty.size.rows, pty.size.cols),
-            timeout=max(0, min(request.headers.get("Connect-Timeout-Ms", 0, type=int), 1 << 40))
-            / 1000,
+            timeout=read_timeout(),
             tag=data.tag or "",
             text=config.args[-1] if is_shell else " ".join((config.cmd, *config.args)),
         )

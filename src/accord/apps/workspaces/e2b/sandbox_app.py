@@ -9,6 +9,7 @@ Such a sandbox token belongs to a grant, which works only while the user's token
 from __future__ import annotations
 
 import contextlib
+import math
 import re
 import threading
 from collections.abc import Iterable, Sequence
@@ -37,6 +38,7 @@ from accord.apps.workspaces.interface import GrantCalls, WorkspaceCalls
 from accord.apps.workspaces.model import Setup
 from accord.apps.workspaces.session import Session
 from accord.apps.workspaces.settings import WorkspaceSettings
+from accord.apps.workspaces.waiting_client import WaitingClient
 from accord.core.model.errors import AccordError, NotDone, NotFound, Unauthenticated, Unavailable
 from accord.core.model.ids import UserName
 from accord.gateway.api.blobs import BlobUpload
@@ -50,6 +52,8 @@ _TARGET_KEY = "accord.sandbox"
 """The WSGI environ key of the sandbox's ID, its port, and whether the host name gave them."""
 _MAX_UPLOAD_BYTES = 2 << 30
 _MAX_PATH_CHARS = 4096
+_REQUEST_TIMEOUT_SECONDS = 60.0
+"""The default of E2B's ``request_timeout``, which limits the wait for a start. Clients do not send it."""
 _search_lock = threading.Lock()
 """Allows one search at a time for the sandbox that signed a URL, since anyone can trigger such a search."""
 
@@ -136,9 +140,17 @@ def _open_session(services: Services) -> Response | None:
     sandbox_id, port_text, has_own_origin = request.environ[_TARGET_KEY]
     if not sandbox_id and request.endpoint == "upload":
         return None
-    workspace = workspaces.fetch_workspace(services, sandbox_id or _find_signer(services))
+
     port = int(port_text) if re.fullmatch(r"[0-9]{1,5}", port_text) else 0
     is_api = port in (ENVD_PORT, CODE_PORT)
+    if is_api:
+        timeout = envd.read_timeout() or math.inf
+        client = WaitingClient(services.clock, timeout, _REQUEST_TIMEOUT_SECONDS)
+    else:
+        client = WaitingClient(services.clock)
+
+    sandbox_id = sandbox_id or _find_signer(services)
+    workspace = client.look_up(partial(workspaces.fetch_workspace, services, sandbox_id))
     is_health_check = is_api and request.endpoint == "health"
     is_paused = workspace.is_paused(services.clock.now())
     if is_health_check and (is_paused or workspace.is_lost):
@@ -146,15 +158,19 @@ def _open_session(services: Services) -> Response | None:
     if is_paused and not (workspace.resumes_on_request or workspace.is_lost):
         raise NotDone
     g.session = session = Session(services, workspace)
+    session.client = client
     if is_health_check:
         return None
-    grants = services.judicator.channel.call(GrantCalls.list_grants, workspace.id).items
+
+    channel = services.judicator.channel
+    grants = client.look_up(partial(channel.call, GrantCalls.list_grants, workspace.id)).items
     presented = [grant for grant in grants if _is_presented(grant, is_api=is_api)]
     is_visitor = not presented and not is_api and not workspace.has_private_ports
     # A public port stays open only while at least one of the sandbox's grants is still valid.
     sources = [grant.source for grant in (grants if is_visitor else presented)]
-    _check_access(services, sources)
+    client.look_up(partial(_check_access, services, sources))
     g.check_access = partial(_recheck_access, services, sources)
+
     if is_visitor:
         session.payer = UserName(f"visitors of {workspace.user}")
     hold_until_request_ends(workspaces.hold_session(session))
