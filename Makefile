@@ -210,7 +210,7 @@ TOOLS := chromium:chromium thrift:thrift-compiler make:make curl:curl gcc:gcc g+
   /usr/lib/systemd/user/dbus.socket:dbus-user-session \
   /usr/sbin/dockerd:docker.io runsc:runsc /usr/sbin/iptables:iptables mmdebstrap:mmdebstrap \
   skopeo:skopeo umoci:umoci docker-registry:docker-registry /usr/share/doc/busybox-static/copyright:busybox-static \
-  newuidmap:uidmap /usr/sbin/mkfs.ext4:e2fsprogs /usr/sbin/nginx:nginx jq:jq \
+  newuidmap:uidmap /usr/sbin/mkfs.ext4:e2fsprogs /usr/sbin/nginx:nginx jq:jq strace:strace \
   /usr/sbin/slurmctld:slurmctld /usr/sbin/slurmd:slurmd sbatch:slurm-client /usr/sbin/munged:munge
 
 # The Kubernetes and Docker API specifications, extracted from Debian's packages of their sources.

@@ -56,6 +56,8 @@ T = TypeVar("T")
 _RELAY_WAIT_SECONDS = protocol.READ_WAIT_SECONDS + 1.0
 OUTAGE_TIMEOUT_SECONDS = 45.0
 """How long a call waits for a judicator, or for an executor with room."""
+_MAX_FAILED_STARTS = 3
+"""How often a call has its sandbox started, each time on the executor that has failed least recently."""
 _MAX_HELPER_OUTPUT_BYTES = 16 << 20
 _MAX_HELPER_ERROR_BYTES = 1000
 _SMALL_TRANSFER_BYTES = 16 << 10
@@ -72,6 +74,7 @@ _ERRORS_BY_ERRNO: dict[int, type[AccordError]] = {
     errno.EEXIST: NameTaken,
     errno.EFBIG: TooLarge,
     errno.ENOSPC: StorageFull,
+    **dict.fromkeys((errno.EIO, errno.ENOMEM, errno.EMFILE, errno.ENFILE), Unavailable),
 }
 
 
@@ -138,7 +141,8 @@ class Session:
         is_placed = self._is_ready()
         unsent = None
         may_have_started = False
-        while self._clock.monotonic() < deadline:
+        failed_starts = 0
+        while self._clock.monotonic() < deadline and failed_starts < _MAX_FAILED_STARTS:
             # Only this loop can start the operation, so it is the place to notice a client's absence.
             if client and not client.is_waiting():
                 break
@@ -180,6 +184,7 @@ class Session:
                 # If the executor has done the waiting, a pause would only delay the start.
                 if self._clock.monotonic() > sent_at + wait / 4:
                     backoff.reset()
+                failed_starts += reply.has_failed_start
                 failure = self._describe_delay(reply)
 
             is_placed = False

@@ -293,6 +293,10 @@ class Container:
     def can_freeze(self) -> bool:
         return self._cgroup is not None and self._cgroup.can_freeze
 
+    @property
+    def is_frozen(self) -> bool:
+        return bool(self._freeze_count)
+
     @contextlib.contextmanager
     def freeze(self) -> Iterator[None]:
         """Suspend all processes during the block, if ``can_freeze``. Blocks may overlap."""
