@@ -35,7 +35,7 @@ from accord.ports.calls import (
 SERVICE = ThriftService(
     path=Path(__file__).with_name("workspaces.thrift"),
     name="Workspaces",
-    revision=4,
+    revision=5,
     request_documents=dict.fromkeys(
         (
             Workspace,
