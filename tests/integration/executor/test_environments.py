@@ -451,6 +451,16 @@ def test_layers_are_shared_between_images_and_kept_across_restarts(machine: Mach
         machine.restart()
 
 
+def test_a_layer_whose_name_lacks_its_inodes_is_still_used(machine: Machine) -> None:
+    machine.acquire_image(megabyte("file"))
+    (layer,) = machine.list_files("layers")
+    layer.rename(layer.with_name(layer.name.rpartition("-")[0]))
+    machine.restart()
+
+    machine.acquire_image(megabyte("file"))
+    assert len(machine.downloads) == 1
+
+
 def test_a_damaged_layer_is_fetched_again(machine: Machine) -> None:
     image = machine.acquire_image(megabyte("file"))
     with Path(image.directory, image.layers[0], "file").open("r+b") as file:

@@ -184,7 +184,8 @@ class Session:
                 # If the executor has done the waiting, a pause would only delay the start.
                 if self._clock.monotonic() > sent_at + wait / 4:
                     backoff.reset()
-                failed_starts += reply.has_failed_start
+                if reply.has_failed_start:
+                    failed_starts += 1
                 failure = self._describe_delay(reply)
 
             is_placed = False

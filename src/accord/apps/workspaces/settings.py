@@ -24,7 +24,7 @@ class WorkspaceSettings(AppSettings, frozen=True, kw_only=True):
     ``memory_share``. If they really use more than that share, some are lost. It needs cgroups.
     """
     user_share: float = DEFAULT_USER_SHARE
-    """The fraction of an executor's workspace memory, file descriptors, and bytes and inodes for images
+    """The fraction of an executor's workspace memory, file descriptors, and space and inodes for images
     that one user may reserve. It applies to the amount that other users have not reserved. Set it to 1 on
     a server with only one user.
     """

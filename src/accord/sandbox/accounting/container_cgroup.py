@@ -141,9 +141,9 @@ class ContainerCgroup:
             return self._read_fields("cpu.stat")["usage_usec"] / 1e6
         return int(self._read("cpuacct.usage")) / 1e9
 
-    def has_reached_process_limit(self) -> bool:
-        """Return whether a fork has ever failed at the limit on processes."""
-        return bool(self._read_fields("pids.events")["max"])
+    def count_processes(self) -> int:
+        """Return the number of processes and threads."""
+        return int(self._read("pids.current"))
 
     def count_oom_kills(self) -> int:
         """Return how many of its processes the kernel has killed for lack of memory."""

@@ -45,8 +45,8 @@ _AGENT_MEMORY_BYTES = 8 * MIB
 _KILL_INTERVAL_SECONDS = 0.05
 _KILL_BURST_SECONDS = 2.0
 """For this long after a container reaches its memory limit, out-of-memory kills are attributed to it."""
-_FULL_MEMORY_SHARE = 0.9
-"""Above this part of its limit, a failed allocation is the container's own. The kernel takes the rest."""
+_FULL_SHARE = 0.9
+"""Above this part of a limit, the container counts as having reached it. Its usage is read a moment late."""
 _FREEZE_TIMEOUT_SECONDS = 30.0
 _FREEZE_POLL_SECONDS = 0.002
 
@@ -241,10 +241,12 @@ class Container:
                 return "disk"
             if self._cgroup is None:
                 return None
-            if error_number == errno.EAGAIN and self._cgroup.has_reached_process_limit():
+            if error_number == errno.EAGAIN and (
+                self._cgroup.count_processes() > _FULL_SHARE * self.spec.processes
+            ):
                 return "process"
             if error_number == errno.ENOMEM and (
-                self._cgroup.read_memory_bytes() > _FULL_MEMORY_SHARE * self.spec.memory_bytes
+                self._cgroup.read_memory_bytes() > _FULL_SHARE * self.spec.memory_bytes
                 or self._cgroup.count_limit_events()
             ):
                 return "memory"

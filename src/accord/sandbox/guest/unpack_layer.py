@@ -116,7 +116,8 @@ class _Usage:
         self._entry_count += 1
         if self._entry_count > MAX_ENTRIES:
             raise BadLayer(f"it has more than {MAX_ENTRIES:,} files")
-        self.inodes += has_inode
+        if has_inode:
+            self.inodes += 1
         self.add_blocks(max(1, size))
 
     def add_blocks(self, size: int) -> None:

@@ -661,6 +661,45 @@ def test_shared_memory_counts_as_memory(box):
     assert "No space" in box.run("! head -c 40M /dev/zero > /dev/shm/b")
 
 
+@pytest.mark.requires("root")
+def test_a_command_that_the_machine_cannot_start_is_not_the_workspaces_fault(create):
+    box = create(user="crowded")
+    outer = box.container.group.cgroup  # its limit stands for the machine's
+    outer.set_limits(memory_bytes=1000 * MIB, processes=1)
+    with pytest.raises(Unavailable, match="executor has failed"):
+        box.start("true")
+
+    outer.set_limits(memory_bytes=1000 * MIB, processes=100)
+    assert box.run("echo ran") == "ran\n"
+
+
+@pytest.mark.requires("root")
+def test_a_command_beyond_the_limit_on_processes_is_the_workspaces_fault(create):
+    box = create(processes=1)
+    box.start("exec sleep 600")
+    with pytest.raises(Invalid, match="at its process limit"):
+        box.start("true")
+
+
+@pytest.mark.requires("loop devices", "mkfs.ext4")
+def test_a_command_that_a_full_volume_keeps_from_starting_is_the_workspaces_fault(box):
+    box.container.limit_writes()
+    box.run("! cat /dev/zero > large; mkdir -p d; while mktemp -dp d; do :; done > /dev/null")
+    with pytest.raises(Invalid, match="at its disk limit"):
+        box.start("true", "user")  # its home must be created first
+
+
+def test_a_link_into_sys_cannot_fake_a_fault_of_the_machine(box):
+    box.run("ln -sf /sys/class/net/lo/power/autosuspend_delay_ms /etc/group")
+    assert box.run("echo ran") == "ran\n"
+
+
+@pytest.mark.requires("root")
+def test_no_command_waits_for_a_snapshot_to_thaw_its_container(box):
+    with box.container.freeze(), pytest.raises(NotStarted):
+        box.start("true")
+
+
 def test_the_descriptors_of_all_commands_are_bounded(box):
     for _ in range(10):
         box.start("sleep 600")

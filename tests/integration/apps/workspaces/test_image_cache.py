@@ -5,8 +5,9 @@ from __future__ import annotations
 import gzip
 import json
 import os
+import subprocess
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -18,14 +19,18 @@ from accord.apps.workspaces.images.references import Reference
 from accord.apps.workspaces.model import Setup, Workspace
 from accord.apps.workspaces.protocol import NoRoom, Resolve
 from accord.apps.workspaces.settings import WorkspaceSettings
+from accord.config import SandboxSettings
 from accord.core.model.errors import PullFailed, TooLarge
 from accord.core.model.limits import MIB
 from accord.core.model.spec import Environment
 from accord.executor.stopping import Stopped
+from accord.sandbox.linux import LinuxSandboxProvider
 from accord.system.clock import SystemClock
 from tests.integration.executor import test_environments
 from tests.support.fake_registry import ARCHITECTURE, digest_of, run_fake_registry, stall
 from tests.support.images import entry, hard_link, make_tar
+from tests.support.requirements import require
+from tests.support.uids import FIRST_UID
 from tests.support.waiting import poll_until
 
 provider = test_environments.provider
@@ -40,10 +45,10 @@ BASE = make_layer("base")
 
 
 class Node:
-    """A cache of 8 MiB, of which a user may hold half of what others leave."""
+    """A cache of which a user may hold half of what others leave."""
 
-    def __init__(self, machine, registry):
-        machine.restart(8 * MIB)
+    def __init__(self, machine, registry, max_bytes=8 * MIB):
+        machine.restart(max_bytes)
         self.machine = machine
         self.registry = registry
         self.credentials = machine.directory / "config.json"
@@ -53,7 +58,7 @@ class Node:
             registry_credentials=str(self.credentials),
             user_share=0.5,
         )
-        shares = ImageShares(lambda: machine.cache.capacity, 8 * MIB)
+        shares = ImageShares(lambda: machine.cache.capacity, max_bytes)
         self.puller = Puller(settings, shares, machine.cache._inputs, SystemClock())
 
     def publish(self, *layers):
@@ -160,11 +165,59 @@ def test_an_image_that_does_not_fit_the_disk_is_downloaded_once(node, monkeypatc
     image = node.publish(layer := make_layer("a", bytes(3 * MIB)))
     disk = SimpleNamespace(f_blocks=MIB, f_bavail=2 * MIB, f_frsize=1, f_files=MIB, f_favail=MIB)
     statvfs = os.statvfs
-    monkeypatch.setattr(os, "statvfs", lambda p: disk if str(p).endswith("environments") else statvfs(p))
+    monkeypatch.setattr(
+        os, "statvfs", lambda p: disk if str(p).endswith("environments") else statvfs(p)
+    )
+    node.machine.restart(8 * MIB)
     for _ in range(2):
         with pytest.raises(NoRoom, match="disk"):
             node.use(image)
     assert node.count_downloads(layer) == 1
+
+
+@pytest.fixture
+def small_node(tmp_path):
+    """A node whose layers may take 2,400 inodes, and a user's 1,200."""
+    require("mounts")
+    subprocess.run(["mount", "-t", "tmpfs", "-o", "nr_inodes=7000", "small", tmp_path], check=True)
+    try:
+        # A provider sees only the mounts that are older than itself.
+        own = LinuxSandboxProvider(SandboxSettings(), SystemClock(), FIRST_UID)
+        with closing(own), run_fake_registry() as registry:
+            yield Node(test_environments.Machine(own, tmp_path), registry, 1000 * MIB)
+    finally:
+        subprocess.run(["umount", "--lazy", tmp_path], check=True)
+
+
+def make_files(directory, count):
+    return make_tar([entry(f"{directory}/{number}") for number in range(count)])
+
+
+def test_a_user_leaves_inodes_for_another(small_node):
+    node = small_node
+    with node.hold(node.publish(make_files("a", 1000))):
+        with pytest.raises(NoRoom, match="your share of the inodes"):
+            node.use(node.publish(make_files("b", 500)))
+        assert node.use(node.publish(make_files("c", 500)), "bob") == ["c"]
+
+
+def test_whiteouts_count_for_the_inodes_that_they_really_take(small_node):
+    node = small_node
+    opaque = make_layer("a/.wh..wh..opq")
+    assert node.use(node.publish(make_files("a", 500), opaque)) == ["a"]
+
+    with pytest.raises(NoRoom, match="inodes"):
+        node.use(node.publish(make_files("a", 800), opaque))
+    assert node.machine.list_files("staging") == []
+    assert node.machine.cache.disk.inode_shares.list_reserved() == {}
+
+
+def test_idle_layers_make_room_for_inodes_also_after_a_restart(small_node):
+    node = small_node
+    for name in "abcd":
+        assert node.use(node.publish(make_files(name, 1000))) == [name]
+        node.machine.restart(1000 * MIB)
+    assert len(node.machine.list_files("layers")) == 2
 
 
 def test_links_cannot_take_an_image_beyond_the_share(node):

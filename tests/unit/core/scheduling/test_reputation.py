@@ -368,6 +368,10 @@ def test_report_emits_success_then_valid():
             [ReputationEventKind.EXCUSED],
         ),
         (
+            make_finished_replica(0, Outcome.CLIENT_ERROR, error_class=ErrorClass.ENVIRONMENT_FAIL),
+            [ReputationEventKind.EXCUSED],
+        ),
+        (
             make_finished_replica(0, Outcome.CLIENT_ERROR, error_class=ErrorClass.NO_SPACE),
             [ReputationEventKind.EXCUSED],
         ),

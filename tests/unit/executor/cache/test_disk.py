@@ -6,6 +6,7 @@ import hashlib
 import os
 import threading
 from collections.abc import Iterator
+from types import SimpleNamespace
 
 import pytest
 
@@ -65,6 +66,19 @@ def test_least_recently_used_item_is_evicted(tmp_path):
     assert read(cache, name(1)) is None
     assert read(cache, name(0)) is not None
     assert cache.index.size == disk_usage(tmp_path / "cache") <= 1000
+
+
+def test_small_items_cannot_take_all_inodes(tmp_path, monkeypatch):
+    status = SimpleNamespace(
+        f_frsize=1, f_blocks=1 << 40, f_bavail=1 << 40, f_files=80, f_favail=9999
+    )
+    monkeypatch.setattr(os, "statvfs", lambda _: status)
+    cache = OwnCache(tmp_path / "cache", 1 << 20)
+
+    for number in range(20):
+        assert cache.add(name(number), iter([b"small"]))
+
+    assert len(list((tmp_path / "cache").iterdir())) <= 10
 
 
 def test_size_limit_holds_during_concurrent_adds(tmp_path):

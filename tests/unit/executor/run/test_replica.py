@@ -19,7 +19,7 @@ from accord.core.model.ids import Digest, RegistrationId, UserName
 from accord.core.model.limits import Limits
 from accord.core.model.replica import Phase
 from accord.core.model.result import Content, ErrorClass, Failure, Result, Verdict, inline_content
-from accord.core.model.spec import Secret, Source
+from accord.core.model.spec import Environment, Secret, Source
 from accord.core.model.user import AUDIT_USER
 from accord.executor.cache.compiled import CompileCache
 from accord.executor.cache.disk import CacheIndex, DiskCache, SingleFlight
@@ -27,6 +27,7 @@ from accord.executor.cache.environments import EnvironmentCache
 from accord.executor.cache.inputs import InputFetcher, LiveInputFeeder
 from accord.executor.cache.precompiled import LibraryCache
 from accord.executor.run.context import Run, RunContext, RunObserver, StopReason
+from accord.executor.run.failures import failure_from
 from accord.executor.run.replica import RunOutcome, run_replica
 from accord.executor.run.step import verdict_of
 from accord.executor.spool import OutputCapture, Spool
@@ -424,6 +425,22 @@ def test_sandbox_error_is_classified_by_its_cause(bench):
     bench.provider.open_fails = error
     ended = failure(bench.run())
     assert (ended.error_class, ended.started) == (ErrorClass.NO_SPACE, False)
+
+
+@pytest.mark.parametrize(
+    ("open_fails", "error_class"),
+    [(None, ErrorClass.ENVIRONMENT_FAIL), (SandboxError(), ErrorClass.INTERNAL_FAIL)],
+    ids=["other sandboxes work", "no sandbox works"],
+)
+def test_a_failure_with_an_environment_counts_against_the_executor_only_if_it_is_broken(
+    bench, open_fails, error_class
+):
+    environment = Environment(name="packages", archive=bench.blobs.put(b"archive"))
+    bench.provider.open_fails = open_fails
+    assert (
+        failure_from(bench.assign(environment=environment), SandboxError()).error_class
+        is error_class
+    )
 
 
 def test_missing_or_corrupt_input_is_never_used(bench):
