@@ -50,6 +50,7 @@ class Machine:
         self.server = server
         self.client = client
         self.workspaces = WorkspaceClient(client)
+        self._log = server.data.with_name("strace.log")
 
     def empty_caches(self) -> None:
         for layer in [*self.server.data.glob("executor/**/layers/*-*")]:
@@ -59,10 +60,9 @@ class Machine:
     def fail(self, step: str, error: str) -> Iterator[None]:
         """Make a step fail during the block, and check that it has."""
         call, colon, when = CALL_BY_STEP[step].partition(":")
-        log = self.server.data.with_name("strace.log")
         executor = psutil.Process(self.server.pids()["executor"])
         processes = [executor, *executor.children(recursive=True)]
-        argv = ["strace", "-qqf", f"-o{log}", f"-etrace={call}"]
+        argv = ["strace", "-qqf", f"-o{self._log}", f"-etrace={call}"]
         # By default strace replaces the call with an invalid one, for which seccomp kills the process.
         argv.append(f"-einject={call}:error={error}:syscall=getpid{colon}{when}")
         argv += [f"-p{process.pid}" for process in processes]
@@ -73,7 +73,10 @@ class Machine:
                 yield
             finally:
                 strace.terminate()
-        assert "(INJECTED)" in log.read_text()
+        assert self.count_faults()
+
+    def count_faults(self) -> int:
+        return self._log.read_text().count("(INJECTED")
 
     def run(self, workspace: str, command: str) -> bytes:
         output = bytearray()
@@ -183,6 +186,12 @@ def test_a_workspace_fails_to_start_as_unavailable_and_then_starts(
 
     with machine.open_workspace() as workspace:
         assert machine.run(workspace, "echo ran") == b"ran\n"
+
+
+def test_a_request_makes_three_attempts_to_start_a_workspace(machine: Machine) -> None:
+    with machine.fail("start", "EIO"), pytest.raises(Unavailable, match="failed to start"):
+        machine.workspaces.call("POST", "workspaces", template="image")
+    assert machine.count_faults() == 3
 
 
 @pytest.mark.parametrize("error", ERRNOS)

@@ -215,7 +215,7 @@ def test_whiteouts_count_for_the_inodes_that_they_really_take(small_node):
 def test_idle_layers_make_room_for_inodes_also_after_a_restart(small_node):
     node = small_node
     for name in "abcd":
-        assert node.use(node.publish(make_files(name, 1000))) == [name]
+        assert node.use(node.publish(make_files(name, 900))) == [name]
         node.machine.restart(1000 * MIB)
     assert len(node.machine.list_files("layers")) == 2
 

@@ -1,4 +1,4 @@
-"""The images of workspaces on a server whose disk has 400 MiB."""
+"""The images of workspaces on a server whose disk has 400 MiB and 20,000 inodes."""
 
 import os
 import shutil
@@ -21,7 +21,8 @@ from tests.support.waiting import poll_until
 def server(tmp_path_factory):
     require("mounts")
     disk = tmp_path_factory.mktemp("disk")
-    subprocess.run(["mount", "-t", "tmpfs", "-o", "size=400m,mode=755", "none", disk], check=True)
+    options = "size=400m,nr_inodes=20000,mode=755"
+    subprocess.run(["mount", "-t", "tmpfs", "-o", options, "none", disk], check=True)
     running = RunningServer(disk / "data", ACCORD_WORKSPACES_USER_SHARE="0.2")
     try:
         running.start()
@@ -80,3 +81,32 @@ def test_where_writes_cannot_be_limited_a_full_workspace_has_caused_its_loss(tmp
             )
     finally:
         running.stop()
+
+
+def run_in_new_image(server, client, directory, name, files):
+    """Run a task in an image with these entries, and return its first replica's error."""
+    image = build_image(directory, files)
+    assert accord(server, "env", "create", name, "--image", image).returncode == 0
+    task_id = client.submit(execute=["true"], environment=name).id
+    return client.wait(task_id).raw["replicas"][0]["error"]
+
+
+def test_a_tasks_image_takes_no_space_that_a_workspace_needs(server, client, tmp_path):
+    api = WorkspaceClient(client)
+    workspace = api.call("POST", "workspaces", memory=64 * MIB)["id"]
+    api.wait(workspace, api.start(workspace, "head -c 2M /dev/zero > file"), print)
+
+    # This would leave 40 MiB: enough beside tasks, but not beside a workspace.
+    size = shutil.disk_usage(server.data).free - 40 * MIB
+    assert (
+        run_in_new_image(server, client, tmp_path, "large", [entry("a", bytes(size))]) == "no_space"
+    )
+
+    assert api.call("GET", "workspaces", workspace)["restarts"] == []
+    api.call("DELETE", "workspaces", workspace)
+
+
+def test_a_tasks_image_has_only_its_users_share_of_the_inodes(server, client, tmp_path):
+    count = int(0.7 * (os.statvfs(server.data).f_favail - 4000))
+    files = [entry(f"file{number}") for number in range(count)]
+    assert run_in_new_image(server, client, tmp_path, "crowded", files) == "no_space"
