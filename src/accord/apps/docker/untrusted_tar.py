@@ -18,6 +18,7 @@ from collections.abc import Generator, Iterable, Iterator
 from accord.apps.docker.errors import DaemonError, UnsafeArchive
 
 _BLOCK_BYTES = tarfile.BLOCKSIZE
+_TYPE_OFFSET = 156
 _CHUNK_BYTES = 128 << 10
 _MAX_NAME_BYTES = 8 << 10
 _ENCODING = ("utf-8", "surrogateescape")
@@ -47,6 +48,7 @@ def rewrite_archive(
     tree = _Tree(root, is_directory=is_directory, ignores_case=ignores_case)
     with contextlib.closing(tree):
         while True:
+            is_first = tree.is_empty
             try:
                 entry = _read_checked_entry(source, tree)
             except (DaemonError, OSError):
@@ -57,7 +59,8 @@ def rewrite_archive(
             if entry is None:
                 break
 
-            yield _encode_header(entry, root, root if new_root is None else new_root)
+            header = _encode_header(entry, root, root if new_root is None else new_root)
+            yield _hide_magic(header) if is_first else header
             yield from source.stream(entry.size)
 
     yield bytes(2 * _BLOCK_BYTES)
@@ -202,6 +205,25 @@ def _read_checked_entry(source: _Source, tree: _Tree) -> tarfile.TarInfo | None:
     if long_names or tree.is_empty:
         raise UnsafeArchive("it is cut off")
     return None
+
+
+def _hide_magic(header: bytes) -> bytes:
+    """Return an archive's first header in a form that starts with no byte that a container has chosen.
+
+    Clients detect compression by the first bytes, which are a name. With the magic number of a skippable
+    zstd frame as a file's name, the docker command would extract that file's unchecked content.
+    """
+    if header[_TYPE_OFFSET : _TYPE_OFFSET + 1] in (
+        tarfile.GNUTYPE_LONGNAME,
+        tarfile.GNUTYPE_LONGLINK,
+    ):
+        return header
+
+    name = header[: tarfile.LENGTH_NAME].rstrip(b"\0") + b"\0"
+    long_name = tarfile.TarInfo("././@LongLink")
+    long_name.type = tarfile.GNUTYPE_LONGNAME
+    long_name.size = len(name)
+    return long_name.tobuf(tarfile.GNU_FORMAT) + name.ljust(_BLOCK_BYTES, b"\0") + header
 
 
 def _encode_header(entry: tarfile.TarInfo, root: str, new_root: str) -> bytes:

@@ -13,6 +13,8 @@ from tests.support.images import entry, hard_link, symlink
 
 END = bytes(1024)
 ROOT = entry("d/")
+PREFIX_BYTES = 1024
+"""The first name is repeated as a long name, before the first header."""
 LONG = "x" * 200
 
 
@@ -56,13 +58,20 @@ def test_ordinary_entries_arrive_unchanged():
         entry("d/fifo", type=tarfile.FIFOTYPE),
     )
 
-    assert b"".join(rewrite(data + END + END, ignores_case=False)) == data + END
+    assert b"".join(rewrite(data + END + END, ignores_case=False))[PREFIX_BYTES:] == data + END
 
 
 @pytest.mark.parametrize("only", [entry("d", "text"), symlink("d", "/etc")])
 def test_a_single_file_or_link_arrives(only):
     data = encode(only) + END
-    assert b"".join(rewrite(data, is_directory=False)) == data
+    assert b"".join(rewrite(data, is_directory=False))[PREFIX_BYTES:] == data
+
+
+@pytest.mark.parametrize("name", ["P*M\x18\x01\x02", "BZh91AY&SY", "P*M\x18" + "x" * 96, LONG])
+def test_no_name_can_make_the_archive_look_compressed(name):
+    data = b"".join(rewrite(encode(entry(name, "text")) + END, name, is_directory=False))
+    assert data.startswith(b"././@LongLink")
+    assert [member.name for member in list_entries(data)] == [name]
 
 
 def test_a_new_root_applies_to_names_and_hard_links():
