@@ -32,6 +32,8 @@ CALL_BY_STEP = {
     "mount": "mount",
     "start": "pivot_root",
     "command": "fchown",
+    "set-up": "setgroups",
+    "exec": "execve",
     "inputs": "fchmod",
     "checkpoint": "lgetxattr",
     "restore": "lchown",
@@ -142,8 +144,11 @@ def machine(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Machine]:
 @pytest.mark.parametrize(
     ("attempt", "step"),
     [
-        *((Machine.submit_to_autograder, step) for step in (*FETCH_STEPS, "inputs", "command")),
-        *((Machine.submit_with_image, step) for step in FETCH_STEPS),
+        *(
+            (Machine.submit_to_autograder, step)
+            for step in (*FETCH_STEPS, "inputs", "command", "exec")
+        ),
+        *((Machine.submit_with_image, step) for step in (*FETCH_STEPS, "exec")),
         *((Machine.submit_with_toolchain, step) for step in FETCH_STEPS),
     ],
 )
@@ -195,12 +200,13 @@ def test_a_request_makes_three_attempts_to_start_a_workspace(machine: Machine) -
 
 
 @pytest.mark.parametrize("error", ERRNOS)
+@pytest.mark.parametrize("step", ["command", "set-up"])
 def test_a_command_fails_to_start_as_unavailable_and_loses_nothing(
-    machine: Machine, error: str
+    machine: Machine, step: str, error: str
 ) -> None:
     with machine.open_workspace() as workspace:
         machine.run(workspace, "echo kept > /tmp/file")
-        with machine.fail("command", error), pytest.raises(Unavailable):
+        with machine.fail(step, error), pytest.raises(Unavailable):
             machine.run(workspace, "rm /tmp/file")
 
         assert machine.run(workspace, "cat /tmp/file") == b"kept\n"

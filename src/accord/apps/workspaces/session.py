@@ -49,6 +49,7 @@ from accord.core.model.failures import Backoff
 from accord.gateway.buffers import REQUEST_MEMORY, Buffer, MemoryBudget, OverBudget
 from accord.gateway.http.auth import Services
 from accord.rpc.codec import load_service
+from accord.sandbox.guest.container.faults import MACHINE_ERRNOS
 
 load_service(SERVICE)  # at import, so that no request waits for it and no two threads race
 
@@ -74,7 +75,7 @@ _ERRORS_BY_ERRNO: dict[int, type[AccordError]] = {
     errno.EEXIST: NameTaken,
     errno.EFBIG: TooLarge,
     errno.ENOSPC: StorageFull,
-    **dict.fromkeys((errno.EIO, errno.ENOMEM, errno.EMFILE, errno.ENFILE), Unavailable),
+    **dict.fromkeys(MACHINE_ERRNOS, Unavailable),
 }
 
 

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import re
 import signal
+from collections.abc import Iterable
 
 from accord.core.grading.redaction import has_hidden_cases
 from accord.core.model.errors import Interrupted, SandboxError, ToolchainBroken
@@ -33,6 +34,13 @@ _KILLED_CHILD_PATTERN = re.compile(
     rb"|(?:\d |\] |^)(?:Killed|Terminated)(?:  |$)",  # shells, make
     re.MULTILINE,
 )
+_FAILED_LOAD_PATTERN = re.compile(
+    rb"(?:cannot run |could not be started|error while loading shared libraries|^\S*sh: ).*"
+    rb"(?:Input/output error|Cannot allocate memory|Too many open files)",
+    re.MULTILINE,
+)
+_NOT_RUN_EXIT_CODES = (126, 127)
+"""What a sandbox's init, a shell or the loader prints and exits with if the machine cannot load a program."""
 _MESSAGE_SEARCH_BYTES = 4096
 _MIN_INTERRUPTION_SECONDS = 1.0
 """The shortest pause of the machine that counts as an interruption, because it may trigger the
@@ -60,16 +68,20 @@ def note_interruption(run: Run, result: CommandResult, *messages: OutputCapture)
     elif result.was_stopped and result.limit == "wall":
         run.interruption = "A process of the run was stopped by a signal."
     elif not result.limit and (
-        signum in _KILL_SIGNALS or (is_credible and any(map(_reports_killed_child, messages)))
+        signum in _KILL_SIGNALS or (is_credible and _search(_KILLED_CHILD_PATTERN, messages))
     ):
         run.interruption = "A process of the run was killed by a signal that Accord did not send."
+    elif result.exit_code in _NOT_RUN_EXIT_CODES and _search(_FAILED_LOAD_PATTERN, messages):
+        run.interruption = "The machine failed to load a program of the run."
 
 
-def _reports_killed_child(stream: OutputCapture) -> bool:
-    start = max(0, stream.size - _MESSAGE_SEARCH_BYTES)
-    return bool(
-        stream.size and _KILLED_CHILD_PATTERN.search(stream.read(start, stream.size - start))
-    )
+def _search(pattern: re.Pattern[bytes], streams: Iterable[OutputCapture]) -> bool:
+    """Return whether the end of one of these streams has the pattern."""
+    for stream in streams:
+        start = max(0, stream.size - _MESSAGE_SEARCH_BYTES)
+        if stream.size and pattern.search(stream.read(start, stream.size - start)):
+            return True
+    return False
 
 
 def confirm_verdict(run: Run, verdict: Verdict) -> None:

@@ -34,6 +34,7 @@ from accord.sandbox.container.id_ranges import find_id_range
 from accord.sandbox.container.kill_detector import KillDetector
 from accord.sandbox.container.runtime import Runtime
 from accord.sandbox.container.self_test import run_self_test
+from accord.sandbox.guest.container.faults import MACHINE_ERRNOS
 from accord.sandbox.guest.container.root import HOST_BIN_DIR
 from accord.sandbox.guest.process_tree import descendants
 from accord.sandbox.linux import LinuxSandboxProvider
@@ -692,6 +693,9 @@ def test_a_command_that_a_full_volume_keeps_from_starting_is_the_workspaces_faul
 def test_a_link_into_sys_cannot_fake_a_fault_of_the_machine(box):
     box.run("ln -sf /sys/class/net/lo/power/autosuspend_delay_ms /etc/group")
     assert box.run("echo ran") == "ran\n"
+
+    box.instance.perform("read", Start(argv=("read", '["/etc/group"]'), cwd="/", is_helper=True))
+    assert box.wait("read")[1].exit_code not in MACHINE_ERRNOS
 
 
 @pytest.mark.requires("root")

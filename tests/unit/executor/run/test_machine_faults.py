@@ -85,6 +85,8 @@ def test_a_submission_gets_no_second_try_by_printing_that_it_was_killed(bench):
         ScriptedProgram(exit_code=1, stdout=b"clang: error: unable to execute command: Killed\n"),
         ScriptedProgram(exit_code=1, stderr=b"linking with `cc` failed: signal: 9 (SIGKILL)"),
         ScriptedProgram(exit_code=1, saw_oom_kill=True),
+        ScriptedProgram(exit_code=126, stderr=b"accord: cannot run 'gcc': Input/output error\n"),
+        ScriptedProgram(exit_code=126, stderr=b"bash: line 1: gcc: Cannot allocate memory\n"),
     ],
 )
 def test_the_error_of_an_interrupted_compiler_is_not_cached(bench, program):

@@ -18,6 +18,8 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
+MACHINE_ERRNOS = (errno.EIO, errno.ENOMEM, errno.EMFILE, errno.ENFILE)
+"""The errors of a failing disk or an exhausted machine, for where only a number can be reported."""
 _MAX_REASON_BYTES = 1000
 _INPUT_ERRNOS = (
     errno.EACCES,

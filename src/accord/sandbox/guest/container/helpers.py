@@ -13,6 +13,7 @@ import errno
 import functools
 import json
 import os
+import resource
 import select
 import shutil
 import stat
@@ -20,7 +21,7 @@ import struct
 
 from accord.sandbox.guest.container.accounts import UnixAccount, read_names
 from accord.sandbox.guest.container.archives import pack_archive, unpack_archive
-from accord.sandbox.guest.container.faults import Refusal
+from accord.sandbox.guest.container.faults import MACHINE_ERRNOS, Refusal
 from accord.sandbox.guest.container.layers import remove
 from accord.sandbox.guest.image_init import call_libc
 
@@ -30,6 +31,7 @@ if TYPE_CHECKING:
     from typing import Any
 
 _CHUNK_BYTES = 64 << 10
+_MIN_OPEN_FILES = 16
 _INOTIFY_EVENT = struct.Struct("iIII")
 _EVENT_NAMES = {
     0x100: "create",
@@ -250,5 +252,19 @@ def run_helper(name: str, arguments: str, account: UnixAccount) -> int:
     except OSError as error:
         subject = f": {_to_text(error.filename)}" if isinstance(error.filename, str) else ""
         _write_all(2, f"{error.strerror or error}{subject}".encode("utf-8", "replace"))
+        if error.errno in MACHINE_ERRNOS and _can_container_cause_faults(name, values[0]):
+            return errno.EINVAL
         return error.errno or errno.EINVAL
     return 0
+
+
+def _can_container_cause_faults(name: str, path: str) -> bool:
+    """Return whether a helper can get one of ``MACHINE_ERRNOS`` on a healthy machine.
+
+    An agent could otherwise avoid its 0, by linking its reward's file to one whose reads fail.
+    """
+    if name in ("watch", "connect"):  # a container can use up its own watches and buffers
+        return True
+    if resource.getrlimit(resource.RLIMIT_NOFILE)[0] < _MIN_OPEN_FILES:  # root has lowered it
+        return True
+    return f"{os.path.realpath(path)}/".startswith(("/dev/", "/proc/", "/sys/"))
